@@ -12,7 +12,7 @@ if [ -z "$promtool" ]; then
     say "\`promtool\` is missing: apt-get download prometheus, for this check alone"
     (cd "$scratch" && apt-get download -qq prometheus && dpkg-deb --extract prometheus_*.deb .) &&
         promtool=$scratch/usr/bin/promtool ||
-        { say "it cannot be had: alert rules and dashboard are NOT checked"; exit 0; }
+        fail "could not download promtool"
 fi
 
 "$promtool" check rules examples/observed/alerts.yaml

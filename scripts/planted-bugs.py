@@ -5,7 +5,7 @@
   scripts/planted-bugs.py etcd fence those whose names have one of these words
   scripts/planted-bugs.py --check    only looks whether each still has its place; builds nothing
 
-`planted-bugs/` describes them: what is replaced where, the promise of `docs/design.md` that it breaks,
+`planted-bugs/` describes them: what is replaced where, the promise of `docs/guarantees.md` that it breaks,
 the test that must fail, and what that must say. All are built at once, into a copy of the tree below
 `target/`, where an environment variable chooses one: the tree itself never has any of them.
 """
@@ -55,11 +55,13 @@ def read_bugs():
 
 
 def target_and_filter(test):
-    """`redis::clause::promise` is a case of the suite, `package/tests/target.rs#test` any other test."""
+    """`redis::clause::promise` is a case of the suite, `package/tests/target#test` or
+    `package/src/lib.rs#test` any other test. Tests of the root package omit `package/`."""
     path, found, name = test.partition("#")
     if not found:
-        return ("conformance-tests", "backends"), test
-    return (path.split("/")[0], Path(path).stem), name
+        return (COPY.name, "backends"), test
+    package = path.split("/")[0]
+    return (COPY.name if package == "tests" else package, Path(path).stem), name
 
 
 def suite():
@@ -70,11 +72,11 @@ def suite():
 
 
 def exists(test, runs):
-    (package, _), name = target_and_filter(test)
+    _, name = target_and_filter(test)
     if "#" not in test:
         return test in runs or test.endswith("::torture")
     word = f"fn {name.split('::')[-1]}("
-    return any(word in path.read_text() for path in (ROOT / package / "tests").rglob("*.rs"))
+    return any(word in path.read_text() for path in (ROOT / test.split("/")[0]).rglob("*.rs"))
 
 
 def check(bugs):
@@ -90,7 +92,7 @@ def check(bugs):
                 wrong.append(f"{bug['name']}: {edit['file']} has {count} places like\n{edit['find']}")
         wrong += [f"{bug['name']}: there is no test {test}" for test in listed(bug["test"]) if not exists(test, runs)]
     kept = {bug["promise"] for bug in bugs}
-    wrong += [f"no bug breaks promise {n} of docs/design.md" for n in range(1, PROMISES + 1) if n not in kept]
+    wrong += [f"no bug breaks promise {n} of docs/guarantees.md" for n in range(1, PROMISES + 1) if n not in kept]
     return wrong
 
 
@@ -143,9 +145,9 @@ def copy_tree(planted):
 
 def build(targets):
     """The test programs, by package and target, with the folders that they are run in."""
-    tests = [word for name in sorted({name for _, name in targets}) for word in ("--test", name)]
+    tests = [word for name in sorted({name for _, name in targets} - {"lib"}) for word in ("--test", name)]
     command = ["cargo", "test", "--workspace", "--all-features", "--no-run", "--message-format=json-render-diagnostics"]
-    command += ["--target-dir", str(TARGET), *tests]
+    command += ["--target-dir", str(TARGET), "--lib", *tests]
     # The bugs are no model of style.
     built = subprocess.run(command, cwd=COPY, stdout=subprocess.PIPE, text=True)
     if built.returncode != 0:
@@ -153,9 +155,10 @@ def build(targets):
     programs = {}
     for line in built.stdout.splitlines():
         message = json.loads(line)
-        if message.get("executable") and "test" in message["target"]["kind"]:
+        if message.get("executable") and message["profile"]["test"]:
             folder = Path(message["manifest_path"]).parent
-            programs[folder.name, message["target"]["name"]] = (message["executable"], folder)
+            name = "lib" if "lib" in message["target"]["kind"] else message["target"]["name"]
+            programs[folder.name, name] = (message["executable"], folder)
     return programs
 
 

@@ -1,34 +1,34 @@
-//! The same words for code without async.
+//! A synchronous version of the API.
 //!
 //! ```
 //! let lock = lockkit::blocking::connect("memory:")?;
-//! let total = lock.with("order:lock:1001", |guard| guard.fence())?;
-//! # assert!(total.is_some());
+//! let fence = lock.with("order:lock:1001", |guard| guard.fence())?;
+//! # assert!(fence.is_some());
 //! # Ok::<(), lockkit::Error>(())
 //! ```
 //!
-//! No runtime is needed, and it may be called from inside of one: it blocks that thread and nothing
-//! else. [`Lock`] says the rest.
+//! No async runtime is required. Calls from inside a runtime are allowed and block only the calling
+//! thread. See [`Lock`] for details.
 
 use lockkit_core::{Require, Result};
 
 pub use lockkit_core::blocking::{Guard, Guards, Lock, Observer, all};
 
-/// Opens the backend that `url` names, and asks it for a sign of life.
+/// Creates a client for `url` and pings the backend.
 ///
 /// # Errors
-/// As [`connect`](crate::connect()).
+/// See the async [`connect`](crate::connect()).
 pub fn connect(url: &str) -> Result<Lock> {
     connect_with(url, Require::nothing())
 }
 
-/// As [`connect`], and refuses a backend that lacks what the use case demands.
+/// Like [`connect`], but rejects a backend that lacks a required capability.
 ///
 /// # Errors
-/// As [`connect_with`](crate::connect_with).
+/// See the async [`connect_with`](crate::connect_with).
 pub fn connect_with(url: &str, require: Require) -> Result<Lock> {
-    let lock = crate::open(url)?;
-    require.check(lock.core().capabilities())?;
+    let lock = crate::connect::open(url)?;
+    require.enforce(lock.core())?;
     let lock = Lock::new(lock);
     lock.ping()?;
     Ok(lock)

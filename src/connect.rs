@@ -1,16 +1,16 @@
-//! From a URL to a backend.
+//! Selects and opens a backend by URL scheme.
 
 use std::sync::Arc;
 
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, Error, Memory, Require, Result};
 
-/// Every scheme that a backend of this version answers to.
-const KNOWN: &str = "`memory:`, `sqlite:`, `redis:`, `rediss:`, `redis+sentinel:`, \
-                     `redis+cluster:`, `redlock:`, `etcd:`, `etcds:`, `zk:`, `zks:`, `postgres:` and \
-                     `mysql:`";
+/// Listed in the error for an unknown scheme.
+const SCHEMES: &str = "`memory:`, `sqlite:`, `redis:`, `rediss:`, `redis+sentinel:`, \
+                       `redis+cluster:`, `redlock:`, `etcd:`, `etcds:`, `zk:`, `zks:`, \
+                       `postgres:` and `mysql:`";
 
-/// Opens the backend that `url` names, and asks it for a sign of life.
+/// Creates a client for `url` and pings the backend.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -23,12 +23,13 @@ const KNOWN: &str = "`memory:`, `sqlite:`, `redis:`, `rediss:`, `redis+sentinel:
 /// ```
 ///
 /// # Errors
-/// - [`Error::Configuration`]: the URL is wrong, names a scheme that nobody knows, or one whose
-///   feature is not compiled in (the message names it); or what the URL leads to is not a lock store.
-/// - [`Error::Unavailable`] and [`Error::Permission`]: what the backend answered. The first is
-///   not retried here: whoever starts before its lock service does can call again.
+/// - [`Error::Configuration`] if the URL is invalid, its scheme is unknown or needs a disabled
+///   Cargo feature, or its target is not a lock store.
+/// - [`Error::Unavailable`] if the backend cannot be reached. The ping is not retried; an
+///   application that may start before its lock service should retry or use [`open`].
+/// - [`Error::Permission`] if the backend denies access.
 ///
-/// No message holds more of the URL than its scheme and the names of its parameters.
+/// Error messages never contain the URL's password.
 ///
 /// # Cancel safety
 /// Cancel-safe.
@@ -36,8 +37,8 @@ pub async fn connect(url: &str) -> Result<Arc<dyn DistributedLock>> {
     connect_with(url, Require::nothing()).await
 }
 
-/// As [`connect`], and refuses a backend that lacks what the use case demands, before anything
-/// is sent to it.
+/// Like [`connect`], but rejects a backend that lacks a required capability before sending it a
+/// request. [`Require::failover_safe`] is also checked against the server, on every new connection.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -49,30 +50,45 @@ pub async fn connect(url: &str) -> Result<Arc<dyn DistributedLock>> {
 /// ```
 ///
 /// # Errors
-/// [`Error::Unsupported`] that lists all demands that are not met; else as [`connect`].
+/// [`Error::Unsupported`], listing every unmet requirement, or any error of [`connect`].
 ///
 /// # Cancel safety
 /// Cancel-safe.
 pub async fn connect_with(url: &str, require: Require) -> Result<Arc<dyn DistributedLock>> {
     let lock = open(url)?;
-    require.check(lock.core().capabilities())?;
+    require.enforce(lock.core())?;
     lock.ping().await?;
     Ok(lock)
 }
 
-/// Opens the backend that `url` names without sending it anything: for whoever starts before its
-/// lock service does, or wants to hear the [events](lockkit_core::Core::events) of the first
-/// connection. The first claim connects.
+/// Creates a client for `url` that connects on first use.
+///
+/// Use this if the application may start before its lock service, or to subscribe to
+/// [events](lockkit_core::Core::events) before the first connection.
 ///
 /// # Errors
-/// [`Error::Configuration`] as [`connect`].
+/// [`Error::Configuration`] if the URL is invalid, or its scheme is unknown or needs a disabled
+/// Cargo feature.
 pub fn open(url: &str) -> Result<Arc<dyn DistributedLock>> {
-    let lock = backend(&ConnectUrl::parse(url)?)?;
+    let lock = open_backend(&ConnectUrl::parse(url)?)?;
     lock.core().check_settings()?;
+    if has_stray_characters(url.trim()) {
+        lock.core().warn(
+            "the URL contains an invisible character, or white space before `?` or `&`, so it may \
+             name different locks than the same URL without it; remove or percent-encode it",
+        );
+    }
     Ok(lock)
 }
 
-fn backend(url: &ConnectUrl) -> Result<Arc<dyn DistributedLock>> {
+/// Whether `url` contains invisible characters or stray white space that trimming does not remove,
+/// for example because parameters were appended to a URL that ended with a newline.
+fn has_stray_characters(url: &str) -> bool {
+    url.contains(|c: char| c.is_control() || matches!(c, '\u{200b}' | '\u{feff}'))
+        || url.split(['?', '&']).any(|part| part.ends_with(char::is_whitespace))
+}
+
+fn open_backend(url: &ConnectUrl) -> Result<Arc<dyn DistributedLock>> {
     match url.scheme() {
         "memory" => Ok(Arc::new(Memory::from_url(url)?)),
         "sqlite" => sqlite(url),
@@ -82,7 +98,7 @@ fn backend(url: &ConnectUrl) -> Result<Arc<dyn DistributedLock>> {
         "mysql" | "mariadb" => mysql(url),
         "zk" | "zks" => zk(url),
         unknown => Err(Error::configuration(format!(
-            "unknown scheme `{unknown}:`; this version of lockkit has {KNOWN}"
+            "unknown scheme `{unknown}:`; supported schemes are {SCHEMES}"
         ))),
     }
 }

@@ -1,11 +1,62 @@
-#![doc = include_str!("../README.md")]
+//! Distributed locks on Redis, etcd, ZooKeeper, PostgreSQL, MySQL and SQLite, behind one trait.
 //!
-//! (Links to files, as `docs/redis.md`, lead to those of the repository.)
+//! A URL selects the backend. lockkit renews held locks in the background, notifies the holder when
+//! a lock is lost, and lets the lock of a crashed holder expire. Its futures run on any executor.
+//!
+//! ```
+//! use lockkit::LockExt;
+//!
+//! #[tokio::main]
+//! async fn main() -> lockkit::Result<()> {
+//!     let lock = lockkit::connect("memory:").await?; // or "redis://localhost", ...
+//!     let guard = lock.acquire("order:lock:1001").await?; // waits up to 5 s by default
+//!
+//!     // `run` cancels the future if the lock is lost.
+//!     guard.run(async { println!("fencing token: {:?}", guard.fence()) }).await?;
+//!     guard.release().await
+//! }
+//! ```
+//!
+//! A lock alone cannot stop a paused process from writing after its lease has expired. Pass the
+//! [fencing token](Guard::fence), which increases with each grant, to the protected resource, and
+//! reject writes whose token is lower than the highest one seen.
 //!
 //! # Where to start
-//! [`connect`] turns a URL into an `Arc<dyn `[`DistributedLock`]`>`; [`LockExt`] has the everyday
-//! words (`acquire`, `try_acquire`, `shared`, `permit`, `close`); [`Guard`] is what they return.
-//! Who writes a backend finds the other half in [`backend`].
+//! - [`connect()`] creates a [`DistributedLock`] client from a URL.
+//! - [`LockExt`] provides exclusive and shared locks, semaphores and leader election.
+//! - [`Request`] sets the options of a *claim* (one acquisition of a key), such as its TTL.
+//! - [`Guard`] represents a held claim. Dropping it releases the lock in the background.
+//! - [`Capabilities`] describes a backend's guarantees. Pass [`Require`] to [`connect_with`] to
+//!   reject an unsuitable backend at start-up.
+//! - [`backend`] contains the types for implementing another backend.
+//!
+//! # Features
+//! No feature is enabled by default. The in-process [`Memory`] backend (`memory:`) is always
+//! available.
+//!
+//! | Feature | Enables |
+//! | --- | --- |
+//! | `redis` | `redis:`, `rediss:`, `redis+sentinel:`, `redis+cluster:` and `redlock:` URLs |
+//! | `etcd` | `etcd:` and `etcds:` URLs; needs `protoc` to build |
+//! | `zk` | `zk:` and `zks:` URLs, for ZooKeeper |
+//! | `postgres` | `postgres:` URLs |
+//! | `mysql` | `mysql:` URLs, for MySQL and MariaDB |
+//! | `sqlite` | `sqlite:` URLs, for processes on one machine |
+//! | `ap` | The backend that favours availability: `redis` |
+//! | `cp` | The consensus-based backends: `etcd` and `zk` |
+//! | `blocking` | The `blocking` module: a synchronous version of the API |
+//! | `tower` | The `tower` module: middleware that holds a lock during each request |
+//! | `config` | The `config` module: named locks from a TOML file and environment variables |
+//! | `metrics` | `Metrics`, a [`Subscriber`] for the `metrics` crate |
+//! | `tracing` | `Traces`, a [`Subscriber`] for the `tracing` crate |
+//! | `cli` | The `lockkit` command-line tool |
+
+// This crate re-exports `lockkit-core` and the backends, and adds:
+//   connect           backend selection by URL scheme
+//   blocking          synchronous versions of the connect functions
+//   config/           named locks
+//   metrics, traces   event subscribers
+//   bin/lockkit/      the command-line tool
 
 #[cfg(feature = "blocking")]
 pub mod blocking;
@@ -22,10 +73,10 @@ pub use connect::{connect, connect_with, open};
 pub use lockkit_core::tower;
 pub use lockkit_core::{
     Acquire, AcquireAll, BootInstant, Capabilities, Capability, Consistency, Cursor,
-    DistributedLock, Error, Event, EventKind, Events, Failure, Fencing, Guard, Guards, Holder,
-    Interrupted, Key, LeaseKind, LockExt, LossReason, Lost, Member, Memory, Mode, NotAcquired,
-    Observer, Owner, Page, Reading, Request, Require, Result, Server, Settings, Subject,
-    Subscriber, Token, TryAcquire, Wait, Which, Work, all,
+    DistributedLock, Error, Event, EventKind, Events, Failover, Failure, Fencing, Guard, Guards,
+    Holder, Interrupted, Key, LeaseKind, LockExt, LossReason, Lost, Member, Memory, Mode,
+    NotAcquired, Observer, Owner, Page, Reading, Request, Require, Result, Server, Settings,
+    Subject, Subscriber, Token, TryAcquire, Wait, Which, Work, all,
 };
 #[cfg(feature = "etcd")]
 pub use lockkit_etcd::{self as etcd, EtcdLock};
@@ -45,7 +96,7 @@ pub use crate::metrics::Metrics;
 #[cfg(feature = "tracing")]
 pub use crate::traces::Traces;
 
-/// What a backend is made of, for those who write one.
+/// Types for implementing a backend. Start with [`Contender`](backend::Contender).
 pub mod backend {
     pub use lockkit_core::{
         Attempt, Bell, Claim, Clock, Contender, Core, Lease, Released, Renewal, SharedLease, Stage,
@@ -53,7 +104,12 @@ pub mod backend {
     };
 }
 
-/// The code in the guides compiles.
+/// Runs the README's code blocks as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+mod readme {}
+
+/// Runs the guides' code blocks as doctests.
 #[cfg(all(doctest, feature = "metrics", feature = "tracing"))]
 mod guides {
     #[doc = include_str!("../docs/choosing.md")]
@@ -63,4 +119,6 @@ mod guides {
     #[cfg(feature = "postgres")]
     #[doc = include_str!("../docs/sql-connections.md")]
     mod sql_connections {}
+    #[doc = include_str!("../docs/usage.md")]
+    mod usage {}
 }

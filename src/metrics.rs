@@ -1,12 +1,12 @@
-//! What happens to locks, as metrics.
+//! Records lock events as metrics.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use ::metrics::{
     Label, Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
 };
+use lockkit_core::support::Mutex;
 use lockkit_core::{BootInstant, Event, EventKind, LossReason, Subscriber};
 
 const WAIT: &str = "lockkit_wait_seconds";
@@ -19,22 +19,24 @@ const UNAVAILABLE: &str = "lockkit_unavailable_seconds_total";
 const HELD: &str = "lockkit_held";
 const WAITING: &str = "lockkit_waiting";
 const LOST: &str = "lockkit_lost_total";
+const DROPPED: &str = "lockkit_events_dropped_total";
 
-/// Tells the recorder of the `metrics` crate what happens to a client's claims.
+/// A [`Subscriber`] that records a client's lock events with the `metrics` crate.
 ///
-/// | metric | what it tells |
+/// | Metric | Description |
 /// | --- | --- |
-/// | `lockkit_wait_seconds` (histogram) | how long acquires took, whatever came of them |
-/// | `lockkit_acquire_failed_total{reason}` | acquires that failed: `timeout` when somebody else had the key, `cancelled` by the caller, or an error's [`reason`](crate::Error::reason) |
-/// | `lockkit_hold_seconds` (histogram) | how long claims were held |
-/// | `lockkit_expired_total` | claims that ended by their TTL, and not by a release |
-/// | `lockkit_renewals_total{outcome}` | renewals: `ok` or `failed` |
-/// | `lockkit_release_mismatch_total` | releases that no longer found their claim |
-/// | `lockkit_unavailable_seconds_total` | how long the store did not answer, while it was asked |
-/// | `lockkit_held`, `lockkit_waiting` (gauges) | claims that are held, acquires that wait |
-/// | `lockkit_lost_total{reason}` | claims that were lost, by [`LossReason::reason`] |
+/// | `lockkit_wait_seconds` (histogram) | Duration of acquires, successful or not |
+/// | `lockkit_acquire_failed_total{reason}` | Failed acquires: `timeout` if the key was busy, `cancelled` if the caller cancelled, otherwise the error's [`reason`](crate::Error::reason) |
+/// | `lockkit_hold_seconds` (histogram) | How long claims were held |
+/// | `lockkit_expired_total` | Claims that expired instead of being released |
+/// | `lockkit_renewals_total{outcome}` | Renewals: `ok` or `failed` |
+/// | `lockkit_release_mismatch_total` | Releases whose claim no longer existed in the store |
+/// | `lockkit_unavailable_seconds_total` | How long the store was observed to be unavailable |
+/// | `lockkit_held`, `lockkit_waiting` (gauges) | Current number of held claims and of waiting acquires |
+/// | `lockkit_lost_total{reason}` | Lost claims, by [`LossReason::reason`] |
+/// | `lockkit_events_dropped_total` | Events missing from the counters and histograms because the recorder was too slow; see [`Subscriber`] |
 ///
-/// Each has the label `backend`. Install the recorder first: what happens before is not counted.
+/// Every metric has a `backend` label. Install the recorder first: earlier events are not counted.
 ///
 /// ```
 /// use lockkit::{LockExt, Metrics, connect};
@@ -49,29 +51,30 @@ const LOST: &str = "lockkit_lost_total";
 #[derive(Debug, Default)]
 pub struct Metrics {
     by_key: bool,
-    /// Whether the series of what must not happen are there.
-    begun: AtomicBool,
-    silent: AtomicBool,
-    silence: Mutex<Silence>,
+    /// Whether the failure counters have been registered.
+    initialized: AtomicBool,
+    unavailable: AtomicBool,
+    downtime: Mutex<Downtime>,
 }
 
-/// How long the store has not answered in all. Counters know only whole numbers.
+/// Accumulated store downtime. Keeps the fractions of a second that an integer counter cannot.
 #[derive(Debug, Default)]
-struct Silence {
+struct Downtime {
+    /// Start of the current outage, if any.
     since: Option<BootInstant>,
-    before: Duration,
-    told: u64,
+    past_outages: Duration,
+    reported_secs: u64,
 }
 
 impl Metrics {
-    /// Metrics with the label `backend`.
+    /// Creates the subscriber and registers the metric descriptions with the recorder.
     pub fn new() -> Self {
         describe();
         Self::default()
     }
 
-    /// Adds the label `key`. Only for programs whose keys are few and known: each one makes series
-    /// of its own, which stay in memory here and at whoever collects them.
+    /// Adds a `key` label. Use it only with a small, fixed set of keys: each key creates time
+    /// series that stay in memory, both in this process and in the collector.
     #[must_use]
     pub fn by_key(mut self) -> Self {
         self.by_key = true;
@@ -88,16 +91,16 @@ impl Metrics {
         labels
     }
 
-    /// Has what must not happen begin at zero. A series that begins with its first event has no
-    /// increase for Prometheus, and alerts would miss just that event.
-    fn begin_at_zero(&self, labels: &[Label]) {
-        if self.begun.swap(true, Ordering::Relaxed) && !self.by_key {
+    /// Registers the failure counters with a value of zero. Prometheus computes no increase for the
+    /// first sample of a series, so alerts would otherwise miss the first failure.
+    fn init_failure_counters(&self, labels: &[Label]) {
+        if self.initialized.swap(true, Ordering::Relaxed) && !self.by_key {
             return;
         }
         for name in [EXPIRED, MISMATCH] {
             counter!(name, labels.to_vec()).increment(0);
         }
-        // Of the backend alone.
+        // This counter has only the `backend` label.
         counter!(UNAVAILABLE, labels[..1].to_vec()).increment(0);
         for reason in LossReason::REASONS {
             let mut labels = labels.to_vec();
@@ -106,38 +109,37 @@ impl Metrics {
         }
     }
 
-    /// While the store is silent, each request in vain adds the time since the one before.
-    fn count_silence(&self, event: &Event) {
-        let silent = self.silent.load(Ordering::Acquire);
-        // Between two requests that were sent in vain, nobody may have asked for long.
-        let counts = match event.kind {
+    /// Advances the downtime counter on each failed request during an outage, and on recovery.
+    fn record_downtime(&self, event: &Event) {
+        let unavailable = self.unavailable.load(Ordering::Acquire);
+        // An idle client cannot observe the store, so the counter advances only on these events.
+        let relevant = match event.kind {
             EventKind::Unavailable => true,
             EventKind::RenewalFailed { .. }
             | EventKind::ReleaseFailed { .. }
-            | EventKind::Available { .. } => silent,
-            EventKind::AcquireFailed { reason, .. } => silent && reason == "unavailable",
+            | EventKind::Available { .. } => unavailable,
+            EventKind::AcquireFailed { reason, .. } => unavailable && reason == "unavailable",
             _ => false,
         };
-        if !counts {
+        if !relevant {
             return;
         }
-        let mut silence = self.silence.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = BootInstant::now();
+        let mut downtime = self.downtime.lock();
+        let now = event.at;
         if matches!(event.kind, EventKind::Unavailable) {
-            silence.since = Some(now);
+            downtime.since = Some(now);
         }
-        // Another thread may have told that it is over, just now.
-        let Some(since) = silence.since else { return };
-        let mut total = silence.before + now.since(since);
+        let Some(since) = downtime.since else { return };
+        let mut total = downtime.past_outages + now.since(since);
         if let EventKind::Available { after } = event.kind {
-            total = silence.before + after;
-            silence.before = total;
-            silence.since = None;
+            total = downtime.past_outages + after;
+            downtime.past_outages = total;
+            downtime.since = None;
         }
-        self.silent.store(silence.since.is_some(), Ordering::Release);
-        let more = total.as_secs().saturating_sub(silence.told);
-        silence.told += more;
-        counter!(UNAVAILABLE, "backend" => event.backend).increment(more);
+        self.unavailable.store(downtime.since.is_some(), Ordering::Release);
+        let unreported = total.as_secs().saturating_sub(downtime.reported_secs);
+        downtime.reported_secs += unreported;
+        counter!(UNAVAILABLE, "backend" => event.backend).increment(unreported);
     }
 }
 
@@ -145,72 +147,74 @@ fn describe() {
     describe_histogram!(
         WAIT,
         Unit::Seconds,
-        "How long acquires took, whatever came of them; without re-entries."
+        "Duration of acquires, successful or not, excluding re-entries."
     );
     describe_counter!(FAILED, "Acquires that failed.");
     describe_histogram!(HOLD, Unit::Seconds, "How long claims were held.");
-    describe_counter!(EXPIRED, "Claims that ended by their TTL, not by a release.");
+    describe_counter!(EXPIRED, "Claims that expired instead of being released.");
     describe_counter!(RENEWALS, "Renewals of claims.");
-    describe_counter!(MISMATCH, "Releases that no longer found their claim.");
-    describe_counter!(UNAVAILABLE, Unit::Seconds, "How long the store did not answer.");
-    describe_gauge!(HELD, "Claims that are held.");
-    describe_gauge!(WAITING, "Acquires that wait.");
+    describe_counter!(MISMATCH, "Releases whose claim no longer existed in the store.");
+    describe_counter!(UNAVAILABLE, Unit::Seconds, "How long the store was unavailable.");
+    describe_gauge!(HELD, "Claims currently held.");
+    describe_gauge!(WAITING, "Acquires currently waiting.");
     describe_counter!(LOST, "Claims that were lost while they were held.");
+    describe_counter!(DROPPED, "Events dropped because the recorder was too slow.");
 }
 
 impl Subscriber for Metrics {
     fn on_event(&self, event: &Event) {
-        self.count_silence(event);
+        self.record_downtime(event);
         let labels = self.labels(event);
-        let one_more = |name: &'static str, key: &'static str, value: &'static str| {
+        let increment = |name: &'static str, key: &'static str, value: &'static str| {
             let mut labels = labels.clone();
             labels.push(Label::from_static_parts(key, value));
             counter!(name, labels).increment(1);
         };
-        let waited = |after_waiting: bool, waited: Duration| {
+        let record_wait = |after_waiting: bool, waited: Duration| {
             histogram!(WAIT, labels.clone()).record(waited);
             if after_waiting {
                 gauge!(WAITING, labels.clone()).decrement(1.0);
             }
         };
-        let ended = |held: Duration| {
+        let record_hold = |held: Duration| {
             histogram!(HOLD, labels.clone()).record(held);
             gauge!(HELD, labels.clone()).decrement(1.0);
         };
         match &event.kind {
             EventKind::Waiting => gauge!(WAITING, labels).increment(1.0),
             EventKind::Acquired { after_waiting, waited: time, .. } => {
-                waited(*after_waiting, *time);
-                self.begin_at_zero(&labels);
+                record_wait(*after_waiting, *time);
+                self.init_failure_counters(&labels);
                 gauge!(HELD, labels).increment(1.0);
             }
             EventKind::Reentered { waiter: Some(_) } => gauge!(WAITING, labels).decrement(1.0),
             EventKind::AcquireFailed { after_waiting, waited: time, reason } => {
-                waited(*after_waiting, *time);
-                one_more(FAILED, "reason", reason);
+                record_wait(*after_waiting, *time);
+                increment(FAILED, "reason", reason);
             }
             EventKind::AcquireCancelled { after_waiting, waited: time } => {
-                waited(*after_waiting, *time);
-                one_more(FAILED, "reason", "cancelled");
+                record_wait(*after_waiting, *time);
+                increment(FAILED, "reason", "cancelled");
             }
-            EventKind::Renewed => one_more(RENEWALS, "outcome", "ok"),
-            EventKind::RenewalFailed { .. } => one_more(RENEWALS, "outcome", "failed"),
-            EventKind::Released { held } => ended(*held),
+            EventKind::Renewed => increment(RENEWALS, "outcome", "ok"),
+            EventKind::RenewalFailed { .. } => increment(RENEWALS, "outcome", "failed"),
+            EventKind::Released { held } => record_hold(*held),
             EventKind::ReleaseMismatch { held } => {
-                ended(*held);
+                record_hold(*held);
                 counter!(MISMATCH, labels).increment(1);
             }
             EventKind::ReleaseGivenUp { held } => {
-                ended(*held);
+                record_hold(*held);
                 counter!(EXPIRED, labels).increment(1);
             }
             EventKind::Lost { reason, held } => {
-                ended(*held);
-                one_more(LOST, "reason", reason.reason());
+                record_hold(*held);
+                increment(LOST, "reason", reason.reason());
                 if let LossReason::Expired { .. } = reason {
                     counter!(EXPIRED, labels).increment(1);
                 }
             }
+            EventKind::EventsDropped { count } => counter!(DROPPED, labels).increment(*count),
             _ => {}
         }
     }

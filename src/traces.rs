@@ -1,18 +1,23 @@
-//! What happens to locks, as spans and events of the `tracing` crate.
+//! Records lock events as `tracing` spans and events.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 
+use lockkit_core::support::Mutex;
 use lockkit_core::{Event, EventKind, Subject, Subscriber, Token};
 use tracing::field::Empty;
 use tracing::{Span, debug, error, info_span, warn};
 
-/// Makes spans of a client's claims: `lock wait` for an acquire that has to wait, and `lock hold` from
-/// the grant to the release or the loss. They are children of the span in which the lock is acquired;
-/// with an exporter for OpenTelemetry they stand in the trace of the request that waited.
+/// A [`Subscriber`] that records a client's claims as `tracing` spans.
 ///
-/// Fields: `backend`, `key`, `mode`, `fence`, and `outcome` when it is over. What should not happen
-/// (losses, failing renewals, a store that does not answer, warnings) is an event besides.
+/// A `lock wait` span covers an acquire that has to wait, and a `lock hold` span lasts from the
+/// grant to the release or loss. Both are children of the caller's span, so an OpenTelemetry
+/// exporter shows them in the trace of the request that acquired the lock.
+///
+/// The span fields are `backend`, `key`, `mode`, `fence` and, once the span ends, `outcome`. Lost
+/// locks, failed renewals and store outages are also logged as events. Configuration warnings are
+/// logged even without `Traces`.
+///
+/// Spans are recorded on a background thread, so a slow logger shifts their times. See [`Subscriber`].
 ///
 /// ```
 /// use lockkit::{LockExt, Traces, connect};
@@ -26,38 +31,35 @@ use tracing::{Span, debug, error, info_span, warn};
 /// ```
 #[derive(Debug, Default)]
 pub struct Traces {
-    /// Of what waits or is held.
-    open: Mutex<HashMap<Token, Span>>,
+    /// The open span of each waiting or held claim.
+    spans: Mutex<HashMap<Token, Span>>,
 }
 
 impl Traces {
-    /// Spans for whatever subscriber is there.
+    /// Creates the subscriber.
     pub fn new() -> Self {
         Self::default()
     }
 
     fn begin(&self, claim: &Subject, span: Span) {
-        let before = self.open().insert(claim.token, span);
-        // A subscriber that hears of its end may take its time.
-        drop(before);
+        let replaced = self.spans.lock().insert(claim.token, span);
+        // Drop after unlocking: closing a span calls the `tracing` subscriber, which may be slow.
+        drop(replaced);
     }
 
-    /// Ends the span of `token`, and gives it back for what else is to be said about it.
+    /// Removes the span of `token` and records its outcome. The caller can attach a final event
+    /// before dropping the span.
     fn end(&self, token: Token, outcome: &str) -> Span {
-        let span = self.open().remove(&token).unwrap_or_else(Span::none);
+        let span = self.spans.lock().remove(&token).unwrap_or_else(Span::none);
         span.record("outcome", outcome);
         span
     }
 
     fn span(&self, claim: &Subject) -> Span {
-        self.open().get(&claim.token).cloned().unwrap_or_else(Span::none)
+        self.spans.lock().get(&claim.token).cloned().unwrap_or_else(Span::none)
     }
 
-    fn open(&self) -> std::sync::MutexGuard<'_, HashMap<Token, Span>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn tell(&self, backend: &str, claim: &Subject, kind: &EventKind) {
+    fn on_claim_event(&self, backend: &str, claim: &Subject, kind: &EventKind) {
         let (key, token) = (claim.key.as_str(), claim.token);
         match kind {
             EventKind::Waiting => {
@@ -85,20 +87,20 @@ impl Traces {
             EventKind::AcquireCancelled { .. } => drop(self.end(token, "cancelled")),
             EventKind::RenewalFailed { error } => {
                 let span = self.span(claim);
-                warn!(parent: &span, backend, key, %error, "a renewal failed, and is tried again");
+                warn!(parent: &span, backend, key, %error, "lock renewal failed; retrying");
             }
             EventKind::Released { .. } => drop(self.end(token, "released")),
             EventKind::ReleaseFailed { error } => {
                 let span = self.span(claim);
-                warn!(parent: &span, backend, key, %error, "a release was not answered, and is tried again");
+                warn!(parent: &span, backend, key, %error, "lock release failed; retrying");
             }
             EventKind::ReleaseMismatch { .. } => {
                 let span = self.end(token, "mismatch");
-                warn!(parent: &span, backend, key, "the lock was gone when it was to be released");
+                warn!(parent: &span, backend, key, "the lock was no longer held at release");
             }
             EventKind::ReleaseGivenUp { .. } => {
                 let span = self.end(token, "expired");
-                warn!(parent: &span, backend, key, "a release was given up; the lock ends by its TTL");
+                warn!(parent: &span, backend, key, "stopped retrying the release; the lock will expire");
             }
             EventKind::Lost { reason, .. } => {
                 let span = self.end(token, reason.reason());
@@ -113,15 +115,15 @@ impl Subscriber for Traces {
     fn on_event(&self, event: &Event) {
         let backend = event.backend;
         match (&event.claim, &event.kind) {
-            (Some(claim), kind) => self.tell(backend, claim, kind),
+            (Some(claim), kind) => self.on_claim_event(backend, claim, kind),
             (None, EventKind::Unavailable) => {
-                error!(backend, "the store of the locks does not answer");
+                error!(backend, "the lock store is unavailable");
             }
             (None, EventKind::Available { after }) => {
-                warn!(backend, ?after, "the store of the locks answers again");
+                warn!(backend, ?after, "the lock store is available again");
             }
-            (None, EventKind::Warning { message }) => {
-                warn!(backend, "{message}");
+            (None, EventKind::EventsDropped { count }) => {
+                warn!(backend, count, "lock events were dropped because the logger is too slow");
             }
             _ => {}
         }

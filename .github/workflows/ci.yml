@@ -13,26 +13,51 @@ env:
 
 jobs:
   test:
-    name: All checks and tests
-    runs-on: ubuntu-latest
-    timeout-minutes: 90
+    name: Lints and tests
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
-      # The minimum supported version is the one that everything is tested with.
-      - run: rustup toolchain install 1.95 --profile minimal --component rustfmt,clippy && rustup default 1.95
+      - uses: ./.github/actions/setup
       - run: scripts/test.sh
 
-  # Beside the tests, since the tools alone take a quarter of an hour to build.
-  release:
-    name: A release could go out
-    runs-on: ubuntu-latest
-    timeout-minutes: 90
+  semver:
+    name: API compatibility
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
     steps:
       - uses: actions/checkout@v4
         with:
-          # The public API is compared with the last tag, or with what was there before.
-          fetch-depth: 0
-      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+          fetch-depth: 0 # The released version is built from history.
+      - uses: ./.github/actions/setup
+      - run: scripts/release/semver.sh
+
+  macos:
+    name: Check on macOS
+    runs-on: macos-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+      - run: brew install protobuf
+      - run: cargo check --locked --package lockkit --all-features --lib --bins
+
+  windows:
+    name: Check on Windows
+    runs-on: windows-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+      - run: choco install protoc --yes --no-progress
+      # The CLI is Unix-only.
+      - run: cargo check --locked --package lockkit --all-features --lib
+
+  release-checks:
+    name: Dependencies and packaging
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
       - run: scripts/release-checks.sh
-        env:
-          BASELINE: ${{ github.event.pull_request.base.sha || github.event.before }}

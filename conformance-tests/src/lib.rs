@@ -1,7 +1,8 @@
-//! The shared suite that every lockkit backend must pass, and what measures backends.
+//! The conformance suite that every lockkit backend must pass, with server fixtures, chaos tests
+//! and benchmark helpers.
 //!
-//! A backend is registered by an implementation of [`Subject`], which a test target without a
-//! harness hands to [`main`]; several backends in one target share the machine's time:
+//! To test a backend, implement [`Subject`] and pass it to [`main`] in a test target with `harness
+//! = false`. Several backends in one target run concurrently.
 //!
 //! ```no_run
 //! use std::sync::Arc;
@@ -31,65 +32,62 @@
 //! }
 //! ```
 //!
-//! Every case runs in a process of its own, with its own lock thread and its own key space, so
-//! that what it leaves behind can be counted exactly and a case that hangs can be ended.
+//! Each case runs in its own process and key namespace, so that leaks can be counted exactly and a
+//! hanging case can be killed.
 //!
-//! A backend that needs servers starts them once, before all cases ([`Subject::start`]): see
-//! [`servers`].
+//! A failed case is not retried. The one exception is a correct result that arrives at most a
+//! second after its limit: such a case is repeated once, and the repeat is reported.
 //!
-//! Behind the cases, every backend that several processes reach is in a [storm](histories) for some
-//! seconds. The same program has it last longer, with faults of your choice:
+//! A backend that needs [`servers`] starts them once for all cases, in [`Subject::start`].
+//!
+//! After the cases, every backend that supports several processes gets a short [chaos
+//! test](histories). The `torture` subcommand runs a longer one, with faults of your choice:
 //!
 //! ```sh
 //! cargo test --test suite -- torture lockfile --for 3m --faults killed,connections
 //! ```
 //!
-//! | Variable | What it does |
+//! | Environment variable | Effect |
 //! | --- | --- |
-//! | `LOCKKIT_URL_<NAME>` | another URL for the backend `<NAME>` (upper case, `-` as `_`); `{space}` and `{dir}` stand for a name and a directory that are fresh for each case; without either, it gets what [`Subject::gap`] says. No servers are then started, and nothing is done to any |
-//! | `LOCKKIT_MYSQLD` | the `mysqld` of a MySQL, to be used in MariaDB's place |
-//! | `LOCKKIT_ZOOKEEPER_CLASSPATH` | another ZooKeeper than that of Debian's packages: the class path of its server, as `java -cp` takes it. All other servers are those that `PATH` names |
-//! | `LOCKKIT_UPDATE_RUNS` | writes the backend's column of `RUNS.md` instead of comparing it |
+//! | `LOCKKIT_URL_<NAME>` | Runs the backend `<NAME>` (upper case, `_` for `-`) against an external server. The suite then starts no servers and injects no server faults. `{space}` and `{dir}` are replaced by a unique name and directory for each case; if the URL has neither, [`Subject::gap`] is appended |
+//! | `LOCKKIT_MYSQLD` | The path of a MySQL `mysqld` to use instead of MariaDB |
+//! | `LOCKKIT_ZOOKEEPER_CLASSPATH` | The `java -cp` class path of a ZooKeeper server to use instead of Debian's. Other servers are found through `PATH` |
+//! | `LOCKKIT_UPDATE_RUNS` | Regenerates the backend's column of `RUNS.md` instead of checking it |
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "a library of tests: a panic is how a case fails, and the output is the product"
+    reason = "this is a test library: cases fail by panicking, and the runner prints results"
 )]
 
-mod bed;
-mod case;
+// Each module imports only from those below it.
+//
+//   runner/        entry points, scheduling, leak check, `RUNS.md`
+//   cases/         the conformance cases
+//   measure/       benchmark helpers
+//   tls_checks.rs  TLS checks that backends call from their own tests
+//   fixture/       the backend under test, the context of a case, assertions, child processes
+//   histories/     chaos tests
+//   servers/       real servers and the fault proxy
+//   util/          temporary directories, stall detection, process isolation
 pub mod cases;
-mod check;
-mod child;
-mod column;
+mod fixture;
 pub mod histories;
-mod kept;
-mod leaks;
 pub mod measure;
-mod nested;
-mod polls;
-mod process;
 mod runner;
-mod runs;
-mod scratch;
-mod section;
 pub mod servers;
-mod share;
-mod space;
-mod stall;
-mod subject;
-mod suspend;
-mod torture;
-mod way;
+pub mod tls_checks;
+mod util;
 
 pub use async_trait::async_trait;
-pub use bed::Test;
-pub use case::{Case, Need};
-pub use nested::do_not_nest;
-pub use runner::main;
-pub use runs::table_matches_registry;
-pub use stall::stood_still;
-pub use subject::{Midway, Subject};
+pub use cases::case::{Case, Need};
+pub use fixture::context::Test;
+pub use fixture::nested::do_not_nest;
+pub use fixture::subject::{Midway, Subject};
+pub use runner::plan::Plan;
+pub use runner::runs_table::table_matches_registry;
+pub use runner::{main, main_with_plan};
+pub use util::isolation::passed_in_own_process;
+pub use util::stall::stood_still;

@@ -1,5 +1,5 @@
-# Compares the lock services that a team thinks about, on each pull request. Copy it to
-# `.github/workflows/`, and `compare.sh` to `scripts/`; or call it from another workflow.
+# Benchmarks lock services on each pull request. Copy this file to
+# `.github/workflows/` and `compare.sh` to `scripts/`, or call it from another workflow.
 name: Lock services
 
 on:
@@ -9,22 +9,22 @@ on:
   workflow_call:
     inputs:
       candidates:
-        description: The URLs to compare, with names; the service containers are on localhost
+        description: Space-separated NAME=URL pairs; the service containers are on localhost
         type: string
       features:
-        description: The backends that they need, as features of lockkit
+        description: The lockkit backend features that the URLs require
         type: string
         default: redis,postgres
       script:
-        description: Where `compare.sh` is
+        description: The path of `compare.sh`
         type: string
         default: scripts/compare.sh
       source:
-        description: Where lockkit's source is, as a submodule for example
+        description: The path of lockkit's source, for example a submodule
         type: string
         default: vendor/lockkit
       max_regression:
-        description: By how much a lock may cost more than on the main branch
+        description: The maximum allowed increase in cost over the main branch
         type: string
         default: 50%
 
@@ -53,12 +53,12 @@ jobs:
       - uses: actions/checkout@v4
         with:
           submodules: true
-      - name: Install what the client of etcd is built with
+      - name: Install the build dependencies of the etcd client
         if: contains(inputs.features, 'etcd')
         run: sudo apt-get update && sudo apt-get install --yes protobuf-compiler libprotobuf-dev
       - name: Build lockkit
         run: cargo install --path "$SOURCE" --features "$FEATURES"
-      # What the main branch has measured last.
+      # Restore the latest report from the main branch.
       - uses: actions/cache/restore@v4
         with:
           path: baseline
@@ -66,13 +66,13 @@ jobs:
           restore-keys: lock-baseline-
       - name: Compare
         env:
-          # The main branch sets it, and is not held to it.
+          # The main branch produces the baseline, so only pull requests are checked.
           BASELINE: ${{ github.event_name == 'pull_request' && 'baseline/report.json' || '' }}
           MAX_REGRESSION: ${{ inputs.max_regression || '50%' }}
           CANDIDATES: >-
             ${{ inputs.candidates || 'sqlite=sqlite:locks.db redis=redis://localhost
             postgres=postgres://postgres:locks@localhost/postgres' }}
-        # One word each.
+        # $CANDIDATES is unquoted, so that each URL becomes a separate argument.
         run: '"$COMPARE" $CANDIDATES'
       - uses: actions/upload-artifact@v4
         if: always()

@@ -1,5 +1,5 @@
-# When somebody should look at the locks, and what to do then: `docs/operations.md` says more.
-# The limits are a beginning: set them by what is usual for you.
+# Prometheus alert rules for lockkit. See `docs/operations.md` for troubleshooting.
+# The thresholds are starting points; adjust them to your workload.
 groups:
   - name: lockkit
     rules:
@@ -8,67 +8,67 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: One of a hundred acquires takes longer than a second ({{ $labels.backend }}).
-          action: Contention. Use a key for each thing that is protected, and do less while it is held.
+          summary: The p99 acquire latency exceeds 1 s ({{ $labels.backend }}).
+          action: Reduce contention. Use one key per protected resource and shorten the critical section.
       - alert: LocksAreNotAcquired
         expr: sum by (backend, reason) (rate(lockkit_acquire_failed_total{reason!="cancelled"}[5m])) > 0.1
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: Acquires fail with `{{ $labels.reason }}` ({{ $labels.backend }}).
-          action: With `timeout`, find the hot key (`lockkit inspect KEY` says who has it), or leave out the services that only try. With `unavailable`, look at the store.
+          action: For `timeout`, find the hot key (`lockkit inspect KEY` shows its holder), or exclude services that use `try_acquire` from this rule. For `unavailable`, check the store.
       - alert: LocksAreHeldForLong
         expr: histogram_quantile(0.99, sum by (backend, le) (rate(lockkit_hold_seconds_bucket[15m]))) > 10
         for: 15m
         labels: { severity: info }
         annotations:
-          summary: One of a hundred claims is held for longer than 10 s ({{ $labels.backend }}).
-          action: Slim the protected section. Prepare before it, tell others behind it.
+          summary: The p99 hold time exceeds 10 s ({{ $labels.backend }}).
+          action: Shorten the critical section. Prepare data before acquiring and send notifications after releasing.
       - alert: LocksExpire
         expr: increase(lockkit_expired_total[10m]) > 0
         labels: { severity: critical }
         annotations:
-          summary: A claim ended by its TTL, not by a release ({{ $labels.backend }}).
-          action: DANGER. Its holder may have gone on, unless only its release was never answered. Look for processes that stood still, and check that what is protected compares fences.
+          summary: A claim expired instead of being released ({{ $labels.backend }}).
+          action: Either the release failed or the holder may have kept working without the lock. Look for paused processes, and verify that the protected resource checks fencing tokens.
       - alert: LocksAreLost
         expr: sum by (backend, reason) (increase(lockkit_lost_total{reason!="expired"}[10m])) > 0
         labels: { severity: critical }
         annotations:
-          summary: A claim was lost while it was held, by `{{ $labels.reason }}` ({{ $labels.backend }}).
+          summary: A claim was lost with reason `{{ $labels.reason }}` ({{ $labels.backend }}).
           action: >-
-            With `gone`, somebody deleted or released it by force, the store forgot it, or its database connection
-            died: look for a failover, or an eviction. With `session_ended`, its session or lease died: look at the
-            network, and for processes that stood still. With `max_hold`, the work took longer than it may.
+            For `gone`, the claim was deleted or force-released, the store lost it, or its database connection closed:
+            look for a failover or eviction. For `session_ended`, the session or lease expired: check the network and
+            look for paused processes. For `max_hold`, the work exceeded its configured time limit.
       - alert: LockRenewalsFail
         expr: sum by (backend) (rate(lockkit_renewals_total{outcome="failed"}[5m])) > 0.1 * sum by (backend) (rate(lockkit_renewals_total[5m]))
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: One of ten renewals fails ({{ $labels.backend }}).
-          action: The store is slow or hard to reach. Claims are lost when that lasts for two thirds of their TTL.
+          summary: More than 10% of renewals fail ({{ $labels.backend }}).
+          action: The store is slow or unreachable. A claim is lost if renewals fail for two thirds of its TTL.
       - alert: LocksAreRenewedOften
         expr: sum by (backend) (rate(lockkit_renewals_total{outcome="ok"}[15m])) > 3 * (sum by (backend) (rate(lockkit_hold_seconds_count[15m])) > 0)
         for: 15m
         labels: { severity: info }
         annotations:
-          summary: A claim is renewed more than three times before it ends ({{ $labels.backend }}).
-          action: The work takes longer than its TTL. Slim the section, or give it a longer TTL if it has to be so. Not for services that lead.
+          summary: Claims are renewed more than three times on average ({{ $labels.backend }}).
+          action: The work takes longer than the TTL. Shorten the critical section or increase the TTL. Exclude services that use leader election from this rule.
       - alert: LocksChangedHands
         expr: increase(lockkit_release_mismatch_total[10m]) > 0
         labels: { severity: critical }
         annotations:
-          summary: A release no longer found its claim ({{ $labels.backend }}).
-          action: The lock was somebody else's before the work was done. Treat it as `LocksAreLost`.
+          summary: A claim no longer existed when it was released ({{ $labels.backend }}).
+          action: Another client may have acquired the lock before the work was done. Treat it as `LocksAreLost`.
       - alert: LockStoreIsSilent
         expr: increase(lockkit_unavailable_seconds_total[5m]) > 10
         labels: { severity: critical }
         annotations:
-          summary: The store of the locks did not answer for {{ $value | humanizeDuration }} ({{ $labels.backend }}).
-          action: Look at the store, and at the network before it. `lockkit doctor URL` says what it meets.
+          summary: The lock store was unavailable for {{ $value | humanizeDuration }} ({{ $labels.backend }}).
+          action: Check the store and the network path to it. Run `lockkit doctor URL` for a diagnosis.
       - alert: LockWaitersPileUp
         expr: sum by (backend) (lockkit_waiting) > 100 and sum by (backend) (lockkit_held) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} acquires wait ({{ $labels.backend }})."
-          action: Work comes faster than it is done under the lock. Use more keys, permits, or a partitioned queue.
+          summary: "{{ $value }} acquires are waiting ({{ $labels.backend }})."
+          action: Requests arrive faster than they are processed under the lock. Use more keys, permits, or a partitioned queue.

@@ -1,4 +1,5 @@
-# `promtool test rules alerts_test.yaml`: why metrics of what must not happen begin at zero.
+# Run with `promtool test rules alerts_test.yaml`. Shows why failure counters are initialized to
+# zero: the alert does not fire if a series first appears with the value 1.
 rule_files: [alerts.yaml]
 evaluation_interval: 1m
 tests:
@@ -12,8 +13,8 @@ tests:
         exp_alerts:
           - exp_labels: {backend: redis, severity: critical}
             exp_annotations:
-              summary: A claim ended by its TTL, not by a release (redis).
-              action: DANGER. Its holder may have gone on, unless only its release was never answered. Look for processes that stood still, and check that what is protected compares fences.
+              summary: A claim expired instead of being released (redis).
+              action: Either the release failed or the holder may have kept working without the lock. Look for paused processes, and verify that the protected resource checks fencing tokens.
   - interval: 1m
     input_series:
       - series: 'lockkit_expired_total{backend="redis"}'

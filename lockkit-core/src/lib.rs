@@ -1,78 +1,61 @@
-//! The trait, the engine and the memory backend of lockkit.
+//! The lock trait, shared lock engine and in-memory backend of lockkit.
 //!
-//! Users depend on the facade crate `lockkit`. Backend authors implement [`DistributedLock`] and
-//! [`Contender`]; everything that all backends share (waiting, deadlines, renewal, loss, release,
-//! re-entrancy, events) is in [`Core`].
+//! Applications depend on the facade crate `lockkit` and call the methods of [`LockExt`]. Backends
+//! implement [`DistributedLock`] and [`Contender`].
+//!
+//! # Terms
+//! - The *store* is the system that records locks, such as Redis or a database.
+//! - A *claim* is one caller's use of a lock, from its first attempt to its release.
+//! - The *engine*, accessed through [`Core`], implements waiting, deadlines, renewal, loss
+//!   detection, release, re-entrancy and events for all backends.
+//! - The *background runtime* is a process-wide tokio runtime on a dedicated thread. It runs
+//!   retries, renewals and cleanup independently of the application's runtime.
+//! - The *watchdog* is a second thread, which runs the timers for renewals and deadlines.
 
-mod all;
-mod asker;
-mod bare;
+// Each line imports only from the lines below it:
+//
+//   blocking, tower, memory, testing   adapters, the in-memory backend, fault injection
+//   ext       `LockExt` and its recipes
+//   api       `DistributedLock`, `Core`, futures and guards
+//   driver    runs each claim's state machine: requests, local queue, re-entrancy
+//   events    delivery to subscribers and streams
+//   runtime   background threads and timers
+//   backend   `Contender`, leases, notifications, URLs
+//   machine   the claim life cycle as a pure state machine
+//   types     plain data
+//   util      mutex, backoff, redaction
+
+mod api;
+mod backend;
 #[cfg(feature = "blocking")]
 pub mod blocking;
-mod capability;
-mod clock;
-mod contender;
-mod core;
-pub mod encoding;
-mod engine;
-mod error;
-mod event;
-mod guard;
-mod guards;
-mod holder;
-mod key;
-mod lead;
-pub mod listing;
-mod lock;
-mod loss;
+mod driver;
+mod events;
+mod ext;
+mod machine;
 mod memory;
-mod mode;
-mod observer;
-mod once;
-mod origin;
-mod per_runtime;
-mod prefix;
-mod request;
-mod require;
-mod server;
-mod settings;
-mod shared_lease;
-mod sync;
+mod runtime;
+pub mod support;
 #[cfg(feature = "testing")]
 pub mod testing;
-mod token;
 #[cfg(feature = "tower")]
 pub mod tower;
-pub mod url;
-mod wake;
-mod with;
+mod types;
+mod util;
 
-pub use crate::core::Core;
-pub use all::{AcquireAll, all};
-pub use bare::Bare;
-pub use capability::{Capabilities, Capability, Consistency, Fencing, LeaseKind};
-pub use clock::{BootInstant, Clock};
-pub use contender::{Attempt, Claim, Contender, Lease, Released, Renewal, Stage};
-pub use engine::acquire::{Acquire, TryAcquire};
-pub use engine::thread::{on_lock_thread, until_taken_over};
-pub use error::{Error, Failure, NotAcquired, Result};
-pub use event::{Event, EventKind, Events, Subject, Subscriber};
-pub use guard::{Guard, Interrupted};
-pub use guards::Guards;
-pub use holder::{Holder, Which};
-pub use key::Key;
-pub use listing::{Cursor, Page};
-pub use lock::{DistributedLock, LockExt};
-pub use loss::{LossReason, Lost};
-pub use memory::Memory;
-pub use mode::Mode;
-pub use observer::Observer;
-pub use per_runtime::{PerRuntime, runs_tasks};
-pub use prefix::Prefix;
-pub use request::{Owner, Request, Wait};
-pub use require::Require;
-pub use server::{Member, Reading, Server, Work};
-pub use settings::Settings;
-pub use shared_lease::SharedLease;
-pub use token::Token;
-pub use wake::{Bell, Wake};
+pub use crate::api::{
+    Acquire, Bare, Core, DistributedLock, Guard, Guards, Interrupted, Require, TryAcquire,
+};
+pub use crate::backend::{
+    Attempt, Bell, Claim, Contender, Lease, Renewal, Settings, SharedLease, Wake, url,
+};
+pub use crate::events::{Events, Subscriber};
+pub use crate::ext::{AcquireAll, LockExt, Observer, all};
+pub use crate::memory::Memory;
+pub use crate::runtime::{PerRuntime, on_lock_thread, runs_tasks, until_taken_over};
+pub use crate::types::{
+    BootInstant, Capabilities, Capability, Clock, Consistency, Cursor, Error, Event, EventKind,
+    Failover, Failure, Fencing, Holder, Key, LeaseKind, LossReason, Lost, Member, Mode,
+    NotAcquired, Owner, Page, Prefix, Reading, Released, Request, Result, Server, Stage, Subject,
+    Token, Wait, Which, Work, encoding, listing,
+};

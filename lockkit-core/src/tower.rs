@@ -1,6 +1,7 @@
-//! A tower layer that handles a request while holding a key that the request names.
+//! A tower layer that holds a lock, chosen per request, while the inner service handles the
+//! request.
 //!
-//! A client that sends one order twice, to two instances at the same moment, is the example:
+//! This example prevents two instances from processing the same order concurrently:
 //!
 //! ```
 //! use std::sync::Arc;
@@ -10,7 +11,7 @@
 //! # enum Reply { Busy, Later }
 //! fn one_at_a_time(lock: Arc<dyn DistributedLock>) -> LockLayer<Submit, Reply> {
 //!     let key = |submit: &Submit| {
-//!         let order = submit.order.as_ref()?; // without a key: handled without a lock
+//!         let order = submit.order.as_ref()?; // `None` skips locking
 //!         Some(Request::new(format!("order:lock:{order}")))
 //!     };
 //!     let refuse = |error: Error| match error {
@@ -21,13 +22,13 @@
 //! }
 //! ```
 //!
-//! The key is held until the inner service has answered, or until the request is dropped: so do servers
-//! when their client hangs up. Work that must not stop half-way is to run in a task of its own, lock and
-//! all: put a layer around this one that spawns it (`examples/double-submit` has one).
+//! The lock is held until the inner service responds or the response future is dropped, which
+//! servers do when a client disconnects. If the work must not be cancelled, wrap this layer in one
+//! that spawns a task, as `examples/double-submit` does.
 //!
-//! What the service goes on doing behind its answer (a body that is streamed, a task that it spawned) is
-//! not under the lock any more. A request that waits for its key has its place in the inner service
-//! already: put limits on concurrency in front of this layer, not behind it.
+//! The lock does not cover work that continues after the response, such as a streamed body or a
+//! spawned task. A request that waits for its lock has already reserved capacity in the inner
+//! service, so apply concurrency limits outside this layer.
 
 use std::fmt;
 use std::pin::Pin;
@@ -37,18 +38,17 @@ use std::task::{Context, Poll};
 use tower_layer::Layer;
 use tower_service::Service;
 
-use crate::error::Error;
-use crate::guard::Guard;
-use crate::lock::{DistributedLock, LockExt};
-use crate::request::Request;
-use crate::with::with;
+use crate::api::{DistributedLock, Guard};
+use crate::ext::LockExt;
+use crate::ext::with::with;
+use crate::types::{Error, Request};
 
 type Key<Q> = dyn Fn(&Q) -> Option<Request> + Send + Sync;
 type Refuse<R> = dyn Fn(Error) -> R + Send + Sync;
 type Attach<Q> = dyn Fn(&mut Q, &Arc<Guard>) + Send + Sync;
 
-/// Has each request `Q` handled under a lock; what is refused is answered with an `R`. Clones are the
-/// same.
+/// A layer that handles each request `Q` under a lock, and converts lock errors to a response `R`.
+/// Clones share the same client.
 pub struct LockLayer<Q, R> {
     lock: Arc<dyn DistributedLock>,
     key: Arc<Key<Q>>,
@@ -57,8 +57,10 @@ pub struct LockLayer<Q, R> {
 }
 
 impl<Q, R> LockLayer<Q, R> {
-    /// `key` says what is locked for a request, and how long to wait; `None` handles it without a lock.
-    /// `refuse` makes the answer when the key is not acquired, or is lost while the request is handled.
+    /// Creates a layer.
+    ///
+    /// `key` returns the lock to acquire for a request, or `None` to skip locking. `refuse` builds
+    /// the response if the lock is not acquired, or is lost while the request is being handled.
     pub fn new(
         lock: Arc<dyn DistributedLock>,
         key: impl Fn(&Q) -> Option<Request> + Send + Sync + 'static,
@@ -67,8 +69,8 @@ impl<Q, R> LockLayer<Q, R> {
         Self { lock, key: Arc::new(key), refuse: Arc::new(refuse), attach: Arc::new(|_, _| {}) }
     }
 
-    /// Puts the guard into the request before it is handled, so that the handler finds the fence: in its
-    /// extensions, say.
+    /// Sets a callback that stores the guard in the request, for example in its extensions, so that
+    /// the handler can read the fencing token.
     #[must_use]
     pub fn attach(mut self, attach: impl Fn(&mut Q, &Arc<Guard>) + Send + Sync + 'static) -> Self {
         self.attach = Arc::new(attach);
@@ -97,7 +99,7 @@ impl<S, Q, R> Layer<S> for LockLayer<Q, R> {
     }
 }
 
-/// The service that [`LockLayer`] makes.
+/// The service created by [`LockLayer`].
 #[derive(Debug)]
 pub struct Locked<S, Q, R> {
     inner: S,
@@ -127,11 +129,11 @@ where
     }
 
     fn call(&mut self, mut request: Q) -> Self::Future {
-        let Some(wanted) = (self.layer.key)(&request) else {
+        let Some(lock_request) = (self.layer.key)(&request) else {
             return Box::pin(self.inner.call(request));
         };
-        let acquire = self.layer.lock.acquire(wanted);
-        // It is this one that said it was ready, not its clone.
+        let acquire = self.layer.lock.acquire(lock_request);
+        // Call the instance that `poll_ready` reported ready. Its clone may not be.
         let next = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, next);
         let (refuse, attach) = (Arc::clone(&self.layer.refuse), Arc::clone(&self.layer.attach));
@@ -145,7 +147,7 @@ where
                 inner.call(request)
             });
             match handled.await {
-                Ok(answer) => answer,
+                Ok(response) => response,
                 Err(interrupted) => Ok(refuse(Error::Lost(interrupted.lost))),
             }
         })

@@ -1,6 +1,6 @@
 //! The etcd backend of lockkit.
 //!
-//! [`EtcdLock`] is one server or a cluster, named by a URL:
+//! [`EtcdLock`] connects to one server or a cluster:
 //!
 //! ```no_run
 //! # async fn example() -> lockkit_core::Result<()> {
@@ -9,44 +9,36 @@
 //!
 //! let lock = EtcdLock::from_url(&ConnectUrl::parse("etcd://h1,h2,h3?ttl=10s")?)?;
 //! let guard = lock.acquire("order:lock:1001").await?;
-//! // ... work, telling whatever is protected the number `guard.fence()` ...
+//! // Do the work, and pass the fencing token `guard.fence()` to the protected resource.
 //! guard.release().await
 //! # }
 //! ```
 //!
 //! Building this crate needs `protoc` with its bundled `.proto` files.
-//!
-//! | folder or file | what it is |
-//! | --- | --- |
-//! | `target`, `options`, `keys`, `seats`, `value` | what a URL says, and what is stored |
-//! | `opener`, `node`, `fleet` | from one connection to many servers |
-//! | `lease`, `leases`, `keeper` | the leases that claims share |
-//! | `ask`, `contender`, `client`, `inspect` | a claim, and who holds a key |
-//! | `list` | which keys are held, and what the servers say of themselves |
-//! | `signal` | wake-ups |
 
-mod ask;
-mod bare;
-mod capabilities;
+// Each module imports only from those below it.
+//
+// lock         the public type and its capabilities
+// admin/       ping, inspect, list, force release, server information, benchmark baseline
+// contender/   acquire, renew and release one claim
+// shared       the state that all claims of a client share
+// notify/      release notifications, through watches
+// session/     leases, keep-alives and reusable key suffixes
+// client/      connections and failover
+// format/      stored keys and values (frozen)
+// config       URL and options
+// error        classification of driver errors
+
+mod admin;
 mod client;
-mod connection;
+mod config;
 mod contender;
-mod errors;
-mod fleet;
-mod inspect;
-mod keeper;
-mod keys;
-mod lease;
-mod leases;
-mod list;
+mod error;
+mod format;
 mod lock;
-mod node;
-mod opener;
-mod options;
-mod seats;
-mod signal;
-mod target;
-mod value;
+mod notify;
+mod session;
+mod shared;
 
+pub use config::EtcdOptions;
 pub use lock::EtcdLock;
-pub use options::EtcdOptions;

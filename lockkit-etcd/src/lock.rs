@@ -1,70 +1,68 @@
-//! The backend as users have it.
+//! The public type of the backend, and its capabilities.
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::url::{ConnectUrl, TlsFiles};
+use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
-    Bare, Claim, Contender, Core, Cursor, DistributedLock, Holder, Key, Member, Page, Prefix,
-    Result, Server, Settings, Which,
+    Bare, Capabilities, Claim, Consistency, Contender, Core, Cursor, DistributedLock, Failover,
+    Fencing, Holder, Key, LeaseKind, Member, Page, Prefix, Result, Server, Settings, Which,
 };
 
-use crate::bare;
-use crate::capabilities::capabilities;
-use crate::client::Client;
+use crate::admin::baseline;
+use crate::client::{Connector, Endpoint, Endpoints};
+use crate::config::{self, Config, EtcdOptions};
 use crate::contender::EtcdContender;
-use crate::fleet::Fleet;
-use crate::node::Node;
-use crate::opener::Opener;
-use crate::options::EtcdOptions;
-use crate::target::{self, Target};
+use crate::shared::Shared;
 
-/// Locks in etcd, one server or a cluster.
+/// Distributed locks on an etcd server or cluster. Clones share connections and leases.
 ///
-/// Clones are the same client.
-///
-/// - CP: what most of the members have written stands. The fence is the create revision of the
-///   claim's key, which grows for ever.
-/// - Claims wait in one queue, first come, first served, whatever client they belong to.
-/// - All claims of a client with the same TTL share one lease; closing or dropping the client
-///   revokes it behind the last of them. etcd counts in whole seconds: TTLs are rounded up, and the
-///   server may grant more (one and a half of its election timeout at least).
-/// - Keys may be deleted by hand: the holder is told within TTL/3.
+/// - Every grant is committed by a majority. The fencing token is the create revision of the
+///   claim's key, which strictly increases.
+/// - Waiters are served in FIFO order across all clients.
+/// - A client's claims with the same TTL share one lease. After the client is closed or dropped,
+///   the lease is revoked when its last claim is released.
+/// - TTLs are rounded up to whole seconds, and etcd grants at least 1.5 times its election timeout.
+/// - If a holder's key is deleted externally, the holder is notified within TTL/3.
 #[derive(Clone)]
 pub struct EtcdLock {
-    client: Arc<Client>,
+    shared: Arc<Shared>,
 }
 
 impl EtcdLock {
-    /// Locks at the servers that `url` names: `etcd://[user:password@]h1,h2,h3`, or with TLS
-    /// `etcds://…`. Parameters: [`Settings::PARAMETERS`], what [`EtcdOptions`] says, `username`,
-    /// `password`, `connect_timeout`, `tls_ca`, `tls_cert`, `tls_key`. Sends nothing.
+    /// Creates a client for `etcd://[user:password@]h1,h2,h3`, or `etcds://…` for TLS. It connects
+    /// on first use.
+    ///
+    /// The URL accepts [`Settings::PARAMETERS`], the fields of [`EtcdOptions`], `username`,
+    /// `password`, `connect_timeout`, `tls_ca`, `tls_cert` and `tls_key`.
     ///
     /// # Errors
-    /// [`Error::Configuration`](lockkit_core::Error::Configuration) for a URL that names no
-    /// servers, for wrong parameters, and for TLS files that cannot be read.
+    /// [`Error::Configuration`](lockkit_core::Error::Configuration) if the URL has no host or an
+    /// invalid parameter, or if a TLS file cannot be read.
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
-        let Target { servers, access, settings, options } = target::read(url)?;
-        access.tls.as_ref().map(TlsFiles::load).transpose()?;
+        let Config { servers, connect, settings, options } = config::parse(url)?;
         let prefix = Prefix::new(&options.prefix)?;
         let core = Core::new(capabilities(), settings);
-        let opener = Arc::new(Opener::new(access, core.op_timeout()));
-        let nodes = servers.into_iter().map(|server| Node::new(server, Arc::clone(&opener)));
-        Ok(Self::new(core, Fleet::new(nodes.collect()), prefix))
+        let connector = Arc::new(Connector::new(connect, core.op_timeout())?);
+        let endpoints =
+            servers.into_iter().map(|server| Endpoint::new(server, Arc::clone(&connector)));
+        Ok(Self::new(core, Endpoints::new(endpoints.collect()), prefix))
     }
 
-    /// Locks through a client that the application has, and on its connection. Sends nothing.
+    /// Uses the connection of an existing etcd client. Sends no request.
     ///
-    /// That connection lives on the runtime that the client was made on: while that runtime is
-    /// blocked nothing is renewed, and when it has ended everything is lost. A client of several
-    /// endpoints sends a share of all requests to those that are down. [`from_url`](Self::from_url)
-    /// has neither weakness. Make the client with `with_require_leader(true)`, with
-    /// `with_auto_token_refresh(true)` if it has a user, and with a connect timeout.
+    /// The connection runs on the runtime that created `client`: renewals stop while that runtime
+    /// is blocked, and all locks are lost if it shuts down. A client with several endpoints also
+    /// keeps sending requests to those that are down. [`from_url`](Self::from_url) avoids both
+    /// problems.
+    ///
+    /// Configure `client` with a connect timeout, `with_require_leader(true)` and, if it
+    /// authenticates, `with_auto_token_refresh(true)`.
     ///
     /// # Errors
-    /// [`Error::Configuration`](lockkit_core::Error::Configuration) for a prefix that cannot be
-    /// one.
+    /// [`Error::Configuration`](lockkit_core::Error::Configuration) if the prefix is invalid.
     pub fn from_client(
         client: etcd_client::Client,
         settings: Settings,
@@ -72,16 +70,16 @@ impl EtcdLock {
     ) -> Result<Self> {
         let prefix = Prefix::new(&options.prefix)?;
         let core = Core::new(capabilities(), settings);
-        Ok(Self::new(core, Fleet::new(vec![Node::given(client)]), prefix))
+        Ok(Self::new(core, Endpoints::new(vec![Endpoint::external(client)]), prefix))
     }
 
-    fn new(core: Core, fleet: Fleet, prefix: Prefix) -> Self {
-        Self { client: Arc::new(Client::new(core, fleet, prefix)) }
+    fn new(core: Core, endpoints: Endpoints, prefix: Prefix) -> Self {
+        Self { shared: Arc::new(Shared::new(core, endpoints, prefix)) }
     }
 }
 
 impl fmt::Debug for EtcdLock {
-    /// Without addresses, users and passwords.
+    /// Omits addresses and credentials.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("EtcdLock").finish_non_exhaustive()
     }
@@ -90,55 +88,77 @@ impl fmt::Debug for EtcdLock {
 #[async_trait]
 impl DistributedLock for EtcdLock {
     fn core(&self) -> &Core {
-        &self.client.core
+        &self.shared.core
     }
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
-        Box::new(EtcdContender::new(Arc::clone(&self.client), claim))
+        Box::new(EtcdContender::new(Arc::clone(&self.shared), claim))
     }
 
     async fn ping(&self) -> Result<()> {
-        let client = Arc::clone(&self.client);
-        self.core().run(async move { client.ping().await }).await
+        let shared = Arc::clone(&self.shared);
+        self.core().run(async move { shared.ping().await }).await
     }
 
     async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        let (client, key) = (Arc::clone(&self.client), key.clone());
-        self.core().run(async move { client.inspect(&key).await }).await
+        let (shared, key) = (Arc::clone(&self.shared), key.clone());
+        self.core().run(async move { shared.inspect(&key).await }).await
     }
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
-        let client = Arc::clone(&self.client);
+        let shared = Arc::clone(&self.shared);
         let (prefix, from) = (prefix.to_owned(), from.cloned());
-        self.core().run(async move { client.list(&prefix, from.as_ref()).await }).await
+        self.core().run(async move { shared.list(&prefix, from.as_ref()).await }).await
     }
 
     async fn servers(&self) -> Result<Vec<Server>> {
-        let client = Arc::clone(&self.client);
-        self.core().run(async move { client.servers().await }).await
+        let shared = Arc::clone(&self.shared);
+        self.core().run(async move { shared.servers().await }).await
     }
 
     async fn members(&self) -> Result<Vec<Member>> {
-        let client = Arc::clone(&self.client);
-        self.core().run(async move { client.members().await }).await
+        let shared = Arc::clone(&self.shared);
+        self.core().run(async move { shared.members().await }).await
     }
 
     fn bare(&self, key: Key) -> Bare {
-        bare::cycle(&self.client, &key)
+        baseline::cycle(&self.shared, &key)
     }
 
     async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
-        let (client, key) = (Arc::clone(&self.client), key.clone());
-        self.core().run(async move { client.force(&key, which).await }).await
+        let (shared, key) = (Arc::clone(&self.shared), key.clone());
+        self.core().run(async move { shared.force_release(&key, which).await }).await
     }
 
     async fn disconnect(&self) {
-        let client = Arc::clone(&self.client);
+        let shared = Arc::clone(&self.shared);
         let close = async move {
-            client.close().await;
+            shared.leases.close(shared.core.op_timeout()).await;
+            shared.endpoints.close();
             Ok(())
         };
-        // An error would be that of a process that was forked: the leases are its parent's.
+        // This fails in a forked child, whose leases belong to the parent.
         let _ = self.core().run(close).await;
     }
 }
+
+fn capabilities() -> Capabilities {
+    let mut capabilities =
+        Capabilities::new("etcd", Consistency::Cp(GUARANTEE), LeaseKind::Expires);
+    capabilities.smallest_ttl = Duration::from_secs(1);
+    capabilities.fencing = Fencing::Strict;
+    capabilities.failover = Failover::Safe;
+    capabilities.fair = true;
+    capabilities.shared = true;
+    capabilities.permits = true;
+    capabilities.inspection = true;
+    capabilities.forced_release = true;
+    capabilities.push = true;
+    capabilities.least_version = Some("3.4");
+    capabilities
+}
+
+const GUARANTEE: &str = "never two holders if a majority of the members keep their data and no \
+    leader that stalled for a TTL revokes live leases (seen before etcd 3.4.31 and 3.5.13); if a \
+    key is deleted that way or manually, its holder is notified within TTL/3; restoring a snapshot \
+    resets fencing tokens unless the revision is bumped";

@@ -1,9 +1,11 @@
-//! What a lockkit backend costs, measured in short rounds.
+//! Benchmark workloads and statistics for lockkit backends.
 //!
-//! Machines are noisy: a rate says little, and one pair of rates proves nothing. So whatever is
-//! compared takes turns, round after round, and what counts is the median over the rounds.
+//! Throughput varies with machine load, so a single measurement is unreliable. To compare backends,
+//! run a [`Workload`] on each in short, alternating [`Round`]s and compare the [`Median`]s. A
+//! *cycle* is one acquire followed by its release.
 //!
-//! A lock that is fast and wrong is worth nothing: whoever gets a key here tells a [`Witness`].
+//! Workloads also check safety: a [`Witness`] counts overlapping holders and fencing tokens that
+//! fail to increase.
 
 mod median;
 mod round;

@@ -1,4 +1,4 @@
-//! What was done in one round.
+//! The measurements of one benchmark round.
 
 use std::time::{Duration, Instant};
 
@@ -7,20 +7,21 @@ use lockkit_core::{Error, Result};
 
 use crate::witness::Faults;
 
-/// Longer than anything here can take.
-const LONGEST: Duration = Duration::from_secs(120);
+/// Upper bound of the histograms, well above the acquire timeout.
+const MAX_LATENCY: Duration = Duration::from_secs(120);
 
-/// How long things took, in nanoseconds, with three digits.
+/// Creates a latency histogram in nanoseconds, with three significant digits.
 fn histogram() -> Result<Histogram<u64>> {
-    Histogram::new_with_max(nanos(LONGEST), 3)
-        .map_err(|error| Error::configuration("no histogram").with_source(error))
+    Histogram::new_with_max(nanos(MAX_LATENCY), 3)
+        .map_err(|error| Error::configuration("failed to create a histogram").with_source(error))
 }
 
 fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// What one task did in one round.
+/// The latency histograms of one task in one round.
+#[doc(alias = "TaskLatencies")]
 #[derive(Debug, Clone)]
 pub struct Tally {
     acquires: Histogram<u64>,
@@ -29,16 +30,16 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Nothing yet.
+    /// Creates empty histograms.
     ///
     /// # Errors
-    /// None that is known.
+    /// Fails only if the built-in histogram bounds are invalid, which would be a bug.
     pub fn new() -> Result<Self> {
         Ok(Self { acquires: histogram()?, releases: histogram()?, cycles: histogram()? })
     }
 
-    /// Adds a cycle that ends now: wanted at `start`, held from `held` on, given back from
-    /// `release` on.
+    /// Records a cycle that has just ended. The acquire began at `start` and returned at `held`;
+    /// the release began at `release`.
     pub fn record(&mut self, start: Instant, held: Instant, release: Instant) {
         let end = Instant::now();
         self.acquires.saturating_record(nanos(held - start));
@@ -47,7 +48,7 @@ impl Tally {
     }
 }
 
-/// What all tasks did in one round.
+/// The combined measurements of all tasks in one round.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Round {
@@ -55,21 +56,21 @@ pub struct Round {
     pub acquires: Histogram<u64>,
     /// How long each release took, in nanoseconds.
     pub releases: Histogram<u64>,
-    /// How long each cycle took, in nanoseconds: from the wish to the end of the release.
+    /// How long each cycle (acquire, hold and release) took, in nanoseconds.
     pub cycles: Histogram<u64>,
-    /// How many cycles each task did.
+    /// The number of cycles that each task completed.
     pub shares: Vec<u64>,
-    /// How long all of it took.
+    /// The duration of the round.
     pub took: Duration,
-    /// What the lock should not have let happen.
+    /// The safety violations observed.
     pub faults: Faults,
 }
 
 impl Round {
-    /// Puts together what the tasks did in the time that it `took`.
+    /// Merges the per-task measurements of a round whose duration was `took`.
     ///
     /// # Errors
-    /// None that is known.
+    /// Fails only if the built-in histogram bounds are invalid, which would be a bug.
     pub fn new(tallies: &[Tally], took: Duration, faults: Faults) -> Result<Self> {
         let (mut acquires, mut releases, mut cycles) = (histogram()?, histogram()?, histogram()?);
         for tally in tallies {
@@ -81,18 +82,18 @@ impl Round {
         Ok(Self { acquires, releases, cycles, shares, took, faults })
     }
 
-    /// Cycles per second, of all tasks together.
+    /// Returns the total throughput, in cycles per second.
     pub fn rate(&self) -> f64 {
         self.cycles.len() as f64 / self.took.as_secs_f64()
     }
 
-    /// The median cycle, in nanoseconds.
+    /// Returns the median cycle latency, in nanoseconds.
     pub fn cycle(&self) -> f64 {
         self.cycles.value_at_quantile(0.5) as f64
     }
 }
 
-/// Adds another round of the same work.
+/// Merges another round of the same workload.
 impl std::ops::AddAssign<&Self> for Round {
     fn add_assign(&mut self, other: &Self) {
         self.acquires += &other.acquires;

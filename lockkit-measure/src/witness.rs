@@ -1,30 +1,35 @@
-//! Sees what a lock must never let happen.
+//! Checks mutual exclusion and fencing token order.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Stands beside one key, and is told by each holder when it comes and goes.
+/// A mutual-exclusion checker for one key.
+///
+/// Each holder calls [`enter`](Self::enter) after acquiring and [`leave`](Self::leave) before
+/// releasing.
+#[doc(alias = "ExclusionChecker")]
 #[derive(Debug, Default)]
 pub struct Witness {
-    inside: AtomicBool,
+    held: AtomicBool,
     fence: AtomicU64,
     overlaps: AtomicU64,
     disorders: AtomicU64,
 }
 
-/// What a [`Witness`] has seen.
+/// The safety violations counted by a [`Witness`].
+#[doc(alias = "Violations")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Faults {
-    /// How often there were two holders at once.
+    /// The number of grants made while another holder had the key.
     pub overlaps: u64,
-    /// How often a fence was not greater than the one before.
+    /// The number of fencing tokens that were not greater than all earlier ones.
     pub disorders: u64,
 }
 
 impl Witness {
-    /// A holder begins; `fence` as it was given, if the backend has fences.
+    /// Records a grant, with its fencing token if the backend provides one.
     pub fn enter(&self, fence: Option<u64>) {
-        if self.inside.swap(true, Ordering::AcqRel) {
+        if self.held.swap(true, Ordering::AcqRel) {
             self.overlaps.fetch_add(1, Ordering::Relaxed);
         }
         if let Some(fence) = fence
@@ -34,12 +39,12 @@ impl Witness {
         }
     }
 
-    /// A holder is about to release.
+    /// Records that the holder is about to release.
     pub fn leave(&self) {
-        self.inside.store(false, Ordering::Release);
+        self.held.store(false, Ordering::Release);
     }
 
-    /// What it has seen since it was asked last.
+    /// Returns the violation counts and resets them.
     pub fn faults(&self) -> Faults {
         Faults {
             overlaps: self.overlaps.swap(0, Ordering::Relaxed),
@@ -48,13 +53,16 @@ impl Witness {
     }
 }
 
-/// One witness for each key of a workload. Kept over all rounds on one lock service, they see
-/// fences that go back in between, too.
+/// The mutual-exclusion checkers of a workload, one per key.
+///
+/// Reuse them for all rounds on one store to detect fencing tokens that decrease between rounds.
+#[doc(alias = "ExclusionCheckers")]
 #[derive(Debug, Default)]
 pub struct Witnesses(Vec<Arc<Witness>>);
 
 impl Witnesses {
-    /// The one beside the key with this number.
+    /// Returns the checker for the key with index `key`, creating it if necessary.
+    #[doc(alias = "for_key")]
     pub fn beside(&mut self, key: usize) -> Arc<Witness> {
         if self.0.len() <= key {
             self.0.resize_with(key + 1, Arc::default);
@@ -62,7 +70,7 @@ impl Witnesses {
         Arc::clone(&self.0[key])
     }
 
-    /// What all of them have seen since they were asked last.
+    /// Returns the violation counts summed over all keys, and resets them.
     pub fn faults(&self) -> Faults {
         let mut all = Faults::default();
         self.0.iter().for_each(|witness| all += witness.faults());
@@ -82,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_holders_and_old_fences_are_seen() {
+    fn detects_overlaps_and_stale_fencing_tokens() {
         let witness = Witness::default();
         for fence in [Some(3), Some(4), None] {
             witness.enter(fence);

@@ -1,4 +1,4 @@
-//! Acquire and release, again and again.
+//! Runs acquire-release loops on concurrent tasks.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,34 +9,34 @@ use tokio::task::JoinSet;
 use crate::round::{Round, Tally};
 use crate::witness::{Faults, Witness, Witnesses};
 
-/// Acquire and release, by so many tasks.
+/// A number of tasks that each acquire and release in a loop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Workload {
-    /// Each task on a key of its own.
+    /// Each task locks a different key.
     Uncontended {
-        /// How many.
+        /// The number of tasks.
         tasks: usize,
     },
-    /// All tasks on one key.
+    /// All tasks compete for one key.
     Contended {
-        /// How many.
+        /// The number of tasks.
         tasks: usize,
     },
 }
 
-/// Nobody waits for so long, unless the lock hangs or its store has gone.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Reached only if the lock hangs or the store is unavailable.
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Workload {
-    /// How many tasks work at the same time.
+    /// Returns the number of concurrent tasks.
     pub fn tasks(self) -> usize {
         match self {
             Self::Uncontended { tasks } | Self::Contended { tasks } => tasks,
         }
     }
 
-    /// What a holder does with the key: nothing, but if others wait for it, they may run, so that
-    /// a second one that got in is seen.
+    /// Runs the critical section. It is empty, except that a contended workload yields so that an
+    /// overlapping holder can run and be detected.
     ///
     /// # Cancel safety
     /// Cancel-safe.
@@ -46,7 +46,7 @@ impl Workload {
         }
     }
 
-    /// The key that this task works on.
+    /// Returns the key that the task with index `task` locks.
     pub fn key(self, task: usize) -> String {
         match self {
             Self::Uncontended { .. } => format!("measure:own:{task}"),
@@ -54,14 +54,16 @@ impl Workload {
         }
     }
 
-    /// Runs it for about `time` on these clients of one lock service (at least one), which the
-    /// tasks take in turn. `witnesses` are those of the rounds before on the same keys.
+    /// Runs one round for about `time`, assigning `clients` to the tasks round-robin.
+    ///
+    /// `clients` must be non-empty and share one store. Pass the same `witnesses` to every round on
+    /// the same keys.
     ///
     /// # Errors
-    /// What an acquire or a release meets.
+    /// The first acquire or release error.
     ///
     /// # Cancel safety
-    /// Cancel-safe: the tasks end with it.
+    /// Cancel-safe: dropping the future aborts the tasks.
     pub async fn on_lock(
         self,
         clients: &[Arc<dyn DistributedLock>],
@@ -69,27 +71,27 @@ impl Workload {
         witnesses: &mut Witnesses,
     ) -> Result<Round> {
         let one_key = matches!(self, Self::Contended { .. });
-        let beside = |task| witnesses.beside(if one_key { 0 } else { task });
-        let all: Vec<_> = (0..self.tasks()).map(beside).collect();
+        let witness_for = |task| witnesses.beside(if one_key { 0 } else { task });
+        let all: Vec<_> = (0..self.tasks()).map(witness_for).collect();
         let mut round = self
-            .run(time, |task, until| {
+            .run(time, |task, deadline| {
                 let lock = Arc::clone(&clients[task % clients.len()]);
-                let request = Request::new(self.key(task)).timeout(PATIENCE);
+                let request = Request::new(self.key(task)).timeout(ACQUIRE_TIMEOUT);
                 let witness = Arc::clone(&all[task]);
-                self.cycles(lock, request, witness, until)
+                self.run_cycles(lock, request, witness, deadline)
             })
             .await?;
         round.faults += witnesses.faults();
         Ok(round)
     }
 
-    /// Runs any `work` with so many tasks; each is told its number and when to end.
+    /// Runs one round with a custom task body. `work` receives the task's index and deadline.
     ///
     /// # Errors
-    /// The first that a task returns.
+    /// The first error that a task returns, or [`Error::Unavailable`] if a task panics.
     ///
     /// # Cancel safety
-    /// Cancel-safe: the tasks end with it.
+    /// Cancel-safe: dropping the future aborts the tasks.
     pub async fn run<F>(self, time: Duration, work: impl Fn(usize, Instant) -> F) -> Result<Round>
     where
         F: Future<Output = Result<Tally>> + Send + 'static,
@@ -102,22 +104,24 @@ impl Workload {
         }
         let mut tallies = vec![Tally::new()?; self.tasks()];
         while let Some(ended) = tasks.join_next().await {
-            let gone = |error| Error::unavailable("a task is gone").with_source(error);
-            let (task, tally) = ended.map_err(gone)?;
+            let join_error = |error| {
+                Error::unavailable("a benchmark task panicked or was cancelled").with_source(error)
+            };
+            let (task, tally) = ended.map_err(join_error)?;
             tallies[task] = tally?;
         }
         Round::new(&tallies, start.elapsed(), Faults::default())
     }
 
-    async fn cycles(
+    async fn run_cycles(
         self,
         lock: Arc<dyn DistributedLock>,
         request: Request,
         witness: Arc<Witness>,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Tally> {
         let mut tally = Tally::new()?;
-        while Instant::now() < until {
+        while Instant::now() < deadline {
             let start = Instant::now();
             let guard = lock.acquire(request.clone()).await?;
             let held = Instant::now();
@@ -138,7 +142,7 @@ mod tests {
     use lockkit_core::Memory;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_sound_lock_has_no_faults_and_everybody_gets_a_turn() {
+    async fn correct_lock_has_no_violations_and_starves_no_task() {
         let store: Arc<dyn DistributedLock> = Arc::new(Memory::new());
         let workloads = [Workload::Uncontended { tasks: 3 }, Workload::Contended { tasks: 3 }];
         for workload in workloads {
@@ -151,9 +155,9 @@ mod tests {
         }
     }
 
-    /// Two stores that know nothing of each other are the worst lock that there is.
+    /// Two independent stores simulate a lock that provides no mutual exclusion.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_lock_that_locks_nothing_is_found_out() {
+    async fn detects_missing_mutual_exclusion() {
         let stores: [Arc<dyn DistributedLock>; 2] =
             [Arc::new(Memory::new()), Arc::new(Memory::new())];
         let workload = Workload::Contended { tasks: 4 };
@@ -162,9 +166,9 @@ mod tests {
         assert!(round.faults.overlaps > 0 && round.faults.disorders > 0, "{:?}", round.faults);
     }
 
-    /// A store that begins again between two rounds, as one that has forgotten everything.
+    /// A new store for each round simulates a restart that loses the fencing counter.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_fence_that_goes_back_between_rounds_is_found_out() {
+    async fn detects_fencing_token_reset_between_rounds() {
         let (workload, mut witnesses) = (Workload::Contended { tasks: 1 }, Witnesses::default());
         for expected in [false, true] {
             let store: Arc<dyn DistributedLock> = Arc::new(Memory::new());

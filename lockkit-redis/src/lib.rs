@@ -1,7 +1,7 @@
 //! Redis backends of lockkit.
 //!
-//! [`RedisLock`] is one server, the primary behind Sentinel, a cluster or a quorum (Redlock),
-//! chosen by a URL:
+//! [`RedisLock`] works with a standalone server, Sentinel, Cluster or Redlock. The URL selects the
+//! deployment:
 //!
 //! ```no_run
 //! # async fn example() -> lockkit_core::Result<()> {
@@ -10,52 +10,30 @@
 //!
 //! let lock = RedisLock::from_url(&ConnectUrl::parse("redis://localhost/0?ttl=10s")?)?;
 //! let guard = lock.acquire("order:lock:1001").await?;
-//! // ... work, telling whatever is protected the number `guard.fence()` ...
+//! // ... pass the fencing token, `guard.fence()`, to the protected resource ...
 //! guard.release().await
 //! # }
 //! ```
-//!
-//! | folder or file | what it is |
-//! | --- | --- |
-//! | `target`, `options`, `keys`, `value`, `scripts` | what a URL says, and what is stored |
-//! | `packed`, `reply`, `wire`, `connection`, `opener`, `line`, `gather`, `node`, `fleet`, `store` | from one connection to many servers |
-//! | `contender`, `client`, `notes`, `clock`, `dangers` | a claim on one server |
-//! | `list`, `servers` | which keys are held, and what the servers say of themselves |
-//! | `redlock` | a claim on most of several servers |
-//! | `signal` | wake-ups |
 
-mod answer;
-mod bare;
-mod capabilities;
+// Each module imports only from the modules below it:
+//
+// lock          the public type
+// admin/        inspect, list, forced release, server information, preflight check, baseline
+// contender/    acquire, renew and release, on a single primary or with Redlock
+// notify/       release notifications over pub/sub
+// client/       connections, request routing and failover
+// format/       key names, values and Lua scripts
+// config/       URL parsing, options and capabilities
+// error         classification of driver errors
+
+mod admin;
 mod client;
-mod clock;
-mod connection;
+mod config;
 mod contender;
-mod dangers;
-mod errors;
-mod fleet;
-mod gather;
-mod keys;
-mod line;
-mod list;
+mod error;
+mod format;
 mod lock;
-mod node;
-mod notes;
-mod opener;
-mod options;
-mod packed;
-mod redlock;
-mod rehearsal;
-mod reply;
-mod request;
-mod scripts;
-mod servers;
-mod signal;
-mod slow;
-mod store;
-mod target;
-mod value;
-mod wire;
+mod notify;
 
+pub use config::options::{Layout, RedisOptions};
 pub use lock::RedisLock;
-pub use options::{Layout, RedisOptions};

@@ -1,97 +1,117 @@
-//! The backend as users have it.
+//! The public [`RedisLock`] type.
 
 use std::fmt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use lockkit_core::url::{ConnectUrl, TlsFiles};
+use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
     Bare, Claim, Contender, Core, Cursor, DistributedLock, Holder, Key, Member, Page, Result,
     Server, Settings, Which,
 };
 
-use crate::capabilities::capabilities;
-use crate::client::Client;
-use crate::contender::RedisContender;
-use crate::fleet::Fleet;
-use crate::keys::prefix;
-use crate::opener::Opener;
-use crate::options::RedisOptions;
-use crate::redlock::{Quorum, QuorumContender};
-use crate::store::Store;
-use crate::target::{self, Servers, Target};
+use crate::client::connector::Connector;
+use crate::client::node::Node;
+use crate::client::topology::Topology;
+use crate::client::topology::cluster::Cluster;
+use crate::client::topology::sentinel::Sentinels;
+use crate::config::capabilities::capabilities;
+use crate::config::options::RedisOptions;
+use crate::config::{self, Config, Servers};
+use crate::contender::redlock::RedlockBackend;
+use crate::contender::redlock::contender::RedlockContender;
+use crate::contender::single::SinglePrimaryBackend;
+use crate::contender::single::contender::SingleContender;
 
-/// Locks in Redis: one server, the primary behind Sentinel, a cluster, or a quorum of servers.
+/// Distributed locks in Redis: a standalone server, Sentinel, Cluster or Redlock.
 ///
-/// Clones are the same client.
+/// Clones share the same connections and state.
 ///
-/// - All of these are AP: the capability says under which failure two holders are possible, and
-///   the fence, where there is one, lets the protected store refuse the older of them.
-/// - `wait_replicas` has replicas confirm a claim before it counts: with too few of them in time,
-///   it is undone and reported. That narrows what a failover can forget and does not close it:
-///   renewals are not confirmed, and a replica without the claim may be promoted all the same.
-/// - Every key and channel begins with the prefix. A released key leaves nothing behind.
-/// - Keys may be deleted by hand: the holder is told within TTL/3.
+/// - All deployments favour availability over consistency (AP). The capabilities state which
+///   failures can produce two holders. Where fencing tokens are available, the protected resource
+///   can use them to reject the older holder.
+/// - With `wait_replicas`, a grant that too few replicas confirm in time is rolled back and
+///   reported as an error. Renewals need the same confirmation. This reduces the risk of losing a
+///   claim in a failover, but a replica without the claim can still be promoted.
+/// - Every key and channel starts with the prefix. A released lock leaves no data behind.
+/// - If a key is deleted manually, its holder is notified within TTL/3.
 #[derive(Clone)]
 pub struct RedisLock {
-    inner: Inner,
+    backend: Backend,
 }
 
 #[derive(Clone)]
-enum Inner {
-    /// A claim stands on one server.
-    One(Arc<Client>),
-    /// A claim stands on most of several.
-    Most(Arc<Quorum>),
+enum Backend {
+    Single(Arc<SinglePrimaryBackend>),
+    Redlock(Arc<RedlockBackend>),
 }
 
 impl RedisLock {
-    /// Locks at the servers that `url` names: `redis://[user:password@]host[:port][/db]`,
-    /// `rediss://…`, `redis+sentinel://h1,h2,h3/name`, `redis+cluster://h1,h2` or
-    /// `redlock://h1,h2,h3`. Parameters: [`Settings::PARAMETERS`], what [`RedisOptions`] says,
-    /// `username`, `password`, `db`, `connect_timeout`, `tls_ca`, `tls_cert`, `tls_key`, and where
-    /// the scheme does not say it, `tls=true`; for Sentinel `sentinel_username` and
-    /// `sentinel_password`. Sends nothing.
+    /// Creates a client from a URL, without connecting.
+    ///
+    /// The URL is `redis://[user:password@]host[:port][/db]`, `rediss://…`,
+    /// `redis+sentinel://h1,h2,h3/name`, `redis+cluster://h1,h2` or `redlock://h1,h2,h3`.
+    ///
+    /// Its parameters are [`Settings::PARAMETERS`], the fields of [`RedisOptions`], `username`,
+    /// `password`, `db`, `connect_timeout`, `tls_ca`, `tls_cert` and `tls_key`. Sentinel, Cluster
+    /// and Redlock enable TLS with `tls=true`. Sentinel also accepts `sentinel_username` and
+    /// `sentinel_password`.
     ///
     /// # Errors
-    /// [`Error::Configuration`](lockkit_core::Error::Configuration) for a URL that names no servers, for wrong parameters, and for TLS
-    /// files that cannot be read.
+    /// [`Error::Configuration`](lockkit_core::Error::Configuration) if the hosts or parameters are
+    /// invalid, or if a TLS file cannot be read.
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
-        Self::new(target::read(url)?)
+        Self::new(config::parse_url(url)?)
     }
 
-    /// Locks at the server that `client` is for, with its address, user, database and TLS
-    /// certificates. Opens connections of its own: a renewal that waited behind the application's
-    /// commands would lose the lock. Sends nothing.
+    /// Creates a client with the address, credentials, database and TLS certificates of `client`,
+    /// without connecting.
+    ///
+    /// The lock opens its own connections, because a renewal that is queued after the application's
+    /// commands could miss its deadline.
+    ///
+    /// If `client` has its own certificates or disables verification, the `redis` crate needs the
+    /// process-wide rustls `CryptoProvider`. The first connection installs a provider if there is
+    /// none.
     ///
     /// # Errors
-    /// [`Error::Configuration`](lockkit_core::Error::Configuration) for a prefix that cannot be one.
+    /// [`Error::Configuration`](lockkit_core::Error::Configuration) if the prefix contains a brace
+    /// or is too long.
     pub fn from_client(
         client: &redis::Client,
         settings: Settings,
         options: RedisOptions,
     ) -> Result<Self> {
-        Self::new(Target::of_client(client, settings, options))
+        Self::new(Config::from_client(client, settings, options))
     }
 
-    fn new(target: Target) -> Result<Self> {
-        let Target { servers, access, settings, options } = target;
-        access.tls.as_ref().map(TlsFiles::load).transpose()?;
-        let prefix = prefix(&options.prefix)?;
+    fn new(config: Config) -> Result<Self> {
+        let Config { servers, connect, settings, options } = config;
+        let prefix = config::parse_prefix(&options.prefix)?;
         let core = Core::new(capabilities(&servers, &options), settings);
-        let opener = Arc::new(Opener::new(access, core.op_timeout()));
-        let inner = if let Servers::Redlock(addresses) = &servers {
-            Inner::Most(Arc::new(Quorum::new(core, addresses, &opener, prefix)))
-        } else {
-            let store = Store::new(Fleet::new(&servers, Arc::clone(&opener)));
-            Inner::One(Arc::new(Client::new(core, store, opener, prefix, options)))
+        let connector = Arc::new(Connector::new(connect, core.op_timeout())?);
+        let topology = match servers {
+            Servers::Single(address) => {
+                Topology::Single(Node::new(address, Arc::clone(&connector)))
+            }
+            Servers::Sentinel { sentinels, master } => Topology::Sentinel(Arc::new(
+                Sentinels::new(&sentinels, &master, Arc::clone(&connector)),
+            )),
+            Servers::Cluster(seeds) => {
+                Topology::Cluster(Arc::new(Cluster::new(&seeds, Arc::clone(&connector))))
+            }
+            Servers::Redlock(addresses) => {
+                let redlock = RedlockBackend::new(core, &addresses, &connector, prefix);
+                return Ok(Self { backend: Backend::Redlock(Arc::new(redlock)) });
+            }
         };
-        Ok(Self { inner })
+        let single = SinglePrimaryBackend::new(core, topology, connector, prefix, options);
+        Ok(Self { backend: Backend::Single(Arc::new(single)) })
     }
 }
 
 impl fmt::Debug for RedisLock {
-    /// Without addresses, users and passwords.
+    /// Omits addresses and credentials.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = self.core().capabilities().name;
         f.debug_struct("RedisLock").field("backend", &name).finish_non_exhaustive()
@@ -101,93 +121,97 @@ impl fmt::Debug for RedisLock {
 #[async_trait]
 impl DistributedLock for RedisLock {
     fn core(&self) -> &Core {
-        match &self.inner {
-            Inner::One(client) => &client.core,
-            Inner::Most(quorum) => &quorum.core,
+        match &self.backend {
+            Backend::Single(single) => &single.core,
+            Backend::Redlock(redlock) => &redlock.core,
         }
     }
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
-        match &self.inner {
-            Inner::One(client) => Box::new(RedisContender::new(Arc::clone(client), claim)),
-            Inner::Most(quorum) => Box::new(QuorumContender::new(Arc::clone(quorum), claim)),
+        match &self.backend {
+            Backend::Single(single) => Box::new(SingleContender::new(Arc::clone(single), claim)),
+            Backend::Redlock(redlock) => {
+                Box::new(RedlockContender::new(Arc::clone(redlock), claim))
+            }
         }
     }
 
     async fn ping(&self) -> Result<()> {
-        let inner = self.inner.clone();
+        let backend = self.backend.clone();
         let ping = async move {
-            match &inner {
-                Inner::One(client) => client.ping().await,
-                Inner::Most(quorum) => quorum.ping().await,
+            match &backend {
+                Backend::Single(single) => single.ping().await,
+                Backend::Redlock(redlock) => redlock.ping().await,
             }
         };
         self.core().run(ping).await
     }
 
     async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        let (inner, key) = (self.inner.clone(), key.clone());
-        let look = async move {
-            match &inner {
-                Inner::One(client) => client.inspect(&key).await,
-                Inner::Most(quorum) => quorum.inspect(&key).await,
+        let (backend, key) = (self.backend.clone(), key.clone());
+        let inspect = async move {
+            match &backend {
+                Backend::Single(single) => single.inspect(&key).await,
+                Backend::Redlock(redlock) => redlock.inspect(&key).await,
             }
         };
-        self.core().run(look).await
+        self.core().run(inspect).await
     }
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
-        let (inner, prefix, from) = (self.inner.clone(), prefix.to_owned(), from.cloned());
+        let (backend, prefix, from) = (self.backend.clone(), prefix.to_owned(), from.cloned());
         let list = async move {
-            match &inner {
-                Inner::One(client) => client.list(&prefix, from.as_ref()).await,
-                Inner::Most(quorum) => quorum.list(&prefix, from.as_ref()).await,
+            match &backend {
+                Backend::Single(single) => single.list(&prefix, from.as_ref()).await,
+                Backend::Redlock(redlock) => redlock.list(&prefix, from.as_ref()).await,
             }
         };
         self.core().run(list).await
     }
 
     async fn servers(&self) -> Result<Vec<Server>> {
-        let inner = self.inner.clone();
-        let ask = async move {
-            match &inner {
-                Inner::One(client) => client.servers().await,
-                Inner::Most(quorum) => quorum.servers().await,
+        let backend = self.backend.clone();
+        let query = async move {
+            match &backend {
+                Backend::Single(single) => single.servers().await,
+                Backend::Redlock(redlock) => redlock.servers().await,
             }
         };
-        self.core().run(ask).await
+        self.core().run(query).await
     }
 
     async fn members(&self) -> Result<Vec<Member>> {
-        match self.inner.clone() {
-            Inner::One(client) => self.core().run(async move { client.members().await }).await,
-            // Servers that know nothing of one another.
-            Inner::Most(_) => Ok(Vec::new()),
+        match self.backend.clone() {
+            Backend::Single(single) => {
+                self.core().run(async move { Ok(single.client.topology.members().await?) }).await
+            }
+            // Redlock instances are independent, so they have no membership to report.
+            Backend::Redlock(_) => Ok(Vec::new()),
         }
     }
 
     fn bare(&self, key: Key) -> Bare {
-        match &self.inner {
-            Inner::One(client) => client.bare(&key),
-            Inner::Most(quorum) => quorum.bare(&key),
+        match &self.backend {
+            Backend::Single(single) => single.baseline(&key),
+            Backend::Redlock(redlock) => redlock.baseline(&key),
         }
     }
 
     async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
-        let (inner, key) = (self.inner.clone(), key.clone());
-        let force = async move {
-            match &inner {
-                Inner::One(client) => client.force(&key, which).await,
-                Inner::Most(quorum) => quorum.force(&key, which).await,
+        let (backend, key) = (self.backend.clone(), key.clone());
+        let force_release = async move {
+            match &backend {
+                Backend::Single(single) => single.force_release(&key, which).await,
+                Backend::Redlock(redlock) => redlock.force_release(&key, which).await,
             }
         };
-        self.core().run(force).await
+        self.core().run(force_release).await
     }
 
     async fn disconnect(&self) {
-        match &self.inner {
-            Inner::One(client) => client.store.close(),
-            Inner::Most(quorum) => quorum.close(),
+        match &self.backend {
+            Backend::Single(single) => single.client.close(),
+            Backend::Redlock(redlock) => redlock.close(),
         }
     }
 }

@@ -1,12 +1,14 @@
-//! A holder that stands still for longer than its TTL loses the lock without knowing, and writes when
-//! it wakes. First the accident, then the cure: the transaction checks the fence.
+//! Rejects a stale holder's write with a fencing token.
+//!
+//! A holder that is paused for longer than its TTL loses the lock, but may still write when it
+//! resumes. This example shows the resulting overwrite, then prevents it with `check_fence`.
 //!
 //! ```sh
 //! cargo run -p lockkit-sql --features postgres --example late_writer [postgres://...]
 //! ```
 //!
-//! Without a URL it starts a PostgreSQL server of its own, which must be installed.
-#![allow(clippy::print_stdout, reason = "what it shows is what it is for")]
+//! Without a URL, the example starts a temporary server. PostgreSQL must be installed.
+#![allow(clippy::print_stdout, reason = "the example prints its results")]
 
 use std::time::Duration;
 
@@ -23,9 +25,9 @@ const KEY: &str = "report:lock:42";
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let given = std::env::args().nth(1);
-    let server = if given.is_none() { Some(Postgres::start()?) } else { None };
-    let url = given.or_else(|| server.as_ref().map(Postgres::url)).unwrap_or_default();
+    let url_arg = std::env::args().nth(1);
+    let server = if url_arg.is_none() { Some(Postgres::start()?) } else { None };
+    let url = url_arg.or_else(|| server.as_ref().map(Postgres::url)).unwrap_or_default();
     let pool = PgPool::connect(&url).await?;
     for statement in [
         "CREATE TABLE IF NOT EXISTS lockkit_example_report (id int PRIMARY KEY, author text)",
@@ -36,30 +38,30 @@ async fn main() -> Result<()> {
     }
 
     let unchecked = race(&url, &pool, false).await?;
-    println!("without a check the report is by {unchecked}, who had lost the lock");
+    println!("without `check_fence`, the last write is from {unchecked}");
     let checked = race(&url, &pool, true).await?;
-    println!("with `check_fence` it is by {checked}");
+    println!("with `check_fence`, the last write is from {checked}");
 
     sqlx::query("DROP TABLE lockkit_example_report").execute(&pool).await?;
-    if (unchecked.as_str(), checked.as_str()) != ("the late one", "the next one") {
-        return Err("that is not what should have happened".into());
+    if (unchecked.as_str(), checked.as_str()) != ("the stale holder", "the new holder") {
+        return Err("expected the stale write to succeed only without `check_fence`".into());
     }
     Ok(())
 }
 
-/// Two write one after the other, but the first one comes late. Who is the author in the end?
+/// Makes a stale holder write after its successor, and returns the author that ends up stored.
 async fn race(url: &str, pool: &PgPool, checked: bool) -> Result<String> {
-    // Two clients, as in two processes.
-    let late = SqlLock::from_url(&ConnectUrl::parse(url)?)?;
+    // The two clients stand in for two processes.
+    let paused = SqlLock::from_url(&ConnectUrl::parse(url)?)?;
     let next = SqlLock::from_url(&ConnectUrl::parse(url)?)?;
-    // Nothing renews the lock: as if its process stood still.
+    // Disable renewal to simulate a paused process.
     let request = Request::new(KEY).ttl(Duration::from_secs(1)).renew(false);
-    let stale = late.acquire(request).await?;
+    let stale = paused.acquire(request).await?;
     let guard = next.acquire(KEY).await?;
-    write(pool, &guard, "the next one", checked).await?;
+    write(pool, &guard, "the new holder", checked).await?;
     guard.release().await?;
-    if let Err(refused) = write(pool, &stale, "the late one", checked).await {
-        println!("  refused: {refused}");
+    if let Err(error) = write(pool, &stale, "the stale holder", checked).await {
+        println!("  write rejected: {error}");
     }
     let author = "SELECT author FROM lockkit_example_report WHERE id = 42";
     Ok(sqlx::query_scalar(author).fetch_one(pool).await?)
@@ -68,8 +70,8 @@ async fn race(url: &str, pool: &PgPool, checked: bool) -> Result<String> {
 async fn write(pool: &PgPool, guard: &Guard, author: &str, checked: bool) -> Result<()> {
     let mut tx = pool.begin().await?;
     if checked {
-        let fence = guard.fence().ok_or("this backend has no fences")?;
-        // Before the first read of what is protected.
+        let fence = guard.fence().ok_or("this backend has no fencing tokens")?;
+        // Check the token before reading or writing the protected data.
         check_fence(&mut tx, KEY, fence).await?;
     }
     let update = "UPDATE lockkit_example_report SET author = $1 WHERE id = 42";

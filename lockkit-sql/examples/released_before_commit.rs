@@ -1,13 +1,14 @@
-//! A lock that is released before the transaction commits protects nothing: the next holder reads
-//! what is not there yet. First the accident, then the cure: a lock that lasts exactly as long as the
-//! transaction.
+//! Holds a lock until a transaction commits.
+//!
+//! If a lock is released before the commit, the next holder reads stale data. This example shows
+//! the resulting lost updates, then prevents them with `lock_in_transaction`.
 //!
 //! ```sh
 //! cargo run -p lockkit-sql --features postgres --example released_before_commit [postgres://...]
 //! ```
 //!
-//! Without a URL it starts a PostgreSQL server of its own, which must be installed.
-#![allow(clippy::print_stdout, reason = "what it shows is what it is for")]
+//! Without a URL, the example starts a temporary server. PostgreSQL must be installed.
+#![allow(clippy::print_stdout, reason = "the example prints its results")]
 
 use conformance_tests::servers::Postgres;
 use lockkit_core::url::ConnectUrl;
@@ -23,9 +24,9 @@ const KEY: &str = "stock:lock:7";
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let given = std::env::args().nth(1);
-    let server = if given.is_none() { Some(Postgres::start()?) } else { None };
-    let url = given.or_else(|| server.as_ref().map(Postgres::url)).unwrap_or_default();
+    let url_arg = std::env::args().nth(1);
+    let server = if url_arg.is_none() { Some(Postgres::start()?) } else { None };
+    let url = url_arg.or_else(|| server.as_ref().map(Postgres::url)).unwrap_or_default();
     let pool = PgPool::connect(&url).await?;
     for statement in [
         "CREATE TABLE IF NOT EXISTS lockkit_example_stock (id int PRIMARY KEY, pieces bigint)",
@@ -35,29 +36,29 @@ async fn main() -> Result<()> {
     }
     let lock = SqlLock::from_url(&ConnectUrl::parse(&url)?)?;
 
-    fill(&pool).await?;
-    all_buy(|| buy_and_release_too_early(lock.clone(), pool.clone())).await?;
-    let wrong = left(&pool).await?;
-    println!("{BUYERS} buy one each, and release before they commit: {wrong} left, not 0");
+    reset_stock(&pool).await?;
+    run_buyers(|| buy_and_release_too_early(lock.clone(), pool.clone())).await?;
+    let wrong = read_stock(&pool).await?;
+    println!("released before the commit: sold {BUYERS} of {BUYERS} items, {wrong} still in stock");
 
-    fill(&pool).await?;
-    all_buy(|| buy_in_a_locked_transaction(pool.clone())).await?;
-    let right = left(&pool).await?;
-    println!("{BUYERS} buy one each, and the transaction has the lock: {right} left");
+    reset_stock(&pool).await?;
+    run_buyers(|| buy_in_a_locked_transaction(pool.clone())).await?;
+    let right = read_stock(&pool).await?;
+    println!("held until the commit: sold {BUYERS} of {BUYERS} items, {right} still in stock");
 
     sqlx::query("DROP TABLE lockkit_example_stock").execute(&pool).await?;
     if wrong == 0 || right != 0 {
-        return Err("that is not what should have happened".into());
+        return Err("expected lost updates only when releasing before the commit".into());
     }
     Ok(())
 }
 
-/// What a guard that is dropped at the end of a function does, when the transaction is committed by
-/// whoever called it.
+/// Releases the lock before the commit. This typically happens when a function drops its guard on
+/// return and its caller commits the transaction.
 async fn buy_and_release_too_early(lock: SqlLock, pool: PgPool) -> Result<()> {
     let mut tx = pool.begin().await?;
     let guard = lock.acquire(Request::new(KEY).timeout(std::time::Duration::from_secs(30))).await?;
-    take_one(&mut tx).await?;
+    decrement_stock(&mut tx).await?;
     guard.release().await?;
     tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     Ok(tx.commit().await?)
@@ -65,15 +66,15 @@ async fn buy_and_release_too_early(lock: SqlLock, pool: PgPool) -> Result<()> {
 
 async fn buy_in_a_locked_transaction(pool: PgPool) -> Result<()> {
     let mut tx = pool.begin().await?;
-    // Before the first read of what it protects.
+    // Lock before the first read of the protected data.
     lock_in_transaction(&mut tx, KEY).await?;
-    take_one(&mut tx).await?;
+    decrement_stock(&mut tx).await?;
     tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     Ok(tx.commit().await?)
 }
 
-/// Reads, decides and writes, as business code does.
-async fn take_one(tx: &mut sqlx::PgTransaction<'_>) -> Result<()> {
+/// Decrements the stock with a read-modify-write, which is only safe under a lock.
+async fn decrement_stock(tx: &mut sqlx::PgTransaction<'_>) -> Result<()> {
     let select = "SELECT pieces FROM lockkit_example_stock WHERE id = 7";
     let pieces: i64 = sqlx::query_scalar(select).fetch_one(&mut **tx).await?;
     let update = "UPDATE lockkit_example_stock SET pieces = $1 WHERE id = 7";
@@ -81,7 +82,7 @@ async fn take_one(tx: &mut sqlx::PgTransaction<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn all_buy<F>(buy: impl Fn() -> F) -> Result<()>
+async fn run_buyers<F>(buy: impl Fn() -> F) -> Result<()>
 where
     F: Future<Output = Result<()>> + Send + 'static,
 {
@@ -92,14 +93,14 @@ where
     Ok(())
 }
 
-async fn fill(pool: &PgPool) -> Result<()> {
-    let fill = "INSERT INTO lockkit_example_stock VALUES (7, $1) \
+async fn reset_stock(pool: &PgPool) -> Result<()> {
+    let reset_stock = "INSERT INTO lockkit_example_stock VALUES (7, $1) \
                 ON CONFLICT (id) DO UPDATE SET pieces = EXCLUDED.pieces";
-    sqlx::query(fill).bind(BUYERS).execute(pool).await?;
+    sqlx::query(reset_stock).bind(BUYERS).execute(pool).await?;
     Ok(())
 }
 
-async fn left(pool: &PgPool) -> Result<i64> {
+async fn read_stock(pool: &PgPool) -> Result<i64> {
     let select = "SELECT pieces FROM lockkit_example_stock WHERE id = 7";
     Ok(sqlx::query_scalar(select).fetch_one(pool).await?)
 }

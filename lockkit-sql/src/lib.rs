@@ -1,12 +1,12 @@
 //! SQL backends of lockkit.
 //!
-//! | feature | URL | what it is |
+//! | feature | URL | backend |
 //! | --- | --- | --- |
 //! | `sqlite` (default) | `sqlite:path` | a local file: [`SqliteLock`] |
 //! | `postgres` | `postgres://host/database` | PostgreSQL: [`SqlLock`] |
 //! | `mysql` | `mysql://host/database` | MySQL and MariaDB: [`SqlLock`] |
 //!
-//! How a lock is kept there is chosen by a [`Strategy`].
+//! A [`Strategy`] selects how locks are stored in the database.
 //!
 //! ```
 //! # #[cfg(feature = "sqlite")]
@@ -18,22 +18,23 @@
 //!
 //! let lock = SqliteLock::open(path, Settings::default())?;
 //! let guard = lock.acquire("order:lock:1001").await?;
-//! // ... work, telling whatever is protected the number `guard.fence()` ...
+//! // ... do the work, passing the fencing token `guard.fence()` to the protected resource ...
 //! guard.release().await?;
 //! # Ok::<_, lockkit_core::Error>(())
 //! # }).unwrap();
 //! ```
 
-mod seen;
+// server/  PostgreSQL, MySQL and MariaDB
+// sqlite/  SQLite
+// common/  types and decisions that both use, without I/O
+mod common;
 #[cfg(feature = "server")]
 mod server;
 #[cfg(feature = "sqlite")]
 mod sqlite;
-mod strategy;
-mod table;
 
+pub use common::strategy::Strategy;
 #[cfg(feature = "server")]
 pub use server::{SqlLock, SqlOptions, mysql_schema, postgres_schema, transactions};
 #[cfg(feature = "sqlite")]
 pub use sqlite::{SqliteLock, SqliteOptions, sqlite_schema};
-pub use strategy::Strategy;

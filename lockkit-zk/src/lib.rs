@@ -1,6 +1,6 @@
 //! The ZooKeeper backend of lockkit.
 //!
-//! [`ZkLock`] is one server or an ensemble, named by a URL:
+//! [`ZkLock`] connects to a single server or an ensemble:
 //!
 //! ```no_run
 //! # async fn example() -> lockkit_core::Result<()> {
@@ -9,41 +9,32 @@
 //!
 //! let lock = ZkLock::from_url(&ConnectUrl::parse("zk://h1,h2,h3/app?ttl=10s")?)?;
 //! let guard = lock.acquire("order:lock:1001").await?;
-//! // ... work, telling whatever is protected the number `guard.fence()` ...
+//! // Pass the fencing token, `guard.fence()`, to the protected resource.
 //! guard.release().await
 //! # }
 //! ```
-//!
-//! | file | what it is |
-//! | --- | --- |
-//! | `target`, `options`, `acl`, `names` | what a URL says, and what is stored |
-//! | `opener`, `session`, `sessions`, `strays` | the sessions that claims share |
-//! | `line`, `contender`, `client`, `inspect` | a claim, and who holds a key |
-//! | `list`, `servers` | which keys are held, and what the servers say of themselves |
-//! | `watching` | wake-ups |
 
-mod acl;
-mod bare;
-mod capabilities;
+// Each module imports only from those below it:
+//
+// lock        the public type and its capabilities
+// admin/      inspection, forced release, diagnostics, benchmark baseline
+// contender/  acquire, wait, renew and release for one claim
+// notify/     watches that wake waiters
+// store/      a client's shared state, and operations on nodes
+// session/    session pool, liveness proofs, orphaned-node cleanup, uncontended fast path
+// client/     connections and TLS format/     node names, node data and queue order config/     URL
+// and options error       classification of driver errors
+
+mod admin;
 mod client;
+mod config;
 mod contender;
-mod errors;
-mod inspect;
-mod io_thread;
-mod line;
-mod list;
+mod error;
+mod format;
 mod lock;
-mod members;
-mod names;
-mod opener;
-mod options;
-mod servers;
+mod notify;
 mod session;
-mod sessions;
-mod solitude;
-mod strays;
-mod target;
-mod watching;
+mod store;
 
+pub use config::{Layout, ZkOptions};
 pub use lock::ZkLock;
-pub use options::{Layout, ZkOptions};

@@ -1,87 +1,107 @@
-//! The backend as users have it.
+//! The public lock type and its capabilities.
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use lockkit_core::url::{ConnectUrl, TlsFiles};
 use lockkit_core::{
-    Bare, Claim, Contender, Core, Cursor, DistributedLock, Holder, Key, Member, Page, Result,
-    Server, Settings, Which,
+    Bare, Capabilities, Claim, Consistency, Contender, Core, Cursor, DistributedLock, Failover,
+    Fencing, Holder, Key, LeaseKind, Member, Page, Result, Server, Settings, Which,
 };
+use tokio::runtime::Handle;
 
-use crate::bare;
-use crate::capabilities::capabilities;
-use crate::client::Client;
+use crate::admin::baseline;
+use crate::client::{Connector, SessionSource, tls};
+use crate::config::{self, Config, ZkOptions};
 use crate::contender::ZkContender;
-use crate::opener::{Opener, Source};
-use crate::options::ZkOptions;
-use crate::sessions::Sessions;
-use crate::target::{self, Target};
+use crate::session::pool::SessionPool;
+use crate::store::Store;
 
-/// Locks in ZooKeeper, one server or an ensemble.
+/// A distributed lock client for a ZooKeeper server or ensemble.
 ///
-/// Clones are the same client.
+/// Clones share their sessions.
 ///
-/// - CP: what most of the members have written stands. The fence is the transaction that created the
-///   claim's node, which grows for ever.
-/// - Claims wait in one queue, first come, first served, whatever client they belong to.
-/// - The TTL is the timeout of a session, which all claims of a client with that TTL share. The
-///   server may grant another one: 2 to 20 of its ticks, unless it is set up otherwise. When the
-///   session ends, all of them are lost. A holder believes for two thirds of it without an answer.
-/// - Nodes may be deleted by hand: the holder is told within TTL/3.
+/// - A lock is granted only after a majority of servers have committed the claim's node. The
+///   fencing token is the id of that transaction (`czxid`), which strictly increases.
+/// - Waiters are served in FIFO order across all clients.
+/// - The TTL is the session timeout, which the server clamps to between 2 and 20 ticks by default.
+///   A client's claims with the same TTL share a session, and are all lost when it ends.
+/// - Without a successful renewal, a holder considers its lock held for two thirds of the TTL.
+/// - A holder detects manual deletion of its node within TTL/3.
 #[derive(Clone)]
 pub struct ZkLock {
-    pub(crate) client: Arc<Client>,
+    pub(crate) store: Arc<Store>,
 }
 
 impl ZkLock {
-    /// Locks at the servers that `url` names: `zk://[user:password@]h1,h2,h3[/path]`, or with TLS
-    /// `zks://…`. Parameters: [`Settings::PARAMETERS`], what
-    /// [`ZkOptions`] says, `username`, `password`, `auth`, `connect_timeout`,
-    /// `tls_ca`, `tls_cert`, `tls_key`. Sends nothing.
+    /// Creates a client for `zk://[user:password@]h1,h2,h3[/path]`, or `zks://…` for TLS. It
+    /// connects on first use.
+    ///
+    /// The URL accepts [`Settings::PARAMETERS`], the fields of [`ZkOptions`], `username`,
+    /// `password`, `auth`, `connect_timeout`, `tls_ca`, `tls_cert` and `tls_key`.
+    ///
+    /// With `zks:`, the driver needs the process-wide rustls provider. The first connection installs
+    /// aws-lc-rs if there is none, so install your own provider before using the client.
     ///
     /// # Errors
-    /// [`Error::Configuration`](lockkit_core::Error::Configuration) for a URL that names no servers,
-    /// for wrong parameters, and for TLS files that cannot be read.
+    /// Returns [`Error::Configuration`](lockkit_core::Error::Configuration) if the URL has no
+    /// servers or an invalid parameter, or if a TLS file cannot be read.
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
-        let Target { servers, root, access, settings, options } = target::read(url)?;
-        access.tls.as_ref().map(TlsFiles::load).transpose()?;
-        Self::new(
-            Source::Servers(Opener::new(&servers, access, settings.op_timeout)),
-            &root,
-            settings,
-            options,
-        )
+        let Config { mut servers, root, connect, settings, options } = config::parse(url)?;
+        connect.tls.as_ref().map(TlsFiles::load).transpose()?;
+        let warnings = match connect.tls {
+            Some(_) => tls::remove_invalid_hosts(&mut servers)?,
+            None => Vec::new(),
+        };
+        let source = SessionSource::Servers(Connector::new(&servers, connect, settings.op_timeout));
+        let lock = Self::new(source, &root, settings, options)?;
+        for warning in warnings {
+            lock.core().warn(warning);
+        }
+        Ok(lock)
     }
 
-    /// Locks through a client that the application has, on its session. Sends nothing.
+    /// Creates a client that uses the application's existing session. Sends no requests.
     ///
-    /// The timeout of that session is the TTL of all claims, whatever they ask for, and when it ends
-    /// there is no other: every acquire fails then. Its connection lives on the runtime that the
-    /// client was made on: while that is blocked nothing is renewed, and when it has ended
-    /// everything is lost. [`from_url`](Self::from_url) has none of these weaknesses. Use this for
-    /// what a URL cannot say, such as Kerberos.
+    /// Prefer [`from_url`](Self::from_url) unless you need a setting that a URL cannot express,
+    /// such as Kerberos. An existing session has these limitations:
+    ///
+    /// - Its timeout overrides the TTL of every claim.
+    /// - It cannot be replaced, so every acquire fails after it ends.
+    /// - Its connection runs on the runtime that created `client`. Blocking that runtime stops
+    ///   renewals, and shutting it down loses all locks.
+    ///
+    /// The node paths of this client's claims may total 512 KiB, about 5,000 claims with short
+    /// keys. Further acquires fail with [`Error::Unavailable`](lockkit_core::Error::Unavailable)
+    /// until a claim is released.
     ///
     /// # Errors
-    /// [`Error::Configuration`](lockkit_core::Error::Configuration) for a prefix that cannot be one.
+    /// Returns [`Error::Configuration`](lockkit_core::Error::Configuration) if the prefix is
+    /// invalid.
     pub fn from_client(
         client: zookeeper_client::Client,
         settings: Settings,
         options: ZkOptions,
     ) -> Result<Self> {
-        Self::new(Source::Given(client), "", settings, options)
+        Self::new(SessionSource::External(client), "", settings, options)
     }
 
-    fn new(source: Source, root: &str, settings: Settings, options: ZkOptions) -> Result<Self> {
-        let sessions = Sessions::new(source, settings.ttl);
+    fn new(
+        source: SessionSource,
+        root: &str,
+        settings: Settings,
+        options: ZkOptions,
+    ) -> Result<Self> {
+        let sessions = SessionPool::new(source, settings.ttl);
         let core = Core::new(capabilities(), settings);
-        Ok(Self { client: Arc::new(Client::new(core, sessions, root, options)?) })
+        Ok(Self { store: Arc::new(Store::new(core, sessions, root, options)?) })
     }
 }
 
 impl fmt::Debug for ZkLock {
-    /// Without addresses, users and passwords.
+    /// Omits addresses and credentials.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ZkLock").finish_non_exhaustive()
     }
@@ -90,57 +110,78 @@ impl fmt::Debug for ZkLock {
 #[async_trait]
 impl DistributedLock for ZkLock {
     fn core(&self) -> &Core {
-        &self.client.core
+        &self.store.core
     }
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
-        Box::new(ZkContender::new(Arc::clone(&self.client), claim))
+        Box::new(ZkContender::new(Arc::clone(&self.store), claim))
     }
 
     async fn ping(&self) -> Result<()> {
-        let client = Arc::clone(&self.client);
-        self.core().run(async move { client.ping().await }).await
+        let store = Arc::clone(&self.store);
+        self.core().run(async move { store.ping().await }).await
     }
 
     async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        let (client, key) = (Arc::clone(&self.client), key.clone());
-        self.core().run(async move { client.inspect(&key).await }).await
+        let (store, key) = (Arc::clone(&self.store), key.clone());
+        self.core().run(async move { store.inspect(&key).await }).await
     }
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
-        let client = Arc::clone(&self.client);
+        let store = Arc::clone(&self.store);
         let (prefix, from) = (prefix.to_owned(), from.cloned());
-        self.core().run(async move { client.list(&prefix, from.as_ref()).await }).await
+        self.core().run(async move { store.list(&prefix, from.as_ref()).await }).await
     }
 
     async fn servers(&self) -> Result<Vec<Server>> {
-        let client = Arc::clone(&self.client);
-        self.core().run(async move { client.servers().await }).await
+        let store = Arc::clone(&self.store);
+        self.core().run(async move { store.servers().await }).await
     }
 
     async fn members(&self) -> Result<Vec<Member>> {
-        let client = Arc::clone(&self.client);
-        self.core().run(async move { client.members().await }).await
+        let store = Arc::clone(&self.store);
+        self.core().run(async move { store.members().await }).await
     }
 
     fn bare(&self, key: Key) -> Bare {
-        bare::cycle(&self.client, &key)
+        let (lock, runtime) = (self.store.namespace.lock_path(&key), Handle::try_current().ok());
+        Bare::new(self.core(), baseline::cycle(Arc::clone(&self.store), lock, runtime))
     }
 
     async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
-        let (client, key) = (Arc::clone(&self.client), key.clone());
-        self.core().run(async move { client.force(&key, which).await }).await
+        let (store, key) = (Arc::clone(&self.store), key.clone());
+        self.core().run(async move { store.force_release(&key, which).await }).await
     }
 
     async fn disconnect(&self) {
-        let (client, limit) = (Arc::clone(&self.client), self.core().op_timeout());
-        let told = self.client.sessions.close();
-        // This process may end right behind it: the servers are told before, if they listen.
-        let told = async move {
-            let _ = tokio::time::timeout(limit, told).await;
-            client.bare.close().await;
+        let (store, timeout) = (Arc::clone(&self.store), self.core().op_timeout());
+        let closed = self.store.sessions.close();
+        // The process may exit next, so wait for the servers to acknowledge the close.
+        let close = async move {
+            let _ = tokio::time::timeout(timeout, closed).await;
+            *store.baseline_session.lock().await = None;
             Ok(())
         };
-        let _ = self.core().run(told).await;
+        let _ = self.core().run(close).await;
     }
+}
+
+const CONSISTENCY: &str = "mutual exclusion holds as long as a majority of servers keep their \
+                           committed writes; a holder detects manual deletion of its node within \
+                           TTL/3";
+
+fn capabilities() -> Capabilities {
+    let mut capabilities =
+        Capabilities::new("zookeeper", Consistency::Cp(CONSISTENCY), LeaseKind::Session);
+    capabilities.smallest_ttl = Duration::from_secs(1);
+    capabilities.fencing = Fencing::Strict;
+    capabilities.failover = Failover::Safe;
+    capabilities.fair = true;
+    capabilities.shared = true;
+    capabilities.permits = true;
+    capabilities.inspection = true;
+    capabilities.forced_release = true;
+    capabilities.push = true;
+    capabilities.least_version = Some("3.5");
+    capabilities
 }

@@ -1,44 +1,51 @@
-//! What the environment says about the locks of a file.
+//! Applies environment variable overrides to the configured locks.
 
 use std::collections::BTreeMap;
 
 use lockkit_core::{Error, Require, Result};
 
-use super::file::{Entry, demand};
+use super::file::{Entry, parse_capability};
 use super::named::NamedLock;
 
 const PREFIX: &str = "LOCKKIT_LOCK_";
 const URL: &str = "_URL";
 const REQUIRE: &str = "_REQUIRE";
 
-/// The variables of this process that may matter.
-pub(super) fn of_this_process() -> Result<Vec<(String, String)>> {
-    let ours = std::env::vars_os().filter_map(|(name, value)| {
-        let name = name.into_string().ok().filter(|name| is_ours(name))?;
+/// Returns the lock overrides in the process environment.
+pub(super) fn process_overrides() -> Result<Vec<(String, String)>> {
+    let overrides = std::env::vars_os().filter_map(|(name, value)| {
+        let name = name.into_string().ok().filter(|name| is_override(name))?;
         Some((name, value))
     });
-    ours.map(|(name, value)| match value.into_string() {
-        Ok(value) => Ok((name, value)),
-        Err(_) => Err(Error::configuration(format!("the variable `{name}` is not UTF-8"))),
-    })
-    .collect()
+    overrides
+        .map(|(name, value)| match value.into_string() {
+            Ok(value) => Ok((name, value)),
+            Err(_) => {
+                Err(Error::configuration(format!("environment variable `{name}` is not UTF-8")))
+            }
+        })
+        .collect()
 }
 
-/// Others begin like ours too: Kubernetes sets `LOCKKIT_LOCK_PORT` for a service `lockkit-lock`.
-fn is_ours(variable: &str) -> bool {
+/// Whether the environment variable `variable` overrides a lock setting. The prefix alone is not
+/// enough: Kubernetes sets `LOCKKIT_LOCK_PORT` for a service named `lockkit-lock`.
+fn is_override(variable: &str) -> bool {
     let rest = variable.strip_prefix(PREFIX);
     rest.is_some_and(|rest| {
         [URL, REQUIRE].iter().any(|end| rest.len() > end.len() && rest.ends_with(end))
     })
 }
 
-/// Puts what `variables` say in the place of what stands in the file.
+/// Overrides the configuration file's `entries` with the environment `variables`. Fails if a
+/// variable matches no entry.
 pub(super) fn apply(
     entries: Vec<Entry>,
     variables: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Vec<NamedLock>> {
+    let applies =
+        |name: &str, value: &str| is_override(name) && (name.ends_with(URL) || !value.is_empty());
     let mut variables: BTreeMap<String, String> =
-        variables.into_iter().filter(|(name, value)| is_ours(name) && !value.is_empty()).collect();
+        variables.into_iter().filter(|(name, value)| applies(name, value)).collect();
     let mut stems: BTreeMap<String, String> = BTreeMap::new();
     let mut locks = Vec::new();
     for Entry { name, url, require } in entries {
@@ -46,40 +53,48 @@ pub(super) fn apply(
         if let Some(other) = stems.insert(stem.clone(), name.clone()) {
             return Err(Error::configuration(format!(
                 "the locks `{other}` and `{name}` would have the same variable `{stem}{URL}`; \
-                 rename one"
+                 rename one of the locks so that their environment variables differ"
             )));
         }
         let variable = format!("{stem}{URL}");
+        if variables.get(&variable).is_some_and(|url| url.trim().is_empty()) {
+            return Err(Error::configuration(format!(
+                "environment variable `{variable}` is empty; give it a value or unset it"
+            )));
+        }
         let url = variables.remove(&variable).or(url).ok_or_else(|| {
             Error::configuration(format!(
-                "the lock `{name}` has no `url`, and `{variable}` is not set"
+                "the lock `{name}` has no `url` in the configuration file, and environment \
+                 variable `{variable}` is not set"
             ))
         })?;
         let variable = format!("{stem}{REQUIRE}");
         let require = match variables.remove(&variable) {
-            Some(words) => demands(&variable, &words)?,
+            Some(list) => parse_requirements(&variable, &list)?,
             None => require,
         };
-        locks.push(NamedLock::new(name, url, require));
+        locks.push(NamedLock::new(name, &url, require));
     }
-    match variables.keys().next() {
+    match variables.iter().find(|(_, value)| !value.is_empty()) {
         None => Ok(locks),
-        Some(stray) => {
+        Some((unmatched, _)) => {
             let known: Vec<_> = stems.keys().map(|stem| format!("`{stem}{URL}`")).collect();
             Err(Error::configuration(format!(
-                "the variable `{stray}` belongs to no lock in the file; there could be: {}",
+                "environment variable `{unmatched}` matches no lock in the configuration file; \
+                 valid URL variables: {}",
                 known.join(", ")
             )))
         }
     }
 }
 
-fn demands(variable: &str, words: &str) -> Result<Require> {
-    if words == "none" {
+fn parse_requirements(variable: &str, list: &str) -> Result<Require> {
+    if list == "none" {
         return Ok(Require::nothing());
     }
-    words.split(',').map(str::trim).try_fold(Require::nothing(), |require, word| {
-        let demand = demand(word).map_err(Error::configuration);
-        Ok(require.and(demand.map_err(|error| error.about(&format!("the variable `{variable}`")))?))
+    list.split(',').map(str::trim).try_fold(Require::nothing(), |require, name| {
+        let capability = parse_capability(name).map_err(Error::configuration);
+        let context = format!("environment variable `{variable}`");
+        Ok(require.and(capability.map_err(|error| error.about(&context))?))
     })
 }

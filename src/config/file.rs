@@ -1,11 +1,13 @@
-//! What stands in the file. Its values are taken one by one: messages of a general reader repeat
-//! what they did not expect, and that may be a URL with a password.
+//! Parses the configuration file.
+//!
+//! This module walks the TOML tree directly, because serde errors quote the unexpected value, which
+//! may be a URL with a password.
 
 use lockkit_core::{Capability, Error, Require, Result};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-/// `[lock.NAME]`, as far as it is filled in.
+/// A `[lock.NAME]` table, before environment overrides.
 #[derive(Debug, Clone)]
 pub(super) struct Entry {
     pub(super) name: String,
@@ -13,111 +15,123 @@ pub(super) struct Entry {
     pub(super) require: Require,
 }
 
-/// Text with the places in it.
+/// The file's text, for converting byte offsets to line numbers.
 #[derive(Clone, Copy)]
 struct Source<'a>(&'a str);
 
 impl Source<'_> {
-    /// An error at byte `at`.
-    fn wrong(self, at: usize, what: impl AsRef<str>) -> Error {
-        let before = self.0.as_bytes().iter().take(at);
+    /// Creates an error that names the line containing `offset`.
+    fn error_at(self, offset: usize, message: impl AsRef<str>) -> Error {
+        let before = self.0.as_bytes().iter().take(offset);
         let line = 1 + before.filter(|byte| **byte == b'\n').count();
-        Error::configuration(format!("line {line}: {}", what.as_ref()))
+        Error::configuration(format!("line {line}: {}", message.as_ref()))
     }
 }
 
-/// Reads all locks.
+/// Parses every `[lock.NAME]` table.
 pub(super) fn read(text: &str) -> Result<Vec<Entry>> {
     let source = Source(text);
     let document = DeTable::parse(text).map_err(|error| {
-        // The message alone: the error's own text shows the line.
-        let at = error.span().map_or(text.len(), |span| span.start);
-        source.wrong(at, format!("this is not TOML: {}", error.message()))
+        // Use only `message()`: the error's `Display` output quotes the source line.
+        let offset = error.span().map_or(text.len(), |span| span.start);
+        source.error_at(offset, format!("invalid TOML: {}", error.message()))
     })?;
     let mut entries = Vec::new();
-    for (word, value) in document.get_ref() {
-        if word.get_ref() != "lock" {
-            let found = word.get_ref().escape_debug();
-            let text = format!("`{found}` is unknown here; locks are written as `[lock.NAME]`");
-            return Err(source.wrong(word.span().start, text));
+    for (key, value) in document.get_ref() {
+        if key.get_ref() != "lock" {
+            let found = key.get_ref().escape_debug();
+            let text = format!("unknown top-level key `{found}`; define locks as `[lock.NAME]`");
+            return Err(source.error_at(key.span().start, text));
         }
-        for (name, value) in table(source, value, "`lock`")? {
-            entries.push(entry(source, name, value)?);
+        for (name, value) in expect_table(source, value, "`lock`")? {
+            entries.push(parse_entry(source, name, value)?);
         }
     }
     Ok(entries)
 }
 
-fn table<'a, 'i>(
+fn expect_table<'a, 'i>(
     source: Source<'_>,
     value: &'a Spanned<DeValue<'i>>,
-    what: &str,
+    table_name: &str,
 ) -> Result<&'a DeTable<'i>> {
     value.get_ref().as_table().ok_or_else(|| {
-        let text = format!("{what} must be a table: `[lock.NAME]`, with `url = \"…\"` below it");
-        source.wrong(value.span().start, text)
+        let text =
+            format!("{table_name} must be a table: `[lock.NAME]`, with `url = \"…\"` below it");
+        source.error_at(value.span().start, text)
     })
 }
 
-fn entry(
+fn parse_entry(
     source: Source<'_>,
     name: &Spanned<toml::de::DeString<'_>>,
     value: &Spanned<DeValue<'_>>,
 ) -> Result<Entry> {
-    let at = name.span().start;
+    let offset = name.span().start;
     let name = name.get_ref().to_string();
-    let plain = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
-    if name.is_empty() || !name.chars().all(plain) {
+    let allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+    if name.is_empty() || !name.chars().all(allowed) {
         let text = format!(
-            "`{}` cannot be the name of a lock; take letters, digits, `-` and `_`",
+            "invalid lock name `{}`; use only letters, digits, `-` and `_`",
             name.escape_debug()
         );
-        return Err(source.wrong(at, text));
+        return Err(source.error_at(offset, text));
     }
-    let shown = format!("`lock.{name}`");
+    let table_name = format!("`lock.{name}`");
     let mut entry = Entry { name, url: None, require: Require::nothing() };
-    for (word, value) in table(source, value, &shown)? {
-        let at = value.span().start;
-        match &**word.get_ref() {
+    for (key, value) in expect_table(source, value, &table_name)? {
+        let offset = value.span().start;
+        match &**key.get_ref() {
             "url" => {
                 let url = value.get_ref().as_str();
-                let url = url.filter(|url| !url.is_empty()).ok_or_else(|| {
-                    source.wrong(at, format!("`url` of {shown} must be a text that is not empty"))
+                let url = url.filter(|url| !url.trim().is_empty()).ok_or_else(|| {
+                    source.error_at(
+                        offset,
+                        format!("`url` of {table_name} must be a non-empty string"),
+                    )
                 })?;
                 entry.url = Some(url.to_owned());
             }
-            "require" => entry.require = require(source, value, &shown)?,
+            "require" => entry.require = parse_require(source, value, &table_name)?,
             other => {
                 let other = other.escape_debug();
-                let text = format!("{shown} has no `{other}`; it has `url` and `require`");
-                return Err(source.wrong(word.span().start, text));
+                let text =
+                    format!("unknown key `{other}` in {table_name}; expected `url` or `require`");
+                return Err(source.error_at(key.span().start, text));
             }
         }
     }
     Ok(entry)
 }
 
-fn require(source: Source<'_>, value: &Spanned<DeValue<'_>>, shown: &str) -> Result<Require> {
+fn parse_require(
+    source: Source<'_>,
+    value: &Spanned<DeValue<'_>>,
+    table_name: &str,
+) -> Result<Require> {
     let list = value.get_ref().as_array().map(|list| list.iter());
-    let wrong = |at| {
-        let text = format!("`require` of {shown} must be a list such as [\"cp\", \"fenced\"]");
-        source.wrong(at, text)
+    let type_error = |offset| {
+        let text = format!("`require` of {table_name} must be a list such as [\"cp\", \"fenced\"]");
+        source.error_at(offset, text)
     };
     let mut require = Require::nothing();
-    for word in list.ok_or_else(|| wrong(value.span().start))? {
-        let at = word.span().start;
-        let word = word.get_ref().as_str().ok_or_else(|| wrong(at))?;
-        require = require.and(demand(word).map_err(|text| source.wrong(at, text))?);
+    for item in list.ok_or_else(|| type_error(value.span().start))? {
+        let offset = item.span().start;
+        let item = item.get_ref().as_str().ok_or_else(|| type_error(offset))?;
+        require =
+            require.and(parse_capability(item).map_err(|text| source.error_at(offset, text))?);
     }
     Ok(require)
 }
 
-/// One demand by name, or what is wrong with it.
-pub(super) fn demand(word: &str) -> Result<Capability, String> {
-    if word == "ap" {
-        return Err("`ap` is no demand: a lock that may have two holders under failures demands \
-                    nothing"
-            .to_owned());
+/// Parses a capability name. The caller adds the location to the error message.
+pub(super) fn parse_capability(name: &str) -> Result<Capability, String> {
+    if name == "ap" {
+        return Err(
+            "`ap` cannot be required because it is not a guarantee; omit `cp` to allow AP \
+                    backends, which favor availability over mutual exclusion"
+                .to_owned(),
+        );
     }
-    word.parse().map_err(|error: Error| error.to_string())
+    name.parse().map_err(|error: Error| error.to_string())
 }

@@ -1,68 +1,87 @@
-//! One lock of a file.
+//! A single configured lock.
 
 use std::fmt;
 use std::sync::Arc;
 
 use lockkit_core::{DistributedLock, Require, Result};
 
-/// A use case with its own lock service: what the file and the environment say about it.
+use super::depends_on_working_directory;
+
+/// The URL and requirements of one lock, after environment overrides.
 #[derive(Clone)]
 pub struct NamedLock {
     name: String,
     url: String,
     require: Require,
+    warnings: Vec<&'static str>,
 }
 
 impl NamedLock {
-    pub(super) fn new(name: String, url: String, require: Require) -> Self {
-        Self { name, url, require }
+    pub(super) fn new(name: String, url: &str, require: Require) -> Self {
+        let mut lock = Self { name, url: url.trim().to_owned(), require, warnings: Vec::new() };
+        if depends_on_working_directory(url) {
+            lock.add_warning(
+                "the SQLite path is relative, so processes in different working directories can hold \
+                 the same key at the same time; use an absolute path",
+            );
+        }
+        lock
     }
 
-    /// The name, as in `[lock.NAME]`.
+    /// Adds a warning that every client of this lock reports.
+    pub(super) fn add_warning(&mut self, warning: &'static str) {
+        self.warnings.push(warning);
+    }
+
+    /// Returns the `NAME` in `[lock.NAME]`.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The URL of its lock service. It may hold a password: keep it out of messages.
+    /// Returns the backend URL. It may contain a password, so do not log it.
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// What the use case demands.
+    /// Returns the required capabilities.
     pub fn require(&self) -> &Require {
         &self.require
     }
 
-    /// Opens its lock service without sending anything, and compares the demands. The client gets
-    /// the [name](lockkit_core::Core::name) of the lock.
+    /// Creates a client and checks the requirements, without connecting. The client's
+    /// [name](lockkit_core::Core::name) is set to the lock's name.
     ///
     /// # Errors
-    /// As [`open`](crate::open), and [`Error::Unsupported`](crate::Error::Unsupported) that lists all
-    /// demands that are not met. The lock is named.
+    /// [`Error::Unsupported`](crate::Error::Unsupported), listing every unmet requirement, or any
+    /// error of [`open`](crate::open). The message includes the lock's name.
     pub fn open(&self) -> Result<Arc<dyn DistributedLock>> {
-        let opened = crate::open(&self.url).and_then(|lock| {
-            self.require.check(lock.core().capabilities())?;
+        let opened = crate::connect::open(&self.url).and_then(|lock| {
+            self.require.enforce(lock.core())?;
             Ok(lock)
         });
-        let lock = opened.map_err(|error| error.about(&self.shown()))?;
+        let lock = opened.map_err(|error| error.about(&self.message_prefix()))?;
         lock.core().set_name(&self.name);
+        for warning in &self.warnings {
+            lock.core().warn(format!("{}: {warning}", self.message_prefix()));
+        }
         Ok(lock)
     }
 
-    /// As [`open`](Self::open), and asks it for a sign of life, as [`connect`](crate::connect) does.
+    /// Like [`open`](Self::open), but also pings the backend.
     ///
     /// # Errors
-    /// As [`open`](Self::open) and [`connect`](crate::connect). The lock is named.
+    /// Any error of [`open`](Self::open) or [`connect`](crate::connect()). The message includes the
+    /// lock's name.
     ///
     /// # Cancel safety
     /// Cancel-safe.
     pub async fn connect(&self) -> Result<Arc<dyn DistributedLock>> {
         let lock = self.open()?;
-        lock.ping().await.map_err(|error| error.about(&self.shown()))?;
+        lock.ping().await.map_err(|error| error.about(&self.message_prefix()))?;
         Ok(lock)
     }
 
-    fn shown(&self) -> String {
+    fn message_prefix(&self) -> String {
         format!("the lock `{}`", self.name)
     }
 }

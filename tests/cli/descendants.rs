@@ -1,56 +1,56 @@
-//! What the command leaves behind (CLI-07, CLI-08), and what it must not inherit.
+//! Processes that outlive the command (CLI-07, CLI-08), and inherited file descriptors.
 
 use rustix::process::{Signal, kill_process};
 
-use crate::world::{World, runs, warden_of};
+use crate::sandbox::{Sandbox, is_running, supervisor_of};
 
 #[test]
-fn a_daemon_keeps_neither_the_lock_nor_lockkit() {
-    let world = World::new();
-    // It keeps the output open, in a session of its own.
-    let job = world.run(&[], "setsid sh -c 'echo $$ > daemon; exec sleep 60' & while ! [ -s daemon ]; do sleep 0.01; done");
-    let end = job.end();
-    assert_eq!(end.code, Some(0), "{}", end.stderr);
-    let daemon = world.pid_in("daemon");
-    assert!(runs(daemon), "the daemon is not lockkit's to end");
-    assert_eq!(world.claims(), 0);
-    assert_eq!(world.run(&["--no-wait"], "true").end().code, Some(0));
+fn a_daemon_delays_neither_release_nor_exit() {
+    let sandbox = Sandbox::new();
+    // The daemon starts a new session and keeps stdout open.
+    let job = sandbox.run(&[], "setsid sh -c 'echo $$ > daemon; exec sleep 60' & while ! [ -s daemon ]; do sleep 0.01; done");
+    let output = job.wait();
+    assert_eq!(output.code, Some(0), "{}", output.stderr);
+    let daemon = sandbox.read_pid("daemon");
+    assert!(is_running(daemon), "the daemon was killed");
+    assert_eq!(sandbox.claims(), 0);
+    assert_eq!(sandbox.run(&["--no-wait"], "true").wait().code, Some(0));
     kill_process(daemon, Signal::KILL).unwrap();
 }
 
 #[test]
-fn a_background_job_of_the_command_lives_on_without_the_lock() {
-    let world = World::new();
-    let end = world.run(&[], "sleep 60 & echo $! > job").end();
-    assert_eq!(end.code, Some(0), "{}", end.stderr);
-    let job = world.pid_in("job");
-    assert_eq!(world.claims(), 0);
-    assert_eq!(world.run(&["--no-wait"], "true").end().code, Some(0));
-    assert!(runs(job));
+fn a_background_job_continues_without_the_lock() {
+    let sandbox = Sandbox::new();
+    let output = sandbox.run(&[], "sleep 60 & echo $! > job").wait();
+    assert_eq!(output.code, Some(0), "{}", output.stderr);
+    let job = sandbox.read_pid("job");
+    assert_eq!(sandbox.claims(), 0);
+    assert_eq!(sandbox.run(&["--no-wait"], "true").wait().code, Some(0));
+    assert!(is_running(job));
     kill_process(job, Signal::KILL).unwrap();
 }
 
 #[cfg(target_os = "linux")]
 #[test]
 fn no_descriptor_of_the_lock_leaks_into_the_command() {
-    let world = World::new();
-    let with = world.run(&[], "exec ls /proc/self/fd").end();
+    let sandbox = Sandbox::new();
+    let with = sandbox.run(&[], "exec ls /proc/self/fd").wait();
     let mut command = std::process::Command::new("ls");
-    let without = world.start(command.arg("/proc/self/fd").current_dir(world.path(""))).end();
+    let without = sandbox.start(command.arg("/proc/self/fd").current_dir(sandbox.path(""))).wait();
     assert_eq!(with.code, Some(0), "{}", with.stderr);
     assert_eq!(with.stdout, without.stdout);
 }
 
-/// Not even a dead process: not every container has somebody who buries it.
+/// No zombie may remain, because PID 1 in a container may not reap orphans.
 #[cfg(target_os = "linux")]
 #[test]
-fn nothing_of_lockkit_stays_behind() {
-    let world = World::new();
-    let job = world.run(&[], "touch held; while ! [ -e go ]; do sleep 0.01; done");
-    world.wait_for("held");
-    let warden = warden_of(&job);
-    assert!(runs(warden));
-    world.write("go", "");
-    assert_eq!(job.end().code, Some(0));
-    assert!(!std::fs::exists(format!("/proc/{}", warden.as_raw_nonzero())).unwrap());
+fn the_supervisor_is_reaped() {
+    let sandbox = Sandbox::new();
+    let job = sandbox.run(&[], "touch held; while ! [ -e go ]; do sleep 0.01; done");
+    sandbox.wait_for("held");
+    let supervisor = supervisor_of(&job);
+    assert!(is_running(supervisor));
+    sandbox.write("go", "");
+    assert_eq!(job.wait().code, Some(0));
+    assert!(!std::fs::exists(format!("/proc/{}", supervisor.as_raw_nonzero())).unwrap());
 }

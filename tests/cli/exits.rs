@@ -1,121 +1,130 @@
-//! Exit codes (CLI-11), and where lockkit speaks.
+//! The exit codes (CLI-11), standard streams and environment of `lockkit run`.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 
-use crate::world::World;
+use crate::sandbox::Sandbox;
 
 #[track_caller]
-fn code_of(script: &str, code: i32) {
-    let world = World::new();
-    let end = world.run(&[], script).end();
-    assert_eq!((end.code, end.stdout.as_str()), (Some(code), ""), "{script}: {}", end.stderr);
-    assert_eq!(world.claims(), 0, "{script}");
+fn assert_exit_code(script: &str, code: i32) {
+    let sandbox = Sandbox::new();
+    let output = sandbox.run(&[], script).wait();
+    assert_eq!(
+        (output.code, output.stdout.as_str()),
+        (Some(code), ""),
+        "{script}: {}",
+        output.stderr
+    );
+    assert_eq!(sandbox.claims(), 0, "{script}");
 }
 
 #[test]
-fn the_commands_own_code() {
+fn the_exit_code_is_propagated() {
     for code in [0, 1, 37, 255] {
-        code_of(&format!("exit {code}"), code);
+        assert_exit_code(&format!("exit {code}"), code);
     }
 }
 
 #[test]
-fn signals_are_counted_from_128() {
-    code_of("kill -KILL $$", 128 + 9);
-    code_of("ulimit -c 0; kill -SEGV $$", 128 + 11);
+fn a_killed_command_exits_with_128_plus_the_signal() {
+    assert_exit_code("kill -KILL $$", 128 + 9);
+    assert_exit_code("ulimit -c 0; kill -SEGV $$", 128 + 11);
 }
 
-/// And whoever has it can run it: the key is not kept for a job that never began.
+/// `--min-hold` must not lock out machines that do have the command.
 #[test]
-fn a_command_that_is_not_there() {
-    let world = World::new();
+fn a_missing_command_exits_with_127() {
+    let sandbox = Sandbox::new();
     for name in ["./no", "no-such-command"] {
-        let words = ["run", "--url", &world.url(), "--min-hold", "10s", "key", "--", name];
-        let end = world.start(&mut world.lockkit(&words)).end();
-        assert_eq!((end.code, end.stdout.as_str()), (Some(127), ""));
-        assert!(end.stderr.starts_with(&format!("lockkit: cannot run {name}: ")), "{}", end.stderr);
+        let args = ["run", "--url", &sandbox.url(), "--min-hold", "10s", "key", "--", name];
+        let output = sandbox.start(&mut sandbox.lockkit(&args)).wait();
+        assert_eq!((output.code, output.stdout.as_str()), (Some(127), ""));
+        assert!(
+            output.stderr.starts_with(&format!("lockkit: cannot run {name}: ")),
+            "{}",
+            output.stderr
+        );
     }
-    assert_eq!(world.run(&["--no-wait"], "exit 3").end().code, Some(3));
+    assert_eq!(sandbox.run(&["--no-wait"], "exit 3").wait().code, Some(3));
 }
 
-/// Shells know this word, and `lockkit` is none.
+/// lockkit is not a shell, so it treats `NAME=value` as the name of the command.
 #[test]
-fn a_variable_before_the_command_is_not_repeated() {
-    let world = World::new();
-    let words = ["run", "--url", &world.url(), "key", "--", "PGPASSWORD=s3cret", "pg_dump"];
-    let end = world.start(&mut world.lockkit(&words)).end();
-    assert_eq!(end.code, Some(127), "{}", end.stderr);
-    assert!(end.stderr.contains("env PGPASSWORD=… COMMAND"), "{}", end.stderr);
-    assert!(!end.stderr.contains("s3cret"), "{}", end.stderr);
+fn a_variable_assignment_is_redacted() {
+    let sandbox = Sandbox::new();
+    let args = ["run", "--url", &sandbox.url(), "key", "--", "PGPASSWORD=s3cret", "pg_dump"];
+    let output = sandbox.start(&mut sandbox.lockkit(&args)).wait();
+    assert_eq!(output.code, Some(127), "{}", output.stderr);
+    assert!(output.stderr.contains("env PGPASSWORD=… COMMAND"), "{}", output.stderr);
+    assert!(!output.stderr.contains("s3cret"), "{}", output.stderr);
 }
 
 #[test]
-fn a_command_that_cannot_be_executed() {
-    let world = World::new();
-    // What is to interpret it is a directory.
-    world.write("text", "#!/\n");
-    // The second time that shows only when it is started.
+fn a_non_executable_command_exits_with_126() {
+    let sandbox = Sandbox::new();
+    // The interpreter is a directory.
+    sandbox.write("text", "#!/\n");
+    // With mode 755, the early check passes and only `exec` fails.
     for mode in [0o644, 0o755] {
-        std::fs::set_permissions(world.path("text"), Permissions::from_mode(mode)).unwrap();
-        let words = ["run", "--url", &world.url(), "key", "--", "./text"];
-        let end = world.start(&mut world.lockkit(&words)).end();
-        assert_eq!((end.code, end.stdout.as_str()), (Some(126), ""));
-        assert!(end.stderr.starts_with("lockkit: cannot run ./text: "), "{}", end.stderr);
+        std::fs::set_permissions(sandbox.path("text"), Permissions::from_mode(mode)).unwrap();
+        let args = ["run", "--url", &sandbox.url(), "key", "--", "./text"];
+        let output = sandbox.start(&mut sandbox.lockkit(&args)).wait();
+        assert_eq!((output.code, output.stdout.as_str()), (Some(126), ""));
+        assert!(output.stderr.starts_with("lockkit: cannot run ./text: "), "{}", output.stderr);
     }
-    assert_eq!(world.claims(), 0);
+    assert_eq!(sandbox.claims(), 0);
 }
 
 #[test]
-fn lockkit_adds_nothing_to_what_the_command_says() {
-    let world = World::new();
-    let end = world.run(&[], "echo out; echo err >&2").end();
-    assert_eq!((end.stdout.as_str(), end.stderr.as_str()), ("out\n", "err\n"));
+fn the_command_output_is_unchanged() {
+    let sandbox = Sandbox::new();
+    let output = sandbox.run(&[], "echo out; echo err >&2").wait();
+    assert_eq!((output.stdout.as_str(), output.stderr.as_str()), ("out\n", "err\n"));
 }
 
 #[test]
-fn standard_input_is_the_commands() {
-    let world = World::new();
-    world.write("in", "text");
-    let words = ["run", "--url", &world.url(), "key", "--", "cat"];
-    let input = std::fs::File::open(world.path("in")).unwrap();
-    let end = world.start(world.lockkit(&words).stdin(input)).end();
-    assert_eq!((end.code, end.stdout.as_str()), (Some(0), "text"));
+fn the_command_inherits_stdin() {
+    let sandbox = Sandbox::new();
+    sandbox.write("in", "text");
+    let args = ["run", "--url", &sandbox.url(), "key", "--", "cat"];
+    let input = std::fs::File::open(sandbox.path("in")).unwrap();
+    let output = sandbox.start(sandbox.lockkit(&args).stdin(input)).wait();
+    assert_eq!((output.code, output.stdout.as_str()), (Some(0), "text"));
 }
 
 #[test]
-fn the_command_is_told_about_its_lock() {
-    let world = World::new();
+fn the_environment_describes_the_lock() {
+    let sandbox = Sandbox::new();
     let script = r#"echo "$LOCKKIT_KEY $LOCKKIT_BACKEND"; echo "$LOCKKIT_FENCE" >> fences"#;
     for _ in 0..3 {
-        assert_eq!(world.run(&[], script).end().stdout, "key sqlite\n");
+        assert_eq!(sandbox.run(&[], script).wait().stdout, "key sqlite\n");
     }
     let fences: Vec<u64> =
-        world.read("fences").lines().map(|fence| fence.parse().unwrap()).collect();
+        sandbox.read("fences").lines().map(|fence| fence.parse().unwrap()).collect();
     assert!(fences.len() == 3 && fences.is_sorted_by(|a, b| a < b), "{fences:?}");
 }
 
 #[test]
-fn an_unreachable_store_is_69_or_77_and_never_starts_the_command() {
-    let world = World::new();
-    std::fs::create_dir(world.path("locks.db")).unwrap();
-    let end = world.run(&[], "touch started").end();
-    assert!(matches!(end.code, Some(64 | 69 | 77)), "{end:?}");
-    assert!(end.stderr.starts_with("lockkit: ") && end.stdout.is_empty(), "{end:?}");
-    assert!(!world.exists("started"));
+fn an_unusable_store_fails_without_starting_the_command() {
+    let sandbox = Sandbox::new();
+    std::fs::create_dir(sandbox.path("locks.db")).unwrap();
+    let output = sandbox.run(&[], "touch started").wait();
+    assert!(matches!(output.code, Some(64 | 69 | 77)), "{output:?}");
+    assert!(output.stderr.starts_with("lockkit: ") && output.stdout.is_empty(), "{output:?}");
+    assert!(!sandbox.exists("started"));
 }
 
-/// A store that is busy for a while is no reason to fail; a short wait is kept all the same.
+/// lockkit retries while the store is busy, unless `--no-wait` is given.
 #[test]
-fn a_busy_store_is_tried_again_within_the_wait() {
-    let world = World::new();
-    assert_eq!(world.run(&[], "true").end().code, Some(0));
-    let (patient, hasty) = world.with_store_blocked(|| {
-        let patient = world.run(&["--ttl", "1s"], "true");
-        let hasty = world.run(&["--ttl", "1s", "--no-wait"], "touch started").end();
-        (patient, hasty)
+fn a_busy_store_is_retried_within_the_wait_timeout() {
+    let sandbox = Sandbox::new();
+    assert_eq!(sandbox.run(&[], "true").wait().code, Some(0));
+    let (waiting, no_wait) = sandbox.with_store_blocked(|| {
+        let waiting = sandbox.run(&["--ttl", "1s"], "true");
+        let no_wait = sandbox.run(&["--ttl", "1s", "--no-wait"], "touch started").wait();
+        (waiting, no_wait)
     });
-    assert_eq!(hasty.code, Some(69), "{}", hasty.stderr);
-    assert!(!world.exists("started"));
-    assert_eq!(patient.end().code, Some(0));
+    assert_eq!(no_wait.code, Some(69), "{}", no_wait.stderr);
+    assert!(!sandbox.exists("started"));
+    assert_eq!(waiting.wait().code, Some(0));
 }

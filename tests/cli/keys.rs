@@ -1,25 +1,25 @@
-//! `lockkit inspect`, `watch` and `release`.
+//! `lockkit inspect`, `list`, `watch` and `release`.
 
 use serde_json::Value;
 
-use crate::terminal::at_a_terminal;
-use crate::world::{End, Job, World, eventually};
+use crate::sandbox::{Job, Output, Sandbox, eventually};
+use crate::terminal::run_on_terminal;
 
-/// `lockkit VERB --url ... WORDS...`, to its end.
-fn ask(world: &World, verb: &str, words: &[&str]) -> End {
-    let url = world.url();
-    let words = [&[verb, "--url", &url][..], words].concat();
-    world.start(&mut world.lockkit(&words)).end()
+/// Runs `lockkit SUBCOMMAND --url URL ARGS...` to completion.
+fn lockkit(sandbox: &Sandbox, subcommand: &str, args: &[&str]) -> Output {
+    let url = sandbox.url();
+    let args = [&[subcommand, "--url", &url][..], args].concat();
+    sandbox.start(&mut sandbox.lockkit(&args)).wait()
 }
 
-/// A copy that holds the key until the file `go` is there, and its fence.
-fn holder(world: &World) -> (Job, u64) {
-    let job = world.run(
+/// Starts a process that holds the key until the file `go` exists. Also returns its fencing token.
+fn holder(sandbox: &Sandbox) -> (Job, u64) {
+    let job = sandbox.run(
         &["--ttl", "3s"],
         "echo $LOCKKIT_FENCE > fence; touch held; while ! [ -e go ]; do sleep 0.01; done",
     );
-    world.wait_for("held");
-    (job, world.number_in("fence"))
+    sandbox.wait_for("held");
+    (job, sandbox.read_number("fence"))
 }
 
 #[track_caller]
@@ -28,24 +28,29 @@ fn json(text: &str) -> Value {
 }
 
 #[test]
-fn a_key_is_inspected_by_people_and_by_programs() {
-    let world = World::new();
-    let end = ask(&world, "inspect", &["key"]);
-    assert_eq!((end.code, end.stdout.as_str()), (Some(1), "`key` is free\n"), "{}", end.stderr);
-    let free = json(&ask(&world, "inspect", &["--json", "key"]).stdout);
+fn inspect_prints_text_and_json() {
+    let sandbox = Sandbox::new();
+    let output = lockkit(&sandbox, "inspect", &["key"]);
+    assert_eq!(
+        (output.code, output.stdout.as_str()),
+        (Some(1), "`key` is free\n"),
+        "{}",
+        output.stderr
+    );
+    let free = json(&lockkit(&sandbox, "inspect", &["--json", "key"]).stdout);
     assert_eq!((&free["state"], &free["holder"]), (&"free".into(), &Value::Null));
 
-    let (job, fence) = holder(&world);
-    let end = ask(&world, "inspect", &["key"]);
-    assert_eq!((end.code, end.stderr.as_str()), (Some(0), ""));
+    let (job, fence) = holder(&sandbox);
+    let output = lockkit(&sandbox, "inspect", &["key"]);
+    assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));
     let pid = format!("process {} ", job.pid().as_raw_nonzero());
     for part in ["`key` is held\n", &pid, "exclusive", &format!("fence     {fence}\n")] {
-        assert!(end.stdout.contains(part), "{part}: {}", end.stdout);
+        assert!(output.stdout.contains(part), "{part}: {}", output.stdout);
     }
 
-    let end = ask(&world, "inspect", &["--json", "key"]);
-    assert_eq!(end.stdout.lines().count(), 1);
-    let held = json(&end.stdout);
+    let output = lockkit(&sandbox, "inspect", &["--json", "key"]);
+    assert_eq!(output.stdout.lines().count(), 1);
+    let held = json(&output.stdout);
     assert_eq!((&held["key"], &held["backend"]), (&"key".into(), &"sqlite".into()));
     let holder = &held["holder"];
     assert_eq!((&holder["mode"], &holder["limit"]), (&"exclusive".into(), &Value::Null));
@@ -56,157 +61,165 @@ fn a_key_is_inspected_by_people_and_by_programs() {
 }
 
 #[test]
-fn the_documented_fields_are_there() {
-    let world = World::new();
-    let help = ask(&world, "inspect", &["--help"]).stdout;
-    let (_job, _) = holder(&world);
-    let told = json(&ask(&world, "inspect", &["--json", "key"]).stdout);
+fn help_documents_every_json_field() {
+    let sandbox = Sandbox::new();
+    let help = lockkit(&sandbox, "inspect", &["--help"]).stdout;
+    let (_job, _) = holder(&sandbox);
+    let printed = json(&lockkit(&sandbox, "inspect", &["--json", "key"]).stdout);
     let fields = |value: &Value| value.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
-    for name in [fields(&told), fields(&told["holder"])].concat() {
+    for name in [fields(&printed), fields(&printed["holder"])].concat() {
         assert!(help.contains(&name), "`{name}` is not in:\n{help}");
     }
 }
 
 #[test]
-fn a_release_hits_the_fence_that_it_names_and_no_other() {
-    let world = World::new();
-    let end = ask(&world, "release", &["--force", "key"]);
-    assert_eq!((end.code, end.stdout.as_str()), (Some(1), ""));
-    assert_eq!(end.stderr, "lockkit: nobody holds `key`\n");
+fn release_requires_a_matching_fencing_token() {
+    let sandbox = Sandbox::new();
+    let output = lockkit(&sandbox, "release", &["--force", "key"]);
+    assert_eq!((output.code, output.stdout.as_str()), (Some(1), ""));
+    assert_eq!(output.stderr, "lockkit: `key` is not held\n");
 
-    let world = World::new();
-    let (job, fence) = holder(&world);
-    let end = ask(&world, "release", &["--fence", &(fence + 1).to_string(), "key"]);
-    assert_eq!(end.code, Some(1));
-    assert!(end.stderr.contains(&format!("(fence {fence})")), "who has it: {}", end.stderr);
-    assert_eq!(world.claims(), 1);
+    let sandbox = Sandbox::new();
+    let (job, fence) = holder(&sandbox);
+    let output = lockkit(&sandbox, "release", &["--fence", &(fence + 1).to_string(), "key"]);
+    assert_eq!(output.code, Some(1));
+    assert!(
+        output.stderr.contains(&format!("(fence {fence})")),
+        "the holder is missing: {}",
+        output.stderr
+    );
+    assert_eq!(sandbox.claims(), 1);
 
-    let end = ask(&world, "release", &["--json", "--fence", &fence.to_string(), "key"]);
-    assert_eq!((end.code, end.stderr.as_str()), (Some(0), ""));
-    let told = json(&end.stdout);
-    assert_eq!((&told["released"], &told["holder"]["fence"]), (&true.into(), &fence.into()));
-    let end = job.end();
-    assert_eq!(end.code, Some(76), "{}", end.stderr);
+    let output = lockkit(&sandbox, "release", &["--json", "--fence", &fence.to_string(), "key"]);
+    assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));
+    let printed = json(&output.stdout);
+    assert_eq!((&printed["released"], &printed["holder"]["fence"]), (&true.into(), &fence.into()));
+    let output = job.wait();
+    assert_eq!(output.code, Some(76), "{}", output.stderr);
 }
 
 #[test]
-fn a_release_is_by_token_or_by_force_too() {
-    let world = World::new();
-    let (job, _) = holder(&world);
-    let held = json(&ask(&world, "inspect", &["--json", "key"]).stdout);
+fn release_accepts_token_and_force() {
+    let sandbox = Sandbox::new();
+    let (job, _) = holder(&sandbox);
+    let held = json(&lockkit(&sandbox, "inspect", &["--json", "key"]).stdout);
     let token = held["holder"]["token"].as_str().unwrap();
-    let end = ask(&world, "release", &["--token", token, "key"]);
-    assert_eq!(end.code, Some(0), "{}", end.stderr);
-    assert!(end.stdout.starts_with("`key` was taken away; it was held by"), "{}", end.stdout);
-    assert_eq!(job.end().code, Some(76));
+    let output = lockkit(&sandbox, "release", &["--token", token, "key"]);
+    assert_eq!(output.code, Some(0), "{}", output.stderr);
+    assert!(
+        output.stdout.starts_with("`key` was force-released; it was held by"),
+        "{}",
+        output.stdout
+    );
+    assert_eq!(job.wait().code, Some(76));
 
-    let world = World::new();
-    let (job, _) = holder(&world);
-    assert_eq!(ask(&world, "release", &["--force", "key"]).code, Some(0));
-    assert_eq!(job.end().code, Some(76));
+    let sandbox = Sandbox::new();
+    let (job, _) = holder(&sandbox);
+    assert_eq!(lockkit(&sandbox, "release", &["--force", "key"]).code, Some(0));
+    assert_eq!(job.wait().code, Some(76));
 }
 
 #[test]
-fn people_are_asked_before_a_release() {
-    let world = World::new();
-    let (job, _) = holder(&world);
+fn release_prompts_on_a_terminal() {
+    let sandbox = Sandbox::new();
+    let (job, _) = holder(&sandbox);
     let line = "touch ready; \"$LOCKKIT\" release --force key";
-    let (code, shown) = at_a_terminal(&world, line, "\n");
-    assert_eq!(code, Some(1), "{shown}");
-    assert!(shown.contains("`key` is held") && shown.contains("[y/N]"), "{shown}");
-    assert!(shown.contains("nothing was released"), "{shown}");
-    assert_eq!(world.claims(), 1);
-    let (code, shown) = at_a_terminal(&world, line, "y\n");
-    assert_eq!(code, Some(0), "{shown}");
-    assert_eq!(job.end().code, Some(76));
+    let (code, screen) = run_on_terminal(&sandbox, line, "\n");
+    assert_eq!(code, Some(1), "{screen}");
+    assert!(screen.contains("`key` is held") && screen.contains("[y/N]"), "{screen}");
+    assert!(screen.contains("nothing was released"), "{screen}");
+    assert_eq!(sandbox.claims(), 1);
+    let (code, screen) = run_on_terminal(&sandbox, line, "y\n");
+    assert_eq!(code, Some(0), "{screen}");
+    assert_eq!(job.wait().code, Some(76));
 
-    let world = World::new();
-    let (job, _) = holder(&world);
-    let (code, shown) = at_a_terminal(&world, &format!("{line} --yes"), "");
-    assert_eq!(code, Some(0), "{shown}");
-    assert!(!shown.contains("[y/N]"), "{shown}");
-    assert_eq!(job.end().code, Some(76));
+    let sandbox = Sandbox::new();
+    let (job, _) = holder(&sandbox);
+    let (code, screen) = run_on_terminal(&sandbox, &format!("{line} --yes"), "");
+    assert_eq!(code, Some(0), "{screen}");
+    assert!(!screen.contains("[y/N]"), "{screen}");
+    assert_eq!(job.wait().code, Some(76));
 }
 
 #[test]
-fn a_watch_tells_each_change_once() {
-    let world = World::new();
-    let url = world.url();
-    let words = ["watch", "--url", &url, "--every", "20ms", "--json", "key"];
-    let watch = world.start(&mut world.lockkit(&words));
+fn watch_prints_each_change_once() {
+    let sandbox = Sandbox::new();
+    let url = sandbox.url();
+    let args = ["watch", "--url", &url, "--every", "20ms", "--json", "key"];
+    let watch = sandbox.start(&mut sandbox.lockkit(&args));
     let states = || {
         let lines = watch.stdout();
         let lines = lines.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         lines.map(|line| line["state"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
     };
-    eventually("it tells that the key is free", || states() == ["free"]);
-    let (job, _) = holder(&world);
-    eventually("it tells the holder", || states() == ["free", "held"]);
-    world.write("go", "");
-    assert_eq!(job.end().code, Some(0));
-    eventually("it tells that the key is free again", || states() == ["free", "held", "free"]);
+    eventually("watch reports a free key", || states() == ["free"]);
+    let (job, _) = holder(&sandbox);
+    eventually("watch reports the holder", || states() == ["free", "held"]);
+    sandbox.write("go", "");
+    assert_eq!(job.wait().code, Some(0));
+    eventually("watch reports the release", || states() == ["free", "held", "free"]);
     watch.signal(rustix::process::Signal::INT);
-    assert_eq!(watch.end().signal, Some(2));
+    assert_eq!(watch.wait().signal, Some(2));
 }
 
-/// Also when there is nothing more to tell.
+/// `watch` must detect the closed pipe even though it has nothing more to print.
 #[test]
-fn a_watch_ends_when_nobody_reads_it() {
-    let world = World::new();
+fn watch_exits_when_stdout_is_closed() {
+    let sandbox = Sandbox::new();
     let mut command = std::process::Command::new("sh");
     command.args(["-c", "\"$LOCKKIT\" watch --every 20ms key | head -1"]);
-    command.env("LOCKKIT", env!("CARGO_BIN_EXE_lockkit")).env("LOCKKIT_URL", world.url());
-    let end = world.start(command.current_dir(world.path(""))).end();
-    assert!(end.stdout.ends_with(" free\n") && end.stderr.is_empty(), "{end:?}");
+    command.env("LOCKKIT", env!("CARGO_BIN_EXE_lockkit")).env("LOCKKIT_URL", sandbox.url());
+    let output = sandbox.start(command.current_dir(sandbox.path(""))).wait();
+    assert!(output.stdout.ends_with(" free\n") && output.stderr.is_empty(), "{output:?}");
 }
 
 #[test]
 fn keys_are_listed_with_their_holders() {
-    let world = World::new();
-    let end = ask(&world, "list", &[]);
-    assert_eq!((end.code, end.stdout.as_str(), end.stderr.as_str()), (Some(0), "", ""));
+    let sandbox = Sandbox::new();
+    let output = lockkit(&sandbox, "list", &[]);
+    assert_eq!((output.code, output.stdout.as_str(), output.stderr.as_str()), (Some(0), "", ""));
     let hold = |key: &str, file: &str| {
         let script = format!("touch {file}; exec sleep 600");
-        let url = world.url();
-        let words = ["run", "--url", &url, key, "--", "sh", "-c", &script];
-        let job = world.start(&mut world.lockkit(&words));
-        world.wait_for(file);
+        let url = sandbox.url();
+        let args = ["run", "--url", &url, key, "--", "sh", "-c", &script];
+        let job = sandbox.start(&mut sandbox.lockkit(&args));
+        sandbox.wait_for(file);
         job
     };
     let jobs = [hold("web:b\n", "b"), hold("web:a", "a"), hold("db", "db")];
-    let end = ask(&world, "list", &["web:"]);
-    assert_eq!((end.code, end.stderr.as_str()), (Some(0), ""));
-    let lines: Vec<_> = end.stdout.lines().collect();
-    assert_eq!(lines.len(), 2, "{}", end.stdout);
-    assert!(lines[0].starts_with("web:a    held by `lockkit run, process "), "{}", end.stdout);
-    assert!(lines[1].starts_with("web:b\\n  held by "), "{}", end.stdout);
+    let output = lockkit(&sandbox, "list", &["web:"]);
+    assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));
+    let lines: Vec<_> = output.stdout.lines().collect();
+    assert_eq!(lines.len(), 2, "{}", output.stdout);
+    assert!(lines[0].starts_with("web:a    held by `lockkit run, process "), "{}", output.stdout);
+    assert!(lines[1].starts_with("web:b\\n  held by "), "{}", output.stdout);
 
-    let told = ask(&world, "list", &["--json"]).stdout;
-    let keys: Vec<_> = told.lines().map(|line| json(line)["key"].clone()).collect();
+    let printed = lockkit(&sandbox, "list", &["--json"]).stdout;
+    let keys: Vec<_> = printed.lines().map(|line| json(line)["key"].clone()).collect();
     assert_eq!(keys, ["db", "web:a", "web:b\n"]);
-    assert!(json(told.lines().next().unwrap())["holder"]["fence"].is_u64(), "{told}");
+    assert!(json(printed.lines().next().unwrap())["holder"]["fence"].is_u64(), "{printed}");
 
-    let end = ask(&world, "list", &["--limit", "2"]);
-    assert_eq!((end.code, end.stdout.lines().count()), (Some(0), 2));
-    assert!(end.stderr.contains("more than 2 keys"), "{}", end.stderr);
+    let output = lockkit(&sandbox, "list", &["--limit", "2"]);
+    assert_eq!((output.code, output.stdout.lines().count()), (Some(0), 2));
+    assert!(output.stderr.contains("more than 2 keys"), "{}", output.stderr);
     drop(jobs);
 }
 
 #[test]
-fn wrong_words_are_64() {
-    let world = World::new();
-    for (verb, words, hint) in [
+fn invalid_arguments_exit_with_64() {
+    let sandbox = Sandbox::new();
+    for (subcommand, args, hint) in [
         ("inspect", &[""][..], "key"),
         ("inspect", &[], "KEY"),
         ("list", &["--limit", "0"], "--limit"),
         ("release", &["key"], "--fence"),
         ("release", &["--fence", "1", "--force", "key"], "--force"),
         ("release", &["--token", "x", "key"], "32 hexadecimal digits"),
-        ("watch", &["--every", "0s", "key"], "more than zero"),
+        ("watch", &["--every", "0s", "key"], "greater than zero"),
     ] {
-        let end = ask(&world, verb, words);
-        assert_eq!((end.code, end.stdout.as_str()), (Some(64), ""), "{verb} {words:?}");
-        assert!(end.stderr.contains(hint), "{verb} {words:?}: {}", end.stderr);
+        let output = lockkit(&sandbox, subcommand, args);
+        assert_eq!((output.code, output.stdout.as_str()), (Some(64), ""), "{subcommand} {args:?}");
+        assert!(output.stderr.contains(hint), "{subcommand} {args:?}: {}", output.stderr);
     }
-    assert!(!world.exists("locks.db"), "nothing was touched");
+    assert!(!sandbox.exists("locks.db"), "a usage error created the store");
 }

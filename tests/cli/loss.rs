@@ -4,170 +4,187 @@ use std::time::{Duration, Instant, SystemTime};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::world::{Job, World, eventually, runs, warden_of};
+use crate::sandbox::{Job, Sandbox, eventually, is_running, supervisor_of};
 
 const TTL: Duration = Duration::from_secs(2);
 const FLAGS: [&str; 2] = ["--ttl", "2s"];
 
-/// A command that goes on for ever, with a child of its own in the same group.
-fn endless(world: &World, flags: &[&str]) -> (Job, Pid, Pid) {
-    let job = world.run(flags, "echo $$ > outer; sleep 600 & echo $! > inner; wait");
-    let (outer, inner) = (world.pid_in("outer"), world.pid_in("inner"));
+/// Starts a long-running command with a child in the same group. Returns the IDs of both processes.
+fn run_with_child(sandbox: &Sandbox, flags: &[&str]) -> (Job, Pid, Pid) {
+    let job = sandbox.run(flags, "echo $$ > outer; sleep 600 & echo $! > inner; wait");
+    let (outer, inner) = (sandbox.read_pid("outer"), sandbox.read_pid("inner"));
     (job, outer, inner)
 }
 
 /// CLI-08, CLI-13.
 #[test]
-fn a_killed_lockkit_takes_the_whole_group_with_it_and_the_key_is_free_within_the_ttl() {
-    let world = World::new();
-    let (job, outer, inner) = endless(&world, &FLAGS);
-    let since = Instant::now();
+fn killing_lockkit_kills_the_group_and_frees_the_key_within_the_ttl() {
+    let sandbox = Sandbox::new();
+    let (job, outer, inner) = run_with_child(&sandbox, &FLAGS);
+    let start = Instant::now();
     job.signal(Signal::KILL);
-    eventually("the command has gone", || !runs(outer));
-    eventually("its child has gone", || !runs(inner));
-    assert!(since.elapsed() < TTL, "{:?}", since.elapsed());
-    let next = world.run(&["--wait", "20s"], "true").end();
+    eventually("the command exits", || !is_running(outer));
+    eventually("the command's child exits", || !is_running(inner));
+    assert!(start.elapsed() < TTL, "{:?}", start.elapsed());
+    let next = sandbox.run(&["--wait", "20s"], "true").wait();
     assert_eq!(next.code, Some(0), "{}", next.stderr);
-    assert!(since.elapsed() < TTL + Duration::from_secs(2), "{:?}", since.elapsed());
-    assert_eq!(world.claims(), 0);
+    assert!(start.elapsed() < TTL + Duration::from_secs(2), "{:?}", start.elapsed());
+    assert_eq!(sandbox.claims(), 0);
 }
 
-/// The direct child at once, by the kernel: also if the warden was killed before.
+/// The kernel's parent-death signal kills the direct child.
 #[cfg(target_os = "linux")]
 #[test]
-fn a_killed_lockkit_takes_the_command_with_it_without_the_warden() {
-    let world = World::new();
-    let job = world.run(&[], "echo $$ > outer; exec sleep 600");
-    let outer = world.pid_in("outer");
-    kill_process(warden_of(&job), Signal::KILL).unwrap();
-    assert!(runs(outer));
+fn killing_lockkit_kills_the_command_even_without_the_supervisor() {
+    let sandbox = Sandbox::new();
+    let job = sandbox.run(&[], "echo $$ > outer; exec sleep 600");
+    let outer = sandbox.read_pid("outer");
+    kill_process(supervisor_of(&job), Signal::KILL).unwrap();
+    assert!(is_running(outer));
     job.signal(Signal::KILL);
-    eventually("the command has gone", || !runs(outer));
+    eventually("the command exits", || !is_running(outer));
 }
 
-/// Shows for how long it lives, until it is ended.
+/// A script that writes the current time to the file `pulse` until it is killed.
 const PULSE: &str = "while :; do date +%s%N > beat; mv beat pulse; sleep 0.01; done";
 
 #[test]
-fn a_stopped_lockkit_loses_the_lock_and_the_command_with_it() {
-    let world = World::new();
-    let job = world.run(&FLAGS, &format!("sleep 600 & echo $! > inner; {PULSE}"));
-    let inner = world.pid_in("inner");
-    world.wait_for("pulse");
+fn the_supervisor_kills_the_command_if_lockkit_is_suspended() {
+    let sandbox = Sandbox::new();
+    let job = sandbox.run(&FLAGS, &format!("sleep 600 & echo $! > inner; {PULSE}"));
+    let inner = sandbox.read_pid("inner");
+    sandbox.wait_for("pulse");
     job.signal(Signal::STOP);
-    // The warden keeps the promise that lockkit no longer can.
-    let next = world.run(&["--wait", "20s"], "date +%s%N > begun").end();
+    // The supervisor must kill the group, because lockkit is suspended.
+    let next = sandbox.run(&["--wait", "20s"], "date +%s%N > begun").wait();
     assert_eq!(next.code, Some(0), "{}", next.stderr);
-    assert!(!runs(inner), "the command's own child too");
-    assert!(world.number_in("pulse") < world.number_in("begun"));
+    assert!(!is_running(inner), "the command's child survived");
+    assert!(sandbox.read_number("pulse") < sandbox.read_number("begun"));
     job.signal(Signal::CONT);
-    let end = job.end();
-    assert_eq!((end.code, end.stdout.as_str()), (Some(76), ""), "{}", end.stderr);
-    assert!(end.stderr.contains("was lost") && end.stderr.contains("signal 9"), "{}", end.stderr);
+    let output = job.wait();
+    assert_eq!((output.code, output.stdout.as_str()), (Some(76), ""), "{}", output.stderr);
+    assert!(
+        output.stderr.contains("was lost") && output.stderr.contains("signal 9"),
+        "{}",
+        output.stderr
+    );
 }
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_stopped_lockkit_without_a_warden_ends_the_command_when_it_goes_on() {
-    let world = World::new();
-    let (job, outer, inner) = endless(&world, &FLAGS);
-    kill_process(warden_of(&job), Signal::KILL).unwrap();
+fn without_a_supervisor_lockkit_kills_the_command_when_resumed() {
+    let sandbox = Sandbox::new();
+    let (job, outer, inner) = run_with_child(&sandbox, &FLAGS);
+    kill_process(supervisor_of(&job), Signal::KILL).unwrap();
     job.signal(Signal::STOP);
-    let next = world.run(&["--wait", "20s"], "true").end();
+    let next = sandbox.run(&["--wait", "20s"], "true").wait();
     assert_eq!(next.code, Some(0), "{}", next.stderr);
-    assert!(runs(outer), "nobody was there to end it");
-    let since = Instant::now();
+    assert!(is_running(outer), "the command exited while lockkit was suspended");
+    let start = Instant::now();
     job.signal(Signal::CONT);
-    let end = job.end();
-    assert_eq!(end.code, Some(76), "{}", end.stderr);
-    assert!(since.elapsed() < TTL, "{:?}", since.elapsed());
-    assert!(!runs(outer));
-    eventually("its child has gone", || !runs(inner));
-    assert_eq!(world.claims(), 0);
+    let output = job.wait();
+    assert_eq!(output.code, Some(76), "{}", output.stderr);
+    assert!(start.elapsed() < TTL, "{:?}", start.elapsed());
+    assert!(!is_running(outer));
+    eventually("the command's child exits", || !is_running(inner));
+    assert_eq!(sandbox.claims(), 0);
 }
 
-/// CLI-01. The command notes when it was asked to end, and shows for how long it lived on.
+/// CLI-01. The command records when it receives SIGTERM, and keeps running until it is killed.
 #[test]
-fn a_cut_off_holder_is_ended_before_another_one_can_begin() {
-    let world = World::new();
-    world.write("pulse", "");
-    let script = format!("echo $$ > pid; trap 'date +%s%N > asked' TERM; {PULSE}");
-    let job = world.run(&["--ttl", "3s", "--grace", "700ms"], &script);
-    let pid = world.pid_in("pid");
-    let mut waiter = world.run(&[], "date +%s%N > begun");
-    world.let_wait(&mut waiter);
-    let cut_off = nanos(SystemTime::now());
-    let end = world.with_store_blocked(|| {
-        let end = job.end();
-        assert!(!runs(pid));
-        end
+fn a_holder_that_cannot_renew_is_killed_before_the_next_one_starts() {
+    let sandbox = Sandbox::new();
+    sandbox.write("pulse", "");
+    let script = format!("echo $$ > pid; trap 'date +%s%N > sigterm' TERM; {PULSE}");
+    let job = sandbox.run(&["--ttl", "3s", "--grace", "700ms"], &script);
+    let pid = sandbox.read_pid("pid");
+    let mut waiter = sandbox.run(&[], "date +%s%N > begun");
+    sandbox.wait_until_blocked(&mut waiter);
+    let outage_start = nanos(SystemTime::now());
+    let output = sandbox.with_store_blocked(|| {
+        let output = job.wait();
+        assert!(!is_running(pid));
+        output
     });
-    assert_eq!((end.code, end.stdout.as_str()), (Some(76), ""), "{}", end.stderr);
-    assert_eq!(waiter.end().code, Some(0));
-    let [asked, last, begun] = ["asked", "pulse", "begun"].map(|name| world.number_in(name));
-    assert!(asked < last, "it was given time after SIGTERM");
-    assert!(last - asked > 300_000_000, "it was given the grace: {}", last - asked);
-    assert!(last < begun, "it had ended before the other one began");
-    assert!(last - cut_off < 3_000_000_000, "inside the TTL: {}", last - cut_off);
+    assert_eq!((output.code, output.stdout.as_str()), (Some(76), ""), "{}", output.stderr);
+    assert_eq!(waiter.wait().code, Some(0));
+    let [sigterm, last_pulse, begun] =
+        ["sigterm", "pulse", "begun"].map(|name| sandbox.read_number(name));
+    assert!(sigterm < last_pulse, "the command was killed immediately after SIGTERM");
+    assert!(
+        last_pulse - sigterm > 300_000_000,
+        "the grace period was only {} ns",
+        last_pulse - sigterm
+    );
+    assert!(last_pulse < begun, "the two commands overlapped");
+    assert!(
+        last_pulse - outage_start < 3_000_000_000,
+        "the command outlived the TTL: {} ns",
+        last_pulse - outage_start
+    );
 }
 
-/// As `date +%s%N`.
+/// Returns nanoseconds since the epoch, like `date +%s%N`.
 fn nanos(time: SystemTime) -> u64 {
     u64::try_from(time.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_nanos()).unwrap()
 }
 
 #[test]
-fn a_command_that_takes_leave_within_the_grace_is_not_killed() {
-    let world = World::new();
+fn a_command_that_exits_within_the_grace_period_is_not_killed() {
+    let sandbox = Sandbox::new();
     let script = "echo $$ > pid; trap 'touch tidied; exit 7' TERM; while :; do sleep 0.01; done";
-    let job = world.run(&["--ttl", "3s", "--grace", "1s"], script);
-    world.pid_in("pid");
-    let end = world.with_store_blocked(|| job.end());
-    assert_eq!(end.code, Some(76));
-    assert!(world.exists("tidied"));
-    assert!(end.stderr.contains("exited with 7"), "{}", end.stderr);
+    let job = sandbox.run(&["--ttl", "3s", "--grace", "1s"], script);
+    sandbox.read_pid("pid");
+    let output = sandbox.with_store_blocked(|| job.wait());
+    assert_eq!(output.code, Some(76));
+    assert!(sandbox.exists("tidied"));
+    assert!(output.stderr.contains("exited with 7"), "{}", output.stderr);
 }
 
 #[test]
-fn a_short_outage_of_the_store_loses_nothing() {
-    let world = World::new();
+fn the_lock_survives_a_short_outage() {
+    let sandbox = Sandbox::new();
     let job =
-        world.run(&["--ttl", "3s"], "touch held; while ! [ -e go ]; do sleep 0.01; done; exit 4");
-    world.wait_for("held");
-    // Longer than the time between two renewals, shorter than what is left.
-    world.with_store_blocked(|| std::thread::sleep(Duration::from_millis(1300)));
+        sandbox.run(&["--ttl", "3s"], "touch held; while ! [ -e go ]; do sleep 0.01; done; exit 4");
+    sandbox.wait_for("held");
+    // The outage is longer than the renewal interval, but shorter than the remaining lease.
+    sandbox.with_store_blocked(|| std::thread::sleep(Duration::from_millis(1300)));
     std::thread::sleep(Duration::from_secs(2));
-    world.write("go", "");
-    let end = job.end();
-    assert_eq!(end.code, Some(4), "{}", end.stderr);
+    sandbox.write("go", "");
+    let output = job.wait();
+    assert_eq!(output.code, Some(4), "{}", output.stderr);
 }
 
 #[test]
-fn a_claim_that_is_taken_away_ends_the_command_at_once() {
-    let world = World::new();
-    let (job, outer, inner) = endless(&world, &FLAGS);
-    let since = Instant::now();
-    world.ask("DELETE FROM lockkit_claims WHERE key = CAST('key' AS BLOB) RETURNING 1");
-    let end = job.end();
-    assert_eq!(end.code, Some(76), "{}", end.stderr);
-    assert!(since.elapsed() < TTL, "{:?}", since.elapsed());
-    assert!(!runs(outer));
-    eventually("its child has gone", || !runs(inner));
+fn deleting_the_claim_kills_the_command() {
+    let sandbox = Sandbox::new();
+    let (job, outer, inner) = run_with_child(&sandbox, &FLAGS);
+    let start = Instant::now();
+    sandbox.query("DELETE FROM lockkit_claims WHERE key = CAST('key' AS BLOB) RETURNING 1");
+    let output = job.wait();
+    assert_eq!(output.code, Some(76), "{}", output.stderr);
+    assert!(start.elapsed() < TTL, "{:?}", start.elapsed());
+    assert!(!is_running(outer));
+    eventually("the command's child exits", || !is_running(inner));
 }
 
-/// GEN-34: both facts, neither hides the other.
+/// GEN-34.
 #[test]
-fn a_command_that_ends_by_itself_after_the_loss_is_told_with_both_facts() {
-    let world = World::new();
+fn the_error_reports_both_the_loss_and_the_exit_status() {
+    let sandbox = Sandbox::new();
     let script = "echo $$ > pid; while ! [ -e go ]; do sleep 0.01; done; exit 42";
-    let job = world.run(&["--ttl", "30s"], script);
-    let pid = world.pid_in("pid");
+    let job = sandbox.run(&["--ttl", "30s"], script);
+    let pid = sandbox.read_pid("pid");
     job.signal(Signal::STOP);
-    world.ask("DELETE FROM lockkit_claims WHERE key = CAST('key' AS BLOB) RETURNING 1");
-    world.write("go", "");
-    eventually("the command has ended", || !runs(pid));
+    sandbox.query("DELETE FROM lockkit_claims WHERE key = CAST('key' AS BLOB) RETURNING 1");
+    sandbox.write("go", "");
+    eventually("the command exits", || !is_running(pid));
     job.signal(Signal::CONT);
-    let end = job.end();
-    assert_eq!(end.code, Some(76), "{}", end.stderr);
-    assert!(end.stderr.contains("lost") && end.stderr.contains("exited with 42"), "{}", end.stderr);
+    let output = job.wait();
+    assert_eq!(output.code, Some(76), "{}", output.stderr);
+    assert!(
+        output.stderr.contains("lost") && output.stderr.contains("exited with 42"),
+        "{}",
+        output.stderr
+    );
 }

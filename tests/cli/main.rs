@@ -1,14 +1,20 @@
-//! The command-line tool, as its users see it: real processes, real signals, a real file.
+//! End-to-end tests of the command-line tool, with real processes, signals and stores.
+//!
+//! IDs such as CLI-01 refer to `conformance-tests/CASES.md`.
 
 #![allow(clippy::unwrap_used)]
 
+mod blocked_output;
 mod compare;
 mod contention;
 mod descendants;
 mod exits;
+mod generate;
 mod keys;
 mod loss;
-mod paper;
+mod requirements;
+mod sandbox;
+mod selection;
 #[cfg(all(
     feature = "redis",
     feature = "etcd",
@@ -20,4 +26,3 @@ mod services;
 mod signals;
 mod terminal;
 mod usage;
-mod world;

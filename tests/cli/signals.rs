@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::world::{Job, World, eventually, runs};
+use crate::sandbox::{Job, Sandbox, eventually, is_running};
 
-const ALL: [(Signal, &str); 6] = [
+const FORWARDED: [(Signal, &str); 6] = [
     (Signal::HUP, "HUP"),
     (Signal::INT, "INT"),
     (Signal::QUIT, "QUIT"),
@@ -19,191 +19,197 @@ const ALL: [(Signal, &str); 6] = [
 /// CLI-02.
 #[test]
 fn a_signal_reaches_the_command_and_lockkit_waits_for_it() {
-    for (signal, name) in ALL {
-        let world = World::new();
+    for (signal, name) in FORWARDED {
+        let sandbox = Sandbox::new();
         let script = format!(
             "trap 'sleep 0.3; echo {name} > got; exit 5' {name}; touch ready; \
              while :; do sleep 0.01; done"
         );
-        let job = world.run(&[], &script);
-        world.wait_for("ready");
+        let job = sandbox.run(&[], &script);
+        sandbox.wait_for("ready");
         job.signal(signal);
-        let end = job.end();
-        assert_eq!((end.code, end.stdout.as_str()), (Some(5), ""), "{name}: {}", end.stderr);
-        assert_eq!(world.read("got"), format!("{name}\n"));
-        assert_eq!(world.claims(), 0, "{name}");
+        let output = job.wait();
+        assert_eq!(
+            (output.code, output.stdout.as_str()),
+            (Some(5), ""),
+            "{name}: {}",
+            output.stderr
+        );
+        assert_eq!(sandbox.read("got"), format!("{name}\n"));
+        assert_eq!(sandbox.claims(), 0, "{name}");
     }
 }
 
-/// As some supervisors leave it to what they start.
+/// Some service managers start processes with SIGCHLD blocked.
 #[test]
-fn a_blocked_sigchld_is_no_matter() {
-    let world = World::new();
-    let url = world.url();
-    let lockkit = world.lockkit(&["run", "--url", &url, "key", "--", "sh", "-c", "exit 3"]);
+fn run_works_with_sigchld_blocked() {
+    let sandbox = Sandbox::new();
+    let url = sandbox.url();
+    let lockkit = sandbox.lockkit(&["run", "--url", &url, "key", "--", "sh", "-c", "exit 3"]);
     let mut blocked = Command::new("env");
     blocked.arg("--block-signal=CHLD").arg(lockkit.get_program()).args(lockkit.get_args());
-    let end = world.start(blocked.current_dir(world.path(""))).end();
-    assert_eq!(end.code, Some(3), "{}", end.stderr);
+    let output = sandbox.start(blocked.current_dir(sandbox.path(""))).wait();
+    assert_eq!(output.code, Some(3), "{}", output.stderr);
 }
 
 #[test]
-fn a_command_that_a_signal_ends_is_128_plus_n() {
-    for (signal, name) in ALL {
-        let world = World::new();
-        // The whole group gets it: the inner `sleep` too.
-        let job = world.run(&[], "ulimit -c 0; sleep 60 & echo $! > inner; touch ready; wait");
-        world.wait_for("ready");
-        let inner = world.pid_in("inner");
+fn a_forwarded_signal_exits_with_128_plus_its_number() {
+    for (signal, name) in FORWARDED {
+        let sandbox = Sandbox::new();
+        // The whole group receives the signal, including the inner `sleep`.
+        let job = sandbox.run(&[], "ulimit -c 0; sleep 60 & echo $! > inner; touch ready; wait");
+        sandbox.wait_for("ready");
+        let inner = sandbox.read_pid("inner");
         job.signal(signal);
-        let end = job.end();
-        assert_eq!(end.code, Some(128 + signal.as_raw()), "{name}: {}", end.stderr);
-        // Commands that a script starts in the background ignore these two.
+        let output = job.wait();
+        assert_eq!(output.code, Some(128 + signal.as_raw()), "{name}: {}", output.stderr);
+        // A script's background jobs ignore SIGINT and SIGQUIT.
         if signal == Signal::INT || signal == Signal::QUIT {
             rustix::process::kill_process(inner, Signal::KILL).unwrap();
         }
-        eventually("the command's own child has got it too", || !runs(inner));
-        assert_eq!(world.claims(), 0, "{name}");
+        eventually("the command's child exits", || !is_running(inner));
+        assert_eq!(sandbox.claims(), 0, "{name}");
     }
 }
 
-/// A shell ends at once, and not before what it has started in the foreground.
+/// The outer shell exits immediately, while its child is still handling SIGTERM.
 #[test]
-fn the_key_is_kept_until_all_have_ended_that_were_told_to() {
-    let world = World::new();
+fn after_sigterm_the_lock_is_held_until_the_group_exits() {
+    let sandbox = Sandbox::new();
     let script = "sh -c 'trap \"sleep 0.5; touch late; exit\" TERM; touch ready; \
                   while :; do sleep 0.01; done'; true";
-    let job = world.run(&[], script);
-    world.wait_for("ready");
+    let job = sandbox.run(&[], script);
+    sandbox.wait_for("ready");
     job.signal(Signal::TERM);
-    let end = job.end();
-    assert_eq!(end.code, Some(143), "{}", end.stderr);
-    assert!(world.exists("late"), "the key was free while it still worked");
-    assert_eq!(world.claims(), 0);
+    let output = job.wait();
+    assert_eq!(output.code, Some(143), "{}", output.stderr);
+    assert!(sandbox.exists("late"), "the lock was released while the child was running");
+    assert_eq!(sandbox.claims(), 0);
 }
 
-/// It would else hold the key for ever.
+/// Otherwise the suspended command would hold the lock indefinitely.
 #[test]
-fn a_signal_ends_a_command_that_was_stopped() {
+fn a_signal_terminates_a_suspended_command() {
     for signal in [Signal::TERM, Signal::HUP] {
-        let world = World::new();
-        let job = world.run(&[], "echo $$ > pid; touch ready; exec sleep 60");
-        world.wait_for("ready");
-        rustix::process::kill_process(world.pid_in("pid"), Signal::STOP).unwrap();
+        let sandbox = Sandbox::new();
+        let job = sandbox.run(&[], "echo $$ > pid; touch ready; exec sleep 60");
+        sandbox.wait_for("ready");
+        rustix::process::kill_process(sandbox.read_pid("pid"), Signal::STOP).unwrap();
         job.signal(signal);
-        assert_eq!(job.end().code, Some(128 + signal.as_raw()));
-        assert_eq!(world.claims(), 0);
+        assert_eq!(job.wait().code, Some(128 + signal.as_raw()));
+        assert_eq!(sandbox.claims(), 0);
     }
 }
 
 #[test]
-fn the_command_leads_a_group_of_its_own() {
-    let world = World::new();
-    let end = world.run(&[], "echo $$; ps -o pgid= -p $$").end();
-    let numbers: Vec<&str> = end.stdout.split_whitespace().collect();
-    assert!(numbers.len() == 2 && numbers[0] == numbers[1], "{end:?}");
+fn the_command_leads_its_own_process_group() {
+    let sandbox = Sandbox::new();
+    let output = sandbox.run(&[], "echo $$; ps -o pgid= -p $$").wait();
+    let numbers: Vec<&str> = output.stdout.split_whitespace().collect();
+    assert!(numbers.len() == 2 && numbers[0] == numbers[1], "{output:?}");
 }
 
 #[test]
 fn ignored_signals_stay_ignored() {
-    let world = World::new();
+    let sandbox = Sandbox::new();
     let inner = "touch ready; while ! [ -e go ]; do sleep 0.01; done; exit 3";
-    let words = ["-c", "trap '' HUP; exec \"$@\"", "sh", env!("CARGO_BIN_EXE_lockkit"), "run"];
+    let args = ["-c", "trap '' HUP; exec \"$@\"", "sh", env!("CARGO_BIN_EXE_lockkit"), "run"];
     let mut command = std::process::Command::new("sh");
-    command.args(words).args(["--url", &world.url(), "key", "--", "sh", "-c", inner]);
-    let job = world.start(command.current_dir(world.path("")));
-    world.wait_for("ready");
+    command.args(args).args(["--url", &sandbox.url(), "key", "--", "sh", "-c", inner]);
+    let job = sandbox.start(command.current_dir(sandbox.path("")));
+    sandbox.wait_for("ready");
     job.signal(Signal::HUP);
-    world.write("go", "");
-    let end = job.end();
-    assert_eq!(end.code, Some(3), "{}", end.stderr);
+    sandbox.write("go", "");
+    let output = job.wait();
+    assert_eq!(output.code, Some(3), "{}", output.stderr);
 }
 
-fn waiter(world: &World) -> (Job, Job) {
-    let holder = world.run(&[], "touch held; exec sleep 60");
-    world.wait_for("held");
-    let mut waiter = world.run(&[], "touch started");
-    world.let_wait(&mut waiter);
+fn waiter(sandbox: &Sandbox) -> (Job, Job) {
+    let holder = sandbox.run(&[], "touch held; exec sleep 60");
+    sandbox.wait_for("held");
+    let mut waiter = sandbox.run(&[], "touch started");
+    sandbox.wait_until_blocked(&mut waiter);
     (holder, waiter)
 }
 
 /// CLI-04.
 #[test]
-fn a_signal_ends_the_wait_at_once_and_leaves_nothing() {
-    for (signal, name) in ALL {
-        let world = World::new();
-        let (holder, waiter) = waiter(&world);
-        let since = Instant::now();
+fn a_signal_interrupts_the_wait_and_leaves_no_claim() {
+    for (signal, name) in FORWARDED {
+        let sandbox = Sandbox::new();
+        let (holder, waiter) = waiter(&sandbox);
+        let start = Instant::now();
         waiter.signal(signal);
-        let end = waiter.end();
-        let took = since.elapsed();
-        assert_eq!(end.code, Some(128 + signal.as_raw()), "{name}: {}", end.stderr);
-        assert!(end.stderr.contains("while waiting for the key"), "{}", end.stderr);
+        let output = waiter.wait();
+        let took = start.elapsed();
+        assert_eq!(output.code, Some(128 + signal.as_raw()), "{name}: {}", output.stderr);
+        assert!(output.stderr.contains("while waiting for the key"), "{}", output.stderr);
         assert!(took < Duration::from_millis(1500), "{name}: {took:?}");
-        assert_eq!(world.claims(), 1, "only the holder's");
+        assert_eq!(sandbox.claims(), 1, "only the holder's claim should remain");
         holder.signal(Signal::TERM);
-        assert_eq!(holder.end().code, Some(143));
-        assert_eq!(world.claims(), 0);
-        assert!(!world.exists("started"));
+        assert_eq!(holder.wait().code, Some(143));
+        assert_eq!(sandbox.claims(), 0);
+        assert!(!sandbox.exists("started"));
     }
 }
 
-/// The exchange in flight is finished and taken back, also when the store answers late.
+/// The in-flight request is completed and undone, even if the store responds late.
 #[test]
-fn a_signal_in_the_middle_of_an_exchange_leaves_nothing() {
-    let world = World::new();
-    let (holder, waiter) = waiter(&world);
-    let end = world.with_store_blocked(|| {
-        // The waiter's next question now hangs, and the key is about to become free.
+fn a_signal_during_a_request_leaves_no_claim() {
+    let sandbox = Sandbox::new();
+    let (holder, waiter) = waiter(&sandbox);
+    let waiter = sandbox.with_store_blocked(|| {
+        // The waiter's next attempt now blocks, and the key is about to be released.
         std::thread::sleep(Duration::from_millis(600));
         waiter.signal(Signal::TERM);
         std::thread::sleep(Duration::from_millis(100));
         holder.signal(Signal::TERM);
         waiter
     });
-    let end = end.end();
-    assert_eq!(end.code, Some(143), "{}", end.stderr);
-    holder.end();
-    assert_eq!(world.claims(), 0);
-    assert!(!world.exists("started"));
+    let output = waiter.wait();
+    assert_eq!(output.code, Some(143), "{}", output.stderr);
+    holder.wait();
+    assert_eq!(sandbox.claims(), 0);
+    assert!(!sandbox.exists("started"));
 }
 
-/// Wherever it comes: while connecting, asking, starting, running, releasing.
+/// The delays cover connecting, acquiring, spawning, running and releasing.
 #[test]
-fn a_signal_at_any_moment_leaves_nothing() {
-    let world = World::new();
-    assert_eq!(world.run(&[], "true").end().code, Some(0));
-    let mut cut = 0;
+fn a_signal_at_any_moment_leaves_no_claim() {
+    let sandbox = Sandbox::new();
+    assert_eq!(sandbox.run(&[], "true").wait().code, Some(0));
+    let mut interrupted = 0;
     for step in 0..60 {
-        let job = world.run(&[], "echo $$ > child; exec sleep 0.01");
+        let job = sandbox.run(&[], "echo $$ > child; exec sleep 0.01");
         std::thread::sleep(Duration::from_micros(700 * step));
         job.signal(Signal::TERM);
-        let end = job.end();
-        cut += u32::from(end.code == Some(143) || end.signal == Some(15));
-        let ended = end.code == Some(0) || end.code == Some(143) || end.signal == Some(15);
-        assert!(ended, "step {step}: {end:?}");
-        assert_eq!(world.claims(), 0, "step {step}: {end:?}");
-        assert!(end.stdout.is_empty(), "{end:?}");
+        let output = job.wait();
+        interrupted += u32::from(output.code == Some(143) || output.signal == Some(15));
+        let expected_status =
+            output.code == Some(0) || output.code == Some(143) || output.signal == Some(15);
+        assert!(expected_status, "step {step}: {output:?}");
+        assert_eq!(sandbox.claims(), 0, "step {step}: {output:?}");
+        assert!(output.stdout.is_empty(), "{output:?}");
     }
-    assert!(cut > 0, "no signal came in time to cut anything");
+    assert!(interrupted > 0, "no signal arrived before the process finished");
 }
 
-/// It takes keys of its own.
+/// `doctor` acquires test keys, which it must release.
 #[test]
-fn a_doctor_who_is_stopped_leaves_nothing() {
-    let world = World::new();
-    let doctor = || world.start(&mut world.lockkit(&["doctor", &world.url()]));
-    assert_eq!(doctor().end().code, Some(0));
-    let mut cut = 0;
+fn interrupting_doctor_leaves_no_claim() {
+    let sandbox = Sandbox::new();
+    let doctor = || sandbox.start(&mut sandbox.lockkit(&["doctor", &sandbox.url()]));
+    assert_eq!(doctor().wait().code, Some(0));
+    let mut interrupted = 0;
     for step in 0..20 {
         let job = doctor();
         std::thread::sleep(Duration::from_millis(3 * step));
         job.signal(Signal::TERM);
-        let end = job.end();
-        cut += u32::from(end.code == Some(143));
-        // The row of mode -3 is the mark of this run of the machine.
-        let left = world.ask("SELECT count(*) FROM lockkit_claims WHERE mode <> -3");
-        assert_eq!(left, 0, "step {step}: {end:?}");
+        let output = job.wait();
+        interrupted += u32::from(output.code == Some(143));
+        // The row with mode -3 is the boot marker, not a claim.
+        let claims = sandbox.query("SELECT count(*) FROM lockkit_claims WHERE mode <> -3");
+        assert_eq!(claims, 0, "step {step}: {output:?}");
     }
-    assert!(cut > 0, "no signal came in time to cut anything");
+    assert!(interrupted > 0, "no signal arrived before the process finished");
 }

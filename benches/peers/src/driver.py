@@ -1,4 +1,4 @@
-"""Locks of Python. Does what `player.rs` does: lines of JSON tell it what, and get the answers."""
+"""Locks of Python. Does what `worker.rs` does: lines of JSON tell it what, and get the answers."""
 import json
 import random
 import sys
@@ -44,17 +44,17 @@ class Turn:
             inside = self.inside.setdefault(place, set())
             self.overlaps += bool(inside)
             inside.add(task)
-            since = self.left if work["relay"] else since
+            since = self.left if work["handover"] else since
             if since:
                 self.waits.append(int((now - since) * 1e6))
             self.cycles += 1
             self.holder = task
             self.changed.notify_all()
-        if work["aloud"]:
+        if work["report_events"]:
             tell({"at": time.time(), "fence": None})
         if work["hold"]:
             time.sleep(work["hold"] + random.random() / 1e3)
-        if work["aloud"]:
+        if work["report_events"]:
             tell({"at": time.time(), "fence": None})
         with self.changed:
             inside.remove(task)
@@ -63,7 +63,7 @@ class Turn:
     def run(self, lock, task, place, until):
         work, cycles, since = self.work, 0, time.perf_counter()
         while cycles < work["cycles"] if work["cycles"] else time.perf_counter() < until:
-            if work["relay"]:
+            if work["handover"]:
                 with self.changed:
                     self.changed.wait_for(lambda: self.holder != task)
             if not lock.acquire():
@@ -87,7 +87,7 @@ def main():
         work = json.loads(line)
         turn, threads, start = Turn(work), [], time.perf_counter()
         for task in range(work["tasks"]):
-            place = "common" if work["common"] else f"own:{work['first'] + task}"
+            place = "common" if work["contended"] else f"own:{work['first'] + task}"
             mine = locks.get((task, place)) or locks.setdefault((task, place), lock(place))
             args = (mine, task, place, start + work["seconds"])
             threads.append(threading.Thread(target=turn.run, args=args))

@@ -1,71 +1,72 @@
-//! lockkit beside what else locks in the same servers, in one run. See README.md.
+//! Benchmarks lockkit against other lock libraries ("peers") on the same servers. See README.md.
 
+mod faults;
 mod peers;
-mod player;
 mod process;
 mod table;
-mod trouble;
 mod work;
+mod worker;
 
 use std::time::Duration;
 
 use conformance_tests::servers::{Etcd, Postgres, Redis, Zookeeper};
 use tokio::task::JoinSet;
 
+use faults::Trial;
 use peers::lockkit::version;
 use process::Peer;
 use table::Record;
-use trouble::Pair;
 use work::Work;
 
-/// How often each has its turn in each workload.
+/// The number of measured rounds per peer and workload.
 const ROUNDS: usize = 9;
 
-/// The TTL of what nobody disturbs.
+/// The TTL in the workloads without faults.
 const TTL: Duration = Duration::from_secs(30);
 
-/// Those who lock in one server; the first one uses its bare commands.
+/// The peers that use one server. The first is the baseline: a minimal lock that the other peers
+/// are compared with.
 struct Group {
     server: String,
-    players: Vec<Player>,
+    candidates: Vec<Candidate>,
 }
 
-struct Player {
+struct Candidate {
     peer: Peer,
-    /// One for each of [`Work::ALL`].
+    /// One record for each workload in [`Work::ALL`].
     records: [Record; Work::ALL.len()],
-    pairs: Vec<Pair>,
+    trials: Vec<Trial>,
 }
 
 impl Group {
-    /// `url`: of the server, as lockkit reads it. Of each peer: name, kind and address.
+    /// `url` is the server's lockkit URL. Each entry of `peers` is a name, a kind and an address.
     async fn new(server: &str, url: &str, peers: &[(&'static str, &'static str, &str)]) -> Self {
-        let players = peers.iter().map(|&(name, kind, address)| Player {
+        let candidates = peers.iter().map(|&(name, kind, address)| Candidate {
             peer: Peer { name, kind, address: address.to_owned() },
             records: Default::default(),
-            pairs: Vec::new(),
+            trials: Vec::new(),
         });
         let server = format!("{server} {}", version(url).await);
-        Self { server, players: players.collect() }
+        Self { server, candidates: candidates.collect() }
     }
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    if let [kind, address, ttl] = &words[..]
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    if let [kind, address, ttl] = &args[..]
         && let Ok(ttl) = ttl.parse()
         && let Some(locker) = peers::open(kind, address, Duration::from_secs(ttl)).await
     {
-        return player::serve(locker).await;
+        return worker::serve(locker).await;
     }
-    let wants = |name: &str| words.is_empty() || words.iter().any(|word| word == name);
+    let wants = |name: &str| args.is_empty() || args.iter().any(|arg| arg == name);
     let (mut groups, mut servers) = (Vec::new(), Vec::<Box<dyn Send>>::new());
     if wants("redis") {
-        let server = Redis::start().expect("a redis-server");
+        let server = Redis::start().expect("failed to start Redis");
         let url = &format!("redis://{}", server.address());
         let peers = [
-            ("bare commands", "redis", &url[..]),
+            ("baseline", "redis", &url[..]),
             ("lockkit", "lockkit", &format!("{url}?prefix=lockkit:")),
             ("lockkit, guards dropped", "lockkit-dropped", &format!("{url}?prefix=dropped:")),
             ("lockkit, fences=false", "lockkit", &format!("{url}?prefix=nf:&fences=false")),
@@ -78,11 +79,11 @@ async fn main() {
         servers.push(Box::new(server));
     }
     if wants("etcd") {
-        let server = Etcd::start().expect("etcd");
+        let server = Etcd::start().expect("failed to start etcd");
         let address = &server.address().to_string();
         let url = &format!("etcd://{address}");
         let peers = [
-            ("bare transactions", "etcd", &address[..]),
+            ("baseline", "etcd", &address[..]),
             ("lockkit", "lockkit", url),
             ("etcd's lock RPC", "lock-rpc", address),
         ];
@@ -90,11 +91,11 @@ async fn main() {
         servers.push(Box::new(server));
     }
     if wants("zookeeper") {
-        let server = Zookeeper::start().expect("ZooKeeper");
+        let server = Zookeeper::start().expect("failed to start ZooKeeper");
         let address = &server.address().to_string();
         let url = &format!("zk://{address}");
         let peers = [
-            ("a bare node", "zookeeper", &address[..]),
+            ("baseline", "zookeeper", &address[..]),
             ("lockkit", "lockkit", url),
             ("zookeeper-client's recipe", "recipe", address),
             ("kazoo", "kazoo", address),
@@ -103,11 +104,11 @@ async fn main() {
         servers.push(Box::new(server));
     }
     if wants("postgres") {
-        let server = Postgres::start().expect("PostgreSQL");
+        let server = Postgres::start().expect("failed to start PostgreSQL");
         let url = &server.url();
         let advisory = &format!("{url}?strategy=advisory&pool=16");
         let peers = [
-            ("a bare row", "postgres", &url[..]),
+            ("baseline", "postgres", &url[..]),
             ("lockkit", "lockkit", url),
             ("lockkit, strategy=advisory", "lockkit", advisory),
             ("sqlx's advisory lock", "sqlx", url),
@@ -115,50 +116,50 @@ async fn main() {
         groups.push(Group::new("PostgreSQL", url, &peers).await);
         servers.push(Box::new(server));
     }
-    play(&mut groups).await;
-    println!("{}", table::of_costs(&groups));
-    disturb(&mut groups).await;
-    print!("{}", table::of_successors(&groups));
+    run_rounds(&mut groups).await;
+    println!("{}", table::throughput(&groups));
+    run_fault_trials(&mut groups).await;
+    print!("{}", table::handover_and_faults(&groups));
     drop(servers);
 }
 
-/// All rounds: in another order each time, since how the system has placed client and server on the
-/// processors is inherited from whoever came before. The first round only warms up.
-async fn play(groups: &mut [Group]) {
+/// Runs a warm-up round and the measured rounds. The peers run in random order, because a peer's
+/// results depend on which CPUs the threads were scheduled on during the previous peer's run.
+async fn run_rounds(groups: &mut [Group]) {
     let mut processes = Vec::new();
-    for player in groups.iter_mut().flat_map(|group| &mut group.players) {
-        match player.peer.start(TTL).await {
-            Some(process) => processes.push((player, process)),
-            None => eprintln!("{} is left out: README.md says what it needs", player.peer.name),
+    for candidate in groups.iter_mut().flat_map(|group| &mut group.candidates) {
+        match candidate.peer.start(TTL).await {
+            Some(process) => processes.push((candidate, process)),
+            None => eprintln!("skipping {}: failed to start; see README.md", candidate.peer.name),
         }
     }
     for round in 0..=ROUNDS {
         eprint!("\rround {round} of {ROUNDS}");
-        for (at, work) in Work::ALL.iter().enumerate() {
+        for (index, work) in Work::ALL.iter().enumerate() {
             fastrand::shuffle(&mut processes);
-            for (player, process) in &mut processes {
-                process.order(work).await;
-                player.records[at].add(process.answer().await, round > 0);
+            for (candidate, process) in &mut processes {
+                process.send(work).await;
+                candidate.records[index].add(process.receive().await, round > 0);
             }
         }
     }
     eprintln!();
 }
 
-/// Holders that hold for too long, and then some that are killed: of all peers at the same time, since
-/// it is only waited for servers here.
-async fn disturb(groups: &mut [Group]) {
-    for key in 0..=trouble::DEATHS {
-        eprint!("\rholders in trouble: {key} of {}", trouble::DEATHS);
-        let mut pairs = JoinSet::new();
-        for (at, player) in groups.iter().flat_map(|group| &group.players).enumerate() {
-            let pair = trouble::pair(player.peer.clone(), key, key > 0);
-            pairs.spawn(async move { (at, pair.await) });
+/// Runs the long-hold trial and then the crash trials. All peers run concurrently, because these
+/// trials mostly wait for locks to expire.
+async fn run_fault_trials(groups: &mut [Group]) {
+    for key in 0..=faults::CRASH_TRIALS {
+        eprint!("\rfault trial {key} of {}", faults::CRASH_TRIALS);
+        let mut trials = JoinSet::new();
+        for (index, candidate) in groups.iter().flat_map(|group| &group.candidates).enumerate() {
+            let trial = faults::trial(candidate.peer.clone(), key, key > 0);
+            trials.spawn(async move { (index, trial.await) });
         }
-        let mut told = pairs.join_all().await;
-        told.sort_by_key(|(at, _)| *at);
-        let players = groups.iter_mut().flat_map(|group| &mut group.players);
-        players.zip(told).for_each(|(player, (_, pair))| player.pairs.extend(pair));
+        let mut results = trials.join_all().await;
+        results.sort_by_key(|(index, _)| *index);
+        let candidates = groups.iter_mut().flat_map(|group| &mut group.candidates);
+        candidates.zip(results).for_each(|(candidate, (_, trial))| candidate.trials.extend(trial));
     }
     eprintln!();
 }

@@ -1,13 +1,13 @@
-//! What came of it, in Markdown that also reads well as it is.
+//! Formats the results as aligned Markdown tables.
 
 use std::fmt::Write;
 
 use lockkit_measure::{Faults, Histogram, Median};
 
-use crate::work::Turn;
-use crate::{Group, Player};
+use crate::work::Sample;
+use crate::{Candidate, Group};
 
-/// All turns of one who takes part, in one workload.
+/// The accumulated results of one peer (lock implementation) in one workload.
 pub struct Record {
     rates: Vec<f64>,
     /// In microseconds.
@@ -18,19 +18,19 @@ pub struct Record {
 
 impl Default for Record {
     fn default() -> Self {
-        let waits = Histogram::new_with_max(60_000_000, 3).expect("a histogram");
+        let waits = Histogram::new_with_max(60_000_000, 3).expect("invalid histogram bounds");
         Self { rates: Vec::new(), waits, failed: 0, faults: Faults::default() }
     }
 }
 
 impl Record {
-    /// Of a turn that only warms up, nothing counts but what must never happen.
-    pub fn add(&mut self, turn: Turn, counts: bool) {
-        self.faults += Faults { overlaps: turn.overlaps, disorders: turn.disorders };
-        if counts {
-            self.rates.push(turn.cycles as f64 / turn.seconds);
-            self.failed += turn.failed + turn.lost;
-            turn.waits.into_iter().for_each(|wait| self.waits.saturating_record(wait));
+    /// Adds one round. For a warm-up round (`measured` is false), only safety violations count.
+    pub fn add(&mut self, sample: Sample, measured: bool) {
+        self.faults += Faults { overlaps: sample.overlaps, disorders: sample.disorders };
+        if measured {
+            self.rates.push(sample.cycles as f64 / sample.seconds);
+            self.failed += sample.failed + sample.lost;
+            sample.waits.into_iter().for_each(|wait| self.waits.saturating_record(wait));
         }
     }
 
@@ -43,9 +43,9 @@ impl Record {
     }
 }
 
-/// What acquire and release cost.
-pub fn of_costs(groups: &[Group]) -> String {
-    let head = [
+/// Formats the throughput and wait time table.
+pub fn throughput(groups: &[Group]) -> String {
+    let header = [
         "",
         "1 task: cycles/s",
         "ratio",
@@ -57,85 +57,88 @@ pub fn of_costs(groups: &[Group]) -> String {
         "p99",
         "failed",
     ];
-    of(groups, head, |player, bare| {
-        let [one, _, many, common, _] = &player.records;
+    render(groups, header, |candidate, baseline| {
+        let [one, _, many, contended, _] = &candidate.records;
         let rate = |record: &Record| format!("{:.0}", record.rate());
-        let ratio =
-            |at: usize| format!("{:.2}", player.records[at].rate() / bare.records[at].rate());
+        let ratio = |index: usize| {
+            format!("{:.2}", candidate.records[index].rate() / baseline.records[index].rate())
+        };
         [
-            player.peer.name.to_owned(),
+            candidate.peer.name.to_owned(),
             rate(one),
             ratio(0),
             ratio(1),
             rate(many),
             ratio(2),
-            rate(common),
-            common.wait(0.5),
-            common.wait(0.99),
-            common.failed.to_string(),
+            rate(contended),
+            contended.wait(0.5),
+            contended.wait(0.99),
+            contended.failed.to_string(),
         ]
     })
 }
 
-/// Who has a key next, and when.
-pub fn of_successors(groups: &[Group]) -> String {
-    let head = [
+/// Formats the hand-over, crash recovery and safety table.
+pub fn handover_and_faults(groups: &[Group]) -> String {
+    let header = [
         "",
         "hand-over p50",
         "p99",
         "holder killed: free after",
         "longest",
-        "held for too long: another one got in",
-        "the holder was told",
-        "two holders",
-        "fences",
+        "held past TTL: rival acquired",
+        "loss reported",
+        "overlaps observed",
+        "fencing tokens",
     ];
-    of(groups, head, |player, _| {
-        let [.., relay] = &player.records;
-        let (long, killed) = player.pairs.split_first().expect("pairs");
+    render(groups, header, |candidate, _| {
+        let [.., handover] = &candidate.records;
+        let (long, killed) = candidate.trials.split_first().expect("no fault trial ran");
         let seconds = |seconds: f64| format!("{seconds:.1} s");
-        let after: Option<Vec<f64>> = killed.iter().map(|pair| pair.after).collect();
+        let after: Option<Vec<f64>> = killed.iter().map(|trial| trial.after).collect();
         let after = after.unwrap_or_default();
         let longest = after.iter().copied().reduce(f64::max);
-        let told = long.intruded.map(|_| if long.told { "at its release" } else { "no" });
+        let loss_reported =
+            long.overlap_after.map(|_| if long.loss_reported { "on release" } else { "no" });
         let mut faults = Faults { overlaps: 0, ..long.faults };
-        player.records.iter().for_each(|record| faults += record.faults);
-        killed.iter().for_each(|pair| faults += pair.faults);
+        candidate.records.iter().for_each(|record| faults += record.faults);
+        killed.iter().for_each(|trial| faults += trial.faults);
         let fences = match faults.disorders {
             _ if !long.fenced => "-".to_owned(),
-            0 => "grew".to_owned(),
-            count => format!("{count} did not grow"),
+            0 => "increasing".to_owned(),
+            count => format!("{count} out of order"),
         };
         let or = |cell: Option<String>, none: &str| cell.unwrap_or_else(|| none.to_owned());
         [
-            player.peer.name.to_owned(),
-            relay.wait(0.5),
-            relay.wait(0.99),
+            candidate.peer.name.to_owned(),
+            handover.wait(0.5),
+            handover.wait(0.99),
             or(Median::of(after).map(|median| seconds(median.value)), "-"),
             or(longest.map(seconds), "-"),
-            or(long.intruded.map(|after| format!("after {}", seconds(after))), "no"),
-            or(told.map(str::to_owned), "-"),
-            or((faults.overlaps > 0).then(|| format!("{} times", faults.overlaps)), "never"),
+            or(long.overlap_after.map(|after| format!("after {}", seconds(after))), "no"),
+            or(loss_reported.map(str::to_owned), "-"),
+            faults.overlaps.to_string(),
             fences,
         ]
     })
 }
 
-/// One table of all who took part; `row` is also given who uses the bare commands of the same server.
-fn of<const N: usize>(
+/// Formats one row per peer that ran. `row` receives the peer and the baseline of its group.
+fn render<const N: usize>(
     groups: &[Group],
-    head: [&str; N],
-    row: impl Fn(&Player, &Player) -> [String; N],
+    header: [&str; N],
+    row: impl Fn(&Candidate, &Candidate) -> [String; N],
 ) -> String {
-    let mut rows = vec![head.map(str::to_owned), head.map(|_| "---".to_owned())];
+    let mut rows = vec![header.map(str::to_owned), header.map(|_| "---".to_owned())];
     for group in groups {
-        let mut title = head.map(|_| String::new());
+        let mut title = header.map(|_| String::new());
         title[0] = format!("**{}**", group.server);
         rows.push(title);
-        let there = group.players.iter().filter(|player| !player.records[0].rates.is_empty());
-        rows.extend(there.map(|player| row(player, &group.players[0])));
+        let measured =
+            group.candidates.iter().filter(|candidate| !candidate.records[0].rates.is_empty());
+        rows.extend(measured.map(|candidate| row(candidate, &group.candidates[0])));
     }
-    let width = |at: usize| rows.iter().map(|row| row[at].chars().count()).max().unwrap_or(0);
+    let width = |index: usize| rows.iter().map(|row| row[index].chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..N).map(width).collect();
     let mut text = String::new();
     for row in &rows {

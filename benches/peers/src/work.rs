@@ -1,93 +1,102 @@
-//! What everybody does in a turn.
+//! The messages exchanged with worker processes. `driver.py` uses the same field names.
 
 use serde::{Deserialize, Serialize};
 
-/// The most tasks that work at a time.
-pub const MOST: usize = 16;
+pub const MAX_TASKS: usize = 16;
 
-/// Acquire and release, by so many tasks.
+/// A workload: a number of tasks that acquire and release in a loop.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Work {
     pub tasks: usize,
-    /// All on one key; else each on its own.
-    pub common: bool,
-    /// The number of the first key, if each has its own.
+    /// Whether all tasks share one key instead of using one each.
+    pub contended: bool,
+    /// The index of the first task's key, unless `contended` is set.
     pub first: usize,
-    /// How long the turn lasts, in seconds, if no number of cycles ends it.
+    /// The duration of the round. Used only if `cycles` is 0.
     pub seconds: f64,
-    /// How many cycles each task makes. On one key, a number and no time: whoever lets one task take
-    /// the key again and again would else look good, and the waits of the others be missing.
+    /// Cycles per task. Contended workloads use a count, because a fixed duration would reward a
+    /// lock that lets one task starve the others and would omit their waits.
     pub cycles: usize,
-    /// How long a key is held, in seconds, and up to a millisecond more.
+    /// The hold time in seconds. Up to 1 ms of jitter is added unless it is zero.
     pub hold: f64,
-    /// In the program's `main`, and so by no task of the runtime.
+    /// Whether to run in `main` instead of in a spawned task.
     pub main: bool,
-    /// Nobody asks for the key again before another one has got it, and waits count from the release.
-    pub relay: bool,
-    /// Each grant is told at once, and each release: as a [`Moment`].
-    pub aloud: bool,
+    /// Whether to measure hand-over: tasks alternate, and waits are timed from the release.
+    pub handover: bool,
+    /// Whether to report each grant and release immediately, as a [`LockEvent`].
+    pub report_events: bool,
 }
 
 impl Work {
-    /// What everybody does in each round.
+    /// The workloads of each round.
     pub const ALL: [Self; 5] = [
-        Self::own(1),
-        Self { main: true, ..Self::own(1) },
-        Self::own(MOST),
-        Self::one(8),
-        Self::RELAY,
+        Self::uncontended(1),
+        Self { main: true, ..Self::uncontended(1) },
+        Self::uncontended(MAX_TASKS),
+        Self::contended(8),
+        Self::HANDOVER,
     ];
 
-    /// From hand to hand: one holds the key, and the other one has been waiting for 10 ms.
-    const RELAY: Self = Self { cycles: 7, hold: 0.01, relay: true, ..Self::one(2) };
+    /// Two tasks alternate on one key. The waiter has waited about 10 ms at each release.
+    const HANDOVER: Self = Self { cycles: 7, hold: 0.01, handover: true, ..Self::contended(2) };
 
-    const fn own(tasks: usize) -> Self {
-        let (common, main, relay, aloud) = (false, false, false, false);
-        Self { tasks, common, main, first: 0, seconds: 0.15, cycles: 0, hold: 0.0, relay, aloud }
+    const fn uncontended(tasks: usize) -> Self {
+        let (contended, main, handover, report_events) = (false, false, false, false);
+        Self {
+            tasks,
+            contended,
+            main,
+            first: 0,
+            seconds: 0.15,
+            cycles: 0,
+            hold: 0.0,
+            handover,
+            report_events,
+        }
     }
 
-    const fn one(tasks: usize) -> Self {
-        Self { common: true, cycles: 6, hold: 0.001, ..Self::own(tasks) }
+    const fn contended(tasks: usize) -> Self {
+        Self { contended: true, cycles: 6, hold: 0.001, ..Self::uncontended(tasks) }
     }
 
-    /// One claim, of which is told.
+    /// A single cycle that reports its grant and release.
     pub const fn claim(key: usize, hold: f64) -> Self {
-        Self { first: key, cycles: 1, hold, aloud: true, ..Self::own(1) }
+        Self { first: key, cycles: 1, hold, report_events: true, ..Self::uncontended(1) }
     }
 
-    /// The number of a task's key.
-    pub const fn place(&self, task: usize) -> usize {
-        if self.common { MOST } else { self.first + task }
+    /// Returns the index of the key that `task` locks.
+    pub const fn key_index(&self, task: usize) -> usize {
+        if self.contended { MAX_TASKS } else { self.first + task }
     }
 }
 
-/// What came of a turn.
+/// The result of running a workload once.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Turn {
-    /// How often a key was held.
+pub struct Sample {
+    /// The number of grants.
     pub cycles: usize,
-    /// Acquires that failed although there was time.
+    /// The number of failed acquires.
     pub failed: usize,
-    /// Releases that said that the key was not held any more.
+    /// The number of releases that failed or reported a lost lock.
     pub lost: usize,
     pub seconds: f64,
-    /// From each wish to its grant, in microseconds, with the acquires that failed in between.
+    /// The wait before each grant, in microseconds, including failed attempts.
     pub waits: Vec<u64>,
-    /// How often there were two holders at once.
+    /// The number of grants that overlapped another holder.
     pub overlaps: u64,
-    /// How often a fence did not grow.
+    /// The number of fencing tokens that did not increase.
     pub disorders: u64,
 }
 
 /// A grant or a release.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Moment {
-    /// By the clock that all processes have in common, in seconds.
+pub struct LockEvent {
+    /// Unix time in seconds, which is comparable across processes.
     pub at: f64,
     pub fence: Option<u64>,
 }
 
-impl Moment {
+impl LockEvent {
     pub fn now(fence: Option<u64>) -> Self {
         let since = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
         Self { at: since.as_secs_f64(), fence }

@@ -1,25 +1,40 @@
-//! A subject whose servers the suite starts, for the tests of the suite itself: the memory
-//! backend, with a Redis server beside it that every client looks at. It writes down what happens
-//! in the file `STARTED_LOG`.
+//! A fake backend for testing the suite's runner. It is the memory backend plus a Redis server,
+//! which the runner starts and every client queries on connect.
+//!
+//! Events are appended to the file named by the environment variable `STARTED_LOG`. The environment
+//! variable `STARTED_DOES` is a comma-separated list of failures to simulate.
 
+use std::collections::HashSet;
 use std::io::Write;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use conformance_tests::servers::{Fault, Program, Redis, Resp, Result, Started};
 use conformance_tests::{Midway, Subject, async_trait};
+use lockkit_core::testing::{self, Faulty, Op};
 use lockkit_core::url::ConnectUrl;
-use lockkit_core::{DistributedLock, Error, Memory};
+use lockkit_core::{DistributedLock, Error, Memory, Stage};
 
-/// Writes one line: who, and what.
-fn note(what: &str) -> std::io::Result<()> {
+/// Appends the process ID and `event` to the log.
+fn log_event(event: &str) -> std::io::Result<()> {
     let path = std::env::var_os("STARTED_LOG").unwrap_or_default();
     let mut log = std::fs::File::options().create(true).append(true).open(path)?;
-    log.write_all(format!("{} {what}\n", std::process::id()).as_bytes())
+    log.write_all(format!("{} {event}\n", std::process::id()).as_bytes())
 }
 
-fn is_told(word: &str) -> bool {
-    std::env::var("STARTED_DOES").is_ok_and(|does| does == word)
+fn is_enabled(flag: &str) -> bool {
+    std::env::var("STARTED_DOES").is_ok_and(|enabled| enabled.split(',').any(|entry| entry == flag))
+}
+
+/// Whether this process must simulate `fault`. `FAULT-always` enables it in every run of the case,
+/// and `FAULT-once` only in the first. During the first run, the log contains exactly two process
+/// IDs: the runner's and this process's.
+fn has_fault(fault: &str) -> std::io::Result<bool> {
+    let log = std::fs::read_to_string(std::env::var_os("STARTED_LOG").unwrap_or_default())?;
+    let processes: HashSet<_> = log.lines().filter_map(|line| line.split(' ').next()).collect();
+    let first_run = processes.len() == 2;
+    Ok(is_enabled(&format!("{fault}-always")) || first_run && is_enabled(&format!("{fault}-once")))
 }
 
 struct WithServer;
@@ -31,19 +46,19 @@ impl Subject for WithServer {
     }
 
     fn start(&self) -> Result<Option<Started>> {
-        if is_told("miss-its-server") {
+        if is_enabled("miss-its-server") {
             Program { name: "no-such-server", package: "its-package" }.find()?;
         }
         let server = Redis::start()?;
-        note(&format!("starts {}", server.process().pid()))?;
+        log_event(&format!("starts {}", server.process().pid()))?;
         Ok(Some(Started::new(format!("memory:{{space}}-{}", server.port()), server)))
     }
 
     fn midway(&self) -> Option<Midway> {
         let act = |started: &Started| {
-            note("midway")?;
-            if is_told("fail-midway") {
-                return Err(Fault::new("it is told to fail"));
+            log_event("midway")?;
+            if is_enabled("fail-midway") {
+                return Err(Fault::new("simulated mid-run failure"));
             }
             let server = started.servers::<Redis>().ok_or_else(|| Fault::new("no Redis"))?;
             server.command(&["SET", "midway", "1"]).map(drop)
@@ -52,15 +67,33 @@ impl Subject for WithServer {
     }
 
     async fn connect(&self, url: &ConnectUrl) -> lockkit_core::Result<Arc<dyn DistributedLock>> {
-        let look = || -> Result<String> {
+        let read_marker = || -> Result<String> {
             let port = url.rest().rsplit('-').next().and_then(|port| port.parse().ok());
             let port: u16 = port.ok_or_else(|| Fault::new("no port"))?;
             let mut server = Resp::tcp(([127, 0, 0, 1], port).into())?;
             Ok(server.call(&["EXISTS", "midway"])?.text())
         };
-        let seen = look().map_err(|fault| Error::unavailable(fault.to_string()))?;
-        note(&format!("sees {seen}")).map_err(|error| Error::unavailable(error.to_string()))?;
-        Ok(Arc::new(Memory::from_url(url)?))
+        let marker = read_marker().map_err(|fault| Error::unavailable(fault.to_string()))?;
+        log_event(&format!("sees {marker}"))
+            .map_err(|error| Error::unavailable(error.to_string()))?;
+        let enabled =
+            |fault| has_fault(fault).map_err(|error| Error::unavailable(error.to_string()));
+        // `split` gives each client a private store, which grants keys that other clients hold.
+        let store =
+            Arc::new(if enabled("split")? { Memory::new() } else { Memory::from_url(url)? });
+        for (fault, millis) in [("slow", 300), ("stuck", 1500)] {
+            if enabled(fault)? {
+                let delayed = Faulty::new(store);
+                let delay = testing::Fault::Delay(Duration::from_millis(millis));
+                delayed.next(Op::Attempt(Stage::Try), delay);
+                return Ok(delayed);
+            }
+        }
+        Ok(store)
+    }
+
+    async fn leftovers(&self, _url: &ConnectUrl) -> Vec<String> {
+        Vec::from_iter(has_fault("leak").unwrap_or(true).then(|| "a leaked claim".to_owned()))
     }
 
     fn processes(&self) -> std::result::Result<(), &'static str> {

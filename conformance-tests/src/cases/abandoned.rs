@@ -1,4 +1,4 @@
-//! Futures and guards that nobody looks after any more.
+//! Futures and guards that are leaked, never polled again, or dropped by a runtime shutdown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,45 +7,46 @@ use lockkit_core::testing::{Fault, Op};
 use lockkit_core::{Key, LockExt, LossReason, Stage};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::bed::{SLACK, Test, close};
-use crate::case::clause;
-use crate::check::{eventually, grant, not_acquired, release, within};
-use crate::polls::{Stopped, poll_times};
+use crate::cases::case::case_group;
+use crate::fixture::check::{eventually, expect_not_acquired, must_acquire, release, within};
+use crate::fixture::context::{SLACK, Test, close};
+use crate::fixture::polls::{Polled, poll_times};
 
-clause! { "abandoned";
+// `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
+case_group! { "abandoned";
     forgotten_acquire_of_a_free_key;
     forgotten_acquire_of_a_held_key;
-    unpolled_grant_is_given_back_at_the_timeout;
-    unpolled_grant_is_given_back_at_the_end_of_the_lease;
-    unpolled_waiter_polled_again_too_late;
-    unpolled_waiter_does_not_stop_the_others;
-    runtime_ends_during_an_acquire;
-    runtime_ends_during_a_wait;
-    forgotten_guard_with_max_hold;
+    unpolled_grant_is_released_at_the_timeout engine;
+    unpolled_grant_is_released_at_the_end_of_the_lease;
+    waiter_polled_after_its_timeout_fails engine;
+    unpolled_waiter_does_not_block_others;
+    runtime_shutdown_during_an_acquire;
+    runtime_shutdown_during_a_wait;
+    forgotten_guard_with_max_hold engine;
     forgotten_release;
-    questions_to_a_closed_client;
+    inspecting_through_a_closed_client_leaks_nothing;
 }
 
 const WAIT: Duration = Duration::from_millis(400);
 
-async fn gone_within(t: &Test, key: &str, limit: Duration, why: &str) {
+async fn assert_freed_within(t: &Test, key: &str, limit: Duration, why: &str) {
     let client = t.client().await;
     let next = client.acquire(t.request(key).ttl(t.long_ttl()));
-    release(&within(limit, why, next).await.expect("a grant")).await;
+    release(&within(limit, why, next).await.expect("acquire failed")).await;
 }
 
-/// Stops an acquire after each of its polls, and forgets it: neither polled nor dropped again.
+/// Leaks an acquire after each possible number of polls, so that it is never polled or dropped.
 async fn forgotten_acquire_of_a_free_key(t: Test) {
     let client = t.client().await;
     for polls in 0..50 {
         let key = t.key("a");
         let acquire = client.acquire(t.request(&key).ttl(t.long_ttl()).timeout(WAIT));
         match poll_times(acquire, polls).await {
-            Stopped::Pending(future) => std::mem::forget(future),
-            Stopped::Ready(result) => return release(&result.expect("a grant")).await,
+            Polled::Pending(future) => std::mem::forget(future),
+            Polled::Ready(result) => return release(&result.expect("acquire failed")).await,
         }
-        let why = format!("an acquire forgotten after {polls} polls");
-        gone_within(&t, &key, WAIT + t.prompt(), &why).await;
+        let why = format!("the key is freed when an acquire is leaked after {polls} polls");
+        assert_freed_within(&t, &key, WAIT + t.max_wake_latency(), &why).await;
     }
     panic!("not granted within 50 polls");
 }
@@ -54,108 +55,121 @@ async fn forgotten_acquire_of_a_held_key(t: Test) {
     let (client, holder) = (t.client().await, t.client().await);
     for polls in 0..50 {
         let key = t.key("a");
-        let guard = grant(&*holder, t.request(&key).ttl(t.long_ttl())).await;
+        let guard = must_acquire(&*holder, t.request(&key).ttl(t.long_ttl())).await;
         let acquire = client.acquire(t.request(&key).ttl(t.long_ttl()).timeout(WAIT));
-        let stopped = poll_times(acquire, polls).await;
+        let polled = poll_times(acquire, polls).await;
         release(&guard).await;
-        match stopped {
-            Stopped::Pending(future) => std::mem::forget(future),
-            Stopped::Ready(result) => {
-                not_acquired(result, "the wait for a held key");
+        match polled {
+            Polled::Pending(future) => std::mem::forget(future),
+            Polled::Ready(result) => {
+                expect_not_acquired(result, "the wait for a held key");
                 return;
             }
         }
-        let why = format!("a wait forgotten after {polls} polls");
-        gone_within(&t, &key, WAIT + t.prompt(), &why).await;
+        let why = format!("the key is freed when a waiter is leaked after {polls} polls");
+        assert_freed_within(&t, &key, WAIT + t.max_wake_latency(), &why).await;
     }
-    panic!("not over within 50 polls");
+    panic!("not finished within 50 polls");
 }
 
-async fn unpolled_grant_is_given_back_at_the_timeout(t: Test) {
+async fn unpolled_grant_is_released_at_the_timeout(t: Test) {
     let (key, client) = (t.key("a"), t.faulty().await);
     client.next(Op::Attempt(Stage::First), Fault::DelayAnswer(Duration::from_millis(50)));
     let acquire = client.acquire(t.request(&key).ttl(t.long_ttl()).timeout(WAIT));
-    let Stopped::Pending(kept) = poll_times(acquire, 1).await else {
-        panic!("ready before the answer came");
+    let Polled::Pending(unpolled) = poll_times(acquire, 1).await else {
+        panic!("the acquire completed before its delayed response");
     };
     tokio::time::sleep(WAIT).await;
-    gone_within(&t, &key, t.prompt(), "a grant that nobody collects").await;
-    let late = within(SLACK, "the late poll", kept).await;
-    assert!(late.is_err(), "a grant that was given back was collected: {late:?}");
+    assert_freed_within(
+        &t,
+        &key,
+        t.max_wake_latency(),
+        "an uncollected grant is released at the timeout",
+    )
+    .await;
+    let late = within(SLACK, "the acquire completes when polled again", unpolled).await;
+    assert!(late.is_err(), "the acquire returned a grant that was already released: {late:?}");
 }
 
-async fn unpolled_grant_is_given_back_at_the_end_of_the_lease(t: Test) {
+async fn unpolled_grant_is_released_at_the_end_of_the_lease(t: Test) {
     let (key, client) = (t.key("a"), t.faulty().await);
     client.next(Op::Attempt(Stage::First), Fault::DelayAnswer(Duration::from_millis(20)));
-    let acquire = client.acquire(t.brief(&key).timeout(Duration::from_secs(60)));
-    let Stopped::Pending(kept) = poll_times(acquire, 1).await else {
-        panic!("ready before the answer came");
+    let acquire = client.acquire(t.short_request(&key).timeout(Duration::from_secs(60)));
+    let Polled::Pending(unpolled) = poll_times(acquire, 1).await else {
+        panic!("the acquire completed before its delayed response");
     };
-    let limit = t.ttl() + t.granularity() + t.prompt();
-    gone_within(&t, &key, limit, "a grant that nobody collects was renewed").await;
-    drop(kept);
+    let limit = t.short_ttl() + t.granularity() + t.max_wake_latency();
+    assert_freed_within(&t, &key, limit, "an uncollected grant expires").await;
+    drop(unpolled);
 }
 
-async fn unpolled_waiter_polled_again_too_late(t: Test) {
+async fn waiter_polled_after_its_timeout_fails(t: Test) {
     let (key, client, holder) = (t.key("a"), t.client().await, t.client().await);
-    let guard = grant(&*holder, t.request(&key)).await;
+    let guard = must_acquire(&*holder, t.request(&key)).await;
     let acquire = client.acquire(t.request(&key).timeout(WAIT));
-    let Stopped::Pending(kept) = poll_times(acquire, 1).await else {
-        panic!("got in beside the holder");
+    let Polled::Pending(unpolled) = poll_times(acquire, 1).await else {
+        panic!("the acquire completed although the key is held");
     };
     tokio::time::sleep(WAIT * 2).await;
-    not_acquired(within(SLACK, "the late poll", kept).await, "a wait polled after its timeout");
+    let result = within(SLACK, "the acquire completes when polled again", unpolled).await;
+    expect_not_acquired(result, "an acquire polled after its timeout");
     release(&guard).await;
 }
 
-async fn unpolled_waiter_does_not_stop_the_others(t: Test) {
+async fn unpolled_waiter_does_not_block_others(t: Test) {
     let (a, b, c) = (t.client().await, t.client().await, t.client().await);
     for other in [&b, &c] {
         let key = t.key("a");
-        let guard = grant(&*a, t.request(&key)).await;
+        let guard = must_acquire(&*a, t.request(&key)).await;
         let first = b.acquire(t.request(&key).ttl(t.long_ttl()).timeout(WAIT * 2));
-        let Stopped::Pending(kept) = poll_times(first, 1).await else {
-            panic!("got in beside the holder");
+        let Polled::Pending(unpolled) = poll_times(first, 1).await else {
+            panic!("the acquire completed although the key is held");
         };
         tokio::time::sleep(Duration::from_millis(50)).await;
         let second = tokio::spawn(other.acquire(t.request(&key)));
         tokio::time::sleep(Duration::from_millis(50)).await;
         release(&guard).await;
-        let limit = WAIT * 2 + t.prompt();
-        let next = within(limit, "a waiter behind one that is not polled", second).await;
-        release(&next.unwrap().expect("a grant")).await;
-        drop(kept);
+        let limit = WAIT * 2 + t.max_wake_latency();
+        let next = within(limit, "the waiter behind an unpolled waiter acquires", second).await;
+        release(&next.unwrap().expect("acquire failed")).await;
+        drop(unpolled);
     }
 }
 
 fn runtime() -> Runtime {
-    Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
+    Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .expect("failed to build a runtime")
 }
 
-/// Polls `acquire` so often in a runtime of its own, then ends the runtime.
-async fn ends_after(polls: usize, acquire: lockkit_core::Acquire) -> bool {
-    let (sender, stopped) = tokio::sync::oneshot::channel();
-    let own = runtime();
-    own.spawn(async move {
-        let stopped = poll_times(acquire, polls).await;
-        let _ = sender.send(matches!(stopped, Stopped::Ready(_)));
-        // It stays alive until the runtime drops it.
+/// Polls `acquire` up to `polls` times in a new runtime, then shuts the runtime down. Returns
+/// whether the acquire completed.
+async fn shut_down_after(polls: usize, acquire: lockkit_core::Acquire) -> bool {
+    let (sender, polled) = tokio::sync::oneshot::channel();
+    let dedicated = runtime();
+    dedicated.spawn(async move {
+        let polled = poll_times(acquire, polls).await;
+        let _ = sender.send(matches!(polled, Polled::Ready(_)));
+        // Keep the future or its guard alive until the runtime drops this task.
         std::future::pending::<()>().await;
-        drop(stopped);
+        drop(polled);
     });
-    let done = within(Duration::from_secs(10), "the polls", stopped).await.expect("an answer");
-    own.shutdown_background();
+    let done =
+        within(Duration::from_secs(10), "polling ends", polled).await.expect("task panicked");
+    dedicated.shutdown_background();
     done
 }
 
-async fn runtime_ends_during_an_acquire(t: Test) {
+async fn runtime_shutdown_during_an_acquire(t: Test) {
     let client = t.client().await;
     for polls in 1..50 {
         let key = t.key("a");
         let acquire = client.acquire(t.request(&key).ttl(t.long_ttl()));
-        let done = ends_after(polls, acquire).await;
-        let why = format!("a runtime that ended after {polls} polls of an acquire");
-        gone_within(&t, &key, Duration::from_secs(2), &why).await;
+        let done = shut_down_after(polls, acquire).await;
+        let why = format!("cleanup when the runtime shuts down after {polls} polls of an acquire");
+        assert_freed_within(&t, &key, Duration::from_secs(2), &why).await;
         if done {
             return;
         }
@@ -163,16 +177,16 @@ async fn runtime_ends_during_an_acquire(t: Test) {
     panic!("not granted within 50 polls");
 }
 
-async fn runtime_ends_during_a_wait(t: Test) {
+async fn runtime_shutdown_during_a_wait(t: Test) {
     let (client, holder) = (t.client().await, t.client().await);
     for polls in 1..4 {
         let key = t.key("a");
-        let guard = grant(&*holder, t.request(&key).ttl(t.long_ttl())).await;
+        let guard = must_acquire(&*holder, t.request(&key).ttl(t.long_ttl())).await;
         let acquire = client.acquire(t.request(&key).ttl(t.long_ttl()).timeout(WAIT));
-        ends_after(polls, acquire).await;
+        shut_down_after(polls, acquire).await;
         release(&guard).await;
-        let why = format!("a runtime that ended after {polls} polls of a wait");
-        gone_within(&t, &key, Duration::from_secs(2), &why).await;
+        let why = format!("cleanup when the runtime shuts down after {polls} polls of a waiter");
+        assert_freed_within(&t, &key, Duration::from_secs(2), &why).await;
         let core = client.core().clone();
         eventually(Duration::from_secs(2), &why, || core.waiting() == 0).await;
     }
@@ -180,40 +194,48 @@ async fn runtime_ends_during_a_wait(t: Test) {
 
 async fn forgotten_guard_with_max_hold(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
-    let guard = grant(&*client, t.brief(&key).max_hold(t.ttl() * 2)).await;
+    let guard = must_acquire(&*client, t.short_request(&key).max_hold(t.short_ttl() * 2)).await;
     let lost = guard.lost();
     std::mem::forget(guard);
-    let lost = within(t.ttl() * 2 + SLACK, "max_hold ends a forgotten claim", lost).await;
+    let lost =
+        within(t.short_ttl() * 2 + SLACK, "max_hold ends the claim of a leaked guard", lost).await;
     assert!(matches!(lost.reason, LossReason::MaxHold), "{lost:?}");
-    let limit = t.ttl() + t.granularity() + t.prompt();
-    gone_within(&t, &key, limit, "a forgotten claim after its max_hold").await;
+    let limit = t.short_ttl() + t.granularity() + t.max_wake_latency();
+    assert_freed_within(&t, &key, limit, "the key is free after max_hold").await;
 }
 
 async fn forgotten_release(t: Test) {
     let (key, client) = (t.key("a"), t.faulty().await);
     let request = t.request(&key).ttl(t.long_ttl()).op_timeout(WAIT);
-    let guard = Arc::new(grant(&*client, request).await);
+    let guard = Arc::new(must_acquire(&*client, request).await);
     client.next(Op::Release, Fault::Delay(Duration::from_millis(50)));
     let held = Arc::clone(&guard);
     let release = Box::pin(async move { held.release().await });
     match poll_times(release, 1).await {
-        Stopped::Pending(future) => std::mem::forget(future),
-        Stopped::Ready(result) => result.expect("a release"),
+        Polled::Pending(future) => std::mem::forget(future),
+        Polled::Ready(result) => result.expect("release failed"),
     }
-    gone_within(&t, &key, Duration::from_secs(2), "a forgotten release goes on").await;
+    assert_freed_within(
+        &t,
+        &key,
+        Duration::from_secs(2),
+        "a leaked release completes in the background",
+    )
+    .await;
 }
 
-/// Whatever comes of them, they must not leave open what was closed: somebody who forgets a future
-/// keeps the client for ever.
-async fn questions_to_a_closed_client(t: Test) {
+/// A request on a closed client must not leave a connection open, whatever its result. Dropping the
+/// client may not close that connection, because a leaked future keeps the client alive.
+async fn inspecting_through_a_closed_client_leaks_nothing(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
-    let guard = grant(&*client, t.request(&key)).await;
+    let guard = must_acquire(&*client, t.request(&key)).await;
     std::mem::forget(client.acquire(t.request(&key)));
     release(&guard).await;
-    assert!(close(&client).await, "it has nothing to clean up");
-    let key = Key::new(&key).expect("a valid key");
-    let asked = within(SLACK, "a question to a closed client", client.inspect(&key)).await;
-    assert!(!matches!(asked, Ok(Some(_))), "the key is free: {asked:?}");
-    // The leak check would close it once more.
-    t.left(|left| left.clients.clear());
+    assert!(close(&client).await, "an idle client did not close");
+    let key = Key::new(&key).expect("invalid key");
+    let inspected =
+        within(SLACK, "inspect() returns on a closed client", client.inspect(&key)).await;
+    assert!(!matches!(inspected, Ok(Some(_))), "a free key has a holder: {inspected:?}");
+    // The leak check would close the client again, which would hide a reopened connection.
+    t.tracked(|tracked| tracked.clients.clear());
 }

@@ -1,4 +1,4 @@
-//! The same words for code without async.
+//! The synchronous (blocking) API, for callers that do not use async.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -6,131 +6,144 @@ use std::time::{Duration, Instant};
 use lockkit_core::blocking::{Lock, all};
 use lockkit_core::{Key, LockExt, Mode, Request};
 
-use super::cancel::no_residue;
+use super::cancel::assert_no_leftovers;
 use super::runtimes::{current_thread, multi_thread, on_a_thread};
-use crate::bed::{CALM, PATIENCE, SLACK, Test};
-use crate::case::clause;
-use crate::check::{free_now, free_within, grant, is_lost, refused, release};
-use crate::child::Order;
-use crate::section::Section;
+use crate::cases::case::case_group;
+use crate::fixture::check::{
+    acquire_within, assert_excludes, assert_free, check_busy, expect_lost, must_acquire, release,
+};
+use crate::fixture::child::Instruction;
+use crate::fixture::context::{NORMAL_TTL, SLACK, Test, WAIT_LIMIT};
+use crate::fixture::critical_section::CriticalSection;
+use crate::fixture::timing::check_elapsed;
 
-clause! { "blocking";
+// `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
+case_group! { "blocking";
     works_inside_and_outside_of_runtimes;
-    waits_and_gives_up;
-    keeps_the_key_while_it_works;
-    panic_releases;
-    leads_again_after_a_loss;
-    observer_sees_each_holder [Inspection];
-    killed_worker_frees_the_key [Processes];
-    stopped_worker_learns_of_its_loss [Processes Expires];
+    acquire_waits_and_times_out engine;
+    with_holds_the_key_during_the_work engine;
+    panic_releases engine;
+    leads_again_after_a_loss engine;
+    observer_sees_each_holder [Inspection] engine;
+    killed_worker_frees_the_key [Processes] engine;
+    paused_worker_detects_its_loss [Processes Expires] engine;
 }
 
-/// Every word once.
-fn use_it(lock: &Lock, t: &Test, keys: &[String; 2]) {
+/// Calls `ping`, `acquire`, `try_acquire`, `Lock::all`, the free function `all`, and `with`.
+fn exercise_api(lock: &Lock, t: &Test, keys: &[String; 2]) {
     let start = Instant::now();
-    lock.ping().expect("a sign of life");
-    let guard = lock.acquire(t.request(&keys[0])).expect("a grant");
+    lock.ping().expect("ping failed");
+    let guard = lock.acquire(t.request(&keys[0])).expect("acquire failed");
     assert!(guard.is_held());
-    assert!(lock.try_acquire(t.request(&keys[0])).expect("an answer").is_none());
-    guard.release().expect("a release");
+    assert!(lock.try_acquire(t.request(&keys[0])).expect("request failed").is_none());
+    guard.release().expect("release failed");
     assert!(!guard.is_held());
-    let both = lock.all(keys.iter().map(|key| t.request(key))).expect("both");
-    both.release().expect("a release of both");
-    let both = all(keys.iter().map(|key| (lock, t.request(key)))).expect("both, one by one");
-    both.release().expect("a release of both");
+    let both =
+        lock.all(keys.iter().map(|key| t.request(key))).expect("failed to acquire both keys");
+    both.release().expect("failed to release both keys");
+    let both = all(keys.iter().map(|key| (lock, t.request(key))))
+        .expect("failed to acquire both keys with the free function");
+    both.release().expect("failed to release both keys");
     let output = lock.with(t.request(&keys[0]), |guard| guard.is_held());
-    assert!(output.expect("the work's output"));
-    // A caller that stands in its own way is freed by a timeout, if at all.
-    assert!(start.elapsed() < PATIENCE / 2, "it took {:?}", start.elapsed());
+    assert!(output.expect("with() failed"));
+    // If a blocking call needed the runtime that it is blocking, it would hang until its timeout.
+    assert!(start.elapsed() < WAIT_LIMIT / 2, "the calls took {:?}", start.elapsed());
 }
 
 async fn works_inside_and_outside_of_runtimes(t: Test) {
     let keys = [t.key("a"), t.key("b")];
     let lock = Lock::new(t.client().await);
-    for place in ["a thread", "a runtime of one thread", "a task of many threads"] {
+    for context in ["plain thread", "current-thread runtime", "multi-thread runtime"] {
         let (lock, t, keys) = (lock.clone(), t.clone(), keys.clone());
-        on_a_thread(move || match place {
-            "a thread" => use_it(&lock, &t, &keys),
-            "a runtime of one thread" => {
-                current_thread().block_on(async move { use_it(&lock, &t, &keys) });
+        on_a_thread(move || match context {
+            "plain thread" => exercise_api(&lock, &t, &keys),
+            "current-thread runtime" => {
+                current_thread().block_on(async move { exercise_api(&lock, &t, &keys) });
             }
             _ => {
                 let runtime = multi_thread();
-                let task = runtime.spawn(async move { use_it(&lock, &t, &keys) });
-                runtime.block_on(task).expect("no panic");
+                let task = runtime.spawn(async move { exercise_api(&lock, &t, &keys) });
+                runtime.block_on(task).expect("task panicked");
             }
         })
         .await;
     }
     let job = |lock: &Lock, key: &str| {
-        lock.once(Request::new(key).ttl(CALM), t.ttl() * 4, |_guard| ()).expect("an answer")
+        lock.once(Request::new(key).ttl(NORMAL_TTL), t.short_ttl() * 4, |_guard| ())
+            .expect("request failed")
     };
     let ran = tokio::task::block_in_place(|| [job(&lock, &keys[0]), job(&lock, &keys[0])]);
-    assert_eq!(ran, [Some(()), None], "a job twice in its period");
+    assert_eq!(ran, [Some(()), None], "the job must run exactly once in its period");
 }
 
-async fn waits_and_gives_up(t: Test) {
+async fn acquire_waits_and_times_out(t: Test) {
     let (key, holder, lock) = (t.key("a"), t.client().await, Lock::new(t.client().await));
-    let guard = grant(&*holder, t.request(&key)).await;
+    let guard = must_acquire(&*holder, t.request(&key)).await;
     let (waiter, request) = (lock.clone(), t.request(&key));
-    let brief = request.clone().timeout(Duration::from_millis(200));
+    let short_wait = request.clone().timeout(Duration::from_millis(200));
     let start = Instant::now();
-    let refusal = on_a_thread(move || waiter.acquire(brief).map(drop)).await;
-    assert!(refusal.is_err_and(|e| e.is_not_acquired()), "its holder lives");
-    assert!(start.elapsed() < Duration::from_millis(200) + SLACK);
+    let refusal = on_a_thread(move || waiter.acquire(short_wait).map(drop)).await;
+    assert!(refusal.is_err_and(|e| e.is_not_acquired()), "expected `NotAcquired` for a held key");
+    check_elapsed(start.elapsed(), Duration::from_millis(200) + SLACK, "a blocking wait times out");
     let waiting = on_a_thread(move || lock.acquire(request));
-    let let_go = async {
+    let release_later = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
         release(&guard).await;
     };
-    let (next, ()) = tokio::join!(waiting, let_go);
-    // Dropped, not released: that must not block either.
-    drop(next.expect("a grant"));
-    no_residue(&t, &holder, &key, Mode::Exclusive, "a guard was dropped").await;
+    let (next, ()) = tokio::join!(waiting, release_later);
+    // Dropping a blocking guard in async code must free the key without blocking the runtime.
+    drop(next.expect("acquire failed"));
+    assert_no_leftovers(&t, &holder, &key, Mode::Exclusive, "dropping the guard frees the key")
+        .await;
 }
 
-async fn keeps_the_key_while_it_works(t: Test) {
+async fn with_holds_the_key_during_the_work(t: Test) {
     let (key, other, lock) = (t.key("a"), t.client().await, Lock::new(t.client().await));
-    let (request, long) = (t.brief(&key), t.ttl() * 3 / 2);
+    let (request, hold_time) = (t.short_request(&key), t.short_ttl() * 3 / 2);
     let (sender, working) = tokio::sync::oneshot::channel();
+    let (checked, was_checked) = std::sync::mpsc::channel();
     let worker = lock.clone();
     let work = on_a_thread(move || {
-        worker.with(request, |_guard| {
+        worker.with(request, |guard| {
             let _ = sender.send(());
-            std::thread::sleep(long);
+            if let Err(failure) = was_checked.recv().expect("the rival task ended early") {
+                panic!("{failure}; the holder's loss(): {:?}", guard.loss());
+            }
         })
     });
-    let look = async {
-        working.await.expect("it works");
-        tokio::time::sleep(long * 5 / 6).await;
-        refused(&*other, t.brief(&key), "somebody works under it").await;
+    let check_exclusion = async {
+        working.await.expect("the work did not start");
+        tokio::time::sleep(hold_time).await;
+        let result = check_busy(&*other, t.short_request(&key), "the worker holds the key").await;
+        checked.send(result).expect("the worker ended early");
     };
-    let (worked, ()) = tokio::join!(work, look);
-    worked.expect("the work's output");
-    free_now(&*other, t.brief(&key), "the work has ended").await;
-    let capped = t.request(&key).max_hold(t.ttl() / 2);
-    let ttl = t.ttl();
-    let late = on_a_thread(move || lock.with(capped, |_guard| std::thread::sleep(ttl)));
-    is_lost(late.await, "work that was longer than the lock");
+    let (worked, ()) = tokio::join!(work, check_exclusion);
+    worked.expect("with() failed");
+    assert_free(&*other, t.short_request(&key), "the work has ended").await;
+    let capped = t.request(&key).max_hold(t.short_ttl() / 2);
+    let ttl = t.short_ttl();
+    let overrunning_work = on_a_thread(move || lock.with(capped, |_guard| std::thread::sleep(ttl)));
+    expect_lost(overrunning_work.await, "work that outlasts max_hold");
 }
 
 async fn panic_releases(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
     let (lock, request) = (Lock::new(Arc::clone(&client)), t.request(&key).ttl(t.long_ttl()));
     let panicked = on_a_thread(move || {
-        let work = || lock.with(request, |_guard| panic!("as it should"));
+        let work = || lock.with(request, |_guard| panic!("deliberate panic"));
         std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).is_err()
     });
     assert!(panicked.await);
-    let next = client.acquire(t.request(&key).ttl(t.long_ttl())).await.expect("a grant");
-    assert_eq!(next.key(), &Key::new(&key).expect("a key"));
+    let next = client.acquire(t.request(&key).ttl(t.long_ttl())).await.expect("acquire failed");
+    assert_eq!(next.key(), &Key::new(&key).expect("invalid key"));
     release(&next).await;
 }
 
 async fn leads_again_after_a_loss(t: Test) {
-    let (key, lock, section) = (t.key("a"), Lock::new(t.client().await), Section::default());
-    let request = t.request(&key).max_hold(t.ttl() / 2);
-    let led = on_a_thread(move || {
+    let (key, lock, section) =
+        (t.key("a"), Lock::new(t.client().await), CriticalSection::default());
+    let request = t.request(&key).max_hold(t.short_ttl() / 2);
+    let leading = on_a_thread(move || {
         let mut terms = 0;
         let held = lock.lead(request, |term| {
             let _inside = section.enter();
@@ -142,47 +155,60 @@ async fn leads_again_after_a_loss(t: Test) {
         });
         (held, terms)
     });
-    let (held, terms) = led.await;
-    assert!(held.expect("a term that ended by itself"));
+    let (held, terms) = leading.await;
+    assert!(held.expect("lead() failed"));
     assert_eq!(terms, 3);
 }
 
 async fn observer_sees_each_holder(t: Test) {
-    let (key, client, watching) = (t.key("a"), t.client().await, Lock::new(t.client().await));
-    let mut holders = watching.observe(Key::new(&key).expect("a key"));
+    let (key, client, observer) = (t.key("a"), t.client().await, Lock::new(t.client().await));
+    let mut holders = observer.observe(Key::new(&key).expect("invalid key"));
     let (holders, free) = on_a_thread(move || {
         let free = holders.next();
         (holders, free)
     })
     .await;
-    assert!(free.expect("no end").expect("an answer").is_none());
-    let guard = grant(&*client, t.request(&key).label("one")).await;
+    assert!(free.expect("the iterator ended").expect("request failed").is_none());
+    let guard = must_acquire(&*client, t.request(&key).label("one")).await;
     let mut holders = holders;
-    let held = on_a_thread(move || holders.next()).await.expect("no end").expect("an answer");
-    assert_eq!(held.expect("a holder").label.as_deref(), Some("one"));
+    let held = on_a_thread(move || holders.next())
+        .await
+        .expect("the iterator ended")
+        .expect("request failed");
+    assert_eq!(held.expect("no holder was reported").label.as_deref(), Some("one"));
     release(&guard).await;
 }
 
 async fn killed_worker_frees_the_key(t: Test) {
     let (key, client, mut child) = (t.key("a"), t.client().await, t.child().await);
-    child.tell(Order::Work { id: "a".into(), ask: t.ask(&key) }).await;
-    child.hear("a", "works", PATIENCE).await;
-    refused(&*client, t.brief(&key), "somebody works").await;
+    child.send(Instruction::Work { id: "a".into(), request: t.child_request(&key) }).await;
+    child.wait_for("a", "working", WAIT_LIMIT).await;
+    child.assert_excludes(&*client, t.short_request(&key), "the worker holds the key").await;
     child.kill().await;
-    let limit = t.ttl() + t.granularity() + SLACK;
-    release(&free_within(&*client, t.brief(&key), limit, "who worked was killed").await).await;
+    let limit = t.short_ttl() + t.granularity() + SLACK;
+    release(
+        &acquire_within(
+            &*client,
+            t.short_request(&key),
+            limit,
+            "the key of a killed worker is freed",
+        )
+        .await,
+    )
+    .await;
 }
 
-async fn stopped_worker_learns_of_its_loss(t: Test) {
+async fn paused_worker_detects_its_loss(t: Test) {
     let (key, client, mut child) = (t.key("a"), t.client().await, t.child().await);
-    child.tell(Order::Work { id: "a".into(), ask: t.ask(&key) }).await;
-    child.hear("a", "works", PATIENCE).await;
-    child.stop().await;
-    let next = grant(&*client, t.brief(&key)).await;
-    child.go_on();
-    child.hear("a", "stopped", SLACK * 2).await;
-    assert_eq!(child.hear("a", "ended", PATIENCE).await.rest, "lost");
-    refused(&*client, t.brief(&key), "a worker that came back took the key").await;
+    child.send(Instruction::Work { id: "a".into(), request: t.child_request(&key) }).await;
+    child.wait_for("a", "working", WAIT_LIMIT).await;
+    child.pause().await;
+    let next = must_acquire(&*client, t.short_request(&key)).await;
+    child.resume();
+    child.wait_for("a", "stopped", SLACK * 2).await;
+    assert_eq!(child.wait_for("a", "ended", WAIT_LIMIT).await.detail, "lost");
+    assert_excludes([&next], &*client, t.short_request(&key), "the successor still holds the key")
+        .await;
     release(&next).await;
     child.kill().await;
 }

@@ -5,63 +5,67 @@ use std::time::Duration;
 use lockkit_core::LockExt;
 use lockkit_core::testing::{Fault, Op};
 
-use crate::bed::{Test, close};
-use crate::case::clause;
-use crate::check::{error, free_now, grant, grant_free, refused, release, timed};
+use crate::cases::case::case_group;
+use crate::fixture::check::{
+    assert_excludes, assert_free, expect_error, must_acquire, must_try_acquire, release, timed,
+};
+use crate::fixture::context::{Test, close};
+use crate::fixture::timing::check_elapsed;
 
-clause! { "close";
+case_group! { "close";
     refuses_new_claims;
-    waits_for_the_clean_up;
-    keeps_what_is_held;
-    tells_what_it_could_not_wait_for;
-    ping_of_a_living_store;
+    waits_for_cleanup;
+    keeps_held_claims;
+    reports_unfinished_cleanup;
+    ping_succeeds_on_an_open_client;
 }
 
 async fn refuses_new_claims(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
     assert!(close(&client).await);
-    error(client.acquire(t.request(&key)).await, "an acquire of a closed client");
-    error(client.try_acquire(t.request(&key)).await, "a try of a closed client");
-    assert!(close(&client).await, "a second close");
+    expect_error(client.acquire(t.request(&key)).await, "acquire on a closed client");
+    expect_error(client.try_acquire(t.request(&key)).await, "try_acquire on a closed client");
+    assert!(close(&client).await, "the second close() failed");
 }
 
-async fn waits_for_the_clean_up(t: Test) {
+async fn waits_for_cleanup(t: Test) {
     let (client, other) = (t.client().await, t.client().await);
     let mut keys = Vec::new();
     for _ in 0..20 {
         let key = t.key("a");
-        drop(grant(&*client, t.request(&key).ttl(t.long_ttl())).await);
+        drop(must_acquire(&*client, t.request(&key).ttl(t.long_ttl())).await);
         keys.push(key);
     }
     assert!(close(&client).await, "20 dropped guards were not cleaned up");
     for key in keys {
-        let guard = grant_free(&*other, t.request(&key), "close() waited for its release").await;
+        let guard =
+            must_try_acquire(&*other, t.request(&key), "close() waited for the release").await;
         release(&guard).await;
     }
 }
 
-async fn keeps_what_is_held(t: Test) {
+async fn keeps_held_claims(t: Test) {
     let (key, client, other) = (t.key("a"), t.client().await, t.client().await);
-    let guard = grant(&*client, t.brief(&key)).await;
+    let guard = must_acquire(&*client, t.short_request(&key)).await;
     assert!(close(&client).await);
-    tokio::time::sleep(t.ttl() * 3).await;
+    tokio::time::sleep(t.short_ttl() * 3).await;
     assert!(guard.is_held(), "close() ended a claim: {:?}", guard.loss());
-    refused(&*other, t.brief(&key), "the guard lives").await;
+    assert_excludes([&guard], &*other, t.short_request(&key), "the guard is still held").await;
     release(&guard).await;
-    free_now(&*other, t.brief(&key), "released after close()").await;
+    assert_free(&*other, t.short_request(&key), "released after close()").await;
 }
 
-async fn tells_what_it_could_not_wait_for(t: Test) {
+async fn reports_unfinished_cleanup(t: Test) {
     let (key, client) = (t.key("a"), t.faulty().await);
-    let guard = grant(&*client, t.request(&key).ttl(t.long_ttl())).await;
+    let guard = must_acquire(&*client, t.request(&key).ttl(t.long_ttl())).await;
     client.every(Op::Release, Fault::Refuse);
     drop(guard);
     let (took, clean) = timed(client.close(Duration::from_millis(200))).await;
-    assert!(!clean, "close() says that all is clean while a release fails");
-    assert!(took < Duration::from_millis(500), "close(200 ms) took {took:?}");
+    assert!(!clean, "close() reported success while a release was failing");
+    check_elapsed(took, Duration::from_millis(500), "close(200 ms) returns");
 }
 
-async fn ping_of_a_living_store(t: Test) {
+async fn ping_succeeds_on_an_open_client(t: Test) {
     let client = t.client().await;
-    client.ping().await.expect("a sign of life");
+    client.ping().await.expect("ping failed");
 }

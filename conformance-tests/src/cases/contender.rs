@@ -1,155 +1,154 @@
-//! What a backend author writes, without the engine around it: right in every state.
+//! The per-claim backend operations (`Contender`), called directly, so that `lockkit-core` does not
+//! retry, renew or clean up.
+//!
+//! `Stage` is the kind of acquire attempt: a single try, a waiter's first attempt, or a later
+//! attempt. `linger` leaves a released claim in the store for a given time, to implement
+//! `min_hold`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Error, LockExt, Mode, Released, Renewal, Request, Stage,
+    Attempt, BootInstant, Contender, Error, LockExt, Mode, Released, Renewal, Stage,
 };
 
-use crate::bed::{Client, SLACK, Test};
-use crate::case::{clause, rival};
-use crate::check::{free_now, free_within, grant, grant_free, refused, release, safe, until};
-use crate::polls::{Stopped, poll_times};
+use crate::cases::case::{case_group, conflicting_mode};
+use crate::fixture::check::{
+    acquire_within, assert_busy, assert_excludes, assert_free, must_acquire, must_try_acquire,
+    release, sleep_until,
+};
+use crate::fixture::contender::{
+    REQUEST_TIMEOUT, contend, expect_busy, expect_grant, send_release,
+};
+use crate::fixture::context::{Client, SLACK, Test};
+use crate::fixture::polls::{Polled, poll_times};
+use crate::fixture::timing::check_elapsed;
 
-clause! { "contender";
-    attempt_is_idempotent(modes);
+// `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
+case_group! { "contender";
+    attempt_is_idempotent(modes) safety;
     repeated_attempt_gives_a_full_ttl(modes) [Expires];
     busy_try_leaves_nothing;
-    lease_counts_from_before_the_request(modes);
-    lease_of_an_answer_that_is_read_late [Expires];
-    lease_of_a_renewal_that_is_read_late [Expires];
-    renewal_extends_and_proves(modes);
-    renewal_never_creates(modes);
-    renewal_of_an_expired_claim_is_gone(modes) [Expires];
-    renewal_spares_a_successor(modes) [Expires];
-    claim_that_nobody_looks_after_ends(modes) [Expires];
-    release_is_right_in_every_state(modes);
-    release_spares_a_successor(modes) [Expires];
-    linger_keeps_the_key_so_long [Expires];
-    other_family_is_no_busy [Permits];
+    lease_counts_from_before_the_request(modes) safety;
+    late_read_of_a_grant_does_not_extend_the_lease [Expires] safety;
+    late_read_of_a_renewal_does_not_extend_the_lease [Expires] safety;
+    renewal_extends_and_verifies_the_claim(modes) safety;
+    renewal_never_creates(modes) safety;
+    renewal_of_an_expired_claim_is_gone(modes) [Expires] safety;
+    stale_renewal_does_not_affect_the_successor(modes) [Expires] safety;
+    abandoned_claim_expires(modes) [Expires];
+    release_is_correct_in_every_state(modes) safety;
+    stale_release_does_not_affect_the_successor(modes) [Expires] safety;
+    linger_keeps_the_key_for_the_given_time [Expires];
+    incompatible_mode_is_a_configuration_error [Permits] safety;
     call_dropped_at_each_poll(modes);
 }
 
-/// Enough for any exchange.
-pub(super) const BUDGET: Duration = Duration::from_secs(5);
-
-/// A claim that the engine made and never sends.
-fn claim(client: &Client, request: Request) -> Claim {
-    let mut made = None;
-    drop(client.core().acquire(request, |claim| {
-        made = Some(claim.clone());
-        client.contend(claim)
-    }));
-    made.expect("a request that is in order")
-}
-
-pub(super) fn contend(client: &Client, request: Request) -> Box<dyn Contender> {
-    client.contend(claim(client, request))
-}
-
-async fn granted(contender: &mut Box<dyn Contender>, stage: Stage) -> (Option<u64>, BootInstant) {
-    match contender.attempt(stage, BUDGET).await.expect("an attempt") {
-        Attempt::Granted { fence, lease } => (fence, lease.sent + lease.ttl),
-        busy => panic!("should be granted: {busy:?}"),
-    }
-}
-
-async fn busy(contender: &mut Box<dyn Contender>, stage: Stage) {
-    let answer = contender.attempt(stage, BUDGET).await.expect("an attempt");
-    assert!(matches!(answer, Attempt::Busy { .. }), "should be busy: {answer:?}");
-}
-
-async fn released(contender: &mut Box<dyn Contender>) -> Released {
-    contender.release(BUDGET).await.expect("a release")
-}
-
-async fn gone(contender: &mut Box<dyn Contender>, why: &str) {
-    let answer = contender.renew(BUDGET).await.expect("a renewal");
-    assert!(matches!(answer, Renewal::Gone), "should be gone, {why}: {answer:?}");
+async fn assert_gone(contender: &mut Box<dyn Contender>, why: &str) {
+    let response = contender.renew(REQUEST_TIMEOUT).await.expect("renewal failed");
+    assert!(
+        matches!(response, Renewal::Gone),
+        "the renewal should return `Gone` because {why}: {response:?}"
+    );
 }
 
 async fn attempt_is_idempotent(t: Test, mode: Mode) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let mut mine = contend(&a, t.brief_in(&key, mode));
-    let (first, _) = granted(&mut mine, Stage::First).await;
+    let mut contender = contend(&a, t.request_with_mode(&key, mode));
+    let (first, _) = expect_grant(&mut contender, Stage::First).await;
     for stage in [Stage::Try, Stage::First, Stage::Wait] {
-        let (again, _) = granted(&mut mine, stage).await;
-        assert!(again >= first, "a repeated attempt gave an older fence: {again:?} < {first:?}");
+        let (again, _) = expect_grant(&mut contender, stage).await;
+        assert!(
+            again >= first,
+            "a repeated attempt decreased the fencing token: {again:?} < {first:?}"
+        );
     }
-    busy(&mut contend(&b, t.brief_in(&key, rival(mode))), Stage::Try).await;
-    assert_eq!(released(&mut mine).await, Released::Freed, "one claim, one release");
-    free_now(&*b, t.brief_in(&key, rival(mode)), "released once").await;
+    expect_busy(&mut contend(&b, t.request_with_mode(&key, conflicting_mode(mode))), Stage::Try)
+        .await;
+    assert_eq!(
+        send_release(&mut contender).await,
+        Released::Freed,
+        "one release must free the claim"
+    );
+    assert_free(&*b, t.request_with_mode(&key, conflicting_mode(mode)), "released once").await;
 }
 
 async fn repeated_attempt_gives_a_full_ttl(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let mut mine = contend(&a, t.brief_in(&key, mode));
-    let (_, first) = granted(&mut mine, Stage::First).await;
-    tokio::time::sleep(t.ttl() * 3 / 4).await;
-    let (_, second) = granted(&mut mine, Stage::Wait).await;
-    assert!(second > first + t.ttl() / 2, "the answer does not tell of a new TTL");
-    until(first + t.ttl() / 4).await;
-    refused(&*b, t.brief_in(&key, rival(mode)), "a repeated attempt re-armed the TTL").await;
-    assert_eq!(released(&mut mine).await, Released::Freed);
+    let (key, a, b) = (t.key("a"), t.client().await, t.warm_client(t.normal_ttl()).await);
+    let mut contender = contend(&a, t.short_request_with_mode(&key, mode));
+    let (_, first) = expect_grant(&mut contender, Stage::First).await;
+    tokio::time::sleep(t.short_ttl() * 3 / 4).await;
+    let (_, second) = expect_grant(&mut contender, Stage::Wait).await;
+    assert!(second > first + t.short_ttl() / 2, "the repeated attempt did not return a new lease");
+    sleep_until(first + t.short_ttl() / 4).await;
+    assert_busy(
+        &*b,
+        t.short_request_with_mode(&key, conflicting_mode(mode)),
+        "a repeated attempt restarted the TTL",
+    )
+    .await;
+    assert_eq!(send_release(&mut contender).await, Released::Freed);
 }
 
 async fn busy_try_leaves_nothing(t: Test) {
     let (key, a, b, c) = (t.key("a"), t.client().await, t.client().await, t.client().await);
-    let guard = grant(&*a, t.brief(&key)).await;
-    let mut tried = contend(&b, t.brief(&key).ttl(t.long_ttl()));
-    busy(&mut tried, Stage::Try).await;
+    let guard = must_acquire(&*a, t.request(&key)).await;
+    let mut tried = contend(&b, t.request(&key).ttl(t.long_ttl()));
+    expect_busy(&mut tried, Stage::Try).await;
     release(&guard).await;
-    free_now(&*c, t.brief(&key), "only a try was refused before").await;
-    assert_eq!(released(&mut tried).await, Released::NotFound);
+    assert_free(&*c, t.request(&key), "a refused try leaves no queue entry").await;
+    assert_eq!(send_release(&mut tried).await, Released::NotFound);
 }
 
 async fn lease_counts_from_before_the_request(t: Test, mode: Mode) {
     let (key, client) = (t.key("a"), t.client().await);
-    let mut mine = contend(&client, t.brief_in(&key, mode));
+    let mut contender = contend(&client, t.request_with_mode(&key, mode));
     let before = BootInstant::now();
-    let Attempt::Granted { lease, .. } = mine.attempt(Stage::Try, BUDGET).await.expect("a try")
+    let Attempt::Granted { lease, .. } =
+        contender.attempt(Stage::Try, REQUEST_TIMEOUT).await.expect("attempt failed")
     else {
-        panic!("nobody holds it");
+        panic!("a free key was not granted");
     };
     let after = BootInstant::now();
     assert!(before <= lease.sent && lease.sent <= after, "sent at {:?}", lease.sent);
     let before = BootInstant::now();
-    let Renewal::Extended(lease) = mine.renew(BUDGET).await.expect("a renewal") else {
-        panic!("it is held");
+    let Renewal::Extended(lease) = contender.renew(REQUEST_TIMEOUT).await.expect("renewal failed")
+    else {
+        panic!("a held claim was not renewed");
     };
     assert!(before <= lease.sent && lease.sent <= BootInstant::now(), "sent {:?}", lease.sent);
-    assert_eq!(released(&mut mine).await, Released::Freed);
+    assert_eq!(send_release(&mut contender).await, Released::Freed);
 }
 
-/// The store counts from when it grants, whenever somebody reads that: a lease that counts from then on
-/// outlasts the claim.
-async fn lease_of_an_answer_that_is_read_late(t: Test) {
+/// The store starts the TTL when it grants the claim. A lease counted from when the client reads
+/// the response would outlast the claim.
+async fn late_read_of_a_grant_does_not_extend_the_lease(t: Test) {
     read_late(t, false).await;
 }
 
-async fn lease_of_a_renewal_that_is_read_late(t: Test) {
+async fn late_read_of_a_renewal_does_not_extend_the_lease(t: Test) {
     read_late(t, true).await;
 }
 
 async fn read_late(t: Test, renewal: bool) {
-    let (a, b) = (t.used_client(t.calm_ttl()).await, t.client().await);
-    // How many polls it takes until the request has left differs; one of these is the last before its answer.
-    let begin = |polls| {
+    let (a, b) = (t.warm_client(t.normal_ttl()).await, t.client().await);
+    // Backends need different numbers of polls to send a request. Try several counts, so that one
+    // run pauses after the request is sent and before its response is read.
+    let spawn_check = |polls| {
         let (t, a, b) = (t.clone(), Arc::clone(&a), Arc::clone(&b));
         tokio::spawn(async move {
             if let Some((key, end)) = end_of_lease(&t, &a, renewal, polls).await {
-                comes_behind(&t, &b, &key, end).await;
+                assert_no_grant_before(&t, &b, &key, end).await;
             }
         })
     };
-    for task in (1..=6).map(begin).collect::<Vec<_>>() {
-        task.await.expect("a lease that ends when it says");
+    for task in (1..=6).map(spawn_check).collect::<Vec<_>>() {
+        task.await.expect("the lease check failed");
     }
 }
 
-/// When a lease ends, by an answer that was not looked for until half of its TTL was over. `None` if it counts as
-/// none, having come so late.
+/// Reads a response half a TTL late, and returns the key and the reported end of the lease. Returns
+/// `None` if the delayed call yields no lease.
 async fn end_of_lease(
     t: &Test,
     client: &Client,
@@ -157,207 +156,269 @@ async fn end_of_lease(
     polls: usize,
 ) -> Option<(String, BootInstant)> {
     let key = t.key("a");
-    let mut mine = contend(client, t.brief(&key));
+    let mut contender = contend(client, t.short_request(&key));
     let lease = if renewal {
-        granted(&mut mine, Stage::Try).await;
-        // The first one may have to connect.
-        mine.renew(BUDGET).await.expect("a renewal");
-        match late(t, mine.renew(BUDGET), polls).await {
+        expect_grant(&mut contender, Stage::Try).await;
+        // The first renewal may have to open a connection.
+        contender.renew(REQUEST_TIMEOUT).await.expect("renewal failed");
+        match pause_after_polls(t, contender.renew(REQUEST_TIMEOUT), polls).await {
             Ok(Renewal::Extended(lease)) => lease,
             _ => return None,
         }
     } else {
-        match late(t, mine.attempt(Stage::Try, BUDGET), polls).await {
+        match pause_after_polls(t, contender.attempt(Stage::Try, REQUEST_TIMEOUT), polls).await {
             Ok(Attempt::Granted { lease, .. }) => lease,
             _ => return None,
         }
     };
-    Some((key, lease.sent + lease.ttl))
+    // Allow 1 ms, because stores round to whole milliseconds. This is safe: a holder's local
+    // deadline is at least 2 ms before the end of its lease.
+    Some((key, lease.sent + (lease.ttl - Duration::from_millis(1))))
 }
 
-async fn late<T>(t: &Test, asking: impl Future<Output = T>, polls: usize) -> T {
-    let asked = poll_times(asking, polls).await;
-    tokio::time::sleep(t.ttl() / 2).await;
-    match asked {
-        Stopped::Ready(answer) => answer,
-        Stopped::Pending(asked) => asked.await,
+async fn pause_after_polls<T>(t: &Test, request: impl Future<Output = T>, polls: usize) -> T {
+    let polled = poll_times(request, polls).await;
+    tokio::time::sleep(t.short_ttl() / 2).await;
+    match polled {
+        Polled::Ready(response) => response,
+        Polled::Pending(polled) => polled.await,
     }
 }
 
-/// Nobody renews what was granted until `end`.
-async fn comes_behind(t: &Test, client: &Client, key: &str, end: BootInstant) {
-    let next = grant(&**client, t.brief(key)).await;
+/// Asserts that `client` acquires `key` no earlier than `end`, when the previous holder's lease
+/// ends.
+async fn assert_no_grant_before(t: &Test, client: &Client, key: &str, end: BootInstant) {
+    let next = must_acquire(&**client, t.short_request(key)).await;
     let early = end.since(BootInstant::now());
-    safe!(early.is_zero(), "its lease was over {early:?} before the holder would have known");
+    assert!(early.is_zero(), "a rival acquired {early:?} before the reported end of the lease");
     release(&next).await;
 }
 
-async fn renewal_extends_and_proves(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let mut mine = contend(&a, t.brief_in(&key, mode));
-    granted(&mut mine, Stage::First).await;
+async fn renewal_extends_and_verifies_the_claim(t: Test, mode: Mode) {
+    let (key, a, b) = (t.key("a"), t.client().await, t.warm_client(t.normal_ttl()).await);
+    let mut contender = contend(&a, t.short_request_with_mode(&key, mode));
+    expect_grant(&mut contender, Stage::First).await;
     for _ in 0..4 {
-        tokio::time::sleep(t.ttl() / 2).await;
-        let answer = mine.renew(BUDGET).await.expect("a renewal");
-        assert!(matches!(answer, Renewal::Extended(_)), "a living claim: {answer:?}");
-        refused(&*b, t.brief_in(&key, rival(mode)), "it is renewed").await;
+        tokio::time::sleep(t.short_ttl() / 2).await;
+        let response = contender.renew(REQUEST_TIMEOUT).await.expect("renewal failed");
+        assert!(
+            matches!(response, Renewal::Extended(_)),
+            "a held claim was not renewed: {response:?}"
+        );
+        assert_busy(
+            &*b,
+            t.short_request_with_mode(&key, conflicting_mode(mode)),
+            "the claim was renewed",
+        )
+        .await;
     }
-    assert_eq!(released(&mut mine).await, Released::Freed);
-    gone(&mut mine, "it was released").await;
+    assert_eq!(send_release(&mut contender).await, Released::Freed);
+    assert_gone(&mut contender, "the claim was released").await;
 }
 
 async fn renewal_never_creates(t: Test, mode: Mode) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let mut never = contend(&a, t.brief_in(&key, mode));
-    gone(&mut never, "it was never asked for").await;
-    let mut mine = contend(&a, t.brief_in(&key, mode));
-    granted(&mut mine, Stage::First).await;
-    assert_eq!(released(&mut mine).await, Released::Freed);
-    gone(&mut mine, "it was released").await;
-    gone(&mut never, "it was never asked for").await;
-    free_now(&*b, t.brief_in(&key, rival(mode)), "nobody holds it").await;
+    let mut unsent = contend(&a, t.request_with_mode(&key, mode));
+    assert_gone(&mut unsent, "the claim was never acquired").await;
+    let mut contender = contend(&a, t.request_with_mode(&key, mode));
+    expect_grant(&mut contender, Stage::First).await;
+    assert_eq!(send_release(&mut contender).await, Released::Freed);
+    assert_gone(&mut contender, "the claim was released").await;
+    assert_gone(&mut unsent, "the claim was never acquired").await;
+    assert_free(&*b, t.request_with_mode(&key, conflicting_mode(mode)), "the key has no holder")
+        .await;
 }
 
 async fn renewal_of_an_expired_claim_is_gone(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.used_client(t.calm_ttl()).await, t.client().await);
-    let mut mine = contend(&a, t.brief_in(&key, mode));
-    let (_, end) = granted(&mut mine, Stage::First).await;
-    until(end + t.granularity() + Duration::from_millis(20)).await;
-    gone(&mut mine, "its time is over").await;
-    free_now(&*b, t.brief_in(&key, rival(mode)), "it expired").await;
-    assert_eq!(released(&mut mine).await, Released::NotFound);
+    let (key, a, b) = (t.key("a"), t.warm_client(t.normal_ttl()).await, t.client().await);
+    let mut contender = contend(&a, t.short_request_with_mode(&key, mode));
+    expect_grant(&mut contender, Stage::First).await;
+    t.wait_for_expiry().await;
+    assert_gone(&mut contender, "the claim has expired").await;
+    assert_free(
+        &*b,
+        t.short_request_with_mode(&key, conflicting_mode(mode)),
+        "the claim has expired",
+    )
+    .await;
+    assert_eq!(send_release(&mut contender).await, Released::NotFound);
 }
 
-/// As after a power cut: no engine renews it, releases it or sweeps it.
-async fn claim_that_nobody_looks_after_ends(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.used_client(t.calm_ttl()).await, t.client().await);
-    let mut dead = contend(&a, t.brief_in(&key, mode));
-    let (_, end) = granted(&mut dead, Stage::First).await;
-    drop(dead);
-    refused(&*b, t.brief_in(&key, rival(mode)), "its time is not over").await;
-    let next = grant(&*b, t.brief_in(&key, rival(mode))).await;
+/// Simulates a power failure of the client: nothing renews, releases or cleans up the claim.
+async fn abandoned_claim_expires(t: Test, mode: Mode) {
+    let (key, a, b) = (t.key("a"), t.warm_client(t.normal_ttl()).await, t.client().await);
+    let mut abandoned = contend(&a, t.short_request_with_mode(&key, mode));
+    let (_, end) = expect_grant(&mut abandoned, Stage::First).await;
+    drop(abandoned);
+    assert_busy(
+        &*b,
+        t.short_request_with_mode(&key, conflicting_mode(mode)),
+        "the claim has not expired yet",
+    )
+    .await;
+    let next = must_acquire(&*b, t.short_request_with_mode(&key, conflicting_mode(mode))).await;
     let now = BootInstant::now();
-    assert!(now >= end, "taken over {:?} before its end", end.since(now));
+    assert!(now >= end, "a rival acquired {:?} before the lease ended", end.since(now));
     let late = now.since(end);
-    assert!(late <= t.granularity() + SLACK, "freed {late:?} after its end");
+    check_elapsed(late, t.granularity() + SLACK, "an abandoned claim expires");
     release(&next).await;
 }
 
-async fn renewal_spares_a_successor(t: Test, mode: Mode) {
+async fn stale_renewal_does_not_affect_the_successor(t: Test, mode: Mode) {
     let (key, a, b, c) =
-        (t.key("a"), t.used_client(t.calm_ttl()).await, t.client().await, t.client().await);
-    let mut mine = contend(&a, t.brief_in(&key, mode));
-    let (_, end) = granted(&mut mine, Stage::First).await;
-    until(end + t.granularity() + Duration::from_millis(20)).await;
-    let next = grant_free(&*b, t.brief_in(&key, rival(mode)).renew(false), "it expired").await;
+        (t.key("a"), t.warm_client(t.normal_ttl()).await, t.client().await, t.client().await);
+    let mut contender = contend(&a, t.short_request_with_mode(&key, mode));
+    expect_grant(&mut contender, Stage::First).await;
+    t.wait_for_expiry().await;
+    let next = must_try_acquire(
+        &*b,
+        t.short_request_with_mode(&key, conflicting_mode(mode)).renew(false),
+        "the claim has expired",
+    )
+    .await;
     let start = BootInstant::now();
-    let mut third = std::pin::pin!(grant(&*c, t.brief_in(&key, rival(mode))));
+    let mut third =
+        std::pin::pin!(must_acquire(&*c, t.short_request_with_mode(&key, conflicting_mode(mode))));
     let third = loop {
-        // Again and again: one that prolongs the successor's claim does so for ever.
-        gone(&mut mine, "another claim has the key").await;
-        let pause = t.ttl() / 4;
+        // Renew repeatedly: a backend that extends the successor's claim then never frees the key.
+        assert_gone(&mut contender, "another claim holds the key").await;
+        let pause = t.short_ttl() / 4;
         if let Ok(third) = tokio::time::timeout(pause, third.as_mut()).await {
             break third;
         }
     };
     assert!(!next.is_held(), "two holders");
     let after = BootInstant::now().since(start);
-    let limit = t.ttl() + t.granularity() + SLACK;
+    let limit = t.short_ttl() + t.granularity() + SLACK;
     assert!(after <= limit, "a stale renewal extended the successor's claim to {after:?}");
     release(&third).await;
 }
 
-async fn release_is_right_in_every_state(t: Test, mode: Mode) {
+async fn release_is_correct_in_every_state(t: Test, mode: Mode) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let mut mine = contend(&a, t.brief_in(&key, mode).ttl(t.long_ttl()));
-    assert_eq!(released(&mut mine).await, Released::NotFound, "never asked for");
-    let holder = grant(&*b, t.brief_in(&key, rival(mode))).await;
-    busy(&mut mine, Stage::First).await;
-    released(&mut mine).await;
-    busy(&mut mine, Stage::Wait).await;
-    released(&mut mine).await;
+    let mut contender = contend(&a, t.request_with_mode(&key, mode).ttl(t.long_ttl()));
+    assert_eq!(
+        send_release(&mut contender).await,
+        Released::NotFound,
+        "the claim was never acquired"
+    );
+    let holder = must_acquire(&*b, t.request_with_mode(&key, conflicting_mode(mode))).await;
+    expect_busy(&mut contender, Stage::First).await;
+    send_release(&mut contender).await;
+    expect_busy(&mut contender, Stage::Wait).await;
+    send_release(&mut contender).await;
     assert!(holder.is_held());
-    refused(&*a, t.brief_in(&key, rival(mode)), "only those who wait released").await;
+    assert_busy(
+        &*a,
+        t.request_with_mode(&key, conflicting_mode(mode)),
+        "only a waiter was released",
+    )
+    .await;
     release(&holder).await;
-    free_now(&*b, t.brief_in(&key, rival(mode)), "nobody waits any more").await;
-    granted(&mut mine, Stage::First).await;
-    assert_eq!(released(&mut mine).await, Released::Freed, "held");
-    assert_eq!(released(&mut mine).await, Released::NotFound, "released before");
+    assert_free(&*b, t.request_with_mode(&key, conflicting_mode(mode)), "no waiter is left").await;
+    expect_grant(&mut contender, Stage::First).await;
+    assert_eq!(send_release(&mut contender).await, Released::Freed, "the claim was held");
+    assert_eq!(
+        send_release(&mut contender).await,
+        Released::NotFound,
+        "the claim was already released"
+    );
 }
 
-async fn release_spares_a_successor(t: Test, mode: Mode) {
+async fn stale_release_does_not_affect_the_successor(t: Test, mode: Mode) {
     let (key, a, b, c) =
-        (t.key("a"), t.used_client(t.calm_ttl()).await, t.client().await, t.client().await);
-    let mut mine = contend(&a, t.brief_in(&key, mode));
-    let (_, end) = granted(&mut mine, Stage::First).await;
-    until(end + t.granularity() + Duration::from_millis(20)).await;
-    let next = grant_free(&*b, t.brief_in(&key, rival(mode)), "it expired").await;
-    assert_eq!(released(&mut mine).await, Released::NotFound, "its time is over");
-    refused(&*c, t.brief_in(&key, rival(mode)), "only a stale claim was released").await;
-    tokio::time::sleep(t.ttl()).await;
+        (t.key("a"), t.warm_client(t.normal_ttl()).await, t.client().await, t.client().await);
+    let mut contender = contend(&a, t.short_request_with_mode(&key, mode));
+    expect_grant(&mut contender, Stage::First).await;
+    t.wait_for_expiry().await;
+    let next = must_try_acquire(
+        &*b,
+        t.short_request_with_mode(&key, conflicting_mode(mode)),
+        "the claim has expired",
+    )
+    .await;
+    assert_eq!(send_release(&mut contender).await, Released::NotFound, "the claim has expired");
+    assert_excludes(
+        [&next],
+        &*c,
+        t.short_request_with_mode(&key, conflicting_mode(mode)),
+        "only a stale claim was released",
+    )
+    .await;
+    tokio::time::sleep(t.short_ttl()).await;
     assert!(next.is_held(), "a stale release freed the successor's claim: {:?}", next.loss());
     release(&next).await;
 }
 
-async fn linger_keeps_the_key_so_long(t: Test) {
+async fn linger_keeps_the_key_for_the_given_time(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let mut mine = contend(&a, t.brief(&key));
-    granted(&mut mine, Stage::First).await;
-    let (rest, start) = (t.ttl() * 2, BootInstant::now());
-    let Some(kept) = mine.linger(rest, BUDGET).await.expect("an answer") else {
-        // This store's leases die with the process: the engine keeps the claim instead.
-        assert_eq!(released(&mut mine).await, Released::Freed);
+    let mut contender = contend(&a, t.short_request(&key));
+    expect_grant(&mut contender, Stage::First).await;
+    let (linger, start) = (t.short_ttl() * 2, BootInstant::now());
+    let Some(outcome) = contender.linger(linger, REQUEST_TIMEOUT).await.expect("request failed")
+    else {
+        // This store's leases end with the process, so it does not support `linger`. `lockkit-core`
+        // keeps holding the claim instead.
+        assert_eq!(send_release(&mut contender).await, Released::Freed);
         return;
     };
-    assert_eq!(kept, Released::Freed);
-    tokio::time::sleep(t.ttl() * 3 / 2).await;
-    refused(&*b, t.brief(&key), "it lingers").await;
-    let limit = t.ttl() / 2 + t.granularity() + SLACK;
-    let next = free_within(&*b, t.brief(&key), limit, "the rest is over").await;
+    assert_eq!(outcome, Released::Freed);
+    tokio::time::sleep(t.short_ttl() * 3 / 2).await;
+    assert_busy(&*b, t.short_request(&key), "the claim is lingering").await;
+    let limit = t.short_ttl() / 2 + t.granularity() + SLACK;
+    let next =
+        acquire_within(&*b, t.short_request(&key), limit, "the lingering claim expires").await;
     let after = BootInstant::now().since(start);
-    assert!(after + Duration::from_millis(5) >= rest, "free after {after:?} of {rest:?}");
-    assert_eq!(mine.linger(rest, BUDGET).await.expect("an answer"), Some(Released::NotFound));
+    assert!(after + Duration::from_millis(5) >= linger, "free after {after:?} of {linger:?}");
+    assert_eq!(
+        contender.linger(linger, REQUEST_TIMEOUT).await.expect("request failed"),
+        Some(Released::NotFound)
+    );
     assert!(next.is_held());
     release(&next).await;
 }
 
-async fn other_family_is_no_busy(t: Test) {
+async fn incompatible_mode_is_a_configuration_error(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let guard = grant(&*a, t.brief(&key)).await;
-    let three = std::num::NonZeroU32::new(3).expect("not zero");
-    let mut other = contend(&b, t.brief(&key).permit(three));
+    let guard = must_acquire(&*a, t.request(&key)).await;
+    let three = std::num::NonZeroU32::new(3).expect("zero limit");
+    let mut other = contend(&b, t.request(&key).permit(three));
     for stage in [Stage::Try, Stage::First, Stage::Wait] {
-        let answer = other.attempt(stage, BUDGET).await;
-        let refused = matches!(answer, Err(Error::Configuration(_)));
-        assert!(refused, "permits of a key that is held exclusively: {answer:?}");
+        let response = other.attempt(stage, REQUEST_TIMEOUT).await;
+        let refused = matches!(response, Err(Error::Configuration(_)));
+        assert!(
+            refused,
+            "expected a configuration error for a permit on an exclusive key: {response:?}"
+        );
     }
-    released(&mut other).await;
+    send_release(&mut other).await;
     release(&guard).await;
 }
 
-/// A call that is dropped is a request without an answer: the release after it must be right.
+/// A dropped attempt has an unknown outcome. The following release must remove any claim it made.
 async fn call_dropped_at_each_poll(t: Test, mode: Mode) {
-    // One key for all: what stays of one call meets the next, too.
+    // All rounds use one key, so that anything left by one round also blocks the next.
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    // Connections are open, so that each poll is about the claim.
-    release(&grant(&*a, t.request_in(&key, mode)).await).await;
+    // Open the connections first, so that the polls below cover the attempt itself.
+    release(&must_acquire(&*a, t.request_with_mode(&key, mode)).await).await;
     for polls in 0..100 {
-        let mut mine = contend(&a, t.brief_in(&key, mode).ttl(t.long_ttl()));
-        let attempt = poll_times(mine.attempt(Stage::First, BUDGET), polls).await.cancel();
-        // Not at an error, as that of a pool which is busy for a moment.
+        let mut contender = contend(&a, t.request_with_mode(&key, mode).ttl(t.long_ttl()));
+        let attempt =
+            poll_times(contender.attempt(Stage::First, REQUEST_TIMEOUT), polls).await.cancel();
+        // Continue after an error, such as a briefly exhausted pool.
         let done = matches!(attempt, Some(Ok(Attempt::Granted { .. })));
         drop(attempt);
-        released(&mut mine).await;
-        let why = format!("an attempt dropped after {polls} polls was released");
-        // What was under way when the call was dropped must not come back later.
+        send_release(&mut contender).await;
+        let why = format!("an attempt dropped after {polls} polls was not released");
+        // A request that was in flight must not create the claim after the release.
         tokio::time::sleep(Duration::from_millis(10)).await;
         let limit = Duration::from_secs(1);
-        let request = t.brief_in(&key, rival(mode)).timeout(limit);
+        let request = t.request_with_mode(&key, conflicting_mode(mode)).timeout(limit);
         let next = b.acquire(request).await.unwrap_or_else(|e| panic!("{why}: {e}"));
         release(&next).await;
         if done {
             return;
         }
     }
-    panic!("no answer within 100 polls");
+    panic!("not granted within 100 polls");
 }

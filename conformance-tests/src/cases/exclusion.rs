@@ -1,4 +1,4 @@
-//! One holder at a time.
+//! Mutual exclusion: a key has one holder at a time.
 
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -7,31 +7,41 @@ use std::time::Duration;
 
 use lockkit_core::{LockExt, Mode};
 
-use crate::bed::{Client, Test};
-use crate::case::clause;
-use crate::check::{free_now, grant, grant_free, refused, release, safe, within};
-use crate::nested::waits_in_vain;
+use crate::cases::case::case_group;
+use crate::fixture::check::{
+    assert_busy, assert_free, must_acquire, must_try_acquire, release, within,
+};
+use crate::fixture::context::{Client, Test};
+use crate::fixture::nested::assert_times_out;
+use crate::fixture::timing::check_elapsed;
 
-clause! { "exclusion";
+// `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
+case_group! { "exclusion";
     free_key_is_granted(modes);
-    held_key_is_refused_and_free_after_release;
-    same_client_does_not_enter_twice;
-    counter_stays_exact_with_a_hundred_tasks heavy;
-    one_of_ten_gets_a_free_key;
-    one_of_ten_gets_an_expired_key [Expires];
+    held_key_is_refused_and_free_after_release safety;
+    same_client_cannot_acquire_twice safety;
+    counter_stays_exact_with_a_hundred_tasks heavy safety;
+    one_of_ten_gets_a_free_key safety;
+    one_of_ten_gets_an_expired_key [Expires] safety;
     names_are_independent;
     thousand_names_in_one_client [ManyClaims] heavy;
     guard_moves_between_threads;
-    tokens_never_repeat;
+    tokens_never_repeat engine;
 }
 
 async fn free_key_is_granted(t: Test, mode: Mode) {
     let (key, client) = (t.key("a"), t.client().await);
-    let guard = grant_free(&*client, t.brief_in(&key, mode), "nobody ever held it").await;
+    let guard =
+        must_try_acquire(&*client, t.short_request_with_mode(&key, mode), "the key was never held")
+            .await;
     assert!(guard.is_held() && guard.ensure_held().is_ok());
     assert_eq!((guard.key().as_str(), guard.mode()), (key.as_str(), mode));
-    assert!(guard.remaining() <= t.ttl(), "remaining() is more than the TTL");
-    assert!(guard.remaining() > t.ttl() / 2, "remaining() of a new claim: {:?}", guard.remaining());
+    assert!(guard.remaining() <= t.short_ttl(), "remaining() is more than the TTL");
+    assert!(
+        guard.remaining() > t.short_ttl() / 2,
+        "remaining() of a new claim: {:?}",
+        guard.remaining()
+    );
     assert!(guard.loss().is_none());
     release(&guard).await;
     assert!(!guard.is_held() && guard.ensure_held().is_err() && guard.deadline().is_none());
@@ -39,35 +49,36 @@ async fn free_key_is_granted(t: Test, mode: Mode) {
 
 async fn held_key_is_refused_and_free_after_release(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let guard = grant(&*a, t.request(&key)).await;
-    refused(&*b, t.request(&key), "another client holds it").await;
+    let guard = must_acquire(&*a, t.request(&key)).await;
+    assert_busy(&*b, t.request(&key), "another client holds it").await;
     release(&guard).await;
-    let again = grant_free(&*b, t.request(&key), "its holder released it").await;
-    refused(&*a, t.request(&key), "another client holds it").await;
+    let again = must_try_acquire(&*b, t.request(&key), "its holder released it").await;
+    assert_busy(&*a, t.request(&key), "another client holds it").await;
     release(&again).await;
 }
 
-async fn same_client_does_not_enter_twice(t: Test) {
+async fn same_client_cannot_acquire_twice(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let guard = grant(&*a, t.request(&key)).await;
+    let guard = must_acquire(&*a, t.request(&key)).await;
     let same = Arc::clone(&a);
-    for (what, client) in [("the same client", &a), ("its clone", &same), ("another", &b)] {
-        waits_in_vain(&**client, &t.request(&key), Duration::from_millis(50), what).await;
+    for (what, client) in [("the same client", &a), ("its clone", &same), ("another client", &b)] {
+        let late = assert_times_out(&**client, &t.request(&key), what).await;
+        check_elapsed(late, Duration::from_millis(50), what);
     }
     release(&guard).await;
 }
 
-/// A number that breaks if two enter at the same time.
+/// A counter that panics or loses updates if two tasks use it concurrently.
 #[derive(Default)]
-struct Fragile {
+struct RacyCounter {
     inside: AtomicBool,
     number: AtomicU32,
     fences: Mutex<Vec<u64>>,
 }
 
-impl Fragile {
+impl RacyCounter {
     async fn enter(&self, fence: Option<u64>) {
-        safe!(!self.inside.swap(true, Ordering::SeqCst), "two holders at the same time");
+        assert!(!self.inside.swap(true, Ordering::SeqCst), "two holders at the same time");
         self.fences.lock().unwrap().extend(fence);
         let number = self.number.load(Ordering::SeqCst);
         tokio::time::sleep(Duration::from_micros(200)).await;
@@ -78,14 +89,14 @@ impl Fragile {
 
 async fn counter_stays_exact_with_a_hundred_tasks(t: Test) {
     let (key, clients) = (t.key("a"), t.clients(4).await);
-    let fragile = Arc::new(Fragile::default());
+    let counter = Arc::new(RacyCounter::default());
     let tasks = (0..100).map(|n| {
-        let (client, fragile) = (Arc::clone(&clients[n % clients.len()]), Arc::clone(&fragile));
+        let (client, counter) = (Arc::clone(&clients[n % clients.len()]), Arc::clone(&counter));
         let request = t.request(&key).timeout(Duration::from_secs(60));
         tokio::spawn(async move {
             for _ in 0..3 {
-                let guard = grant(&*client, request.clone()).await;
-                fragile.enter(guard.fence()).await;
+                let guard = must_acquire(&*client, request.clone()).await;
+                counter.enter(guard.fence()).await;
                 release(&guard).await;
             }
         })
@@ -93,22 +104,22 @@ async fn counter_stays_exact_with_a_hundred_tasks(t: Test) {
     for task in tasks.collect::<Vec<_>>() {
         task.await.unwrap();
     }
-    safe!(fragile.number.load(Ordering::SeqCst) == 300, "updates were lost");
-    let fences = fragile.fences.lock().unwrap();
-    safe!(fences.is_sorted_by(|a, b| a < b), "fences do not grow in the order of the grants");
+    assert!(counter.number.load(Ordering::SeqCst) == 300, "updates were lost");
+    let fences = counter.fences.lock().unwrap();
+    assert!(fences.is_sorted_by(|a, b| a < b), "fencing tokens do not increase in grant order");
 }
 
-async fn winners(clients: &[Client], t: &Test, key: &str) -> usize {
+async fn race_for_key(clients: &[Client], t: &Test, key: &str) -> usize {
     let tries = clients.iter().map(|client| {
         let (client, request) = (Arc::clone(client), t.request(key).ttl(t.long_ttl()));
-        tokio::spawn(async move { client.try_acquire(request).await.expect("a try") })
+        tokio::spawn(async move { client.try_acquire(request).await.expect("try_acquire failed") })
     });
     let mut guards = Vec::new();
     for attempt in tries.collect::<Vec<_>>() {
         guards.extend(attempt.await.unwrap());
     }
     for guard in &guards {
-        // Of two winners, one may be told here that it has lost.
+        // If there were two winners, one release may report a loss. The caller checks the count.
         let _ = guard.release().await;
     }
     guards.len()
@@ -117,9 +128,9 @@ async fn winners(clients: &[Client], t: &Test, key: &str) -> usize {
 async fn one_of_ten_gets_a_free_key(t: Test) {
     let clients = t.clients(10).await;
     for round in 0..10 {
-        let winners = winners(&clients, &t, &t.key("a")).await;
-        safe!(winners <= 1, "round {round}: {winners} of ten that tried at the same time");
-        assert_eq!(winners, 1, "round {round}: of ten that tried at the same time");
+        let winners = race_for_key(&clients, &t, &t.key("a")).await;
+        assert!(winners <= 1, "round {round}: {winners} winners among ten concurrent attempts");
+        assert_eq!(winners, 1, "round {round}: no winners among ten concurrent attempts");
     }
 }
 
@@ -127,21 +138,21 @@ async fn one_of_ten_gets_an_expired_key(t: Test) {
     let clients = t.clients(10).await;
     for round in 0..3 {
         let key = t.key("a");
-        let dead = grant(&*clients[0], t.brief(&key).renew(false)).await;
-        tokio::time::sleep(t.ttl() + t.granularity() + Duration::from_millis(20)).await;
-        let winners = winners(&clients, &t, &key).await;
-        safe!(winners <= 1, "round {round}: {winners} of ten that tried at the same time");
-        assert_eq!(winners, 1, "round {round}: of ten that tried at the same time");
-        drop(dead);
+        let expired = must_acquire(&*clients[0], t.short_request(&key).renew(false)).await;
+        t.wait_for_expiry().await;
+        let winners = race_for_key(&clients, &t, &key).await;
+        assert!(winners <= 1, "round {round}: {winners} winners among ten concurrent attempts");
+        assert_eq!(winners, 1, "round {round}: no winners among ten concurrent attempts");
+        drop(expired);
     }
 }
 
 async fn names_are_independent(t: Test) {
     let (a, b, client) = (t.key("a"), t.key("b"), t.client().await);
-    let first = grant(&*client, t.request(&a)).await;
-    let second = grant_free(&*client, t.request(&b), "only another key is held").await;
+    let first = must_acquire(&*client, t.request(&a)).await;
+    let second = must_try_acquire(&*client, t.request(&b), "only another key is held").await;
     release(&first).await;
-    assert!(second.is_held(), "the release of another key ended it");
+    assert!(second.is_held(), "releasing one key ended the claim on another");
     release(&second).await;
 }
 
@@ -150,31 +161,31 @@ async fn thousand_names_in_one_client(t: Test) {
     let keys: Vec<String> = (0..1000).map(|_| t.key("n")).collect();
     let tasks = keys.iter().map(|key| {
         let (client, request) = (Arc::clone(&client), t.request(key).ttl(Duration::from_secs(30)));
-        tokio::spawn(async move { grant(&*client, request).await })
+        tokio::spawn(async move { must_acquire(&*client, request).await })
     });
     let mut guards = Vec::new();
     for task in tasks.collect::<Vec<_>>() {
         guards.push(task.await.unwrap());
     }
-    assert!(guards.iter().all(lockkit_core::Guard::is_held), "some of a thousand are not held");
-    refused(&*other, t.request(&keys[500]), "one of a thousand names").await;
+    assert!(guards.iter().all(lockkit_core::Guard::is_held), "not all of the 1000 keys are held");
+    assert_busy(&*other, t.request(&keys[500]), "all 1000 keys are held").await;
     for guard in &guards {
         release(guard).await;
     }
-    free_now(&*other, t.request(&keys[500]), "one of a thousand released names").await;
+    assert_free(&*other, t.request(&keys[500]), "all 1000 keys were released").await;
 }
 
 async fn guard_moves_between_threads(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
     for _ in 0..50 {
-        let guard = grant(&*client, t.brief(&key)).await;
+        let guard = must_acquire(&*client, t.request(&key)).await;
         let guard = tokio::spawn(async move {
             tokio::task::yield_now().await;
             guard
         });
-        let guard = within(t.ttl(), "the other task", guard).await.unwrap();
+        let guard = within(t.short_ttl(), "the other task returns the guard", guard).await.unwrap();
         let released = tokio::spawn(async move { guard.release().await });
-        released.await.unwrap().expect("a release by another task than the one that acquired");
+        released.await.unwrap().expect("a release from another task failed");
     }
 }
 
@@ -183,9 +194,9 @@ async fn tokens_never_repeat(t: Test) {
     let mut seen = std::collections::HashSet::new();
     for client in &clients {
         for _ in 0..5000 {
-            // Drawn before anything is sent.
+            // The claim token is generated before any request is sent.
             let unsent = client.core().acquire(t.request(&key), |claim| {
-                assert!(seen.insert(claim.token), "a token came twice");
+                assert!(seen.insert(claim.token), "duplicate token");
                 client.contend(claim)
             });
             drop(unsent);

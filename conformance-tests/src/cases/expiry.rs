@@ -1,75 +1,112 @@
-//! No immortal lock: whoever vanished loses the key by itself.
+//! Expiry: a holder or waiter that disappears does not block the key indefinitely.
 
 use std::time::Duration;
 
 use lockkit_core::{BootInstant, Error, LeaseKind, LockExt, Mode, Request};
 
-use crate::bed::{PATIENCE, SLACK, Test};
-use crate::case::{clause, rival};
-use crate::check::{error, free_now, grant, refused, release, safe, until, within};
-use crate::child::Order;
+use super::cancel::CLEANUP_LIMIT;
+use crate::cases::case::{case_group, conflicting_mode};
+use crate::fixture::check::{
+    assert_busy, assert_excludes, assert_free, expect_error, must_acquire, release, sleep_until,
+    timed, within,
+};
+use crate::fixture::child::{ChildRequest, Instruction};
+use crate::fixture::context::{SLACK, Test, WAIT_LIMIT};
+use crate::fixture::timing::check_elapsed;
+use crate::util::parse_url;
 
-clause! { "expiry";
-    forgotten_claim_ends_after_its_ttl(modes) [Expires];
-    no_takeover_before_the_end [Expires];
+// `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
+case_group! { "expiry";
+    unrenewed_claim_expires_after_its_ttl(modes) [Expires];
+    no_takeover_before_the_deadline [Expires] safety;
     killed_holder_frees_the_key(modes) [Processes];
+    killed_holder_leaves_nothing_in_the_store(modes) [Processes] safety;
     killed_in_any_phase [Processes];
-    killed_waiter_holds_no_place [Processes];
-    holders_ttl_governs [Expires];
+    killed_waiter_loses_its_queue_position [Processes];
+    ttl_of_the_holder_applies [Expires];
     every_claim_has_a_ttl;
-    ttl_from_everywhere_is_renewed;
+    ttl_from_url_or_request_is_renewed;
 }
 
-async fn forgotten_claim_ends_after_its_ttl(t: Test, mode: Mode) {
+async fn unrenewed_claim_expires_after_its_ttl(t: Test, mode: Mode) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let guard = grant(&*a, t.brief_in(&key, mode).renew(false)).await;
+    let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode).renew(false)).await;
     let granted = BootInstant::now();
-    let rival = grant(&*b, t.brief_in(&key, rival(mode))).await;
+    let rival = must_acquire(&*b, t.short_request_with_mode(&key, conflicting_mode(mode))).await;
     let after = BootInstant::now().since(granted);
-    let limit = t.ttl() + t.granularity() + SLACK;
-    assert!(after <= limit, "a dead claim went after {after:?}, its TTL is {:?}", t.ttl());
-    safe!(!guard.is_held(), "two holders");
+    let limit = t.short_ttl() + t.granularity() + SLACK;
+    check_elapsed(after, limit, "an unrenewed claim expires");
+    assert!(!guard.is_held(), "two holders");
     release(&rival).await;
 }
 
-async fn no_takeover_before_the_end(t: Test) {
+async fn no_takeover_before_the_deadline(t: Test) {
     let (a, b) = (t.client().await, t.client().await);
     for round in 0..3 {
         let key = t.key("a");
-        let guard = grant(&*a, t.brief(&key).renew(false)).await;
-        let deadline = guard.deadline().expect("a live claim");
-        refused(&*b, t.brief(&key), "its time has just begun").await;
-        // Then without a pause.
-        until(deadline - t.ttl() / 6).await;
+        let guard = must_acquire(&*a, t.short_request(&key).renew(false)).await;
+        let deadline = guard.deadline().expect("the claim is not held");
+        assert_busy(&*b, t.short_request(&key), "the lease has just started").await;
+        // Try continuously from shortly before the deadline.
+        sleep_until(deadline - t.short_ttl() / 6).await;
         let rival = loop {
-            if let Some(rival) = b.try_acquire(t.brief(&key)).await.expect("a try") {
+            if let Some(rival) =
+                b.try_acquire(t.short_request(&key)).await.expect("try_acquire failed")
+            {
                 break rival;
             }
             tokio::task::yield_now().await;
         };
         let early = deadline.since(BootInstant::now());
-        safe!(early.is_zero(), "round {round}: the rival came {early:?} before the deadline");
-        safe!(!guard.is_held(), "round {round}: two holders");
+        assert!(early.is_zero(), "round {round}: the rival acquired {early:?} before the deadline");
+        assert!(!guard.is_held(), "round {round}: two holders");
         release(&rival).await;
     }
 }
 
 async fn killed_holder_frees_the_key(t: Test, mode: Mode) {
     let (key, b, mut child) = (t.key("a"), t.client().await, t.child().await);
-    let mut ask = t.ask(&key);
-    ask.mode = mode;
-    child.acquire("a", ask).await;
+    let mut request = t.child_request(&key);
+    request.mode = mode;
+    child.acquire("a", request).await;
     child.kill().await;
     let killed = BootInstant::now();
-    // A database sees at once that a connection is gone.
+    // A database notices a closed connection immediately and frees its locks.
     if t.capabilities().lease != LeaseKind::Connection {
-        refused(&*b, t.brief_in(&key, rival(mode)), "its holder was killed a moment ago").await;
+        assert_busy(
+            &*b,
+            t.short_request_with_mode(&key, conflicting_mode(mode)),
+            "the killed holder's lease has not expired",
+        )
+        .await;
     }
-    let rival = grant(&*b, t.brief_in(&key, rival(mode))).await;
+    let rival = must_acquire(&*b, t.short_request_with_mode(&key, conflicting_mode(mode))).await;
     let after = BootInstant::now().since(killed);
-    let limit = t.ttl() + t.granularity() + SLACK;
-    assert!(after <= limit, "freed {after:?} after the kill, the TTL is {:?}", t.ttl());
+    let limit = t.short_ttl() + t.granularity() + SLACK;
+    check_elapsed(after, limit, "the claim of a killed holder expires");
     release(&rival).await;
+}
+
+/// The acquire request must set an expiry on everything that it stores, because this holder never
+/// renews and no other client touches its keys.
+async fn killed_holder_leaves_nothing_in_the_store(t: Test, mode: Mode) {
+    let mut child = t.child().await;
+    // The pause gives deferred writes of the earlier claims time to happen.
+    for pause in [t.short_ttl() / 2, Duration::ZERO] {
+        // A backend may store claims with an owner in a different format, so test both kinds.
+        for owner in [None, Some("job-7".to_owned())] {
+            let key = t.key("a");
+            child
+                .acquire(&key, ChildRequest { mode, owner, renew: false, ..t.child_request(&key) })
+                .await;
+        }
+        tokio::time::sleep(pause).await;
+    }
+    child.kill().await;
+    t.wait_for_expiry().await;
+    let (took, leftovers) = timed(t.subject().leftovers_after_sweep(&parse_url(t.url()))).await;
+    assert!(leftovers.is_empty(), "a killed holder left data behind:\n{}", leftovers.join("\n"));
+    assert!(took < CLEANUP_LIMIT, "the data of a killed holder outlived its TTL by {took:?}");
 }
 
 async fn killed_in_any_phase(t: Test) {
@@ -77,70 +114,85 @@ async fn killed_in_any_phase(t: Test) {
     for round in 0..6 {
         let (key, mut child) = (t.key("a"), t.child().await);
         if round % 2 == 0 {
-            child.tell(Order::Churn { id: "a".into(), ask: t.ask(&key) }).await;
-            child.hear("a", "round", PATIENCE).await;
-            tokio::time::sleep(Duration::from_micros(t.chance(0..20_000))).await;
+            child.send(Instruction::Churn { id: "a".into(), request: t.child_request(&key) }).await;
+            child.wait_for("a", "round", WAIT_LIMIT).await;
+            tokio::time::sleep(Duration::from_micros(t.random(0..20_000))).await;
         } else {
-            child.acquire("a", t.ask(&key)).await;
-            // About when it renews.
-            let third = t.ttl() / 3 + Duration::from_micros(t.chance(0..10_000));
-            tokio::time::sleep(third - Duration::from_millis(5)).await;
+            child.acquire("a", t.child_request(&key)).await;
+            // Kill the child around its first renewal.
+            let first_renewal = t.short_ttl() / 3 + Duration::from_micros(t.random(0..10_000));
+            tokio::time::sleep(first_renewal - Duration::from_millis(5)).await;
         }
         child.kill().await;
         let killed = BootInstant::now();
-        let guard = grant(&*client, t.brief(&key)).await;
+        let guard = must_acquire(&*client, t.short_request(&key)).await;
         let after = BootInstant::now().since(killed);
-        let limit = t.ttl() + t.granularity() + SLACK;
-        assert!(after <= limit, "round {round}: freed {after:?} after the kill");
+        let limit = t.short_ttl() + t.granularity() + SLACK;
+        check_elapsed(
+            after,
+            limit,
+            format_args!("round {round}: the claim of a killed holder expires"),
+        );
         release(&guard).await;
     }
 }
 
-async fn killed_waiter_holds_no_place(t: Test) {
+async fn killed_waiter_loses_its_queue_position(t: Test) {
     let (key, a, b, mut child) = (t.key("a"), t.client().await, t.client().await, t.child().await);
-    let guard = grant(&*a, t.brief(&key)).await;
-    child.tell(Order::Acquire { id: "w".into(), ask: t.ask(&key) }).await;
-    // No one tells when it waits; what it does is one exchange.
+    let guard = must_acquire(&*a, t.short_request(&key)).await;
+    child.send(Instruction::Acquire { id: "w".into(), request: t.child_request(&key) }).await;
+    // The child does not report that it is waiting. Allow time for its first request.
     tokio::time::sleep(Duration::from_millis(200)).await;
     child.kill().await;
     release(&guard).await;
-    let limit = t.ttl() + t.granularity() + SLACK;
-    let next = within(limit, "past a killed waiter", grant(&*b, t.brief(&key))).await;
+    let limit = t.short_ttl() + t.granularity() + SLACK;
+    let next = within(
+        limit,
+        "the waiter behind a killed waiter acquires",
+        must_acquire(&*b, t.short_request(&key)),
+    )
+    .await;
     release(&next).await;
 }
 
-async fn holders_ttl_governs(t: Test) {
+async fn ttl_of_the_holder_applies(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let guard = grant(&*a, t.brief(&key).ttl(t.ttl() * 4).renew(false)).await;
-    let deadline = guard.deadline().expect("a live claim");
-    let rival = grant(&*b, t.brief(&key).ttl(t.ttl())).await;
+    let guard = must_acquire(&*a, t.short_request(&key).ttl(t.short_ttl() * 4).renew(false)).await;
+    let deadline = guard.deadline().expect("the claim is not held");
+    let rival = must_acquire(&*b, t.short_request(&key).ttl(t.short_ttl())).await;
     assert!(BootInstant::now() >= deadline, "the waiter's shorter TTL ended the holder's claim");
     release(&rival).await;
 }
 
 async fn every_claim_has_a_ttl(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
-    let guard = grant(&*client, Request::new(&key)).await;
+    let guard = must_acquire(&*client, Request::new(&key)).await;
     let remaining = guard.remaining();
-    let most = Duration::from_secs(30);
-    let least = t.believed(most) * 5 / 6;
-    assert!(remaining > least && remaining <= most, "the default TTL is 30 s, not {remaining:?}");
+    let default_ttl = Duration::from_secs(30);
+    let minimum = t.lease_validity(default_ttl) * 5 / 6;
+    assert!(
+        remaining > minimum && remaining <= default_ttl,
+        "the default TTL is 30 s, not {remaining:?}"
+    );
     release(&guard).await;
-    let zero = error(client.acquire(t.brief(&key).ttl(Duration::ZERO)).await, "a TTL of zero");
+    let zero = expect_error(
+        client.acquire(t.short_request(&key).ttl(Duration::ZERO)).await,
+        "a TTL of zero",
+    );
     assert!(matches!(zero, Error::Configuration(_)), "a TTL of zero: {zero:?}");
 }
 
-async fn ttl_from_everywhere_is_renewed(t: Test) {
+async fn ttl_from_url_or_request_is_renewed(t: Test) {
     let (by_url, by_request) = (t.key("url"), t.key("request"));
     let other = t.client().await;
-    let client = t.client_with(&format!("ttl={}ms", t.ttl().as_millis())).await;
-    let first = grant(&*client, Request::new(&by_url)).await;
-    assert!(first.remaining() <= t.ttl(), "`ttl=` in the URL is not taken");
-    let second = grant(&*other, t.brief(&by_request)).await;
-    tokio::time::sleep(t.ttl() * 5).await;
-    assert!(first.is_held() && second.is_held(), "not renewed for 5 TTL");
-    refused(&*other, t.brief(&by_url), "its holder lives").await;
+    let client = t.client_with(&format!("ttl={}ms", t.short_ttl().as_millis())).await;
+    let first = must_acquire(&*client, Request::new(&by_url)).await;
+    assert!(first.remaining() <= t.short_ttl(), "`ttl=` in the URL was ignored");
+    let second = must_acquire(&*other, t.short_request(&by_request)).await;
+    tokio::time::sleep(t.short_ttl() * 5).await;
+    assert!(first.is_held() && second.is_held(), "not renewed for 5 TTLs");
+    assert_excludes([&first], &*other, t.short_request(&by_url), "the holder is alive").await;
     release(&first).await;
     release(&second).await;
-    free_now(&*other, t.brief(&by_url), "released").await;
+    assert_free(&*other, t.short_request(&by_url), "the key was released").await;
 }

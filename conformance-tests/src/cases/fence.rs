@@ -1,165 +1,174 @@
-//! Fences grow with every grant of a key, whatever ended the claim before.
+//! Fencing tokens increase with every grant of a key, however the previous claim ended.
 
 use std::num::NonZeroU32;
 
 use lockkit_core::{LockExt, Mode, Which};
 
-use crate::bed::{Client, Test, close};
-use crate::case::clause;
-use crate::check::{grant, refused, release, safe, until};
+use crate::cases::case::case_group;
+use crate::fixture::check::{assert_busy, must_acquire, release, sleep_until};
+use crate::fixture::context::{Client, Test, close};
 
-clause! { "fence";
-    grows_over_releases(modes) [Fenced];
-    grows_over_clients [Fenced];
-    grows_over_expiry [Fenced Expires];
-    grows_over_forced_release [Fenced ForcedRelease];
-    grows_over_a_crash [Fenced Processes];
-    grows_over_reconnects [Fenced];
-    grows_over_failed_attempts [Fenced];
-    grows_over_modes [Fenced Shared];
-    grows_over_families [Fenced Permits];
-    readers_have_their_own [Fenced Shared];
-    fences_of_permits_differ [Fenced Permits];
-    store_refuses_the_late_writer [Fenced Expires];
+// `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
+case_group! { "fence";
+    increases_across_releases(modes) [Fenced] safety;
+    increases_across_clients [Fenced] safety;
+    increases_across_expiry [Fenced Expires] safety;
+    increases_across_forced_release [Fenced ForcedRelease] safety;
+    increases_across_a_crash [Fenced Processes] safety;
+    increases_across_reconnects [Fenced] safety;
+    increases_across_failed_attempts [Fenced] safety;
+    increases_across_readers_and_writers [Fenced Shared] safety;
+    increases_across_incompatible_modes [Fenced Permits] safety;
+    each_reader_has_its_own_token [Fenced Shared] safety;
+    each_permit_has_its_own_token [Fenced Permits] safety;
+    expired_holder_has_a_lower_token [Fenced Expires];
 }
 
-/// The fences of one key so far.
+/// The fencing tokens issued for one key, in grant order.
 #[derive(Default)]
-struct Fences(Vec<u64>);
+struct TokenHistory(Vec<u64>);
 
-impl Fences {
+impl TokenHistory {
     fn add(&mut self, fence: Option<u64>, after: &str) {
-        let fence = fence.expect("the backend says it has fences");
+        let fence = fence.expect("the backend declares fencing but returned no token");
         let last = self.0.last().copied();
-        safe!(last.is_none_or(|last| fence > last), "{fence} after {last:?}, after {after}");
+        assert!(
+            last.is_none_or(|last| fence > last),
+            "the fencing token went from {last:?} to {fence} after {after}"
+        );
         self.0.push(fence);
     }
 
     async fn cycle(&mut self, client: &Client, request: lockkit_core::Request, after: &str) {
-        let guard = grant(&**client, request).await;
+        let guard = must_acquire(&**client, request).await;
         self.add(guard.fence(), after);
         release(&guard).await;
     }
 }
 
-async fn grows_over_releases(t: Test, mode: Mode) {
-    let (key, client, mut fences) = (t.key("a"), t.client().await, Fences::default());
+async fn increases_across_releases(t: Test, mode: Mode) {
+    let (key, client, mut tokens) = (t.key("a"), t.client().await, TokenHistory::default());
     for _ in 0..30 {
-        fences.cycle(&client, t.request_in(&key, mode), "a release").await;
+        tokens.cycle(&client, t.request_with_mode(&key, mode), "a release").await;
     }
 }
 
-async fn grows_over_clients(t: Test) {
-    let (key, clients, mut fences) = (t.key("a"), t.clients(3).await, Fences::default());
+async fn increases_across_clients(t: Test) {
+    let (key, clients, mut tokens) = (t.key("a"), t.clients(3).await, TokenHistory::default());
     for round in 0..15 {
         let client = &clients[round % clients.len()];
-        fences.cycle(client, t.request(&key), "a release by another client").await;
+        tokens.cycle(client, t.request(&key), "a release by another client").await;
     }
 }
 
-async fn grows_over_expiry(t: Test) {
-    let (key, a, b, mut fences) =
-        (t.key("a"), t.client().await, t.client().await, Fences::default());
+async fn increases_across_expiry(t: Test) {
+    let (key, a, b, mut tokens) =
+        (t.key("a"), t.client().await, t.client().await, TokenHistory::default());
     for _ in 0..2 {
-        let guard = grant(&*a, t.brief(&key).renew(false)).await;
-        fences.add(guard.fence(), "a release");
-        fences.cycle(&b, t.brief(&key), "an expiry").await;
+        let guard = must_acquire(&*a, t.short_request(&key).renew(false)).await;
+        tokens.add(guard.fence(), "a release");
+        tokens.cycle(&b, t.short_request(&key), "an expiry").await;
     }
 }
 
-async fn grows_over_forced_release(t: Test) {
-    let (key, a, b, mut fences) =
-        (t.key("a"), t.client().await, t.client().await, Fences::default());
+async fn increases_across_forced_release(t: Test) {
+    let (key, a, b, mut tokens) =
+        (t.key("a"), t.client().await, t.client().await, TokenHistory::default());
     for _ in 0..3 {
-        let guard = grant(&*a, t.request(&key)).await;
-        fences.add(guard.fence(), "a release");
-        b.force_release(guard.key(), Which::Whoever).await.expect("a forced release");
-        fences.cycle(&b, t.request(&key), "a forced release").await;
+        let guard = must_acquire(&*a, t.request(&key)).await;
+        tokens.add(guard.fence(), "a release");
+        b.force_release(guard.key(), Which::Whoever).await.expect("force_release failed");
+        tokens.cycle(&b, t.request(&key), "a forced release").await;
     }
 }
 
-async fn grows_over_a_crash(t: Test) {
-    let (key, client, mut fences) = (t.key("a"), t.client().await, Fences::default());
+async fn increases_across_a_crash(t: Test) {
+    let (key, client, mut tokens) = (t.key("a"), t.client().await, TokenHistory::default());
     for _ in 0..2 {
         let mut child = t.child().await;
-        let granted = child.acquire("a", t.ask(&key)).await;
-        fences.add(granted.fence(), "a release");
+        let granted = child.acquire("a", t.child_request(&key)).await;
+        tokens.add(granted.fence(), "a release");
         child.kill().await;
-        fences.cycle(&client, t.request(&key), "a crash").await;
+        tokens.cycle(&client, t.request(&key), "a crash").await;
     }
 }
 
-async fn grows_over_reconnects(t: Test) {
-    let (key, mut fences) = (t.key("a"), Fences::default());
-    // Where the store lives in its clients, one of them has to stay.
+async fn increases_across_reconnects(t: Test) {
+    let (key, mut tokens) = (t.key("a"), TokenHistory::default());
+    // The memory store exists only while it has a client, so keep one open.
     let idle = t.client().await;
     for _ in 0..4 {
         let client = t.client().await;
-        fences.cycle(&client, t.request(&key), "all clients had gone").await;
+        tokens.cycle(&client, t.request(&key), "a reconnect").await;
         assert!(close(&client).await, "the client did not close");
         drop(client);
-        t.left(|left| left.clients.truncate(1));
+        t.tracked(|tracked| tracked.clients.truncate(1));
     }
     drop(idle);
 }
 
-async fn grows_over_failed_attempts(t: Test) {
-    let (key, a, b, mut fences) =
-        (t.key("a"), t.client().await, t.client().await, Fences::default());
+async fn increases_across_failed_attempts(t: Test) {
+    let (key, a, b, mut tokens) =
+        (t.key("a"), t.client().await, t.client().await, TokenHistory::default());
     for _ in 0..20 {
-        let guard = grant(&*a, t.request(&key)).await;
-        fences.add(guard.fence(), "failed attempts");
+        let guard = must_acquire(&*a, t.request(&key)).await;
+        tokens.add(guard.fence(), "failed attempts");
         for _ in 0..3 {
-            refused(&*b, t.request(&key), "held").await;
+            assert_busy(&*b, t.request(&key), "the key is held").await;
         }
         if t.capabilities().inspection {
-            let seen = b.inspect(guard.key()).await.expect("an answer").expect("it is held");
-            assert_eq!(seen.fence, guard.fence(), "a failed attempt moved it");
+            let holder = b
+                .inspect(guard.key())
+                .await
+                .expect("request failed")
+                .expect("no holder was reported");
+            assert_eq!(holder.fence, guard.fence(), "a failed attempt changed the fencing token");
         }
         release(&guard).await;
     }
 }
 
-async fn grows_over_modes(t: Test) {
-    let (key, client, mut fences) = (t.key("a"), t.client().await, Fences::default());
+async fn increases_across_readers_and_writers(t: Test) {
+    let (key, client, mut tokens) = (t.key("a"), t.client().await, TokenHistory::default());
     for _ in 0..5 {
-        fences.cycle(&client, t.request(&key), "a reader").await;
-        fences.cycle(&client, t.request(&key).shared(), "a writer").await;
+        tokens.cycle(&client, t.request(&key), "a reader").await;
+        tokens.cycle(&client, t.request(&key).shared(), "a writer").await;
     }
 }
 
-async fn grows_over_families(t: Test) {
-    let (key, client, mut fences) = (t.key("a"), t.client().await, Fences::default());
-    for limit in [3, 1, 2].map(|n| NonZeroU32::new(n).expect("not zero")) {
-        fences.cycle(&client, t.request(&key), "permits").await;
-        fences.cycle(&client, t.request(&key).owner("me"), "a claim without an owner").await;
-        fences.cycle(&client, t.request(&key).permit(limit), "an exclusive claim").await;
+async fn increases_across_incompatible_modes(t: Test) {
+    let (key, client, mut tokens) = (t.key("a"), t.client().await, TokenHistory::default());
+    for limit in [3, 1, 2].map(|n| NonZeroU32::new(n).expect("zero limit")) {
+        tokens.cycle(&client, t.request(&key), "permits").await;
+        tokens.cycle(&client, t.request(&key).owner("me"), "a claim without an owner").await;
+        tokens.cycle(&client, t.request(&key).permit(limit), "an exclusive claim").await;
     }
 }
 
-async fn readers_have_their_own(t: Test) {
-    let (key, a, b, mut fences) =
-        (t.key("a"), t.client().await, t.client().await, Fences::default());
+async fn each_reader_has_its_own_token(t: Test) {
+    let (key, a, b, mut tokens) =
+        (t.key("a"), t.client().await, t.client().await, TokenHistory::default());
     let mut readers = Vec::new();
     for client in [&a, &b, &a, &b] {
-        let reader = grant(&**client, t.request(&key).shared()).await;
-        fences.add(reader.fence(), "another reader");
+        let reader = must_acquire(&**client, t.request(&key).shared()).await;
+        tokens.add(reader.fence(), "another reader");
         readers.push(reader);
     }
     for reader in readers {
         release(&reader).await;
     }
-    fences.cycle(&a, t.request(&key), "readers").await;
+    tokens.cycle(&a, t.request(&key), "readers").await;
 }
 
-async fn fences_of_permits_differ(t: Test) {
-    let (key, a, b, mut fences) =
-        (t.key("a"), t.client().await, t.client().await, Fences::default());
-    let limit = std::num::NonZeroU32::new(4).expect("not zero");
+async fn each_permit_has_its_own_token(t: Test) {
+    let (key, a, b, mut tokens) =
+        (t.key("a"), t.client().await, t.client().await, TokenHistory::default());
+    let limit = std::num::NonZeroU32::new(4).expect("zero limit");
     let mut permits = Vec::new();
     for client in [&a, &b, &a, &b] {
-        let permit = client.permit(t.request(&key), limit).await.expect("a permit");
-        fences.add(permit.fence(), "another permit");
+        let permit =
+            client.permit(t.request(&key), limit).await.expect("failed to acquire a permit");
+        tokens.add(permit.fence(), "another permit");
         permits.push(permit);
     }
     for permit in permits {
@@ -167,11 +176,11 @@ async fn fences_of_permits_differ(t: Test) {
     }
 }
 
-async fn store_refuses_the_late_writer(t: Test) {
+async fn expired_holder_has_a_lower_token(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let late = grant(&*a, t.brief(&key).renew(false)).await;
-    until(late.deadline().expect("a live claim")).await;
-    let next = grant(&*b, t.brief(&key)).await;
-    safe!(next.fence() > late.fence(), "the store would take the late write");
+    let stale = must_acquire(&*a, t.short_request(&key).renew(false)).await;
+    sleep_until(stale.deadline().expect("the claim is not held")).await;
+    let next = must_acquire(&*b, t.short_request(&key)).await;
+    assert!(next.fence() > stale.fence(), "the successor's fencing token is not higher");
     release(&next).await;
 }

@@ -1,33 +1,35 @@
-//! What a hand-over costs, and who gets the key next.
+//! Passing a released lock to the next waiter (a hand-over): how many acquire attempts that takes,
+//! and the order in which waiters acquire.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use lockkit_core::testing::{Faulty, Op};
+use lockkit_core::testing::{Exchanged, Faulty, Op, Outcome};
 use lockkit_core::{DistributedLock, LockExt, Stage};
 
-use crate::bed::{PATIENCE, Test};
-use crate::case::clause;
-use crate::check::{eventually, grant, release, within};
+use crate::cases::case::case_group;
+use crate::fixture::check::{eventually, must_acquire, release, within};
+use crate::fixture::context::{Test, WAIT_LIMIT};
 
-clause! { "handover";
+// `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
+case_group! { "handover";
     two_hundred_waiters_of_one_client heavy;
     waiters_of_several_clients heavy;
-    waiting_is_quiet;
-    fifo_over_clients [Fair];
-    busy_client_lets_the_others_in [Fair];
-    first_come_first_served_in_one_client;
+    waiter_polls_at_a_bounded_rate;
+    fifo_across_clients [Fair];
+    busy_client_does_not_starve_others [Fair];
+    fifo_within_one_client;
 }
 
-/// The shortest pause between two polls of one waiter.
-const FASTEST_POLL: Duration = Duration::from_millis(100);
+/// The shortest interval at which a waiter polls the store.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-fn attempts(client: &Faulty) -> usize {
+fn count_attempts(client: &Faulty) -> usize {
     [Stage::Try, Stage::First, Stage::Wait].iter().map(|s| client.count(Op::Attempt(*s))).sum()
 }
 
-/// Waiters that each release as soon as they are in.
-fn waiters(
+/// Spawns `n` waiters that release as soon as they acquire.
+fn spawn_waiters(
     client: &Arc<Faulty>,
     t: &Test,
     key: &str,
@@ -36,149 +38,163 @@ fn waiters(
     (0..n)
         .map(|_| {
             let acquire = client.acquire(t.request(key).timeout(Duration::from_secs(60)));
-            tokio::spawn(async move { release(&acquire.await.expect("a grant")).await })
+            tokio::spawn(async move { release(&acquire.await.expect("acquire failed")).await })
         })
         .collect()
 }
 
-async fn all_wait(client: &Faulty, n: usize) {
-    // A store with a queue has no local one; there each has asked at least once.
-    let waiting = || client.core().waiting() == n || client.count(Op::Attempt(Stage::First)) >= n;
-    eventually(PATIENCE, &format!("{n} wait"), waiting).await;
+async fn wait_for_waiters(client: &Faulty, n: usize) {
+    // With a fair store, waiters queue in the store, so count the first acquire attempts sent. With
+    // other stores, they queue in the client. Check the length of that queue, because a task whose
+    // first attempt is still in flight has not joined it yet.
+    let waiting = || {
+        if client.core().capabilities().fair {
+            client.count(Op::Attempt(Stage::First)) >= n
+        } else {
+            client.core().waiting() == n
+        }
+    };
+    eventually(WAIT_LIMIT, &format!("{n} tasks are waiting"), waiting).await;
+}
+
+/// Waits until the store has responded to the first acquire attempts of `n` waiters, which
+/// determines their queue positions.
+async fn wait_until_queued_in_store(client: &Faulty, n: usize) {
+    let completed =
+        |e: &&Exchanged| e.op == Op::Attempt(Stage::First) && e.outcome != Outcome::Open;
+    let queued = client.logged(|log| log.iter().filter(completed).count() >= n);
+    within(WAIT_LIMIT, "the store queues the waiter", queued).await;
 }
 
 async fn two_hundred_waiters_of_one_client(t: Test) {
     let (key, holder, client) = (t.key("a"), t.client().await, t.faulty().await);
-    let guard = grant(&*holder, t.request(&key).ttl(t.long_ttl())).await;
-    let first = waiters(&client, &t, &key, 1);
-    all_wait(&client, 1).await;
-    let others = waiters(&client, &t, &key, 199);
-    all_wait(&client, 200).await;
-    let (before, start) = (attempts(&client), Instant::now());
+    let guard = must_acquire(&*holder, t.request(&key).ttl(t.long_ttl())).await;
+    let first = spawn_waiters(&client, &t, &key, 1);
+    wait_for_waiters(&client, 1).await;
+    let others = spawn_waiters(&client, &t, &key, 199);
+    wait_for_waiters(&client, 200).await;
+    let (before, start) = (count_attempts(&client), Instant::now());
     release(&guard).await;
     for waiter in first.into_iter().chain(others) {
-        waiter.await.expect("each waiter gets in");
+        waiter.await.expect("a waiter panicked");
     }
-    let asked = attempts(&client) - before;
-    // Each hand-over may cost one attempt of the first in line, or of the one that is woken;
-    // behind that, whoever contends may poll.
+    let sent = count_attempts(&client) - before;
+    // Allow two acquire attempts per hand-over: one by the waiter at the head of the queue and one
+    // by the notified waiter. Also allow for polling: all waiters poll a fair store, but only the
+    // client's first waiter polls other stores.
     let contenders = if t.capabilities().fair { 200 } else { 1 };
-    let polls = start.elapsed().as_millis() / FASTEST_POLL.as_millis() + 1;
-    let polls = usize::try_from(polls).expect("a number") * contenders;
-    assert!(asked <= 2 * 200 + polls, "{asked} attempts for 200 hand-overs and {polls} polls");
+    let polls = start.elapsed().as_millis() / MIN_POLL_INTERVAL.as_millis() + 1;
+    let polls = usize::try_from(polls).expect("the poll count overflowed") * contenders;
+    assert!(sent <= 2 * 200 + polls, "{sent} attempts for 200 hand-overs and {polls} polls");
 }
 
 async fn waiters_of_several_clients(t: Test) {
     let (key, holder) = (t.key("a"), t.client().await);
-    let guard = grant(&*holder, t.request(&key).ttl(t.long_ttl())).await;
+    let guard = must_acquire(&*holder, t.request(&key).ttl(t.long_ttl())).await;
     let mut clients = Vec::new();
-    let mut all = Vec::new();
+    let mut tasks = Vec::new();
     for _ in 0..4 {
         let client = t.faulty().await;
-        all.extend(waiters(&client, &t, &key, 15));
-        all_wait(&client, 15).await;
+        tasks.extend(spawn_waiters(&client, &t, &key, 15));
+        wait_for_waiters(&client, 15).await;
         clients.push(client);
     }
-    let before: usize = clients.iter().map(|client| attempts(client)).sum();
+    let before: usize = clients.iter().map(|client| count_attempts(client)).sum();
     let start = Instant::now();
     release(&guard).await;
-    for waiter in all {
-        waiter.await.expect("each waiter gets in");
+    for waiter in tasks {
+        waiter.await.expect("a waiter panicked");
     }
-    let asked = clients.iter().map(|client| attempts(client)).sum::<usize>() - before;
+    let sent = clients.iter().map(|client| count_attempts(client)).sum::<usize>() - before;
     let contenders = if t.capabilities().fair { 60 } else { 4 };
-    let polls = start.elapsed().as_millis() / FASTEST_POLL.as_millis() + 1;
-    let polls = usize::try_from(polls).expect("a number") * contenders;
+    let polls = start.elapsed().as_millis() / MIN_POLL_INTERVAL.as_millis() + 1;
+    let polls = usize::try_from(polls).expect("the poll count overflowed") * contenders;
     let limit = 60 * 4 + 60 + polls;
-    assert!(asked <= limit, "{asked} attempts for 60 hand-overs between 4 clients, {polls} polls");
+    assert!(sent <= limit, "{sent} attempts for 60 hand-overs between 4 clients, {polls} polls");
 }
 
-async fn waiting_is_quiet(t: Test) {
+async fn waiter_polls_at_a_bounded_rate(t: Test) {
     let (key, holder, client) = (t.key("a"), t.client().await, t.faulty().await);
-    let guard = grant(&*holder, t.request(&key).ttl(t.long_ttl())).await;
+    let guard = must_acquire(&*holder, t.request(&key).ttl(t.long_ttl())).await;
     let mut waiting = tokio::spawn(client.acquire(t.request(&key)));
     let time = Duration::from_secs(3);
     assert!(tokio::time::timeout(time, &mut waiting).await.is_err());
-    let asked = attempts(&client);
-    assert!(asked <= 3 + 30, "a waiter asked {asked} times in {time:?}: not 100 ms apart");
-    assert!(
-        asked >= 4,
-        "a waiter asked only {asked} times in {time:?}: no poll behind the wake-up"
-    );
+    let sent = count_attempts(&client);
+    assert!(sent <= 3 + 30, "{sent} attempts in {time:?}: polls are less than 100 ms apart");
+    assert!(sent >= 4, "only {sent} attempts in {time:?}: the fallback poll is missing");
     release(&guard).await;
-    release(&waiting.await.unwrap().expect("a grant")).await;
+    release(&waiting.await.unwrap().expect("acquire failed")).await;
 }
 
-async fn fifo_over_clients(t: Test) {
+async fn fifo_across_clients(t: Test) {
     let (key, holder) = (t.key("a"), t.client().await);
-    let guard = grant(&*holder, t.request(&key).ttl(t.long_ttl())).await;
+    let guard = must_acquire(&*holder, t.request(&key).ttl(t.long_ttl())).await;
     let order = Arc::new(Mutex::new(Vec::new()));
     let mut clients = Vec::new();
     for _ in 0..3 {
         clients.push(t.faulty().await);
     }
-    let mut all = Vec::new();
+    let mut tasks = Vec::new();
     for n in 0..12 {
         let client = &clients[n % 3];
         let before = client.count(Op::Attempt(Stage::First));
         let (acquire, order) = (client.acquire(t.request(&key)), Arc::clone(&order));
-        all.push(tokio::spawn(async move {
-            let guard = acquire.await.expect("a grant");
+        tasks.push(tokio::spawn(async move {
+            let guard = acquire.await.expect("acquire failed");
             order.lock().unwrap().push(n);
             release(&guard).await;
         }));
-        // In the queue before the next one comes.
-        let queued = client.logged(|log| {
-            let first = |e: &&lockkit_core::testing::Exchanged| {
-                e.op == Op::Attempt(Stage::First)
-                    && e.outcome != lockkit_core::testing::Outcome::Open
-            };
-            log.iter().filter(first).count() > before
-        });
-        within(PATIENCE, "a place in the queue", queued).await;
+        wait_until_queued_in_store(client, before + 1).await;
     }
     release(&guard).await;
-    for waiter in all {
-        waiter.await.expect("each waiter gets in");
+    for waiter in tasks {
+        waiter.await.expect("a waiter panicked");
     }
-    assert_eq!(*order.lock().unwrap(), (0..12).collect::<Vec<_>>(), "not first come first served");
+    assert_eq!(*order.lock().unwrap(), (0..12).collect::<Vec<_>>(), "grants are not in FIFO order");
 }
 
-async fn busy_client_lets_the_others_in(t: Test) {
+async fn busy_client_does_not_starve_others(t: Test) {
     let (key, busy) = (t.key("a"), t.client().await);
     let request = t.request(&key);
     let looping = tokio::spawn(async move {
         loop {
-            release(&grant(&*busy, request.clone()).await).await;
+            release(&must_acquire(&*busy, request.clone()).await).await;
         }
     });
     for client in t.clients(5).await {
         let next = client.acquire(t.request(&key));
-        let next = within(t.prompt(), "a client that acquires in a loop lets others in", next);
-        release(&next.await.expect("a grant")).await;
+        let next =
+            within(t.max_wake_latency(), "a waiter acquires while another client loops", next);
+        release(&next.await.expect("acquire failed")).await;
     }
     looping.abort();
     let _ = looping.await;
 }
 
-async fn first_come_first_served_in_one_client(t: Test) {
+async fn fifo_within_one_client(t: Test) {
     let (key, holder, client) = (t.key("a"), t.client().await, t.faulty().await);
-    let guard = grant(&*holder, t.request(&key).ttl(t.long_ttl())).await;
+    let guard = must_acquire(&*holder, t.request(&key).ttl(t.long_ttl())).await;
     let order = Arc::new(Mutex::new(Vec::new()));
-    let mut all = Vec::new();
+    let mut tasks = Vec::new();
     for n in 0..8 {
-        let (acquire, order) = (client.acquire(t.request(&key)), Arc::clone(&order));
-        all.push(tokio::spawn(async move {
-            let guard = acquire.await.expect("a grant");
+        // Use a long `op_timeout`, because the next waiter may overtake a waiter whose acquire
+        // attempt has been in flight for a quarter of `op_timeout`.
+        let request = t.request(&key).ttl(t.long_ttl()).op_timeout(t.long_ttl() / 3);
+        let (acquire, order) = (client.acquire(request), Arc::clone(&order));
+        tasks.push(tokio::spawn(async move {
+            let guard = acquire.await.expect("acquire failed");
             order.lock().unwrap().push(n);
             release(&guard).await;
         }));
-        all_wait(&client, n + 1).await;
+        wait_for_waiters(&client, n + 1).await;
+        if t.capabilities().fair {
+            wait_until_queued_in_store(&client, n + 1).await;
+        }
         tokio::time::sleep(Duration::from_millis(40)).await;
     }
     release(&guard).await;
-    for waiter in all {
-        waiter.await.expect("each waiter gets in");
+    for waiter in tasks {
+        waiter.await.expect("a waiter panicked");
     }
-    assert_eq!(*order.lock().unwrap(), (0..8).collect::<Vec<_>>(), "not first come first served");
+    assert_eq!(*order.lock().unwrap(), (0..8).collect::<Vec<_>>(), "grants are not in FIFO order");
 }

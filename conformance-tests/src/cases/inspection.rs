@@ -1,118 +1,124 @@
-//! Who holds a key, as the store tells it.
+//! Inspection: the store reports who holds a key.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
 
 use lockkit_core::{Holder, Key, LockExt, Mode};
 
-use crate::bed::{Client, PATIENCE, Test};
-use crate::case::clause;
-use crate::check::{grant, not_acquired, refused, release, until};
+use crate::cases::case::case_group;
+use crate::fixture::check::{assert_excludes, expect_not_acquired, must_acquire, release};
+use crate::fixture::context::{Client, Test, WAIT_LIMIT};
 
-clause! { "inspection";
-    tells_the_holder(modes) [Inspection];
-    free_key_has_none [Inspection];
-    expired_claim_is_none [Inspection Expires];
+case_group! { "inspection";
+    reports_the_holder(modes) [Inspection];
+    free_key_has_no_holder [Inspection];
+    expired_claim_is_not_reported [Inspection Expires];
     counts_the_holders [Inspection Shared];
     counts_the_permits [Inspection Permits];
     refusal_names_the_holder [Inspection];
-    does_not_disturb [Inspection];
-    any_label [Inspection];
+    does_not_affect_the_claim [Inspection];
+    labels_round_trip [Inspection];
 }
 
-async fn holder(client: &Client, key: &str) -> Option<Holder> {
-    client.inspect(&Key::new(key).expect("a key")).await.expect("an inspection")
+async fn inspect_holder(client: &Client, key: &str) -> Option<Holder> {
+    client.inspect(&Key::new(key).expect("invalid key")).await.expect("inspect failed")
 }
 
-async fn tells_the_holder(t: Test, mode: Mode) {
+async fn reports_the_holder(t: Test, mode: Mode) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let guard = grant(&*a, t.brief_in(&key, mode).label("checkout-7")).await;
+    let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode).label("checkout-7")).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
-    let seen = holder(&b, &key).await.expect("a holder");
-    assert_eq!(seen.label.as_deref(), Some("checkout-7"));
-    assert_eq!((seen.mode, seen.holders), (mode, 1));
-    assert_eq!(seen.fence, guard.fence());
-    assert!(seen.token.is_none_or(|token| token == guard.token()), "another token: {seen:?}");
-    assert!(seen.expires_in.is_none_or(|left| left <= t.ttl() && !left.is_zero()), "{seen:?}");
-    let since = seen.held_for.or(seen.claimed_ago).expect("since when");
-    assert!((Duration::from_millis(50)..PATIENCE).contains(&since), "{seen:?}");
-    assert_eq!(seen.waiting, t.capabilities().fair.then_some(0), "nobody waits");
+    let info = inspect_holder(&b, &key).await.expect("no holder was reported");
+    assert_eq!(info.label.as_deref(), Some("checkout-7"));
+    assert_eq!((info.mode, info.holders), (mode, 1));
+    assert_eq!(info.fence, guard.fence());
+    assert!(info.token.is_none_or(|token| token == guard.token()), "wrong token: {info:?}");
+    assert!(
+        info.expires_in.is_none_or(|left| left <= t.short_ttl() && !left.is_zero()),
+        "{info:?}"
+    );
+    let since = info.held_for.or(info.claimed_ago).expect("the claim's age is missing");
+    assert!((Duration::from_millis(50)..WAIT_LIMIT).contains(&since), "{info:?}");
+    assert_eq!(info.waiting, t.capabilities().fair.then_some(0), "wrong number of waiters");
     release(&guard).await;
 }
 
-async fn free_key_has_none(t: Test) {
+async fn free_key_has_no_holder(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
-    assert_eq!(holder(&client, &key).await, None, "never held");
-    release(&grant(&*client, t.request(&key)).await).await;
-    assert_eq!(holder(&client, &key).await, None, "released");
+    assert_eq!(inspect_holder(&client, &key).await, None, "never held");
+    release(&must_acquire(&*client, t.request(&key)).await).await;
+    assert_eq!(inspect_holder(&client, &key).await, None, "the key was released");
 }
 
-async fn expired_claim_is_none(t: Test) {
+async fn expired_claim_is_not_reported(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
-    let guard = grant(&*client, t.brief(&key).renew(false)).await;
-    until(guard.deadline().expect("a live claim")).await;
-    tokio::time::sleep(t.granularity() + Duration::from_millis(50)).await;
-    assert_eq!(holder(&client, &key).await, None, "expired");
+    let _guard = must_acquire(&*client, t.short_request(&key).renew(false)).await;
+    t.wait_for_expiry().await;
+    assert_eq!(inspect_holder(&client, &key).await, None, "expired");
 }
 
 async fn counts_the_holders(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let first = grant(&*a, t.request(&key).shared().label("first")).await;
-    let second = grant(&*b, t.request(&key).shared().label("second")).await;
-    let seen = holder(&b, &key).await.expect("holders");
-    assert_eq!((seen.holders, seen.mode), (2, Mode::Shared));
-    assert_eq!(seen.label.as_deref(), Some("first"), "not the one that holds it longest");
+    let first = must_acquire(&*a, t.request(&key).shared().label("first")).await;
+    let second = must_acquire(&*b, t.request(&key).shared().label("second")).await;
+    let info = inspect_holder(&b, &key).await.expect("no holder was reported");
+    assert_eq!((info.holders, info.mode), (2, Mode::Shared));
+    assert_eq!(info.label.as_deref(), Some("first"), "expected the oldest holder");
     release(&first).await;
-    let seen = holder(&b, &key).await.expect("a holder");
-    assert_eq!((seen.holders, seen.label.as_deref()), (1, Some("second")));
+    let info = inspect_holder(&b, &key).await.expect("no holder was reported");
+    assert_eq!((info.holders, info.label.as_deref()), (1, Some("second")));
     release(&second).await;
 }
 
 async fn counts_the_permits(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
-    let limit = NonZeroU32::new(3).expect("not zero");
-    let first = client.permit(t.request(&key), limit).await.expect("a permit");
-    let second = client.permit(t.request(&key), limit).await.expect("a permit");
-    let seen = holder(&client, &key).await.expect("holders");
-    assert_eq!((seen.holders, seen.mode), (2, Mode::Permit { limit }));
+    let limit = NonZeroU32::new(3).expect("zero limit");
+    let first = client.permit(t.request(&key), limit).await.expect("failed to acquire a permit");
+    let second = client.permit(t.request(&key), limit).await.expect("failed to acquire a permit");
+    let info = inspect_holder(&client, &key).await.expect("no holder was reported");
+    assert_eq!((info.holders, info.mode), (2, Mode::Permit { limit }));
     release(&first).await;
     release(&second).await;
 }
 
 async fn refusal_names_the_holder(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let guard = grant(&*a, t.request(&key).label("nightly-run")).await;
-    let wait = Duration::from_millis(200);
-    let refusal = not_acquired(b.acquire(t.request(&key).timeout(wait)).await, "a busy key");
-    let seen = refusal.holder.as_ref().expect("a refusal that names the holder");
-    assert_eq!(seen.label.as_deref(), Some("nightly-run"));
-    assert!(refusal.to_string().contains("nightly-run"), "the message: {refusal}");
+    let (key, a, b) = (t.key("a"), t.client().await, t.warm_client(t.normal_ttl()).await);
+    let guard = must_acquire(&*a, t.request(&key).label("nightly-run")).await;
+    let wait = Duration::from_millis(600);
+    let refusal = expect_not_acquired(
+        b.acquire(t.request(&key).timeout(wait)).await,
+        "an acquire of a held key",
+    );
+    let info = refusal.holder.as_ref().expect("the error does not name the holder");
+    assert_eq!(info.label.as_deref(), Some("nightly-run"));
+    assert!(refusal.to_string().contains("nightly-run"), "incomplete message: {refusal}");
     release(&guard).await;
 }
 
-async fn does_not_disturb(t: Test) {
+async fn does_not_affect_the_claim(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let guard = grant(&*a, t.brief(&key)).await;
+    let guard = must_acquire(&*a, t.short_request(&key)).await;
     for _ in 0..50 {
-        holder(&b, &key).await.expect("a holder");
+        inspect_holder(&b, &key).await.expect("no holder was reported");
     }
-    tokio::time::sleep(t.ttl()).await;
+    tokio::time::sleep(t.short_ttl()).await;
     assert!(guard.is_held());
-    refused(&*b, t.brief(&key), "it was only looked at").await;
+    assert_excludes([&guard], &*b, t.short_request(&key), "inspection does not release the key")
+        .await;
     release(&guard).await;
 }
 
-async fn any_label(t: Test) {
+async fn labels_round_trip(t: Test) {
     let client = t.client().await;
     for label in ["", " ", "a\nb", "'; --", "\u{0}", "🔒 straße", "%2F{}\"\\", &"x".repeat(300)]
     {
         let key = t.key("a");
-        let guard = grant(&*client, t.request(&key).label(label)).await;
-        let seen = holder(&client, &key).await.expect("a holder");
+        let guard = must_acquire(&*client, t.request(&key).label(label)).await;
+        let info = inspect_holder(&client, &key).await.expect("no holder was reported");
         assert!(
-            seen.label.as_deref() == Some(label) || (label.is_empty() && seen.label.is_none()),
-            "{label:?} came back as {:?}",
-            seen.label
+            info.label.as_deref() == Some(label) || (label.is_empty() && info.label.is_none()),
+            "{label:?} was returned as {:?}",
+            info.label
         );
         release(&guard).await;
     }

@@ -1,30 +1,32 @@
-//! Leader election: one leader at a time, its work stopped in time, another one after it.
+//! Leader election: there is one leader at a time. If it loses the lock, its work stops and another
+//! candidate takes over.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use lockkit_core::{Capability, Error, Key, LockExt, Mode};
 
-use super::cancel::{MOST_POLLS, no_residue};
-use crate::bed::{PATIENCE, POLL, SLACK, Test};
-use crate::case::clause;
-use crate::check::{grant, refused, release, safe, within};
-use crate::child::Order;
-use crate::polls::poll_times;
-use crate::section::Section;
+use super::cancel::{MAX_POLLS, assert_no_leftovers};
+use crate::cases::case::case_group;
+use crate::fixture::check::{assert_excludes, must_acquire, release, within};
+use crate::fixture::child::Instruction;
+use crate::fixture::context::{MAX_POLL_INTERVAL, SLACK, Test, WAIT_LIMIT};
+use crate::fixture::critical_section::CriticalSection;
+use crate::fixture::polls::poll_times;
 
-clause! { "lead";
-    one_leader_at_a_time;
-    lost_term_is_followed_by_another;
-    waits_while_the_store_is_silent;
-    killed_leader_is_followed [Processes];
-    stopped_leader_stops_its_work_and_stands_again [Processes Expires];
-    dropped_at_each_poll;
+// `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
+case_group! { "lead";
+    one_leader_at_a_time safety;
+    lost_term_is_followed_by_another engine;
+    waits_while_the_store_is_unavailable engine;
+    killed_leader_is_replaced [Processes];
+    paused_leader_stops_its_work_and_campaigns_again [Processes Expires];
+    dropped_at_each_poll engine;
     observer_sees_each_leader [Inspection];
 }
 
 async fn one_leader_at_a_time(t: Test) {
-    let (key, section) = (t.key("a"), Section::default());
+    let (key, section) = (t.key("a"), CriticalSection::default());
     let candidates = t.clients(3).await.into_iter().map(|client| {
         let (request, section) = (t.request(&key), section.clone());
         tokio::spawn(async move {
@@ -41,20 +43,23 @@ async fn one_leader_at_a_time(t: Test) {
     });
     let mut terms = Vec::new();
     for candidate in candidates.collect::<Vec<_>>() {
-        let led = within(PATIENCE, "each of three leads, and resigns", candidate).await;
-        terms.push(led.expect("no panic").expect("a term that ended by itself"));
+        let led = within(WAIT_LIMIT, "each candidate leads and resigns", candidate).await;
+        terms.push(led.expect("task panicked").expect("lead() failed"));
     }
     if t.capabilities().has(Capability::Fenced) {
         terms.sort_unstable();
         terms.dedup();
-        safe!(terms.len() == 3 && terms[0].is_some(), "terms with one number: {terms:?}");
+        assert!(
+            terms.len() == 3 && terms[0].is_some(),
+            "terms lack distinct fencing tokens: {terms:?}"
+        );
     }
 }
 
 async fn lost_term_is_followed_by_another(t: Test) {
-    let (key, client, section) = (t.key("a"), t.client().await, Section::default());
+    let (key, client, section) = (t.key("a"), t.client().await, CriticalSection::default());
     let terms = AtomicUsize::new(0);
-    let request = t.request(&key).max_hold(t.ttl() / 2);
+    let request = t.request(&key).max_hold(t.short_ttl() / 2);
     let leading = client.lead(request, |term| {
         let (section, number) = (section.clone(), terms.fetch_add(1, Ordering::SeqCst));
         async move {
@@ -62,95 +67,109 @@ async fn lost_term_is_followed_by_another(t: Test) {
             if number == 0 {
                 std::future::pending::<()>().await;
             }
-            // One that looks by itself, and may see the loss before anybody else.
+            // The second term polls `is_held`, so it may see the loss before `lead` does.
             while number == 1 && term.is_held() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             term.is_held()
         }
     });
-    let held = within(PATIENCE, "a third term after two that were lost", leading).await;
-    assert!(held.expect("a term that ended by itself"));
+    let held = within(WAIT_LIMIT, "a third term follows two lost terms", leading).await;
+    assert!(held.expect("lead() failed"));
     assert_eq!(terms.into_inner(), 3);
 }
 
-/// A candidate outlasts a store that is away; what stays wrong ends it.
-async fn waits_while_the_store_is_silent(t: Test) {
+/// A candidate retries during an outage, but returns a permanent error.
+async fn waits_while_the_store_is_unavailable(t: Test) {
     use lockkit_core::testing::Fault;
     let (key, client) = (t.key("a"), t.faulty().await);
     client.all(&Fault::Refuse);
     let leading = client.lead(t.request(&key), |_term| async {});
-    let comes_back = async {
+    let recover = async {
         tokio::time::sleep(SLACK).await;
         client.all(&Fault::None);
     };
-    let (led, ()) = tokio::join!(within(PATIENCE, "the store is back", leading), comes_back);
-    led.expect("a term");
+    let (led, ()) =
+        tokio::join!(within(WAIT_LIMIT, "the candidate leads after the outage", leading), recover);
+    led.expect("lead() failed");
     client.all(&Fault::Deny);
     let refused = client.lead(t.request(&key), |_term| async {}).await;
     assert!(matches!(refused, Err(Error::Permission(_))), "{refused:?}");
 }
 
-async fn killed_leader_is_followed(t: Test) {
+async fn killed_leader_is_replaced(t: Test) {
     let (key, client, mut child) = (t.key("a"), t.client().await, t.child().await);
-    child.tell(Order::Lead { id: "a".into(), ask: t.ask(&key) }).await;
-    child.hear("a", "leads", PATIENCE).await;
-    refused(&*client, t.brief(&key), "somebody leads").await;
+    child.send(Instruction::Lead { id: "a".into(), request: t.child_request(&key) }).await;
+    child.wait_for("a", "leading", WAIT_LIMIT).await;
+    child.assert_excludes(&*client, t.short_request(&key), "the child is the leader").await;
     child.kill().await;
-    let limit = t.ttl() + t.granularity() + SLACK;
-    let next = client.lead(t.brief(&key), |_term| async {});
-    within(limit, "another one leads after a kill", next).await.expect("a term");
+    let limit = t.short_ttl() + t.granularity() + SLACK;
+    let next = client.lead(t.short_request(&key), |_term| async {});
+    within(limit, "a candidate replaces the killed leader", next).await.expect("lead() failed");
 }
 
-async fn stopped_leader_stops_its_work_and_stands_again(t: Test) {
+async fn paused_leader_stops_its_work_and_campaigns_again(t: Test) {
     let (key, client, mut child) = (t.key("a"), t.client().await, t.child().await);
-    child.tell(Order::Lead { id: "a".into(), ask: t.ask(&key) }).await;
-    let first = child.hear("a", "leads", PATIENCE).await;
-    child.stop().await;
-    let next = grant(&*client, t.brief(&key)).await;
-    child.go_on();
-    child.hear("a", "stopped", SLACK * 2).await;
-    refused(&*client, t.brief(&key), "a leader that came back took the term").await;
+    child.send(Instruction::Lead { id: "a".into(), request: t.child_request(&key) }).await;
+    let first = child.wait_for("a", "leading", WAIT_LIMIT).await;
+    child.pause().await;
+    let next = must_acquire(&*client, t.short_request(&key)).await;
+    child.resume();
+    child.wait_for("a", "stopped", SLACK * 2).await;
+    assert_excludes([&next], &*client, t.short_request(&key), "the successor still holds the key")
+        .await;
     release(&next).await;
-    let again = child.hear("a", "leads", PATIENCE).await;
+    let again = child.wait_for("a", "leading", WAIT_LIMIT).await;
     if t.capabilities().has(Capability::Fenced) {
-        safe!(first.fence() < next.fence() && next.fence() < again.fence(), "terms do not grow");
+        assert!(
+            first.fence() < next.fence() && next.fence() < again.fence(),
+            "fencing tokens do not increase across terms"
+        );
     }
     child.kill().await;
 }
 
 async fn dropped_at_each_poll(t: Test) {
     let (a, b) = (t.client().await, t.client().await);
-    for polls in 0..MOST_POLLS {
-        let (key, section) = (t.key("a"), Section::default());
+    for polls in 0..MAX_POLLS {
+        let (key, section) = (t.key("a"), CriticalSection::default());
         let leading = a.lead(t.request(&key).ttl(t.long_ttl()), |_term| async {
             let _inside = section.enter();
             tokio::task::yield_now().await;
         });
         let done = poll_times(leading, polls).await.cancel().is_some();
-        assert!(section.is_empty(), "the leader's work goes on");
-        let why = format!("a leader dropped after {polls} polls");
-        no_residue(&t, &b, &key, Mode::Exclusive, &why).await;
+        assert!(section.is_empty(), "the leader's work was not dropped");
+        let why = format!("cleanup of a leader dropped after {polls} polls");
+        assert_no_leftovers(&t, &b, &key, Mode::Exclusive, &why).await;
         if done {
             return;
         }
     }
-    panic!("not over within {MOST_POLLS} polls");
+    panic!("not finished within {MAX_POLLS} polls");
 }
 
 async fn observer_sees_each_leader(t: Test) {
-    let (key, a, watching) = (t.key("a"), t.client().await, t.client().await);
-    let mut leaders = watching.observe(Key::new(&key).expect("a key"));
-    assert!(leaders.next().await.expect("an answer").is_none());
+    let (key, a, observer) = (t.key("a"), t.client().await, t.client().await);
+    let mut leaders = observer.observe(Key::new(&key).expect("invalid key"));
+    assert!(leaders.next().await.expect("request failed").is_none());
     for name in ["one", "two"] {
-        let term = grant(&*a, t.request(&key).label(name)).await;
-        let seen = within(POLL + SLACK, "a new leader", leaders.next()).await.expect("an answer");
-        let seen = seen.expect("somebody leads");
-        assert_eq!((seen.label.as_deref(), seen.fence), (Some(name), term.fence()));
-        let again = tokio::time::timeout(POLL * 5 / 4, leaders.next()).await;
-        assert!(again.is_err(), "told twice: {again:?}");
+        let term = must_acquire(&*a, t.request(&key).label(name)).await;
+        let leader = within(
+            MAX_POLL_INTERVAL + SLACK,
+            "the observer reports the new leader",
+            leaders.next(),
+        )
+        .await
+        .expect("request failed");
+        let leader = leader.expect("no leader was reported");
+        assert_eq!((leader.label.as_deref(), leader.fence), (Some(name), term.fence()));
+        let again = tokio::time::timeout(MAX_POLL_INTERVAL * 5 / 4, leaders.next()).await;
+        assert!(again.is_err(), "the same leader was reported twice: {again:?}");
         release(&term).await;
     }
-    let seen = within(POLL + SLACK, "nobody leads", leaders.next()).await.expect("an answer");
-    assert!(seen.is_none(), "{seen:?}");
+    let leader =
+        within(MAX_POLL_INTERVAL + SLACK, "the observer reports the resignation", leaders.next())
+            .await
+            .expect("request failed");
+    assert!(leader.is_none(), "{leader:?}");
 }

@@ -1,4 +1,4 @@
-//! Which keys are held, as the store tells it.
+//! Listing: the store reports which keys are held.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -6,95 +6,99 @@ use std::time::Duration;
 
 use lockkit_core::{Cursor, Mode};
 
-use crate::bed::{Client, Test};
-use crate::case::clause;
-use crate::check::{grant, release, until};
+use crate::cases::case::case_group;
+use crate::fixture::check::{must_acquire, release};
+use crate::fixture::context::{Client, Test};
 
-clause! { "list";
-    tells_what_is_held(modes) [Inspection];
-    any_name [Inspection];
-    expired_claim_is_not_told [Inspection Expires];
-    whoever_waits_is_told_once [Inspection];
+// `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
+case_group! { "list";
+    returns_held_keys(modes) [Inspection];
+    special_characters_round_trip [Inspection];
+    expired_claim_is_not_listed [Inspection Expires];
+    key_with_a_waiter_is_listed_once [Inspection];
     more_than_a_page [Inspection ManyClaims] heavy;
 }
 
-/// All pages, in the order of the names.
-async fn listed(client: &Client, prefix: &str) -> Vec<String> {
-    let (mut names, mut from): (Vec<String>, Option<Cursor>) = Default::default();
+/// Returns the sorted keys of all pages.
+async fn list_keys(client: &Client, prefix: &str) -> Vec<String> {
+    let (mut names, mut cursor): (Vec<String>, Option<Cursor>) = Default::default();
     loop {
-        let page = client.list(prefix, from.as_ref()).await.expect("a page");
-        let told: Vec<_> = page.keys.iter().map(|key| key.as_str().to_owned()).collect();
-        assert_eq!(told.iter().collect::<HashSet<_>>().len(), told.len(), "twice in {told:?}");
-        names.extend(told);
-        from = page.next;
-        if from.is_none() {
+        let page = client.list(prefix, cursor.as_ref()).await.expect("list failed");
+        let returned: Vec<_> = page.keys.iter().map(|key| key.as_str().to_owned()).collect();
+        assert_eq!(
+            returned.iter().collect::<HashSet<_>>().len(),
+            returned.len(),
+            "duplicate key in {returned:?}"
+        );
+        names.extend(returned);
+        cursor = page.next;
+        if cursor.is_none() {
             break;
         }
     }
     names.sort_unstable();
-    // Some stores tell a key on two pages.
+    // Some stores return a key on more than one page.
     names.dedup();
     names
 }
 
-async fn tells_what_is_held(t: Test, mode: Mode) {
+async fn returns_held_keys(t: Test, mode: Mode) {
     let (a, b) = (t.client().await, t.client().await);
     let (key, other) = (t.key("held"), t.key("other"));
-    assert_eq!(listed(&b, &key).await, Vec::<String>::new(), "never held");
-    let guard = grant(&*a, t.request_in(&key, mode)).await;
-    let another = grant(&*a, t.request_in(&other, mode)).await;
-    assert_eq!(listed(&b, &key).await, [key.as_str()]);
-    assert_eq!(listed(&b, "case:held:").await, [key.as_str()]);
-    let (mut all, mut both) = (listed(&b, "").await, vec![key.clone(), other]);
+    assert_eq!(list_keys(&b, &key).await, Vec::<String>::new(), "never held");
+    let guard = must_acquire(&*a, t.request_with_mode(&key, mode)).await;
+    let another = must_acquire(&*a, t.request_with_mode(&other, mode)).await;
+    assert_eq!(list_keys(&b, &key).await, [key.as_str()]);
+    assert_eq!(list_keys(&b, "case:held:").await, [key.as_str()]);
+    let (mut all, mut both) = (list_keys(&b, "").await, vec![key.clone(), other]);
     all.retain(|name| name.starts_with("case:"));
     both.sort_unstable();
     assert_eq!(all, both);
     release(&guard).await;
-    assert_eq!(listed(&b, &key).await, Vec::<String>::new(), "released");
+    assert_eq!(list_keys(&b, &key).await, Vec::<String>::new(), "the key was released");
     release(&another).await;
 }
 
-async fn any_name(t: Test) {
+async fn special_characters_round_trip(t: Test) {
     let client = t.client().await;
     let names = [".", "..", ".a", " a ", "a/b", "a/b/c", "a%2Fb", "A", "é🔒", "*?[a]\\", "a\0\n"];
     let mut guards = Vec::new();
     for name in names {
-        t.watch_key(name);
-        guards.push(grant(&*client, t.request(name)).await);
+        t.track_key(name);
+        guards.push(must_acquire(&*client, t.request(name)).await);
     }
     for prefix in ["", ".", "..", "a", "a/", "a/b", "A", "é", " ", "*", "*?[a]\\", "b"] {
         let mut expected: Vec<_> = names.into_iter().filter(|n| n.starts_with(prefix)).collect();
         expected.sort_unstable();
-        assert_eq!(listed(&client, prefix).await, expected, "with the prefix {prefix:?}");
+        assert_eq!(list_keys(&client, prefix).await, expected, "with the prefix {prefix:?}");
     }
     for guard in &guards {
         release(guard).await;
     }
 }
 
-async fn expired_claim_is_not_told(t: Test) {
+async fn expired_claim_is_not_listed(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
-    let guard = grant(&*client, t.brief(&key).renew(false)).await;
-    assert_eq!(listed(&client, &key).await, [key.as_str()]);
-    until(guard.deadline().expect("a live claim")).await;
-    tokio::time::sleep(t.granularity() + Duration::from_millis(50)).await;
-    assert_eq!(listed(&client, &key).await, Vec::<String>::new(), "expired");
+    let _guard = must_acquire(&*client, t.short_request(&key).renew(false)).await;
+    assert_eq!(list_keys(&client, &key).await, [key.as_str()]);
+    t.wait_for_expiry().await;
+    assert_eq!(list_keys(&client, &key).await, Vec::<String>::new(), "expired");
 }
 
-async fn whoever_waits_is_told_once(t: Test) {
+async fn key_with_a_waiter_is_listed_once(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let guard = grant(&*a, t.request(&key)).await;
-    let look = async {
-        // A moment for the other one to get in line, where there is one.
+    let guard = must_acquire(&*a, t.request(&key)).await;
+    let list_then_release = async {
+        // Give the waiter time to join the store's queue, if it has one.
         tokio::time::sleep(Duration::from_millis(100)).await;
-        assert_eq!(listed(&a, &key).await, [key.as_str()]);
+        assert_eq!(list_keys(&a, &key).await, [key.as_str()]);
         release(&guard).await;
     };
-    let (next, ()) = tokio::join!(grant(&*b, t.request(&key)), look);
+    let (next, ()) = tokio::join!(must_acquire(&*b, t.request(&key)), list_then_release);
     release(&next).await;
 }
 
-/// More than any backend looks at for one page.
+/// More keys than any backend scans for one page.
 const MANY: usize = 1100;
 
 async fn more_than_a_page(t: Test) {
@@ -102,16 +106,16 @@ async fn more_than_a_page(t: Test) {
     let mut keys: Vec<_> = (0..MANY).map(|_| t.key("many")).collect();
     let tasks = keys.iter().map(|key| {
         let (client, request) = (Arc::clone(&client), t.request(key).ttl(Duration::from_secs(30)));
-        tokio::spawn(async move { grant(&*client, request).await })
+        tokio::spawn(async move { must_acquire(&*client, request).await })
     });
     let mut guards = Vec::new();
     for task in tasks.collect::<Vec<_>>() {
-        guards.push(task.await.expect("a task that goes on"));
+        guards.push(task.await.expect("task panicked"));
     }
     keys.sort_unstable();
-    let told = listed(&client, "case:many:").await;
-    assert_eq!(told.len(), MANY);
-    assert_eq!(told, keys);
+    let returned = list_keys(&client, "case:many:").await;
+    assert_eq!(returned.len(), MANY);
+    assert_eq!(returned, keys);
     for guard in &guards {
         release(guard).await;
     }

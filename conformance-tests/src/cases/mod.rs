@@ -1,9 +1,13 @@
-//! The cases, one file for each clause of the contract.
+//! The conformance cases, in one file per group. A case is named `group::function`.
+//!
+//! A claim is one acquisition of a key, from the request to the release. In case names and
+//! messages, a rival is a competing client that requests the same key.
 
 mod abandoned;
-mod bare;
+mod baseline;
 mod blocking;
 mod cancel;
+pub(crate) mod case;
 mod close;
 mod contender;
 mod events;
@@ -17,6 +21,8 @@ mod inspection;
 mod lead;
 mod listing;
 mod lost;
+mod mixed_ttls;
+mod multi_key;
 mod names;
 mod network;
 mod once;
@@ -27,20 +33,20 @@ mod processes;
 mod reentry;
 mod renewal;
 mod runtimes;
-mod several;
 mod shared;
+mod stored_reentry;
 mod tower;
-mod unknown;
+mod unknown_outcome;
 mod waiting;
-mod work;
+mod with;
 
-use crate::case::Case;
+use crate::cases::case::Case;
 
-/// Every case.
+/// Returns all registered cases.
 pub fn all() -> Vec<Case> {
     [
         abandoned::cases(),
-        bare::cases(),
+        baseline::cases(),
         blocking::cases(),
         cancel::cases(),
         close::cases(),
@@ -56,6 +62,8 @@ pub fn all() -> Vec<Case> {
         lead::cases(),
         listing::cases(),
         lost::cases(),
+        mixed_ttls::cases(),
+        multi_key::cases(),
         names::cases(),
         network::cases(),
         once::cases(),
@@ -66,12 +74,12 @@ pub fn all() -> Vec<Case> {
         reentry::cases(),
         renewal::cases(),
         runtimes::cases(),
-        several::cases(),
         shared::cases(),
+        stored_reentry::cases(),
         tower::cases(),
-        unknown::cases(),
+        unknown_outcome::cases(),
         waiting::cases(),
-        work::cases(),
+        with::cases(),
     ]
     .concat()
 }

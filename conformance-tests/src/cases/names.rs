@@ -1,23 +1,26 @@
-//! Two names are never one lock, and one name is never two.
+//! Key names: different names are different locks, and equal names are the same lock.
 
 use std::sync::Arc;
 
 use lockkit_core::{DistributedLock, Error, LockExt};
 
-use crate::bed::Test;
-use crate::case::clause;
-use crate::check::{error, free_now, grant, grant_free, refused, release};
+use crate::cases::case::case_group;
+use crate::fixture::check::{
+    assert_busy, assert_free, expect_error, must_acquire, must_try_acquire, release,
+};
+use crate::fixture::context::Test;
 
-clause! { "names";
+// `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
+case_group! { "names";
     different_names_are_different_locks heavy;
     same_name_is_the_same_lock heavy;
     longest_name;
-    names_that_differ_in_the_last_byte;
+    names_that_differ_in_the_last_byte safety;
     too_long_or_empty_is_refused_before_any_io;
-    helper_keys_are_no_locks heavy;
+    auxiliary_keys_do_not_collide_with_locks heavy;
 }
 
-/// Names that a careless encoding, a collation, a path or a pattern takes for one another.
+/// Names that a lossy encoding, a collation, path normalization or pattern matching could confuse.
 const NAMES: &[&str] = &[
     "a",
     "A",
@@ -142,9 +145,9 @@ async fn different_names_are_different_locks(t: Test) {
     let client = t.client().await;
     let mut guards = Vec::new();
     for name in NAMES {
-        t.watch_key(name);
-        let why = format!("{name:?} must be another lock than all before");
-        let guard = grant_free(&*client, t.request(name).ttl(t.long_ttl()), &why).await;
+        t.track_key(name);
+        let why = format!("{name:?} must not collide with an earlier name");
+        let guard = must_try_acquire(&*client, t.request(name).ttl(t.long_ttl()), &why).await;
         assert_eq!(guard.key().as_str(), *name);
         guards.push(guard);
     }
@@ -156,10 +159,10 @@ async fn different_names_are_different_locks(t: Test) {
 async fn same_name_is_the_same_lock(t: Test) {
     let (a, b) = (t.client().await, t.client().await);
     for name in NAMES {
-        let guard = grant(&*a, t.request(name).ttl(t.long_ttl())).await;
-        refused(&*b, t.request(name), &format!("{name:?} is held by another client")).await;
+        let guard = must_acquire(&*a, t.request(name).ttl(t.long_ttl())).await;
+        assert_busy(&*b, t.request(name), &format!("{name:?} is held by another client")).await;
         release(&guard).await;
-        free_now(&*b, t.request(name), &format!("{name:?} was released")).await;
+        assert_free(&*b, t.request(name), &format!("{name:?} was released")).await;
     }
 }
 
@@ -168,9 +171,9 @@ async fn longest_name(t: Test) {
     for name in
         ["x".repeat(512), "é".repeat(256), "/".repeat(512), "🔒".repeat(128), "\0".repeat(512)]
     {
-        t.watch_key(&name);
-        let guard = grant(&*a, t.request(&name)).await;
-        refused(&*b, t.request(&name), "512 bytes, held").await;
+        t.track_key(&name);
+        let guard = must_acquire(&*a, t.request(&name)).await;
+        assert_busy(&*b, t.request(&name), "the 512-byte key is held").await;
         release(&guard).await;
     }
 }
@@ -180,10 +183,15 @@ async fn names_that_differ_in_the_last_byte(t: Test) {
     for length in [63, 127, 191, 254, 255, 511] {
         let stem = "k".repeat(length);
         let [one, two] = ["1", "2"].map(|end| format!("{stem}{end}"));
-        let first = grant(&*client, t.request(&one)).await;
-        let why = format!("names of {} bytes that differ in the last one", length + 1);
-        let second = grant_free(&*client, t.request(&two), &why).await;
-        let stem = grant_free(&*client, t.request(&stem), "the prefix of two held names").await;
+        let first = must_acquire(&*client, t.request(&one)).await;
+        let why = format!("the {}-byte names differ in the last byte", length + 1);
+        let second = must_try_acquire(&*client, t.request(&two), &why).await;
+        let stem = must_try_acquire(
+            &*client,
+            t.request(&stem),
+            "the name is only a prefix of the held names",
+        )
+        .await;
         for guard in [first, second, stem] {
             release(&guard).await;
         }
@@ -199,31 +207,31 @@ async fn too_long_or_empty_is_refused_before_any_io(t: Test) {
             client.try_acquire(name.as_str()).await,
             client.shared(name.as_str()).await.map(Some),
         ] {
-            let refusal = error(result, &format!("a key of {length} bytes"));
+            let refusal = expect_error(result, &format!("a key of {length} bytes"));
             assert!(matches!(refusal, Error::Configuration(_)), "{length} bytes: {refusal:?}");
         }
     }
-    assert!(client.log().is_empty(), "the store was asked about a key that cannot be");
+    assert!(client.log().is_empty(), "an invalid key was sent to the store");
 }
 
-/// Whatever a backend derives from a name to keep beside the claim must not be a name itself.
-async fn helper_keys_are_no_locks(t: Test) {
+/// Auxiliary keys that a backend derives from a lock's name must not collide with other locks.
+async fn auxiliary_keys_do_not_collide_with_locks(t: Test) {
     let (client, key) = (t.client().await, "job:1".to_owned());
-    t.watch_key(&key);
-    let guard = grant(&*client, t.request(&key)).await;
-    let around =
+    t.track_key(&key);
+    let guard = must_acquire(&*client, t.request(&key)).await;
+    let affixes =
         ["", "lockkit:", "lock:", "fence", ":fence", "/fence", ".fence", "-fence", "\u{ff}"];
-    for before in around {
-        for after in around {
-            let name = format!("{before}{key}{after}");
+    for prefix in affixes {
+        for suffix in affixes {
+            let name = format!("{prefix}{key}{suffix}");
             if name != key {
-                let why = format!("{name:?} is another name than {key:?}");
-                free_now(&*client, t.request(&name), &why).await;
+                let why = format!("{name:?} must not collide with {key:?}");
+                assert_free(&*client, t.request(&name), &why).await;
             }
         }
     }
     assert!(guard.is_held());
     let other: Arc<dyn DistributedLock> = t.client().await;
-    refused(&*other, t.request(&key), "still held").await;
+    assert_busy(&*other, t.request(&key), "the key is still held").await;
     release(&guard).await;
 }

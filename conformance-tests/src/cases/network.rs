@@ -1,53 +1,67 @@
-//! A network that falls silent: nobody is told, and nothing comes back.
+//! Network partitions that drop all traffic without closing connections.
 
 use std::time::Duration;
 
 use lockkit_core::LockExt;
 
-use crate::bed::{PATIENCE, SLACK, Test, close};
-use crate::case::clause;
-use crate::check::{error, eventually, free_within, grant, in_time, release, safe, within};
+use crate::cases::case::case_group;
+use crate::fixture::check::{
+    acquire_within, eventually, expect_error, in_time, must_acquire, release, within,
+};
+use crate::fixture::context::{SLACK, Test, WAIT_LIMIT, close};
 
-clause! { "network";
-    cut_off_holder_is_told_before_the_rival_enters [Network];
-    cut_off_client_waits_no_longer_than_it_may [Network];
+// `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
+case_group! { "network";
+    partitioned_holder_detects_loss_before_a_rival_acquires [Network] safety;
+    partitioned_client_respects_its_timeout [Network];
 }
 
-async fn cut_off_holder_is_told_before_the_rival_enters(t: Test) {
-    let (key, other, (client, network)) = (t.key("a"), t.client().await, t.client_cut_off().await);
-    let guard = grant(&*client, t.brief(&key)).await;
-    network.fall_silent();
-    let limit = t.ttl() + t.granularity() + SLACK;
+async fn partitioned_holder_detects_loss_before_a_rival_acquires(t: Test) {
+    let (key, other, (client, network)) = (t.key("a"), t.client().await, t.proxied_client().await);
+    let guard = must_acquire(&*client, t.short_request(&key)).await;
+    network.partition();
+    let limit = t.short_ttl() + t.granularity() + SLACK;
     let rival = async {
-        let next = other.acquire(t.brief(&key)).await.expect("a grant");
-        safe!(!guard.is_held(), "it believes to hold what somebody else holds");
+        let next = other.acquire(t.short_request(&key)).await.expect("acquire failed");
+        assert!(!guard.is_held(), "two holders: the partitioned guard is still held");
         next
     };
     let (_, next) = tokio::join!(
-        within(t.ttl() + SLACK, "who is cut off is told at its deadline", guard.lost()),
-        within(limit, "a holder that is cut off frees the key", rival),
+        within(t.short_ttl() + SLACK, "the partitioned holder reports its loss", guard.lost()),
+        within(limit, "the claim of a partitioned holder expires", rival),
     );
-    network.come_back();
-    tokio::time::sleep(t.ttl()).await;
-    assert!(next.is_held(), "who came back ended its successor's claim: {:?}", next.loss());
+    network.heal();
+    tokio::time::sleep(t.short_ttl()).await;
+    assert!(
+        next.is_held(),
+        "the reconnected client ended its successor's claim: {:?}",
+        next.loss()
+    );
     release(&next).await;
-    // While there is a way to the servers: without one, some clients try to take leave for a while.
-    assert!(close(&client).await, "the client that came back did not close");
+    // Close while the proxies still exist. Without them, some clients keep trying to end their
+    // session for a while.
+    assert!(close(&client).await, "the reconnected client did not close");
 }
 
-async fn cut_off_client_waits_no_longer_than_it_may(t: Test) {
-    let (key, (client, network)) = (t.key("a"), t.client_cut_off().await);
-    release(&grant(&*client, t.request(&key)).await).await;
-    network.fall_silent();
+async fn partitioned_client_respects_its_timeout(t: Test) {
+    let (key, (client, network)) = (t.key("a"), t.proxied_client().await);
+    release(&must_acquire(&*client, t.request(&key)).await).await;
+    network.partition();
     for wait in [30, 300].map(Duration::from_millis) {
         let (_, result) = in_time(wait, client.acquire(t.request(&key).timeout(wait))).await;
-        let refusal = error(result, "an acquire without an answer");
-        // Nobody can tell whether the key is busy.
+        let refusal = expect_error(result, "an acquire during a partition");
+        // The client cannot know whether the key is busy.
         assert_eq!(refusal.reason(), "unavailable", "{refusal:?}");
     }
-    network.come_back();
-    eventually(PATIENCE, "the clean-up ends", || client.core().cleaning_up() == 0).await;
-    let back = free_within(&*client, t.request(&key), PATIENCE, "the network is back").await;
-    release(&back).await;
-    assert!(close(&client).await, "the client that came back did not close");
+    network.heal();
+    eventually(WAIT_LIMIT, "cleanup finishes", || client.core().cleaning_up() == 0).await;
+    let guard = acquire_within(
+        &*client,
+        t.request(&key),
+        WAIT_LIMIT,
+        "the client acquires after the partition heals",
+    )
+    .await;
+    release(&guard).await;
+    assert!(close(&client).await, "the reconnected client did not close");
 }

@@ -1,19 +1,22 @@
-//! The options of a request.
+//! The options of a `Request`.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
 
 use lockkit_core::{BootInstant, Error, Guard, LockExt, LossReason, Mode};
 
-use crate::bed::{SLACK, Test};
-use crate::case::{clause, rival};
-use crate::check::{
-    error, free_within, grant, is_lost, not_acquired, refused, release, timed, within,
+use crate::cases::case::{case_group, conflicting_mode};
+use crate::fixture::check::{
+    acquire_within, assert_busy, expect_error, expect_lost, expect_not_acquired, must_acquire,
+    poll_until_free, release, timed, within,
 };
+use crate::fixture::context::{SLACK, Test};
+use crate::fixture::timing::check_elapsed;
 
-clause! { "options";
-    max_hold_ends_the_claim(modes);
-    max_hold_longer_than_the_work_changes_nothing;
+// `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
+case_group! { "options";
+    max_hold_ends_the_claim(modes) engine;
+    max_hold_longer_than_the_work_changes_nothing engine;
     min_hold_outlasts_the_release(modes) [Expires];
     min_hold_outlasts_the_drop [Expires];
     min_hold_outlasts_the_process [Expires Processes];
@@ -21,103 +24,124 @@ clause! { "options";
     min_hold_shorter_than_the_work;
     attempts_are_limited;
     one_attempt_is_a_try;
-    labels_give_no_rights;
-    contradictions_are_refused;
+    equal_labels_do_not_allow_reentry;
+    invalid_options_are_rejected engine;
 }
 
 async fn max_hold_ends_the_claim(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let most = t.ttl() * 2;
-    let guard = grant(&*a, t.brief_in(&key, mode).max_hold(most)).await;
-    let granted = BootInstant::now();
-    tokio::time::sleep(t.ttl() * 3 / 2).await;
+    let (key, a, b) = (t.key("a"), t.warm_client(t.short_ttl()).await, t.client().await);
+    let max_hold = t.short_ttl() * 2;
+    let requested = BootInstant::now();
+    let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode).max_hold(max_hold)).await;
+    tokio::time::sleep(t.short_ttl() * 3 / 2).await;
     assert!(guard.is_held(), "lost before max_hold: {:?}", guard.loss());
-    let lost = within(t.ttl(), "max_hold", guard.lost()).await;
-    let held = BootInstant::now().since(granted);
-    assert!(held <= most + SLACK, "held {held:?}, max_hold is {most:?}");
-    assert!(held + Duration::from_millis(50) >= most, "held only {held:?} of {most:?}");
+    let lost = within(t.short_ttl(), "max_hold ends the claim", guard.lost()).await;
+    let held = BootInstant::now().since(requested);
+    check_elapsed(held, max_hold + SLACK, "max_hold ends the claim");
+    assert!(held >= max_hold, "held only {held:?} of {max_hold:?}");
     assert!(matches!(lost.reason, LossReason::MaxHold), "{lost:?}");
-    is_lost(guard.release().await, "the release after max_hold");
-    let limit = t.ttl() + t.granularity() + t.prompt();
-    let next = b.acquire(t.brief_in(&key, rival(mode)));
-    release(&within(limit, "free after max_hold", next).await.expect("a grant")).await;
+    expect_lost(guard.release().await, "the release after max_hold");
+    let limit = t.short_ttl() + t.granularity() + t.max_wake_latency();
+    let next = b.acquire(t.short_request_with_mode(&key, conflicting_mode(mode)));
+    release(&within(limit, "the key is free after max_hold", next).await.expect("acquire failed"))
+        .await;
 }
 
 async fn max_hold_longer_than_the_work_changes_nothing(t: Test) {
     let (key, a) = (t.key("a"), t.client().await);
-    let guard = grant(&*a, t.brief(&key).max_hold(t.ttl() * 3)).await;
+    let guard = must_acquire(&*a, t.short_request(&key).max_hold(t.short_ttl() * 3)).await;
     release(&guard).await;
-    tokio::time::sleep(t.ttl() * 3).await;
+    tokio::time::sleep(t.short_ttl() * 3).await;
     assert!(guard.loss().is_none(), "lost after its release");
 }
 
-/// The key stays taken until `least` after the grant, and is free soon after.
-async fn stays_taken(t: &Test, key: &str, mode: Mode, granted: BootInstant, least: Duration) {
+/// Asserts that the key stays held until `min_hold` after `requested`, and is free soon afterwards.
+async fn assert_held_for_min_hold(
+    t: &Test,
+    key: &str,
+    mode: Mode,
+    requested: BootInstant,
+    min_hold: Duration,
+) {
     let client = t.client().await;
-    refused(&*client, t.request_in(key, rival(mode)), "its min_hold is not over").await;
-    let limit = least + t.granularity() + SLACK;
-    let next = free_within(&*client, t.request_in(key, rival(mode)), limit, "min_hold").await;
-    let held = BootInstant::now().since(granted);
-    // The store measures from the grant, which was before the answer came.
-    assert!(held + Duration::from_millis(20) >= least, "kept {held:?}, min_hold is {least:?}");
-    assert!(held <= limit, "kept {held:?}, min_hold is {least:?}");
+    assert_busy(
+        &*client,
+        t.request_with_mode(key, conflicting_mode(mode)),
+        "min_hold has not elapsed",
+    )
+    .await;
+    let limit = min_hold + t.granularity() + SLACK;
+    let next = acquire_within(
+        &*client,
+        t.request_with_mode(key, conflicting_mode(mode)),
+        limit,
+        "the key is free after min_hold",
+    )
+    .await;
+    let held = BootInstant::now().since(requested);
+    // Stores round expiries to milliseconds.
+    assert!(held + Duration::from_millis(2) >= min_hold, "kept {held:?}, min_hold is {min_hold:?}");
+    check_elapsed(held, limit, "the key is free after min_hold");
     release(&next).await;
 }
 
 async fn min_hold_outlasts_the_release(t: Test, mode: Mode) {
-    let (key, a) = (t.key("a"), t.client().await);
-    let least = t.ttl() * 2 / 3;
-    let guard = grant(&*a, t.brief_in(&key, mode).min_hold(least)).await;
-    let granted = BootInstant::now();
+    let (key, a) = (t.key("a"), t.warm_client(t.short_ttl()).await);
+    let min_hold = t.short_ttl() * 2 / 3;
+    let requested = BootInstant::now();
+    let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode).min_hold(min_hold)).await;
     let (took, result) = timed(guard.release()).await;
-    result.expect("a release before min_hold");
-    assert!(took < least / 2, "the release waited for min_hold: {took:?}");
+    result.expect("a release before min_hold failed");
+    check_elapsed(took, min_hold / 2, "a release does not wait for min_hold");
     assert!(!guard.is_held());
-    stays_taken(&t, &key, mode, granted, least).await;
+    assert_held_for_min_hold(&t, &key, mode, requested, min_hold).await;
 }
 
 async fn min_hold_outlasts_the_drop(t: Test) {
-    let (key, a) = (t.key("a"), t.client().await);
-    let guard = grant(&*a, t.brief(&key).min_hold(t.ttl())).await;
-    let granted = BootInstant::now();
+    let (key, a) = (t.key("a"), t.warm_client(t.short_ttl()).await);
+    let requested = BootInstant::now();
+    let guard = must_acquire(&*a, t.short_request(&key).min_hold(t.short_ttl())).await;
     drop(guard);
-    stays_taken(&t, &key, Mode::Exclusive, granted, t.ttl()).await;
+    assert_held_for_min_hold(&t, &key, Mode::Exclusive, requested, t.short_ttl()).await;
 }
 
 async fn min_hold_outlasts_the_process(t: Test) {
     let (key, mut child) = (t.key("a"), t.child().await);
-    let mut ask = t.ask(&key);
-    ask.min_hold = t.ttl() * 2;
-    let granted = child.acquire("a", ask).await.at;
-    assert_eq!(child.release("a").await.rest, "ok");
+    let mut request = t.child_request(&key);
+    request.min_hold = t.short_ttl() * 2;
+    let requested = BootInstant::now();
+    child.acquire("a", request).await;
+    assert_eq!(child.release("a").await.detail, "ok");
     child.exit().await;
-    stays_taken(&t, &key, Mode::Exclusive, granted, t.ttl() * 2).await;
+    assert_held_for_min_hold(&t, &key, Mode::Exclusive, requested, t.short_ttl() * 2).await;
 }
 
 async fn min_hold_longer_than_the_ttl(t: Test) {
-    let (key, a) = (t.key("a"), t.client().await);
-    let guard = grant(&*a, t.brief(&key).min_hold(t.ttl() * 3)).await;
-    let granted = BootInstant::now();
+    let (key, a) = (t.key("a"), t.warm_client(t.short_ttl()).await);
+    let requested = BootInstant::now();
+    let guard = must_acquire(&*a, t.short_request(&key).min_hold(t.short_ttl() * 3)).await;
     release(&guard).await;
-    stays_taken(&t, &key, Mode::Exclusive, granted, t.ttl() * 3).await;
+    assert_held_for_min_hold(&t, &key, Mode::Exclusive, requested, t.short_ttl() * 3).await;
 }
 
 async fn min_hold_shorter_than_the_work(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let guard: Guard = grant(&*a, t.brief(&key).min_hold(t.ttl() / 4)).await;
-    tokio::time::sleep(t.ttl() / 2).await;
+    let guard: Guard = must_acquire(&*a, t.short_request(&key).min_hold(t.short_ttl() / 4)).await;
+    tokio::time::sleep(t.short_ttl() / 2).await;
     release(&guard).await;
     let limit = Duration::from_millis(200);
-    release(&free_within(&*b, t.brief(&key), limit, "min_hold was over").await).await;
+    let (_, next) =
+        poll_until_free(&*b, t.short_request(&key), limit, "min_hold has elapsed").await;
+    release(&next).await;
 }
 
 async fn attempts_are_limited(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let guard = grant(&*a, t.request(&key)).await;
+    let guard = must_acquire(&*a, t.request(&key)).await;
     for attempts in [2, 3] {
-        let limit = NonZeroU32::new(attempts).expect("not zero");
+        let limit = NonZeroU32::new(attempts).expect("zero limit");
         let refusal = b.acquire(t.request(&key).attempts(limit)).await;
-        let refusal = not_acquired(refusal, "a limited number of attempts");
+        let refusal = expect_not_acquired(refusal, "an acquire with limited attempts");
         assert_eq!(refusal.attempts, attempts);
         assert!(refusal.waited < Duration::from_secs(5), "waited for {:?}", refusal.waited);
     }
@@ -126,36 +150,43 @@ async fn attempts_are_limited(t: Test) {
 
 async fn one_attempt_is_a_try(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let guard = grant(&*a, t.brief(&key)).await;
-    let one = t.brief(&key).attempts(NonZeroU32::MIN);
+    let guard = must_acquire(&*a, t.request(&key)).await;
+    let one = t.request(&key).attempts(NonZeroU32::MIN);
     let (took, refusal) = timed(b.acquire(one.clone())).await;
-    assert_eq!(not_acquired(refusal, "one attempt").attempts, 1);
-    assert!(took < t.ttl() / 6 + Duration::from_millis(50), "one attempt waited {took:?}");
+    assert_eq!(expect_not_acquired(refusal, "one attempt").attempts, 1);
+    check_elapsed(
+        took,
+        t.short_ttl() / 6 + Duration::from_millis(50),
+        "a single attempt does not wait",
+    );
     release(&guard).await;
-    release(&grant(&*b, one).await).await;
+    release(&must_acquire(&*b, one).await).await;
 }
 
-async fn labels_give_no_rights(t: Test) {
+async fn equal_labels_do_not_allow_reentry(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
     let request = t.request(&key).label("worker-1");
-    let guard = grant(&*a, request.clone()).await;
+    let guard = must_acquire(&*a, request.clone()).await;
     for client in [&a, &b] {
-        refused(&**client, request.clone(), "an equal label is no owner").await;
+        assert_busy(&**client, request.clone(), "a label is not an owner").await;
     }
     release(&guard).await;
 }
 
-async fn contradictions_are_refused(t: Test) {
+async fn invalid_options_are_rejected(t: Test) {
     let (key, client) = (t.key("a"), t.faulty().await);
-    let bad = [
-        ("a TTL of zero", t.brief(&key).ttl(Duration::ZERO)),
-        ("an endless TTL", t.brief(&key).ttl(Duration::MAX)),
-        ("no time for an answer", t.brief(&key).op_timeout(Duration::ZERO)),
-        ("max_hold < min_hold", t.brief(&key).min_hold(t.ttl()).max_hold(t.ttl() / 2)),
+    let invalid = [
+        ("a TTL of zero", t.short_request(&key).ttl(Duration::ZERO)),
+        ("an infinite TTL", t.short_request(&key).ttl(Duration::MAX)),
+        ("an op_timeout of zero", t.short_request(&key).op_timeout(Duration::ZERO)),
+        (
+            "max_hold < min_hold",
+            t.short_request(&key).min_hold(t.short_ttl()).max_hold(t.short_ttl() / 2),
+        ),
     ];
-    for (what, request) in bad {
-        let refusal = error(client.acquire(request).await, what);
+    for (what, request) in invalid {
+        let refusal = expect_error(client.acquire(request).await, what);
         assert!(matches!(refusal, Error::Configuration(_)), "{what}: {refusal:?}");
     }
-    assert!(client.log().is_empty(), "the store was asked for what cannot be");
+    assert!(client.log().is_empty(), "an invalid request was sent to the store");
 }

@@ -1,83 +1,100 @@
-//! Only the owner releases; whoever comes too late touches nothing.
+//! Only the holder can release a claim. A stale guard cannot affect its successor.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use lockkit_core::{LockExt, Mode};
 
-use crate::bed::{Client, Test};
-use crate::case::{clause, rival};
-use crate::check::{free_now, grant, is_lost, refused, release, until, within};
+use crate::cases::case::{case_group, conflicting_mode};
+use crate::fixture::check::{
+    assert_busy, assert_excludes, assert_free, expect_lost, must_acquire, release, sleep_until,
+    within,
+};
+use crate::fixture::context::{Client, Test};
 
-clause! { "ownership";
-    late_release_spares_the_successor(modes) [Expires];
-    late_drop_spares_the_successor [Expires];
-    late_release_without_successor_is_lost [Expires];
+// `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
+case_group! { "ownership";
+    stale_release_does_not_affect_the_successor(modes) [Expires];
+    stale_drop_does_not_affect_the_successor [Expires] safety;
+    release_after_expiry_reports_loss [Expires];
     second_release_changes_nothing;
     concurrent_releases_agree;
-    old_guard_cannot_free_the_next_claim;
+    old_guard_cannot_free_the_next_claim safety;
     each_acquire_is_its_own_claim;
     drop_releases(modes);
     panic_and_abort_release;
-    release_after_reconnect_by_another_client;
+    guard_outlives_its_client_handle;
 }
 
-/// A claim that ended by itself, and another one after it.
-async fn overtaken(
+/// Lets a claim expire and acquires the key from a second client. Returns the first client, its
+/// expired guard, the second client and its guard.
+async fn expired_with_successor(
     t: &Test,
     key: &str,
     mode: Mode,
 ) -> (Client, lockkit_core::Guard, Client, lockkit_core::Guard) {
     let (a, b) = (t.client().await, t.client().await);
-    let late = grant(&*a, t.brief_in(key, mode).renew(false)).await;
-    until(late.deadline().expect("a live claim")).await;
-    let next = grant(&*b, t.brief_in(key, rival(mode))).await;
-    (a, late, b, next)
+    let stale = must_acquire(&*a, t.short_request_with_mode(key, mode).renew(false)).await;
+    sleep_until(stale.deadline().expect("the claim is not held")).await;
+    let next = must_acquire(&*b, t.short_request_with_mode(key, conflicting_mode(mode))).await;
+    (a, stale, b, next)
 }
 
-async fn late_release_spares_the_successor(t: Test, mode: Mode) {
+async fn stale_release_does_not_affect_the_successor(t: Test, mode: Mode) {
     let key = t.key("a");
-    let (_a, late, _b, next) = overtaken(&t, &key, mode).await;
-    is_lost(late.release().await, "the release of an expired claim");
+    let (_a, stale, _b, next) = expired_with_successor(&t, &key, mode).await;
+    expect_lost(stale.release().await, "the release of an expired claim");
     let c = t.client().await;
-    refused(&*c, t.brief_in(&key, rival(mode)), "only a late release came").await;
-    tokio::time::sleep(t.ttl()).await;
-    assert!(next.is_held(), "a late release ended the successor's claim");
-    refused(&*c, t.brief_in(&key, rival(mode)), "only a late release came").await;
+    assert_excludes(
+        [&next],
+        &*c,
+        t.short_request_with_mode(&key, conflicting_mode(mode)),
+        "only a stale guard was released",
+    )
+    .await;
+    tokio::time::sleep(t.short_ttl()).await;
+    assert!(next.is_held(), "a stale release ended the successor's claim");
+    assert_excludes(
+        [&next],
+        &*c,
+        t.short_request_with_mode(&key, conflicting_mode(mode)),
+        "only a stale guard was released",
+    )
+    .await;
     release(&next).await;
 }
 
-async fn late_drop_spares_the_successor(t: Test) {
+async fn stale_drop_does_not_affect_the_successor(t: Test) {
     let key = t.key("a");
-    let (_a, late, b, next) = overtaken(&t, &key, Mode::Exclusive).await;
-    drop(late);
-    tokio::time::sleep(t.ttl() / 2).await;
-    refused(&*b, t.brief(&key), "only an expired guard was dropped").await;
+    let (_a, stale, b, next) = expired_with_successor(&t, &key, Mode::Exclusive).await;
+    drop(stale);
+    tokio::time::sleep(t.short_ttl() / 2).await;
+    assert_excludes([&next], &*b, t.short_request(&key), "only an expired guard was dropped").await;
     assert!(next.is_held());
     release(&next).await;
 }
 
-async fn late_release_without_successor_is_lost(t: Test) {
+async fn release_after_expiry_reports_loss(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
-    let guard = grant(&*client, t.brief(&key).renew(false)).await;
-    until(guard.deadline().expect("a live claim")).await;
-    is_lost(guard.release().await, "the release of an expired claim");
-    is_lost(guard.release().await, "its second release");
+    let guard = must_acquire(&*client, t.short_request(&key).renew(false)).await;
+    sleep_until(guard.deadline().expect("the claim is not held")).await;
+    expect_lost(guard.release().await, "the release of an expired claim");
+    expect_lost(guard.release().await, "the second release");
 }
 
 async fn second_release_changes_nothing(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
-    let guard = grant(&*client, t.brief(&key)).await;
+    let guard = must_acquire(&*client, t.request(&key)).await;
     release(&guard).await;
-    guard.release().await.expect("the second release of a guard");
-    guard.release().await.expect("the third release of a guard");
+    guard.release().await.expect("the second release failed");
+    guard.release().await.expect("the third release failed");
     drop(guard);
-    free_now(&*client, t.brief(&key), "released three times").await;
+    assert_free(&*client, t.request(&key), "released three times").await;
 }
 
 async fn concurrent_releases_agree(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
-    let guard = Arc::new(grant(&*client, t.brief(&key)).await);
+    let guard = Arc::new(must_acquire(&*client, t.request(&key)).await);
     let tasks: Vec<_> = (0..8)
         .map(|_| {
             let guard = Arc::clone(&guard);
@@ -85,77 +102,83 @@ async fn concurrent_releases_agree(t: Test) {
         })
         .collect();
     for task in tasks {
-        task.await.unwrap().expect("one of eight releases at the same time");
+        task.await.unwrap().expect("a concurrent release failed");
     }
-    free_now(&*client, t.brief(&key), "released").await;
+    assert_free(&*client, t.request(&key), "the key was released").await;
 }
 
 async fn old_guard_cannot_free_the_next_claim(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let old = grant(&*a, t.brief(&key)).await;
+    let old = must_acquire(&*a, t.request(&key)).await;
     release(&old).await;
-    let new = grant(&*a, t.brief(&key)).await;
-    // Whatever it answers: it must not touch the key.
+    let new = must_acquire(&*a, t.request(&key)).await;
+    // The result does not matter, but the release must not affect the new claim.
     let _ = old.release().await;
     drop(old);
     tokio::time::sleep(Duration::from_millis(100)).await;
-    refused(&*b, t.brief(&key), "only an old guard was released again").await;
+    assert_busy(&*b, t.request(&key), "only an old guard was released again").await;
     assert!(new.is_held());
     release(&new).await;
 }
 
 async fn each_acquire_is_its_own_claim(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
-    let first = grant(&*client, t.brief(&key).renew(false)).await;
-    until(first.deadline().expect("a live claim")).await;
-    let second = grant(&*client, t.brief(&key)).await;
-    assert_ne!(first.token(), second.token(), "two claims, one token");
-    is_lost(first.release().await, "the release of the first, expired claim");
-    refused(&*client, t.brief(&key), "the second claim of the same client stands").await;
+    let first = must_acquire(&*client, t.short_request(&key).renew(false)).await;
+    sleep_until(first.deadline().expect("the claim is not held")).await;
+    let second = must_acquire(&*client, t.short_request(&key)).await;
+    assert_ne!(first.token(), second.token(), "two claims have the same token");
+    expect_lost(first.release().await, "the release of the first, expired claim");
+    assert_excludes(
+        [&second],
+        &*client,
+        t.short_request(&key),
+        "the client's second claim is held",
+    )
+    .await;
     release(&second).await;
 }
 
 async fn drop_releases(t: Test, mode: Mode) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let guard = grant(&*a, t.brief_in(&key, mode).ttl(t.long_ttl())).await;
+    let guard = must_acquire(&*a, t.request_with_mode(&key, mode).ttl(t.long_ttl())).await;
     drop(guard);
-    let next = b.acquire(t.brief_in(&key, rival(mode)));
+    let next = b.acquire(t.request_with_mode(&key, conflicting_mode(mode)));
     let next = within(Duration::from_secs(2), "the drop frees the key", next).await;
-    release(&next.expect("a grant")).await;
+    release(&next.expect("acquire failed")).await;
 }
 
 async fn panic_and_abort_release(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let request = t.brief(&key).ttl(t.long_ttl());
-    let (client, ask) = (Arc::clone(&a), request.clone());
+    let request = t.short_request(&key).ttl(t.long_ttl());
+    let (client, task_request) = (Arc::clone(&a), request.clone());
     let panicked = tokio::spawn(async move {
-        let _guard = grant(&*client, ask).await;
-        std::panic::resume_unwind(Box::new("in the critical section"));
+        let _guard = must_acquire(&*client, task_request).await;
+        std::panic::resume_unwind(Box::new("deliberate panic"));
     });
     assert!(panicked.await.unwrap_err().is_panic());
     let limit = Duration::from_secs(2);
-    let next = within(limit, "a panic frees the key", grant(&*b, request.clone())).await;
+    let next = within(limit, "a panic frees the key", must_acquire(&*b, request.clone())).await;
     release(&next).await;
     let (ready, entered) = tokio::sync::oneshot::channel();
-    let (client, ask) = (Arc::clone(&a), request.clone());
+    let (client, task_request) = (Arc::clone(&a), request.clone());
     let aborted = tokio::spawn(async move {
-        let _guard = grant(&*client, ask).await;
+        let _guard = must_acquire(&*client, task_request).await;
         let _ = ready.send(());
         std::future::pending::<()>().await;
     });
-    entered.await.expect("the task holds the key");
+    entered.await.expect("the task did not acquire the key");
     aborted.abort();
-    let next = within(limit, "an abort frees the key", grant(&*b, request)).await;
+    let next = within(limit, "an abort frees the key", must_acquire(&*b, request)).await;
     release(&next).await;
 }
 
-async fn release_after_reconnect_by_another_client(t: Test) {
+async fn guard_outlives_its_client_handle(t: Test) {
     let (key, a) = (t.key("a"), t.client().await);
-    let guard = grant(&*a, t.brief(&key)).await;
+    let guard = must_acquire(&*a, t.short_request(&key)).await;
     drop(a);
-    tokio::time::sleep(t.ttl() * 2).await;
-    assert!(guard.is_held(), "the guard did not outlive the user's last handle of the client");
+    tokio::time::sleep(t.short_ttl() * 2).await;
+    assert!(guard.is_held(), "dropping the client handle ended the claim");
     release(&guard).await;
     let b = t.client().await;
-    free_now(&*b, t.brief(&key), "released").await;
+    assert_free(&*b, t.short_request(&key), "the key was released").await;
 }

@@ -1,192 +1,209 @@
-//! Several processes on one store; one of them stopped.
+//! Several processes on one store, including paused processes and skewed wall clocks.
 
 use std::time::Duration;
 
 use lockkit_core::{BootInstant, Capability, Guard, LockExt};
 
-use crate::bed::{PATIENCE, SLACK, Test};
-use crate::case::clause;
-use crate::check::{grant, grant_free, not_acquired, refused, release, safe, within};
-use crate::child::Order;
+use crate::cases::case::case_group;
+use crate::fixture::check::{
+    assert_excludes, expect_not_acquired, must_acquire, must_try_acquire, release, within,
+};
+use crate::fixture::child::{Child, ChildRequest, Instruction};
+use crate::fixture::context::{SLACK, Test, WAIT_LIMIT};
+use crate::fixture::timing::check_elapsed;
 
-clause! { "processes";
+// `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
+case_group! { "processes";
     exclude_each_other [Processes];
-    counter_stays_exact [Processes] heavy;
-    first_use_at_the_same_time [Processes] heavy;
-    clock_that_is_ahead_changes_nothing [Processes];
-    clock_is_stepped_while_it_holds [Processes];
-    stopped_holder_frees_the_key [Processes];
-    stopped_holder_is_told_and_touches_nothing [Processes Expires];
-    stopped_holder_is_fenced_off [Processes Expires Fenced];
-    stopped_waiter_does_not_stop_the_others [Processes];
-    shortly_stopped_holder_keeps_its_lock [Processes];
+    counter_stays_exact [Processes] heavy safety;
+    concurrent_first_use [Processes] heavy;
+    client_clock_skew_has_no_effect [Processes] safety faketime;
+    client_clock_steps_do_not_affect_a_holder [Processes] faketime;
+    paused_holder_loses_the_key [Processes] safety;
+    paused_holder_detects_loss_without_affecting_the_successor [Processes Expires];
+    paused_holder_is_fenced_off [Processes Expires Fenced] safety;
+    paused_waiter_does_not_block_others [Processes];
+    briefly_paused_holder_keeps_its_lock [Processes];
 }
 
-/// In seconds, as clocks are set.
+/// One hour in seconds, the unit of clock offsets.
 const HOUR: i64 = 3600;
 
 async fn exclude_each_other(t: Test) {
     let (key, client, mut child) = (t.key("a"), t.client().await, t.child().await);
-    child.acquire("a", t.ask(&key)).await;
-    refused(&*client, t.request(&key), "another process holds it").await;
-    assert_eq!(child.release("a").await.rest, "ok");
-    let guard = grant_free(&*client, t.request(&key), "the other process released").await;
-    let mut ask = t.ask(&key);
-    ask.timeout = Duration::from_millis(200);
-    child.tell(Order::Acquire { id: "b".into(), ask }).await;
-    child.hear("b", "failed", PATIENCE).await;
+    child.acquire("a", t.child_request(&key)).await;
+    child.assert_excludes(&*client, t.request(&key), "another process holds it").await;
+    assert_eq!(child.release("a").await.detail, "ok");
+    let guard = must_try_acquire(&*client, t.request(&key), "the other process released").await;
+    let mut request = t.child_request(&key);
+    request.timeout = Duration::from_millis(200);
+    child.send(Instruction::Acquire { id: "b".into(), request }).await;
+    child.wait_for("b", "failed", WAIT_LIMIT).await;
     release(&guard).await;
 }
 
 async fn counter_stays_exact(t: Test) {
     let (key, file) = (t.key("a"), t.file("counter"));
-    std::fs::write(&file, "0").expect("a file");
+    std::fs::write(&file, "0").expect("failed to create the counter");
     let mut children = Vec::new();
     for _ in 0..4 {
         children.push(t.child().await);
     }
     for child in &mut children {
         for id in ["x", "y"] {
-            let mut ask = t.ask(&key);
-            ask.timeout = Duration::from_secs(60);
+            let mut request = ChildRequest { ttl: t.normal_ttl(), ..t.child_request(&key) };
+            request.timeout = Duration::from_secs(60);
             let (id, file) = (id.to_owned(), file.clone());
-            child.tell(Order::Count { id, ask, file, times: 6 }).await;
+            child.send(Instruction::Count { id, request, file, times: 6 }).await;
         }
     }
     for child in &mut children {
         for id in ["x", "y"] {
-            child.hear(id, "counted", Duration::from_secs(60)).await;
+            child.wait_for(id, "counted", Duration::from_secs(60)).await;
         }
     }
-    let number = std::fs::read_to_string(&file).expect("the counter");
-    // Each of them was told that it had held the key until it let go.
-    let all = (4 * 2 * 6).to_string();
-    safe!(number == all, "updates were lost: {number} of {all}");
+    let number = std::fs::read_to_string(&file).expect("failed to read the counter");
+    // Every release succeeded, so each increment ran entirely under the lock.
+    let expected = (4 * 2 * 6).to_string();
+    assert!(number == expected, "updates were lost: {number} of {expected}");
 }
 
-/// Nobody has touched the store before they all do.
-async fn first_use_at_the_same_time(t: Test) {
+/// All processes race to initialize an unused store.
+async fn concurrent_first_use(t: Test) {
     for _ in 0..2 {
-        let t = t.in_fresh_space();
+        let t = t.in_fresh_namespace();
         let key = t.key("a");
         let mut children = Vec::new();
         for _ in 0..8 {
             children.push(t.child().await);
         }
         for child in &mut children {
-            let (id, ask) = ("a".to_owned(), t.ask(&key));
-            child.tell(Order::Count { id, ask, file: zero(&t), times: 1 }).await;
+            let (id, request) =
+                ("a".to_owned(), ChildRequest { ttl: t.normal_ttl(), ..t.child_request(&key) });
+            child
+                .send(Instruction::Count { id, request, file: ensure_counter_file(&t), times: 1 })
+                .await;
         }
         for child in &mut children {
-            child.hear("a", "counted", PATIENCE).await;
+            child.wait_for("a", "counted", WAIT_LIMIT).await;
         }
-        let number = std::fs::read_to_string(t.file("counter")).expect("the counter");
-        safe!(number == "8", "updates were lost: {number} of 8");
+        let number =
+            std::fs::read_to_string(t.file("counter")).expect("failed to read the counter");
+        assert!(number == "8", "updates were lost: {number} of 8");
     }
 }
 
-fn zero(t: &Test) -> std::path::PathBuf {
+fn ensure_counter_file(t: &Test) -> std::path::PathBuf {
     let file = t.file("counter");
     if !file.exists() {
-        std::fs::write(&file, "0").expect("a file");
+        std::fs::write(&file, "0").expect("failed to create the counter");
     }
     file
 }
 
-/// Expiries and fences are the store's business: by its own clock, this child outlives every TTL, and
-/// comes after everybody else.
-async fn clock_that_is_ahead_changes_nothing(t: Test) {
+/// Expiries and fencing tokens must come from the store's clock. The child's clock is an hour
+/// ahead. If a backend used that clock, the child's claim would outlive its TTL and its fencing
+/// token would exceed those of later holders.
+async fn client_clock_skew_has_no_effect(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
     let (mut child, _clock) = t.child_with_clock(HOUR).await;
-    let guard = grant(&*client, t.brief(&key)).await;
-    let mut ask = t.ask(&key);
-    ask.timeout = Duration::from_millis(200);
-    child.tell(Order::Acquire { id: "early".into(), ask }).await;
-    child.hear("early", "failed", PATIENCE).await;
+    let guard = must_acquire(&*client, t.short_request(&key)).await;
+    let mut request = t.child_request(&key);
+    request.timeout = Duration::from_millis(200);
+    child.send(Instruction::Acquire { id: "early".into(), request }).await;
+    if let Err(failure) = child.try_wait_for("early", "failed", WAIT_LIMIT).await {
+        panic!("{failure}; the holder's loss(): {:?}", guard.loss());
+    }
     assert!(guard.is_held(), "taken over by a process whose clock is ahead: {:?}", guard.loss());
     release(&guard).await;
-    let before = child.acquire("a", t.ask(&key)).await;
+    let before = child.acquire("a", t.child_request(&key)).await;
     child.kill().await;
-    let limit = t.ttl() + t.granularity() + SLACK;
-    let next = client.acquire(t.brief(&key));
-    let next = within(limit, "a dead claim ends by the store's clock, not by its own", next).await;
-    let next = next.expect("a grant");
+    let limit = t.short_ttl() + t.granularity() + SLACK;
+    let next = client.acquire(t.short_request(&key));
+    let next = within(limit, "a killed holder's claim expires by the store's clock", next).await;
+    let next = next.expect("acquire failed");
     if t.capabilities().has(Capability::Fenced) {
-        safe!(next.fence() > before.fence(), "a fence by the clock of whoever asked");
+        assert!(next.fence() > before.fence(), "the fencing token depends on the client's clock");
     }
     release(&next).await;
 }
 
-/// A clock that is set right, or wrong, by hours, and one that goes too fast: nobody's claim ends by it, and
-/// nobody's lasts.
-async fn clock_is_stepped_while_it_holds(t: Test) {
+/// Steps and drift of the holder's wall clock must not change how long its claim lasts.
+async fn client_clock_steps_do_not_affect_a_holder(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
     let (mut child, clock) = t.child_with_clock(0).await;
-    child.acquire("a", t.ask(&key)).await;
+    child.acquire("a", t.child_request(&key)).await;
     for ahead in [HOUR, -HOUR] {
-        clock.set(ahead).expect("room for the time");
-        // Long enough for the holder to renew, and to lose it if it did not.
-        let wait = t.ttl() + t.granularity() + t.prompt();
-        let rival = client.acquire(t.brief(&key).timeout(wait)).await;
-        not_acquired(rival, "held by a process whose clock was stepped");
+        clock.set(ahead).expect("failed to set the clock");
+        // Long enough for the claim to expire unless the holder renews it.
+        let wait = t.short_ttl() + t.granularity() + t.max_wake_latency();
+        let rival = client.acquire(t.short_request(&key).timeout(wait)).await;
+        if let Ok(rival) = &rival {
+            child.fail(&format!("a rival acquired after a clock step: {rival:?}")).await;
+        }
+        expect_not_acquired(rival, "an acquire after the holder's clock was stepped");
         assert!(child.is_held("a").await, "lost when its clock was stepped by {ahead} s");
     }
-    // Much faster than any clock that is only bad, for longer than the TTL.
-    let time = t.ttl() * 2;
-    tokio::task::block_in_place(|| clock.drift(0.3, time)).expect("room for the time");
+    // Drift much faster than a real clock does, for longer than the TTL.
+    let time = t.short_ttl() * 2;
+    tokio::task::block_in_place(|| clock.drift(0.3, time)).expect("failed to set the clock");
     assert!(child.is_held("a").await, "lost when its clock drifted");
-    refused(&*client, t.brief(&key), "held by a process whose clock drifted").await;
-    assert_eq!(child.release("a").await.rest, "ok");
+    child
+        .assert_excludes(&*client, t.short_request(&key), "held by a process whose clock drifted")
+        .await;
+    assert_eq!(child.release("a").await.detail, "ok");
     child.kill().await;
 }
 
-/// Whatever carries the claim: a holder that says nothing loses the key.
-async fn stopped_holder_frees_the_key(t: Test) {
-    let (mut child, _, guard) = overtake_stopped(&t, &t.key("a")).await;
-    child.go_on();
-    safe!(!child.is_held("a").await, "it believes to hold what another process holds");
+/// An unresponsive holder loses the key, whether its lease is a TTL, a session or a connection.
+async fn paused_holder_loses_the_key(t: Test) {
+    let (mut child, _, guard) = take_over_from_paused(&t, &t.key("a")).await;
+    child.resume();
+    assert!(!child.is_held("a").await, "two holders: the resumed child's guard is still held");
     release(&guard).await;
 }
 
-/// Stops a child that holds `key` until this process holds it.
-async fn overtake_stopped(t: &Test, key: &str) -> (crate::child::Child, u64, Guard) {
+/// Pauses a child that holds `key`, and acquires the key. Returns the paused child, its fencing
+/// token and the new guard.
+async fn take_over_from_paused(t: &Test, key: &str) -> (Child, u64, Guard) {
     let (client, mut child) = (t.client().await, t.child().await);
-    let granted = child.acquire("a", t.ask(key)).await;
-    child.stop().await;
-    let stopped = BootInstant::now();
-    let guard = grant(&*client, t.brief(key)).await;
-    let after = BootInstant::now().since(stopped);
-    let limit = t.ttl() + t.granularity() + SLACK;
-    assert!(after <= limit, "a stopped holder kept the key for {after:?}");
+    let granted = child.acquire("a", t.child_request(key)).await;
+    child.pause().await;
+    let paused = BootInstant::now();
+    let guard = must_acquire(&*client, t.short_request(key)).await;
+    let after = BootInstant::now().since(paused);
+    let limit = t.short_ttl() + t.granularity() + SLACK;
+    check_elapsed(after, limit, "the claim of a paused holder expires");
     (child, granted.fence().unwrap_or(0), guard)
 }
 
-async fn stopped_holder_is_told_and_touches_nothing(t: Test) {
+async fn paused_holder_detects_loss_without_affecting_the_successor(t: Test) {
     let (key, other) = (t.key("a"), t.client().await);
-    let (mut child, _, guard) = overtake_stopped(&t, &key).await;
-    tokio::time::sleep(t.ttl()).await;
-    child.go_on();
-    let woken = BootInstant::now();
-    safe!(!child.is_held("a").await, "it believes to hold what another process holds");
-    let lost = child.hear("a", "lost", SLACK * 2).await;
-    assert_eq!(lost.rest, "expired");
-    let late = lost.at.since(woken);
-    assert!(late <= SLACK, "told {late:?} after it went on");
-    assert_eq!(child.release("a").await.rest, "lost");
-    refused(&*other, t.brief(&key), "a stopped holder came back and released").await;
-    tokio::time::sleep(t.ttl()).await;
-    assert!(guard.is_held(), "a holder that came back ended its successor's claim");
-    refused(&*other, t.brief(&key), "the successor lives").await;
+    let (mut child, _, guard) = take_over_from_paused(&t, &key).await;
+    tokio::time::sleep(t.short_ttl()).await;
+    child.resume();
+    let resumed = BootInstant::now();
+    assert!(!child.is_held("a").await, "two holders: the resumed child's guard is still held");
+    let lost = child.wait_for("a", "lost", SLACK * 2).await;
+    assert_eq!(lost.detail, "expired");
+    let late = lost.at.since(resumed);
+    check_elapsed(late, SLACK, "a resumed holder detects its loss");
+    assert_eq!(child.release("a").await.detail, "lost");
+    assert_excludes([&guard], &*other, t.short_request(&key), "only a stale holder released").await;
+    tokio::time::sleep(t.short_ttl()).await;
+    assert!(guard.is_held(), "the resumed holder ended its successor's claim");
+    assert_excludes([&guard], &*other, t.short_request(&key), "the successor still holds the key")
+        .await;
     release(&guard).await;
 }
 
-/// A resource that refuses whoever comes with an older fence than it has seen.
+/// A resource that rejects writes with a lower fencing token than it has already seen.
 #[derive(Default)]
-struct Guarded {
+struct FencedResource {
     newest: u64,
 }
 
-impl Guarded {
+impl FencedResource {
     fn write(&mut self, fence: u64) -> bool {
         let accepted = fence >= self.newest;
         self.newest = self.newest.max(fence);
@@ -194,46 +211,49 @@ impl Guarded {
     }
 }
 
-async fn stopped_holder_is_fenced_off(t: Test) {
-    let (key, mut store) = (t.key("a"), Guarded::default());
-    let (child, stale, guard) = overtake_stopped(&t, &key).await;
-    assert!(store.write(guard.fence().expect("a fence")), "the holder's write was refused");
-    child.go_on();
-    safe!(!store.write(stale), "the write of a holder that came back too late was taken");
+async fn paused_holder_is_fenced_off(t: Test) {
+    let (key, mut resource) = (t.key("a"), FencedResource::default());
+    let (child, stale, guard) = take_over_from_paused(&t, &key).await;
+    assert!(
+        resource.write(guard.fence().expect("no fencing token")),
+        "the holder's write was refused"
+    );
+    child.resume();
+    assert!(!resource.write(stale), "the stale holder's write was accepted");
     release(&guard).await;
 }
 
-async fn stopped_waiter_does_not_stop_the_others(t: Test) {
+async fn paused_waiter_does_not_block_others(t: Test) {
     let (key, a, b, mut child) = (t.key("a"), t.client().await, t.client().await, t.child().await);
-    let guard = grant(&*a, t.brief(&key)).await;
-    child.tell(Order::Acquire { id: "w".into(), ask: t.ask(&key) }).await;
+    let guard = must_acquire(&*a, t.short_request(&key)).await;
+    child.send(Instruction::Acquire { id: "w".into(), request: t.child_request(&key) }).await;
     tokio::time::sleep(Duration::from_millis(200)).await;
-    child.stop().await;
+    child.pause().await;
     release(&guard).await;
     let start = BootInstant::now();
-    let next = grant(&*b, t.brief(&key)).await;
+    let next = must_acquire(&*b, t.short_request(&key)).await;
     let after = BootInstant::now().since(start);
-    let limit = t.ttl() + t.granularity() + t.prompt();
-    assert!(after <= limit, "a stopped waiter held the others up for {after:?}");
+    let limit = t.short_ttl() + t.granularity() + t.max_wake_latency();
+    check_elapsed(after, limit, "a paused waiter loses its queue position");
     release(&next).await;
-    child.go_on();
-    let late = child.hear("w", "acquired", PATIENCE).await;
-    assert!(late.at > start, "its place was taken, it got in after all");
-    assert_eq!(child.release("w").await.rest, "ok");
+    child.resume();
+    let late = child.wait_for("w", "acquired", WAIT_LIMIT).await;
+    assert!(late.at > start, "the paused waiter acquired before it was resumed");
+    assert_eq!(child.release("w").await.detail, "ok");
 }
 
-async fn shortly_stopped_holder_keeps_its_lock(t: Test) {
+async fn briefly_paused_holder_keeps_its_lock(t: Test) {
     let (key, client, mut child) = (t.key("a"), t.client().await, t.child().await);
-    let mut ask = t.ask(&key);
-    ask.ttl = t.ttl() * 3;
-    child.acquire("a", ask).await;
+    let mut request = t.child_request(&key);
+    request.ttl = t.short_ttl() * 3;
+    child.acquire("a", request).await;
     for _ in 0..2 {
-        child.stop().await;
-        tokio::time::sleep(t.ttl() / 2).await;
-        child.go_on();
-        tokio::time::sleep(t.ttl()).await;
-        assert!(child.is_held("a").await, "lost although it was stopped for a sixth of its TTL");
+        child.pause().await;
+        tokio::time::sleep(t.short_ttl() / 2).await;
+        child.resume();
+        tokio::time::sleep(t.short_ttl()).await;
+        assert!(child.is_held("a").await, "lost after a pause of a sixth of its TTL");
     }
-    refused(&*client, t.brief(&key), "its holder lives").await;
-    assert_eq!(child.release("a").await.rest, "ok");
+    child.assert_excludes(&*client, t.short_request(&key), "the holder renews its claim").await;
+    assert_eq!(child.release("a").await.detail, "ok");
 }

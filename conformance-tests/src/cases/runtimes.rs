@@ -1,4 +1,4 @@
-//! What the caller does to its runtime does not hurt a lock.
+//! Locks keep working when the caller's runtime is blocked, idle or shut down.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,146 +6,168 @@ use std::time::Duration;
 use lockkit_core::{Guard, LockExt, Request};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::bed::{Client, Test};
-use crate::case::clause;
-use crate::check::{grant, refused, release, within};
+use crate::cases::case::case_group;
+use crate::fixture::check::{
+    assert_busy, assert_excludes, must_acquire, release, strictly_within, within,
+};
+use crate::fixture::context::{Client, Test};
 
-clause! { "runtimes";
+case_group! { "runtimes";
     blocked_current_thread_runtime_keeps_its_lock;
     blocked_multi_thread_runtime_keeps_its_lock;
     guard_survives_the_runtime_that_acquired_it;
-    client_survives_the_runtime_that_made_it;
+    client_survives_the_runtime_that_created_it;
     guard_dropped_outside_a_runtime;
-    guard_dropped_in_a_runtime_that_ended;
-    guards_dropped_by_the_end_of_a_runtime;
-    guard_released_while_its_runtime_stands_still;
+    guard_dropped_after_runtime_shutdown;
+    guards_dropped_by_runtime_shutdown;
+    guard_released_while_its_runtime_is_not_driven;
     waits_on_both_kinds_of_runtime;
 }
 
 pub(super) fn current_thread() -> Runtime {
-    Builder::new_current_thread().enable_all().build().expect("a runtime")
+    Builder::new_current_thread().enable_all().build().expect("failed to build a runtime")
 }
 
 pub(super) fn multi_thread() -> Runtime {
-    Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
+    Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .expect("failed to build a runtime")
 }
 
-/// Runs `f` on a thread that is in no runtime, without blocking this one.
+/// Runs `f` on a new thread outside any runtime, and awaits its result.
 pub(super) async fn on_a_thread<T: Send + 'static>(f: impl FnOnce() -> T + Send + 'static) -> T {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || sender.send(f()));
-    within(Duration::from_secs(60), "the thread ends", receiver).await.expect("no panic there")
+    within(Duration::from_secs(60), "the thread ends", receiver).await.expect("the thread panicked")
 }
 
-async fn blocked(t: Test, make: fn() -> Runtime) {
+async fn hold_while_blocked(t: Test, new_runtime: fn() -> Runtime) {
     let (key, client, rival) = (t.key("a"), t.client().await, t.client().await);
-    let (request, ttl) = (t.brief(&key), t.ttl());
+    let (request, ttl) = (t.short_request(&key), t.short_ttl());
+    let (acquired, held_guard) = tokio::sync::oneshot::channel();
+    let (done, rival_is_done) = tokio::sync::oneshot::channel();
     let holder = on_a_thread(move || {
-        make().block_on(async {
-            let guard = grant(&*client, request).await;
+        new_runtime().block_on(async {
+            let guard = Arc::new(must_acquire(&*client, request).await);
+            acquired.send(Arc::clone(&guard)).expect("the rival task ended early");
             let blocked = tokio::spawn(async move { std::thread::sleep(ttl * 3) });
             std::thread::sleep(ttl * 3);
             let held = guard.is_held();
-            blocked.await.expect("it only sleeps");
+            blocked.await.expect("task panicked");
+            rival_is_done.await.expect("the rival task ended early");
             release(&guard).await;
             held
         })
     });
     let rival = async {
-        tokio::time::sleep(t.ttl() / 2).await;
+        let guard = held_guard.await.expect("the holder did not acquire");
+        tokio::time::sleep(t.short_ttl() / 2).await;
         for _ in 0..10 {
-            refused(&*rival, t.brief(&key), "its holder is busy, not gone").await;
-            tokio::time::sleep(t.ttl() / 5).await;
+            assert_excludes(
+                [&*guard],
+                &*rival,
+                t.short_request(&key),
+                "only the holder's runtime is blocked",
+            )
+            .await;
+            tokio::time::sleep(t.short_ttl() / 5).await;
         }
+        done.send(()).expect("the holder ended early");
     };
     let (held, ()) = tokio::join!(holder, rival);
-    assert!(held, "a holder that blocked its runtime for 3 TTL lost its lock");
+    assert!(held, "a holder that blocked its runtime for 3 TTLs lost its lock");
 }
 
 async fn blocked_current_thread_runtime_keeps_its_lock(t: Test) {
-    blocked(t, current_thread).await;
+    hold_while_blocked(t, current_thread).await;
 }
 
 async fn blocked_multi_thread_runtime_keeps_its_lock(t: Test) {
-    blocked(t, multi_thread).await;
+    hold_while_blocked(t, multi_thread).await;
 }
 
-async fn acquired_elsewhere(client: Client, request: Request, make: fn() -> Runtime) -> Guard {
-    on_a_thread(move || make().block_on(grant(&*client, request))).await
+async fn acquire_in_new_runtime(
+    client: Client,
+    request: Request,
+    new_runtime: fn() -> Runtime,
+) -> Guard {
+    on_a_thread(move || new_runtime().block_on(must_acquire(&*client, request))).await
 }
 
 async fn guard_survives_the_runtime_that_acquired_it(t: Test) {
-    for make in [current_thread, multi_thread] {
+    for new_runtime in [current_thread, multi_thread] {
         let (key, client, rival) = (t.key("a"), t.client().await, t.client().await);
-        let guard = acquired_elsewhere(client, t.brief(&key), make).await;
-        tokio::time::sleep(t.ttl() * 3).await;
-        assert!(guard.is_held(), "lost with the runtime: {:?}", guard.loss());
-        refused(&*rival, t.brief(&key), "the guard lives").await;
+        let guard = acquire_in_new_runtime(client, t.short_request(&key), new_runtime).await;
+        tokio::time::sleep(t.short_ttl() * 3).await;
+        assert!(guard.is_held(), "lost after the runtime shut down: {:?}", guard.loss());
+        assert_excludes([&guard], &*rival, t.short_request(&key), "the guard is still held").await;
         release(&guard).await;
-        release(&grant(&*rival, t.brief(&key)).await).await;
+        release(&must_acquire(&*rival, t.short_request(&key)).await).await;
     }
 }
 
-async fn client_survives_the_runtime_that_made_it(t: Test) {
-    let (key, maker) = (t.key("a"), t.clone());
-    let made = on_a_thread(move || {
+async fn client_survives_the_runtime_that_created_it(t: Test) {
+    let (key, test) = (t.key("a"), t.clone());
+    let created = on_a_thread(move || {
         current_thread().block_on(async {
-            let client = maker.client().await;
-            release(&grant(&*client, maker.brief(&maker.key("b"))).await).await;
+            let client = test.client().await;
+            release(&must_acquire(&*client, test.request(&test.key("b"))).await).await;
             client
         })
     });
-    let (client, other) = (made.await, t.client().await);
-    let guard = grant(&*client, t.brief(&key)).await;
+    let (client, other) = (created.await, t.client().await);
+    let guard = must_acquire(&*client, t.request(&key)).await;
     let waiter = {
-        let (client, request) = (Arc::clone(&client), t.brief(&key));
-        tokio::spawn(async move { grant(&*client, request).await })
+        let (client, request) = (Arc::clone(&client), t.request(&key));
+        tokio::spawn(async move { must_acquire(&*client, request).await })
     };
-    refused(&*other, t.brief(&key), "held").await;
+    assert_busy(&*other, t.request(&key), "the key is held").await;
     release(&guard).await;
-    let next = within(Duration::from_secs(5), "a wait in a new runtime", waiter).await;
+    let next = within(Duration::from_secs(5), "a waiter in another runtime acquires", waiter).await;
     release(&next.unwrap()).await;
 }
 
-async fn freed(t: &Test, key: &str, why: &str) {
+async fn assert_freed(t: &Test, key: &str, why: &str) {
     let client = t.client().await;
-    let next = client.acquire(t.brief(key));
-    let next = within(Duration::from_secs(2), why, next).await.expect("a grant");
+    let next = client.acquire(t.request(key));
+    let next = strictly_within(Duration::from_secs(2), why, next).await.expect("acquire failed");
     release(&next).await;
 }
 
 async fn guard_dropped_outside_a_runtime(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
-    let guard = grant(&*client, t.brief(&key).ttl(t.long_ttl())).await;
+    let guard = must_acquire(&*client, t.short_request(&key).ttl(t.long_ttl())).await;
     on_a_thread(move || drop(guard)).await;
-    freed(&t, &key, "a guard dropped outside a runtime releases").await;
+    assert_freed(&t, &key, "a guard dropped outside a runtime releases").await;
 }
 
-async fn guard_dropped_in_a_runtime_that_ended(t: Test) {
+async fn guard_dropped_after_runtime_shutdown(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
-    let request = t.brief(&key).ttl(t.long_ttl());
+    let request = t.short_request(&key).ttl(t.long_ttl());
     on_a_thread(move || {
         let runtime = current_thread();
-        let guard = runtime.block_on(grant(&*client, request));
+        let guard = runtime.block_on(must_acquire(&*client, request));
         let handle = runtime.handle().clone();
         drop(runtime);
         let _inside = handle.enter();
         drop(guard);
     })
     .await;
-    freed(&t, &key, "a guard dropped in an ended runtime releases").await;
+    assert_freed(&t, &key, "a guard dropped after runtime shutdown releases").await;
 }
 
-/// As many as that requests of one client may gather.
-async fn guards_dropped_by_the_end_of_a_runtime(t: Test) {
-    for end in [drop, Runtime::shutdown_background] {
-        guards_dropped_by(&t, end).await;
+/// Uses enough guards for a client to batch their requests.
+async fn guards_dropped_by_runtime_shutdown(t: Test) {
+    for shut_down in [drop, Runtime::shutdown_background] {
+        guards_dropped_by(&t, shut_down).await;
     }
 }
 
-async fn guards_dropped_by(t: &Test, end: fn(Runtime)) {
+async fn guards_dropped_by(t: &Test, shut_down: fn(Runtime)) {
     let keys: Vec<_> = ["a", "b", "c", "d", "e", "f"].map(|key| t.key(key)).into();
-    let (client, requests) = (t.client().await, keys.iter().map(|key| t.brief(key)));
+    let (client, requests) = (t.client().await, keys.iter().map(|key| t.short_request(key)));
     let requests: Vec<_> = requests.map(|request| request.ttl(t.long_ttl())).collect();
     on_a_thread(move || {
         let runtime = multi_thread();
@@ -154,48 +176,50 @@ async fn guards_dropped_by(t: &Test, end: fn(Runtime)) {
         for request in requests {
             let (client, sender) = (Arc::clone(&client), sender.clone());
             runtime.spawn(async move {
-                let _guard = grant(&*client, request).await;
+                let _guard = must_acquire(&*client, request).await;
                 let _ = sender.send(());
                 std::future::pending::<()>().await;
             });
         }
         for _ in 0..count {
-            entered.recv().expect("the tasks hold the keys");
+            entered.recv().expect("a task did not acquire its key");
         }
-        end(runtime);
+        shut_down(runtime);
     })
     .await;
     for key in &keys {
-        freed(t, key, "a guard dropped by the end of its runtime releases").await;
+        assert_freed(t, key, "a guard dropped by runtime shutdown releases").await;
     }
 }
 
-/// A runtime that is kept, and that nobody drives: it hears no answers.
-async fn guard_released_while_its_runtime_stands_still(t: Test) {
+/// The acquiring runtime still exists but is not driven, so its connections read no responses.
+async fn guard_released_while_its_runtime_is_not_driven(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
-    let request = t.brief(&key).ttl(t.long_ttl());
+    let request = t.short_request(&key).ttl(t.long_ttl());
     let (runtime, guard) = on_a_thread(move || {
         let runtime = current_thread();
-        let guard = runtime.block_on(grant(&*client, request));
+        let guard = runtime.block_on(must_acquire(&*client, request));
         (runtime, guard)
     })
     .await;
-    let released = within(Duration::from_secs(4), "a release elsewhere", guard.release()).await;
-    released.expect("the store has answered");
-    freed(&t, &key, "a guard released in another runtime").await;
+    let released =
+        within(Duration::from_secs(4), "a release in another runtime returns", guard.release())
+            .await;
+    released.expect("release failed");
+    assert_freed(&t, &key, "a release in another runtime frees the key").await;
     on_a_thread(move || drop(runtime)).await;
 }
 
 async fn waits_on_both_kinds_of_runtime(t: Test) {
-    for make in [current_thread, multi_thread] {
+    for new_runtime in [current_thread, multi_thread] {
         let (key, client, holder) = (t.key("a"), t.client().await, t.client().await);
-        let guard = grant(&*holder, t.brief(&key)).await;
-        let waiting = acquired_elsewhere(client, t.brief(&key), make);
-        let let_go = async {
+        let guard = must_acquire(&*holder, t.request(&key)).await;
+        let waiting = acquire_in_new_runtime(client, t.request(&key), new_runtime);
+        let release_later = async {
             tokio::time::sleep(Duration::from_millis(300)).await;
             release(&guard).await;
         };
-        let (next, ()) = tokio::join!(waiting, let_go);
+        let (next, ()) = tokio::join!(waiting, release_later);
         assert!(next.is_held());
         release(&next).await;
     }

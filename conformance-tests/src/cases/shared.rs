@@ -1,4 +1,4 @@
-//! Readers together, a writer alone, and no writer starves.
+//! Shared mode: readers hold a key together, a writer holds it alone, and writers do not starve.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -6,37 +6,44 @@ use std::time::Duration;
 
 use lockkit_core::{BootInstant, Guard, LockExt};
 
-use crate::bed::{Client, SLACK, Test};
-use crate::case::clause;
-use crate::check::{eventually, free_within, grant, grant_free, refused, release, safe, within};
-use crate::child::Order;
+use crate::cases::case::case_group;
+use crate::fixture::check::{
+    acquire_within, assert_busy, assert_excludes, eventually, must_acquire, must_try_acquire,
+    poll_until_free, release, within,
+};
+use crate::fixture::child::Instruction;
+use crate::fixture::context::{Client, SLACK, Test};
+use crate::fixture::timing::check_elapsed;
 
-clause! { "shared";
-    readers_read_together [Shared];
+// `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
+case_group! { "shared";
+    readers_hold_the_key_together [Shared];
     writer_waits_for_the_last_reader [Shared];
     readers_wait_for_the_writer [Shared];
     stream_of_readers_does_not_starve_a_writer [Shared];
-    cancelled_writer_lets_readers_in [Shared];
-    killed_writer_lets_readers_in [Shared Processes];
-    writers_and_readers_never_meet [Shared] heavy;
-    dead_reader_lets_the_writer_in [Shared Expires];
-    one_dead_reader_of_two [Shared Expires];
+    cancelled_writer_unblocks_readers [Shared];
+    killed_writer_unblocks_readers [Shared Processes];
+    writers_and_readers_never_overlap [Shared] heavy safety;
+    expired_reader_unblocks_the_writer [Shared Expires];
+    one_of_two_readers_expires [Shared Expires];
     many_readers_in_one_client [Shared];
 }
 
-async fn readers(clients: &[Client], t: &Test, key: &str) -> Vec<Guard> {
+async fn acquire_readers(clients: &[Client], t: &Test, key: &str) -> Vec<Guard> {
     let mut readers = Vec::new();
     for client in clients {
-        readers.push(grant_free(&**client, t.request(key).shared(), "only readers hold it").await);
+        readers.push(
+            must_try_acquire(&**client, t.request(key).shared(), "only readers hold it").await,
+        );
     }
     readers
 }
 
-async fn readers_read_together(t: Test) {
+async fn readers_hold_the_key_together(t: Test) {
     let (key, clients) = (t.key("a"), t.clients(4).await);
-    let mut guards = readers(&clients, &t, &key).await;
-    guards.extend(readers(&clients, &t, &key).await);
-    tokio::time::sleep(t.ttl() * 2).await;
+    let mut guards = acquire_readers(&clients, &t, &key).await;
+    guards.extend(acquire_readers(&clients, &t, &key).await);
+    tokio::time::sleep(t.short_ttl() * 2).await;
     for guard in &guards {
         assert!(guard.is_held(), "one of eight readers was lost: {:?}", guard.loss());
         release(guard).await;
@@ -45,46 +52,51 @@ async fn readers_read_together(t: Test) {
 
 async fn writer_waits_for_the_last_reader(t: Test) {
     let (key, clients) = (t.key("a"), t.clients(3).await);
-    let guards = readers(&clients, &t, &key).await;
+    let guards = acquire_readers(&clients, &t, &key).await;
     let writer = t.client().await;
     let mut waiting = tokio::spawn(writer.acquire(t.request(&key)));
     for guard in &guards {
         let early = tokio::time::timeout(Duration::from_millis(150), &mut waiting).await;
-        assert!(early.is_err(), "the writer got in beside a reader");
+        assert!(early.is_err(), "the writer's acquire ended while a reader held the key");
         release(guard).await;
     }
-    let guard = within(t.prompt(), "the last reader lets the writer in", waiting).await;
-    let guard = guard.unwrap().expect("a grant");
-    refused(&*clients[0], t.request(&key).shared(), "a writer writes").await;
+    let guard =
+        within(t.max_wake_latency(), "the writer acquires after the last reader", waiting).await;
+    let guard = guard.unwrap().expect("acquire failed");
+    assert_busy(&*clients[0], t.request(&key).shared(), "a writer holds the key").await;
     release(&guard).await;
 }
 
 async fn readers_wait_for_the_writer(t: Test) {
     let (key, clients) = (t.key("a"), t.clients(3).await);
-    let guard = grant(&*clients[0], t.request(&key)).await;
+    let guard = must_acquire(&*clients[0], t.request(&key)).await;
     let waiting: Vec<_> = clients
         .iter()
         .map(|client| tokio::spawn(client.acquire(t.request(&key).shared())))
         .collect();
     tokio::time::sleep(Duration::from_millis(200)).await;
-    assert!(waiting.iter().all(|reader| !reader.is_finished()), "a reader beside a writer");
+    assert!(
+        waiting.iter().all(|reader| !reader.is_finished()),
+        "a reader's acquire ended while a writer held the key"
+    );
     release(&guard).await;
     let mut guards = Vec::new();
     for reader in waiting {
-        // Each keeps the key until all are in.
-        let reader = within(t.prompt() * 2, "all readers get in together", reader).await;
-        guards.push(reader.unwrap().expect("a grant"));
+        // No reader releases until all have acquired.
+        let reader = within(t.max_wake_latency() * 2, "all readers acquire together", reader).await;
+        guards.push(reader.unwrap().expect("acquire failed"));
     }
     for guard in guards {
         release(&guard).await;
     }
 }
 
-/// Each reader of a relay gives up only when the next one is in, or has waited in vain.
+/// Keeps the key read-locked: each reader releases only after the next has acquired or timed out.
+/// Returns the number of rounds.
 async fn relay(client: Client, t: Test, key: String, stop: Arc<AtomicBool>) -> u32 {
     let mut rounds = 0;
     let request = || t.request(&key).shared();
-    let mut reader = grant(&*client, request()).await;
+    let mut reader = must_acquire(&*client, request()).await;
     while !stop.load(Ordering::SeqCst) {
         rounds += 1;
         tokio::time::sleep(Duration::from_millis(15)).await;
@@ -92,7 +104,7 @@ async fn relay(client: Client, t: Test, key: String, stop: Arc<AtomicBool>) -> u
             Ok(next) => release(&std::mem::replace(&mut reader, next)).await,
             Err(_) => {
                 release(&reader).await;
-                reader = grant(&*client, request()).await;
+                reader = must_acquire(&*client, request()).await;
             }
         }
     }
@@ -102,7 +114,7 @@ async fn relay(client: Client, t: Test, key: String, stop: Arc<AtomicBool>) -> u
 
 async fn stream_of_readers_does_not_starve_a_writer(t: Test) {
     let (key, stop) = (t.key("a"), Arc::new(AtomicBool::new(false)));
-    let first = grant(&*t.client().await, t.request(&key).shared()).await;
+    let first = must_acquire(&*t.client().await, t.request(&key).shared()).await;
     let mut relays = Vec::new();
     for client in t.clients(2).await {
         relays.push(tokio::spawn(relay(client, t.clone(), key.clone(), Arc::clone(&stop))));
@@ -113,116 +125,125 @@ async fn stream_of_readers_does_not_starve_a_writer(t: Test) {
     tokio::time::sleep(Duration::from_millis(100)).await;
     release(&first).await;
     let limit = Duration::from_secs(8);
-    let guard = within(limit, "a writer gets in against a stream of readers", waiting).await;
-    release(&guard.unwrap().expect("a grant")).await;
+    let guard = within(limit, "a writer acquires despite a stream of readers", waiting).await;
+    release(&guard.unwrap().expect("acquire failed")).await;
     stop.store(true, Ordering::SeqCst);
     for relay in relays {
         assert!(relay.await.unwrap() > 0);
     }
 }
 
-async fn cancelled_writer_lets_readers_in(t: Test) {
+async fn cancelled_writer_unblocks_readers(t: Test) {
     let (key, a, b, c) = (t.key("a"), t.client().await, t.client().await, t.client().await);
-    let reader = grant(&*a, t.request(&key).shared()).await;
+    let reader = must_acquire(&*a, t.request(&key).shared()).await;
     let waiting = tokio::spawn(b.acquire(t.request(&key)));
     tokio::time::sleep(Duration::from_millis(100)).await;
     waiting.abort();
     let limit = Duration::from_secs(2) + SLACK;
-    let why = "the writer that waited is gone";
-    let next = free_within(&*c, t.request(&key).shared(), limit, why).await;
+    let why = "a reader acquires after the waiting writer is cancelled";
+    let next = acquire_within(&*c, t.request(&key).shared(), limit, why).await;
     release(&reader).await;
     release(&next).await;
 }
 
-async fn killed_writer_lets_readers_in(t: Test) {
+async fn killed_writer_unblocks_readers(t: Test) {
     let (key, a, b, mut child) = (t.key("a"), t.client().await, t.client().await, t.child().await);
-    let reader = grant(&*a, t.brief(&key).shared()).await;
-    child.tell(Order::Acquire { id: "w".into(), ask: t.ask(&key) }).await;
-    // No one tells when it waits; what it does is one exchange.
+    let reader = must_acquire(&*a, t.short_request(&key).shared()).await;
+    child.send(Instruction::Acquire { id: "w".into(), request: t.child_request(&key) }).await;
+    // The child does not report that it is waiting. Allow time for its first request.
     tokio::time::sleep(Duration::from_millis(200)).await;
     child.kill().await;
-    let limit = t.ttl().max(Duration::from_secs(2)) + t.granularity() + SLACK;
-    let why = "the writer that waited was killed";
-    let next = free_within(&*b, t.brief(&key).shared(), limit, why).await;
+    let limit = t.short_ttl().max(Duration::from_secs(2)) + t.granularity() + SLACK;
+    let why = "a reader acquires after the waiting writer is killed";
+    let next = acquire_within(&*b, t.short_request(&key).shared(), limit, why).await;
     release(&reader).await;
     release(&next).await;
 }
 
-async fn writers_and_readers_never_meet(t: Test) {
+async fn writers_and_readers_never_overlap(t: Test) {
     let (key, clients) = (t.key("a"), t.clients(4).await);
     let (reading, writing) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
-    let together = Arc::new(AtomicU32::new(0));
+    let peak_readers = Arc::new(AtomicU32::new(0));
     let tasks: Vec<_> = (0..24)
         .map(|n| {
             let request = t.request(&key).timeout(Duration::from_secs(60));
             let client = Arc::clone(&clients[n % 4]);
             let (reading, writing) = (Arc::clone(&reading), Arc::clone(&writing));
-            let together = Arc::clone(&together);
+            let peak_readers = Arc::clone(&peak_readers);
             tokio::spawn(async move {
                 for _ in 0..3 {
                     let reads = n % 3 != 0;
                     let request = if reads { request.clone().shared() } else { request.clone() };
-                    let guard = grant(&*client, request).await;
-                    let inside = if reads { &reading } else { &writing };
-                    let now = inside.fetch_add(1, Ordering::SeqCst) + 1;
+                    let guard = must_acquire(&*client, request).await;
+                    let holders = if reads { &reading } else { &writing };
+                    let holder_count = holders.fetch_add(1, Ordering::SeqCst) + 1;
                     let readers = reading.load(Ordering::SeqCst);
                     let writers = writing.load(Ordering::SeqCst);
-                    safe!(writers == 0 || (writers == 1 && readers == 0), "{readers}+{writers}");
-                    if reads {
-                        together.fetch_max(now, Ordering::SeqCst);
-                    }
-                    tokio::time::sleep(Duration::from_millis(2)).await;
-                    inside.fetch_sub(1, Ordering::SeqCst);
+                    assert!(
+                        writers == 0 || (writers == 1 && readers == 0),
+                        "{readers} readers overlap with {writers} writers"
+                    );
+                    // Readers hold the lock for longer until two concurrent readers have been
+                    // observed. Otherwise they might never overlap on a slow store.
+                    let alone = reads
+                        && peak_readers.fetch_max(holder_count, Ordering::SeqCst).max(holder_count)
+                            == 1;
+                    tokio::time::sleep(Duration::from_millis(if alone { 50 } else { 2 })).await;
+                    holders.fetch_sub(1, Ordering::SeqCst);
                     release(&guard).await;
                 }
             })
         })
         .collect();
     for task in tasks {
-        task.await.expect("writers and readers met");
+        task.await.expect("a reader or writer panicked");
     }
-    assert!(together.load(Ordering::SeqCst) > 1, "readers never read together");
+    assert!(peak_readers.load(Ordering::SeqCst) > 1, "readers never overlapped");
 }
 
-async fn dead_reader_lets_the_writer_in(t: Test) {
+async fn expired_reader_unblocks_the_writer(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let reader = grant(&*a, t.brief(&key).shared().renew(false)).await;
+    let reader = must_acquire(&*a, t.short_request(&key).shared().renew(false)).await;
     let start = BootInstant::now();
-    let writer = grant(&*b, t.brief(&key)).await;
+    let writer = must_acquire(&*b, t.short_request(&key)).await;
     let after = BootInstant::now().since(start);
-    assert!(after <= t.ttl() + t.granularity() + SLACK, "a dead reader held on for {after:?}");
+    check_elapsed(after, t.short_ttl() + t.granularity() + SLACK, "an unrenewed reader expires");
     assert!(!reader.is_held());
     release(&writer).await;
 }
 
-async fn one_dead_reader_of_two(t: Test) {
+async fn one_of_two_readers_expires(t: Test) {
     let (key, a, b, c) = (t.key("a"), t.client().await, t.client().await, t.client().await);
-    let dead = grant(&*a, t.brief(&key).shared().renew(false)).await;
-    let alive = grant(&*b, t.brief(&key).shared()).await;
-    tokio::time::sleep(t.ttl() * 2).await;
-    assert!(!dead.is_held() && alive.is_held());
-    refused(&*c, t.brief(&key), "the other reader lives").await;
-    release(&alive).await;
-    release(&free_within(&*c, t.brief(&key), t.prompt(), "no reader is left").await).await;
+    let unrenewed = must_acquire(&*a, t.short_request(&key).shared().renew(false)).await;
+    let renewed = must_acquire(&*b, t.short_request(&key).shared()).await;
+    tokio::time::sleep(t.short_ttl() * 2).await;
+    assert!(!unrenewed.is_held() && renewed.is_held());
+    assert_excludes([&renewed], &*c, t.short_request(&key), "the other reader still holds the key")
+        .await;
+    release(&renewed).await;
+    let (_, next) =
+        poll_until_free(&*c, t.short_request(&key), t.max_wake_latency(), "no reader is left")
+            .await;
+    release(&next).await;
 }
 
 async fn many_readers_in_one_client(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
-    let inside = Arc::new(AtomicU32::new(0));
+    let holders = Arc::new(AtomicU32::new(0));
     let tasks: Vec<_> = (0..30)
         .map(|_| {
             let (client, request) = (Arc::clone(&client), t.request(&key).shared());
-            let inside = Arc::clone(&inside);
+            let holders = Arc::clone(&holders);
             tokio::spawn(async move {
-                let guard = grant(&*client, request).await;
-                inside.fetch_add(1, Ordering::SeqCst);
-                let all = || inside.load(Ordering::SeqCst) == 30;
-                eventually(Duration::from_secs(10), "30 readers read at the same time", all).await;
+                let guard = must_acquire(&*client, request).await;
+                holders.fetch_add(1, Ordering::SeqCst);
+                let all = || holders.load(Ordering::SeqCst) == 30;
+                eventually(Duration::from_secs(10), "30 readers hold the key together", all).await;
                 release(&guard).await;
             })
         })
         .collect();
     for task in tasks {
-        task.await.expect("30 readers");
+        task.await.expect("a reader panicked");
     }
 }

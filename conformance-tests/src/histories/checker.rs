@@ -1,4 +1,4 @@
-//! Puts together what all processes told, and finds what must not be.
+//! Checks the merged history of all worker processes for violations of the lock guarantees.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
@@ -8,312 +8,341 @@ use lockkit_core::{BootInstant, Mode};
 
 use super::record::{Hold, Outcome, Pass, Stall};
 
-/// What was done to the processes and their leases, as far as it excuses something.
+/// The configuration of a run and the faults injected into it. The checker uses them to distinguish
+/// violations from expected effects. Each pair of instants is a start and an end.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Known {
-    /// When processes stood still, also because they were stopped.
+pub(super) struct RunContext {
+    /// Intervals in which a process did not run, including injected pauses.
     pub(super) stalls: Vec<Stall>,
-    /// When claims were taken away from outside: between these two.
-    pub(super) taken: Vec<(BootInstant, BootInstant)>,
-    /// When volatile claims were ended: between these two.
-    pub(super) ended: Vec<(BootInstant, BootInstant)>,
-    /// When the store may have been two, each of which gave keys away: between these two.
-    pub(super) divided: Vec<(BootInstant, BootInstant)>,
-    /// The keys whose claims are volatile.
+    /// Intervals in which a fault revoked claims.
+    pub(super) revocations: Vec<(BootInstant, BootInstant)>,
+    /// Intervals in which a fault may have dropped volatile claims.
+    pub(super) volatile_losses: Vec<(BootInstant, BootInstant)>,
+    /// Intervals in which two servers may have granted locks independently.
+    pub(super) split_brains: Vec<(BootInstant, BootInstant)>,
+    /// Selects the keys whose claims are [volatile](super::Storm::volatile).
     pub(super) volatile: Option<fn(&str) -> bool>,
-    /// No two keys ever have the same fence: it is a number of the store's.
-    pub(super) one_order: bool,
+    /// Whether fencing tokens are unique across all keys, not only per key.
+    pub(super) global_fences: bool,
     /// The TTL of all claims.
     pub(super) ttl: Duration,
-    /// When anything at all was done to anybody: between these two. `None` if nobody has written that
-    /// down.
+    /// The intervals of all injected faults, or `None` if they were not recorded.
     pub(super) faults: Option<Vec<(BootInstant, BootInstant)>>,
 }
 
-/// What must not be.
+/// A violation of a lock guarantee.
+#[doc(alias = "Violation")]
 #[derive(Debug, Clone)]
 pub enum Broken {
-    /// Two believed at the same time, or more than there are permits.
+    /// Two incompatible claims were held at the same time, or the permit limit was exceeded.
     Overlap(Pass, Pass),
-    /// A later grant has a fence that is not higher.
+    /// A later grant did not get a higher fencing token.
     Fence(Pass, Pass),
-    /// A claim was gone from the store before its deadline, and nobody had taken it away.
+    /// A claim disappeared from the store before its deadline, although no fault revoked it.
     Vanished(Pass),
-    /// A claim that was taken away was believed for longer than a TTL after that.
+    /// A holder still considered its claim held more than one TTL after it was revoked.
     Untold(Pass),
-    /// An acquire took longer than it was allowed to.
+    /// An acquire overran its timeout, plus a tolerance, by the given duration.
     Late(Pass, Duration),
-    /// The store did not answer, or a claim ran out of time, while nothing was wrong.
+    /// The store was unavailable or a claim expired, although no fault was active or recent.
     Unexplained(Pass),
-    /// Nobody had the key for so long, and this one did not get it.
+    /// An acquire timed out, although the key had had no holder for the given duration.
     Stuck(Pass, Duration),
 }
 
 impl fmt::Display for Broken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Overlap(one, other) => write!(f, "both believed:\n  {one:?}\n  {other:?}"),
+            Self::Overlap(one, other) => write!(f, "overlapping holders:\n  {one:?}\n  {other:?}"),
             Self::Fence(one, other) => {
-                write!(f, "the fence of the second does not grow:\n  {one:?}\n  {other:?}")
+                write!(f, "the fencing token did not increase:\n  {one:?}\n  {other:?}")
             }
-            Self::Vanished(pass) => write!(f, "vanished before its deadline: {pass:?}"),
-            Self::Untold(pass) => write!(f, "taken away, and not told of it: {pass:?}"),
-            Self::Late(pass, by) => write!(f, "late by {by:?}: {pass:?}"),
-            Self::Unexplained(pass) => write!(f, "failed although nothing was wrong: {pass:?}"),
+            Self::Vanished(pass) => write!(f, "a claim disappeared before its deadline: {pass:?}"),
+            Self::Untold(pass) => {
+                write!(f, "a revoked claim was not reported lost within its TTL: {pass:?}")
+            }
+            Self::Late(pass, overrun) => {
+                write!(f, "an acquire overran its timeout by {overrun:?}: {pass:?}")
+            }
+            Self::Unexplained(pass) => {
+                write!(f, "an acquire or renewal failed without an injected fault: {pass:?}")
+            }
             Self::Stuck(pass, free) => {
-                write!(f, "waited in vain, though nobody had the key for {free:?}: {pass:?}")
+                write!(f, "an acquire timed out on a key that was free for {free:?}: {pass:?}")
             }
         }
     }
 }
 
-/// How much later than its timeout an acquire may return where processes, servers and
-/// the network between them share one machine. The suite measures it more closely; here it is
-/// about those who wait for ever.
+/// How far an acquire may overrun its timeout. This is generous because workers, servers and
+/// proxies share one machine. It only has to catch hangs; the conformance cases check tighter
+/// bounds.
 pub(super) const SLACK: Duration = Duration::from_secs(3);
 
-/// How long a key may be nobody's while one fault comes after the other, and somebody waits for it.
-pub(super) const STORM: Duration = Duration::from_secs(40);
+/// How long a key with waiters may have no holder while faults are being injected.
+pub(super) const MAX_IDLE_UNDER_FAULTS: Duration = Duration::from_secs(40);
 
-/// Kinds of losses that the store tells, before the deadline.
-const TOLD_BY_STORE: [&str; 2] = ["gone", "session_ended"];
+/// Loss reasons that come from the store, and so can occur before the local deadline.
+const SERVER_LOSS_REASONS: [&str; 2] = ["gone", "session_ended"];
 
-/// What comes only of faults, whoever is hit by them: a loss, and a refusal.
-const BY_FAULTS: [&str; 2] = ["expired", "unavailable"];
+/// The loss reason and the acquire error that only occur under faults.
+const FAULT_ONLY_REASONS: [&str; 2] = ["expired", "unavailable"];
 
-/// A grant, and for which time nobody else may have believed.
-struct Believed<'a> {
+/// A grant, with the interval in which no incompatible claim may be held.
+struct HeldInterval<'a> {
     pass: &'a Pass,
     fence: Option<u64>,
     from: BootInstant,
     until: BootInstant,
 }
 
-impl Believed<'_> {
-    fn reads(&self) -> bool {
+impl HeldInterval<'_> {
+    fn is_shared(&self) -> bool {
         self.pass.mode == Mode::Shared
     }
 }
 
-/// Finds everything that must not be.
-pub(super) fn check(passes: &[Pass], known: &Known) -> Vec<Broken> {
-    let mut broken = Vec::new();
-    let mut keys: BTreeMap<&str, Vec<Believed<'_>>> = BTreeMap::new();
+/// Returns all violations in `passes`.
+pub(super) fn check(passes: &[Pass], context: &RunContext) -> Vec<Broken> {
+    let mut violations = Vec::new();
+    let mut keys: BTreeMap<&str, Vec<HeldInterval<'_>>> = BTreeMap::new();
     let mut fences = HashSet::new();
     for pass in passes {
-        broken.extend(known.late(pass).map(|by| Broken::Late(pass.clone(), by)));
-        if known.is_unexplained(pass) {
-            broken.push(Broken::Unexplained(pass.clone()));
+        violations.extend(
+            context.timeout_overrun(pass).map(|overrun| Broken::Late(pass.clone(), overrun)),
+        );
+        if context.is_unexplained(pass) {
+            violations.push(Broken::Unexplained(pass.clone()));
         }
         let grants = keys.entry(&pass.key).or_default();
         let Some(hold) = pass.hold() else { continue };
-        let among = |pass: &Pass| (!known.one_order).then(|| pass.key.clone());
-        if hold.fence.is_some() && !fences.insert((among(pass), hold.fence)) {
+        let fence_scope = |pass: &Pass| (!context.global_fences).then(|| pass.key.clone());
+        if hold.fence.is_some() && !fences.insert((fence_scope(pass), hold.fence)) {
             let same = |other: &&Pass| {
-                among(other) == among(pass) && other.hold().is_some_and(|h| h.fence == hold.fence)
+                fence_scope(other) == fence_scope(pass)
+                    && other.hold().is_some_and(|h| h.fence == hold.fence)
             };
             let first = passes.iter().find(same).unwrap_or(pass);
-            broken.push(Broken::Fence(first.clone(), pass.clone()));
+            violations.push(Broken::Fence(first.clone(), pass.clone()));
         }
         let Some((from, mut until)) = hold.believed else { continue };
-        if let Some((told, by_store)) = Known::may_be_lost(hold) {
-            match known.taken_away(pass, until, told) {
-                Taken::At(since) => until = until.min(since),
-                // It may have lost nothing.
+        if let Some((reported_at, by_store)) = RunContext::possible_loss(hold) {
+            match context.find_revocation(pass, until, reported_at) {
+                Revocation::At(since) => until = until.min(since),
+                // The store did not report a loss, so the claim may have been intact.
                 _ if !by_store => {}
-                Taken::Untold => broken.push(Broken::Untold(pass.clone())),
-                Taken::Never => broken.push(Broken::Vanished(pass.clone())),
+                Revocation::ReportedLate => violations.push(Broken::Untold(pass.clone())),
+                Revocation::Never => violations.push(Broken::Vanished(pass.clone())),
             }
         }
-        if until < from || known.taken_on_the_way(pass, hold) {
-            // Taken away between the store's answer and the caller.
+        if until < from || context.revoked_in_flight(pass, hold) {
+            // The claim may have been revoked before the acquire returned.
             continue;
         }
-        let believed = Believed { pass, fence: hold.fence, from, until };
-        grants.push(believed);
+        grants.push(HeldInterval { pass, fence: hold.fence, from, until });
     }
     for (key, grants) in &keys {
-        broken.extend(known.stuck(passes.iter().filter(|pass| pass.key == *key), grants));
+        violations.extend(
+            context.find_stuck_waiter(passes.iter().filter(|pass| pass.key == *key), grants),
+        );
     }
     for mut grants in keys.into_values() {
         grants.sort_by_key(|grant| (grant.from, grant.until));
         if let Some(Mode::Permit { limit }) = grants.first().map(|grant| grant.pass.mode) {
-            too_many(&grants, limit.get() as usize, &mut broken);
-            growing_with_time(&grants, &mut broken);
+            check_permit_limit(&grants, limit.get() as usize, &mut violations);
+            check_permit_fence_order(&grants, &mut violations);
         } else {
-            overlaps(&grants, &mut broken);
-            growing(&grants, &mut broken);
+            check_exclusion(&grants, &mut violations);
+            check_fence_order(&grants, &mut violations);
         }
     }
-    broken.retain(|broken| !known.was_divided(broken));
-    broken
+    violations.retain(|violation| !context.is_during_split_brain(violation));
+    violations
 }
 
-/// How often two believed at the same time where that was declared: while a fault lasted of which
-/// the backend says that it may come to this.
-pub(super) fn declared(passes: &[Pass], known: &Known) -> usize {
-    let (taken, ended, divided) = Default::default();
-    let unexcused = Known { taken, ended, divided, volatile: None, ..known.clone() };
-    let overlaps = |known| {
-        let broken = check(passes, known);
-        broken.iter().filter(|broken| matches!(broken, Broken::Overlap(..))).count()
+/// Counts the overlaps that are allowed only because they happened during a fault that the backend
+/// declares as an exception to mutual exclusion.
+pub(super) fn count_declared_overlaps(passes: &[Pass], context: &RunContext) -> usize {
+    let (revocations, volatile_losses, split_brains) = Default::default();
+    let strict = RunContext {
+        revocations,
+        volatile_losses,
+        split_brains,
+        volatile: None,
+        ..context.clone()
     };
-    overlaps(&unexcused).saturating_sub(overlaps(known))
+    let overlaps = |context| {
+        let violations = check(passes, context);
+        violations.iter().filter(|violation| matches!(violation, Broken::Overlap(..))).count()
+    };
+    overlaps(&strict).saturating_sub(overlaps(context))
 }
 
-/// Looks at each grant beside those of before that lasted longest.
-fn overlaps(grants: &[Believed<'_>], broken: &mut Vec<Broken>) {
-    let (mut reader, mut writer): (Option<&Believed<'_>>, Option<&Believed<'_>>) = (None, None);
+/// Checks each grant for overlap with two earlier grants: the reader and the writer whose holds
+/// ended last. `grants` must be sorted by start.
+fn check_exclusion(grants: &[HeldInterval<'_>], violations: &mut Vec<Broken>) {
+    let (mut reader, mut writer): (Option<&HeldInterval<'_>>, Option<&HeldInterval<'_>>) =
+        (None, None);
     for grant in grants {
-        let beside = if grant.reads() { [writer, None] } else { [writer, reader] };
-        for before in beside.into_iter().flatten() {
+        let conflicting = if grant.is_shared() { [writer, None] } else { [writer, reader] };
+        for before in conflicting.into_iter().flatten() {
             if grant.from < before.until {
-                broken.push(Broken::Overlap(before.pass.clone(), grant.pass.clone()));
+                violations.push(Broken::Overlap(before.pass.clone(), grant.pass.clone()));
             }
         }
-        let longest = if grant.reads() { &mut reader } else { &mut writer };
+        let longest = if grant.is_shared() { &mut reader } else { &mut writer };
         if longest.is_none_or(|before| before.until < grant.until) {
             *longest = Some(grant);
         }
     }
 }
 
-/// Whether ever more than `limit` believed to have a permit.
-fn too_many(grants: &[Believed<'_>], limit: usize, broken: &mut Vec<Broken>) {
-    let mut inside: Vec<&Believed<'_>> = Vec::new();
+/// Checks that at most `limit` permits were held at a time.
+fn check_permit_limit(grants: &[HeldInterval<'_>], limit: usize, violations: &mut Vec<Broken>) {
+    let mut holders: Vec<&HeldInterval<'_>> = Vec::new();
     for grant in grants {
-        inside.retain(|before| grant.from < before.until);
-        if inside.len() >= limit {
-            broken.push(Broken::Overlap(inside[0].pass.clone(), grant.pass.clone()));
+        holders.retain(|before| grant.from < before.until);
+        if holders.len() >= limit {
+            violations.push(Broken::Overlap(holders[0].pass.clone(), grant.pass.clone()));
         }
-        inside.push(grant);
+        holders.push(grant);
     }
 }
 
-/// Permits that are given together may come in any order; who asked when another one had its permit
-/// already comes behind that.
-fn growing_with_time(grants: &[Believed<'_>], broken: &mut Vec<Broken>) {
-    let (mut asked, mut ended): (Vec<_>, Vec<_>) =
+/// Checks that a permit requested after another was granted has a higher fencing token. Concurrent
+/// acquires may get their fencing tokens in any order.
+fn check_permit_fence_order(grants: &[HeldInterval<'_>], violations: &mut Vec<Broken>) {
+    let (mut by_start, mut by_end): (Vec<_>, Vec<_>) =
         grants.iter().map(|grant| (grant, grant)).unzip();
-    asked.sort_by_key(|grant| grant.pass.asked);
-    ended.sort_by_key(|grant| grant.pass.ended);
-    let mut ended = ended.into_iter().peekable();
-    let mut highest: Option<&Believed<'_>> = None;
-    for grant in asked {
-        while let Some(before) = ended.next_if(|before| before.pass.ended < grant.pass.asked) {
+    by_start.sort_by_key(|grant| grant.pass.asked);
+    by_end.sort_by_key(|grant| grant.pass.ended);
+    let mut by_end = by_end.into_iter().peekable();
+    let mut highest: Option<&HeldInterval<'_>> = None;
+    for grant in by_start {
+        while let Some(before) = by_end.next_if(|before| before.pass.ended < grant.pass.asked) {
             if highest.is_none_or(|highest| highest.fence < before.fence) {
                 highest = Some(before);
             }
         }
         if let Some(before) = highest.filter(|b| grant.fence.is_some() && grant.fence <= b.fence) {
-            broken.push(Broken::Fence(before.pass.clone(), grant.pass.clone()));
+            violations.push(Broken::Fence(before.pass.clone(), grant.pass.clone()));
         }
     }
 }
 
-/// Readers that are let in together may come in any order.
-fn growing(grants: &[Believed<'_>], broken: &mut Vec<Broken>) {
-    let (mut reader, mut writer): (Option<&Believed<'_>>, Option<&Believed<'_>>) = (None, None);
+/// Checks that fencing tokens increase. Readers are only compared with writers, because concurrent
+/// readers may get their fencing tokens in any order.
+fn check_fence_order(grants: &[HeldInterval<'_>], violations: &mut Vec<Broken>) {
+    let (mut reader, mut writer): (Option<&HeldInterval<'_>>, Option<&HeldInterval<'_>>) =
+        (None, None);
     for grant in grants {
-        let before = if grant.reads() { [writer, None] } else { [writer, reader] };
+        let before = if grant.is_shared() { [writer, None] } else { [writer, reader] };
         for before in before.into_iter().flatten() {
             if grant.fence.is_some() && grant.fence <= before.fence {
-                broken.push(Broken::Fence(before.pass.clone(), grant.pass.clone()));
+                violations.push(Broken::Fence(before.pass.clone(), grant.pass.clone()));
             }
         }
-        let highest = if grant.reads() { &mut reader } else { &mut writer };
+        let highest = if grant.is_shared() { &mut reader } else { &mut writer };
         if highest.is_none_or(|before| before.fence < grant.fence) {
             *highest = Some(grant);
         }
     }
 }
 
-/// Whether a claim was taken away from outside.
-enum Taken {
-    /// From then on somebody else may have had it.
+/// Whether a fault revoked a claim.
+enum Revocation {
+    /// Another client may have held the lock from this instant on.
     At(BootInstant),
-    /// For longer than it may be believed.
-    Untold,
+    /// The holder still considered the claim held more than one TTL after the revocation.
+    ReportedLate,
     Never,
 }
 
-impl Known {
-    /// When it learned that the store does not have the claim any more, or may not have it; and
-    /// whether it learned that from the store, before the claim's own deadline.
-    fn may_be_lost(hold: &Hold) -> Option<(BootInstant, bool)> {
-        let (told, kind) = hold.loss.as_ref()?;
-        let by_store = TOLD_BY_STORE.contains(&kind.as_str()) && *told < hold.deadline;
-        Some((*told, by_store))
+impl RunContext {
+    /// Returns when the holder recorded a definite or possible loss, and whether the store reported
+    /// that loss before the claim's deadline.
+    fn possible_loss(hold: &Hold) -> Option<(BootInstant, bool)> {
+        let (reported_at, kind) = hold.loss.as_ref()?;
+        let by_store = SERVER_LOSS_REASONS.contains(&kind.as_str()) && *reported_at < hold.deadline;
+        Some((*reported_at, by_store))
     }
 
     fn is_volatile(&self, pass: &Pass) -> bool {
         self.volatile.is_some_and(|volatile| volatile(&pass.key))
     }
 
-    /// Since when somebody else may have had what was believed until then, and was known to be gone
-    /// in the end. The capability says so: a claim that is taken away by hand, or ends with its
-    /// connection, is believed until the next renewal, and never for longer than a TTL.
-    fn taken_away(&self, pass: &Pass, until: BootInstant, told: BootInstant) -> Taken {
-        let ended = if self.is_volatile(pass) { &self.ended[..] } else { &[] };
-        let all = || self.taken.iter().chain(ended);
-        let may = || all().filter(|(since, done)| pass.asked <= *done && *since <= told);
-        let in_time = may().filter(|(_, done)| until <= *done + self.ttl);
-        // Which of them it was is not known: the earliest excuses most.
+    /// Finds the revocation that explains the loss of a claim that was considered held up to
+    /// `until`.
+    ///
+    /// A holder only detects a forced release or a lost connection at its next renewal. The backend
+    /// capabilities allow that delay, up to one TTL.
+    fn find_revocation(
+        &self,
+        pass: &Pass,
+        until: BootInstant,
+        reported_at: BootInstant,
+    ) -> Revocation {
+        let ended = if self.is_volatile(pass) { &self.volatile_losses[..] } else { &[] };
+        let all = || self.revocations.iter().chain(ended);
+        let candidates =
+            || all().filter(|(since, end)| pass.asked <= *end && *since <= reported_at);
+        let in_time = candidates().filter(|(_, end)| until <= *end + self.ttl);
+        // Any candidate may be the cause. Assume the earliest, to avoid false positives.
         match in_time.map(|(since, _)| *since).min() {
-            Some(since) => Taken::At(since),
-            None if may().next().is_some() => Taken::Untold,
-            None => Taken::Never,
+            Some(since) => Revocation::At(since),
+            None if candidates().next().is_some() => Revocation::ReportedLate,
+            None => Revocation::Never,
         }
     }
 
-    /// Whether claims were taken away between the request that was granted and its answer: its claim may
-    /// have been gone by then. Nobody may be told of that, since a release that has to be sent again finds
-    /// nothing in any case.
-    fn taken_on_the_way(&self, pass: &Pass, hold: &Hold) -> bool {
-        // The deadline counts from there.
+    /// Whether claims were revoked between the successful request and its response. The holder may
+    /// never detect such a loss, because a retried release treats a missing claim as released.
+    fn revoked_in_flight(&self, pass: &Pass, hold: &Hold) -> bool {
+        // The deadline counts from the time when the request was sent.
         let sent = hold.deadline - self.ttl;
-        let ended = if self.is_volatile(pass) { &self.ended[..] } else { &[] };
-        let mut all = self.taken.iter().chain(ended);
-        all.any(|(since, done)| sent <= *done && *since < pass.ended)
+        let ended = if self.is_volatile(pass) { &self.volatile_losses[..] } else { &[] };
+        let mut all = self.revocations.iter().chain(ended);
+        all.any(|(since, end)| sent <= *end && *since < pass.ended)
     }
 
-    /// Whether both claims were there while the store may have been two: the capability says that
-    /// either may then give a key away, and count its fences by itself.
-    fn was_divided(&self, broken: &Broken) -> bool {
-        let (Broken::Overlap(one, other) | Broken::Fence(one, other)) = broken else {
+    /// Whether both claims of a violation were active during the same split brain. Each side may
+    /// then grant the key and issue its own fencing tokens, as the backend declares.
+    fn is_during_split_brain(&self, violation: &Broken) -> bool {
+        let (Broken::Overlap(one, other) | Broken::Fence(one, other)) = violation else {
             return false;
         };
-        let there = |pass: &Pass, (since, done): &(BootInstant, BootInstant)| {
+        let was_active = |pass: &Pass, (since, end): &(BootInstant, BootInstant)| {
             let until = pass.hold().and_then(|hold| hold.believed).map(|(_, until)| until);
-            pass.asked <= *done && until.is_some_and(|until| *since <= until)
+            pass.asked <= *end && until.is_some_and(|until| *since <= until)
         };
-        self.divided.iter().any(|window| there(one, window) && there(other, window))
+        self.split_brains.iter().any(|window| was_active(one, window) && was_active(other, window))
     }
 
-    /// Whether it failed as under a fault, long after the last one.
+    /// Whether `pass` failed in a way that requires a fault, although none was active or recent.
     fn is_unexplained(&self, pass: &Pass) -> bool {
         let Some(faults) = &self.faults else { return false };
-        let (why, at) = match &pass.outcome {
-            // Who has less time than that may well have met a busy store.
+        let (reason, at) = match &pass.outcome {
+            // A busy store is enough to exceed such a short timeout.
             Outcome::Refused(_) if pass.limit < SLACK => return false,
             Outcome::Refused(reason) => (reason, pass.ended),
-            Outcome::Granted(Hold { loss: Some((told, kind)), .. }) => (kind, *told),
+            Outcome::Granted(Hold { loss: Some((reported_at, kind)), .. }) => (kind, *reported_at),
             Outcome::Granted(_) => return false,
         };
         let stalls = self.stalls.iter().filter(|stall| stall.process == pass.process);
-        BY_FAULTS.contains(&why.as_str()) && self.is_quiet(faults, stalls, pass.asked, at)
+        FAULT_ONLY_REASONS.contains(&reason.as_str())
+            && self.is_undisturbed(faults, stalls, pass.asked, at)
     }
 
-    /// Who waited for a key, and did not get it, for as long as nobody believed to have it. `passes` are
-    /// those of the key.
-    fn stuck<'a>(
+    /// Finds an acquire that timed out after the key had been free for too long. `passes` and
+    /// `grants` belong to one key.
+    fn find_stuck_waiter<'a>(
         &self,
         passes: impl Iterator<Item = &'a Pass>,
-        grants: &[Believed<'_>],
+        grants: &[HeldInterval<'_>],
     ) -> Option<Broken> {
-        let is_vain =
-            |pass: &&Pass| matches!(&pass.outcome, Outcome::Refused(why) if why == "timeout");
-        let mut waited: Vec<_> = passes.filter(is_vain).collect();
+        let timed_out =
+            |pass: &&Pass| matches!(&pass.outcome, Outcome::Refused(reason) if reason == "timeout");
+        let mut waited: Vec<_> = passes.filter(timed_out).collect();
         waited.sort_by_key(|pass| pass.ended);
         let mut grants: Vec<_> = grants.iter().map(|grant| (grant.from, grant.until)).collect();
         grants.sort();
@@ -324,40 +353,47 @@ impl Known {
             }
             let since = *free_since.get_or_insert(pass.asked);
             let free = pass.ended.since(since);
-            let most = if self.is_calm(since, pass.ended) { 2 * self.ttl + SLACK } else { STORM };
-            if free > most {
+            let max_idle = if self.is_fault_free(since, pass.ended) {
+                2 * self.ttl + SLACK
+            } else {
+                MAX_IDLE_UNDER_FAULTS
+            };
+            if free > max_idle {
                 return Some(Broken::Stuck(pass.clone(), free));
             }
         }
         None
     }
 
-    /// Whether nothing was done to anybody meanwhile, nor shortly before.
-    fn is_calm(&self, from: BootInstant, to: BootInstant) -> bool {
+    /// Whether no fault was injected and no process stalled during the interval or shortly before
+    /// it.
+    fn is_fault_free(&self, from: BootInstant, to: BootInstant) -> bool {
         let faults = self.faults.as_ref();
-        faults.is_some_and(|faults| self.is_quiet(faults, self.stalls.iter(), from, to))
+        faults.is_some_and(|faults| self.is_undisturbed(faults, self.stalls.iter(), from, to))
     }
 
-    /// Whether none of these was between the two instants, nor shortly before.
-    fn is_quiet<'a>(
+    /// Whether none of `faults` and `stalls` overlaps the interval or ended shortly before it.
+    fn is_undisturbed<'a>(
         &self,
         faults: &[(BootInstant, BootInstant)],
         stalls: impl Iterator<Item = &'a Stall>,
         from: BootInstant,
         to: BootInstant,
     ) -> bool {
-        // What a fault leaves behind is over by then: leases, pauses between attempts, elections.
-        let after = 2 * self.ttl + SLACK;
-        let mut known = faults.iter().copied().chain(stalls.map(|stall| (stall.from, stall.to)));
-        !known.any(|(since, done)| since <= to && from <= done + after)
+        // Allow for stale leases, retry backoff and leader elections after a fault.
+        let recovery_time = 2 * self.ttl + SLACK;
+        let mut intervals =
+            faults.iter().copied().chain(stalls.map(|stall| (stall.from, stall.to)));
+        !intervals.any(|(since, end)| since <= to && from <= end + recovery_time)
     }
 
-    /// By how much it took longer than it may, not counting what a bare sleep in the same process
-    /// took longer.
-    fn late(&self, pass: &Pass) -> Option<Duration> {
+    /// Returns how far the acquire exceeded its timeout plus [`SLACK`], excluding the time in which
+    /// its process was stalled.
+    fn timeout_overrun(&self, pass: &Pass) -> Option<Duration> {
         let stalls = self.stalls.iter().filter(|stall| stall.process == pass.process);
-        let stood = stalls.map(|stall| pass.ended.min(stall.to).since(pass.asked.max(stall.from)));
-        let may = pass.limit + SLACK + stood.sum::<Duration>();
-        pass.ended.since(pass.asked).checked_sub(may).filter(|by| !by.is_zero())
+        let stalled =
+            stalls.map(|stall| pass.ended.min(stall.to).since(pass.asked.max(stall.from)));
+        let allowed = pass.limit + SLACK + stalled.sum::<Duration>();
+        pass.ended.since(pass.asked).checked_sub(allowed).filter(|overrun| !overrun.is_zero())
     }
 }

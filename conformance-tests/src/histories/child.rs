@@ -1,4 +1,5 @@
-//! A process that takes keys and tells about it: the test's own binary, run for one function.
+//! The worker process of a chaos test. It is the test binary, re-executed to acquire locks in a
+//! loop and print a record of each acquire.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -11,63 +12,60 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::holder::Holder;
 use super::record::{Outcome, Pass, Stall};
-use super::work::{Work, works};
-use crate::runner::runtime;
-use crate::space::parse;
-use crate::subject::Subject;
+use super::workload::{Workload, workloads};
+use crate::util::{parse_url, runtime};
 
-/// What the test is called that is the child.
-const TEST: &str = "child";
+/// The name of the test that serves as the worker's entry point.
+const CHILD_TEST: &str = "child";
 
-/// What a child is told by its environment.
-const TASK: &str = "LOCKKIT_HISTORIES_CHILD";
+/// The environment variable that carries the [`ChildConfig`].
+const CONFIG_VARIABLE: &str = "LOCKKIT_HISTORIES_CHILD";
 
-/// How long the clean-up may take.
-const PATIENCE: Duration = Duration::from_secs(20);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long a process may take to reach its server: a failover that fails is tried again only later.
-const REACHES: Duration = Duration::from_secs(60);
+/// How long a worker may take to reach its server. This covers the retry delay of a failed
+/// failover.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How often a holder looks whether it holds.
-const LOOK: Duration = Duration::from_millis(2);
+/// How often a holder checks its guard.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// How late a sleep must wake up to be told of.
-const STALLED: Duration = Duration::from_millis(20);
+/// A sleep that overruns by more than this is reported as a stall.
+const STALL_THRESHOLD: Duration = Duration::from_millis(20);
 
-/// What one process is to do.
+/// The configuration of one worker process.
 #[derive(Debug, Clone)]
-pub(super) struct Task {
-    /// Which of them it is.
-    pub(super) number: usize,
-    /// How many there are.
+pub(super) struct ChildConfig {
+    pub(super) index: usize,
+    /// The total number of worker processes.
     pub(super) processes: usize,
     pub(super) seed: u64,
     pub(super) ttl: Duration,
-    /// The name of the [`Subject`] that makes its client; `-` if a test does.
+    /// The name of the backend that creates the client, or `-` if the caller of [`child`] does.
     pub(super) subject: String,
     pub(super) url: String,
 }
 
-impl Task {
-    /// Has `command`, which runs this binary, do it.
-    pub(super) fn write(&self, command: &mut Command) {
-        let Self { number, processes, seed, ttl, subject, url } = self;
+impl ChildConfig {
+    /// Configures `command`, which executes this binary, to run as a worker.
+    pub(super) fn apply_to(&self, command: &mut Command) {
+        let Self { index, processes, seed, ttl, subject, url } = self;
         let ttl = ttl.as_millis();
-        let text = format!("{number} {processes} {seed} {ttl} {subject} {url}");
-        command.args([TEST, "--exact", "--nocapture"]).env(TASK, text);
+        let text = format!("{index} {processes} {seed} {ttl} {subject} {url}");
+        command.args([CHILD_TEST, "--exact", "--nocapture"]).env(CONFIG_VARIABLE, text);
     }
 
-    /// That of this process, if it is a child.
-    fn given() -> Option<Self> {
-        let text = std::env::var(TASK).ok()?;
-        Some(Self::read(&text).unwrap_or_else(|| panic!("no task: {text}")))
+    /// Returns `None` if this process is not a worker.
+    fn from_env() -> Option<Self> {
+        let text = std::env::var(CONFIG_VARIABLE).ok()?;
+        Some(Self::decode(&text).unwrap_or_else(|| panic!("invalid worker configuration: {text}")))
     }
 
-    fn read(text: &str) -> Option<Self> {
-        let words: Vec<_> = text.splitn(6, ' ').collect();
-        let [number, processes, seed, ttl, subject, url] = words[..] else { return None };
+    fn decode(text: &str) -> Option<Self> {
+        let fields: Vec<_> = text.splitn(6, ' ').collect();
+        let [index, processes, seed, ttl, subject, url] = fields[..] else { return None };
         Some(Self {
-            number: number.parse().ok()?,
+            index: index.parse().ok()?,
             processes: processes.parse().ok()?,
             seed: seed.parse().ok()?,
             ttl: Duration::from_millis(ttl.parse().ok()?),
@@ -77,72 +75,82 @@ impl Task {
     }
 }
 
-/// One of the processes of a [`Storm`](super::Storm). A test target that has storms must have a
-/// test `child`, not in a module, that does nothing but call this; run by anybody else than a
-/// storm, it is over at once.
+/// Runs a worker process of a chaos test ([`Storm`](super::Storm)).
 ///
-/// `connect` makes the client. Nothing else differs between backends.
+/// A test target with chaos tests needs a top-level test named `child` that only calls this
+/// function. It returns immediately unless a chaos test started the process.
+///
+/// `connect` creates the client, which is the only backend-specific step.
 ///
 /// # Panics
-/// If there is no client, or an acquire fails with anything but "not acquired" or "unavailable".
+/// If connecting fails, or an acquire fails with an error other than `NotAcquired` or
+/// `Unavailable`.
 pub fn child<L: DistributedLock>(
     connect: impl AsyncFnOnce(&ConnectUrl) -> lockkit_core::Result<L>,
 ) {
-    let Some(task) = Task::given() else { return };
+    let Some(config) = ChildConfig::from_env() else { return };
     runtime().block_on(async {
-        let lock = connect(&parse(&task.url)).await.expect("a client");
-        work(Arc::new(lock), task).await;
+        let lock = connect(&parse_url(&config.url)).await.expect("failed to create the client");
+        run_workers(Arc::new(lock), config).await;
     });
 }
 
-/// Whether this is a process of a storm on one of these subjects; its work is done then.
-pub(crate) fn is_child_of(subjects: &[&'static dyn Subject]) -> bool {
-    let Some(task) = Task::given() else { return false };
-    let subject = subjects.iter().find(|subject| subject.name() == task.subject);
-    let subject = subject.unwrap_or_else(|| panic!("no subject: {}", task.subject));
+/// If this process is a chaos test worker, runs it to completion and returns `true`. `connect`
+/// creates the client from the backend's name and URL.
+pub(crate) fn run_if_worker(
+    connect: impl AsyncFnOnce(&str, &ConnectUrl) -> lockkit_core::Result<Arc<dyn DistributedLock>>,
+) -> bool {
+    let Some(config) = ChildConfig::from_env() else { return false };
     runtime().block_on(async {
-        let lock = subject.connect(&parse(&task.url)).await.expect("a client");
-        work(lock, task).await;
+        let lock = connect(&config.subject, &parse_url(&config.url))
+            .await
+            .expect("failed to create the client");
+        run_workers(lock, config).await;
     });
     true
 }
 
-async fn work(lock: Arc<dyn DistributedLock>, task: Task) {
+async fn run_workers(lock: Arc<dyn DistributedLock>, config: ChildConfig) {
     let start = Instant::now();
-    // All processes begin at once, perhaps while something is being done to the servers.
+    // A worker may start while a server fault is active.
     while let Err(error) = lock.ping().await {
-        assert!(error.is_retryable() && start.elapsed() < REACHES, "no server: {error}");
+        assert!(
+            error.is_retryable() && start.elapsed() < CONNECT_TIMEOUT,
+            "cannot reach the server: {error}"
+        );
         sleep(Duration::from_millis(50)).await;
     }
-    let process = task.number;
+    let process = config.index;
     std::thread::spawn(move || watch_stalls(process));
     println!("ready");
-    let over = Arc::new(AtomicBool::new(false));
-    let has = lock.core().capabilities().clone();
-    let workers = (0..).zip(works(&task, &has)).map(|(n, work)| {
-        let rng = fastrand::Rng::with_seed(task.seed ^ n << 8);
-        let worker = Worker { lock: Arc::clone(&lock), process, work, rng };
-        tokio::spawn(worker.run(Arc::clone(&over)))
+    let stop = Arc::new(AtomicBool::new(false));
+    let capabilities = lock.core().capabilities().clone();
+    let workers = (0..).zip(workloads(&config, &capabilities)).map(|(n, workload)| {
+        let rng = fastrand::Rng::with_seed(config.seed ^ n << 8);
+        let worker = Worker { lock: Arc::clone(&lock), process, workload, rng };
+        tokio::spawn(worker.run(Arc::clone(&stop)))
     });
     let workers: Vec<_> = workers.collect();
-    let orders = || std::io::stdin().read_line(&mut String::new());
-    tokio::task::spawn_blocking(orders).await.expect("no panic").expect("a parent");
-    over.store(true, Ordering::Relaxed);
+    let wait_for_parent = || std::io::stdin().read_line(&mut String::new());
+    let input =
+        tokio::task::spawn_blocking(wait_for_parent).await.expect("the stdin reader panicked");
+    input.expect("failed to read the stop request from the parent");
+    stop.store(true, Ordering::Relaxed);
     for worker in workers {
-        worker.await.expect("a worker that ends");
+        worker.await.expect("a worker task panicked");
     }
-    assert!(lock.close(PATIENCE).await, "the clean-up does not end");
+    assert!(lock.close(CLOSE_TIMEOUT).await, "closing the client timed out");
     println!("done");
 }
 
-/// Tells of the times in which this process stands still, until it ends.
+/// Reports every interval in which this process does not run. Never returns.
 fn watch_stalls(process: usize) {
     const STEP: Duration = Duration::from_millis(5);
     loop {
         let from = BootInstant::now() + STEP;
         std::thread::sleep(STEP);
         let to = BootInstant::now();
-        if to.since(from) > STALLED {
+        if to.since(from) > STALL_THRESHOLD {
             println!("{}", Stall { process, from, to }.to_line());
         }
     }
@@ -151,28 +159,28 @@ fn watch_stalls(process: usize) {
 struct Worker {
     lock: Arc<dyn DistributedLock>,
     process: usize,
-    work: Work,
+    workload: Workload,
     rng: fastrand::Rng,
 }
 
 impl Worker {
-    async fn run(mut self, over: Arc<AtomicBool>) {
-        while !over.load(Ordering::Relaxed) {
-            if let Some(pass) = self.pass(&over).await {
+    async fn run(mut self, stop: Arc<AtomicBool>) {
+        while !stop.load(Ordering::Relaxed) {
+            if let Some(pass) = self.run_cycle(&stop).await {
                 println!("{}", pass.to_line());
                 if matches!(&pass.outcome, Outcome::Refused(reason) if reason != "timeout") {
-                    // As anybody would who was told that nobody is there.
+                    // Back off, as an application would when the store is unavailable.
                     sleep(Duration::from_millis(self.rng.u64(5..50))).await;
                 }
             }
         }
     }
 
-    /// One pass; `None` if the acquire was dropped on the way.
-    async fn pass(&mut self, over: &AtomicBool) -> Option<Pass> {
-        let key = self.work.keys[self.rng.usize(..self.work.keys.len())].clone();
-        let reads = self.rng.u32(0..100) < self.work.readers;
-        let mode = if reads { Mode::Shared } else { self.work.mode };
+    /// Acquires, holds and releases one lock. Returns `None` if the acquire was cancelled.
+    async fn run_cycle(&mut self, stop: &AtomicBool) -> Option<Pass> {
+        let key = self.workload.keys[self.rng.usize(..self.workload.keys.len())].clone();
+        let shared = self.rng.u32(0..100) < self.workload.shared_percent;
+        let mode = if shared { Mode::Shared } else { self.workload.mode };
         let limit = match self.rng.u32(0..4) {
             0 => Duration::from_millis(self.rng.u64(50..3_000)),
             _ => Duration::from_secs(10),
@@ -191,12 +199,12 @@ impl Worker {
         Some(match result {
             Ok(guard) => {
                 let mut holder = Holder::new(guard);
-                // For those who look into it when this process was killed.
-                holder.look();
-                let begun = pass(Outcome::Granted(holder.hold().clone()));
-                println!("{}", begun.to_line_of_holder());
-                self.hold(&mut holder, over).await;
-                println!("{}", begun.to_last_line());
+                // Report the grant now, so that it is checked even if this process is killed.
+                holder.poll();
+                let granted = pass(Outcome::Granted(holder.hold().clone()));
+                println!("{}", granted.to_acquired_line());
+                self.hold(&mut holder, stop).await;
+                println!("{}", granted.to_releasing_line());
                 let drops = self.rng.u32(0..8) == 0;
                 pass(Outcome::Granted(if drops { holder.drop() } else { holder.release().await }))
             }
@@ -207,10 +215,11 @@ impl Worker {
         })
     }
 
-    async fn hold(&mut self, holder: &mut Holder, over: &AtomicBool) {
-        let end = Instant::now() + Duration::from_micros(self.rng.u64(0..=1_000 * self.work.hold));
-        while holder.look() && Instant::now() < end && !over.load(Ordering::Relaxed) {
-            sleep(LOOK.min(end - Instant::now())).await;
+    async fn hold(&mut self, holder: &mut Holder, stop: &AtomicBool) {
+        let end = Instant::now()
+            + Duration::from_micros(self.rng.u64(0..=1_000 * self.workload.max_hold_ms));
+        while holder.poll() && Instant::now() < end && !stop.load(Ordering::Relaxed) {
+            sleep(POLL_INTERVAL.min(end - Instant::now())).await;
         }
     }
 }

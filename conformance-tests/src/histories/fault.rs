@@ -1,4 +1,4 @@
-//! What is done to servers, connections, claims and processes all the time.
+//! Faults that a chaos test injects into servers, connections, claims and worker processes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,97 +11,101 @@ use super::process::Process;
 use super::routes::Routes;
 use crate::servers::{Cut, Toward};
 
-/// One thing that goes wrong, and is over when its action returns.
+/// An injectable fault. It is active until its action returns.
 pub struct Fault<'a> {
     name: &'static str,
     act: Box<dyn FnMut(&mut Scene<'_>) + Send + 'a>,
 }
 
 impl<'a> Fault<'a> {
-    /// Something that a test does. It blocks for as long as it lasts.
+    /// Creates a fault from an action, which must block for the duration of the fault.
     pub fn new(name: &'static str, act: impl FnMut(&mut Scene<'_>) + Send + 'a) -> Self {
         Self { name, act: Box::new(act) }
     }
 
-    /// Does something more behind it, as waiting until the servers have come to themselves.
+    /// Appends a step to the fault, such as waiting for the servers to recover.
     #[must_use]
-    pub fn then(self, more: impl FnMut(&mut Scene<'_>) + Send + 'a) -> Self {
-        let (mut act, mut more) = (self.act, more);
+    pub fn then(self, next: impl FnMut(&mut Scene<'_>) + Send + 'a) -> Self {
+        let (mut act, mut next) = (self.act, next);
         Self::new(self.name, move |scene| {
             act(scene);
-            more(scene);
+            next(scene);
         })
     }
 
-    /// It ends claims that are [volatile](super::Storm::volatile).
+    /// Declares that this fault may drop [volatile](super::Storm::volatile) claims.
     #[must_use]
     pub fn ending_claims(self) -> Self {
-        self.noted_in(|log| &mut log.ended)
+        self.recorded_in(|log| &mut log.volatile_losses)
     }
 
-    /// While it lasts the store may be two, as its capability says, and both may give a key away.
+    /// Declares that this fault may cause a split brain, in which two servers grant the same key.
+    /// Use it only where the backend's capabilities allow that.
+    #[doc(alias = "split_brain")]
     #[must_use]
     pub fn dividing_the_store(self) -> Self {
-        self.noted_in(|log| &mut log.divided)
+        self.recorded_in(|log| &mut log.split_brains)
     }
 
-    /// Notes there from when to when it lasts.
-    fn noted_in(self, times: fn(&mut Log) -> &mut Vec<(BootInstant, BootInstant)>) -> Self {
+    /// Records each injection's start and end in the list that `intervals` selects.
+    fn recorded_in(
+        self,
+        intervals: fn(&mut FaultLog) -> &mut Vec<(BootInstant, BootInstant)>,
+    ) -> Self {
         let mut act = self.act;
         Self::new(self.name, move |scene| {
             let since = BootInstant::now();
             act(scene);
-            times(&mut scene.log).push((since, BootInstant::now()));
+            intervals(&mut scene.log).push((since, BootInstant::now()));
         })
     }
 
-    /// A process stands still for longer than its claims live, by so many milliseconds, and goes
-    /// on.
-    pub fn process_stopped(longer: Range<u64>) -> Self {
+    /// Pauses a random worker process for one TTL plus a random duration in `extra_millis`.
+    pub fn process_stopped(extra_millis: Range<u64>) -> Self {
         Self::new("process stopped", move |scene| {
-            let stood = scene.ttl + scene.millis(longer.clone());
+            let duration = scene.ttl + scene.millis(extra_millis.clone());
             let number = scene.number(scene.processes.len());
-            scene.processes[number].stand_still(stood);
+            scene.processes[number].pause(duration);
         })
     }
 
-    /// A process is killed, whatever it is doing, and another one takes its place.
+    /// Kills a random worker process and starts a replacement.
     pub fn process_killed() -> Self {
         Self::new("process killed", |scene| {
             let number = scene.number(scene.processes.len());
-            scene.processes[number].replace();
+            scene.processes[number].restart();
         })
     }
 
-    /// What it is called.
+    /// Returns the name used in reports and by `--faults`.
     pub fn name(&self) -> &'static str {
         self.name
     }
 
-    /// What networks do to connections: end them all; keep the answers for a while; lose them; let
-    /// them through byte by byte; and cut a machine off for longer than its claims live.
+    /// Returns the network faults: connection resets, delayed responses, lost responses, responses
+    /// delivered byte by byte, and a partition that outlasts the TTL.
     pub fn of_connections(routes: &'a Routes) -> [Self; 5] {
         let proxies = routes.proxies();
-        let one = |scene: &mut Scene<'_>| &proxies[scene.number(proxies.len())];
+        let random_proxy = |scene: &mut Scene<'_>| &proxies[scene.number(proxies.len())];
         [
             Self::new("connections cut", move |scene| {
-                one(scene).cut(Cut::Reset);
+                random_proxy(scene).cut(Cut::Reset);
             }),
             Self::new("answers held", move |scene| {
-                let proxy = one(scene);
+                let proxy = random_proxy(scene);
                 proxy.hold(Toward::Client);
                 scene.wait(100..900);
                 proxy.pass(Toward::Client);
             }),
             Self::new("answers lost", move |scene| {
-                let proxy = one(scene);
+                let proxy = random_proxy(scene);
                 proxy.swallow(Toward::Client);
                 scene.wait(100..900);
                 proxy.cut(Cut::Reset);
                 proxy.pass(Toward::Client);
             }),
             Self::new("answers dripping", move |scene| {
-                let proxy = one(scene);
+                let proxy = random_proxy(scene);
                 proxy.drip(Toward::Client, Duration::from_millis(2));
                 scene.wait(100..900);
                 proxy.drip(Toward::Client, Duration::ZERO);
@@ -111,7 +115,7 @@ impl<'a> Fault<'a> {
                 let ttl = scene.ttl;
                 std::thread::sleep(ttl + scene.millis(300..900));
                 for proxy in proxies {
-                    // What was lost on the way leaves no connection that could go on.
+                    // The streams have lost bytes, so their connections are unusable.
                     proxy.cut(Cut::Reset);
                     proxy.pass(Toward::Both);
                 }
@@ -126,7 +130,7 @@ impl<'a> Fault<'a> {
         scene.log.note(self.name, took);
         let (at, took) = (from.since(scene.start).as_secs_f64(), took.as_secs_f64());
         println!("{at:7.1} s: {} ({took:.1} s)", self.name);
-        scene.log.times.push((self.name, from, BootInstant::now()));
+        scene.log.intervals.push((self.name, from, BootInstant::now()));
     }
 }
 
@@ -136,75 +140,75 @@ impl fmt::Debug for Fault<'_> {
     }
 }
 
-/// What a fault has to do with: the choices of this run, and what was done so far.
+/// The context passed to a fault's action: the seeded random generator and the fault log.
+#[doc(alias = "FaultContext")]
 #[derive(Debug)]
 pub struct Scene<'a> {
     pub(super) rng: fastrand::Rng,
     pub(super) ttl: Duration,
-    /// When the storm began.
+    /// When fault injection began.
     pub(super) start: BootInstant,
     pub(super) processes: &'a [Process],
-    pub(super) log: Log,
+    pub(super) log: FaultLog,
 }
 
 impl Scene<'_> {
-    /// Any number below this one.
+    /// Returns a random number in `0..below`.
     pub fn number(&mut self, below: usize) -> usize {
         self.rng.usize(..below)
     }
 
-    /// Any duration of so many milliseconds.
+    /// Returns a random duration from `range`, in milliseconds.
     pub fn millis(&mut self, range: Range<u64>) -> Duration {
         Duration::from_millis(self.rng.u64(range))
     }
 
-    /// Sleeps for so many milliseconds.
+    /// Sleeps for a random duration from `millis`.
     pub fn wait(&mut self, millis: Range<u64>) {
         std::thread::sleep(self.millis(millis));
     }
 
-    /// Takes claims away from their holders behind their backs. `act` says whether it was answered:
-    /// what was not may still happen, within a TTL.
+    /// Runs `act`, which revokes claims without notifying their holders, and records the interval.
+    ///
+    /// `act` returns whether the server acknowledged the revocation. If it did not, the revocation
+    /// is assumed to take effect at any time within the next TTL.
+    #[doc(alias = "revoke")]
     pub fn take_away(&mut self, act: impl FnOnce() -> bool) {
         let since = BootInstant::now();
-        let rest = if act() { Duration::ZERO } else { self.ttl };
-        self.log.taken.push((since, BootInstant::now() + rest));
+        let in_doubt_for = if act() { Duration::ZERO } else { self.ttl };
+        self.log.revocations.push((since, BootInstant::now() + in_doubt_for));
     }
 
-    /// Has the report count this.
-    pub fn note(&mut self, what: &'static str) {
-        self.log.note(what, Duration::ZERO);
+    /// Counts `event` in the report.
+    pub fn note(&mut self, event: &'static str) {
+        self.log.note(event, Duration::ZERO);
     }
 }
 
-/// What was done.
+/// The record of injected faults. Each pair of instants is a start and an end.
 #[derive(Debug, Default)]
-pub(super) struct Log {
-    /// How often, and for how long in all.
+pub(super) struct FaultLog {
+    /// The count and total duration for each name.
     counts: BTreeMap<&'static str, (usize, Duration)>,
-    /// What happened between which two instants.
-    pub(super) times: Vec<(&'static str, BootInstant, BootInstant)>,
-    /// When claims were taken away: between these two.
-    pub(super) taken: Vec<(BootInstant, BootInstant)>,
-    /// When volatile claims were ended: between these two.
-    pub(super) ended: Vec<(BootInstant, BootInstant)>,
-    /// When the store may have been two: between these two.
-    pub(super) divided: Vec<(BootInstant, BootInstant)>,
+    pub(super) intervals: Vec<(&'static str, BootInstant, BootInstant)>,
+    pub(super) revocations: Vec<(BootInstant, BootInstant)>,
+    pub(super) volatile_losses: Vec<(BootInstant, BootInstant)>,
+    pub(super) split_brains: Vec<(BootInstant, BootInstant)>,
 }
 
-impl Log {
-    fn note(&mut self, what: &'static str, took: Duration) {
-        let (count, all) = self.counts.entry(what).or_default();
+impl FaultLog {
+    fn note(&mut self, event: &'static str, took: Duration) {
+        let (count, total) = self.counts.entry(event).or_default();
         *count += 1;
-        *all += took;
+        *total += took;
     }
 }
 
-impl fmt::Display for Log {
+impl fmt::Display for FaultLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (n, (what, (count, all))) in self.counts.iter().enumerate() {
+        for (n, (event, (count, total))) in self.counts.iter().enumerate() {
             let comma = if n == 0 { "" } else { ", " };
-            write!(f, "{comma}{what} {count} times ({:.1} s)", all.as_secs_f64())?;
+            write!(f, "{comma}{event} {count} times ({:.1} s)", total.as_secs_f64())?;
         }
         Ok(())
     }

@@ -1,10 +1,10 @@
-//! One who holds a key, and writes down what it believes.
+//! Records the interval in which a worker considers a lock held.
 
 use lockkit_core::{BootInstant, Error, Guard};
 
-use super::record::{Hold, UNHEARD};
+use super::record::{Hold, OUTCOME_UNKNOWN};
 
-/// One who holds a key, and looks at its guard again and again.
+/// A guard, with the observations made by polling it.
 pub(super) struct Holder {
     guard: Guard,
     hold: Hold,
@@ -21,9 +21,10 @@ impl Holder {
         Self { guard, hold }
     }
 
-    /// Whether it still believes.
-    pub(super) fn look(&mut self) -> bool {
-        // Before the look: what is held afterwards was held then.
+    /// Records the guard's state, and returns whether the lock is still held.
+    pub(super) fn poll(&mut self) -> bool {
+        // Read the clock first. A lost lock never becomes held again, so if the check below finds
+        // the lock held, it was also held at `now`.
         let now = BootInstant::now();
         let held = match self.guard.deadline() {
             Some(deadline) => {
@@ -36,46 +37,47 @@ impl Holder {
             let from = self.hold.believed.map_or(now, |(from, _)| from);
             self.hold.believed = Some((from, now));
         } else if self.hold.loss.is_none() {
-            let kind = self.guard.loss().expect("it has no deadline").reason.reason();
-            self.hold.loss = Some((BootInstant::now(), kind.to_owned()));
-            if kind == "expired"
+            let reason =
+                self.guard.loss().expect("a guard without a deadline must be lost").reason.reason();
+            self.hold.loss = Some((BootInstant::now(), reason.to_owned()));
+            if reason == "expired"
                 && let Some((_, until)) = &mut self.hold.believed
             {
-                // With no look in between it believed until that instant.
+                // The guard stayed valid between the last poll and its deadline.
                 *until = (*until).max(self.hold.deadline);
             }
         }
         held
     }
 
-    /// What there is to tell so far.
+    /// Returns the observations so far.
     pub(super) fn hold(&self) -> &Hold {
         &self.hold
     }
 
     pub(super) async fn release(mut self) -> Hold {
-        self.look();
+        self.poll();
         let result = self.guard.release().await;
-        let kind = match result {
+        let reason = match result {
             Ok(()) => return self.hold,
             Err(Error::Lost(lost)) => lost.reason.reason(),
-            // It goes on without anybody who would hear what comes of it. Nothing need explain that: a release
-            // has less time than a busy store may take.
-            Err(_) => UNHEARD,
+            // The release continues in the background, so its outcome is unknown. This can happen
+            // without a fault, because a busy store can exceed the release timeout.
+            Err(_) => OUTCOME_UNKNOWN,
         };
-        self.note(kind);
+        self.record_loss(reason);
         self.hold
     }
 
-    /// Its release goes on behind it, so nobody hears what came of it.
+    /// Drops the guard. The release runs in the background, so its outcome is unknown.
     pub(super) fn drop(mut self) -> Hold {
-        self.look();
-        self.note(UNHEARD);
+        self.poll();
+        self.record_loss(OUTCOME_UNKNOWN);
         self.hold
     }
 
-    /// What it learns first counts.
-    fn note(&mut self, kind: &str) {
-        self.hold.loss.get_or_insert_with(|| (BootInstant::now(), kind.to_owned()));
+    /// Keeps only the first loss.
+    fn record_loss(&mut self, reason: &str) {
+        self.hold.loss.get_or_insert_with(|| (BootInstant::now(), reason.to_owned()));
     }
 }

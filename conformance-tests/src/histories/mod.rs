@@ -1,8 +1,9 @@
-//! Histories: several processes take keys while everything around them fails, each tells what it
-//! saw on the one clock of this machine, and what all of them told is put together.
+//! Chaos tests with history checking.
 //!
-//! A backend's test gives the URLs and the faults that are its own, in two functions that are
-//! tests:
+//! Several worker processes acquire locks while faults are injected. Each worker timestamps its
+//! operations with the machine's boot-time clock, and a checker verifies the merged history.
+//!
+//! A backend supplies its URLs and its own faults. Mark both functions below with `#[test]`:
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -11,44 +12,43 @@
 //! use lockkit_core::Memory;
 //!
 //! fn child() {
-//!     // In place of this, any backend that several processes reach.
+//!     // Replace this with a backend that several processes can share.
 //!     histories::child(async |url| Memory::from_url(url));
 //! }
 //!
-//! fn ten_thousand_passes_under_faults() {
+//! fn ten_thousand_grants_under_faults() {
 //!     let urls = vec!["memory:shared?ttl=3s".to_owned(); 4];
-//!     let storm = Storm::new(urls, Duration::from_secs(3)).passes(10_000);
-//!     storm.faults([Fault::process_stopped(300..1_500)]).run().assert_sound();
+//!     let chaos = Storm::new(urls, Duration::from_secs(3)).passes(10_000);
+//!     chaos.faults([Fault::process_stopped(300..1_500)]).run().assert_sound();
 //! }
 //! ```
 //!
-//! What is looked for ([`Broken`]): two who believe at the same time in what excludes the other; a
-//! fence that does not grow; a claim that vanishes although nobody took it away; a loss that is
-//! told too late; an acquire that outlives its timeout. The first of them is drawn with what was around
-//! it, as an SVG file.
+//! [`Broken`] lists the violations that the checker detects, such as overlapping holders, a fencing
+//! token that does not increase, or a loss that is reported too late. A timeline of the first
+//! violation is saved as an SVG file.
 //!
-//! | Variable | What it does |
+//! | Environment variable | Effect |
 //! | --- | --- |
-//! | `HISTORIES_SEED` | repeats the choices of a run, which has printed it |
-//! | `HISTORIES_PASSES` | another number of passes, for long runs |
+//! | `HISTORIES_SEED` | Repeats the random choices of the run that printed this seed |
+//! | `HISTORIES_PASSES` | Overrides the required number of grants, for long runs |
 
+mod chaos;
 mod checker;
+#[cfg(test)]
+mod checker_tests;
 mod child;
 mod fault;
 mod holder;
-#[cfg(test)]
-mod made_up;
 mod process;
 mod record;
 mod routes;
-mod storm;
 mod timeline;
-mod work;
+mod workload;
 
+pub use chaos::{Storm, Told};
 pub use checker::Broken;
 pub use child::child;
-pub(crate) use child::is_child_of;
+pub(crate) use child::run_if_worker;
 pub use fault::{Fault, Scene};
 pub use record::{Hold, Outcome, Pass, Stall};
 pub use routes::Routes;
-pub use storm::{Storm, Told};

@@ -1,124 +1,128 @@
-//! Starting the processes, stopping them, and hearing what they tell.
+//! Starts, pauses and kills worker processes, and collects their records.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, Sender};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use lockkit_core::BootInstant;
+use lockkit_core::support::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::child::Task;
-use super::record::{Held, Pass, Stall};
+use super::child::ChildConfig;
+use super::record::{OpenHolds, Pass, Stall};
 
-/// What is heard from a process.
+/// A message from a worker process.
 #[derive(Debug)]
-pub(super) enum Heard {
+pub(super) enum Message {
     Ready,
-    Told(Pass),
-    Stood(Stall),
-    /// All its tasks have ended, and nothing is left to clean up.
+    Pass(Pass),
+    Stall(Stall),
+    /// The worker finished its tasks and closed its client.
     Done,
-    /// Its output has ended before that.
-    Gone(usize),
+    /// The worker with this index exited before it sent `Done`.
+    Exited(usize),
 }
 
-fn read(number: usize, line: &str) -> Option<Heard> {
-    let pass = || Pass::from_line(number, line).map(Heard::Told);
-    let stood = || Stall::from_line(number, line).map(Heard::Stood);
-    let word = || match line.rsplit(' ').next() {
-        Some("ready") => Some(Heard::Ready),
-        Some("done") => Some(Heard::Done),
+fn parse_message(index: usize, line: &str) -> Option<Message> {
+    let pass = || Pass::from_line(index, line).map(Message::Pass);
+    let stall = || Stall::from_line(index, line).map(Message::Stall);
+    let status = || match line.rsplit(' ').next() {
+        Some("ready") => Some(Message::Ready),
+        Some("done") => Some(Message::Done),
         _ => None,
     };
-    pass().or_else(stood).or_else(word)
+    pass().or_else(stall).or_else(status)
 }
 
-/// What all of them told.
+/// The records of all workers.
 #[derive(Debug, Default)]
 pub(super) struct History {
     pub(super) passes: Vec<Pass>,
     pub(super) stalls: Vec<Stall>,
 }
 
-/// One process, or the one that has taken its place.
+/// A worker process that can be restarted with the same configuration.
 #[derive(Debug)]
 pub(super) struct Process {
-    task: Task,
-    heard: Sender<Heard>,
-    /// Who does something to it has it alone meanwhile.
-    run: Mutex<Run>,
+    config: ChildConfig,
+    messages: Sender<Message>,
+    /// Locked for the duration of a fault, so that faults on one worker do not interleave.
+    instance: Mutex<Instance>,
 }
 
-/// One life of a process. Killed and reaped when dropped.
+/// One operating system process. Killed and reaped when dropped.
 #[derive(Debug)]
-struct Run {
+struct Instance {
     child: Child,
-    /// When it was killed, if it was.
+    /// When a fault killed the process.
     killed: Arc<OnceLock<BootInstant>>,
 }
 
 impl Process {
-    /// Starts it; what it tells comes to `heard`.
-    pub(super) fn start(task: Task, heard: Sender<Heard>) -> Self {
-        let run = Mutex::new(Run::start(&task, heard.clone()));
-        Self { task, heard, run }
+    pub(super) fn start(config: ChildConfig, messages: Sender<Message>) -> Self {
+        let instance = Mutex::new(Instance::start(&config, messages.clone()));
+        Self { config, messages, instance }
     }
 
-    /// Stops it where it is for so long (SIGSTOP, SIGCONT).
-    pub(super) fn stand_still(&self, stood: Duration) {
-        let run = self.run.lock().unwrap_or_else(PoisonError::into_inner);
-        let signal = |signal| kill_process(Pid::from_child(&run.child), signal);
-        signal(Signal::STOP).expect("our own child");
-        std::thread::sleep(stood);
-        signal(Signal::CONT).expect("our own child");
+    /// Pauses the process with SIGSTOP, and resumes it after `duration`.
+    pub(super) fn pause(&self, duration: Duration) {
+        let instance = self.instance.lock();
+        let signal = |signal| kill_process(Pid::from_child(&instance.child), signal);
+        signal(Signal::STOP).expect("failed to pause the worker");
+        std::thread::sleep(duration);
+        signal(Signal::CONT).expect("failed to resume the worker");
     }
 
-    /// Kills it (SIGKILL), and starts another one for the same task.
-    pub(super) fn replace(&self) {
-        let mut run = self.run.lock().unwrap_or_else(PoisonError::into_inner);
-        // Before it is: until then it surely lived.
-        run.killed.get_or_init(BootInstant::now);
-        run.child.kill().expect("our own child");
-        *run = Run::start(&self.task, self.heard.clone());
+    /// Kills the process with SIGKILL and starts a replacement.
+    pub(super) fn restart(&self) {
+        let mut instance = self.instance.lock();
+        // Read the clock before the kill, so that the process was certainly alive at that instant.
+        instance.killed.get_or_init(BootInstant::now);
+        instance.child.kill().expect("failed to kill the worker");
+        *instance = Instance::start(&self.config, self.messages.clone());
     }
 
-    /// Asks its tasks to end.
+    /// Requests a graceful shutdown.
     pub(super) fn finish(&self) {
-        let mut run = self.run.lock().unwrap_or_else(PoisonError::into_inner);
-        let orders = run.child.stdin.take();
-        orders.expect("it is asked once").write_all(b"\n").expect("a child that listens");
+        let mut instance = self.instance.lock();
+        let stdin = instance.child.stdin.take();
+        stdin
+            .expect("`finish` was called twice")
+            .write_all(b"\n")
+            .expect("failed to send the stop request");
     }
 }
 
-impl Run {
-    fn start(task: &Task, heard: Sender<Heard>) -> Self {
-        let mut command = Command::new(std::env::current_exe().expect("this binary"));
-        task.write(&mut command);
+impl Instance {
+    fn start(config: &ChildConfig, messages: Sender<Message>) -> Self {
+        let mut command =
+            Command::new(std::env::current_exe().expect("failed to locate the test binary"));
+        config.apply_to(&mut command);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().expect("a process of this binary");
-        let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
-        let (number, killed) = (task.number, Arc::new(OnceLock::new()));
-        let end = Arc::clone(&killed);
+        let mut child = command.spawn().expect("failed to spawn a worker");
+        let lines = BufReader::new(child.stdout.take().expect("stdout is piped")).lines();
+        let (index, killed) = (config.index, Arc::new(OnceLock::new()));
+        let killed_at = Arc::clone(&killed);
         std::thread::spawn(move || {
-            let (mut done, mut held) = (false, Held::default());
+            let (mut done, mut open_holds) = (false, OpenHolds::default());
             for line in lines.map_while(Result::ok) {
-                if held.hear(number, &line) {
+                if open_holds.track(index, &line) {
                     continue;
                 }
-                let Some(told) = read(number, &line) else { continue };
-                done |= matches!(told, Heard::Done);
-                // Nobody listens any more after a failure.
-                let _ = heard.send(told);
+                let Some(message) = parse_message(index, &line) else { continue };
+                done |= matches!(message, Message::Done);
+                // The receiver is gone if the test has already failed.
+                let _ = messages.send(message);
             }
-            match end.get() {
-                Some(at) => held.killed(*at).for_each(|pass| {
-                    let _ = heard.send(Heard::Told(pass));
+            match killed_at.get() {
+                Some(at) => open_holds.end_at(*at).for_each(|pass| {
+                    let _ = messages.send(Message::Pass(pass));
                 }),
                 None if done => {}
                 None => {
-                    let _ = heard.send(Heard::Gone(number));
+                    let _ = messages.send(Message::Exited(index));
                 }
             }
         });
@@ -126,30 +130,32 @@ impl Run {
     }
 }
 
-impl Drop for Run {
+impl Drop for Instance {
     fn drop(&mut self) {
-        // It may have ended.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Hears the processes until `enough` is so; what they told is added to `history`.
-pub(super) fn hear(
-    heard: &Receiver<Heard>,
+/// Adds incoming records to `history` until `is_done` returns `true`. `timeout` applies to each
+/// message.
+pub(super) fn receive_until(
+    messages: &Receiver<Message>,
     history: &mut History,
-    patience: Duration,
-    mut enough: impl FnMut(&Heard) -> bool,
+    timeout: Duration,
+    mut is_done: impl FnMut(&Message) -> bool,
 ) {
     loop {
-        let news = heard.recv_timeout(patience).expect("somebody says something");
-        match &news {
-            Heard::Told(pass) => history.passes.push(pass.clone()),
-            Heard::Stood(stall) => history.stalls.push(stall.clone()),
-            Heard::Gone(number) => panic!("the process {number} has ended"),
-            Heard::Ready | Heard::Done => {}
+        let message =
+            messages.recv_timeout(timeout).expect("timed out waiting for a worker message");
+        match &message {
+            Message::Pass(pass) => history.passes.push(pass.clone()),
+            Message::Stall(stall) => history.stalls.push(stall.clone()),
+            Message::Exited(index) => panic!("worker {index} exited unexpectedly"),
+            Message::Ready | Message::Done => {}
         }
-        if enough(&news) {
+        if is_done(&message) {
             return;
         }
     }

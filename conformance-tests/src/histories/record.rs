@@ -1,71 +1,73 @@
-//! What a process tells of one pass: from the question for a key to the end of holding it.
+//! History records, and the line format in which workers send them to the parent.
 
 use std::time::Duration;
 
 use lockkit_core::{BootInstant, Mode};
 
-/// One pass, as the process saw it.
+/// The record of one lock cycle, from the acquire call to the release or failure.
+#[doc(alias = "LockCycle")]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pass {
-    /// Which process, from 0.
+    /// The zero-based index of the worker process.
     pub process: usize,
-    /// What it asked for.
+    /// The requested key.
     pub key: String,
-    /// In which way it wanted to share that.
+    /// The requested mode.
     pub mode: Mode,
-    /// When it asked.
+    /// When the acquire was called.
+    #[doc(alias = "requested_at")]
     pub asked: BootInstant,
     /// When the acquire returned.
     pub ended: BootInstant,
-    /// How long the acquire was allowed to wait.
+    /// The acquire timeout.
     pub limit: Duration,
-    /// What came of it.
+    /// The result of the acquire.
     pub outcome: Outcome,
 }
 
-/// What came of an acquire.
+/// The result of an acquire.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// Granted, and held for a while.
+    /// The lock was granted.
     Granted(Hold),
-    /// Not granted, with the reason in one word.
+    /// The acquire failed with this [reason](lockkit_core::Error::reason).
     Refused(String),
 }
 
-/// What was believed.
+/// A holder's observations of its guard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hold {
-    /// The fence of the grant, where the backend has fences.
+    /// The fencing token, if the backend issues them.
     pub fence: Option<u64>,
-    /// The first and the last instant at which it believed; `None` if it never did, as when the
-    /// process was stopped before the acquire returned.
+    /// The first and last instant at which the holder considered the lock held. `None` if it never
+    /// did, for example because the process was paused before the acquire returned.
+    #[doc(alias = "held_interval")]
     pub believed: Option<(BootInstant, BootInstant)>,
-    /// Until when it would have believed without any news.
+    /// The last lease deadline that the holder observed.
     pub deadline: BootInstant,
-    /// When it learned of a loss, and the kind of it in one word; or when nobody was
-    /// left to learn of one, since the guard was dropped or its release not answered.
+    /// When the holder detected a loss, and the reason. The reason `unheard` means that the outcome
+    /// is unknown: the guard was dropped, the release failed or the process was killed.
     pub loss: Option<(BootInstant, String)>,
 }
 
-/// Instead of the kind of a loss.
-pub(super) const UNHEARD: &str = "unheard";
+/// The reason in [`Hold::loss`] when the holder could not observe how its claim ended.
+pub(super) const OUTCOME_UNKNOWN: &str = "unheard";
 
-/// Stands before what a process tells, since the test harness writes to the same output.
-const MARK: &str = "PASS ";
+/// Marks a completed cycle. Records need a prefix because the test harness also writes to stdout.
+const PASS_PREFIX: &str = "PASS ";
 
-/// The same for a pass that is not over: the key is held.
-const HOLDS: &str = "HOLDS ";
+/// Marks a cycle whose lock is still held.
+const ACQUIRED_PREFIX: &str = "ACQUIRED ";
 
-/// And when it begins to let go.
-const LETS_GO: &str = "LETS ";
+/// Marks the start of a release.
+const RELEASING_PREFIX: &str = "RELEASING ";
 
 impl Pass {
-    /// As one line.
     pub(super) fn to_line(&self) -> String {
         let Self { key, mode, asked, ended, limit, outcome, .. } = self;
         let head = format!(
-            "{MARK}{key} {} {} {} {}",
-            word(*mode),
+            "{PASS_PREFIX}{key} {} {} {} {}",
+            encode_mode(*mode),
             asked.as_nanos(),
             ended.as_nanos(),
             limit.as_millis()
@@ -75,41 +77,42 @@ impl Pass {
             Outcome::Granted(hold) => hold,
         };
         let (from, until) = believed.unwrap_or((NEVER, NEVER));
-        let (told, kind) = loss.clone().unwrap_or((NEVER, "-".to_owned()));
-        let [from, until, deadline, told] =
-            [from, until, *deadline, told].map(|at| at.as_nanos().to_string());
+        let (lost_at, kind) = loss.clone().unwrap_or((NEVER, "-".to_owned()));
+        let [from, until, deadline, lost_at] =
+            [from, until, *deadline, lost_at].map(|at| at.as_nanos().to_string());
         let fence = fence.map_or("-".to_owned(), |fence| fence.to_string());
-        format!("{head} granted {fence} {from} {until} {deadline} {told} {kind}")
+        format!("{head} granted {fence} {from} {until} {deadline} {lost_at} {kind}")
     }
 
-    /// As one line, while it holds.
-    pub(super) fn to_line_of_holder(&self) -> String {
-        self.to_line().replacen(MARK, HOLDS, 1)
+    /// Returns the line that a worker prints as soon as it holds the lock.
+    pub(super) fn to_acquired_line(&self) -> String {
+        self.to_line().replacen(PASS_PREFIX, ACQUIRED_PREFIX, 1)
     }
 
-    /// What is told before the key is given back.
-    pub(super) fn to_last_line(&self) -> String {
-        format!("{LETS_GO}{} {}", self.key, self.asked.as_nanos())
+    /// Returns the line that a worker prints before it releases the lock.
+    pub(super) fn to_releasing_line(&self) -> String {
+        format!("{RELEASING_PREFIX}{} {}", self.key, self.asked.as_nanos())
     }
 
-    /// From a line of the process `process`; `None` if it is about something else.
+    /// Parses an output line of worker `process`. Returns `None` unless it is a completed cycle.
     pub(super) fn from_line(process: usize, line: &str) -> Option<Self> {
-        Self::behind(MARK, process, line)
+        Self::parse_after(PASS_PREFIX, process, line)
     }
 
-    fn behind(mark: &str, process: usize, line: &str) -> Option<Self> {
-        let (_, told) = line.split_once(mark)?;
-        let words: Vec<_> = told.split(' ').collect();
-        let [key, mode, asked, ended, limit, ref rest @ ..] = words[..] else { return None };
+    fn parse_after(prefix: &str, process: usize, line: &str) -> Option<Self> {
+        let (_, record) = line.split_once(prefix)?;
+        let fields: Vec<_> = record.split(' ').collect();
+        let [key, mode, asked, ended, limit, ref rest @ ..] = fields[..] else { return None };
         let outcome = match *rest {
             ["refused", reason] => Outcome::Refused(reason.to_owned()),
-            ["granted", fence, from, until, deadline, told, kind] => {
-                let (from, until, told) = (instant(from)?, instant(until)?, instant(told)?);
+            ["granted", fence, from, until, deadline, lost_at, kind] => {
+                let (from, until, lost_at) =
+                    (parse_instant(from)?, parse_instant(until)?, parse_instant(lost_at)?);
                 Outcome::Granted(Hold {
                     fence: if fence == "-" { None } else { Some(fence.parse().ok()?) },
                     believed: (from != NEVER).then_some((from, until)),
-                    deadline: instant(deadline)?,
-                    loss: (told != NEVER).then(|| (told, kind.to_owned())),
+                    deadline: parse_instant(deadline)?,
+                    loss: (lost_at != NEVER).then(|| (lost_at, kind.to_owned())),
                 })
             }
             _ => return None,
@@ -117,15 +120,15 @@ impl Pass {
         Some(Self {
             process,
             key: key.to_owned(),
-            mode: mode_of(mode)?,
-            asked: instant(asked)?,
-            ended: instant(ended)?,
+            mode: decode_mode(mode)?,
+            asked: parse_instant(asked)?,
+            ended: parse_instant(ended)?,
             limit: Duration::from_millis(limit.parse().ok()?),
             outcome,
         })
     }
 
-    /// What was held, if it was granted.
+    /// Returns the holder's observations if the lock was granted.
     pub fn hold(&self) -> Option<&Hold> {
         match &self.outcome {
             Outcome::Granted(hold) => Some(hold),
@@ -134,78 +137,78 @@ impl Pass {
     }
 }
 
-/// What a process holds that has not told the end of it: all that is left to tell if it is killed.
+/// The locks that a worker currently holds. If the worker is killed, the parent completes their
+/// records.
 #[derive(Debug, Default)]
-pub(super) struct Held(Vec<Pass>);
+pub(super) struct OpenHolds(Vec<Pass>);
 
-impl Held {
-    /// Whether a line was about this.
-    pub(super) fn hear(&mut self, process: usize, line: &str) -> bool {
-        if let Some(pass) = Pass::behind(HOLDS, process, line) {
+impl OpenHolds {
+    /// Applies an `ACQUIRED` or `RELEASING` line. Returns `false` for any other line.
+    pub(super) fn track(&mut self, process: usize, line: &str) -> bool {
+        if let Some(pass) = Pass::parse_after(ACQUIRED_PREFIX, process, line) {
             self.0.push(pass);
             return true;
         }
-        let Some((_, last)) = line.split_once(LETS_GO) else { return false };
-        self.0.retain(|pass| pass.to_last_line().strip_prefix(LETS_GO) != Some(last));
+        let Some((_, last)) = line.split_once(RELEASING_PREFIX) else { return false };
+        self.0.retain(|pass| pass.to_releasing_line().strip_prefix(RELEASING_PREFIX) != Some(last));
         true
     }
 
-    /// The process was killed at that instant. Until then it believed, as long as it could without
-    /// any news; what it was told after its first look is not known.
-    pub(super) fn killed(self, at: BootInstant) -> impl Iterator<Item = Pass> {
+    /// Completes the records of a worker that was killed at `at`. Each lock counts as held until
+    /// the kill or its first deadline, whichever is earlier; later renewals and losses are unknown.
+    pub(super) fn end_at(self, at: BootInstant) -> impl Iterator<Item = Pass> {
         self.0.into_iter().map(move |mut pass| {
             if let Outcome::Granted(hold) = &mut pass.outcome {
                 let until = |(from, _)| (from, at.min(hold.deadline).max(from));
                 hold.believed = hold.believed.map(until);
-                hold.loss = Some((at, UNHEARD.to_owned()));
+                hold.loss = Some((at, OUTCOME_UNKNOWN.to_owned()));
             }
             pass
         })
     }
 }
 
-/// A mode as one word: that of a permit is its limit.
-fn word(mode: Mode) -> String {
+/// Encodes a mode as one field. A permit is encoded as its limit.
+fn encode_mode(mode: Mode) -> String {
     match mode {
         Mode::Permit { limit } => limit.to_string(),
         other => other.to_string(),
     }
 }
 
-fn mode_of(word: &str) -> Option<Mode> {
-    let known = [Mode::Exclusive, Mode::Shared].into_iter().find(|mode| mode.to_string() == word);
-    known.or_else(|| Some(Mode::Permit { limit: word.parse().ok()? }))
+fn decode_mode(text: &str) -> Option<Mode> {
+    let known = [Mode::Exclusive, Mode::Shared].into_iter().find(|mode| mode.to_string() == text);
+    known.or_else(|| Some(Mode::Permit { limit: text.parse().ok()? }))
 }
 
 const NEVER: BootInstant = BootInstant::from_nanos(0);
 
-fn instant(text: &str) -> Option<BootInstant> {
+fn parse_instant(text: &str) -> Option<BootInstant> {
     text.parse().ok().map(BootInstant::from_nanos)
 }
 
-/// A time in which a process stood still: stopped, or on a machine that had no time for it.
+/// An interval in which a worker did not run, because it was paused or starved of CPU.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stall {
-    /// Which process, from 0.
+    /// The zero-based index of the worker process.
     pub process: usize,
-    /// When it should have woken up.
+    /// When a sleeping thread was due to wake up.
     pub from: BootInstant,
-    /// When it did.
+    /// When the thread actually woke up.
     pub to: BootInstant,
 }
 
-const STALL: &str = "STOOD ";
+const STALL_PREFIX: &str = "STALL ";
 
 impl Stall {
-    /// As one line.
     pub(super) fn to_line(&self) -> String {
-        format!("{STALL}{} {}", self.from.as_nanos(), self.to.as_nanos())
+        format!("{STALL_PREFIX}{} {}", self.from.as_nanos(), self.to.as_nanos())
     }
 
-    /// As [`Pass::from_line`].
+    /// Parses an output line of worker `process`. Returns `None` unless it is a stall.
     pub(super) fn from_line(process: usize, line: &str) -> Option<Self> {
-        let (from, to) = line.split_once(STALL)?.1.split_once(' ')?;
-        Some(Self { process, from: instant(from)?, to: instant(to)? })
+        let (from, to) = line.split_once(STALL_PREFIX)?.1.split_once(' ')?;
+        Some(Self { process, from: parse_instant(from)?, to: parse_instant(to)? })
     }
 }
 
@@ -216,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_told_is_what_is_heard() {
+    fn records_round_trip_through_the_line_format() {
         let at = BootInstant::from_nanos;
         let granted = |fence, believed, loss| {
             Outcome::Granted(Hold { fence, believed, deadline: at(40), loss })
@@ -248,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_killed_process_held_is_known() {
+    fn open_holds_of_a_killed_worker_end_at_the_kill_or_the_deadline() {
         let at = BootInstant::from_nanos;
         let pass = |key: &str, asked| Pass {
             process: 3,
@@ -265,17 +268,20 @@ mod tests {
             }),
         };
         for (killed, until) in [(30, 30), (50, 40)] {
-            let mut held = Held::default();
+            let mut held = OpenHolds::default();
             for pass in [pass("a", 10), pass("a", 11), pass("b", 11)] {
-                assert!(held.hear(3, &pass.to_line_of_holder()));
+                assert!(held.track(3, &pass.to_acquired_line()));
             }
-            assert!(held.hear(3, &pass("a", 11).to_last_line()));
-            assert!(held.hear(3, &pass("b", 11).to_last_line()));
-            assert!(!held.hear(3, &pass("a", 10).to_line()), "that is for others");
-            let left: Vec<_> = held.killed(at(killed)).collect();
-            assert_eq!(left.len(), 1);
-            assert_eq!((left[0].asked, left[0].key.as_str()), (at(10), "a"));
-            let believed = left[0].hold().and_then(|hold| hold.believed);
+            assert!(held.track(3, &pass("a", 11).to_releasing_line()));
+            assert!(held.track(3, &pass("b", 11).to_releasing_line()));
+            assert!(
+                !held.track(3, &pass("a", 10).to_line()),
+                "a completed cycle must not be consumed"
+            );
+            let remaining: Vec<_> = held.end_at(at(killed)).collect();
+            assert_eq!(remaining.len(), 1);
+            assert_eq!((remaining[0].asked, remaining[0].key.as_str()), (at(10), "a"));
+            let believed = remaining[0].hold().and_then(|hold| hold.believed);
             assert_eq!(believed, Some((at(20), at(until))));
         }
     }

@@ -1,10 +1,10 @@
-//! By which ways processes reach servers.
+//! Direct and proxied routes from worker processes to servers.
 
 use std::net::SocketAddr;
 
 use crate::servers::{Framing, Proxy, Result};
 
-/// Servers, and a proxy in front of each of them.
+/// A set of servers, each with a fault-injecting proxy.
 #[derive(Debug)]
 pub struct Routes {
     servers: Vec<SocketAddr>,
@@ -15,7 +15,7 @@ impl Routes {
     /// Starts the proxies.
     ///
     /// # Errors
-    /// If there is no port.
+    /// If no loopback port is free.
     pub fn to(servers: impl IntoIterator<Item = SocketAddr>) -> Result<Self> {
         let servers: Vec<_> = servers.into_iter().collect();
         let start = |server: &SocketAddr| Proxy::start_framed(*server, Framing::Raw);
@@ -23,8 +23,8 @@ impl Routes {
         Ok(Self { servers, proxies })
     }
 
-    /// The hosts for so many processes, as URLs name them: `host:port,host:port`. Each process
-    /// begins with another server, and every second one comes through the proxies.
+    /// Returns a `host:port,host:port` list for each worker. The lists are rotated to start at
+    /// different servers, and even-numbered workers connect through the proxies.
     pub fn hosts(&self, processes: usize) -> Vec<String> {
         let count = self.servers.len();
         let hosts = |process: usize| {

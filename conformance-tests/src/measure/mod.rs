@@ -1,15 +1,14 @@
-//! What a backend costs, next to the bare commands of its store in the same run.
+//! Benchmarks a backend against a baseline that uses the store's driver directly.
 //!
-//! Machines are noisy: a rate says little, and one pair of rates proves nothing. So floor and
-//! lock take turns on the same store, round after round, and what counts is the ratio of the
-//! medians over all rounds, with the spread beside it.
+//! Absolute throughput varies with machine load. The baseline and the backend therefore alternate
+//! on the same store for many rounds, and the result is the ratio of their medians.
 
-mod floor;
+mod baseline;
 mod report;
 mod rounds;
 mod usage;
 
-pub use floor::{Bare, Floor};
+pub use baseline::{Bare, Floor};
 pub use lockkit_measure::{Round, Workload};
 pub use report::{Line, table};
 pub use rounds::{ROUNDS, compare};

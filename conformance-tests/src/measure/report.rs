@@ -1,4 +1,4 @@
-//! What the rounds came to.
+//! Aggregates benchmark rounds and formats the results.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -6,51 +6,55 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use lockkit_measure::{Median, Round, Workload};
 
-/// One workload, lock beside floor.
+/// A report row: the results of the backend and the baseline for one workload.
+///
+/// A cycle is one acquire and its release. The `floor` fields describe the baseline.
+#[doc(alias = "ReportRow")]
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Line {
     /// The workload.
     pub workload: Workload,
-    /// Median over the rounds of the floor's cycles per second.
+    /// The baseline's median throughput, in cycles per second.
     pub floor_rate: f64,
-    /// Median over the rounds of the lock's cycles per second.
+    /// The backend's median throughput, in cycles per second.
     pub lock_rate: f64,
-    /// Median over the rounds of the floor's median cycle, in nanoseconds.
+    /// The baseline's cycle latency in nanoseconds, as the median of the per-round medians.
     pub floor_cycle: f64,
-    /// Median over the rounds of the lock's median cycle, in nanoseconds.
+    /// The backend's cycle latency in nanoseconds, as the median of the per-round medians.
     pub lock_cycle: f64,
-    /// The least and the greatest ratio of the rates of one round.
+    /// The minimum and maximum per-round throughput ratio.
     pub spread: (f64, f64),
-    /// All cycles of the floor, in nanoseconds.
+    /// The baseline's cycle latencies over all rounds, in nanoseconds.
     pub floor: Histogram<u64>,
-    /// All cycles of the lock, in nanoseconds.
+    /// The backend's cycle latencies over all rounds, in nanoseconds.
     pub lock: Histogram<u64>,
 }
 
 impl Line {
-    pub(crate) fn new(workload: Workload, floor: &[Round], lock: &[Round]) -> Self {
-        let ratios = floor.iter().zip(lock).map(|(floor, lock)| lock.rate() / floor.rate());
+    pub(crate) fn new(workload: Workload, baseline: &[Round], lock: &[Round]) -> Self {
+        let ratios =
+            baseline.iter().zip(lock).map(|(baseline, lock)| lock.rate() / baseline.rate());
         let ratios = sorted(ratios.collect());
         Self {
             workload,
-            floor_rate: median(floor, Round::rate),
+            floor_rate: median(baseline, Round::rate),
             lock_rate: median(lock, Round::rate),
-            floor_cycle: median(floor, Round::cycle),
+            floor_cycle: median(baseline, Round::cycle),
             lock_cycle: median(lock, Round::cycle),
             spread: (ratios[0], ratios[ratios.len() - 1]),
-            floor: together(floor),
-            lock: together(lock),
+            floor: merged_cycles(baseline),
+            lock: merged_cycles(lock),
         }
     }
 
-    /// The ratio of the median rates: 1.0 is as fast as the bare commands.
+    /// Returns the backend's throughput divided by the baseline's; 1.0 means no overhead.
     pub fn ratio(&self) -> f64 {
         self.lock_rate / self.floor_rate
     }
 
-    /// The ratio of the median cycles, the medians over the rounds of each round's median: what
-    /// else the machine did shows less in it than in a rate.
+    /// Returns the baseline's median latency divided by the backend's. This is less sensitive to
+    /// background load than [`ratio`](Self::ratio).
     pub fn ratio_of_cycles(&self) -> f64 {
         self.floor_cycle / self.lock_cycle
     }
@@ -61,11 +65,11 @@ fn sorted(mut numbers: Vec<f64>) -> Vec<f64> {
     numbers
 }
 
-fn median(rounds: &[Round], of: impl Fn(&Round) -> f64) -> f64 {
-    Median::of(rounds.iter().map(of)).map_or(f64::NAN, |median| median.value)
+fn median(rounds: &[Round], metric: impl Fn(&Round) -> f64) -> f64 {
+    Median::of(rounds.iter().map(metric)).map_or(f64::NAN, |median| median.value)
 }
 
-fn together(rounds: &[Round]) -> Histogram<u64> {
+fn merged_cycles(rounds: &[Round]) -> Histogram<u64> {
     let mut all = rounds[0].cycles.clone();
     for round in &rounds[1..] {
         all += &round.cycles;
@@ -73,20 +77,20 @@ fn together(rounds: &[Round]) -> Histogram<u64> {
     all
 }
 
-/// All lines as a table for people.
+/// Formats `lines` as a plain-text table.
 pub fn table(title: &str, lines: &[Line]) -> String {
     let mut text = format!("{title}\n");
     let _ = writeln!(
         text,
         "{:<14} {:>9} {:>9} {:>6} {:>12} {:>7} {:>9} {:>9} {:>9} {:>9}",
         "",
-        "bare 1/s",
+        "base 1/s",
         "lock 1/s",
         "ratio",
         "(min-max)",
-        "cycles",
-        "bare p50",
-        "bare p99",
+        "latency",
+        "base p50",
+        "base p99",
         "lock p50",
         "lock p99"
     );
@@ -96,8 +100,8 @@ pub fn table(title: &str, lines: &[Line]) -> String {
             Workload::Contended { tasks } => format!("{tasks} x one key"),
         };
         let spread = format!("({:.2}-{:.2})", line.spread.0, line.spread.1);
-        let [a, b] = [0.5, 0.99].map(|q| nanos(line.floor.value_at_quantile(q)));
-        let [c, d] = [0.5, 0.99].map(|q| nanos(line.lock.value_at_quantile(q)));
+        let [a, b] = [0.5, 0.99].map(|q| format_nanos(line.floor.value_at_quantile(q)));
+        let [c, d] = [0.5, 0.99].map(|q| format_nanos(line.lock.value_at_quantile(q)));
         let _ = writeln!(
             text,
             "{name:<14} {:>9.0} {:>9.0} {:>6.2} {spread:>12} {:>7.2} {a:>9} {b:>9} {c:>9} {d:>9}",
@@ -110,7 +114,7 @@ pub fn table(title: &str, lines: &[Line]) -> String {
     text
 }
 
-fn nanos(nanos: u64) -> String {
+fn format_nanos(nanos: u64) -> String {
     let time = Duration::from_nanos(nanos);
     format!("{time:.1?}")
 }

@@ -1,17 +1,16 @@
-//! Certificates for one test, made by `openssl`.
+//! TLS certificates for tests, generated with `openssl`.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use super::{Program, Result};
 
-/// Makes them.
 const OPENSSL: Program = Program { name: "openssl", package: "openssl" };
 
-/// Ends it when the other side neither answers nor hangs up.
+/// Kills `openssl` if the server neither responds nor closes the connection.
 const TIMEOUT: Program = Program { name: "timeout", package: "coreutils" };
 
-/// Written out, so that nothing depends on how the system's own configuration looks.
+/// An explicit configuration, so that the system's OpenSSL settings have no effect.
 const CONFIGURATION: &str = "[req]
 distinguished_name = name
 prompt = no
@@ -32,31 +31,35 @@ keyUsage = critical, digitalSignature
 extendedKeyUsage = clientAuth
 ";
 
-/// An authority that nobody else trusts, and one certificate each for a server on 127.0.0.1
-/// (also `localhost`) and for a client. PEM files, valid for two days.
+/// A private certificate authority (CA), a server certificate for 127.0.0.1 and `localhost`, and a
+/// client certificate. All are PEM files, valid for two days.
 #[derive(Debug, Clone)]
 pub struct Certificates {
     directory: PathBuf,
 }
 
 impl Certificates {
-    /// Makes them in `directory`, which must outlive their use.
+    /// Generates the files in `directory`, which must exist for as long as they are used.
     ///
     /// # Errors
     /// If `openssl` is missing or fails.
     pub fn make(directory: &Path) -> Result<Self> {
-        let made = Self { directory: directory.to_owned() };
-        std::fs::write(made.file("openssl.cnf"), CONFIGURATION)?;
-        made.certify("authority", &["-x509", "-days", "2", "-extensions", "authority"])?;
-        for who in ["server", "client"] {
-            let (authority, key) = (made.text("authority.pem"), made.text("authority.key"));
-            let by = ["-x509", "-days", "2", "-extensions", who, "-CA", &authority, "-CAkey", &key];
-            made.certify(who, &by)?;
+        let certificates = Self { directory: directory.to_owned() };
+        std::fs::write(certificates.file("openssl.cnf"), CONFIGURATION)?;
+        certificates.issue("authority", &["-x509", "-days", "2", "-extensions", "authority"])?;
+        for role in ["server", "client"] {
+            let (authority, key) = (
+                certificates.path_string("authority.pem"),
+                certificates.path_string("authority.key"),
+            );
+            let signing_args =
+                ["-x509", "-days", "2", "-extensions", role, "-CA", &authority, "-CAkey", &key];
+            certificates.issue(role, &signing_args)?;
         }
-        Ok(made)
+        Ok(certificates)
     }
 
-    /// The certificate of the authority: what whoever connects must trust.
+    /// The CA certificate, which peers must trust.
     pub fn authority(&self) -> PathBuf {
         self.file("authority.pem")
     }
@@ -71,22 +74,23 @@ impl Certificates {
         (self.file("client.pem"), self.file("client.key"))
     }
 
-    /// Fails unless the server at `address` and the client accept each other.
-    pub(super) fn check_accepted(&self, address: SocketAddr) -> Result<()> {
+    /// Checks that a mutual TLS handshake with `address` succeeds.
+    pub(super) fn check_handshake(&self, address: SocketAddr) -> Result<()> {
         let address = address.to_string();
         let [authority, certificate, key] =
-            ["authority.pem", "client.pem", "client.key"].map(|name| self.text(name));
-        let shake = ["5", OPENSSL.name, "s_client", "-verify_return_error", "-connect", &address];
-        let with = ["-CAfile", &authority, "-cert", &certificate, "-key", &key];
-        TIMEOUT.run(&[&shake[..], &with].concat()).map(drop)
+            ["authority.pem", "client.pem", "client.key"].map(|name| self.path_string(name));
+        let handshake =
+            ["5", OPENSSL.name, "s_client", "-verify_return_error", "-connect", &address];
+        let credentials = ["-CAfile", &authority, "-cert", &certificate, "-key", &key];
+        TIMEOUT.run(&[&handshake[..], &credentials].concat()).map(drop)
     }
 
-    fn certify(&self, who: &str, how: &[&str]) -> Result<()> {
-        let configuration = self.text("openssl.cnf");
+    fn issue(&self, role: &str, signing_args: &[&str]) -> Result<()> {
+        let configuration = self.path_string("openssl.cnf");
         let (key, certificate) =
-            (self.text(&format!("{who}.key")), self.text(&format!("{who}.pem")));
-        let subject = format!("/CN=lockkit test {who}");
-        let new = [
+            (self.path_string(&format!("{role}.key")), self.path_string(&format!("{role}.pem")));
+        let subject = format!("/CN=lockkit test {role}");
+        let request = [
             "req",
             "-config",
             &configuration,
@@ -102,14 +106,14 @@ impl Certificates {
             "-out",
             &certificate,
         ];
-        OPENSSL.run(&[&new, how].concat()).map(drop)
+        OPENSSL.run(&[&request, signing_args].concat()).map(drop)
     }
 
     fn file(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
 
-    fn text(&self, name: &str) -> String {
+    fn path_string(&self, name: &str) -> String {
         self.file(name).to_string_lossy().into_owned()
     }
 }

@@ -1,4 +1,4 @@
-//! A clock on the wall that a test sets.
+//! A fake wall clock that tests can step or drift.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 
 use super::{Fault, Launch, Result};
 
-/// The clock on the wall as one server sees it. Time itself goes on for the server as everywhere.
+/// The wall clock of one server. Its monotonic clock is unaffected.
 ///
-/// It is libfaketime's. Programs written in Go ask the kernel past it, and Debian's Redis does not start
-/// with it: the clocks of etcd and Redis stay the machine's.
+/// This uses libfaketime, so it is unavailable for etcd and Redis: Go programs bypass libc, and
+/// Debian's Redis does not start with the library preloaded.
 #[derive(Debug)]
 pub struct WallClock(PathBuf);
 
 impl WallClock {
-    /// Has what is launched look at a clock of its own, which is right for now.
-    pub(super) fn of(launch: Launch) -> Result<(Launch, Self)> {
+    /// Makes `launch` use a fake clock, initially with no offset.
+    pub(super) fn attach(launch: Launch) -> Result<(Launch, Self)> {
         let clock = Self::new(launch.lasting().join("clock"))?;
         let variables = clock.variables().map(|(name, value)| {
             let mut variable = OsString::from(name);
@@ -26,14 +26,14 @@ impl WallClock {
         Ok((launch.preload(&faketime()?, variables), clock))
     }
 
-    /// One that is written down in `file`, right for now.
+    /// Creates a clock whose offset, initially zero, is stored in `file`.
     pub(crate) fn new(file: PathBuf) -> Result<Self> {
         let clock = Self(file);
         clock.set(0)?;
         Ok(clock)
     }
 
-    /// What the library is told, in the environment of whoever looks at this clock.
+    /// The environment variables that make libfaketime use this clock.
     pub(crate) fn variables(&self) -> [(&'static str, OsString); 3] {
         [
             ("FAKETIME_TIMESTAMP_FILE", self.0.clone().into_os_string()),
@@ -42,19 +42,19 @@ impl WallClock {
         ]
     }
 
-    /// Steps it to so many seconds ahead of the machine's; below zero: behind it.
+    /// Steps the clock to `ahead` seconds from the system clock. The offset may be negative.
     ///
     /// # Errors
-    /// If there is no room for the file that says so.
+    /// If the offset file cannot be written.
     pub fn set(&self, ahead: i64) -> Result<()> {
         self.write(&format!("{ahead:+}"))
     }
 
-    /// Has it go wrong for `time`, from right on: by `rate` seconds in each, ahead or, below zero, behind.
-    /// It stays where it has come to.
+    /// Drifts the clock by `rate` seconds per second, starting from an offset of zero, and blocks
+    /// for `time`. A negative rate slows the clock. The final offset remains in effect.
     ///
     /// # Errors
-    /// As [`set`](Self::set).
+    /// See [`set`](Self::set).
     pub fn drift(&self, rate: f64, time: Duration) -> Result<()> {
         const STEP: Duration = Duration::from_millis(10);
         let start = Instant::now();
@@ -66,18 +66,18 @@ impl WallClock {
     }
 
     fn write(&self, offset: &str) -> Result<()> {
-        // The server may read it at any time, and must not find a part of it.
+        // Replace the file atomically, because the server may read it at any time.
         let new = self.0.with_extension("new");
         std::fs::write(&new, format!("{offset}\n"))?;
         Ok(std::fs::rename(new, &self.0)?)
     }
 }
 
-/// Where Debian has the library that puts clocks off.
+/// Finds libfaketime in Debian's library directories.
 pub(crate) fn faketime() -> Result<PathBuf> {
     let folders = std::fs::read_dir(Path::new("/usr/lib"))?.flatten();
-    let mut places = folders.map(|folder| folder.path().join("faketime/libfaketime.so.1"));
+    let mut candidates = folders.map(|folder| folder.path().join("faketime/libfaketime.so.1"));
     let missing =
         || Fault::new("libfaketime is missing; on Debian it is in the package `faketime`");
-    places.find(|place| place.is_file()).ok_or_else(missing)
+    candidates.find(|path| path.is_file()).ok_or_else(missing)
 }

@@ -1,4 +1,4 @@
-//! A disk that a test can fill.
+//! A small file system for disk-full tests.
 
 use std::fs::File;
 use std::io::Write;
@@ -9,60 +9,66 @@ use super::{Fault, Program, Result, spawner};
 
 const UNSHARE: Program = Program { name: "unshare", package: "util-linux" };
 
-/// Tells a test that it has the disk.
-const ON_IT: &str = "LOCKKIT_SMALL_DISK";
+/// The environment variable that marks the child process for which the file system is mounted.
+const MOUNTED_VARIABLE: &str = "LOCKKIT_SMALL_DISK";
 
-/// Where the directories of all servers are, see [`scratch`](crate::scratch).
-const PLACE: &str = "/dev/shm";
+/// The parent of all server directories.
+const MOUNT_POINT: &str = "/dev/shm";
 
 const FILLER: &str = "/dev/shm/filler";
 
-/// A disk so small that a test can fill it. Everything that the test starts keeps its data there.
+/// A file system that is small enough to fill. All servers that the test starts store their data on
+/// it.
 #[derive(Debug)]
 pub struct SmallDisk(());
 
 impl SmallDisk {
-    /// Runs the test `name` of this program once more, in a process that has a disk of so many
-    /// megabytes of its own; only that process gets it. In the one around it, `None` says that the
-    /// test has passed.
+    /// Runs the test `name` again in a child process with a private tmpfs of the given size.
+    /// Returns `Some` in the child, and `None` in the parent once the child has passed.
     ///
     /// # Errors
-    /// If the test has failed, with what it said; or if this machine lets nobody have such a disk.
+    /// If the child fails or the system does not allow the mount. The error includes the child's
+    /// output.
     pub fn for_test(name: &str, megabytes: u32) -> Result<Option<Self>> {
-        if std::env::var_os(ON_IT).is_some() {
+        if std::env::var_os(MOUNTED_VARIABLE).is_some() {
             return Ok(Some(Self(())));
         }
         let mut command = spawner::command(&UNSHARE, None, &[])?;
-        let mount = format!("mount -t tmpfs -o size={megabytes}m,mode=1777 tmpfs {PLACE}");
-        let mut back = String::new();
+        let mount = format!("mount -t tmpfs -o size={megabytes}m,mode=1777 tmpfs {MOUNT_POINT}");
+        let mut restore_user = String::new();
         if rustix::process::geteuid().is_root() {
             command.arg("--mount");
         } else {
-            // Who may mount is root, but servers and tests go on as who they were.
+            // Mounting needs root in a user namespace. Switch back to the original user afterwards.
             command.args(["--user", "--map-root-user", "--mount"]);
             let (user, group) = (rustix::process::getuid(), rustix::process::getgid());
-            back = format!("unshare --user --map-user={user} --map-group={group}");
+            restore_user = format!("unshare --user --map-user={user} --map-group={group}");
         }
-        let script = format!("{mount} && exec {back} \"$@\"");
+        let script = format!("{mount} && exec {restore_user} \"$@\"");
         command.args(["sh", "-c", &script, "sh"]).arg(std::env::current_exe()?);
-        command.args([name, "--exact", "--include-ignored", "--nocapture"]).env(ON_IT, "1");
+        command
+            .args([name, "--exact", "--include-ignored", "--nocapture"])
+            .env(MOUNTED_VARIABLE, "1");
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let output = spawner::spawn(command)?.wait_with_output()?;
-        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         if !output.status.success() {
-            return Err(Fault::new(format!("on a small disk: {}\n{said}", output.status)));
+            return Err(Fault::new(format!(
+                "the test failed on a small disk: {}\n{text}",
+                output.status
+            )));
         }
-        let ran = said.contains("1 passed");
-        ran.then_some(None).ok_or_else(|| Fault::new(format!("there is no test `{name}`:\n{said}")))
+        let ran = text.contains("1 passed");
+        ran.then_some(None).ok_or_else(|| Fault::new(format!("there is no test `{name}`:\n{text}")))
     }
 
-    /// Leaves no room for anybody.
+    /// Uses up all free space.
     ///
     /// # Errors
-    /// If something else than the room is missing.
+    /// If a write fails for a reason other than a full disk.
     pub fn fill(&self) -> Result<()> {
         let mut filler = File::options().create(true).append(true).open(FILLER)?;
-        // What others give back meanwhile is taken too.
+        // Repeat to also use space that other processes free in the meantime.
         for size in [1 << 20, 4096, 4096] {
             let block = vec![0; size];
             loop {
@@ -76,10 +82,10 @@ impl SmallDisk {
         Ok(())
     }
 
-    /// Gives the room back.
+    /// Frees the space used by [`fill`](Self::fill).
     ///
     /// # Errors
-    /// If the disk is gone.
+    /// If the filler file cannot be removed.
     pub fn clear(&self) -> Result<()> {
         if Path::new(FILLER).exists() {
             std::fs::remove_file(FILLER)?;

@@ -1,4 +1,4 @@
-//! How a server is started, the first time and again.
+//! The command and directories used to start and restart a server.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -10,12 +10,12 @@ use tempfile::TempDir;
 
 use super::account::Account;
 use super::{Fault, Program, Result, spawner, template};
-use crate::scratch;
+use crate::util::scratch;
 
-/// A program with its arguments, and a directory of its own.
+/// A server command with its own temporary directory.
 ///
-/// The directory has two parts: one for data, which a restart can empty, and one for what lasts
-/// as long as the server: certificates, sockets, and what the server writes to its output.
+/// The directory holds files that survive every restart: certificates, sockets and captured output.
+/// Its [data subdirectory](Self::data) can be cleared on restart.
 #[derive(Debug)]
 pub struct Launch {
     program: Program,
@@ -30,10 +30,10 @@ pub struct Launch {
 }
 
 impl Launch {
-    /// `program` without arguments, with a new directory.
+    /// Creates a command for `program`, with no arguments and a new directory.
     ///
     /// # Errors
-    /// If there can be no directory.
+    /// If the directory cannot be created.
     pub fn new(program: Program) -> Result<Self> {
         let directory = scratch::directory("lockkit-server-")?;
         std::fs::create_dir(directory.path().join("data"))?;
@@ -66,14 +66,15 @@ impl Launch {
         self
     }
 
-    /// Sets a variable of its environment.
+    /// Sets an environment variable.
     #[must_use]
     pub fn variable(mut self, name: impl Into<OsString>, value: impl Into<OsString>) -> Self {
         self.variables.push((name.into(), value.into()));
         self
     }
 
-    /// Loads a library into it and nothing else, with variables (`NAME=VALUE`) for that.
+    /// Preloads `library` and sets its `NAME=VALUE` environment variables, for the server only and
+    /// not for wrapper programs.
     pub(super) fn preload(mut self, library: &Path, variables: [OsString; 3]) -> Self {
         let mut load = OsString::from("LD_PRELOAD=");
         load.push(library);
@@ -82,57 +83,56 @@ impl Launch {
         self
     }
 
-    /// A file that is written into the data part before the first start, and again whenever that
-    /// part was emptied. Otherwise it stays as the server has changed it.
+    /// Adds a file that is written to the data directory before each start, unless it exists.
+    /// Changes that the server makes to it therefore survive a restart.
     #[must_use]
     pub fn file(mut self, name: impl Into<String>, text: impl Into<String>) -> Self {
         self.files.push((name.into(), text.into()));
         self
     }
 
-    /// A socket in the data part, which every start takes away first: a server that was killed has
-    /// left it there, and may not start beside it.
+    /// Names a socket in the data directory to remove before each start. A killed server leaves its
+    /// socket behind, which can prevent a restart.
     #[must_use]
     pub fn socket(mut self, name: impl Into<String>) -> Self {
         self.sockets.push(name.into());
         self
     }
 
-    /// What the data part holds before the first start, and again whenever it was emptied: a copy
-    /// of the directory `template`.
+    /// Copies `template` into the data directory whenever that is empty at start.
     pub(super) fn data_from(mut self, template: PathBuf) -> Self {
         self.template = Some(template);
         self
     }
 
-    /// Who it runs as, if not as whoever runs the tests. The data part is theirs.
+    /// Runs the server under `account`, if given, and makes it the owner of the data directory.
     pub(super) fn account(mut self, account: Option<Account>) -> Result<Self> {
         if let Some(account) = &account {
-            Account::let_through(self.lasting())?;
-            account.own(&self.data())?;
+            Account::allow_traversal(self.lasting())?;
+            account.take_ownership(&self.data())?;
         }
         self.account = account;
         Ok(self)
     }
 
-    /// The directory for data.
+    /// The data directory, which is also the server's working directory.
     pub fn data(&self) -> PathBuf {
         self.directory.path().join("data")
     }
 
-    /// The directory for what lasts as long as the server.
+    /// The persistent directory, for files that must survive when the data is cleared.
+    #[doc(alias = "persistent_dir")]
     pub fn lasting(&self) -> &Path {
         self.directory.path()
     }
 
-    /// Takes everything out of the directory for data.
-    pub(super) fn empty(&self) -> Result<()> {
+    pub(super) fn clear_data(&self) -> Result<()> {
         std::fs::remove_dir_all(self.data())?;
         std::fs::create_dir(self.data())?;
-        self.account.as_ref().map_or(Ok(()), |account| account.own(&self.data()))
+        self.account.as_ref().map_or(Ok(()), |account| account.take_ownership(&self.data()))
     }
 
-    /// Runs it as a program that ends by itself.
+    /// Runs the program to completion and checks its exit status.
     pub(super) fn run_to_end(&self) -> Result<()> {
         let status = self.spawn()?.wait()?;
         if status.success() {
@@ -141,7 +141,7 @@ impl Launch {
         Err(Fault::new(format!("`{}`: {status}\n{}", self.name(), self.output(0))))
     }
 
-    /// Starts it. What it says goes to a file.
+    /// Starts the program with its output appended to a file.
     pub(super) fn spawn(&self) -> Result<Child> {
         if let Some(template) = &self.template
             && self.data().read_dir()?.next().is_none()
@@ -155,7 +155,7 @@ impl Launch {
             }
         }
         for name in &self.sockets {
-            // Mostly there is none.
+            // The socket usually does not exist.
             let _ = std::fs::remove_file(self.data().join(name));
         }
         let output = File::options().create(true).append(true).open(self.output_file())?;
@@ -171,17 +171,16 @@ impl Launch {
         spawner::spawn(command).map_err(failed)
     }
 
-    /// What the program is called.
     pub(super) fn name(&self) -> &'static str {
         self.program.name
     }
 
-    /// How many bytes it has written so far.
+    /// The size of the captured output, in bytes.
     pub(super) fn output_len(&self) -> u64 {
         self.output_file().metadata().map_or(0, |data| data.len())
     }
 
-    /// What it has written since the byte `from`, as far as that can be read.
+    /// Returns the captured output from byte offset `from`, or an empty string if it is unreadable.
     pub(super) fn output(&self, from: u64) -> String {
         let read = || -> std::io::Result<Vec<u8>> {
             let mut file = File::open(self.output_file())?;

@@ -1,28 +1,28 @@
-//! One MariaDB server, or one of MySQL in its place.
+//! MariaDB or MySQL servers for tests.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use super::account::Account;
 use super::certificates::Certificates;
 use super::template::template;
-use super::{Fault, Launch, Process, Program, Result, WallClock, on_free_port, ports};
+use super::{Fault, Launch, Process, Program, Result, WallClock, on_free_port, ports, until};
 
-/// What is run.
 struct Programs {
     server: Program,
-    /// Makes the directory for data.
+    /// Initializes a data directory.
     install: Program,
     client: Program,
     is_mysql: bool,
 }
 
-/// Those of MariaDB; or of MySQL, if `LOCKKIT_MYSQLD` says where its `mysqld` is.
+/// The MariaDB programs, or the MySQL programs if `LOCKKIT_MYSQLD` is set to the path of `mysqld`.
 static PROGRAMS: LazyLock<Programs> = LazyLock::new(|| match std::env::var("LOCKKIT_MYSQLD") {
     Ok(server) => {
         let client = Path::new(&server).with_file_name("mysql").to_string_lossy().into_owned();
-        // As long as the process, as all names of programs.
+        // `Program` needs a static name. This leaks once per process.
         let program = |name: String| Program { name: name.leak(), package: "mysql-server" };
         let server = program(server);
         Programs { server, install: server, client: program(client), is_mysql: true }
@@ -35,18 +35,20 @@ static PROGRAMS: LazyLock<Programs> = LazyLock::new(|| match std::env::var("LOCK
     },
 });
 
-/// What MariaDB has from the beginning, and MySQL has not.
-const MYSQL_BEGINNING: &str = "CREATE DATABASE test;
+/// Creates the database and user that MariaDB has by default and MySQL lacks.
+const MYSQL_INIT_SQL: &str = "CREATE DATABASE test;
 CREATE USER 'root'@'%' IDENTIFIED BY '';
 GRANT ALL ON *.* TO 'root'@'%' WITH GRANT OPTION;
 ";
 
+/// How long to wait for a change in replication.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The user that the server runs as, if the tests run as root.
 const ACCOUNT: &str = "mysql";
 
-/// How a MariaDB server is to be. Without further words: for everybody on this machine, no TLS,
-/// and nothing that waits for the disk (a server that is killed loses nothing by that; a machine
-/// that falls would).
+/// Configures a [`MariaDb`] server. By default it accepts local clients without a password or TLS,
+/// and does not sync on commit. Commits survive a killed server, but not a machine crash.
 #[derive(Debug, Clone, Default)]
 #[must_use]
 pub struct MariaDbBuilder {
@@ -56,39 +58,66 @@ pub struct MariaDbBuilder {
 }
 
 impl MariaDbBuilder {
-    /// Sets a system variable for its start, as `max_connections`.
+    /// Sets a system variable at startup, such as `max_connections`.
     pub fn set(mut self, name: &str, value: impl std::fmt::Display) -> Self {
         self.args.push(format!("--{name}={value}"));
         self
     }
 
-    /// Has it know the certificate of [`MariaDb::certificates`], and take users who come by TCP
-    /// only with TLS.
+    /// Requires TLS for TCP connections, using the files from [`MariaDb::certificates`].
     pub fn tls(mut self) -> Self {
         self.tls = true;
         self
     }
 
-    /// Gives it a clock of its own, [`MariaDb::clock`].
+    /// Gives the server a fake wall clock; see [`MariaDb::clock`].
     pub fn own_clock(mut self) -> Self {
         self.own_clock = true;
         self
     }
 
-    /// Starts it, and waits until it answers.
+    /// Enables the binary log, which a primary needs for [`MariaDb::replica`].
+    pub fn binary_log(self) -> Self {
+        let builder = self.set("log-bin", "binlog").set("sync-binlog", 0);
+        if !PROGRAMS.is_mysql {
+            return builder;
+        }
+        // These plugins use the same variable names as MariaDB.
+        builder.set("plugin-load-add", "semisync_master.so;semisync_slave.so")
+    }
+
+    /// Starts a read-only, asynchronous replica of `primary`, and waits until it has caught up.
+    /// `primary` needs a [binary log](Self::binary_log). See also
+    /// [`MariaDb::make_semi_synchronous`] and [`MariaDb::promote`].
     ///
     /// # Errors
-    /// If MariaDB is missing or does not start (with what it wrote); with TLS also if `openssl`
-    /// is missing or fails.
+    /// If the server fails to start, or replication does not start.
+    pub fn start_replica_of(&self, primary: &MariaDb) -> Result<MariaDb> {
+        let replica = self.clone().binary_log().start()?;
+        let (change, source) =
+            if PROGRAMS.is_mysql { ("REPLICATION SOURCE", "SOURCE") } else { ("MASTER", "MASTER") };
+        replica.sql(&format!(
+            "SET GLOBAL read_only = 1; CHANGE {change} TO {source}_HOST = '127.0.0.1', \
+             {source}_PORT = {}, {source}_USER = 'root'; START REPLICA",
+            primary.port
+        ))?;
+        primary.wait_until_replicated(&replica)?;
+        Ok(replica)
+    }
+
+    /// Starts the server and waits until it is ready.
+    ///
+    /// # Errors
+    /// If MariaDB (or `openssl`, for TLS) is missing or fails. The error includes its output.
     pub fn start(&self) -> Result<MariaDb> {
         on_free_port(|port| self.start_at(port))
     }
 
     fn start_at(&self, port: u16) -> Result<MariaDb> {
-        let account = Account::unless_ordinary(ACCOUNT)?;
-        let template = installed(account.as_ref())?;
+        let account = Account::if_root(ACCOUNT)?;
+        let template = data_template(account.as_ref())?;
         let mut launch =
-            Launch::new(PROGRAMS.server)?.data_from(template).account(account.clone())?;
+            Launch::new(PROGRAMS.server)?.data_from(template.clone()).account(account.clone())?;
         let certificates =
             self.tls.then(|| Certificates::make(launch.lasting()).map(Arc::new)).transpose()?;
         let data = launch.data();
@@ -96,26 +125,32 @@ impl MariaDbBuilder {
         launch = launch
             .arg("--no-defaults")
             .arg(format!("--datadir={}", data.display()))
-            .arg(temporary(&data))
+            .arg(tmpdir_option(&data))
             .arg(format!("--port={port}"))
+            .arg(format!("--server-id={port}"))
             .arg(format!("--socket={}", socket.display()))
             .args(["--bind-address=127.0.0.1", "--skip-name-resolve"])
             .args(["--innodb-buffer-pool-size=32M", "--innodb-flush-log-at-trx-commit=2"]);
-        if let Some(made) = certificates.as_deref() {
-            let (certificate, key) = made.server();
+        if let Some(files) = certificates.as_deref() {
+            let (certificate, key) = files.server();
             if let Some(account) = &account {
-                account.own(&key)?;
+                account.take_ownership(&key)?;
             }
             launch = launch
                 .arg(format!("--ssl-cert={}", certificate.display()))
                 .arg(format!("--ssl-key={}", key.display()))
-                .arg(format!("--ssl-ca={}", made.authority().display()))
+                .arg(format!("--ssl-ca={}", files.authority().display()))
                 .arg("--require-secure-transport=ON");
+        }
+        if PROGRAMS.is_mysql {
+            // Every copy of the template has the same server UUID, which replication rejects.
+            super::template::copy(&template, &data)?;
+            std::fs::remove_file(data.join("auto.cnf"))?;
         }
         let mut clock = None;
         if self.own_clock {
-            let (with, own) = WallClock::of(launch)?;
-            (launch, clock) = (with, Some(own));
+            let (with_clock, fake_clock) = WallClock::attach(launch)?;
+            (launch, clock) = (with_clock, Some(fake_clock));
         }
         let admin = Admin { socket };
         let ready = admin.clone();
@@ -125,34 +160,35 @@ impl MariaDbBuilder {
     }
 }
 
-/// A fresh data directory, with the database `test` in which everybody may do everything.
-fn installed(account: Option<&Account>) -> Result<PathBuf> {
+/// Returns a freshly initialized data directory that contains the database `test`.
+fn data_template(account: Option<&Account>) -> Result<PathBuf> {
     let version = PROGRAMS.server.run(&["--no-defaults", "--version"])?;
     template(version.trim(), |directory| {
         let launch = Launch::new(PROGRAMS.install)?.account(account.cloned())?;
         let data = format!("--datadir={}", launch.data().display());
-        let how = ["--no-defaults".to_owned(), data, temporary(&launch.data())];
+        let options = ["--no-defaults".to_owned(), data, tmpdir_option(&launch.data())];
         let launch = if PROGRAMS.is_mysql {
-            // It wants the directory for data to be empty.
-            let beginning = launch.lasting().join("beginning.sql");
-            std::fs::write(&beginning, MYSQL_BEGINNING)?;
-            let beginning = format!("--init-file={}", beginning.display());
-            launch.args(how).args(["--initialize-insecure".to_owned(), beginning])
+            // Keep the script outside the data directory, which MySQL requires to be empty.
+            let init_file = launch.lasting().join("init.sql");
+            std::fs::write(&init_file, MYSQL_INIT_SQL)?;
+            let init_file = format!("--init-file={}", init_file.display());
+            launch.args(options).args(["--initialize-insecure".to_owned(), init_file])
         } else {
-            let own = ["--auth-root-authentication-method=normal", "--innodb-log-file-size=8M"];
-            launch.args(how).args(own)
+            let mariadb_options =
+                ["--auth-root-authentication-method=normal", "--innodb-log-file-size=8M"];
+            launch.args(options).args(mariadb_options)
         };
         launch.run_to_end()?;
         super::template::copy(&launch.data(), directory)
     })
 }
 
-/// A server that starts removes the temporary tables of all others in the same folder.
-fn temporary(data: &Path) -> String {
+/// Each server needs its own `tmpdir`, because it deletes all temporary tables there at startup.
+fn tmpdir_option(data: &Path) -> String {
     format!("--tmpdir={}", data.display())
 }
 
-/// A way in that no port or proxy of a test bars.
+/// An admin client that uses the Unix socket, so that a test's proxies do not affect it.
 #[derive(Debug, Clone)]
 struct Admin {
     socket: PathBuf,
@@ -161,12 +197,12 @@ struct Admin {
 impl Admin {
     fn run(&self, sql: &str) -> Result<String> {
         let socket = format!("--socket={}", self.socket.display());
-        let how = ["--no-defaults", "--user=root", "--batch", "--raw", "--skip-column-names"];
-        PROGRAMS.client.run(&[&how[..], &[&socket, "--execute", sql]].concat())
+        let options = ["--no-defaults", "--user=root", "--batch", "--raw", "--skip-column-names"];
+        PROGRAMS.client.run(&[&options[..], &[&socket, "--execute", sql]].concat())
     }
 }
 
-/// A MariaDB server of a test's own, on a loopback port of its own. Ended when dropped.
+/// A MariaDB server on a dedicated loopback port. It is killed on drop.
 #[derive(Debug)]
 pub struct MariaDb {
     process: Process,
@@ -177,60 +213,109 @@ pub struct MariaDb {
 }
 
 impl MariaDb {
-    /// Starts one as it comes.
+    /// Starts an instance with the defaults of [`builder`](Self::builder).
     ///
     /// # Errors
-    /// As [`MariaDbBuilder::start`].
+    /// See [`MariaDbBuilder::start`].
     pub fn start() -> Result<Self> {
         Self::builder().start()
     }
 
-    /// One that is to be told more before it starts.
+    /// Returns a builder for custom settings.
     pub fn builder() -> MariaDbBuilder {
         MariaDbBuilder::default()
     }
 
-    /// The process, to be stopped, killed and started again.
+    /// The server process, which tests can pause, kill and restart.
     pub fn process(&self) -> &Process {
         &self.process
     }
 
-    /// The port that it listens at.
+    /// The client port.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// Where it listens.
+    /// The address to which clients connect.
     pub fn address(&self) -> SocketAddr {
-        ports::at(self.port)
+        ports::loopback(self.port)
     }
 
-    /// A URL of its database `test`, for a user who may do everything.
+    /// The superuser's URL for the database `test`.
     pub fn url(&self) -> String {
         format!("mysql://root@{}/test", self.address())
     }
 
-    /// The files for TLS.
+    /// The TLS certificates and keys.
     ///
     /// # Errors
-    /// If it has no TLS.
+    /// If the server was started without TLS.
     pub fn certificates(&self) -> Result<&Certificates> {
-        self.certificates.as_deref().ok_or_else(|| Fault::new("this server has no TLS"))
+        self.certificates
+            .as_deref()
+            .ok_or_else(|| Fault::new("the server was started without `tls()`"))
     }
 
-    /// Its clock on the wall.
+    /// The server's fake wall clock.
     ///
     /// # Errors
-    /// If it has [none of its own](MariaDbBuilder::own_clock).
+    /// If the server was started without [`MariaDbBuilder::own_clock`].
     pub fn clock(&self) -> Result<&WallClock> {
-        self.clock.as_ref().ok_or_else(|| Fault::new("this server has the machine's clock"))
+        self.clock
+            .as_ref()
+            .ok_or_else(|| Fault::new("the server was started without `own_clock()`"))
     }
 
-    /// Ends the connections of which `condition` is true, a condition on
-    /// `information_schema.processlist`; how many there were.
+    /// Starts an asynchronous replica with default settings.
     ///
     /// # Errors
-    /// As [`sql`](Self::sql).
+    /// See [`MariaDbBuilder::start_replica_of`].
+    pub fn replica(&self) -> Result<Self> {
+        Self::builder().start_replica_of(self)
+    }
+
+    /// Makes commits wait for `replica`, with the longest timeout that MySQL accepts (49 days).
+    ///
+    /// # Errors
+    /// If the replica does not become semi-synchronous.
+    pub fn make_semi_synchronous(&self, replica: &Self) -> Result<()> {
+        self.sql(
+            "SET GLOBAL rpl_semi_sync_master_timeout = 4294967295; \
+             SET GLOBAL rpl_semi_sync_master_wait_point = 'AFTER_SYNC'; \
+             SET GLOBAL rpl_semi_sync_master_enabled = 1",
+        )?;
+        let before = self.status("Rpl_semi_sync_master_clients")?;
+        replica.sql("STOP REPLICA; SET GLOBAL rpl_semi_sync_slave_enabled = 1; START REPLICA")?;
+        until("a semi-synchronous replica", REPLICATION_TIMEOUT, || {
+            Ok(self.status("Rpl_semi_sync_master_clients")? > before)
+        })
+    }
+
+    /// Waits until `replica` has applied everything that this server has committed.
+    ///
+    /// # Errors
+    /// If this server has no binary log, or the replica does not catch up.
+    pub fn wait_until_replicated(&self, replica: &Self) -> Result<()> {
+        let last = self.sql("SHOW BINARY LOGS")?.pop().unwrap_or_default();
+        let mut fields = last.split('\t');
+        let (file, size) = (fields.next().unwrap_or(""), fields.next().unwrap_or("0"));
+        let query = format!("SELECT MASTER_POS_WAIT('{file}', {size}, 1) >= 0");
+        until("the replica catches up", REPLICATION_TIMEOUT, || Ok(replica.sql(&query)? == ["1"]))
+    }
+
+    /// Stops replication on this replica and makes it writable. The old primary stays writable.
+    ///
+    /// # Errors
+    /// See [`sql`](Self::sql).
+    pub fn promote(&self) -> Result<()> {
+        self.sql("STOP REPLICA; RESET REPLICA ALL; SET GLOBAL read_only = 0").map(drop)
+    }
+
+    /// Kills the connections that match the SQL `condition` on `information_schema.processlist`,
+    /// and returns their number.
+    ///
+    /// # Errors
+    /// See [`sql`](Self::sql).
     pub fn kill_connections(&self, condition: &str) -> Result<usize> {
         let kills = self.sql(&format!(
             "SELECT CONCAT('KILL ', id, ';') FROM information_schema.processlist \
@@ -242,21 +327,21 @@ impl MariaDb {
         Ok(kills.len())
     }
 
-    /// One of the numbers of `SHOW GLOBAL STATUS`, as `Questions` or `Com_select`.
+    /// Returns a counter from `SHOW GLOBAL STATUS`, such as `Questions` or `Com_select`.
     ///
     /// # Errors
-    /// As [`sql`](Self::sql), and if it has no such number.
+    /// If the query fails or the counter does not exist.
     pub fn status(&self, name: &str) -> Result<u64> {
-        let told = self.sql(&format!("SHOW GLOBAL STATUS LIKE '{name}'"))?;
-        let number = told.first().and_then(|line| line.split('\t').nth(1)?.parse().ok());
-        number.ok_or_else(|| Fault::new(format!("no number `{name}`")))
+        let rows = self.sql(&format!("SHOW GLOBAL STATUS LIKE '{name}'"))?;
+        let number = rows.first().and_then(|line| line.split('\t').nth(1)?.parse().ok());
+        number.ok_or_else(|| Fault::new(format!("there is no numeric status variable `{name}`")))
     }
 
-    /// Runs statements as a user who may do everything, on a connection of their own. Gives the
-    /// rows as lines, with a tab between values.
+    /// Runs statements as the superuser on a new connection. Returns one tab-separated line per
+    /// row.
     ///
     /// # Errors
-    /// If it is not there, or refuses.
+    /// If the server is down or a statement fails.
     pub fn sql(&self, statements: &str) -> Result<Vec<String>> {
         Ok(self.admin.run(statements)?.lines().map(str::to_owned).collect())
     }

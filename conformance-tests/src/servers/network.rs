@@ -1,9 +1,8 @@
-//! The network between the members of a cluster, of which every direction can be cut.
+//! A network between cluster members that tests can partition.
 //!
-//! All members know one another by the same addresses, so a proxy at such an address could not
-//! tell who comes. Instead every member reaches its peers through a door of its own (SOCKS, which
-//! servers take from their environment or their options), and each door has a proxy of its own for
-//! every place where a peer listens.
+//! All members use the same address for a given peer, so a proxy at that address could not identify
+//! the source of a connection. Instead, each member connects through its own SOCKS server, which
+//! routes to a separate fault-injecting proxy for each peer endpoint.
 
 use std::collections::HashMap;
 use std::io::{Read, Write};
@@ -13,160 +12,165 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{Cut, Fault, Framing, Proxy, Result, Toward, on_free_port, ports};
 
-/// A place where a member listens for its peers.
+/// An endpoint on which a member accepts peer connections.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place {
-    /// What the peers ask their doors for.
-    pub(super) known_as: SocketAddr,
-    /// Where it is.
+pub(super) struct PeerEndpoint {
+    /// The address that peers request from their SOCKS server.
+    pub(super) advertised: SocketAddr,
+    /// The address on which the member listens.
     pub(super) address: SocketAddr,
 }
 
-/// A way from one member to a place of another one.
+/// The path from one member to one endpoint of another member.
 #[derive(Debug)]
-struct Way {
+struct Link {
     from: usize,
     to: usize,
     proxy: Proxy,
 }
 
-/// Where a place is, and the proxy that leads there, by what the place is asked for.
-type Plan = HashMap<SocketAddr, (SocketAddr, SocketAddr)>;
+/// Maps an advertised address to the listening address and the address of its proxy.
+type RoutingTable = HashMap<SocketAddr, (SocketAddr, SocketAddr)>;
 
-/// Where one member asks for the others.
+/// The SOCKS server for one member's outgoing connections.
 #[derive(Debug)]
-struct Door {
+struct SocksServer {
     address: SocketAddr,
     closed: Arc<AtomicBool>,
 }
 
-/// All doors, one for each member, and what is behind them.
+/// The SOCKS servers and proxies of a cluster.
 #[derive(Debug)]
 pub(super) struct Network {
-    doors: Vec<Door>,
-    ways: Vec<Way>,
+    socks_servers: Vec<SocksServer>,
+    links: Vec<Link>,
 }
 
 impl Network {
-    /// For members that listen for their peers at these places.
-    pub(super) fn start(members: &[Vec<Place>]) -> Result<Self> {
-        let (mut doors, mut ways) = (Vec::new(), Vec::new());
+    /// Starts the network. `members` lists the peer endpoints of each member.
+    pub(super) fn start(members: &[Vec<PeerEndpoint>]) -> Result<Self> {
+        let (mut socks_servers, mut links) = (Vec::new(), Vec::new());
         for from in 0..members.len() {
-            let mut plan = Plan::new();
-            for (to, places) in members.iter().enumerate().filter(|(to, _)| *to != from) {
-                for place in places {
-                    let proxy = Proxy::start_framed(place.address, Framing::Raw)?;
-                    plan.insert(place.known_as, (place.address, proxy.address()));
-                    ways.push(Way { from, to, proxy });
+            let mut routes = RoutingTable::new();
+            for (to, endpoints) in members.iter().enumerate().filter(|(to, _)| *to != from) {
+                for endpoint in endpoints {
+                    let proxy = Proxy::start_framed(endpoint.address, Framing::Raw)?;
+                    routes.insert(endpoint.advertised, (endpoint.address, proxy.address()));
+                    links.push(Link { from, to, proxy });
                 }
             }
-            doors.push(Door::open(plan)?);
+            socks_servers.push(SocksServer::open(routes)?);
         }
-        Ok(Self { doors, ways })
+        Ok(Self { socks_servers, links })
     }
 
-    /// Through which door this member must go.
-    pub(super) fn door(&self, member: usize) -> SocketAddr {
-        self.doors[member].address
+    /// The address of the SOCKS server that `member` must use.
+    pub(super) fn socks_address(&self, member: usize) -> SocketAddr {
+        self.socks_servers[member].address
     }
 
-    /// Nothing passes any more between this member and the others; nobody is told.
+    /// Silently drops all traffic between `member` and its peers.
     pub(super) fn cut_off(&self, member: usize) {
-        for proxy in self.around(member) {
+        for proxy in self.proxies_of(member) {
             proxy.swallow(Toward::Both);
         }
     }
 
-    /// Everything passes again. What was lost is lost, so the old connections end.
+    /// Restores traffic. Existing connections have lost bytes, so they are reset.
     pub(super) fn heal(&self, member: usize) {
-        for proxy in self.around(member) {
-            // In this order: a connection that is made between the two has lost nothing.
+        for proxy in self.proxies_of(member) {
+            // Restore first. Otherwise a connection opened between the two calls could lose bytes
+            // and stay open.
             proxy.pass(Toward::Both);
             proxy.cut(Cut::Reset);
         }
     }
 
-    /// Both directions between this member and each other one.
-    fn around(&self, member: usize) -> impl Iterator<Item = &Proxy> {
-        let ways = self.ways.iter().filter(move |way| way.from == member || way.to == member);
-        ways.map(|way| &way.proxy)
+    /// Returns the proxies on all links from or to `member`.
+    fn proxies_of(&self, member: usize) -> impl Iterator<Item = &Proxy> {
+        let links = self.links.iter().filter(move |link| link.from == member || link.to == member);
+        links.map(|link| &link.proxy)
     }
 }
 
-impl Door {
-    fn open(plan: Plan) -> Result<Self> {
-        let (plan, closed) = (Arc::new(plan), Arc::new(AtomicBool::new(false)));
-        let listener = on_free_port(|port| Ok(TcpListener::bind(ports::at(port))?))?;
-        let (address, ends) = (listener.local_addr()?, Arc::clone(&closed));
-        std::thread::Builder::new().name("door".to_owned()).spawn(move || {
-            for guest in listener.incoming() {
-                if ends.load(Ordering::Relaxed) {
+impl SocksServer {
+    fn open(routes: RoutingTable) -> Result<Self> {
+        let (routes, closed) = (Arc::new(routes), Arc::new(AtomicBool::new(false)));
+        let listener = on_free_port(|port| Ok(TcpListener::bind(ports::loopback(port))?))?;
+        let (address, stop) = (listener.local_addr()?, Arc::clone(&closed));
+        std::thread::Builder::new().name("socks-listener".to_owned()).spawn(move || {
+            for client in listener.incoming() {
+                if stop.load(Ordering::Relaxed) {
                     break;
                 }
-                let plan = Arc::clone(&plan);
-                // Whoever is gone already, or is not understood, is not let through.
-                let let_through = move || guest.map_err(Fault::from).and_then(|g| lead(g, &plan));
-                let _ = std::thread::Builder::new().name("guest".to_owned()).spawn(let_through);
+                let routes = Arc::clone(&routes);
+                // An error, such as a malformed request, only closes this connection.
+                let handler = move || {
+                    client.map_err(Fault::from).and_then(|stream| serve_client(stream, &routes))
+                };
+                let _ = std::thread::Builder::new().name("socks-relay".to_owned()).spawn(handler);
             }
         })?;
         Ok(Self { address, closed })
     }
 }
 
-impl Drop for Door {
+impl Drop for SocksServer {
     fn drop(&mut self) {
         self.closed.store(true, Ordering::Relaxed);
-        // So that its thread looks.
+        // Wake the listener thread so that it sees the flag.
         let _ = TcpStream::connect(self.address);
     }
 }
 
-/// Learns in SOCKS 5 where a connection is to go, and carries it there.
-fn lead(mut guest: TcpStream, plan: &Plan) -> Result<()> {
+/// Performs the SOCKS5 handshake, then relays the connection to the requested peer.
+fn serve_client(mut client: TcpStream, routes: &RoutingTable) -> Result<()> {
     let mut greeting = [0; 2];
-    guest.read_exact(&mut greeting)?;
-    guest.read_exact(&mut vec![0; usize::from(greeting[1])])?;
-    // Nobody has to say who they are.
-    guest.write_all(&[5, 0])?;
-    // Version, command, a zero, kind of address (4 bytes), address, port.
-    let mut asked = [0; 10];
-    guest.read_exact(&mut asked)?;
-    let known_as = match asked {
+    client.read_exact(&mut greeting)?;
+    client.read_exact(&mut vec![0; usize::from(greeting[1])])?;
+    // Select "no authentication".
+    client.write_all(&[5, 0])?;
+    // Version, command, reserved byte, address type (IPv4), address, port.
+    let mut request = [0; 10];
+    client.read_exact(&mut request)?;
+    let advertised = match request {
         [5, 1, _, 1, a, b, c, d, high, low] => {
             let port = u16::from_be_bytes([high, low]);
             Some(SocketAddr::from((Ipv4Addr::new(a, b, c, d), port)))
         }
         _ => None,
     };
-    let ways = known_as.and_then(|known_as| plan.get(&known_as));
-    let (place, proxy) = ways.ok_or_else(|| Fault::new(format!("no way for {asked:?}")))?;
-    // The proxy would let everybody in. Whoever connects before its peer listens must hear of it,
-    // and try again: a member of ZooKeeper else takes it for the end of an elected leader.
-    if let Err(error) = TcpStream::connect(place) {
-        guest.write_all(&reply(REFUSED))?;
+    let route = advertised.and_then(|advertised| routes.get(&advertised));
+    let (endpoint, proxy) =
+        route.ok_or_else(|| Fault::new(format!("no route for SOCKS request {request:?}")))?;
+    // The proxy accepts even if the peer is not listening yet, so probe the peer first. ZooKeeper
+    // retries a refused connection, but treats one that is accepted and then closed as a failure of
+    // the elected leader.
+    if let Err(error) = TcpStream::connect(endpoint) {
+        client.write_all(&reply(REFUSED))?;
         return Err(error.into());
     }
-    let way = TcpStream::connect(proxy)?;
-    guest.set_nodelay(true)?;
-    way.set_nodelay(true)?;
-    guest.write_all(&reply(LET_IN))?;
-    let (from, to) = (guest.try_clone()?, way.try_clone()?);
-    std::thread::Builder::new().name("guest".to_owned()).spawn(move || carry(from, to))?;
-    carry(way, guest);
+    let link = TcpStream::connect(proxy)?;
+    client.set_nodelay(true)?;
+    link.set_nodelay(true)?;
+    client.write_all(&reply(SUCCEEDED))?;
+    let (from, to) = (client.try_clone()?, link.try_clone()?);
+    std::thread::Builder::new().name("socks-relay".to_owned()).spawn(move || relay(from, to))?;
+    relay(link, client);
     Ok(())
 }
 
-/// What is said about a request.
-const LET_IN: u8 = 0;
+// SOCKS5 reply codes.
+const SUCCEEDED: u8 = 0;
 const REFUSED: u8 = 5;
 
 fn reply(outcome: u8) -> [u8; 10] {
-    // Nobody wants to know the address from which the door itself connects.
+    // The bound address is left zero, because the clients ignore it.
     [5, outcome, 0, 1, 0, 0, 0, 0, 0, 0]
 }
 
-/// Until one of them ends; then both do.
-fn carry(mut from: TcpStream, mut to: TcpStream) {
+/// Copies bytes until either stream closes, then shuts down both.
+fn relay(mut from: TcpStream, mut to: TcpStream) {
     let _ = std::io::copy(&mut from, &mut to);
     for end in [from, to] {
         let _ = end.shutdown(Shutdown::Both);

@@ -1,4 +1,4 @@
-//! A pooler in front of a PostgreSQL server.
+//! A connection pooler in front of a PostgreSQL server.
 
 use std::net::{SocketAddr, TcpStream};
 
@@ -8,7 +8,7 @@ use super::{Launch, Postgres, Process, Program, Result, on_free_port, ports};
 
 const POOLER: Program = Program { name: "pgbouncer", package: "pgbouncer" };
 
-/// A `PgBouncer` that gives each transaction whichever session is free. Ended when dropped.
+/// A `PgBouncer` process, in transaction pooling mode by default. It is killed on drop.
 #[derive(Debug)]
 pub struct PgBouncer {
     process: Process,
@@ -16,14 +16,14 @@ pub struct PgBouncer {
 }
 
 impl PgBouncer {
-    /// Starts one in front of `server`, and waits until it takes connections. `settings` are lines
-    /// of its configuration, as `pool_mode = session`.
+    /// Starts a pooler for `server` and waits until it accepts connections. `settings` contains
+    /// extra configuration lines, such as `pool_mode = session`.
     ///
     /// # Errors
-    /// If `pgbouncer` is missing or does not start, with what it wrote.
+    /// If `pgbouncer` is missing or fails to start. The error includes its output.
     pub fn start(server: &Postgres, settings: &str) -> Result<Self> {
         on_free_port(|port| {
-            let launch = Launch::new(POOLER)?.account(Account::unless_ordinary(USER)?)?;
+            let launch = Launch::new(POOLER)?.account(Account::if_root(USER)?)?;
             let text = format!(
                 "[databases]\n* = host=127.0.0.1 port={}\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
                  listen_port = {port}\nunix_socket_dir =\nauth_type = trust\nauth_file = users\n\
@@ -33,23 +33,23 @@ impl PgBouncer {
             let launch =
                 launch.file("configuration", text).file("users", format!("\"{USER}\" \"\""));
             let process = Process::start(launch.arg("configuration"), move || {
-                Ok(TcpStream::connect(ports::at(port)).map(drop)?)
+                Ok(TcpStream::connect(ports::loopback(port)).map(drop)?)
             })?;
             Ok(Self { process, port })
         })
     }
 
-    /// The process, to be stopped, killed and started again.
+    /// The server process, which tests can pause, kill and restart.
     pub fn process(&self) -> &Process {
         &self.process
     }
 
-    /// Where it listens.
+    /// The address to which clients connect.
     pub fn address(&self) -> SocketAddr {
-        ports::at(self.port)
+        ports::loopback(self.port)
     }
 
-    /// A URL of the server's database `postgres`, through the pooler.
+    /// The URL of the database `postgres`, through the pooler.
     pub fn url(&self) -> String {
         format!("postgres://{USER}@{}/postgres", self.address())
     }

@@ -1,6 +1,7 @@
-//! One PostgreSQL server.
+//! PostgreSQL servers for tests.
 
 use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,93 +11,114 @@ use rustix::process::Signal;
 use super::account::Account;
 use super::certificates::Certificates;
 use super::template::template;
-use super::{Fault, Launch, Process, Program, Result, WallClock, on_free_port, ports};
+use super::{Fault, Launch, Process, Program, Result, WallClock, on_free_port, ports, until};
 
 const SERVER: Program = Program { name: "postgres", package: "postgresql" };
 const INSTALL: Program = Program { name: "initdb", package: "postgresql" };
+const BACKUP: Program = Program { name: "pg_basebackup", package: "postgresql-client" };
 const CLIENT: Program = Program { name: "psql", package: "postgresql-client" };
 
-/// The user that the server runs as, if the tests run as root; and the one that may do everything
-/// in its databases.
+/// How long to wait for a change in replication.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The database superuser. It is also the server's system account when the tests run as root.
 pub(super) const USER: &str = "postgres";
 
-/// How a PostgreSQL server is to be. Without further words: for everybody on this machine, no
-/// TLS, and nothing that waits for the disk (a server that is killed loses nothing by that; a
-/// machine that falls would).
+/// Configures a [`Postgres`] server. By default it accepts local clients without a password or TLS,
+/// and `fsync` is off. Commits survive a killed server, but not a machine crash.
 #[derive(Debug, Clone, Default)]
 #[must_use]
 pub struct PostgresBuilder {
     settings: Vec<(String, String)>,
     tls: bool,
-    counts: bool,
+    count_statements: bool,
     own_clock: bool,
 }
 
 impl PostgresBuilder {
-    /// Sets a parameter of the server, as `max_connections`.
+    /// Sets a server parameter, such as `max_connections`.
     pub fn set(mut self, name: &str, value: impl std::fmt::Display) -> Self {
         self.settings.push((name.to_owned(), value.to_string()));
         self
     }
 
-    /// Accepts TLS connections only, and only with the certificate of
-    /// [`Postgres::certificates`].
+    /// Requires mutual TLS, using the files from [`Postgres::certificates`].
     pub fn tls(mut self) -> Self {
         self.tls = true;
         self
     }
 
-    /// Gives it a clock of its own, [`Postgres::clock`].
+    /// Gives the server a fake wall clock; see [`Postgres::clock`].
     pub fn own_clock(mut self) -> Self {
         self.own_clock = true;
         self
     }
 
-    /// Has it count statements, for [`Postgres::statements`].
+    /// Enables `pg_stat_statements`, which [`Postgres::statements`] needs.
     pub fn count_statements(mut self) -> Self {
-        self.counts = true;
+        self.count_statements = true;
         self.set("shared_preload_libraries", "pg_stat_statements")
     }
 
-    /// Starts it, and waits until it answers.
+    /// Starts the server and waits until it is ready.
     ///
     /// # Errors
-    /// If PostgreSQL is missing or does not start (with what it wrote); with TLS also if
-    /// `openssl` is missing or fails.
+    /// If PostgreSQL (or `openssl`, for TLS) is missing or fails. The error includes its output.
     pub fn start(&self) -> Result<Postgres> {
-        let server = on_free_port(|port| self.start_at(port))?;
-        if self.counts {
+        let server = on_free_port(|port| self.start_at(port, None))?;
+        if self.count_statements {
             server.sql("CREATE EXTENSION pg_stat_statements")?;
         }
         Ok(server)
     }
 
-    fn start_at(&self, port: u16) -> Result<Postgres> {
-        let account = Account::unless_ordinary(USER)?;
-        let template = installed(account.as_ref())?;
+    /// Starts an asynchronous streaming standby of `primary`, and waits until it streams. See also
+    /// [`Postgres::make_synchronous`] and [`Postgres::promote`].
+    ///
+    /// # Errors
+    /// If the server fails to start, or the base backup fails.
+    pub fn start_standby_of(&self, primary: &Postgres) -> Result<Postgres> {
+        let account = Account::if_root(USER)?;
+        let backup = Launch::new(BACKUP)?
+            .account(account)?
+            .args(["--host", "127.0.0.1", "--port", &primary.port.to_string(), "--username", USER])
+            .args(["--checkpoint=fast", "--no-sync", "--no-manifest", "--write-recovery-conf"])
+            .args(["--pgdata", "."]);
+        std::fs::set_permissions(backup.data(), PermissionsExt::from_mode(0o700))?;
+        backup.run_to_end()?;
+        let standby = on_free_port(|port| {
+            self.clone().set("cluster_name", standby_name(port)).start_at(port, Some(backup.data()))
+        })?;
+        primary.wait_for_standby(&standby, "state = 'streaming'")?;
+        Ok(standby)
+    }
+
+    fn start_at(&self, port: u16, backup: Option<PathBuf>) -> Result<Postgres> {
+        let account = Account::if_root(USER)?;
+        let template = backup.map_or_else(|| data_template(account.as_ref()), Ok)?;
         let mut launch = Launch::new(SERVER)?.data_from(template).account(account.clone())?;
         let certificates =
             self.tls.then(|| Certificates::make(launch.lasting()).map(Arc::new)).transpose()?;
-        let who = launch.lasting().join("pg_hba.conf");
-        std::fs::write(&who, self.who_may_come())?;
+        let hba_file = launch.lasting().join("pg_hba.conf");
+        std::fs::write(&hba_file, self.hba_rules())?;
         let mut settings = vec![
             ("port".to_owned(), port.to_string()),
             ("listen_addresses".to_owned(), "127.0.0.1".to_owned()),
             ("unix_socket_directories".to_owned(), launch.data().display().to_string()),
-            ("hba_file".to_owned(), who.display().to_string()),
+            ("hba_file".to_owned(), hba_file.display().to_string()),
             ("fsync".to_owned(), "off".to_owned()),
             ("shared_buffers".to_owned(), "32MB".to_owned()),
             ("max_connections".to_owned(), "200".to_owned()),
         ];
-        if let Some(made) = certificates.as_deref() {
-            let (certificate, key) = made.server();
+        if let Some(files) = certificates.as_deref() {
+            let (certificate, key) = files.server();
             if let Some(account) = &account {
-                account.own(&key)?;
+                account.take_ownership(&key)?;
             }
             for (name, file) in [
                 ("ssl_cert_file", certificate),
                 ("ssl_key_file", key),
-                ("ssl_ca_file", made.authority()),
+                ("ssl_ca_file", files.authority()),
             ] {
                 settings.push((name.to_owned(), file.display().to_string()));
             }
@@ -109,8 +131,8 @@ impl PostgresBuilder {
         }
         let mut clock = None;
         if self.own_clock {
-            let (with, own) = WallClock::of(launch)?;
-            (launch, clock) = (with, Some(own));
+            let (with_clock, fake_clock) = WallClock::attach(launch)?;
+            (launch, clock) = (with_clock, Some(fake_clock));
         }
         let admin = Admin { directory: launch.data(), port };
         let ready = admin.clone();
@@ -118,18 +140,23 @@ impl PostgresBuilder {
         Ok(Postgres { process, port, admin, certificates, clock })
     }
 
-    fn who_may_come(&self) -> String {
-        let by_tcp = if self.tls {
+    fn hba_rules(&self) -> String {
+        let tcp_rule = if self.tls {
             "hostssl all all 127.0.0.1/32 trust clientcert=verify-ca"
         } else {
             "host all all 127.0.0.1/32 trust"
         };
-        format!("local all all trust\n{by_tcp}\n")
+        format!("local all all trust\nhost replication all 127.0.0.1/32 trust\n{tcp_rule}\n")
     }
 }
 
-/// A fresh data directory.
-fn installed(account: Option<&Account>) -> Result<PathBuf> {
+/// The `application_name` of the standby that listens on `port`.
+fn standby_name(port: u16) -> String {
+    format!("standby_{port}")
+}
+
+/// Returns a freshly initialized data directory.
+fn data_template(account: Option<&Account>) -> Result<PathBuf> {
     let version = SERVER.run(&["--version"])?;
     template(version.trim(), |directory| {
         let launch = |program| Launch::new(program)?.account(account.cloned());
@@ -141,10 +168,11 @@ fn installed(account: Option<&Account>) -> Result<PathBuf> {
     })
 }
 
-/// A way in that no port, proxy or certificate of a test bars.
+/// An admin client that uses the Unix socket, so that a test's proxies and TLS settings do not
+/// affect it.
 #[derive(Debug, Clone)]
 struct Admin {
-    /// Where the socket is.
+    /// The directory that contains the socket.
     directory: PathBuf,
     port: u16,
 }
@@ -153,14 +181,15 @@ impl Admin {
     fn run(&self, sql: &str) -> Result<String> {
         let directory = self.directory.to_string_lossy();
         let port = self.port.to_string();
-        let where_to = ["--host", &directory, "--port", &port, "--username", USER];
-        let how = ["--no-psqlrc", "--quiet", "--no-align", "--tuples-only", "--field-separator=\t"];
-        let what = ["--set=ON_ERROR_STOP=1", "--command", sql];
-        CLIENT.run(&[&where_to[..], &how, &what].concat())
+        let target = ["--host", &directory, "--port", &port, "--username", USER];
+        let options =
+            ["--no-psqlrc", "--quiet", "--no-align", "--tuples-only", "--field-separator=\t"];
+        let command = ["--set=ON_ERROR_STOP=1", "--command", sql];
+        CLIENT.run(&[&target[..], &options, &command].concat())
     }
 }
 
-/// A PostgreSQL server of a test's own, on a loopback port of its own. Ended when dropped.
+/// A PostgreSQL server on a dedicated loopback port. It is killed on drop.
 #[derive(Debug)]
 pub struct Postgres {
     process: Process,
@@ -171,69 +200,136 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    /// Starts one as it comes.
+    /// Starts an instance with the defaults of [`builder`](Self::builder).
     ///
     /// # Errors
-    /// As [`PostgresBuilder::start`].
+    /// See [`PostgresBuilder::start`].
     pub fn start() -> Result<Self> {
         Self::builder().start()
     }
 
-    /// One that is to be told more before it starts.
+    /// Returns a builder for custom settings.
     pub fn builder() -> PostgresBuilder {
         PostgresBuilder::default()
     }
 
-    /// The process, to be stopped, killed and started again: with all of its connections.
+    /// The server process. Pausing or killing it also affects its per-connection child processes.
     pub fn process(&self) -> &Process {
         &self.process
     }
 
-    /// The port that it listens at.
+    /// The client port.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// Where it listens.
+    /// The address to which clients connect.
     pub fn address(&self) -> SocketAddr {
-        ports::at(self.port)
+        ports::loopback(self.port)
     }
 
-    /// A URL of its database `postgres`, for a user who may do everything.
+    /// The superuser's URL for the database `postgres`.
     pub fn url(&self) -> String {
         format!("postgres://{USER}@{}/postgres", self.address())
     }
 
-    /// The files for TLS.
+    /// The TLS certificates and keys.
     ///
     /// # Errors
-    /// If it has no TLS.
+    /// If the server was started without TLS.
     pub fn certificates(&self) -> Result<&Certificates> {
-        self.certificates.as_deref().ok_or_else(|| Fault::new("this server has no TLS"))
+        self.certificates
+            .as_deref()
+            .ok_or_else(|| Fault::new("the server was started without `tls()`"))
     }
 
-    /// Its clock on the wall.
+    /// The server's fake wall clock.
     ///
     /// # Errors
-    /// If it has [none of its own](PostgresBuilder::own_clock).
+    /// If the server was started without [`PostgresBuilder::own_clock`].
     pub fn clock(&self) -> Result<&WallClock> {
-        self.clock.as_ref().ok_or_else(|| Fault::new("this server has the machine's clock"))
+        self.clock
+            .as_ref()
+            .ok_or_else(|| Fault::new("the server was started without `own_clock()`"))
     }
 
-    /// Ends it in order, whoever is connected, and waits until it has.
+    /// Starts an asynchronous streaming standby with default settings.
     ///
     /// # Errors
-    /// If it has ended before, or does not within 30 seconds.
+    /// See [`PostgresBuilder::start_standby_of`].
+    pub fn standby(&self) -> Result<Self> {
+        Self::builder().start_standby_of(self)
+    }
+
+    /// Makes commits wait for `standby`, and for no other standby.
+    ///
+    /// # Errors
+    /// If the standby does not become synchronous.
+    pub fn make_synchronous(&self, standby: &Self) -> Result<()> {
+        self.reconfigure("synchronous_standby_names", &standby_name(standby.port))?;
+        self.wait_for_standby(standby, "sync_state = 'sync'")?;
+        // Commits start to wait once the checkpointer has reloaded the setting.
+        self.sql("CHECKPOINT").map(drop)
+    }
+
+    /// Waits until `standby` has replayed everything that this server has flushed.
+    ///
+    /// # Errors
+    /// If the standby does not catch up.
+    pub fn wait_until_replicated(&self, standby: &Self) -> Result<()> {
+        let position = self.sql("SELECT pg_current_wal_flush_lsn()")?.concat();
+        self.wait_for_standby(standby, &format!("replay_lsn >= '{position}'"))
+    }
+
+    /// Promotes this standby to a primary without synchronous standbys. The old primary keeps
+    /// running.
+    ///
+    /// # Errors
+    /// If it is not a standby, or the promotion times out.
+    pub fn promote(&self) -> Result<()> {
+        self.reconfigure("synchronous_standby_names", "")?;
+        let promoted = self.sql("SELECT pg_promote()")? == ["t"];
+        promoted.then_some(()).ok_or_else(|| Fault::new("the promotion timed out"))
+    }
+
+    /// Changes a parameter that was not set at start, and waits until new sessions use it. Write
+    /// `value` as `SHOW` prints it.
+    ///
+    /// # Errors
+    /// If a statement fails, or the change does not take effect.
+    pub fn reconfigure(&self, name: &str, value: &str) -> Result<()> {
+        self.sql(&format!("ALTER SYSTEM SET {name} = '{value}'"))?;
+        self.sql("SELECT pg_reload_conf()")?;
+        until(
+            name,
+            REPLICATION_TIMEOUT,
+            || Ok(self.sql(&format!("SHOW {name}"))?.concat() == value),
+        )
+    }
+
+    /// Waits until the row of `standby` in `pg_stat_replication` meets `condition`.
+    fn wait_for_standby(&self, standby: &Self, condition: &str) -> Result<()> {
+        let query = format!(
+            "SELECT 1 FROM pg_stat_replication WHERE application_name = '{}' AND {condition}",
+            standby_name(standby.port)
+        );
+        until(condition, REPLICATION_TIMEOUT, || Ok(!self.sql(&query)?.is_empty()))
+    }
+
+    /// Performs a fast shutdown, which disconnects all clients, and waits for the server to exit.
+    ///
+    /// # Errors
+    /// If the server has already exited, or does not exit within 30 s.
     pub fn shut_down(&self) -> Result<()> {
         self.process.signal(Signal::INT)?;
         self.process.wait(Duration::from_secs(30)).map(drop)
     }
 
-    /// Ends the connections of which `condition` is true, a condition on `pg_stat_activity`; how many
-    /// there were.
+    /// Kills the connections that match the SQL `condition` on `pg_stat_activity`, and returns
+    /// their number.
     ///
     /// # Errors
-    /// As [`sql`](Self::sql).
+    /// See [`sql`](Self::sql).
     pub fn kill_connections(&self, condition: &str) -> Result<usize> {
         let killed = self.sql(&format!(
             "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity \
@@ -242,24 +338,24 @@ impl Postgres {
         Ok(killed.len())
     }
 
-    /// How many statements it has run so far that are `LIKE pattern`.
+    /// Returns the number of executed statements that match the `LIKE` pattern.
     ///
     /// # Errors
-    /// As [`sql`](Self::sql), and if it does not [count](PostgresBuilder::count_statements).
+    /// If the query fails, for example without [`PostgresBuilder::count_statements`].
     pub fn statements(&self, pattern: &str) -> Result<u64> {
-        let counted = self.sql(&format!(
+        let count = self.sql(&format!(
             "SELECT coalesce(sum(calls), 0) FROM pg_stat_statements WHERE query LIKE '{pattern}' \
              AND query NOT LIKE '%pg_stat_statements%'"
         ))?;
-        let counted = counted.first().and_then(|line| line.parse().ok());
-        counted.ok_or_else(|| Fault::new("no number of statements"))
+        let count = count.first().and_then(|line| line.parse().ok());
+        count.ok_or_else(|| Fault::new("the statement count is not a number"))
     }
 
-    /// Runs statements as a user who may do everything, on a connection of their own, which passes
-    /// by the port and TLS. Gives the rows as lines, with a tab between values.
+    /// Runs statements as the superuser on a new Unix socket connection. Returns one tab-separated
+    /// line per row.
     ///
     /// # Errors
-    /// If it is not there, or refuses.
+    /// If the server is down or a statement fails.
     pub fn sql(&self, statements: &str) -> Result<Vec<String>> {
         Ok(self.admin.run(statements)?.lines().map(str::to_owned).collect())
     }

@@ -1,48 +1,47 @@
-//! One server process that this process has started.
+//! Controls a server process.
 
 use std::fmt;
 use std::process::{Child, ExitStatus};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use lockkit_core::support::Mutex;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
-use super::{Fault, Launch, Result, family, until};
+use super::{Fault, Launch, Result, children, until};
 
-/// How long a server may take to start, and to end.
-const LIMIT: Duration = Duration::from_secs(60);
+const START_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What becomes of a server's data when it is started again.
+/// What happens to a server's data directory on restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Data {
-    /// It stays as the server left it on its disk.
+    /// The data on disk is preserved.
     Kept,
-    /// It is gone, as on a new machine with the same address.
+    /// The data is deleted, as if a new machine had taken over the address.
     Emptied,
 }
 
-type Ready = Box<dyn Fn() -> Result<()> + Send + Sync>;
+type ReadinessProbe = Box<dyn Fn() -> Result<()> + Send + Sync>;
 
 /// A running server. Killed and reaped when dropped; killed by the kernel when this process ends
 /// without dropping it.
 pub struct Process {
     launch: Launch,
-    ready: Ready,
+    ready: ReadinessProbe,
     child: Mutex<Child>,
 }
 
 impl Process {
-    /// Starts a server, and waits until `ready` is content with it: that is asked every few
-    /// milliseconds, and must be able to tell this server from another one at the same port.
+    /// Starts a server and polls `ready` every few milliseconds until it succeeds. `ready` must
+    /// distinguish this server from another one on the same port.
     ///
     /// # Errors
-    /// If the program is missing, if the process ends, or if it is not ready within 30 seconds:
-    /// with what it wrote.
+    /// If the program is missing, exits, or is not ready within 60 s. The error includes its
+    /// output.
     pub fn start(
         launch: Launch,
         ready: impl Fn() -> Result<()> + Send + Sync + 'static,
     ) -> Result<Self> {
-        crate::stall::watch();
+        crate::util::stall::watch();
         let from = launch.output_len();
         let child = Mutex::new(launch.spawn()?);
         let process = Self { launch, ready: Box::new(ready), child };
@@ -50,130 +49,137 @@ impl Process {
         Ok(process)
     }
 
-    /// The number of the process: another one after each start.
+    /// The process ID, which changes on restart.
     pub fn pid(&self) -> u32 {
-        self.child().id()
+        self.child.lock().id()
     }
 
-    /// How it was started, and where its directories are.
+    /// The server's command and directories.
     pub fn launch(&self) -> &Launch {
         &self.launch
     }
 
-    /// What it has written to its standard output and standard error, over all starts.
+    /// Returns the captured stdout and stderr, including that of earlier starts.
     pub fn output(&self) -> String {
         self.launch.output(0)
     }
 
-    /// Whether it runs or is stopped, rather than ended.
+    /// Whether the process is alive. A paused process counts as running.
     ///
     /// # Errors
-    /// If the system does not tell.
+    /// If the process status cannot be read.
     pub fn is_running(&self) -> Result<bool> {
-        Ok(self.child().try_wait()?.is_none())
+        Ok(self.child.lock().try_wait()?.is_none())
     }
 
     /// Sends a signal.
     ///
     /// # Errors
-    /// If it has ended.
+    /// If the process has exited.
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        // Held until the signal is sent: only a child that nobody has reaped keeps its number.
-        let mut child = self.child();
+        // Hold the mutex until the signal is sent: once the child is reaped, its PID can be reused.
+        let mut child = self.child.lock();
         if child.try_wait()?.is_some() {
-            return Err(Fault::new(format!("`{}` has ended", self.launch.name())));
+            return Err(Fault::new(format!(
+                "cannot signal `{}`: it has exited",
+                self.launch.name()
+            )));
         }
         Ok(kill_process(Pid::from_child(&child), signal)?)
     }
 
-    /// Stops it where it is (SIGSTOP), with all processes that it has started: its connections stay
-    /// open and answer nothing. Returns when all of them have stopped.
+    /// Pauses the server and its children with SIGSTOP, and waits until all have stopped.
+    /// Connections stay open but get no responses.
     ///
     /// # Errors
-    /// If it has ended.
+    /// If the process has exited.
+    #[doc(alias = "pause")]
     pub fn stop(&self) -> Result<()> {
         self.signal(Signal::STOP)?;
-        let child = self.child();
-        let which = WaitId::Pid(Pid::from_child(&child));
-        let what = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-        let status = waitid(which, what)?;
+        let child = self.child.lock();
+        let target = WaitId::Pid(Pid::from_child(&child));
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        let status = waitid(target, options)?;
         if !status.is_some_and(|status| status.stopped()) {
-            return Err(Fault::new(format!("`{}` ended", self.launch.name())));
+            return Err(Fault::new(format!("`{}` exited while being paused", self.launch.name())));
         }
-        let family = family::of(Pid::from_child(&child));
-        family::send(&family, Signal::STOP);
-        family::wait_until_stopped(&family)
+        let children = children::of(Pid::from_child(&child));
+        children::send(&children, Signal::STOP);
+        children::wait_until_stopped(&children)
     }
 
-    /// Lets it go on after [`stop`](Self::stop) (SIGCONT).
+    /// Resumes the server with SIGCONT after [`stop`](Self::stop).
     ///
     /// # Errors
-    /// If it has ended.
+    /// If the process has exited.
     pub fn resume(&self) -> Result<()> {
-        let family = family::of(Pid::from_child(&self.child()));
-        family::send(&family, Signal::CONT);
+        let children = children::of(Pid::from_child(&self.child.lock()));
+        children::send(&children, Signal::CONT);
         self.signal(Signal::CONT)
     }
 
-    /// Asks it to end (SIGTERM), also when it is stopped, and waits until it has.
+    /// Sends SIGTERM, resumes the server if it is paused, and waits for it to exit.
     ///
     /// # Errors
-    /// If it has ended before, or does not within 30 seconds.
+    /// If the process has already exited, or does not exit within 60 s.
     pub fn terminate(&self) -> Result<ExitStatus> {
         self.signal(Signal::TERM)?;
-        // It may have ended meanwhile.
+        // The process may have exited already.
         let _ = self.resume();
-        self.wait(LIMIT)
+        self.wait(START_STOP_TIMEOUT)
     }
 
-    /// Kills it (SIGKILL), as a crash would, with all processes that it has started, and waits until
-    /// they have ended. Nothing happens if it has already.
+    /// Simulates a crash: sends SIGKILL to the server and its children, and waits for them to exit.
+    /// Does nothing if the server has already exited.
     ///
     /// # Errors
-    /// If the system refuses.
+    /// If a process cannot be signalled or reaped.
     pub fn kill(&self) -> Result<ExitStatus> {
-        let mut child = self.child();
-        let mut family = Vec::new();
+        let mut child = self.child.lock();
+        let mut children = Vec::new();
         if child.try_wait()?.is_none() {
             let pid = Pid::from_child(&child);
-            // Stopped, it starts no more of them.
+            // Pause the server first, so that it cannot fork more children.
             kill_process(pid, Signal::STOP)?;
-            family = family::of(pid);
+            children = children::of(pid);
         }
         child.kill()?;
-        family::send(&family, Signal::KILL);
+        children::send(&children, Signal::KILL);
         let status = child.wait()?;
-        family::wait_until_ended(&family)?;
+        children::wait_until_exited(&children)?;
         Ok(status)
     }
 
-    /// Waits until it has ended by itself.
+    /// Waits for the process to exit.
     ///
     /// # Errors
-    /// If it has not within `limit`.
+    /// If `limit` elapses first.
     pub fn wait(&self, limit: Duration) -> Result<ExitStatus> {
         let mut status = None;
-        until(&format!("the end of `{}`", self.launch.name()), limit, || {
-            status = self.child().try_wait()?;
+        until(&format!("exit of `{}`", self.launch.name()), limit, || {
+            status = self.child.lock().try_wait()?;
             Ok(status.is_some())
         })?;
-        status.ok_or_else(|| Fault::new("ended without a status"))
+        status.ok_or_else(|| Fault::new("the process exited without a status"))
     }
 
-    /// Starts it again after it has ended, with the same arguments, port and directory, and waits
-    /// until it is ready.
+    /// Restarts an exited server with the same arguments, port and directory, and waits until it is
+    /// ready.
     ///
     /// # Errors
-    /// If it has not ended; and as [`start`](Self::start).
+    /// If the server is still running, or fails to [start](Self::start).
     pub fn start_again(&self, data: Data) -> Result<()> {
         let from = self.launch.output_len();
         {
-            let mut child = self.child();
+            let mut child = self.child.lock();
             if child.try_wait()?.is_none() {
-                return Err(Fault::new(format!("`{}` still runs", self.launch.name())));
+                return Err(Fault::new(format!(
+                    "cannot start `{}`: it is still running",
+                    self.launch.name()
+                )));
             }
             if data == Data::Emptied {
-                self.launch.empty()?;
+                self.launch.clear_data()?;
             }
             *child = self.launch.spawn()?;
         }
@@ -183,47 +189,49 @@ impl Process {
     /// [`kill`](Self::kill), then [`start_again`](Self::start_again).
     ///
     /// # Errors
-    /// As those.
+    /// If either step fails.
     pub fn restart(&self, data: Data) -> Result<()> {
         self.kill()?;
         self.start_again(data)
     }
 
-    /// The beginning of what it writes from now on is at the byte `from` of its output.
+    /// Polls the readiness probe. An error includes the output from byte offset `from`.
     fn wait_until_ready(&self, from: u64) -> Result<()> {
-        let mut last = None;
-        let waited = until("ready", LIMIT, || {
-            // First, so that an answer cannot come from another server after this one ended.
-            if let Some(status) = self.child().try_wait()? {
-                return Err(Fault::new(format!("it ended ({status})")));
+        let mut probe_error = None;
+        let result = until("startup", START_STOP_TIMEOUT, || {
+            // Check for an exit first, so that the probe cannot succeed against another server on
+            // the port.
+            if let Some(status) = self.child.lock().try_wait()? {
+                return Err(Fault::new(format!("the process exited ({status})")));
             }
-            last = (self.ready)().err();
-            Ok(last.is_none())
+            probe_error = (self.ready)().err();
+            Ok(probe_error.is_none())
         });
-        waited.map_err(|fault| {
-            let last = last.map(|last| format!("\nlast: {last}")).unwrap_or_default();
-            let said = self.launch.output(from);
-            let said = said.trim_end();
-            Fault::new(format!("`{}`: {fault}{last}\nit wrote:\n{said}", self.launch.name()))
+        result.map_err(|error| {
+            let probe_error = probe_error
+                .map(|probe_error| format!("\nlast readiness probe: {probe_error}"))
+                .unwrap_or_default();
+            let log = self.launch.output(from);
+            let log = log.trim_end();
+            Fault::new(format!(
+                "`{}`: {error}{probe_error}\nserver output:\n{log}",
+                self.launch.name()
+            ))
         })
-    }
-
-    fn child(&self) -> MutexGuard<'_, Child> {
-        self.child.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // A server that has ended is what is wanted.
+        // Best effort: `drop` cannot report an error.
         let _ = self.kill();
     }
 }
 
 impl fmt::Debug for Process {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut shown = f.debug_struct("Process");
-        shown.field("program", &self.launch.name()).field("pid", &self.pid());
-        shown.finish_non_exhaustive()
+        let mut debug = f.debug_struct("Process");
+        debug.field("program", &self.launch.name()).field("pid", &self.pid());
+        debug.finish_non_exhaustive()
     }
 }

@@ -1,4 +1,4 @@
-//! Programs that the system's packages bring.
+//! Finds and runs programs installed by system packages.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -6,28 +6,28 @@ use std::process::Command;
 
 use super::{Fault, Result};
 
-/// A program, and the Debian package that has it.
+/// A program, and the Debian package that provides it.
 #[derive(Debug, Clone, Copy)]
 pub struct Program {
-    /// What it is called; with a slash in it, where it is.
+    /// The executable's name or absolute path.
     pub name: &'static str,
-    /// The Debian package, to be named when it is missing.
+    /// The Debian package to suggest if the program is missing.
     pub package: &'static str,
 }
 
 impl Program {
-    /// Where it is: on `PATH`, or in directories that users do not have there.
+    /// Searches Debian's PostgreSQL directories, `PATH` and the `sbin` directories, in that order.
     ///
     /// # Errors
-    /// If it is not there: names the package.
+    /// If the program is not found. The error names its package.
     pub fn find(&self) -> Result<PathBuf> {
         let path = std::env::var_os("PATH").unwrap_or_default();
-        let directories = postgres()
+        let directories = postgres_directories()
             .into_iter()
             .chain(std::env::split_paths(&path))
             .chain(["/usr/sbin", "/usr/local/sbin", "/sbin"].map(PathBuf::from));
-        let mut places = directories.map(|directory| directory.join(self.name));
-        places.find(|place| is_program(place)).ok_or_else(|| {
+        let mut candidates = directories.map(|directory| directory.join(self.name));
+        candidates.find(|candidate| is_executable(candidate)).ok_or_else(|| {
             Fault::new(format!(
                 "`{}` is missing; on Debian it is in the package `{}`",
                 self.name, self.package
@@ -35,24 +35,24 @@ impl Program {
         })
     }
 
-    /// Runs it to its end, and gives what it wrote to its standard output.
+    /// Runs the program to completion and returns its stdout.
     ///
     /// # Errors
-    /// If it is missing or fails: with what it wrote.
+    /// If the program is missing or fails. The error includes its output.
     pub fn run(&self, args: &[&str]) -> Result<String> {
         let output = Command::new(self.find()?).args(args).output()?;
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
-        let said = [output.stdout, output.stderr].concat();
-        let said = String::from_utf8_lossy(&said).into_owned();
-        Err(Fault::new(format!("`{} {}`: {}\n{said}", self.name, args.join(" "), output.status)))
+        let text = [output.stdout, output.stderr].concat();
+        let text = String::from_utf8_lossy(&text).into_owned();
+        Err(Fault::new(format!("`{} {}`: {}\n{text}", self.name, args.join(" "), output.status)))
     }
 }
 
-/// Where Debian has the programs of PostgreSQL, the newest version first. On `PATH` there are only
-/// those of its clients, behind a script that takes longer than most of what it is asked for.
-fn postgres() -> Vec<PathBuf> {
+/// Debian's PostgreSQL directories, newest version first. `PATH` only has the client programs,
+/// through a wrapper script that takes longer than most queries.
+fn postgres_directories() -> Vec<PathBuf> {
     let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let version = |path: &PathBuf| path.file_name()?.to_str()?.parse::<u32>().ok();
     let mut versions: Vec<_> = versions.map(|entry| entry.path()).collect();
@@ -60,6 +60,6 @@ fn postgres() -> Vec<PathBuf> {
     versions.into_iter().map(|path| path.join("bin")).collect()
 }
 
-fn is_program(path: &Path) -> bool {
+fn is_executable(path: &Path) -> bool {
     path.metadata().is_ok_and(|data| data.is_file() && data.permissions().mode() & 0o111 != 0)
 }

@@ -1,4 +1,4 @@
-//! Starts servers that end with this process, however it ends.
+//! Spawns servers so that they die with the test process, even if it is killed.
 
 use std::ffi::OsString;
 use std::io;
@@ -9,16 +9,16 @@ use std::sync::mpsc::{self, Sender};
 use super::account::Account;
 use super::{Program, Result};
 
-/// Asks the kernel to kill what it becomes when its parent ends, then becomes that.
+/// Sets the parent-death signal, then executes the server.
 const SETPRIV: Program = Program { name: "setpriv", package: "util-linux" };
 
-type Order = (Command, Sender<io::Result<Child>>);
+type SpawnRequest = (Command, Sender<io::Result<Child>>);
 
-/// The beginning of a command whose process does not outlive this one, not even when this one
-/// is killed. Start it with [`spawn`]. Where there is no `setpriv`, it only ends with its
-/// [`Process`](super::Process).
+/// Builds a command whose process cannot outlive this one. Start it with [`spawn`]. Without
+/// `setpriv`, the server is only killed when its [`Process`](super::Process) is dropped.
 ///
-/// `preloaded` are variables (`NAME=VALUE`) for the program alone, and not for what starts it.
+/// `preloaded` holds `NAME=VALUE` environment variables that apply to the program but not to
+/// `setpriv`.
 pub(super) fn command(
     program: &Program,
     account: Option<&Account>,
@@ -46,28 +46,28 @@ pub(super) fn command(
     Ok(command)
 }
 
-/// Starts `command` from a thread that never ends: "parent" means the thread, and those of tests
-/// end early.
+/// Spawns `command` from a thread that never exits. The parent-death signal fires when the spawning
+/// thread exits, and a server may have to outlive the caller's thread.
 pub(super) fn spawn(command: Command) -> io::Result<Child> {
-    let gone = || io::Error::other("the thread that starts servers is gone");
-    let (answer, answered) = mpsc::channel();
-    orders()?.send((command, answer)).map_err(|_| gone())?;
-    answered.recv().map_err(|_| gone())?
+    let gone = || io::Error::other("the server spawner thread has exited");
+    let (sender, receiver) = mpsc::channel();
+    requests()?.send((command, sender)).map_err(|_| gone())?;
+    receiver.recv().map_err(|_| gone())?
 }
 
-fn orders() -> io::Result<&'static Sender<Order>> {
-    static ORDERS: OnceLock<io::Result<Sender<Order>>> = OnceLock::new();
-    let started = ORDERS.get_or_init(|| {
-        let (orders, queue) = mpsc::channel::<Order>();
+fn requests() -> io::Result<&'static Sender<SpawnRequest>> {
+    static REQUESTS: OnceLock<io::Result<Sender<SpawnRequest>>> = OnceLock::new();
+    let started = REQUESTS.get_or_init(|| {
+        let (requests, queue) = mpsc::channel::<SpawnRequest>();
         std::thread::Builder::new().name("server-spawner".to_owned()).spawn(move || {
-            for (mut command, answer) in queue {
-                // Whoever asked may be gone; then the child is dropped, but not ended.
-                if let Err(mpsc::SendError(Ok(mut child))) = answer.send(command.spawn()) {
+            for (mut command, sender) in queue {
+                // If the caller is gone, kill the child; dropping it would leave it running.
+                if let Err(mpsc::SendError(Ok(mut child))) = sender.send(command.spawn()) {
                     let _ = child.kill().and_then(|()| child.wait());
                 }
             }
         })?;
-        Ok(orders)
+        Ok(requests)
     });
     started.as_ref().map_err(|error| io::Error::new(error.kind(), error.to_string()))
 }

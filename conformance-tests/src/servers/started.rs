@@ -1,27 +1,27 @@
-//! Servers that a whole run of the suite works with.
+//! The servers shared by all cases of one backend.
 
 use std::any::Any;
 use std::fmt;
 
-/// Servers, and the URL by which the suite's cases reach them. They live as long as this.
+/// Running servers and the URL that cases use to reach them. Dropping this drops the servers.
 pub struct Started {
     url: String,
     servers: Box<dyn Any + Send + Sync>,
 }
 
 impl Started {
-    /// `servers`, reached by `url`; in it `{space}` and `{dir}` stand for a name and a directory
-    /// that are fresh for each case.
+    /// Takes ownership of `servers`. In `url`, the placeholders `{space}` and `{dir}` expand to a
+    /// fresh namespace and directory for each case.
     pub fn new(url: impl Into<String>, servers: impl Any + Send + Sync) -> Self {
         Self { url: url.into(), servers: Box::new(servers) }
     }
 
-    /// The URL that was given.
+    /// The URL, with its placeholders unexpanded.
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// The servers, if they are an `S`.
+    /// Returns the servers if their type is `S`.
     pub fn servers<S: Any>(&self) -> Option<&S> {
         self.servers.downcast_ref()
     }

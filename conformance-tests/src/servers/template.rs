@@ -1,39 +1,42 @@
-//! Data directories that take long to make, made once.
+//! Caches data directories that are slow to initialize.
 
 use std::path::{Path, PathBuf};
 
 use super::{Program, Result};
-use crate::scratch;
+use crate::util::scratch;
 
 const COPY: Program = Program { name: "cp", package: "coreutils" };
 
-/// The directory `name`, which `make` fills in a directory that it is given. It lies beside the
-/// program that runs, so that later runs find it and `cargo clean` takes it away.
-pub(super) fn template(name: &str, make: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
+/// Returns the cached directory `name`, calling `initialize` to fill it on first use. The cache is
+/// next to the test binary, so that later runs reuse it and `cargo clean` removes it.
+pub(super) fn template(
+    name: &str,
+    initialize: impl FnOnce(&Path) -> Result<()>,
+) -> Result<PathBuf> {
     let program = std::env::current_exe()?;
-    let beside = program.parent().unwrap_or(Path::new(".")).join("server-templates");
+    let cache = program.parent().unwrap_or(Path::new(".")).join("server-templates");
     let user = rustix::process::getuid().as_raw();
     let name: String = name.chars().map(|c| if c.is_alphanumeric() { c } else { '-' }).collect();
-    let template = beside.join(format!("{name}-{user}"));
+    let template = cache.join(format!("{name}-{user}"));
     if template.exists() {
         return Ok(template);
     }
-    std::fs::create_dir_all(&beside)?;
-    // Servers may not get to where this program lies.
-    let made = scratch::directory("lockkit-template-")?;
-    make(made.path())?;
-    let new = tempfile::Builder::new().prefix("new-").tempdir_in(&beside)?;
-    copy(made.path(), new.path())?;
+    std::fs::create_dir_all(&cache)?;
+    // The server's account may not have access to the cache directory.
+    let staging = scratch::directory("lockkit-template-")?;
+    initialize(staging.path())?;
+    let new = tempfile::Builder::new().prefix("new-").tempdir_in(&cache)?;
+    copy(staging.path(), new.path())?;
     match std::fs::rename(new.path(), &template) {
         Ok(()) => {}
-        // Somebody else was faster.
+        // A concurrent test created the template first.
         Err(_) if template.exists() => {}
         Err(error) => return Err(error.into()),
     }
     Ok(template)
 }
 
-/// Copies what is in `from`, and whose it is, into the directory `to`.
+/// Copies the contents of `from` into `to`, preserving ownership and permissions.
 pub(super) fn copy(from: &Path, to: &Path) -> Result<()> {
     let (from, to) = (from.join("."), to.to_string_lossy());
     COPY.run(&["--archive", "--reflink=auto", &from.to_string_lossy(), &to]).map(drop)

@@ -1,44 +1,44 @@
-//! Waiting for a server that tells nobody when it is ready.
+//! Polls for conditions for which servers send no notification.
 
 use std::time::{Duration, Instant};
 
 use super::{Fault, Result};
 
-/// The pause between two looks: short beside what servers take, long beside what a look costs.
-const PAUSE: Duration = Duration::from_millis(4);
+/// Short compared with server state changes, and long compared with one probe.
+const POLL_INTERVAL: Duration = Duration::from_millis(4);
 
-/// Calls `look` until it gives something, or for `limit`.
+/// Calls `probe` until it succeeds, and returns its value.
 ///
 /// # Errors
-/// After `limit`: `what`, and what the last look said.
+/// If `limit` elapses. The error includes the description `what` and the last probe error.
 pub fn eventually<T>(
     what: &str,
     limit: Duration,
-    mut look: impl FnMut() -> Result<T>,
+    mut probe: impl FnMut() -> Result<T>,
 ) -> Result<T> {
     let start = Instant::now();
     loop {
-        match look() {
+        match probe() {
             Ok(value) => return Ok(value),
-            Err(fault) if start.elapsed() > limit => {
-                return Err(fault.during(&format!("{what}: not within {limit:?}")));
+            Err(error) if start.elapsed() > limit => {
+                return Err(error.during(&format!("{what}: timed out after {limit:?}")));
             }
-            Err(_) => std::thread::sleep(PAUSE),
+            Err(_) => std::thread::sleep(POLL_INTERVAL),
         }
     }
 }
 
-/// Calls `look` until it says yes, or for `limit`.
+/// Calls `probe` until it returns `true`.
 ///
 /// # Errors
-/// After `limit`: `what`. At once: a fault of the look itself.
-pub fn until(what: &str, limit: Duration, mut look: impl FnMut() -> Result<bool>) -> Result<()> {
+/// If `limit` elapses or `probe` fails. The error includes the description `what`.
+pub fn until(what: &str, limit: Duration, mut probe: impl FnMut() -> Result<bool>) -> Result<()> {
     let start = Instant::now();
-    while !look().map_err(|fault| fault.during(what))? {
+    while !probe().map_err(|error| error.during(what))? {
         if start.elapsed() > limit {
-            return Err(Fault::new(format!("{what}: not within {limit:?}")));
+            return Err(Fault::new(format!("{what}: timed out after {limit:?}")));
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }

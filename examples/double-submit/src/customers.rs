@@ -1,4 +1,4 @@
-//! Customers who click twice, and some who lose patience.
+//! Simulates customers who double-click, and sometimes disconnect during a request.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,26 +9,26 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 
-use crate::service::SUBMISSION;
+use crate::service::IDEMPOTENCY_KEY;
 use crate::{Options, Result};
 
 type Browser = Client<HttpConnector, Body>;
 
-/// After that, the impatient ones close the page and open it again: in the middle of a charge.
-const PATIENCE: Duration = Duration::from_millis(4);
+/// Every fourth order starts with a request that is abandoned after this time, during the charge.
+const DISCONNECT_AFTER: Duration = Duration::from_millis(4);
 
-/// All customers order side by side, each order twice at the same moment, once at each instance.
+/// Runs the customers concurrently. Each order is sent to both instances at the same time.
 pub(crate) async fn order(instances: [SocketAddr; 2], options: &Options) -> Result<()> {
     let browser: Browser = Client::builder(TokioExecutor::new()).build_http();
     let (orders, customers) = (options.orders, options.customers);
-    let shopping = (0..customers).map(|customer| {
+    let tasks = (0..customers).map(|customer| {
         let browser = browser.clone();
         tokio::spawn(async move {
             for order in (customer..orders).step_by(customers as usize) {
                 let submission = format!("cart-{order}");
                 if order % 4 == 0 {
                     let first = click(&browser, instances[0], &submission);
-                    let _ = tokio::time::timeout(PATIENCE, first).await;
+                    let _ = tokio::time::timeout(DISCONNECT_AFTER, first).await;
                 }
                 let clicks = instances.map(|instance| click(&browser, instance, &submission));
                 let [one, two] = clicks;
@@ -37,7 +37,7 @@ pub(crate) async fn order(instances: [SocketAddr; 2], options: &Options) -> Resu
             Ok(())
         })
     });
-    for customer in shopping.collect::<Vec<_>>() {
+    for customer in tasks.collect::<Vec<_>>() {
         let done: Result<()> = customer.await?;
         done?;
     }
@@ -46,10 +46,10 @@ pub(crate) async fn order(instances: [SocketAddr; 2], options: &Options) -> Resu
 
 async fn click(browser: &Browser, instance: SocketAddr, submission: &str) -> Result<()> {
     let request = Request::post(format!("http://{instance}/orders"));
-    let request = request.header(SUBMISSION, submission).body(Body::empty())?;
-    let answer = browser.request(request).await?;
-    if answer.status().is_success() {
+    let request = request.header(IDEMPOTENCY_KEY, submission).body(Body::empty())?;
+    let response = browser.request(request).await?;
+    if response.status().is_success() {
         return Ok(());
     }
-    Err(format!("an order was answered with {}", answer.status()).into())
+    Err(format!("the order request failed with status {}", response.status()).into())
 }

@@ -1,4 +1,4 @@
-//! The service: `POST /orders`, whose header `Idempotency-Key` names the submission.
+//! The order service. The `Idempotency-Key` header of `POST /orders` identifies a submission.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use lockkit::{DistributedLock, Error};
 use tokio::net::TcpListener;
 
 use crate::Result;
-use crate::books::Books;
+use crate::database::Database;
 
 /// The header that both requests of a double click have in common.
-pub(crate) const SUBMISSION: &str = "idempotency-key";
+pub(crate) const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
-/// Starts one instance, with a lock if `url` names one.
-pub(crate) async fn start(books: &Books, url: Option<&str>) -> Result<SocketAddr> {
-    let orders = Router::new().route("/orders", post(order)).with_state(books.clone());
+/// Starts one instance and returns its address. Requests take a lock only if `url` is given.
+pub(crate) async fn start(database: &Database, url: Option<&str>) -> Result<SocketAddr> {
+    let orders = Router::new().route("/orders", post(order)).with_state(database.clone());
     let service = match url {
         Some(url) => {
-            orders.layer(one_at_a_time(lockkit::connect(url).await?)).layer(from_fn(to_its_end))
+            orders.layer(lock_layer(lockkit::connect(url).await?)).layer(from_fn(run_to_completion))
         }
         None => orders,
     };
@@ -34,21 +34,21 @@ pub(crate) async fn start(books: &Books, url: Option<&str>) -> Result<SocketAddr
     Ok(address)
 }
 
-/// A server drops the request of a customer who hangs up, and with it the lock, perhaps between the
-/// charge and the order. In a task of its own the request comes to its end all the same.
-async fn to_its_end(request: Request, next: Next) -> Response {
+/// Runs the request in a separate task. Otherwise a client disconnect would cancel the handler and
+/// release the lock, possibly after charging the card but before storing the order.
+async fn run_to_completion(request: Request, next: Next) -> Response {
     let handled = tokio::spawn(next.run(request)).await;
     handled.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
 }
 
-/// Requests of one submission are handled one after the other, whichever instance they reach. The
-/// second one waits for 5 s at most, then finds the order of the first.
-fn one_at_a_time(lock: Arc<dyn DistributedLock>) -> LockLayer<Request, Response> {
+/// Serializes the requests of one submission across all instances. A duplicate waits for up to 5 s
+/// and then finds the existing order.
+fn lock_layer(lock: Arc<dyn DistributedLock>) -> LockLayer<Request, Response> {
     let key = |request: &Request| {
-        let submission = request.headers().get(SUBMISSION)?.to_str().ok()?;
+        let submission = request.headers().get(IDEMPOTENCY_KEY)?.to_str().ok()?;
         Some(lockkit::Request::new(format!("order:lock:{submission}")))
     };
-    let refuse = |error: Error| {
+    let on_error = |error: Error| {
         let status = match error {
             Error::NotAcquired(busy) if busy.last_error.is_none() => StatusCode::CONFLICT,
             Error::Configuration(_) => StatusCode::BAD_REQUEST, // the header is too long for a key
@@ -56,23 +56,24 @@ fn one_at_a_time(lock: Arc<dyn DistributedLock>) -> LockLayer<Request, Response>
         };
         status.into_response()
     };
-    LockLayer::new(lock, key, refuse)
+    LockLayer::new(lock, key, on_error)
 }
 
-async fn order(State(books): State<Books>, headers: HeaderMap) -> Response {
-    let Some(submission) = headers.get(SUBMISSION).and_then(|value| value.to_str().ok()) else {
+async fn order(State(database): State<Database>, headers: HeaderMap) -> Response {
+    let Some(submission) = headers.get(IDEMPOTENCY_KEY).and_then(|value| value.to_str().ok())
+    else {
         return StatusCode::BAD_REQUEST.into_response();
     };
-    match find_or_charge(&books, submission).await {
+    match find_or_charge(&database, submission).await {
         Ok((status, number)) => (status, number.to_string()).into_response(),
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }
 }
 
-/// Right for a submission that comes twice, and wrong when it comes twice at the same time.
-async fn find_or_charge(books: &Books, submission: &str) -> Result<(StatusCode, i64)> {
-    if let Some(number) = books.find(submission).await? {
+/// A check-then-act sequence: it handles sequential duplicates, but concurrent ones need a lock.
+async fn find_or_charge(database: &Database, submission: &str) -> Result<(StatusCode, i64)> {
+    if let Some(number) = database.find(submission).await? {
         return Ok((StatusCode::OK, number));
     }
-    Ok((StatusCode::CREATED, books.charge(submission).await?))
+    Ok((StatusCode::CREATED, database.charge(submission).await?))
 }

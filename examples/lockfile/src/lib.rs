@@ -1,5 +1,5 @@
-//! A backend of lockkit for the processes of one machine: all claims are lines of a file, and
-//! whoever changes it has an flock(2) on a second one. `docs/writing-a-backend.md` explains it.
+//! An example lockkit backend for processes on one machine. Each claim is a line in a text file,
+//! and an flock(2) on a second file serializes updates. See `docs/writing-a-backend.md`.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -15,15 +15,15 @@ use lockkit_core::{
 };
 
 const CAPABILITIES: Capabilities = {
-    let promise = "never two holders while the file is on a local disk and nobody edits it";
-    let mut c = Capabilities::new("lockfile", Consistency::Cp(promise), LeaseKind::Expires);
+    let guarantee = "never two holders if the file is on a local disk and not edited externally";
+    let mut c = Capabilities::new("lockfile", Consistency::Cp(guarantee), LeaseKind::Expires);
     c.smallest_ttl = Duration::from_millis(100);
-    // A power cut may take the last number along. Then the clock goes on.
+    // A power failure can lose the last fencing token; the next one then comes from the clock.
     c.fencing = Fencing::UnlessClockStepsBack;
     c
 };
 
-/// Locks in a file.
+/// A client that stores its locks in a file.
 #[derive(Debug)]
 pub struct FileLock {
     core: Core,
@@ -31,10 +31,10 @@ pub struct FileLock {
 }
 
 impl FileLock {
-    /// The client that `lockfile:PATH` describes, with the parameters that all backends have.
+    /// Creates a client from a `lockfile:PATH` URL, which accepts the common URL parameters.
     ///
     /// # Errors
-    /// [`Error::Configuration`] for an unknown or a wrong parameter.
+    /// [`Error::Configuration`] if a parameter is unknown or invalid.
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
         let path = PathBuf::from(decode("the path", url.rest())?);
         let mut params = url.clone().into_params();
@@ -51,124 +51,127 @@ impl DistributedLock for FileLock {
     }
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
-        Box::new(InFile { file: Arc::clone(&self.file), claim })
+        Box::new(FileContender { file: Arc::clone(&self.file), claim })
     }
 
     async fn ping(&self) -> Result<()> {
-        let (file, budget) = (Arc::clone(&self.file), self.core.op_timeout());
-        self.core.run(async move { change(&file, budget, |_, _| ()).await }).await
+        let (file, timeout) = (Arc::clone(&self.file), self.core.op_timeout());
+        self.core.run(async move { update(&file, timeout, |_, _| ()).await }).await
     }
 }
 
-/// One claim.
+/// The backend operations for one claim.
 #[derive(Debug)]
-struct InFile {
+struct FileContender {
     file: Arc<Path>,
     claim: Claim,
 }
 
 #[async_trait]
-impl Contender for InFile {
-    async fn attempt(&mut self, _: Stage, budget: Duration) -> Result<Attempt> {
+impl Contender for FileContender {
+    async fn attempt(&mut self, _: Stage, timeout: Duration) -> Result<Attempt> {
         let Claim { key, token, ttl, .. } = &self.claim;
         let (key, token) = (key.encoded().into_owned(), token.to_string());
-        change(&self.file, budget, |table, now| {
+        update(&self.file, timeout, |table, now| {
             let held = table.lines.iter().find(|line| line.key == key);
             let fence = match held {
                 Some(other) if other.token != token => {
-                    let free_in = Some(other.ends.since(now));
+                    let free_in = Some(other.expires.since(now));
                     return Attempt::Busy { wake: Wake::never(), holder: None, free_in };
                 }
-                // An earlier answer did not arrive.
-                Some(mine) => mine.fence,
+                // An earlier attempt succeeded, but its response was lost.
+                Some(existing) => existing.fence,
                 None => table.next_fence(),
             };
             table.remove(&token);
-            table.lines.push(Line { ends: now + *ttl, fence, token, key });
+            table.lines.push(Line { expires: now + *ttl, fence, token, key });
             Attempt::Granted { fence: Some(fence), lease: Lease::new(now, *ttl) }
         })
         .await
     }
 
-    async fn renew(&mut self, budget: Duration) -> Result<Renewal> {
+    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
         let ttl = self.claim.ttl;
-        let extended = self.extend(ttl, budget).await?;
+        let extended = self.extend(ttl, timeout).await?;
         Ok(extended.map_or(Renewal::Gone, |now| Renewal::Extended(Lease::new(now, ttl))))
     }
 
-    async fn release(&mut self, budget: Duration) -> Result<Released> {
+    async fn release(&mut self, timeout: Duration) -> Result<Released> {
         let token = self.claim.token.to_string();
-        change(&self.file, budget, |table, _| match table.remove(&token) {
+        update(&self.file, timeout, |table, _| match table.remove(&token) {
             true => Released::Freed,
             false => Released::NotFound,
         })
         .await
     }
 
-    async fn linger(&mut self, rest: Duration, budget: Duration) -> Result<Option<Released>> {
-        let extended = self.extend(rest, budget).await?;
+    async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
+        let extended = self.extend(remaining, timeout).await?;
         Ok(Some(extended.map_or(Released::NotFound, |_| Released::Freed)))
     }
 
-    /// What has returned, or was dropped, does nothing any more.
+    /// An operation cannot take effect after it has returned or been cancelled.
     fn late_effects(&self) -> Duration {
         Duration::ZERO
     }
 }
 
-impl InFile {
-    /// Has the claim end `time` from the instant that is returned; `None` if it is not there.
-    async fn extend(&self, time: Duration, budget: Duration) -> Result<Option<BootInstant>> {
+impl FileContender {
+    /// Sets the claim to expire `time` from now. Returns the instant used as "now", or `None` if
+    /// the claim no longer exists.
+    async fn extend(&self, time: Duration, timeout: Duration) -> Result<Option<BootInstant>> {
         let token = self.claim.token.to_string();
-        change(&self.file, budget, |table, now| {
-            let mine = table.lines.iter_mut().find(|line| line.token == token)?;
-            mine.ends = now + time;
+        update(&self.file, timeout, |table, now| {
+            let existing = table.lines.iter_mut().find(|line| line.token == token)?;
+            existing.expires = now + time;
             Some(now)
         })
         .await
     }
 }
 
-/// All living claims.
+/// The file's contents: the fencing counter and all unexpired claims.
 struct Table {
-    /// The highest number that was ever given.
+    /// The highest fencing token issued.
     fence: u64,
     lines: Vec<Line>,
 }
 
 struct Line {
-    ends: BootInstant,
+    expires: BootInstant,
     fence: u64,
     token: String,
     key: String,
 }
 
 impl Table {
-    /// Reads what was written since the machine was started: its clock begins anew with it.
+    /// Parses the file, or returns `None` if it is malformed. Drops expired claims, and claims from
+    /// an earlier boot because `BootInstant` restarts at boot.
     fn read(text: &str, boot: &str, now: BootInstant) -> Option<Self> {
         let mut lines = text.lines();
-        let (run, fence) = lines.next()?.split_once(' ')?;
+        let (stored_boot, fence) = lines.next()?.split_once(' ')?;
         let fence = fence.parse().ok()?;
-        let lines = lines.filter(|_| run == boot).map(|line| {
-            let mut words = line.split(' ');
-            let mut number = || words.next()?.parse().ok();
-            let (ends, fence) = (BootInstant::from_nanos(number()?), number()?);
-            let (token, key) = (words.next()?.to_owned(), words.next()?.to_owned());
-            Some(Line { ends, fence, token, key })
+        let lines = lines.filter(|_| stored_boot == boot).map(|line| {
+            let mut fields = line.split(' ');
+            let mut number = || fields.next()?.parse().ok();
+            let (expires, fence) = (BootInstant::from_nanos(number()?), number()?);
+            let (token, key) = (fields.next()?.to_owned(), fields.next()?.to_owned());
+            Some(Line { expires, fence, token, key })
         });
         let lines: Option<Vec<_>> = lines.collect();
-        let living = lines?.into_iter().filter(|line| line.ends > now).collect();
-        Some(Self { fence, lines: living })
+        let unexpired = lines?.into_iter().filter(|line| line.expires > now).collect();
+        Some(Self { fence, lines: unexpired })
     }
 
     fn text(&self, boot: &str) -> String {
-        let line = |Line { ends, fence, token, key }: &Line| {
-            format!("{} {fence} {token} {key}\n", ends.as_nanos())
+        let line = |Line { expires, fence, token, key }: &Line| {
+            format!("{} {fence} {token} {key}\n", expires.as_nanos())
         };
         format!("{boot} {}\n", self.fence) + &self.lines.iter().map(line).collect::<String>()
     }
 
-    /// One more than any before, also than those of a file that is gone.
+    /// Issues the next fencing token. The wall clock is its lower bound, so tokens keep increasing
+    /// even if the file is deleted.
     fn next_fence(&mut self) -> u64 {
         let clock = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let clock = u64::try_from(clock.as_micros()).unwrap_or(0);
@@ -176,7 +179,7 @@ impl Table {
         self.fence
     }
 
-    /// Whether it was there.
+    /// Removes the claim with `token` and returns whether it existed.
     fn remove(&mut self, token: &str) -> bool {
         let before = self.lines.len();
         self.lines.retain(|line| line.token != token);
@@ -184,54 +187,55 @@ impl Table {
     }
 }
 
-/// The one atomic step: reads the table, has `step` change it, and writes it, all under the flock.
-async fn change<T>(
+/// Atomically reads the table, applies `modify` and writes the result, while holding the flock.
+async fn update<T>(
     file: &Path,
-    budget: Duration,
-    step: impl FnOnce(&mut Table, BootInstant) -> T + Send,
+    timeout: Duration,
+    modify: impl FnOnce(&mut Table, BootInstant) -> T + Send,
 ) -> Result<T> {
     let start = Instant::now();
-    let gate = File::options().create(true).append(true).open(beside(file, ".flock"));
-    let gate = gate.map_err(refused)?;
-    while let Err(error) = gate.try_lock() {
+    let flock = File::options().create(true).append(true).open(with_suffix(file, ".flock"));
+    let flock = flock.map_err(map_io_error)?;
+    while let Err(error) = flock.try_lock() {
         match error {
-            TryLockError::Error(error) => return Err(refused(error)),
-            TryLockError::WouldBlock if start.elapsed() > budget => {
-                return Err(Error::unavailable("somebody keeps the lock file to itself"));
+            TryLockError::Error(error) => return Err(map_io_error(error)),
+            TryLockError::WouldBlock if start.elapsed() > timeout => {
+                return Err(Error::unavailable("timed out waiting for the flock on the lock file"));
             }
             TryLockError::WouldBlock => tokio::time::sleep(Duration::from_millis(1)).await,
         }
     }
-    // The end of `gate` unlocks it. Nothing from here on waits.
-    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").map_err(refused)?;
+    // Dropping `flock` unlocks it. There is no `await` below, so the update cannot be cancelled.
+    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").map_err(map_io_error)?;
     let (boot, now) = (boot.trim(), BootInstant::now());
     let mut table = match fs::read_to_string(file) {
         Ok(text) => Table::read(&text, boot, now)
-            .ok_or_else(|| Error::configuration("the file holds something else than locks"))?,
+            .ok_or_else(|| Error::configuration("the file is not a valid lock table"))?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             Table { fence: 0, lines: Vec::new() }
         }
-        Err(error) => return Err(refused(error)),
+        Err(error) => return Err(map_io_error(error)),
     };
-    let answer = step(&mut table, now);
-    // Whoever is killed while it writes leaves the old table.
-    let new = beside(file, ".new");
-    fs::write(&new, table.text(boot)).and_then(|()| fs::rename(&new, file)).map_err(refused)?;
-    Ok(answer)
+    let result = modify(&mut table, now);
+    // Write and rename, so that a crash during the write leaves the old table intact.
+    let new = with_suffix(file, ".new");
+    fs::write(&new, table.text(boot))
+        .and_then(|()| fs::rename(&new, file))
+        .map_err(map_io_error)?;
+    Ok(result)
 }
 
-/// The file with a longer name.
-fn beside(file: &Path, end: &str) -> PathBuf {
+fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
-    name.push(end);
+    name.push(suffix);
     name.into()
 }
 
-fn refused(error: io::Error) -> Error {
-    let said = match error.kind() {
-        io::ErrorKind::PermissionDenied => Error::permission("the lock file may not be used"),
-        io::ErrorKind::StorageFull => Error::unavailable("no room for the lock file"),
-        _ => Error::configuration("the lock file cannot be used"),
+fn map_io_error(error: io::Error) -> Error {
+    let mapped = match error.kind() {
+        io::ErrorKind::PermissionDenied => Error::permission("access to the lock file was denied"),
+        io::ErrorKind::StorageFull => Error::unavailable("no disk space left for the lock file"),
+        _ => Error::configuration("failed to access the lock file"),
     };
-    said.with_source(error)
+    mapped.with_source(error)
 }

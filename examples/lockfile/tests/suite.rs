@@ -1,4 +1,4 @@
-//! The suite that all backends of lockkit pass, on this one.
+//! Runs the lockkit conformance suite against this backend.
 
 use std::{path::PathBuf, process::ExitCode, sync::Arc};
 
@@ -6,10 +6,10 @@ use conformance_tests::{Subject, async_trait};
 use lockfile::FileLock;
 use lockkit_core::{DistributedLock, Result, url::ConnectUrl};
 
-struct InFile;
+struct FileBackend;
 
 #[async_trait]
-impl Subject for InFile {
+impl Subject for FileBackend {
     fn name(&self) -> &'static str {
         "lockfile"
     }
@@ -25,5 +25,5 @@ impl Subject for InFile {
 }
 
 fn main() -> ExitCode {
-    conformance_tests::main(&[&InFile])
+    conformance_tests::main(&[&FileBackend])
 }

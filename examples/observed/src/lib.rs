@@ -1,4 +1,4 @@
-//! How a service has its locks seen by Prometheus.
+//! Exports lock metrics to Prometheus.
 
 use std::error::Error;
 use std::net::SocketAddr;
@@ -9,21 +9,21 @@ use axum::routing::get;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
 use tokio::net::TcpListener;
 
-/// From a fast store to a wait that somebody notices, in seconds.
+/// Histogram buckets in seconds, from an uncontended acquire to a long wait.
 const BUCKETS: [f64; 12] =
     [0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.1, 0.25, 1.0, 2.5, 10.0, 60.0];
 
-const UPKEEP: Duration = Duration::from_secs(5);
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Serves what is measured in this process at `http://ADDRESS/metrics`, in a task of its own.
+/// Installs a Prometheus recorder and serves `http://ADDRESS/metrics` from a background task.
 ///
-/// Call it before the locks are made: what happens without a recorder is not counted.
+/// Call this before creating lock clients: earlier events are not counted.
 ///
 /// # Errors
-/// If the address cannot be used, or a recorder is there already.
+/// If the address cannot be bound or a recorder is already installed.
 ///
 /// # Cancel safety
-/// Nothing is served if this is dropped.
+/// Cancel-safe: a cancelled call installs nothing.
 pub async fn serve_metrics(address: SocketAddr) -> Result<(), Box<dyn Error>> {
     let listener = TcpListener::bind(address).await?;
     let recorder = PrometheusBuilder::new()
@@ -31,9 +31,9 @@ pub async fn serve_metrics(address: SocketAddr) -> Result<(), Box<dyn Error>> {
         .install_recorder()?;
     let upkeep = recorder.clone();
     tokio::spawn(async move {
-        // Also while nobody asks: else each measurement stays in memory until somebody does.
+        // Without periodic upkeep, histogram samples accumulate in memory until the next scrape.
         loop {
-            tokio::time::sleep(UPKEEP).await;
+            tokio::time::sleep(UPKEEP_INTERVAL).await;
             upkeep.run_upkeep();
         }
     });

@@ -1,8 +1,8 @@
-//! A shop that sells under locks, and is seen by Prometheus.
+//! A simulated shop that exports lock metrics to Prometheus.
 //!
-//! `cargo run -p observed`, then `curl localhost:9464/metrics`. `dashboard.json` shows it in Grafana,
-//! and `alerts.yaml` says when somebody should look; `docs/operations.md` tells what to do then.
-#![allow(clippy::print_stdout, reason = "a program that says where it can be seen")]
+//! Run `cargo run -p observed`, then `curl localhost:9464/metrics`. `dashboard.json` is a Grafana
+//! dashboard, `alerts.yaml` contains alert rules, and `docs/operations.md` explains how to respond.
+#![allow(clippy::print_stdout, reason = "the example prints its metrics URL")]
 
 use std::error::Error;
 use std::net::SocketAddr;
@@ -16,15 +16,15 @@ use tokio::task::JoinSet;
 use tracing_subscriber::EnvFilter;
 
 #[derive(Debug, Parser)]
-#[command(about = "A shop that sells under locks, and is seen by Prometheus.")]
+#[command(about = "A simulated shop that exports lock metrics to Prometheus.")]
 struct Args {
-    /// The lock service.
+    /// Lock backend URL.
     #[arg(default_value = "memory:")]
     url: String,
-    /// Where Prometheus asks.
+    /// Address of the metrics endpoint.
     #[arg(long, default_value = "127.0.0.1:9464")]
     listen: SocketAddr,
-    /// How many customers buy at the same time.
+    /// Number of concurrent customers.
     #[arg(long, default_value_t = 8)]
     customers: usize,
 }
@@ -44,21 +44,21 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("http://{}/metrics; stop with Ctrl-C", args.listen);
     let mut customers: JoinSet<_> = (0..args.customers).map(|_| buy(Arc::clone(&lock))).collect();
     tokio::signal::ctrl_c().await?;
-    // First who holds locks: `close` waits for their releases, not for them.
+    // Stop the holders first: `close` waits for pending releases, but not for live guards.
     customers.shutdown().await;
     lock.close(Duration::from_secs(5)).await;
     Ok(())
 }
 
-/// Most want the same thing.
+/// Buys in a loop. Three quarters of the purchases are for one article, which creates a hot key.
 async fn buy(lock: Arc<dyn DistributedLock>) {
     loop {
         let article = if fastrand::u8(..) < 192 { 1 } else { fastrand::u8(2..20) };
         let request = Request::new(format!("stock:lock:{article}")).timeout(Duration::from_secs(1));
-        // Traces have told what went wrong.
+        // Errors are ignored here because `Traces` logs them.
         if let Ok(guard) = lock.acquire(request).await {
-            let packed = Duration::from_millis(fastrand::u64(1..40));
-            let _ = guard.run(tokio::time::sleep(packed)).await;
+            let work_time = Duration::from_millis(fastrand::u64(1..40));
+            let _ = guard.run(tokio::time::sleep(work_time)).await;
             let _ = guard.release().await;
         }
         tokio::time::sleep(Duration::from_millis(fastrand::u64(1..200))).await;

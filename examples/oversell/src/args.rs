@@ -1,40 +1,40 @@
-//! The command line of the example, and what it tells the processes that it starts.
+//! Command-line arguments of the example and of its child processes.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
-/// Sells one stock from several processes, with and without a lock.
+/// Sells a shared inventory from several processes, with and without a lock.
 #[derive(Debug, Parser)]
 #[command(name = "oversell")]
 struct Cli {
     #[command(flatten)]
     options: Options,
     #[command(subcommand)]
-    role: Option<Part>,
+    role: Option<Command>,
 }
 
 #[derive(Debug, Subcommand)]
-enum Part {
-    /// One of the processes that sell.
+enum Command {
+    /// Runs one seller process.
     #[command(hide = true)]
-    Instance(Post),
+    Instance(InstanceArgs),
 }
 
-/// What the user can choose.
+/// User-facing options.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// How many processes sell.
+    /// Number of seller processes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(2..=16))]
     pub(crate) instances: u32,
-    /// How many workers each of them has.
+    /// Number of worker tasks per process.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(crate) workers: u32,
-    /// How many pieces there are.
+    /// Initial number of items in stock.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(crate) stock: u32,
-    /// The lock service of the lockkit rounds [default: a SQLite file beside the stock].
+    /// Lock backend URL for the lockkit rounds [default: a temporary SQLite file].
     #[arg(long, hide_env_values = true)]
     pub(crate) url: Option<String>,
     /// Print the result as JSON.
@@ -42,11 +42,11 @@ pub(crate) struct Options {
     pub(crate) json: bool,
 }
 
-/// What one process is told.
+/// The arguments that the parent passes to a seller process.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Post {
+pub(crate) struct InstanceArgs {
     #[arg(long)]
-    pub(crate) books: PathBuf,
+    pub(crate) inventory: PathBuf,
     #[arg(long)]
     pub(crate) round: String,
     #[arg(long)]
@@ -55,39 +55,39 @@ pub(crate) struct Post {
     pub(crate) workers: u32,
     #[arg(long)]
     pub(crate) key: String,
-    /// After which time a holder that is stopped loses the lock.
-    #[arg(long, value_parser = millis)]
+    /// Lock TTL, in milliseconds.
+    #[arg(long, value_parser = parse_millis)]
     pub(crate) ttl: Duration,
-    /// How long a sale takes to think about.
-    #[arg(long, value_parser = millis)]
-    pub(crate) think: Duration,
-    /// The lock; in the environment, since others can read a command line.
+    /// Simulated processing time between reading and writing the stock, in milliseconds.
+    #[arg(long, value_parser = parse_millis)]
+    pub(crate) think_time: Duration,
+    /// Lock backend URL. Passed in the environment because other users can read command lines.
     #[arg(long, env = LOCK_URL, hide_env_values = true)]
     pub(crate) lock: Option<String>,
-    /// The books refuse a write whose fence is older than one they have seen.
+    /// Reject writes with a stale fencing token.
     #[arg(long)]
     pub(crate) fenced: bool,
-    /// The first sale of this process waits, in the middle, until it is told to go on.
+    /// Pause the first sale between its read and its write, until the parent resumes it.
     #[arg(long)]
     pub(crate) pausing: bool,
 }
 
-/// Where a process finds the lock's URL.
+/// The environment variable that passes the lock URL to a seller process.
 pub(crate) const LOCK_URL: &str = "OVERSELL_LOCK_URL";
 
-/// What this process is.
+/// Whether this process coordinates the rounds or sells.
 pub(crate) enum Role {
     Parent(Options),
-    Instance(Post),
+    Instance(InstanceArgs),
 }
 
 pub(crate) fn parse() -> Role {
     match Cli::parse() {
-        Cli { role: Some(Part::Instance(post)), .. } => Role::Instance(post),
+        Cli { role: Some(Command::Instance(config)), .. } => Role::Instance(config),
         Cli { options, role: None } => Role::Parent(options),
     }
 }
 
-fn millis(text: &str) -> Result<Duration, std::num::ParseIntError> {
+fn parse_millis(text: &str) -> Result<Duration, std::num::ParseIntError> {
     text.parse().map(Duration::from_millis)
 }

@@ -1,5 +1,4 @@
-//! One process that sells. It tells its parent what it does on standard output, and is told what
-//! to do on standard input.
+//! A seller process. It reads the parent's commands from stdin and reports its state on stdout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,64 +9,64 @@ use tokio::sync::{Mutex, Notify};
 use tokio::task::JoinSet;
 
 use crate::Result;
-use crate::args::Post;
-use crate::books::{Books, Entry};
+use crate::args::InstanceArgs;
+use crate::inventory::{Inventory, Writer};
 use crate::report;
 
-/// To the parent: all is open, the barrier may fall.
+/// To the parent: the process is connected and waiting for `START`.
 pub(crate) const READY: &str = "ready";
-/// To the parent: the holder that is to be stopped is between its read and its write.
-pub(crate) const INSIDE: &str = "inside";
-/// From the parent: the barrier falls.
+/// To the parent: the holder has paused between its read and its write.
+pub(crate) const PAUSED: &str = "paused";
+/// From the parent: start selling.
 pub(crate) const START: &str = "start";
-/// From the parent: the holder may write.
-pub(crate) const GO_ON: &str = "go on";
+/// From the parent: the paused holder may write.
+pub(crate) const RESUME: &str = "resume";
 
 type Lock = Arc<dyn DistributedLock>;
 
-/// What the workers of one process share.
+/// State shared by the workers of one process.
 struct Shop {
-    post: Post,
-    books: Books,
+    config: InstanceArgs,
+    inventory: Inventory,
     lock: Option<Lock>,
-    /// Whether a sale of this process is still to pause; the first one takes it.
+    /// Whether the next sale must pause. The first sale clears it.
     pause: Mutex<bool>,
-    go_on: Notify,
+    resume: Notify,
 }
 
-pub(crate) async fn run(post: Post) -> Result<()> {
-    let books = Books::open(&post.books, &post.round, post.workers).await?;
-    let lock = match &post.lock {
+pub(crate) async fn run(config: InstanceArgs) -> Result<()> {
+    let inventory = Inventory::open(&config.inventory, &config.round, config.workers).await?;
+    let lock = match &config.lock {
         Some(url) => Some(lockkit::connect_with(url, Require::nothing().fenced()).await?),
         None => None,
     };
-    let pause = Mutex::new(post.pausing);
-    let shop = Arc::new(Shop { post, books, lock, pause, go_on: Notify::new() });
+    let pause = Mutex::new(config.pausing);
+    let shop = Arc::new(Shop { config, inventory, lock, pause, resume: Notify::new() });
 
-    let mut orders = BufReader::new(tokio::io::stdin()).lines();
-    report::tell(READY);
-    if orders.next_line().await?.as_deref() != Some(START) {
-        return Err("the parent has gone before the start".into());
+    let mut commands = BufReader::new(tokio::io::stdin()).lines();
+    report::send_to_parent(READY);
+    if commands.next_line().await?.as_deref() != Some(START) {
+        return Err("the parent process exited before the round started".into());
     }
     tokio::select! {
         done = sell_out(&shop) => done,
-        gone = follow(&mut orders, &shop) => gone,
+        orphaned = handle_commands(&mut commands, &shop) => orphaned,
     }
 }
 
-/// Follows the parent's orders. Ends only if it has gone: nobody would stop this process then.
-async fn follow(orders: &mut Lines<BufReader<Stdin>>, shop: &Shop) -> Result<()> {
-    while let Some(order) = orders.next_line().await? {
-        if order == GO_ON {
-            shop.go_on.notify_one();
+/// Handles the parent's commands. Fails when stdin closes, so that an orphaned seller exits.
+async fn handle_commands(commands: &mut Lines<BufReader<Stdin>>, shop: &Shop) -> Result<()> {
+    while let Some(command) = commands.next_line().await? {
+        if command == RESUME {
+            shop.resume.notify_one();
         }
     }
-    Err("the parent has gone".into())
+    Err("the parent process exited".into())
 }
 
 async fn sell_out(shop: &Arc<Shop>) -> Result<()> {
     let mut workers: JoinSet<Result<()>> = JoinSet::new();
-    for _ in 0..shop.post.workers {
+    for _ in 0..shop.config.workers {
         let shop = Arc::clone(shop);
         workers.spawn(async move {
             while shop.next_customer().await? {}
@@ -84,20 +83,20 @@ async fn sell_out(shop: &Arc<Shop>) -> Result<()> {
 }
 
 impl Shop {
-    /// Sells one piece. Returns whether there may be more.
+    /// Tries to sell one item. Returns `false` once the stock is sold out.
     async fn next_customer(&self) -> Result<bool> {
-        let guard = self.enter().await?;
+        let guard = self.acquire().await?;
         let fence = guard.as_ref().and_then(Guard::fence).unwrap_or_default();
-        let entry = Entry { instance: self.post.instance, fence: i64::try_from(fence)? };
-        let left = self.books.left(entry, self.post.fenced).await?;
+        let writer = Writer { instance: self.config.instance, fence: i64::try_from(fence)? };
+        let left = self.inventory.left(writer, self.config.fenced).await?;
         let may_be_more = left.is_none_or(|left| left > 0);
         if may_be_more {
             let sold = match left {
                 Some(left) => {
-                    self.think().await;
-                    // No look at `guard.is_held()` here: the process may be stopped after any look.
-                    // The books themselves must refuse.
-                    self.books.sell(left - 1, entry, self.post.fenced).await?
+                    self.simulate_work().await;
+                    // Checking `guard.is_held()` would not help: the process can be paused right
+                    // after the check. The inventory must reject the stale fencing token.
+                    self.inventory.sell(left - 1, writer, self.config.fenced).await?
                 }
                 None => false,
             };
@@ -106,34 +105,34 @@ impl Shop {
             }
         }
         match guard {
-            Some(guard) => leave(&guard).await?,
+            Some(guard) => release(&guard).await?,
             None => tokio::task::yield_now().await,
         }
         Ok(may_be_more)
     }
 
-    async fn enter(&self) -> Result<Option<Guard>> {
+    async fn acquire(&self) -> Result<Option<Guard>> {
         let Some(lock) = &self.lock else { return Ok(None) };
-        let request = Request::new(&self.post.key).ttl(self.post.ttl);
+        let request = Request::new(&self.config.key).ttl(self.config.ttl);
         let request = request.timeout(Duration::from_secs(30));
         Ok(Some(lock.acquire(request).await?))
     }
 
-    async fn think(&self) {
+    async fn simulate_work(&self) {
         let pauses = std::mem::take(&mut *self.pause.lock().await);
         if pauses {
-            report::tell(INSIDE);
-            self.go_on.notified().await;
+            report::send_to_parent(PAUSED);
+            self.resume.notified().await;
         } else {
-            tokio::time::sleep(self.post.think).await;
+            tokio::time::sleep(self.config.think_time).await;
         }
     }
 }
 
-async fn leave(guard: &Guard) -> Result<()> {
+async fn release(guard: &Guard) -> Result<()> {
     match guard.release().await {
-        // A loss is what the last round is about, and the books have dealt with it. A release
-        // that was not confirmed is repeated in the background.
+        // The last round loses a lock on purpose, and the fencing token protects the inventory. An
+        // unacknowledged release is retried in the background.
         Ok(()) | Err(Error::Lost(_) | Error::Unavailable(_)) => Ok(()),
         Err(error) => Err(error.into()),
     }

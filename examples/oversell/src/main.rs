@@ -1,30 +1,30 @@
-//! Three processes sell one stock by "read, think a moment, write": without a lock, with a lock
-//! inside each process, with lockkit, and with lockkit while one holder is stopped in the middle.
+//! Three processes sell from a shared inventory with a non-atomic read-modify-write. There are four
+//! rounds: without a lock, with an in-process lock, with lockkit, and with lockkit while one holder
+//! is paused for longer than its TTL.
 //!
 //! ```sh
 //! cargo run --release -p oversell
 //! ```
 //!
-//! Every number of the result is read from the stock's own books when a round is over. The exit
-//! code is 0 only if each round has come out as it must.
+//! The results are read from the inventory database after each round. The exit code is 0 only if
+//! every round has the expected outcome.
 
 mod args;
-mod books;
-mod crew;
 mod instance;
+mod inventory;
 mod report;
 mod rounds;
+mod sellers;
 
 use std::process::ExitCode;
 
-/// Whatever goes wrong here ends the run.
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 fn main() -> ExitCode {
     let role = args::parse();
     let done = tokio::runtime::Runtime::new().map_err(Into::into).and_then(|runtime| {
-        let done = runtime.block_on(play(role));
-        // A read of standard input may never end.
+        let done = runtime.block_on(run(role));
+        // Do not wait for the blocking stdin read, which may never return.
         runtime.shutdown_background();
         done
     });
@@ -32,15 +32,15 @@ fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            report::say(&format!("oversell: {error}"));
+            report::error(&format!("oversell: {error}"));
             ExitCode::FAILURE
         }
     }
 }
 
-async fn play(role: args::Role) -> Result<bool> {
+async fn run(role: args::Role) -> Result<bool> {
     match role {
-        args::Role::Parent(options) => rounds::all(&options).await,
-        args::Role::Instance(post) => instance::run(post).await.map(|()| true),
+        args::Role::Parent(options) => rounds::run_all(&options).await,
+        args::Role::Instance(config) => instance::run(config).await.map(|()| true),
     }
 }

@@ -1,4 +1,4 @@
-//! What the example says: the result on standard output, all else on standard error.
+//! Prints results to stdout, and progress and errors to stderr.
 
 use std::io::{IsTerminal, Write};
 
@@ -6,14 +6,14 @@ use serde::Serialize;
 
 use crate::Result;
 
-/// The result.
+/// The results of all rounds.
 #[derive(Debug, Serialize)]
 pub(crate) struct Summary {
     pub(crate) backend: String,
     pub(crate) rounds: Vec<Outcome>,
 }
 
-/// What came out of one round.
+/// The result of one round.
 #[derive(Debug, Serialize)]
 pub(crate) struct Outcome {
     pub(crate) name: &'static str,
@@ -23,7 +23,7 @@ pub(crate) struct Outcome {
     pub(crate) refused: i64,
 }
 
-/// Prints the result: JSON for programs, a table for people.
+/// Prints the results as JSON or as a table.
 pub(crate) fn result(summary: &Summary, json: bool) -> Result<()> {
     let mut out = std::io::stdout().lock();
     if json {
@@ -40,33 +40,29 @@ pub(crate) fn result(summary: &Summary, json: bool) -> Result<()> {
     }
     writeln!(
         out,
-        "\nlockkit rounds on backend `{}`. Oversold: sold more often than there were",
+        "\nThe lockkit rounds used the `{}` backend.\noversold: sales beyond the initial stock",
         summary.backend
     )?;
-    writeln!(
-        out,
-        "pieces. Refused: late writes that the stock's books turned away by their fence."
-    )?;
+    writeln!(out, "refused: late writes rejected because of a stale fencing token")?;
     Ok(())
 }
 
-/// A line for the parent.
-pub(crate) fn tell(line: &str) {
+/// Sends a line to the parent process.
+pub(crate) fn send_to_parent(line: &str) {
     let mut out = std::io::stdout().lock();
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }
 
-/// A line for people.
-pub(crate) fn say(line: &str) {
+pub(crate) fn error(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
 
-/// Replaces the line of progress.
+/// Overwrites the progress line.
 pub(crate) fn progress(line: &str) {
     let _ = write!(std::io::stderr(), "\r\x1b[K{line}");
 }
 
-/// Takes the line of progress away.
+/// Erases the progress line.
 pub(crate) fn clear() {
     if std::io::stderr().is_terminal() {
         progress("\r");

@@ -1,4 +1,4 @@
-//! The rounds, and what must come out of each.
+//! Runs the four rounds and checks their outcomes.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -8,21 +8,22 @@ use lockkit::Require;
 use lockkit::backend::{encoding, url::ConnectUrl};
 
 use crate::Result;
-use crate::args::{Options, Post};
-use crate::books::{Books, Totals};
-use crate::crew::Crew;
+use crate::args::{InstanceArgs, Options};
+use crate::inventory::{Inventory, Totals};
 use crate::report::{self, Outcome, Summary};
+use crate::sellers::Sellers;
 
-/// For how long the holder that is stopped has the lock.
+/// The TTL in the last round, which waits for the stopped holder's lock to expire.
 const SHORT_TTL: Duration = Duration::from_secs(2);
 
-/// As long as the machine may be busy with other things.
+/// The TTL in the other rounds, long enough to survive stalls on a busy machine.
 const LONG_TTL: Duration = Duration::from_secs(30);
 
-/// A round that takes longer than this, and longer than this for each piece, hangs.
-const LIMIT: (Duration, Duration) = (Duration::from_secs(60), Duration::from_millis(50));
+/// A round's timeout is this duration plus `TIMEOUT_PER_ITEM` for each item in stock.
+const BASE_TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT_PER_ITEM: Duration = Duration::from_millis(50);
 
-/// What protects the stock in a round.
+/// How the stock is protected in a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Protection {
     Nothing,
@@ -45,8 +46,8 @@ impl Protection {
         }
     }
 
-    /// Whether the round has shown what it is there to show.
-    fn holds(self, outcome: &Outcome, left: i64) -> bool {
+    /// Returns whether `outcome` is the expected result for this protection.
+    fn is_expected(self, outcome: &Outcome, left: i64) -> bool {
         let exact = outcome.sold == outcome.stock && outcome.oversold == 0 && left == 0;
         match self {
             Nothing | InProcess => outcome.oversold > 0,
@@ -56,98 +57,104 @@ impl Protection {
     }
 }
 
-/// What all rounds have in common.
-struct Fair<'a> {
+/// The configuration shared by all rounds.
+struct Setup<'a> {
     options: &'a Options,
-    books: PathBuf,
+    inventory: PathBuf,
     lock: String,
     key: String,
 }
 
-/// Plays all rounds. Returns whether each has come out as it must.
-pub(crate) async fn all(options: &Options) -> Result<bool> {
+/// Runs all rounds and returns whether each had the expected outcome.
+pub(crate) async fn run_all(options: &Options) -> Result<bool> {
     let directory = tempfile::Builder::new().prefix("oversell-").tempdir()?;
-    let beside = directory.path().join("locks.db");
-    let fair = Fair {
+    let lock_file = directory.path().join("locks.db");
+    let setup = Setup {
         options,
-        books: directory.path().join("stock.db"),
-        lock: options.url.clone().unwrap_or_else(|| url_of(&beside.to_string_lossy())),
+        inventory: directory.path().join("stock.db"),
+        lock: options.url.clone().unwrap_or_else(|| sqlite_url(&lock_file.to_string_lossy())),
         key: format!("oversell:lock:{:016x}", fastrand::u64(..)),
     };
-    let backend = backend(&fair.lock).await?;
+    let backend = check_backend(&setup.lock).await?;
 
     let mut rounds = Vec::new();
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for protection in Protection::ALL {
-        let (outcome, left) = fair.round(protection).await?;
-        if !protection.holds(&outcome, left) {
-            wrong.push(format!("`{}` did not come out as it must", outcome.name));
+        let (outcome, left) = setup.round(protection).await?;
+        if !protection.is_expected(&outcome, left) {
+            failures.push(format!("round `{}` had an unexpected outcome", outcome.name));
         }
         rounds.push(outcome);
     }
     report::result(&Summary { backend, rounds }, options.json)?;
-    wrong.iter().for_each(|what| report::say(&format!("oversell: {what}")));
-    Ok(wrong.is_empty())
+    failures.iter().for_each(|failure| report::error(&format!("oversell: {failure}")));
+    Ok(failures.is_empty())
 }
 
-/// The backend's name; refuses one that cannot work between processes.
-async fn backend(url: &str) -> Result<String> {
+/// Returns the backend's name, after checking that it works across processes and has fencing
+/// tokens.
+async fn check_backend(url: &str) -> Result<String> {
     if ConnectUrl::parse(url)?.scheme() == "memory" {
-        return Err("`memory:` locks inside one process, and this example is about several: \
-                    each would have a lock of its own (that is the second round)"
+        return Err("`memory:` only locks inside one process; use a backend that the seller \
+                    processes can share, such as `sqlite:`"
             .into());
     }
     let lock = lockkit::connect_with(url, Require::nothing().fenced()).await?;
     Ok(lock.core().capabilities().name.to_owned())
 }
 
-fn url_of(path: &str) -> String {
+fn sqlite_url(path: &str) -> String {
     let parts: Vec<_> = path.split('/').map(encoding::encode).collect();
     format!("sqlite:{}", parts.join("/"))
 }
 
-impl Fair<'_> {
+impl Setup<'_> {
     async fn round(&self, protection: Protection) -> Result<(Outcome, i64)> {
-        let books = Books::open(&self.books, protection.name(), 2).await?;
-        books.begin(self.options.stock).await?;
-        let mut crew = Crew::default();
-        let played = tokio::select! {
-            played = self.play(protection, &mut crew, &books) => played,
-            never = progress(protection.name(), self.options.stock, &books) => match never {},
-            () = tokio::time::sleep(LIMIT.0 + LIMIT.1 * self.options.stock) => {
-                Err("a round hangs".into())
+        let inventory = Inventory::open(&self.inventory, protection.name(), 2).await?;
+        inventory.reset(self.options.stock).await?;
+        let mut sellers = Sellers::default();
+        let result = tokio::select! {
+            result = self.run(protection, &mut sellers, &inventory) => result,
+            never = progress(protection.name(), self.options.stock, &inventory) => match never {},
+            () = tokio::time::sleep(BASE_TIMEOUT + TIMEOUT_PER_ITEM * self.options.stock) => {
+                Err("the round timed out".into())
             }
-            // The processes are ended and the directory goes away, as on any error.
+            // Return an error, so that the sellers are killed and the directory is removed.
             _ = tokio::signal::ctrl_c() => Err("interrupted".into()),
         };
-        crew.dismiss().await;
+        sellers.kill_all().await;
         report::clear();
-        played?;
-        let totals = books.totals().await?;
-        books.close().await;
+        result?;
+        let totals = inventory.totals().await?;
+        inventory.close().await;
         Ok((self.outcome(protection, totals), totals.left))
     }
 
-    async fn play(&self, protection: Protection, crew: &mut Crew, books: &Books) -> Result<()> {
-        crew.assemble((0..self.options.instances).map(|i| self.post(protection, i))).await?;
+    async fn run(
+        &self,
+        protection: Protection,
+        sellers: &mut Sellers,
+        inventory: &Inventory,
+    ) -> Result<()> {
+        sellers.spawn((0..self.options.instances).map(|i| self.config(protection, i))).await?;
         if protection == LockkitAndFence {
-            crew.begin_with_one_stopped(async || rivals_sell(books).await).await?;
+            sellers.begin_with_one_stopped(async || wait_for_other_sale(inventory).await).await?;
         } else {
-            crew.begin().await?;
+            sellers.start_selling().await?;
         }
-        crew.ended().await
+        sellers.wait().await
     }
 
-    fn post(&self, protection: Protection, instance: u32) -> Post {
-        Post {
-            books: self.books.clone(),
+    fn config(&self, protection: Protection, instance: u32) -> InstanceArgs {
+        InstanceArgs {
+            inventory: self.inventory.clone(),
             round: protection.name().to_owned(),
             instance,
             workers: self.options.workers,
             key: self.key.clone(),
             ttl: if protection == LockkitAndFence { SHORT_TTL } else { LONG_TTL },
-            // However small the stock, a round lasts longer than processes take to begin.
-            think: Duration::from_millis(u64::from(300 / self.options.stock).max(3)),
+            // Slow down sales of a small stock, so that the processes still overlap.
+            think_time: Duration::from_millis(u64::from(300 / self.options.stock).max(3)),
             lock: match protection {
                 Nothing => None,
                 InProcess => Some("memory:".to_owned()),
@@ -170,12 +177,12 @@ impl Fair<'_> {
     }
 }
 
-/// Waits until the TTL of the first process is over and another one has sold; `false` if none
-/// does within another TTL.
-async fn rivals_sell(books: &Books) -> Result<bool> {
+/// Waits until the stopped process's TTL has elapsed and another process has made a sale. Returns
+/// `false` if that takes more than two TTLs.
+async fn wait_for_other_sale(inventory: &Inventory) -> Result<bool> {
     let stopped = Instant::now();
     while stopped.elapsed() <= SHORT_TTL * 2 {
-        if stopped.elapsed() > SHORT_TTL && books.sold_by_others(0).await? > 0 {
+        if stopped.elapsed() > SHORT_TTL && inventory.sold_by_others(0).await? > 0 {
             return Ok(true);
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -183,11 +190,11 @@ async fn rivals_sell(books: &Books) -> Result<bool> {
     Ok(false)
 }
 
-/// Shows people at a terminal how it goes.
-async fn progress(name: &str, stock: u32, books: &Books) -> std::convert::Infallible {
+/// Displays progress if stderr is a terminal.
+async fn progress(name: &str, stock: u32, inventory: &Inventory) -> std::convert::Infallible {
     if std::io::stderr().is_terminal() {
         loop {
-            if let Ok(totals) = books.totals().await {
+            if let Ok(totals) = inventory.totals().await {
                 report::progress(&format!("{name}: {} of {stock} sold", totals.sold));
             }
             tokio::time::sleep(Duration::from_millis(100)).await;

@@ -1,13 +1,13 @@
-//! The example, as its readers run it.
+//! Runs the example binary and checks its output.
 
-#![cfg(test)] // for clippy: the helpers here may panic as the tests may
+#![cfg(test)] // Lets clippy treat helper functions as test code.
 
 use std::process::{Command, Output};
 
 use serde_json::Value;
 
-fn oversell(words: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_oversell")).args(words).output().unwrap()
+fn oversell(args: &[&str]) -> Output {
+    Command::new(env!("CARGO_BIN_EXE_oversell")).args(args).output().unwrap()
 }
 
 fn rounds(output: &Output) -> (Value, Vec<Value>) {
@@ -20,7 +20,7 @@ fn rounds(output: &Output) -> (Value, Vec<Value>) {
 }
 
 #[test]
-fn every_round_shows_what_it_claims() {
+fn every_round_has_the_expected_outcome() {
     let (summary, rounds) = rounds(&oversell(&["--json"]));
     assert_eq!(summary["backend"], "sqlite");
     let names: Vec<_> = rounds.iter().map(|round| round["name"].as_str().unwrap()).collect();
@@ -41,13 +41,13 @@ fn every_round_shows_what_it_claims() {
 
 #[test]
 fn the_smallest_stock_is_oversold_too() {
-    let words = ["--json", "--stock", "1", "--instances", "2", "--workers", "1"];
-    let (summary, rounds) = rounds(&oversell(&words));
+    let args = ["--json", "--stock", "1", "--instances", "2", "--workers", "1"];
+    let (summary, rounds) = rounds(&oversell(&args));
     assert_eq!(rounds[2]["sold"], 1, "{summary}");
 }
 
 #[test]
-fn a_table_for_people() {
+fn prints_a_table_by_default() {
     let output = oversell(&["--stock", "5"]);
     let text = String::from_utf8(output.stdout).unwrap();
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -56,7 +56,7 @@ fn a_table_for_people() {
     let last = text.lines().find_map(|line| line.strip_prefix("lockkit, one holder stopped"));
     let numbers: Vec<u32> =
         last.unwrap().split_whitespace().map(|number| number.parse().unwrap()).collect();
-    // A busy machine may keep another holder waiting until its lease is over, too.
+    // On a busy machine, other holders may also stall past their TTL and be refused.
     assert!(matches!(numbers[..], [5, 5, 0, refused] if refused >= 1), "{text}");
 }
 

@@ -1,12 +1,15 @@
-//! Eight accidents with distributed locks: each as it happens, and then the cure.
+//! Demonstrates eight common distributed locking mistakes and their fixes. `docs/pitfalls.md`
+//! explains them.
 //!
-//! `cargo run -p pitfalls` shows all of them in memory; `cargo run -p pitfalls --features redis --
-//! redis://localhost` with another lock service. `docs/pitfalls.md` tells them in full.
-#![allow(clippy::print_stdout, reason = "a program that prints what it sees")]
+//! ```sh
+//! cargo run -p pitfalls    # in-memory backend
+//! cargo run -p pitfalls --features redis -- redis://localhost
+//! ```
+#![allow(clippy::print_stdout, reason = "the example prints its results")]
 
+mod clients;
 mod naive;
 mod pitfalls;
-mod place;
 
 use std::process::ExitCode;
 
@@ -14,35 +17,39 @@ use clap::Parser;
 use futures_util::future::BoxFuture;
 use lockkit::{Error, Result};
 
-use crate::place::Place;
+use crate::clients::Clients;
 
 #[derive(Debug, Parser)]
-#[command(about = "Eight accidents with distributed locks: each as it happens, and then the cure.")]
+#[command(about = "Demonstrates eight common distributed locking mistakes and their fixes.")]
 struct Args {
-    /// The lock service that cures them.
+    /// Lock backend URL.
     #[arg(default_value = "memory:pitfalls")]
     url: String,
 }
 
-/// What one of them has shown.
-struct Shown {
-    /// What happened without care, and whether it did.
-    accident: (bool, String),
-    /// What happened with it, and whether that was right.
-    cure: (bool, String),
+/// The result of one demonstration.
+struct Outcome {
+    /// Whether the problem was reproduced, and its description.
+    problem: (bool, String),
+    /// Whether the fix worked, and its description.
+    fix: (bool, String),
 }
 
-type Show = for<'a> fn(&'a Place) -> BoxFuture<'a, Result<Shown>>;
+type Demo = for<'a> fn(&'a Clients) -> BoxFuture<'a, Result<Outcome>>;
 
-const ALL: [(&str, Show); 8] = [
-    ("no expiry", |place| Box::pin(pitfalls::no_expiry::show(place))),
-    ("delete without compare", |place| Box::pin(pitfalls::delete_without_compare::show(place))),
-    ("expiry too short", |place| Box::pin(pitfalls::expiry_too_short::show(place))),
-    ("failover", |place| Box::pin(pitfalls::failover::show(place))),
-    ("released before the commit", |place| Box::pin(pitfalls::released_before_commit::show(place))),
-    ("lock too coarse", |place| Box::pin(pitfalls::too_coarse::show(place))),
-    ("unbounded wait", |place| Box::pin(pitfalls::unbounded_wait::show(place))),
-    ("nested acquire", |place| Box::pin(pitfalls::nested_acquire::show(place))),
+const ALL: [(&str, Demo); 8] = [
+    ("no expiry", |clients| Box::pin(pitfalls::no_expiry::demonstrate(clients))),
+    ("delete without compare", |clients| {
+        Box::pin(pitfalls::delete_without_compare::demonstrate(clients))
+    }),
+    ("expiry too short", |clients| Box::pin(pitfalls::expiry_too_short::demonstrate(clients))),
+    ("failover", |clients| Box::pin(pitfalls::failover::demonstrate(clients))),
+    ("released before the commit", |clients| {
+        Box::pin(pitfalls::released_before_commit::demonstrate(clients))
+    }),
+    ("lock too coarse", |clients| Box::pin(pitfalls::too_coarse::demonstrate(clients))),
+    ("unbounded wait", |clients| Box::pin(pitfalls::unbounded_wait::demonstrate(clients))),
+    ("nested acquire", |clients| Box::pin(pitfalls::nested_acquire::demonstrate(clients))),
 ];
 
 #[tokio::main(flavor = "current_thread")]
@@ -57,25 +64,25 @@ async fn main() -> ExitCode {
     }
 }
 
-/// Whether everything went as it is told.
+/// Runs every demonstration and returns whether all behaved as expected.
 async fn run(url: &str) -> Result<bool> {
-    let place = Place::new(url).await?;
-    let mut all = true;
-    for (name, show) in ALL {
+    let clients = Clients::new(url).await?;
+    let mut all_as_expected = true;
+    for (name, demonstrate) in ALL {
         println!("{name}");
-        let shown = match show(&place).await {
-            Err(Error::Unsupported(what)) => {
-                println!("  cannot be shown here: {what}\n");
+        let outcome = match demonstrate(&clients).await {
+            Err(Error::Unsupported(reason)) => {
+                println!("  skipped: {reason}\n");
                 continue;
             }
-            shown => shown?,
+            outcome => outcome?,
         };
-        for (what, (happened, text)) in [("accident", shown.accident), ("cure", shown.cure)] {
-            let but = if happened { "" } else { "NOT AS EXPECTED: " };
-            println!("  {what:<8}  {but}{text}");
-            all &= happened;
+        for (label, (as_expected, text)) in [("problem", outcome.problem), ("fix", outcome.fix)] {
+            let prefix = if as_expected { "" } else { "NOT AS EXPECTED: " };
+            println!("  {label:<8}  {prefix}{text}");
+            all_as_expected &= as_expected;
         }
         println!();
     }
-    Ok(all)
+    Ok(all_as_expected)
 }

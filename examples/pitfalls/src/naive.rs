@@ -1,25 +1,25 @@
-//! A store with three plain commands, as many home-made locks have them.
+//! A minimal key-value store, for demonstrating naive locks.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// Keys with a value each, some of which expire.
+/// Maps each key to its holder and an optional expiry time.
 #[derive(Default)]
 pub(crate) struct Store(HashMap<String, (String, Option<Instant>)>);
 
 impl Store {
-    /// Sets a key that is not there. Whether it was not.
-    pub(crate) fn set_if_absent(&mut self, key: &str, by: &str, ttl: Option<Duration>) -> bool {
-        self.0.retain(|_, (_, end)| end.is_none_or(|end| Instant::now() < end));
+    /// Sets `key` unless it exists, like Redis's `SET NX`. Returns whether it was set.
+    pub(crate) fn set_if_absent(&mut self, key: &str, holder: &str, ttl: Option<Duration>) -> bool {
+        self.0.retain(|_, (_, expiry)| expiry.is_none_or(|expiry| Instant::now() < expiry));
         let free = !self.0.contains_key(key);
         if free {
-            let end = ttl.map(|ttl| Instant::now() + ttl);
-            self.0.insert(key.to_owned(), (by.to_owned(), end));
+            let expiry = ttl.map(|ttl| Instant::now() + ttl);
+            self.0.insert(key.to_owned(), (holder.to_owned(), expiry));
         }
         free
     }
 
-    /// Deletes a key, whoever set it.
+    /// Deletes `key` without checking its holder.
     pub(crate) fn delete(&mut self, key: &str) {
         self.0.remove(key);
     }

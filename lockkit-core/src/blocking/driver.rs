@@ -1,43 +1,44 @@
 //! The thread that drives the requests of blocking callers.
 //!
-//! A caller may be a thread of somebody else's runtime. What its futures would leave to that runtime
-//! (a wake-up, a connection) would then wait for the caller, and the caller for it. So they are
-//! polled elsewhere; and not on the lock thread, which has claims to look after.
+//! A caller may be blocking a worker thread of the application's runtime. Its future would deadlock
+//! if it needed that runtime for a wakeup or a connection, so it runs on a dedicated thread. The
+//! background runtime is not used, because it must stay free for renewals.
 
+use std::sync::OnceLock;
 use std::sync::mpsc::sync_channel;
-use std::sync::{Mutex, OnceLock};
 
 use tokio::runtime::{Handle, Runtime};
 
-use crate::asker::Asker;
-use crate::engine::thread::start_with_runtime;
-use crate::error::{Error, Result};
-use crate::origin::Origin;
-use crate::sync::lock;
+use crate::runtime::CallerSpan;
+use crate::runtime::background::start_with_runtime;
+use crate::runtime::fork::ForkGuard;
+use crate::types::{Error, Result};
+use crate::util::Mutex;
 
 struct Driver {
     runtime: Handle,
-    origin: Origin,
+    fork_guard: ForkGuard,
 }
 
 static DRIVER: OnceLock<Driver> = OnceLock::new();
 static STARTING: Mutex<()> = Mutex::new(());
 
-/// What `future` gives; blocks until then.
+/// Runs `future` on the driver thread and blocks until it completes.
 ///
 /// # Errors
-/// If there is no thread that could drive it, or if it panics.
+/// If the driver thread is unavailable or `future` panics.
 pub(super) fn wait<T: Send + 'static>(
     future: impl Future<Output = T> + Send + 'static,
 ) -> Result<T> {
     let (sender, receiver) = sync_channel(1);
-    let future = Asker::here().polls(future);
+    let future = CallerSpan::attach(future);
     driver()?.runtime.spawn(async move {
-        // Somebody waits for it: nothing cuts a blocking call.
-        let _ = sender.send(future.await);
+        let output = future.await;
+        // A blocking call cannot be cancelled, so the receiver exists.
+        let _ = sender.send(output);
     });
     receiver.recv().map_err(|e| {
-        Error::unavailable("the backend panicked, which is a bug in it").with_source(e)
+        Error::unavailable("the backend panicked; this is a bug in the backend").with_source(e)
     })
 }
 
@@ -46,18 +47,18 @@ fn driver() -> Result<&'static Driver> {
         Some(driver) => driver,
         None => start()?,
     };
-    driver.origin.require()?;
+    driver.fork_guard.ensure_same_process()?;
     Ok(driver)
 }
 
 fn start() -> Result<&'static Driver> {
-    let _one_at_a_time = lock(&STARTING);
+    let _starting = STARTING.lock();
     if let Some(driver) = DRIVER.get() {
         return Ok(driver);
     }
-    let origin = Origin::here()?;
+    let fork_guard = ForkGuard::new()?;
     let failed = |e| Error::unavailable("cannot start a thread for blocking calls").with_source(e);
-    let for_ever = |runtime: Runtime| runtime.block_on(std::future::pending::<()>());
-    let runtime = start_with_runtime("lockkit-blocking", for_ever).map_err(failed)?;
-    Ok(DRIVER.get_or_init(|| Driver { runtime, origin }))
+    let run_forever = |runtime: Runtime| runtime.block_on(std::future::pending::<()>());
+    let runtime = start_with_runtime("lockkit-blocking", run_forever).map_err(failed)?;
+    Ok(DRIVER.get_or_init(|| Driver { runtime, fork_guard }))
 }

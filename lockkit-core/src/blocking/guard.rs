@@ -4,13 +4,15 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::driver::wait;
-use crate::error::{Error, Result};
+use crate::types::{Error, Result};
 
-/// A held key, for code without async. All that needs no wait is that of the [`Guard`](crate::Guard)
-/// behind it: `fence`, `is_held`, `ensure_held`, `remaining`, `loss`. Dropping it releases the key in
-/// the background.
+/// The guard of a held lock, with a blocking `release`. Dropping it releases the lock in the
+/// background.
+///
+/// It dereferences to the async [`Guard`](crate::Guard), which provides `fence`, `is_held`,
+/// `ensure_held`, `remaining` and `loss`.
 #[derive(Debug)]
-#[must_use = "dropping the guard releases the key, and `let _ = …` drops it at once: give it a name"]
+#[must_use = "the lock is released immediately unless the guard is bound to a named variable"]
 pub struct Guard(Arc<crate::Guard>);
 
 impl Guard {
@@ -21,13 +23,14 @@ impl Guard {
     /// Releases the key. Returns within `op_timeout`.
     ///
     /// # Errors
-    /// As [`Guard::release`](crate::Guard::release).
+    /// Same as [`Guard::release`](crate::Guard::release).
     pub fn release(&self) -> Result<()> {
         let guard = Arc::clone(&self.0);
         wait(async move { guard.release().await })?
     }
 
-    /// Runs `work`, then releases the key. As with async work, only a loss makes its output an error.
+    /// Runs `work`, then releases the lock. Like the async version, fails only if the lock was
+    /// lost.
     pub(super) fn work<T>(self, work: impl FnOnce(&Self) -> T) -> Result<T> {
         let output = work(&self);
         match self.release() {
@@ -45,10 +48,10 @@ impl Deref for Guard {
     }
 }
 
-/// Several held keys, for code without async. See [`Guard`], and [`Guards`](crate::Guards) for what
-/// it has besides.
+/// The guards of several locks, with a blocking `release`. Dereferences to the async
+/// [`Guards`](crate::Guards).
 #[derive(Debug)]
-#[must_use = "dropping the guards releases the keys, and `let _ = …` drops them at once"]
+#[must_use = "the locks are released immediately unless the guards are bound to a named variable"]
 pub struct Guards(Arc<crate::Guards>);
 
 impl Guards {
@@ -56,10 +59,10 @@ impl Guards {
         Self(Arc::new(guards))
     }
 
-    /// Releases all keys, the last one first.
+    /// Releases all locks in reverse order.
     ///
     /// # Errors
-    /// As [`Guards::release`](crate::Guards::release).
+    /// Same as [`Guards::release`](crate::Guards::release).
     pub fn release(&self) -> Result<()> {
         let guards = Arc::clone(&self.0);
         wait(async move { guards.release().await })?

@@ -1,13 +1,11 @@
-//! Watching who holds a key, without async.
+//! A blocking iterator over changes of a key's holder.
 
 use super::Lock;
-use crate::error::Result;
-use crate::holder::Holder;
-use crate::key::Key;
-use crate::observer::Changes;
+use crate::ext::observer::ObserverState;
+use crate::types::{Holder, Key, Result};
 
-/// Tells who holds a key whenever that changes: an iterator without an end, whose `next` blocks until
-/// there is news. What it tells, and when, is what [`Observer::next`](crate::Observer::next) does.
+/// An infinite iterator that blocks until the holder of a key changes. It yields the same values as
+/// [`Observer::next`](crate::Observer::next).
 ///
 /// ```no_run
 /// # use lockkit_core::Key;
@@ -15,22 +13,22 @@ use crate::observer::Changes;
 /// for leader in lock.observe(Key::new("scheduler:lock:leader")?) {
 ///     match leader? {
 ///         Some(holder) => println!("{holder}"),
-///         None => println!("nobody leads"),
+///         None => println!("no leader"),
 ///     }
 /// }
 /// # Ok(())
 /// # }
 /// ```
 #[derive(Debug)]
-#[must_use = "it asks the store only when it is asked itself"]
+#[must_use = "iterators are lazy and do nothing unless consumed"]
 pub struct Observer {
     lock: Lock,
-    changes: Changes,
+    state: ObserverState,
 }
 
 impl Observer {
     pub(super) fn new(lock: Lock, key: Key) -> Self {
-        Self { lock, changes: Changes::of(key) }
+        Self { lock, state: ObserverState::new(key) }
     }
 }
 
@@ -38,14 +36,14 @@ impl Iterator for Observer {
     type Item = Result<Option<Holder>>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let mut changes = self.changes.clone();
-        let asked = self.lock.wait(move |lock| async move {
-            let seen = changes.next(&*lock).await;
-            (changes, seen)
+        let mut state = self.state.clone();
+        let response = self.lock.wait(move |lock| async move {
+            let holder = state.next(&*lock).await;
+            (state, holder)
         });
-        Some(asked.and_then(|(changes, seen)| {
-            self.changes = changes;
-            seen
+        Some(response.and_then(|(state, holder)| {
+            self.state = state;
+            holder
         }))
     }
 }

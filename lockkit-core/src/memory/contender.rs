@@ -1,15 +1,14 @@
-//! One claim in a memory store.
+//! The per-claim operations of the in-memory backend.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::clock::BootInstant;
-use crate::contender::{Attempt, Claim, Contender, Lease, Released, Renewal, Stage};
-use crate::error::Result;
-use crate::memory::store::{Answer, Store, Waits};
-use crate::sync::lock;
+use crate::backend::{Attempt, Claim, Contender, Lease, Renewal};
+use crate::memory::store::{AttemptResult, Store, WaitPolicy};
+use crate::types::{BootInstant, Released, Result, Stage};
+use crate::util::Mutex;
 
 #[derive(Debug)]
 pub(super) struct MemoryContender {
@@ -30,39 +29,45 @@ impl Contender for MemoryContender {
         Duration::ZERO
     }
 
-    async fn attempt(&mut self, stage: Stage, _budget: Duration) -> Result<Attempt> {
+    async fn attempt(&mut self, stage: Stage, _timeout: Duration) -> Result<Attempt> {
         let now = BootInstant::now();
-        let waits = match stage {
-            Stage::Try => Waits::No,
-            Stage::First | Stage::Wait if self.fair => Waits::InLine,
-            Stage::First | Stage::Wait => Waits::Somewhere,
+        let policy = match stage {
+            Stage::Try => WaitPolicy::NoWait,
+            Stage::First | Stage::Wait if self.fair => WaitPolicy::Fifo,
+            Stage::First | Stage::Wait => WaitPolicy::Unordered,
         };
-        match lock(&self.store).attempt(&self.claim, waits, now)? {
-            Answer::Granted { fence } => {
+        match self.store.lock().attempt(&self.claim, policy, now)? {
+            AttemptResult::Granted { fence } => {
                 Ok(Attempt::Granted { fence: Some(fence), lease: Lease::new(now, self.claim.ttl) })
             }
-            Answer::Busy { wake, holder, free_in } => Ok(Attempt::Busy { wake, holder, free_in }),
+            AttemptResult::Busy { wake, holder, free_in } => {
+                Ok(Attempt::Busy { wake, holder, free_in })
+            }
         }
     }
 
-    async fn renew(&mut self, _budget: Duration) -> Result<Renewal> {
+    async fn renew(&mut self, _timeout: Duration) -> Result<Renewal> {
         let now = BootInstant::now();
         let ttl = self.claim.ttl;
-        Ok(if lock(&self.store).extend(&self.claim, now + ttl, now) {
+        Ok(if self.store.lock().extend(&self.claim, now + ttl, now) {
             Renewal::Extended(Lease::new(now, ttl))
         } else {
             Renewal::Gone
         })
     }
 
-    async fn release(&mut self, _budget: Duration) -> Result<Released> {
-        let freed = lock(&self.store).release(&self.claim, BootInstant::now());
+    async fn release(&mut self, _timeout: Duration) -> Result<Released> {
+        let freed = self.store.lock().release(&self.claim, BootInstant::now());
         Ok(if freed { Released::Freed } else { Released::NotFound })
     }
 
-    async fn linger(&mut self, rest: Duration, _budget: Duration) -> Result<Option<Released>> {
+    async fn linger(
+        &mut self,
+        remaining: Duration,
+        _timeout: Duration,
+    ) -> Result<Option<Released>> {
         let now = BootInstant::now();
-        let kept = lock(&self.store).extend(&self.claim, now + rest, now);
+        let kept = self.store.lock().extend(&self.claim, now + remaining, now);
         Ok(Some(if kept { Released::Freed } else { Released::NotFound }))
     }
 }

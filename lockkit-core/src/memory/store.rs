@@ -1,34 +1,27 @@
-//! The store itself: a state machine that takes the time as an argument.
+//! The in-memory lock table. Every operation takes the current time as an argument.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::BootInstant;
-use crate::contender::Claim;
-use crate::error::{Error, Result};
-use crate::holder::{Holder, Which};
-use crate::key::Key;
-use crate::mode::Mode;
-use crate::token::Token;
-use crate::wake::{Bell, Wake};
+use crate::backend::{Bell, Claim, Wake};
+use crate::types::{BootInstant, Error, Holder, Key, Mode, Result, Token, Which};
 
-/// All keys of one store.
 #[derive(Debug, Default)]
 pub(super) struct Store {
     keys: HashMap<Key, Entry>,
-    /// The last fence, of whatever key: it outlives the entries.
+    /// The last fencing token issued. It is shared by all keys, so that it survives their removal.
     fence: u64,
 }
 
-/// One key.
+/// The state of one key.
 #[derive(Debug, Default)]
 struct Entry {
     held: Vec<Held>,
-    /// Places of waiters: of a fair store, in order; else of writers that wait for readers.
-    places: VecDeque<Place>,
-    /// Rung for everybody who waits without a place.
-    bell: Bell,
+    /// The FIFO queue of a fair store. Otherwise, the writers that are waiting for readers.
+    waiters: VecDeque<Waiter>,
+    /// Notifies the waiters that are not registered in `waiters`.
+    notifier: Bell,
 }
 
 #[derive(Debug)]
@@ -42,56 +35,57 @@ struct Held {
 }
 
 #[derive(Debug)]
-struct Place {
+struct Waiter {
     token: Token,
     mode: Mode,
     expires: BootInstant,
-    /// Whether it is a place in a queue; else it only holds new readers back.
+    /// `true` for an entry in the FIFO queue, `false` for a writer-intent marker, which only blocks
+    /// new readers.
     queued: bool,
-    bell: Bell,
+    notifier: Bell,
 }
 
 /// How a claim waits when the key is busy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Waits {
-    /// Not at all: nothing is left in the store.
-    No,
-    /// In no order; only a writer among readers leaves word, so that no new ones come in.
-    Somewhere,
-    /// In the store's queue.
-    InLine,
+pub(super) enum WaitPolicy {
+    /// The claim does not wait and leaves nothing in the store.
+    NoWait,
+    /// Waiters have no order. A writer that waits for readers leaves an intent marker.
+    Unordered,
+    /// The claim joins the store's queue.
+    Fifo,
 }
 
-/// How long a place stands that is not asked for again: waiters ask every half second.
-const PLACE: Duration = Duration::from_secs(2);
+/// How long a waiter stays registered without another attempt. By default, waiters poll at least
+/// every 500 ms.
+const WAITER_TTL: Duration = Duration::from_secs(2);
 
-/// The answer to an attempt.
 #[derive(Debug)]
-pub(super) enum Answer {
+pub(super) enum AttemptResult {
     Granted { fence: u64 },
     Busy { wake: Wake, holder: Option<Holder>, free_in: Option<Duration> },
 }
 
 impl Store {
-    /// Grants the claim, or says why not; a claim that must wait gets what `waits` says.
+    /// Grants the claim if possible. Otherwise registers it as a waiter according to `policy`.
     pub(super) fn attempt(
         &mut self,
         claim: &Claim,
-        waits: Waits,
+        policy: WaitPolicy,
         now: BootInstant,
-    ) -> Result<Answer> {
+    ) -> Result<AttemptResult> {
         let entry = self.keys.entry(claim.key.clone()).or_default();
         entry.purge(now);
         if let Some(held) = entry.held.iter_mut().find(|held| held.token == claim.token) {
             held.expires = now + claim.ttl;
-            return Ok(Answer::Granted { fence: held.fence });
+            return Ok(AttemptResult::Granted { fence: held.fence });
         }
-        if let Some(other) = entry.other_family(claim.mode) {
-            self.forget_if_empty(&claim.key);
+        if let Some(other) = entry.incompatible_mode(claim.mode) {
+            self.remove_if_empty(&claim.key);
             return Err(Error::other_family(&claim.key, other, claim.mode));
         }
-        if entry.grants(claim.token, claim.mode) {
-            entry.places.retain(|p| p.token != claim.token);
+        if entry.can_grant(claim.token, claim.mode) {
+            entry.waiters.retain(|w| w.token != claim.token);
             self.fence += 1;
             entry.held.push(Held {
                 token: claim.token,
@@ -101,15 +95,15 @@ impl Store {
                 since: now,
                 expires: now + claim.ttl,
             });
-            // Readers and permits behind it may go too.
-            entry.ring();
-            return Ok(Answer::Granted { fence: self.fence });
+            // Later waiters for a shared lock or a permit may now be eligible too.
+            entry.notify_waiters();
+            return Ok(AttemptResult::Granted { fence: self.fence });
         }
-        let wake = entry.wait(claim, waits, now);
-        Ok(Answer::Busy { wake, holder: entry.holder(now), free_in: entry.free_in(now) })
+        let wake = entry.wait(claim, policy, now);
+        Ok(AttemptResult::Busy { wake, holder: entry.holder(now), free_in: entry.free_in(now) })
     }
 
-    /// Moves the end of a claim that stands; never makes one.
+    /// Sets the expiry of a held claim. Returns `false` if the claim is not held.
     pub(super) fn extend(&mut self, claim: &Claim, until: BootInstant, now: BootInstant) -> bool {
         let Some(entry) = self.keys.get_mut(&claim.key) else { return false };
         let held = entry.held.iter_mut().find(|h| h.token == claim.token && h.expires > now);
@@ -118,35 +112,35 @@ impl Store {
         true
     }
 
-    /// Takes the claim and its place out; whether the claim was held.
+    /// Removes the claim as a holder and as a waiter. Returns whether it was held.
     pub(super) fn release(&mut self, claim: &Claim, now: BootInstant) -> bool {
         self.remove(&claim.key, now, |held| held.token == claim.token, Some(claim.token))
     }
 
     pub(super) fn force_release(&mut self, key: &Key, which: Which, now: BootInstant) -> bool {
-        let hit = |held: &Held| match which {
+        let selected = |held: &Held| match which {
             Which::Whoever => true,
             Which::Fence(fence) => held.fence == fence,
             Which::Token(token) => held.token == token,
         };
-        self.remove(key, now, hit, None)
+        self.remove(key, now, selected, None)
     }
 
     pub(super) fn inspect(&mut self, key: &Key, now: BootInstant) -> Option<Holder> {
         let entry = self.keys.get_mut(key)?;
         entry.purge(now);
         let holder = entry.holder(now);
-        self.forget_if_empty(key);
+        self.remove_if_empty(key);
         holder
     }
 
-    /// The first names from `from` on that begin with `prefix`, in their order, and whether each is
+    /// Returns up to `limit` sorted keys with `prefix`, starting at `from`, and whether each is
     /// held.
     pub(super) fn names(
         &self,
         prefix: &str,
         from: &[u8],
-        most: usize,
+        limit: usize,
         now: BootInstant,
     ) -> Vec<(String, bool)> {
         let wanted =
@@ -154,38 +148,38 @@ impl Store {
         let mut keys: Vec<&Key> = self.keys.keys().filter(wanted).collect();
         keys.sort_unstable();
         let is_held = |key| self.keys[key].held.iter().any(|held| held.expires > now);
-        keys.into_iter().take(most).map(|key| (key.as_str().to_owned(), is_held(key))).collect()
+        keys.into_iter().take(limit).map(|key| (key.as_str().to_owned(), is_held(key))).collect()
     }
 
-    /// How many claims and places there are.
+    /// The number of holders and registered waiters.
     #[cfg(any(test, feature = "testing"))]
     pub(super) fn entries(&mut self, now: BootInstant) -> usize {
         self.keys.retain(|_, entry| {
             entry.purge(now);
             !entry.is_empty()
         });
-        self.keys.values().map(|entry| entry.held.len() + entry.places.len()).sum()
+        self.keys.values().map(|entry| entry.held.len() + entry.waiters.len()).sum()
     }
 
     fn remove(
         &mut self,
         key: &Key,
         now: BootInstant,
-        hit: impl Fn(&Held) -> bool,
-        place: Option<Token>,
+        selected: impl Fn(&Held) -> bool,
+        waiter: Option<Token>,
     ) -> bool {
         let Some(entry) = self.keys.get_mut(key) else { return false };
         entry.purge(now);
         let before = entry.held.len();
-        entry.held.retain(|held| !hit(held));
-        entry.places.retain(|p| Some(p.token) != place);
+        entry.held.retain(|held| !selected(held));
+        entry.waiters.retain(|w| Some(w.token) != waiter);
         let removed = entry.held.len() < before;
-        entry.ring();
-        self.forget_if_empty(key);
+        entry.notify_waiters();
+        self.remove_if_empty(key);
         removed
     }
 
-    fn forget_if_empty(&mut self, key: &Key) {
+    fn remove_if_empty(&mut self, key: &Key) {
         if self.keys.get(key).is_some_and(Entry::is_empty) {
             self.keys.remove(key);
         }
@@ -193,30 +187,30 @@ impl Store {
 }
 
 impl Entry {
-    /// Whoever listens to the bell keeps the entry, else a ring would be lost.
+    /// An entry with subscribers must be kept, or they would miss notifications.
     fn is_empty(&self) -> bool {
-        self.held.is_empty() && self.places.is_empty() && self.bell.listeners() == 0
+        self.held.is_empty() && self.waiters.is_empty() && self.notifier.listeners() == 0
     }
 
     fn purge(&mut self, now: BootInstant) {
         self.held.retain(|held| held.expires > now);
-        self.places.retain(|place| place.expires > now);
+        self.waiters.retain(|waiter| waiter.expires > now);
     }
 
-    fn other_family(&self, mode: Mode) -> Option<Mode> {
-        let modes = self.held.iter().map(|h| h.mode).chain(self.places.iter().map(|p| p.mode));
+    fn incompatible_mode(&self, mode: Mode) -> Option<Mode> {
+        let modes = self.held.iter().map(|h| h.mode).chain(self.waiters.iter().map(|w| w.mode));
         modes.into_iter().find(|other| !other.same_family(mode))
     }
 
-    /// Whether a claim may have the key now, given who holds it and who came before.
-    fn grants(&self, token: Token, mode: Mode) -> bool {
-        let mut ahead = self.places.iter().take_while(|p| p.queued && p.token != token);
+    /// Whether the claim is compatible with the holders and the earlier waiters.
+    fn can_grant(&self, token: Token, mode: Mode) -> bool {
+        let mut ahead = self.waiters.iter().take_while(|w| w.queued && w.token != token);
         match mode {
             Mode::Exclusive => self.held.is_empty() && ahead.next().is_none(),
             Mode::Shared => {
                 self.held.iter().all(|h| h.mode == Mode::Shared)
-                    && ahead.all(|p| p.mode == Mode::Shared)
-                    && !self.places.iter().any(|p| !p.queued && p.token != token)
+                    && ahead.all(|w| w.mode == Mode::Shared)
+                    && !self.waiters.iter().any(|w| !w.queued && w.token != token)
             }
             Mode::Permit { limit } => {
                 self.held.len() + ahead.count() < usize::try_from(limit.get()).unwrap_or(usize::MAX)
@@ -224,32 +218,33 @@ impl Entry {
         }
     }
 
-    /// Where the claim waits: at a place of its own in a queue, or as a writer among readers.
-    fn wait(&mut self, claim: &Claim, waits: Waits, now: BootInstant) -> Wake {
+    /// Adds or refreshes the claim's queue entry or intent marker, if it needs one, and subscribes
+    /// it to notifications.
+    fn wait(&mut self, claim: &Claim, policy: WaitPolicy, now: BootInstant) -> Wake {
         let among_readers =
             claim.mode == Mode::Exclusive && self.held.iter().all(|held| held.mode == Mode::Shared);
-        let (queued, expires) = match waits {
-            Waits::InLine => (true, now + PLACE.max(claim.ttl)),
-            Waits::Somewhere if among_readers => (false, now + PLACE),
-            Waits::Somewhere | Waits::No => return self.bell.listen(),
+        let (queued, expires) = match policy {
+            WaitPolicy::Fifo => (true, now + WAITER_TTL.max(claim.ttl)),
+            WaitPolicy::Unordered if among_readers => (false, now + WAITER_TTL),
+            WaitPolicy::Unordered | WaitPolicy::NoWait => return self.notifier.listen(),
         };
-        if let Some(own) = self.places.iter_mut().find(|p| p.token == claim.token) {
+        if let Some(own) = self.waiters.iter_mut().find(|w| w.token == claim.token) {
             own.expires = expires;
-            return own.bell.listen();
+            return own.notifier.listen();
         }
-        let bell = Bell::new();
-        let wake = bell.listen();
+        let notifier = Bell::new();
+        let wake = notifier.listen();
         let (token, mode) = (claim.token, claim.mode);
-        self.places.push_back(Place { token, mode, expires, queued, bell });
+        self.waiters.push_back(Waiter { token, mode, expires, queued, notifier });
         wake
     }
 
-    /// Wakes whoever may go now; of a queue nobody else.
-    fn ring(&self) {
-        self.bell.ring();
-        for place in &self.places {
-            if !place.queued || self.grants(place.token, place.mode) {
-                place.bell.ring();
+    /// Notifies all unordered waiters, and the queued waiters that can now acquire the lock.
+    fn notify_waiters(&self) {
+        self.notifier.ring();
+        for waiter in &self.waiters {
+            if !waiter.queued || self.can_grant(waiter.token, waiter.mode) {
+                waiter.notifier.ring();
             }
         }
     }
@@ -263,16 +258,16 @@ impl Entry {
         holder.held_for = Some(now.since(first.since));
         holder.expires_in = self.held.iter().map(|held| held.expires.since(now)).max();
         holder.holders = self.held.len();
-        let queued = self.places.iter().filter(|p| p.queued).count();
+        let queued = self.waiters.iter().filter(|w| w.queued).count();
         holder.waiting = (queued > 0).then_some(queued);
         Some(holder)
     }
 
-    /// When the first of the holders is gone: earlier, nothing changes without a ring.
+    /// The time until the first holder or waiter expires. Any earlier change sends a notification.
     fn free_in(&self, now: BootInstant) -> Option<Duration> {
         let held = self.held.iter().map(|h| h.expires);
-        let places = self.places.iter().map(|p| p.expires);
-        held.chain(places).min().map(|at| at.since(now))
+        let waiters = self.waiters.iter().map(|w| w.expires);
+        held.chain(waiters).min().map(|at| at.since(now))
     }
 }
 

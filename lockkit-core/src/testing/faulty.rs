@@ -1,49 +1,45 @@
-//! A backend between the engine and a real one that loses, delays and hangs exchanges.
+//! A backend wrapper that injects faults into requests.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::sync::Notify;
 
-use crate::clock::BootInstant;
-use crate::contender::{Attempt, Claim, Contender, Released, Renewal, Stage};
-use crate::core::Core;
-use crate::error::{Error, Result};
-use crate::holder::{Holder, Which};
-use crate::key::Key;
-use crate::listing::{Cursor, Page};
-use crate::lock::DistributedLock;
-use crate::server::{Member, Server};
-use crate::sync::lock;
-use crate::token::Token;
+use crate::api::{Core, DistributedLock};
+use crate::backend::{Attempt, Claim, Contender, Renewal};
+use crate::types::{
+    BootInstant, Cursor, Error, Holder, Key, Member, Page, Released, Result, Server, Stage, Token,
+    Which,
+};
+use crate::util::Mutex;
 
-/// What goes wrong with one exchange.
+/// A fault to inject into one request.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum Fault {
-    /// Nothing.
+    /// The request runs normally.
     None,
-    /// The request never leaves: an error at once.
+    /// The request fails immediately without being sent.
     Refuse,
-    /// The request takes effect, and its answer is lost: an error.
+    /// The request takes effect, but its response is lost and an error is returned.
     LoseAnswer,
-    /// The request takes effect after this time, and is answered then.
+    /// The request is sent after this delay.
     Delay(Duration),
-    /// The request takes effect, and the answer comes this much later.
+    /// The request takes effect immediately, but its response is delayed.
     DelayAnswer(Duration),
-    /// The request never leaves and is never answered.
+    /// The request hangs without being sent.
     Hang,
-    /// The request takes effect and is never answered.
+    /// The request takes effect, then hangs.
     HangAfter,
-    /// An error that retrying cannot mend.
+    /// The request fails with a non-retryable permission error.
     Deny,
-    /// The exchange waits for [`Faulty::let_go`], then takes effect.
+    /// The request is paused until [`Faulty::let_go`] is called, then takes effect.
     Hold,
 }
 
-/// Which exchange.
+/// A [`Contender`] operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Op {
@@ -53,41 +49,42 @@ pub enum Op {
     Renew,
     /// `release`.
     Release,
-    /// `linger`.
+    /// `linger`, which keeps a released claim in the store until `min_hold` has elapsed.
     Linger,
 }
 
-/// What came of an exchange.
+/// The outcome of a logged request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Outcome {
-    /// It has not ended (yet), or it was given up.
+    /// The request is in flight or was cancelled.
     Open,
-    /// The store granted, extended, freed or kept.
+    /// The store granted, renewed or released the claim, or set its expiry.
     Yes,
-    /// The store was busy, or did not have the claim.
+    /// The key was busy, or the store did not have the claim.
     No,
-    /// An error.
+    /// The request failed.
     Error,
 }
 
-/// One exchange in the log.
+/// An entry in the request log.
+#[doc(alias = "LogEntry")]
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Exchanged {
-    /// The claim.
+    /// The claim's token.
     pub token: Token,
-    /// Its key.
+    /// The claim's key.
     pub key: Key,
-    /// What was asked.
+    /// The operation.
     pub op: Op,
-    /// When it was begun.
+    /// The start time of the request.
     pub begun: BootInstant,
-    /// What came of it.
+    /// The outcome so far.
     pub outcome: Outcome,
 }
 
-/// Wraps a backend: injects faults into its exchanges, and keeps a log of them.
+/// Wraps a backend to inject faults into its requests and log them.
 #[derive(Debug)]
 pub struct Faulty {
     inner: Arc<dyn DistributedLock>,
@@ -99,7 +96,7 @@ struct Script {
     faults: Mutex<Faults>,
     log: Mutex<Vec<Exchanged>>,
     logged: Notify,
-    go: Notify,
+    resume: Notify,
     late: Mutex<Option<Duration>>,
 }
 
@@ -110,24 +107,25 @@ struct Faults {
 }
 
 impl Faulty {
-    /// Wraps `inner`; without a fault at first.
+    /// Wraps `inner`, initially without faults.
     pub fn new(inner: Arc<dyn DistributedLock>) -> Arc<Self> {
         Arc::new(Self { inner, script: Arc::default() })
     }
 
-    /// Puts `fault` on the next exchange of this kind that has none yet. Several calls line up.
+    /// Injects `fault` into the next `op` request. Repeated calls queue faults for successive
+    /// requests.
     pub fn next(&self, op: Op, fault: Fault) {
-        lock(&self.script.faults).next.push_back((op, fault));
+        self.script.faults.lock().next.push_back((op, fault));
     }
 
-    /// Puts `fault` on every exchange of this kind from now on; [`Fault::None`] ends that.
+    /// Injects `fault` into all future `op` requests. Pass [`Fault::None`] to stop.
     pub fn every(&self, op: Op, fault: Fault) {
-        let mut faults = lock(&self.script.faults);
+        let mut faults = self.script.faults.lock();
         faults.every.retain(|(o, _)| *o != op);
         faults.every.push((op, fault));
     }
 
-    /// Puts `fault` on every exchange of every kind; [`Fault::None`] ends that.
+    /// Injects `fault` into all future requests. Pass [`Fault::None`] to stop.
     pub fn all(&self, fault: &Fault) {
         for stage in [Stage::Try, Stage::First, Stage::Wait] {
             self.every(Op::Attempt(stage), fault.clone());
@@ -137,33 +135,37 @@ impl Faulty {
         }
     }
 
-    /// Says that requests may take effect late, for this long after they were given up.
+    /// Overrides [`Contender::late_effects`].
     pub fn set_late_effects(&self, late: Duration) {
-        *lock(&self.script.late) = Some(late);
+        *self.script.late.lock() = Some(late);
     }
 
-    /// Lets all exchanges go on that wait under [`Fault::Hold`].
+    /// Resumes all requests that [`Fault::Hold`] has paused.
+    #[doc(alias = "resume")]
     pub fn let_go(&self) {
-        self.script.go.notify_waiters();
+        self.script.resume.notify_waiters();
     }
 
-    /// All exchanges so far.
+    /// Returns all requests so far.
     pub fn log(&self) -> Vec<Exchanged> {
-        lock(&self.script.log).clone()
+        self.script.log.lock().clone()
     }
 
-    /// How many exchanges of this kind there were so far.
+    /// Returns the number of `op` requests so far.
     pub fn count(&self, op: Op) -> usize {
-        lock(&self.script.log).iter().filter(|e| e.op == op).count()
+        self.script.log.lock().iter().filter(|e| e.op == op).count()
     }
 
-    /// Waits until `enough` says so of the log; it is asked again after each exchange that
-    /// begins or ends.
-    pub async fn logged(&self, mut enough: impl FnMut(&[Exchanged]) -> bool) {
+    /// Waits until the log satisfies `predicate`, which is checked whenever a request starts or
+    /// ends.
+    ///
+    /// # Cancel safety
+    /// Cancel-safe.
+    pub async fn logged(&self, mut predicate: impl FnMut(&[Exchanged]) -> bool) {
         loop {
             let mut logged = std::pin::pin!(self.script.logged.notified());
             logged.as_mut().enable();
-            if enough(&lock(&self.script.log)) {
+            if predicate(&self.script.log.lock()) {
                 return;
             }
             logged.await;
@@ -180,8 +182,8 @@ impl DistributedLock for Faulty {
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
         let (token, key) = (claim.token, claim.key.clone());
         let inner = self.inner.contend(claim);
-        let subject = Subject { token, key, script: Arc::clone(&self.script) };
-        Box::new(FaultyContender { inner, subject })
+        let injector = Injector { token, key, script: Arc::clone(&self.script) };
+        Box::new(FaultyContender { inner, injector })
     }
 
     async fn ping(&self) -> Result<()> {
@@ -216,12 +218,12 @@ impl DistributedLock for Faulty {
 #[derive(Debug)]
 struct FaultyContender {
     inner: Box<dyn Contender>,
-    subject: Subject,
+    injector: Injector,
 }
 
-/// The claim that exchanges are logged for, and the faults that meet them.
+/// Logs one claim's requests and injects their faults.
 #[derive(Debug)]
-struct Subject {
+struct Injector {
     token: Token,
     key: Key,
     script: Arc<Script>,
@@ -229,7 +231,7 @@ struct Subject {
 
 impl Script {
     fn fault(&self, op: Op) -> Fault {
-        let mut faults = lock(&self.faults);
+        let mut faults = self.faults.lock();
         if let Some(at) = faults.next.iter().position(|(o, _)| *o == op) {
             return faults.next.remove(at).map_or(Fault::None, |(_, fault)| fault);
         }
@@ -239,7 +241,7 @@ impl Script {
 
     fn begin(&self, token: Token, key: Key, op: Op) -> usize {
         let at = {
-            let mut log = lock(&self.log);
+            let mut log = self.log.lock();
             let begun = BootInstant::now();
             log.push(Exchanged { token, key, op, begun, outcome: Outcome::Open });
             log.len() - 1
@@ -249,18 +251,18 @@ impl Script {
     }
 
     fn end(&self, at: usize, outcome: Outcome) {
-        lock(&self.log)[at].outcome = outcome;
+        self.log.lock()[at].outcome = outcome;
         self.logged.notify_waiters();
     }
 
-    /// What happens before the request takes effect.
+    /// Applies the faults that occur before the request takes effect.
     async fn before(&self, fault: &Fault) -> Result<()> {
         match fault {
             Fault::Refuse => Err(Error::unavailable("injected: the request was not sent")),
             Fault::Deny => Err(Error::permission("injected: not allowed")),
             Fault::Hang => std::future::pending().await,
             Fault::Hold => {
-                self.go.notified().await;
+                self.resume.notified().await;
                 Ok(())
             }
             Fault::Delay(time) => {
@@ -271,10 +273,10 @@ impl Script {
         }
     }
 
-    /// What happens after it took effect.
+    /// Applies the faults that occur after the request has taken effect.
     async fn after(&self, fault: &Fault) -> Result<()> {
         match fault {
-            Fault::LoseAnswer => Err(Error::unavailable("injected: the answer was lost")),
+            Fault::LoseAnswer => Err(Error::unavailable("injected: the response was lost")),
             Fault::HangAfter => std::future::pending().await,
             Fault::DelayAnswer(time) => {
                 tokio::time::sleep(*time).await;
@@ -285,25 +287,25 @@ impl Script {
     }
 }
 
-impl Subject {
-    /// Runs `real`, which does nothing before it is polled, with the fault that is due.
-    async fn exchange<T>(
+impl Injector {
+    /// Runs `real` with the next scheduled fault. `real` must do nothing until it is polled.
+    async fn run<T>(
         &self,
         op: Op,
         real: impl Future<Output = Result<T>>,
-        good: impl FnOnce(&T) -> bool,
+        succeeded: impl FnOnce(&T) -> bool,
     ) -> Result<T> {
         let at = self.script.begin(self.token, self.key.clone(), op);
         let fault = self.script.fault(op);
         let result = async {
             self.script.before(&fault).await?;
-            let answer = real.await?;
+            let response = real.await?;
             self.script.after(&fault).await?;
-            Ok(answer)
+            Ok(response)
         }
         .await;
         let outcome = match &result {
-            Ok(answer) if good(answer) => Outcome::Yes,
+            Ok(response) if succeeded(response) => Outcome::Yes,
             Ok(_) => Outcome::No,
             Err(_) => Outcome::Error,
         };
@@ -315,26 +317,26 @@ impl Subject {
 #[async_trait]
 impl Contender for FaultyContender {
     fn late_effects(&self) -> Duration {
-        lock(&self.subject.script.late).unwrap_or_else(|| self.inner.late_effects())
+        self.injector.script.late.lock().unwrap_or_else(|| self.inner.late_effects())
     }
 
-    async fn attempt(&mut self, stage: Stage, budget: Duration) -> Result<Attempt> {
-        let granted = |answer: &Attempt| matches!(answer, Attempt::Granted { .. });
-        self.subject.exchange(Op::Attempt(stage), self.inner.attempt(stage, budget), granted).await
+    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
+        let granted = |response: &Attempt| matches!(response, Attempt::Granted { .. });
+        self.injector.run(Op::Attempt(stage), self.inner.attempt(stage, timeout), granted).await
     }
 
-    async fn renew(&mut self, budget: Duration) -> Result<Renewal> {
-        let extended = |answer: &Renewal| matches!(answer, Renewal::Extended(_));
-        self.subject.exchange(Op::Renew, self.inner.renew(budget), extended).await
+    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
+        let extended = |response: &Renewal| matches!(response, Renewal::Extended(_));
+        self.injector.run(Op::Renew, self.inner.renew(timeout), extended).await
     }
 
-    async fn release(&mut self, budget: Duration) -> Result<Released> {
-        let freed = |answer: &Released| *answer == Released::Freed;
-        self.subject.exchange(Op::Release, self.inner.release(budget), freed).await
+    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+        let freed = |response: &Released| *response == Released::Freed;
+        self.injector.run(Op::Release, self.inner.release(timeout), freed).await
     }
 
-    async fn linger(&mut self, rest: Duration, budget: Duration) -> Result<Option<Released>> {
-        let kept = |answer: &Option<Released>| *answer == Some(Released::Freed);
-        self.subject.exchange(Op::Linger, self.inner.linger(rest, budget), kept).await
+    async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
+        let kept = |response: &Option<Released>| *response == Some(Released::Freed);
+        self.injector.run(Op::Linger, self.inner.linger(remaining, timeout), kept).await
     }
 }

@@ -1,13 +1,12 @@
-//! What the databases promise, by strategy.
+//! The guarantees of each database and strategy.
 
 use std::time::Duration;
 
-use lockkit_core::{Capabilities, Consistency, Fencing, LeaseKind};
+use lockkit_core::{Capabilities, Consistency, Failover, Fencing, LeaseKind};
 
-use crate::server::dialect::Dialect;
-use crate::strategy::Strategy;
+use crate::common::strategy::Strategy;
+use crate::server::format::dialect::Dialect;
 
-/// What the database promises with this strategy.
 pub(crate) fn capabilities(dialect: Dialect, strategy: Strategy, relaxed: bool) -> Capabilities {
     let consistency = if relaxed { Consistency::Ap(RELAXED) } else { Consistency::Cp(FULL) };
     let mut capabilities = Capabilities::new(dialect.name(), consistency, LeaseKind::Expires);
@@ -38,8 +37,8 @@ pub(crate) fn capabilities(dialect: Dialect, strategy: Strategy, relaxed: bool) 
             capabilities.forced_release = false;
             capabilities.push = true;
             capabilities.permits = strategy == Strategy::ForUpdate;
-            // Connections take long to open beside what a claim with a shorter one has time for; and the
-            // limits of MySQL for idle sessions are whole seconds.
+            // A shorter TTL leaves too little time to open a connection, and MySQL's idle timeout
+            // counts whole seconds.
             capabilities.smallest_ttl = Duration::from_secs(1);
             match dialect {
                 Dialect::Postgres => {
@@ -56,20 +55,23 @@ pub(crate) fn capabilities(dialect: Dialect, strategy: Strategy, relaxed: bool) 
             }
         }
     }
+    if !relaxed && capabilities.lease == LeaseKind::Expires {
+        capabilities.failover = Failover::IfSynchronous;
+    }
     if relaxed && capabilities.fencing == Fencing::Strict {
         capabilities.fencing = Fencing::UnlessServerCrashes;
     }
     capabilities
 }
 
-const FULL: &str = "never two holders as long as the server keeps what it has committed (a failover \
-                    to a replica that lags does not) and its clock does not step ahead; the older \
-                    one is told at its next renewal";
+const FULL: &str = "never two holders if commits are durable, replication (if any) is synchronous \
+                    and the server's clock does not step ahead; otherwise the older holder is \
+                    notified at its next renewal";
 
-const CONNECTION: &str = "one holder in the database; but that frees a key as soon as it sees the \
-                          holder's connection end, which may be before the holder knows: only the \
-                          fence protects then";
+const CONNECTION: &str = "one holder in the database; but a closed connection or a failover, even \
+                          with synchronous replication, frees the key before the holder is \
+                          notified: only the fencing token protects then";
 
-const RELAXED: &str = "two holders are possible after the server crashes, which forgets its last \
-                       commits, and after a failover or a step of its clock; the older one is told \
-                       at its next renewal";
+const RELAXED: &str = "two holders are possible after a server crash, which loses the last \
+                       commits, and after a failover or a step of the server's clock; the older \
+                       holder is notified at its next renewal";

@@ -1,4 +1,4 @@
-//! The backend as users have it.
+//! The public client for PostgreSQL, MySQL and MariaDB.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,66 +11,75 @@ use lockkit_core::{
     Server, Settings, Which,
 };
 
-use crate::server::bare::BareRow;
+use crate::common::strategy::Strategy;
+use crate::common::table::TableName;
+use crate::server::admin::Admin;
+use crate::server::baseline::Baseline;
 use crate::server::capabilities::capabilities;
-use crate::server::client::{Client, Order};
-use crate::server::dialect::Dialect;
-use crate::server::opener::{Candidate, Opener, Options};
-use crate::server::options::{POOL, SqlOptions};
-use crate::server::pinned::Pinned;
-use crate::server::schema;
-use crate::server::table::Table;
-use crate::server::target::{self, Target};
-use crate::server::version::Versions;
-use crate::server::way::Way;
-use crate::strategy::Strategy;
+use crate::server::client::connector::{Candidate, Connector};
+use crate::server::client::{Client, RequestOrder};
+use crate::server::config;
+use crate::server::config::location::Location;
+use crate::server::config::options::{POOL_SIZES, SqlOptions};
+use crate::server::config::{Config, DriverOptions};
+use crate::server::error::response_timeout;
+use crate::server::format::dialect::Dialect;
+use crate::server::format::schema::create_statements;
+use crate::server::strategy::LockStrategy;
+use crate::server::strategy::session::SessionStrategy;
+use crate::server::strategy::table::TableStrategy;
+use crate::server::strategy::version::VersionStrategy;
 
-/// How long opening a connection may take by default. Nobody waits for it longer than for an answer;
-/// it is there for the next one then.
+/// The default `connect_timeout`. A caller waits at most `op_timeout`; a slower connection attempt
+/// continues for the next caller.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Locks in PostgreSQL, MySQL or MariaDB.
 ///
-/// Clones are the same client.
+/// Clones share the same connections.
 ///
-/// - How a lock is kept is chosen by [`Strategy`]; the default is a table with a unique key.
-/// - Expiries count by the server's clock, in one statement with what they decide.
-/// - Rows may be deleted by hand: the holder is told within TTL/3.
+/// - [`Strategy`] selects how locks are stored. The default is a table with one row per key.
+/// - Expiry uses the server's clock, read by the statement that grants or renews.
+/// - Rows may be deleted manually. The holder detects the loss within TTL/3.
 #[derive(Clone)]
 pub struct SqlLock {
     core: Core,
-    way: Arc<dyn Way>,
-    bare: Arc<BareRow>,
+    client: Arc<Client>,
+    strategy: Arc<dyn LockStrategy>,
+    admin: Arc<Admin>,
+    baseline: Arc<Baseline>,
 }
 
 impl SqlLock {
-    /// Locks at the server that `url` names: `postgres://[user[:password]@]host[,host][/database]`
-    /// or `mysql://[user[:password]@]host[,host]/database`. Of several hosts the first one is used
-    /// that takes writes. Parameters: [`Settings::PARAMETERS`], what [`SqlOptions`] says,
-    /// `username`, `password`, `socket`, `connect_timeout`, `sslmode` (`disable`, `prefer`,
-    /// `require`, `verify-ca`, `verify-full`), `tls_ca`, `tls_cert`, `tls_key`. Sends nothing.
+    /// Creates a client for `postgres://[user[:password]@]host[,host][/database]` or
+    /// `mysql://[user[:password]@]host[,host]/database`. It connects on first use, to the first
+    /// host that accepts writes.
+    ///
+    /// The parameters are [`Settings::PARAMETERS`], those of [`SqlOptions`], `username`,
+    /// `password`, `socket`, `connect_timeout`, `sslmode` (`disable`, `prefer`, `require`,
+    /// `verify-ca`, `verify-full`), `tls_ca`, `tls_cert` and `tls_key`.
+    ///
+    /// For PostgreSQL, `PGSSLMODE`, `PGSSLROOTCERT`, `PGSSLCERT` and `PGSSLKEY` supply the TLS
+    /// settings that the URL omits.
     ///
     /// # Errors
-    /// [`Error::Configuration`](lockkit_core::Error::Configuration) for a URL that names no server,
-    /// for wrong parameters, and for TLS files that cannot be read;
-    /// [`Error::Unsupported`](lockkit_core::Error::Unsupported) for a strategy or a durability that
-    /// the database does not have.
+    /// [`Error::Configuration`] for a missing host, an invalid parameter or an unreadable TLS file.
+    /// [`Error::Unsupported`] for a strategy or durability that the database does not support.
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
-        let target = target::read(url)?;
-        TlsFiles::load(&target.access.files)?;
-        let candidates = Candidate::all(&target)?;
-        let Target { dialect, access, settings, options, .. } = target;
-        let core = Core::new(capabilities(dialect, options.strategy, options.relaxed), settings);
-        let timeout = access.connect_timeout.unwrap_or(CONNECT_TIMEOUT);
-        let opener = Opener::new(dialect, candidates, timeout, options.relaxed, core.clone());
-        Self::new(core, opener, &options)
+        let config = config::parse_url(url)?;
+        TlsFiles::load(&config.connect.files)?;
+        let candidates = Candidate::all(&config)?;
+        let Config { dialect, connect, settings, options, .. } = config;
+        let timeout = connect.connect_timeout.unwrap_or(CONNECT_TIMEOUT);
+        Self::new(dialect, candidates, timeout, settings, &options)
     }
 
-    /// Locks in the database that `pool` is connected to. Sends nothing.
+    /// Creates a client for the database of `pool`. It connects on first use.
     ///
-    /// Of the pool it takes the options (server, user, TLS), and opens connections of its own with
-    /// them: a renewal that waited for the application to give a connection back would lose the
-    /// lock.
+    /// The client copies the pool's connect options (server, user, TLS) and opens its own
+    /// connections, so that an exhausted pool cannot delay a renewal and lose the lock. The pool's
+    /// `after_connect` hook does not run on them: if it sets `search_path`, set
+    /// [`SqlOptions::schema`].
     ///
     /// # Errors
     /// As [`from_url`](Self::from_url).
@@ -79,8 +88,8 @@ impl SqlLock {
         settings: Settings,
         options: SqlOptions,
     ) -> Result<Self> {
-        let connect = Options::Postgres(Box::new((*pool.connect_options()).clone()));
-        Self::given(Dialect::Postgres, connect, settings, &options)
+        let connect = DriverOptions::Postgres(Box::new((*pool.connect_options()).clone()));
+        Self::from_options(Dialect::Postgres, connect, settings, &options)
     }
 
     /// As [`from_postgres_pool`](Self::from_postgres_pool), for MySQL and MariaDB.
@@ -92,61 +101,91 @@ impl SqlLock {
         settings: Settings,
         options: SqlOptions,
     ) -> Result<Self> {
-        let connect = Options::MySql(Box::new((*pool.connect_options()).clone()));
-        Self::given(Dialect::MySql, connect, settings, &options)
+        let connect = DriverOptions::MySql(Box::new((*pool.connect_options()).clone()));
+        Self::from_options(Dialect::MySql, connect, settings, &options)
     }
 
-    fn given(
+    fn from_options(
         dialect: Dialect,
-        connect: Options,
+        connect: DriverOptions,
         settings: Settings,
         options: &SqlOptions,
     ) -> Result<Self> {
-        let core = Core::new(capabilities(dialect, options.strategy, options.relaxed), settings);
-        let candidates = vec![Candidate::given(connect)];
-        let opener =
-            Opener::new(dialect, candidates, CONNECT_TIMEOUT, options.relaxed, core.clone());
-        Self::new(core, opener, options)
+        Self::new(
+            dialect,
+            vec![Candidate::from_options(connect)],
+            CONNECT_TIMEOUT,
+            settings,
+            options,
+        )
     }
 
-    fn new(core: Core, opener: Opener, options: &SqlOptions) -> Result<Self> {
-        if options.relaxed && opener.dialect == Dialect::MySql {
+    fn new(
+        dialect: Dialect,
+        candidates: Vec<Candidate>,
+        connect_timeout: Duration,
+        settings: Settings,
+        options: &SqlOptions,
+    ) -> Result<Self> {
+        if options.relaxed && dialect == Dialect::MySql {
             return Err(Error::unsupported(
                 "mysql",
-                "durability by session; it is the server's innodb_flush_log_at_trx_commit",
+                "support for `durability=relaxed`; use the server's \
+                 `innodb_flush_log_at_trx_commit`",
             ));
         }
-        if !u64::try_from(options.pool).is_ok_and(|pool| POOL.contains(&pool)) {
-            let (least, most) = (POOL.start(), POOL.end());
-            let text = format!("`pool` must be from {least} to {most}, not {}", options.pool);
+        if !u64::try_from(options.pool).is_ok_and(|pool| POOL_SIZES.contains(&pool)) {
+            let (min, max) = (POOL_SIZES.start(), POOL_SIZES.end());
+            let text = format!("option `pool` must be from {min} to {max}, not {}", options.pool);
             return Err(Error::configuration(text));
         }
-        let (strategy, name) = (options.strategy, options.table.as_deref());
-        let (table, schema) = schema::parts(opener.dialect, strategy, name)?;
-        let schema = options.migrate.then_some(schema);
-        let bare = Arc::new(BareRow::new(opener.dialect, strategy, &table));
-        if let Strategy::ForUpdate | Strategy::Advisory = strategy {
-            // Each claim by row draws its fence on another connection.
-            let client = Client::new(opener, options.pool, schema);
-            let way = Arc::new(Pinned::new(client, strategy, options.pool, &table));
-            return Ok(Self { core, way, bare });
-        }
-        let client = Client::new(opener, options.pool, schema);
-        let way: Arc<dyn Way> = match strategy {
-            Strategy::Version => Arc::new(Versions::new(client, &table)),
-            _ => Arc::new(Table::new(client, &table)),
-        };
-        Ok(Self { core, way, bare })
+        let strategy = options.strategy;
+        let table = TableName::or_default(options.table.as_deref(), strategy)?;
+        let schema = options.migrate.then(|| create_statements(dialect, strategy, &table));
+        let location = Location::new(dialect, table.clone(), options.schema.as_deref())?;
+        let core = Core::new(capabilities(dialect, strategy, options.relaxed), settings);
+        let connector = Connector::new(
+            dialect,
+            candidates,
+            connect_timeout,
+            options.relaxed,
+            location,
+            core.clone(),
+        );
+        let client = Arc::new(Client::new(connector, options.pool, schema));
+        Ok(Self {
+            core,
+            client: Arc::clone(&client),
+            admin: Arc::new(Admin::new(Arc::clone(&client), &table)),
+            baseline: Arc::new(Baseline::new(dialect, strategy, &table)),
+            strategy: match strategy {
+                Strategy::Table => Arc::new(TableStrategy::new(client, &table)),
+                Strategy::Version => Arc::new(VersionStrategy::new(client, &table)),
+                Strategy::ForUpdate | Strategy::Advisory => {
+                    Arc::new(SessionStrategy::new(client, strategy, options.pool, &table))
+                }
+            },
+        })
     }
 
-    /// The server, as messages name it.
-    fn who(&self) -> String {
-        self.way.questions().1.opener.who().to_owned()
+    /// Runs `operation` on the background runtime within `op_timeout`. `lockkit-core` enforces that
+    /// timeout only for operations on claims.
+    async fn run<T: Send + 'static>(
+        &self,
+        operation: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        let (address, timeout) =
+            (self.client.connector.address().to_owned(), self.core.op_timeout());
+        let bounded = async move {
+            let result = tokio::time::timeout(timeout, operation).await;
+            result.map_err(|_| response_timeout(&address, timeout))?
+        };
+        self.core.run(bounded).await
     }
 }
 
 impl fmt::Debug for SqlLock {
-    /// Without addresses, users and passwords.
+    /// Omits addresses, user names and passwords.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SqlLock")
             .field("backend", &self.core.capabilities().name)
@@ -161,82 +200,58 @@ impl DistributedLock for SqlLock {
     }
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
-        Arc::clone(&self.way).contend(claim)
+        Arc::clone(&self.strategy).contend(claim)
     }
 
     async fn ping(&self) -> Result<()> {
-        let (way, budget) = (Arc::clone(&self.way), self.core.op_timeout());
-        self.core.run(within(self.who(), budget, async move { way.ping(budget).await })).await
+        let (strategy, timeout) = (Arc::clone(&self.strategy), self.core.op_timeout());
+        self.run(async move { strategy.ping(timeout).await }).await
     }
 
     async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        let (way, key, budget) = (Arc::clone(&self.way), key.clone(), self.core.op_timeout());
-        self.core
-            .run(within(self.who(), budget, async move { way.inspect(&key, budget).await }))
-            .await
+        let (strategy, key, timeout) =
+            (Arc::clone(&self.strategy), key.clone(), self.core.op_timeout());
+        self.run(async move { strategy.inspect(&key, timeout).await }).await
     }
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
         let capabilities = self.core.capabilities();
         if !capabilities.inspection {
-            return Err(Error::unsupported(capabilities.name, "list of the keys"));
+            return Err(Error::unsupported(capabilities.name, "key listing"));
         }
-        let (way, budget) = (Arc::clone(&self.way), self.core.op_timeout());
+        let (admin, timeout) = (Arc::clone(&self.admin), self.core.op_timeout());
         let (prefix, from) = (prefix.to_owned(), from.cloned());
-        let list = async move {
-            let (questions, client) = way.questions();
-            questions.list(client, &prefix, from.as_ref(), budget).await
-        };
-        self.core.run(within(self.who(), budget, list)).await
+        self.run(async move { admin.list(&prefix, from.as_ref(), timeout).await }).await
     }
 
     async fn servers(&self) -> Result<Vec<Server>> {
-        let (way, budget) = (Arc::clone(&self.way), self.core.op_timeout());
-        let ask = async move {
-            let (questions, client) = way.questions();
-            Ok(vec![questions.server(client, budget).await?])
-        };
-        self.core.run(within(self.who(), budget, ask)).await
+        let (admin, timeout) = (Arc::clone(&self.admin), self.core.op_timeout());
+        self.run(async move { Ok(vec![admin.server(timeout).await?]) }).await
     }
 
     fn bare(&self, key: Key) -> Bare {
-        let (way, row, budget) =
-            (Arc::clone(&self.way), Arc::clone(&self.bare), self.core.op_timeout());
-        // Over a connection near to the caller, as its claims are.
-        let order = Order::new();
-        Bare::new(
-            &self.core,
-            async move { row.write(way.questions().1, &key, &order, budget).await },
-        )
+        let (client, baseline) = (Arc::clone(&self.client), Arc::clone(&self.baseline));
+        // Like a claim, the baseline uses a connection on the caller's runtime.
+        let (order, timeout) = (RequestOrder::new(), self.core.op_timeout());
+        Bare::new(&self.core, async move { baseline.write(&client, &key, &order, timeout).await })
     }
 
     async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
-        let (way, key, budget) = (Arc::clone(&self.way), key.clone(), self.core.op_timeout());
-        self.core
-            .run(within(self.who(), budget, async move { way.force(&key, which, budget).await }))
-            .await
+        let (strategy, key, timeout) =
+            (Arc::clone(&self.strategy), key.clone(), self.core.op_timeout());
+        self.run(async move { strategy.force_release(&key, which, timeout).await }).await
     }
 
     async fn disconnect(&self) {
-        let (way, budget) = (Arc::clone(&self.way), self.core.op_timeout());
+        let (strategy, client) = (Arc::clone(&self.strategy), Arc::clone(&self.client));
         let close = async move {
-            way.close().await;
+            strategy.close();
+            client.close();
             Ok(())
         };
-        // An error would be that of a process that was forked: the connections are its parent's.
-        let _ = self.core.run(within(self.who(), budget, close)).await;
+        // This fails only in a forked child, whose connections belong to its parent.
+        let _ = self.run(close).await;
     }
-}
-
-/// What belongs to no claim is bounded here, as the engine does it for claims.
-async fn within<T>(
-    who: String,
-    budget: Duration,
-    asking: impl Future<Output = Result<T>> + Send,
-) -> Result<T> {
-    tokio::time::timeout(budget, asking).await.unwrap_or_else(|_| {
-        Err(Error::unavailable(format!("{who} gave no answer within {budget:?}")))
-    })
 }
 
 #[cfg(test)]
@@ -244,12 +259,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_pool_has_a_size() {
-        let server = sqlx::PgPool::connect_lazy("postgres://nobody@localhost/none").unwrap();
-        for (pool, fits) in [(0, false), (1, true), (1000, true), (usize::MAX, false)] {
+    async fn the_pool_size_is_validated() {
+        let server = sqlx::PgPool::connect_lazy("postgres://user@localhost/none").unwrap();
+        for (pool, valid) in [(0, false), (1, true), (1000, true), (usize::MAX, false)] {
             let options = SqlOptions { pool, ..SqlOptions::default() };
             let lock = SqlLock::from_postgres_pool(&server, Settings::default(), options);
-            assert_eq!(lock.is_ok(), fits, "{pool}: {lock:?}");
+            assert_eq!(lock.is_ok(), valid, "{pool}: {lock:?}");
         }
     }
 }

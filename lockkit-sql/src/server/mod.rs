@@ -1,42 +1,30 @@
 //! Locks in PostgreSQL, MySQL and MariaDB.
 //!
-//! | file | what it is |
+//! Each module imports only from the rows below its own.
+//!
+//! | module | job |
 //! | --- | --- |
-//! | `target`, `options`, `capabilities`, `lock` | what a URL says, and what comes of it |
-//! | `dialect`, `statement`, `connection` | one way to speak to both databases |
-//! | `postgres`, `mysql`, `opener`, `pool`, `flight`, `client`, `errors` | from an address to an answer |
-//! | `bare` | what a lock is measured against |
-//! | `questions` | which keys are held, and what the server says of itself |
-//! | `signal`, `standing` | wake-ups; what a claim knows of itself |
-//! | `way` | what a strategy has to be able to do; each has a folder or a file |
+//! | `lock` | the public client |
+//! | `admin`, `baseline`, `capabilities` | key listing and server information; benchmarks; guarantees |
+//! | `transactions` | locks and fencing checks in the application's transactions |
+//! | `strategy` | acquire, renew and release, for each strategy |
+//! | `notify` | PostgreSQL's release notifications |
+//! | `client` | connections, pools, retries and failover |
+//! | `config`, `error` | URL and options; classification of driver errors |
+//! | `format` | frozen schemas and statements |
 
-mod bare;
+mod admin;
+mod baseline;
 mod capabilities;
 mod client;
-mod connection;
-mod dialect;
-mod errors;
-mod flight;
+mod config;
+mod error;
+mod format;
 mod lock;
-mod mysql;
-mod opener;
-mod options;
-mod pinned;
-mod pool;
-mod postgres;
-mod questions;
-mod record;
-mod schema;
-mod signal;
-mod standing;
-mod statement;
-mod table;
-mod target;
+mod notify;
+mod strategy;
 pub mod transactions;
-mod version;
-mod way;
 
+pub use config::options::SqlOptions;
+pub use format::schema::{mysql_schema, postgres_schema};
 pub use lock::SqlLock;
-pub use options::SqlOptions;
-pub use schema::mysql_schema;
-pub use schema::postgres_schema;

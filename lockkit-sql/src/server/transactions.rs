@@ -1,17 +1,17 @@
-//! Locks and fences inside of the application's own transactions.
+//! Locks and fencing-token checks inside the application's own transactions.
 //!
-//! What a lock protects is mostly in a database. Then the transaction that changes it can do what a
-//! lock beside it cannot:
+//! If the protected data is in the database, the transaction that changes it can give guarantees
+//! that a separate lock cannot:
 //!
-//! - [`lock_in_transaction`] takes a lock that lasts exactly as long as the transaction. A lock that
-//!   is released before the commit lets the next one read what is not there yet.
-//! - [`check_fence`] has the transaction refuse the write of a holder that comes late: stopped for
-//!   longer than its TTL, or cut off. It takes the fences of any backend.
+//! - [`lock_in_transaction`] acquires a lock that lasts exactly as long as the transaction. A lock
+//!   released before the commit would let the next holder read stale data.
+//! - [`check_fence`] rejects the write of a holder that lost its lock, for example after a pause or
+//!   a partition longer than its TTL. It accepts the fencing tokens of any backend.
 //!
-//! Both use one table, which has to be there: [`POSTGRES_TABLE`], [`MYSQL_TABLE`]. Both have to come
-//! before the transaction's first read of what is protected: what was read earlier may be outdated.
+//! Both need the table that [`POSTGRES_TABLE`] or [`MYSQL_TABLE`] creates. Call them before the
+//! transaction first reads the protected data, because earlier reads may be stale.
 //!
-//! The check, for those who use another client. In PostgreSQL, no row means: roll back.
+//! Other clients can run the check as plain SQL. In PostgreSQL, roll back if no row is returned:
 //!
 //! ```sql
 //! INSERT INTO lockkit_fences AS f VALUES (convert_to('order:lock:1001', 'UTF8'), 42)
@@ -19,7 +19,7 @@
 //! RETURNING fence;
 //! ```
 //!
-//! In MySQL and MariaDB, a number above one's own means: roll back.
+//! In MySQL and MariaDB, roll back if the result is greater than your fencing token:
 //!
 //! ```sql
 //! INSERT INTO lockkit_fences VALUES ('order:lock:1001', LAST_INSERT_ID(42))
@@ -30,45 +30,45 @@
 use async_trait::async_trait;
 use lockkit_core::{Error, Key, Result};
 
-use crate::server::errors::{Next, Problem};
+use crate::server::error::{Code, classify};
 
-/// What creates the table in PostgreSQL. FROZEN: do not change.
+/// The statement that creates the table in PostgreSQL. Its definition is frozen.
 pub const POSTGRES_TABLE: &str = "CREATE TABLE IF NOT EXISTS lockkit_fences \
                                   (name bytea PRIMARY KEY, fence bigint NOT NULL)";
 
-/// What creates the table in MySQL and MariaDB. FROZEN: do not change.
+/// The statement that creates the table in MySQL and MariaDB. Its definition is frozen.
 pub const MYSQL_TABLE: &str = "CREATE TABLE IF NOT EXISTS lockkit_fences \
                                (name VARBINARY(512) PRIMARY KEY, fence BIGINT NOT NULL) \
                                ENGINE = InnoDB, ROW_FORMAT = DYNAMIC";
 
-/// Takes the lock `key` until the transaction `tx` ends, by a commit, a rollback or the loss of its
-/// connection. Whoever locks the same key in a transaction waits for that.
+/// Locks `key` until `tx` commits, rolls back or loses its connection. Other transactions that lock
+/// the same key wait until then.
 ///
-/// It knows nothing of the locks that [`SqlLock`](crate::SqlLock) gives. How long it waits is the
-/// transaction's own `lock_timeout` (PostgreSQL) or `innodb_lock_wait_timeout`; set it.
+/// This lock is independent of those of [`SqlLock`](crate::SqlLock). To bound the wait, set the
+/// transaction's `lock_timeout` (PostgreSQL) or `innodb_lock_wait_timeout` (MySQL, MariaDB).
 ///
 /// # Errors
-/// [`Error::Unavailable`] if others had the key for too long, or if transactions wait for one another
-/// in a circle; [`Error::Configuration`] if `key` is no [`Key`] or there is no table. After any of
-/// them, roll back.
+/// [`Error::Unavailable`] on a lock wait timeout or a deadlock. [`Error::Configuration`] if `key`
+/// is not a valid [`Key`] or the table does not exist. Roll back after any error.
 ///
 /// # Cancel safety
-/// The lock may be taken all the same. Roll back.
+/// The lock may still be acquired after cancellation, so roll back.
 pub async fn lock_in_transaction<T: Transaction>(tx: &mut T, key: impl AsRef<str>) -> Result<()> {
     tx.lock(&Key::new(key.as_ref())?).await
 }
 
-/// Lets the transaction `tx` go on only if nobody has written under a later fence of `key`, and keeps
-/// the others from writing until it ends.
+/// Checks that no write was made with a newer fencing token for `key`, and blocks other callers for
+/// that key until `tx` ends.
 ///
-/// `fence` is what [`Guard::fence`](lockkit_core::Guard::fence) says, of whatever backend; all who
-/// write use the same one. The same fence may write any number of times.
+/// `fence` is the value of [`Guard::fence`](lockkit_core::Guard::fence). It can come from any
+/// backend, but all writers of a key must use the same backend. A token can be used repeatedly.
 ///
 /// # Errors
-/// [`Error::Lost`] if this holder comes late: roll back. Else as [`lock_in_transaction`].
+/// [`Error::Lost`] if a newer holder has written; roll back. Otherwise as [`lock_in_transaction`].
 ///
 /// # Cancel safety
 /// As [`lock_in_transaction`].
+#[doc(alias = "fencing_token")]
 pub async fn check_fence<T: Transaction>(
     tx: &mut T,
     key: impl AsRef<str>,
@@ -76,9 +76,9 @@ pub async fn check_fence<T: Transaction>(
 ) -> Result<()> {
     let key = Key::new(key.as_ref())?;
     let number = i64::try_from(fence)
-        .map_err(|_| Error::configuration("a fence of more than 63 bits is none of lockkit's"))?;
+        .map_err(|_| Error::configuration("invalid fencing token: it does not fit in 63 bits"))?;
     match tx.check(&key, number).await? {
-        Some(by) if by > fence => Err(Error::overtaken(key, fence, by)),
+        Some(latest) if latest > fence => Err(Error::overtaken(key, fence, latest)),
         _ => Ok(()),
     }
 }
@@ -93,11 +93,11 @@ pub trait Transaction: sealed::Sealed + Send {
     /// See [`lock_in_transaction`].
     ///
     /// # Cancel safety
-    /// As there.
+    /// As [`lock_in_transaction`].
     #[doc(hidden)]
     async fn lock(&mut self, key: &Key) -> Result<()>;
 
-    /// Writes the fence down, and gives the latest one.
+    /// Records the fencing token, and returns the highest one recorded for `key`.
     ///
     /// # Cancel safety
     /// As [`check_fence`].
@@ -105,34 +105,37 @@ pub trait Transaction: sealed::Sealed + Send {
     async fn check(&mut self, key: &Key, fence: i64) -> Result<Option<u64>>;
 }
 
-/// The errors of the driver; `table` is what creates the table.
-fn judge(error: sqlx::Error, table: &str) -> Error {
-    let problem = Problem::new(&"the database", error);
-    if problem.next == Next::NoTable {
-        return Error::configuration(format!("there is no table for fences; create it: {table}"));
+fn convert_error(error: sqlx::Error, create_table: &str) -> Error {
+    let error = classify("the database", error);
+    if error.code == Some(Code::MissingTable) {
+        return Error::configuration(format!(
+            "the table of fencing tokens does not exist; run: {create_table}"
+        ));
     }
-    problem.into()
+    error.into()
 }
 
 mod postgres {
-    use super::{Error, Key, POSTGRES_TABLE, Result, Transaction, async_trait, judge, sealed};
+    use super::{
+        Error, Key, POSTGRES_TABLE, Result, Transaction, async_trait, convert_error, sealed,
+    };
 
     const LOCK: &str = "INSERT INTO lockkit_fences AS f VALUES ($1, 0) \
                         ON CONFLICT (name) DO UPDATE SET fence = f.fence";
 
-    /// A later fence is left as it is, and told.
+    /// Keeps and returns the higher of the stored and the given fencing token.
     const CHECK: &str = "INSERT INTO lockkit_fences AS f VALUES ($1, $2) ON CONFLICT (name) \
                          DO UPDATE SET fence = greatest(f.fence, EXCLUDED.fence) RETURNING fence";
 
-    type Ours<'t> = sqlx::Transaction<'t, sqlx::Postgres>;
+    type SqlxTransaction<'t> = sqlx::Transaction<'t, sqlx::Postgres>;
 
-    impl sealed::Sealed for Ours<'_> {}
+    impl sealed::Sealed for SqlxTransaction<'_> {}
 
     #[async_trait]
-    impl Transaction for Ours<'_> {
+    impl Transaction for SqlxTransaction<'_> {
         async fn lock(&mut self, key: &Key) -> Result<()> {
             let lock = sqlx::query(LOCK).bind(key.as_str().as_bytes()).execute(&mut **self).await;
-            lock.map(drop).map_err(|error| judge(error, POSTGRES_TABLE))
+            lock.map(drop).map_err(|error| convert_error(error, POSTGRES_TABLE))
         }
 
         async fn check(&mut self, key: &Key, fence: i64) -> Result<Option<u64>> {
@@ -140,38 +143,38 @@ mod postgres {
             let latest: i64 = check
                 .fetch_one(&mut **self)
                 .await
-                .map_err(|error: sqlx::Error| -> Error { judge(error, POSTGRES_TABLE) })?;
+                .map_err(|error: sqlx::Error| -> Error { convert_error(error, POSTGRES_TABLE) })?;
             Ok(u64::try_from(latest).ok())
         }
     }
 }
 
 mod mysql {
-    use super::{Key, MYSQL_TABLE, Result, Transaction, async_trait, judge, sealed};
+    use super::{Key, MYSQL_TABLE, Result, Transaction, async_trait, convert_error, sealed};
 
     const LOCK: &str =
         "INSERT INTO lockkit_fences VALUES (?, 0) ON DUPLICATE KEY UPDATE fence = fence";
 
-    /// A later fence is left as it is, and told.
+    /// Keeps and returns the higher of the stored and the given fencing token.
     const CHECK: &str = "INSERT INTO lockkit_fences VALUES (?, LAST_INSERT_ID(?)) \
                          ON DUPLICATE KEY UPDATE \
                          fence = LAST_INSERT_ID(GREATEST(fence, VALUES(fence)))";
 
-    type Ours<'t> = sqlx::Transaction<'t, sqlx::MySql>;
+    type SqlxTransaction<'t> = sqlx::Transaction<'t, sqlx::MySql>;
 
-    impl sealed::Sealed for Ours<'_> {}
+    impl sealed::Sealed for SqlxTransaction<'_> {}
 
     #[async_trait]
-    impl Transaction for Ours<'_> {
+    impl Transaction for SqlxTransaction<'_> {
         async fn lock(&mut self, key: &Key) -> Result<()> {
             let lock = sqlx::query(LOCK).bind(key.as_str().as_bytes()).execute(&mut **self).await;
-            lock.map(drop).map_err(|error| judge(error, MYSQL_TABLE))
+            lock.map(drop).map_err(|error| convert_error(error, MYSQL_TABLE))
         }
 
         async fn check(&mut self, key: &Key, fence: i64) -> Result<Option<u64>> {
             let check = sqlx::query(CHECK).bind(key.as_str().as_bytes()).bind(fence);
             let done = check.execute(&mut **self).await;
-            Ok(Some(done.map_err(|error| judge(error, MYSQL_TABLE))?.last_insert_id()))
+            Ok(Some(done.map_err(|error| convert_error(error, MYSQL_TABLE))?.last_insert_id()))
         }
     }
 }

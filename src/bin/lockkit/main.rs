@@ -1,89 +1,88 @@
 //! `lockkit`: distributed locks on the command line.
 
-#[cfg(not(unix))]
-compile_error!("the command-line tool needs process groups and signals, so a Unix system");
+// Each module imports only from those listed below it.
+//
+//   cli.rs      parses the command line
+//   commands/   one folder per command
+//   process/    the child process, its supervisor, signals and shutdown timing
+//   store/      store selection, connections and keys
+//   output/     stdout, stderr and exit codes
 
-mod args;
-mod child;
-mod compare;
-mod doctor;
-mod exit;
-mod holding;
-mod home;
-mod inspect;
-mod list;
+#[cfg(not(unix))]
+compile_error!("the command-line tool requires Unix process groups and signals");
+
+mod cli;
+mod commands;
 mod output;
-mod paper;
-mod promises;
-mod release;
-mod run;
-mod signals;
-mod state;
+mod process;
 mod store;
-mod template;
-mod terminal;
-mod tether;
-mod timing;
-mod variables;
-mod waiting;
-mod warden;
 
 use std::process::ExitCode;
 
-use args::Verb;
-use exit::Exit;
 use tokio::runtime::Builder;
 
+use crate::cli::Command;
+use crate::commands::compare::measure::holder;
+use crate::commands::{compare, doctor, generate, inspect, list, release, run, watch};
+use crate::output::exit::{self, Exit};
+use crate::output::{stderr, warnings};
+use crate::process::{exec_shim, signals, supervisor};
+
 fn main() -> ExitCode {
-    let mut words = std::env::args_os().skip(1);
-    // Before anything else: these are started once per run, and must cost nothing.
-    match words.next().as_deref().and_then(std::ffi::OsStr::to_str) {
-        Some(tether::WORD) => tether::main(words),
-        Some(warden::WORD) => warden::main(),
-        Some(compare::holder::WORD) => compare::holder::main(),
-        _ => lockkit(),
-    }
+    let mut args = std::env::args_os().skip(1);
+    // Helper processes bypass clap, because their start-up time adds to every `lockkit run`.
+    let code = match args.next().as_deref().and_then(std::ffi::OsStr::to_str) {
+        Some(exec_shim::SUBCOMMAND) => exec_shim::main(args),
+        Some(supervisor::SUBCOMMAND) => supervisor::main(),
+        Some(holder::SUBCOMMAND) => holder::main(),
+        _ => run_cli(),
+    };
+    stderr::flush_before_exit();
+    code
 }
 
-fn lockkit() -> ExitCode {
-    signals::hear_of_children();
-    let exit = match args::parse() {
-        // What is measured must not wait for another one's turn.
-        Ok(verb @ Verb::Compare(_)) => on(Builder::new_multi_thread(), follow(verb)),
-        // The main thread must start the command of `run`: a tethered process is killed when the
-        // *thread* that started it ends.
-        Ok(verb) => on(Builder::new_current_thread(), follow(verb)),
+fn run_cli() -> ExitCode {
+    signals::unblock_sigchld();
+    let exit = match cli::parse() {
+        // On a single thread, benchmark tasks would delay each other.
+        Ok(command @ Command::Compare(_)) => {
+            block_on(Builder::new_multi_thread(), dispatch(command))
+        }
+        // `run` must spawn its child from the main thread, because the parent-death signal is sent
+        // when the spawning *thread* exits.
+        Ok(command) => block_on(Builder::new_current_thread(), dispatch(command)),
         Err(exit) => exit,
     };
+    warnings::print_new();
     if let Some(reason) = &exit.reason {
-        exit::say(reason);
+        stderr::print(reason);
     }
     ExitCode::from(exit.code)
 }
 
-async fn follow(verb: Verb) -> Exit {
-    let end = match verb {
-        Verb::Run(args) => run::run(args).await,
-        Verb::Inspect(args) => inspect::inspect(args).await,
-        Verb::List(args) => list::list(args).await,
-        Verb::Release(args) => release::release(args).await,
-        Verb::Compare(args) => compare::compare(args).await,
-        Verb::Doctor(args) => doctor::doctor(args).await,
-        Verb::Schema(args) => paper::schema(&args),
-        Verb::Completions(args) => paper::completions(&args),
-        Verb::Man(args) => paper::man(&args),
-        Verb::Watch(args) => inspect::watch(args).await.map(|never| match never {}),
+async fn dispatch(command: Command) -> Exit {
+    let result = match command {
+        Command::Run(args) => run::run(args).await,
+        Command::Inspect(args) => inspect::inspect(args).await,
+        Command::List(args) => list::list(args).await,
+        Command::Watch(args) => watch::watch(args).await.map(|never| match never {}),
+        Command::Release(args) => release::release(args).await,
+        Command::Compare(args) => compare::compare(args).await,
+        Command::Doctor(args) => doctor::doctor(args).await,
+        Command::Schema(args) => generate::schema(&args),
+        Command::Completions(args) => generate::completions(&args, cli::definition()),
+        Command::Man(args) => generate::man(&args, cli::definition()),
     };
-    end.unwrap_or_else(|exit| exit)
+    result.unwrap_or_else(|exit| exit)
 }
 
-fn on(mut runtime: Builder, work: impl Future<Output = Exit>) -> Exit {
-    match runtime.enable_all().build() {
+fn block_on(mut builder: Builder, future: impl Future<Output = Exit>) -> Exit {
+    match builder.enable_all().build() {
         Ok(runtime) => {
-            let exit = runtime.block_on(work);
+            let exit = runtime.block_on(future);
             runtime.shutdown_background();
             exit
         }
-        Err(error) => Exit::new(exit::INTERNAL, format!("cannot start: {error}")),
+        Err(error) => Exit::new(exit::INTERNAL, format!("cannot start the async runtime: {error}")),
     }
 }

@@ -1,5 +1,4 @@
-//! Every command on every lock service: [`COMMANDS`] are the columns of that table, and each
-//! [`Service`] is a row. A test has a server of its own, which all its rows share.
+//! Runs each of the [`COMMAND_CHECKS`] on each [`Service`]. Every test starts its own servers.
 
 use std::time::Duration;
 
@@ -7,221 +6,232 @@ use conformance_tests::servers::{Cluster, Etcd, MariaDb, Postgres, Redis, Sentin
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::On;
-use crate::world::eventually;
+use super::Cli;
+use crate::sandbox::eventually;
 
-/// What each command is to do.
-const COMMANDS: [Does; 7] = [run, inspect, watch, list, release, doctor, compare];
+const COMMAND_CHECKS: [Check; 7] = [run, inspect, watch, list, release, doctor, compare];
 
-type Does = fn(&On, &Service);
+type Check = fn(&Cli, &Service);
 
-/// A lock service.
+/// A lock service and its expected behaviour.
 #[derive(Clone, Copy)]
 struct Service<'a> {
     url: &'a str,
-    /// Whether it has fences.
+    /// Whether the backend issues fencing tokens.
     fenced: bool,
-    /// Whether it tells who holds a key, and can take it from them.
-    tells: bool,
-    /// Whether there is something to warn of: the test bed's servers are not all set up as those should
-    /// be that keep locks.
-    bites: bool,
-    /// What its servers count.
-    work: &'a str,
+    /// Whether the backend supports inspection and forced release.
+    inspectable: bool,
+    /// Whether warnings are expected. Most test servers are not configured for durability.
+    warns: bool,
+    /// The unit of the servers' operation counter.
+    work_unit: &'a str,
 }
 
-/// As most are.
-const USUAL: Service<'_> = Service { url: "", fenced: true, tells: true, bites: false, work: "" };
+const DEFAULTS: Service<'_> =
+    Service { url: "", fenced: true, inspectable: true, warns: false, work_unit: "" };
 
 impl Service<'_> {
     #[track_caller]
-    fn serves(self) {
-        let on = On::new(self.url);
-        for does in COMMANDS {
-            does(&on, &self);
+    fn check_all_commands(self) {
+        let cli = Cli::new(self.url);
+        for check in COMMAND_CHECKS {
+            check(&cli, &self);
         }
-        if self.tells {
-            assert_eq!(on.expect(0, &["list"]).stdout, "", "nothing is left behind");
+        if self.inspectable {
+            assert_eq!(cli.expect(0, &["list"]).stdout, "", "a lock was left behind");
         }
     }
 
-    /// Whether it can do what these words ask for; if not, it has to say so.
+    /// Returns whether the backend supports inspection. If not, asserts that `args` is rejected.
     #[track_caller]
-    fn can(&self, on: &On, words: &[&str]) -> bool {
-        if !self.tells {
-            let end = on.expect(64, words);
-            assert!(end.stderr.contains(" has no "), "{words:?}: {}", end.stderr);
+    fn check_supported(&self, cli: &Cli, args: &[&str]) -> bool {
+        if !self.inspectable {
+            let output = cli.expect(64, args);
+            assert!(output.stderr.contains(" has no "), "{args:?}: {}", output.stderr);
         }
-        self.tells
+        self.inspectable
     }
 }
 
-fn run(on: &On, service: &Service) {
-    on.expect(37, &["run", "run", "--", "sh", "-c", "exit 37"]);
-    on.expect(127, &["run", "run", "--", "no-such-command"]);
-    on.expect(126, &["run", "run", "--", "/"]);
-    let (job, first) = on.hold("run");
-    on.expect(75, &["run", "--no-wait", "run", "--", "true"]);
-    on.expect(0, &["run", "--on-busy", "skip", "run", "--", "touch", "started"]);
-    // A signal ends a copy that waits, and one whose command runs; either leaves nothing behind.
-    let mut waiting = on.start(&["run", "--heartbeat", "50ms", "run", "--", "touch", "started"]);
-    eventually("it waits", || waiting.stderr().contains("waiting for `run`"));
-    assert!(!waiting.has_ended());
+fn run(cli: &Cli, service: &Service) {
+    cli.expect(37, &["run", "run", "--", "sh", "-c", "exit 37"]);
+    cli.expect(127, &["run", "run", "--", "no-such-command"]);
+    cli.expect(126, &["run", "run", "--", "/"]);
+    let (job, first) = cli.hold("run");
+    cli.expect(75, &["run", "--no-wait", "run", "--", "true"]);
+    cli.expect(0, &["run", "--on-busy", "skip", "run", "--", "touch", "started"]);
+    // Interrupt a waiter and a holder. Neither may leave a claim behind.
+    let mut waiting = cli.start(&["run", "--heartbeat", "50ms", "run", "--", "touch", "started"]);
+    eventually("the second process waits", || waiting.stderr().contains("waiting for `run`"));
+    assert!(!waiting.has_exited());
     waiting.signal(Signal::INT);
-    assert_eq!(waiting.end().code, Some(128 + 2));
+    assert_eq!(waiting.wait().code, Some(128 + 2));
     job.signal(Signal::TERM);
-    assert_eq!(job.end().code, Some(128 + 15));
-    on.expect(0, &["run", "--no-wait", "run", "--", "true"]);
-    assert!(!on.world.exists("started"));
-    let (job, second) = on.hold("run");
+    assert_eq!(job.wait().code, Some(128 + 15));
+    cli.expect(0, &["run", "--no-wait", "run", "--", "true"]);
+    assert!(!cli.sandbox.exists("started"));
+    let (job, second) = cli.hold("run");
     assert!(if service.fenced { first < second } else { first == 0 && second == 0 });
     job.signal(Signal::TERM);
-    job.end();
+    job.wait();
 }
 
-fn inspect(on: &On, service: &Service) {
-    if !service.can(on, &["inspect", "inspect"]) {
+fn inspect(cli: &Cli, service: &Service) {
+    if !service.check_supported(cli, &["inspect", "inspect"]) {
         return;
     }
-    on.expect(1, &["inspect", "inspect"]);
-    let (job, fence) = on.hold("inspect");
-    let told = on.expect(0, &["inspect", "--json", "inspect"]).stdout;
-    let told: Value = serde_json::from_str(&told).unwrap();
-    assert_eq!(told["holder"]["fence"].as_u64().unwrap_or(0), fence, "{told}");
+    cli.expect(1, &["inspect", "inspect"]);
+    let (job, fence) = cli.hold("inspect");
+    let report = cli.expect(0, &["inspect", "--json", "inspect"]).stdout;
+    let report: Value = serde_json::from_str(&report).unwrap();
+    assert_eq!(report["holder"]["fence"].as_u64().unwrap_or(0), fence, "{report}");
     let pid = format!("process {} ", job.pid().as_raw_nonzero());
-    assert!(told["holder"]["label"].as_str().unwrap().contains(&pid), "{told}");
+    assert!(report["holder"]["label"].as_str().unwrap().contains(&pid), "{report}");
     job.signal(Signal::TERM);
-    job.end();
-    on.expect(1, &["inspect", "inspect"]);
+    job.wait();
+    cli.expect(1, &["inspect", "inspect"]);
 }
 
-fn watch(on: &On, service: &Service) {
-    if !service.can(on, &["watch", "watch"]) {
+fn watch(cli: &Cli, service: &Service) {
+    if !service.check_supported(cli, &["watch", "watch"]) {
         return;
     }
-    let watch = on.start(&["watch", "--every", "20ms", "watch"]);
-    let says = |line: usize, what: &str| {
-        eventually(what, || watch.stdout().lines().nth(line).is_some_and(|l| l.contains(what)));
+    let watch = cli.start(&["watch", "--every", "20ms", "watch"]);
+    let wait_for_line = |line: usize, expected: &str| {
+        eventually(expected, || {
+            watch.stdout().lines().nth(line).is_some_and(|l| l.contains(expected))
+        });
     };
-    says(0, " free");
-    let (job, _) = on.hold("watch");
-    says(1, " held by ");
+    wait_for_line(0, " free");
+    let (job, _) = cli.hold("watch");
+    wait_for_line(1, " held by ");
     job.signal(Signal::TERM);
-    job.end();
-    says(2, " free");
+    job.wait();
+    wait_for_line(2, " free");
     watch.signal(Signal::INT);
-    let end = watch.end();
-    assert_eq!((end.signal, end.stderr.as_str()), (Some(2), ""));
+    let output = watch.wait();
+    assert_eq!(output.signal, Some(2));
+    assert!(
+        output.stderr.is_empty() || (service.warns && output.has_only_warnings()),
+        "{output:?}"
+    );
 }
 
-fn list(on: &On, service: &Service) {
-    if !service.can(on, &["list"]) {
+fn list(cli: &Cli, service: &Service) {
+    if !service.check_supported(cli, &["list"]) {
         return;
     }
-    let (job, _) = on.hold("list");
-    let listed = on.expect(0, &["list", "li"]).stdout;
+    let (job, _) = cli.hold("list");
+    let listed = cli.expect(0, &["list", "li"]).stdout;
     let pid = format!("process {} ", job.pid().as_raw_nonzero());
     assert!(listed.starts_with("list  held by ") && listed.contains(&pid), "{listed}");
-    assert_eq!(on.expect(0, &["list", "lo"]).stdout, "");
+    assert_eq!(cli.expect(0, &["list", "lo"]).stdout, "");
     job.signal(Signal::TERM);
-    job.end();
+    job.wait();
 }
 
-/// The holder hears of it, and ends with 76.
-fn release(on: &On, service: &Service) {
-    if !service.can(on, &["release", "--force", "release"]) {
+/// The holder detects the forced release and exits with 76.
+fn release(cli: &Cli, service: &Service) {
+    if !service.check_supported(cli, &["release", "--force", "release"]) {
         return;
     }
-    on.expect(1, &["release", "--force", "release"]);
-    let (job, fence) = on.hold("release");
+    cli.expect(1, &["release", "--force", "release"]);
+    let (job, fence) = cli.hold("release");
     if service.fenced {
-        on.expect(1, &["release", "--fence", &(fence + 1).to_string(), "release"]);
-        on.expect(0, &["release", "--fence", &fence.to_string(), "release"]);
+        cli.expect(1, &["release", "--fence", &(fence + 1).to_string(), "release"]);
+        cli.expect(0, &["release", "--fence", &fence.to_string(), "release"]);
     } else {
-        on.expect(0, &["release", "--force", "release"]);
+        cli.expect(0, &["release", "--force", "release"]);
     }
-    let end = job.end();
-    assert_eq!(end.code, Some(76), "{}", end.stderr);
+    let output = job.wait();
+    assert_eq!(output.code, Some(76), "{}", output.stderr);
 }
 
-fn doctor(on: &On, service: &Service) {
-    let told = on.expect(i32::from(service.bites), &["doctor", "--json"]).stdout;
-    let told: Value = serde_json::from_str(&told).unwrap();
-    let checks: Vec<_> = told["findings"].as_array().unwrap().iter().map(|f| &f["check"]).collect();
+fn doctor(cli: &Cli, service: &Service) {
+    let report = cli.expect(i32::from(service.warns), &["doctor", "--json"]).stdout;
+    let report: Value = serde_json::from_str(&report).unwrap();
+    let checks: Vec<_> =
+        report["findings"].as_array().unwrap().iter().map(|f| &f["check"]).collect();
     for check in ["answer", "lock", "wake-up"] {
-        assert!(checks.contains(&&check.into()), "{check}: {told}");
+        assert!(checks.contains(&&check.into()), "{check}: {report}");
     }
 }
 
-fn compare(on: &On, service: &Service) {
-    let words =
+fn compare(cli: &Cli, service: &Service) {
+    let args =
         ["compare", "--workload", "contended,handover", "--duration", "200ms", "--tasks", "2"];
-    let end = on.expect(0, &[&words[..], &[service.url]].concat());
-    assert!(end.stdout.contains(service.work), "{}", end.stdout);
+    let output = cli.expect(0, &[&args[..], &[service.url]].concat());
+    let has_server_work = |line: &str| {
+        line.strip_suffix(service.work_unit).is_some_and(|rest| rest.ends_with(char::is_numeric))
+    };
+    assert!(output.stdout.lines().any(has_server_work), "{}", output.stdout);
 }
 
 #[test]
 fn redis() {
     let server = Redis::start().unwrap();
     let url = format!("redis://{}", server.address());
-    Service { url: &url, bites: true, work: " commands", ..USUAL }.serves();
+    Service { url: &url, warns: true, work_unit: " commands", ..DEFAULTS }.check_all_commands();
 }
 
 #[test]
-fn sentinels() {
+fn redis_sentinel() {
     let group = Sentinels::builder().down_after(Duration::from_secs(30)).start().unwrap();
     let url = format!("redis+sentinel://{}/{}", group.hosts(), group.name());
-    Service { url: &url, bites: true, work: " commands", ..USUAL }.serves();
+    Service { url: &url, warns: true, work_unit: " commands", ..DEFAULTS }.check_all_commands();
 }
 
 #[test]
-fn a_cluster() {
+fn redis_cluster() {
     let cluster = Cluster::start().unwrap();
     let url = format!("redis+cluster://{}", cluster.hosts());
-    Service { url: &url, bites: true, work: " commands", ..USUAL }.serves();
+    Service { url: &url, warns: true, work_unit: " commands", ..DEFAULTS }.check_all_commands();
 }
 
 #[test]
-fn a_quorum() {
+fn redlock() {
     let servers: Vec<_> = (0..3).map(|_| Redis::start().unwrap()).collect();
     let hosts: Vec<_> = servers.iter().map(|server| server.address().to_string()).collect();
     let url = format!("redlock://{}", hosts.join(","));
-    Service { url: &url, fenced: false, bites: true, work: " commands", ..USUAL }.serves();
+    Service { url: &url, fenced: false, warns: true, work_unit: " commands", ..DEFAULTS }
+        .check_all_commands();
 }
 
 #[test]
 fn etcd() {
     let server = Etcd::start().unwrap();
     let url = format!("etcd://{}", server.address());
-    Service { url: &url, work: " log entries", ..USUAL }.serves();
+    Service { url: &url, work_unit: " log entries", ..DEFAULTS }.check_all_commands();
 }
 
 #[test]
 fn zookeeper() {
     let server = Zookeeper::start().unwrap();
     let url = format!("zk://{}", server.address());
-    Service { url: &url, bites: true, work: " requests", ..USUAL }.serves();
+    Service { url: &url, warns: true, work_unit: " requests", ..DEFAULTS }.check_all_commands();
 }
 
-/// The strategies, and whether they tell who holds a key.
+/// The SQL strategies, and whether each supports inspection.
 const STRATEGIES: [(&str, bool); 4] =
     [("table", true), ("version", true), ("for-update", false), ("advisory", false)];
 
 #[test]
 fn postgres() {
     let server = Postgres::start().unwrap();
-    for (strategy, tells) in STRATEGIES {
+    for (strategy, inspectable) in STRATEGIES {
         let url = format!("{}?strategy={strategy}", server.url());
-        Service { url: &url, tells, bites: true, work: " bytes of log", ..USUAL }.serves();
+        Service { url: &url, inspectable, warns: true, work_unit: " bytes of log", ..DEFAULTS }
+            .check_all_commands();
     }
 }
 
 #[test]
 fn mariadb() {
     let server = MariaDb::start().unwrap();
-    for (strategy, tells) in STRATEGIES {
+    for (strategy, inspectable) in STRATEGIES {
         let url = format!("{}?strategy={strategy}", server.url());
-        Service { url: &url, tells, bites: true, work: " statements", ..USUAL }.serves();
+        Service { url: &url, inspectable, warns: true, work_unit: " statements", ..DEFAULTS }
+            .check_all_commands();
     }
 }
 
@@ -229,6 +239,6 @@ fn mariadb() {
 fn sqlite() {
     for strategy in ["table", "version"] {
         let url = format!("sqlite:locks.db?strategy={strategy}");
-        Service { url: &url, ..USUAL }.serves();
+        Service { url: &url, ..DEFAULTS }.check_all_commands();
     }
 }

@@ -1,4 +1,4 @@
-//! What `lockkit doctor` finds out.
+//! The findings of `lockkit doctor`.
 
 use std::time::Duration;
 
@@ -7,64 +7,67 @@ use conformance_tests::servers::{
     ZookeeperEnsemble,
 };
 
-use super::On;
+use super::Cli;
 
-/// A cluster with a member that is down, of which the URL names one member that runs.
+/// Asserts that `down` is reported as unreachable and `others` as reachable. `url` contains only
+/// one running member.
 #[track_caller]
-fn tells_members(url: &str, down: &str, others: &[String]) {
-    let end = On::new(url).start(&["doctor"]).end();
-    assert_ne!(end.code, Some(0), "{}", end.stdout);
+fn assert_reachability(url: &str, down: &str, others: &[String]) {
+    let output = Cli::new(url).start(&["doctor"]).wait();
+    assert_ne!(output.code, Some(0), "{}", output.stdout);
     let line = |address: &str| {
-        let mut lines = end.stdout.lines().filter(|line| line.contains(&format!("{address} (")));
+        let mut lines = output.stdout.lines().filter(|line| line.contains(&format!("{address} (")));
         let line = lines.next();
-        assert!(line.is_some() && lines.next().is_none(), "{address}: {}", end.stdout);
+        assert!(line.is_some() && lines.next().is_none(), "{address}: {}", output.stdout);
         line.unwrap_or_default().to_owned()
     };
-    let told = line(down);
-    assert!(told.starts_with("WARNING  server") && told.contains("cannot be reached"), "{told}");
-    assert!(told.contains("the URL does not name it"), "{told}");
+    let finding = line(down);
+    assert!(
+        finding.starts_with("WARNING  server") && finding.contains("is unreachable"),
+        "{finding}"
+    );
+    assert!(finding.contains("it is not in the URL"), "{finding}");
     for other in others {
-        let told = line(other);
-        assert!(told.starts_with("ok       server"), "{told}");
-        assert_eq!(url.contains(&**other), !told.contains("the URL does not name it"), "{told}");
+        let finding = line(other);
+        assert!(finding.starts_with("ok       server"), "{finding}");
+        assert_eq!(url.contains(&**other), !finding.contains("it is not in the URL"), "{finding}");
     }
 }
 
-/// The leader's number of three members, and those of the others: without one of these, the cluster
-/// goes on at once.
+/// Returns the indices of the leader and its two followers. Killing a follower avoids an election.
 fn roles(leader: usize) -> [usize; 3] {
     [leader, (leader + 1) % 3, (leader + 2) % 3]
 }
 
 #[test]
-fn it_knocks_at_all_members_of_etcd() {
+fn probes_all_etcd_members() {
     let cluster = EtcdCluster::start().unwrap();
     let members = roles(cluster.leader().unwrap()).map(|member| &cluster.members()[member]);
     let [leader, follower, down] = members.map(|member| member.address().to_string());
     members[2].process().kill().unwrap();
-    tells_members(&format!("etcd://{leader}"), &down, &[leader.clone(), follower]);
+    assert_reachability(&format!("etcd://{leader}"), &down, &[leader.clone(), follower]);
 }
 
 #[test]
-fn it_knocks_at_all_members_of_zookeeper() {
+fn probes_all_zookeeper_members() {
     let ensemble = ZookeeperEnsemble::start().unwrap();
     let members = roles(ensemble.leader().unwrap()).map(|member| &ensemble.members()[member]);
     let [leader, follower, down] = members.map(|member| member.address().to_string());
     members[2].process().kill().unwrap();
-    tells_members(&format!("zk://{leader}"), &down, &[leader.clone(), follower]);
+    assert_reachability(&format!("zk://{leader}"), &down, &[leader.clone(), follower]);
 }
 
 #[test]
-fn it_knocks_at_all_servers_of_a_redis_cluster() {
+fn probes_all_redis_cluster_nodes() {
     let cluster = Cluster::builder().replicas().start().unwrap();
     let mut hosts: Vec<_> = cluster.nodes().iter().map(|n| n.address().to_string()).collect();
     let down = hosts.pop().unwrap();
     cluster.nodes()[hosts.len()].process().kill().unwrap();
-    tells_members(&format!("redis+cluster://{}", hosts[0]), &down, &hosts);
+    assert_reachability(&format!("redis+cluster://{}", hosts[0]), &down, &hosts);
 }
 
 #[test]
-fn it_knocks_at_all_that_sentinels_know() {
+fn probes_all_sentinels_and_replicas() {
     let group = Sentinels::builder().down_after(Duration::from_secs(30)).start().unwrap();
     let primary = group.primary().unwrap().port();
     let replica = group.servers().iter().find(|server| server.port() != primary).unwrap();
@@ -72,114 +75,128 @@ fn it_knocks_at_all_that_sentinels_know() {
     let all = group.sentinels().iter().chain(group.servers());
     let up = all.filter(|server| server.port() != replica.port());
     let up: Vec<_> = up.map(|server| server.address().to_string()).collect();
-    // The first sentinel does not tell about itself: the URL names it.
+    // The sentinel in the URL does not include itself in the member list.
     let url = format!("redis+sentinel://{}/{}", up[0], group.name());
-    tells_members(&url, &replica.address().to_string(), &up[1..]);
+    assert_reachability(&url, &replica.address().to_string(), &up[1..]);
 }
 
 #[test]
-fn the_doctor_tells_what_will_bite() {
+fn reports_eviction_and_outages() {
     let server = Redis::builder().max_memory(100_000_000, "allkeys-lru").start().unwrap();
     let url = format!("redis://{}", server.address());
-    let on = On::new("nosuch:");
-    let end = on.expect(1, &["doctor", &url]);
-    assert!(end.stdout.contains("WARNING  backend") && end.stdout.contains("allkeys-lru"));
+    let cli = Cli::new("nosuch:");
+    let output = cli.expect(1, &["doctor", &url]);
+    assert!(output.stdout.contains("WARNING  backend") && output.stdout.contains("allkeys-lru"));
     server.process().kill().unwrap();
-    let end = on.expect(69, &["doctor", &url]);
-    assert!(end.stdout.contains("ERROR    answer"), "{}", end.stdout);
-    on.expect(64, &["doctor"]);
+    let output = cli.expect(69, &["doctor", &url]);
+    assert!(output.stdout.contains("ERROR    answer"), "{}", output.stdout);
+    cli.expect(64, &["doctor"]);
 }
 
 #[test]
-fn the_doctor_asks_the_servers() {
+fn reports_versions_clocks_and_settings() {
     let redis = Redis::builder().append_only().start().unwrap();
     let postgres = Postgres::builder().set("fsync", "on").start().unwrap();
-    let on = On::new("");
-    let end = on.expect(0, &["doctor", &format!("redis://{}", redis.address())]);
+    let cli = Cli::new("");
+    let output = cli.expect(0, &["doctor", &format!("redis://{}", redis.address())]);
     for part in
-        ["the least supported version is 5.0", "agrees with that of this machine", "appendonly yes"]
+        ["the minimum supported version is 5.0", "matches the local clock", "appendonly yes"]
     {
-        assert!(end.stdout.contains(part), "{part}: {}", end.stdout);
+        assert!(output.stdout.contains(part), "{part}: {}", output.stdout);
     }
-    let end = on.expect(0, &["doctor", &postgres.url()]);
-    for part in
-        ["the least supported version is 10", "agrees with that of this machine", "byte by byte"]
-    {
-        assert!(end.stdout.contains(part), "{part}: {}", end.stdout);
+    let output = cli.expect(0, &["doctor", &postgres.url()]);
+    for part in ["the minimum supported version is 10", "matches the local clock", "byte by byte"] {
+        assert!(output.stdout.contains(part), "{part}: {}", output.stdout);
     }
 }
 
-/// After a crash, or a restart, keys would be free that are held.
+/// A crash or restart of these servers would lose held locks.
 #[test]
-fn the_doctor_tells_who_forgets() {
+fn warns_about_non_durable_servers() {
     let (redis, postgres) = (Redis::start().unwrap(), Postgres::start().unwrap());
-    let on = On::new("");
+    let cli = Cli::new("");
     let urls = [format!("redis://{}", redis.address()), postgres.url()];
-    for (url, why) in urls.iter().zip(["`appendonly no`", "`fsync` is off"]) {
-        let end = on.expect(1, &["doctor", url]);
-        let told = end.stdout.lines().find(|line| line.contains(why));
-        assert!(told.is_some_and(|t| t.starts_with("WARNING  disk")), "{}", end.stdout);
+    for (url, cause) in urls.iter().zip(["`appendonly no`", "`fsync` is off"]) {
+        let output = cli.expect(1, &["doctor", url]);
+        let finding = output.stdout.lines().find(|line| line.contains(cause));
+        assert!(finding.is_some_and(|t| t.starts_with("WARNING  disk")), "{}", output.stdout);
     }
 }
 
 #[test]
-fn the_doctor_knows_a_replica() {
+fn detects_a_replica() {
     let primary = Redis::start().unwrap();
     let replica = Redis::builder().replica_of(&primary).start().unwrap();
     replica.wait_until_copying(&primary, Duration::from_secs(20)).unwrap();
-    let on = On::new("");
-    let end = on.start(&["doctor", &format!("redis://{}", replica.address())]).end();
-    assert_ne!(end.code, Some(0));
-    assert!(end.stdout.contains("WARNING") && end.stdout.contains("is a replica"), "{end:?}");
+    let cli = Cli::new("");
+    let output = cli.start(&["doctor", &format!("redis://{}", replica.address())]).wait();
+    assert_ne!(output.code, Some(0));
+    assert!(
+        output.stdout.contains("WARNING") && output.stdout.contains("is a replica"),
+        "{output:?}"
+    );
 }
 
 #[test]
-fn the_doctor_sees_a_pooler() {
+fn detects_a_pooler() {
     let server = Postgres::start().unwrap();
     let pooler = PgBouncer::start(&server, "").unwrap();
-    let on = On::new("");
-    let end = on.start(&["doctor", &pooler.url()]).end();
-    assert!(end.stdout.contains("pooler"), "{end:?}");
-    assert!(end.stdout.contains("a primary without standbys"), "{end:?}");
+    let cli = Cli::new("");
+    let output = cli.start(&["doctor", &pooler.url()]).wait();
+    assert!(output.stdout.contains("pooler"), "{output:?}");
+    assert!(output.stdout.contains("a primary without standbys"), "{output:?}");
 }
 
-/// A user who may connect, and neither make the table nor write it.
+/// The user can connect, but cannot create or write the table.
 #[test]
-fn the_doctor_tells_missing_rights() {
+fn reports_missing_permissions() {
     let server = Postgres::start().unwrap();
     server.sql("CREATE USER guest").unwrap();
     server.sql("REVOKE CREATE ON SCHEMA public FROM PUBLIC").unwrap();
     let url = format!("postgres://guest@{}/postgres", server.address());
-    let on = On::new("");
-    let end = on.expect(77, &["doctor", &url]);
-    assert!(end.stdout.contains("ERROR") && end.stdout.contains("permission"), "{end:?}");
+    let cli = Cli::new("");
+    let output = cli.expect(77, &["doctor", &url]);
+    assert!(output.stdout.contains("ERROR") && output.stdout.contains("permission"), "{output:?}");
 }
 
-/// A table that was made by hand, in which `a` and `A` are one name.
+/// In this manually created table, `a` and `A` are the same key.
 #[test]
-fn the_doctor_sees_names_that_a_collation_compares() {
+fn warns_about_a_case_insensitive_collation() {
     let server = MariaDb::start().unwrap();
-    let on = On::new("");
-    let schema = on.expect(0, &["schema", "mysql"]).stdout;
+    let cli = Cli::new("");
+    let schema = cli.expect(0, &["schema", "mysql"]).stdout;
     let schema = schema.replace("name VARBINARY(512)", "name VARCHAR(512)");
     server.sql(&format!("USE test; {schema}")).unwrap();
-    let end = on.expect(1, &["doctor", &server.url()]);
-    assert!(end.stdout.contains("WARNING  collation"), "{}", end.stdout);
+    let output = cli.expect(1, &["doctor", &server.url()]);
+    assert!(output.stdout.contains("WARNING  collation"), "{}", output.stdout);
 }
 
-/// A server that gives sessions no more than 4 s ends a holder sooner than was asked for; one that gives
-/// no less keeps the key of a dead one for longer.
+/// The server forces every session timeout to 4 s, which shortens one TTL and extends the other.
 #[test]
-fn the_doctor_tells_limits_of_sessions() {
+fn reports_session_timeout_limits() {
     let server = Zookeeper::builder()
         .set("minSessionTimeout", 4000)
         .set("maxSessionTimeout", 4000)
         .start()
         .unwrap();
-    for (ttl, why) in [("30s", "it has a limit of its own"), ("1s", "its least")] {
+    for (ttl, cause) in [("30s", "its maximum"), ("1s", "its minimum")] {
         let url = format!("zk://{}?ttl={ttl}", server.address());
-        let end = On::new(&url).expect(1, &["doctor"]);
-        let told = end.stdout.lines().find(|line| line.contains("the server grants about"));
-        assert!(told.is_some_and(|told| told.contains(why)), "{ttl}: {}", end.stdout);
+        let output = Cli::new(&url).expect(1, &["doctor"]);
+        let finding = output.stdout.lines().find(|line| line.contains("the server grants about"));
+        assert!(finding.is_some_and(|finding| finding.contains(cause)), "{ttl}: {}", output.stdout);
+    }
+}
+
+#[test]
+fn reports_each_sql_warning_once() {
+    let primary = Postgres::start().unwrap();
+    let standby = primary.standby().unwrap();
+    primary.make_synchronous(&standby).unwrap();
+    primary.reconfigure("synchronous_commit", "local").unwrap();
+    primary.sql("CREATE SCHEMA other; CREATE TABLE other.lockkit_claims ()").unwrap();
+    let output = Cli::new(&primary.url()).expect(1, &["doctor"]);
+    for cause in ["`synchronous_commit`", "`fsync`", "also exists"] {
+        let lines: Vec<_> = output.stdout.lines().filter(|line| line.contains(cause)).collect();
+        assert!(matches!(lines[..], [line] if line.starts_with("WARNING")), "{cause}: {output:?}");
     }
 }

@@ -1,41 +1,45 @@
-//! Servers that fail or forget while lockkit goes on.
+//! Servers that become unresponsive or lose data while lockkit is running.
 
 use conformance_tests::servers::Redis;
 
-use super::On;
-use crate::world::eventually;
+use super::Cli;
+use crate::sandbox::eventually;
 
 #[test]
-fn a_watch_outlives_an_outage() {
+fn watch_continues_after_an_outage() {
     let server = Redis::start().unwrap();
     let url = format!("redis://{}?op_timeout=200ms", server.address());
-    let on = On::new(&url);
-    let watch = on.start(&["watch", "--every", "20ms", "key"]);
-    let says = |count: usize, what: &str| {
-        eventually(what, || {
+    let cli = Cli::new(&url);
+    let watch = cli.start(&["watch", "--every", "20ms", "key"]);
+    let wait_for_line = |count: usize, expected: &str| {
+        eventually(expected, || {
             let lines = watch.stdout();
             lines.lines().count() == count
                 && lines.lines().all(|line| line.len() > 20)
-                && lines.lines().last().is_some_and(|line| line.contains(what))
+                && lines.lines().last().is_some_and(|line| line.contains(expected))
         });
     };
-    says(1, " free");
+    wait_for_line(1, " free");
     server.process().stop().unwrap();
-    says(2, " not known: unavailable");
+    wait_for_line(2, " unknown: unavailable");
     server.process().resume().unwrap();
-    says(3, " free");
+    wait_for_line(3, " free");
 }
 
 #[test]
-fn a_store_that_forgets_claims_is_no_store_to_compare() {
+fn compare_fails_if_the_store_loses_claims() {
     let server = Redis::start().unwrap();
     let url = format!("redis://{}", server.address());
-    let on = On::new("");
-    let mut job = on.start(&["compare", "--duration", "1m", "--workload", "contended", &url]);
-    while !job.has_ended() {
+    let cli = Cli::new("");
+    let mut job = cli.start(&["compare", "--duration", "1m", "--workload", "contended", &url]);
+    while !job.has_exited() {
         server.command(&["FLUSHALL"]).unwrap();
     }
-    let end = job.end();
-    assert!(matches!(end.code, Some(2 | 76)), "{end:?}");
-    assert!(end.code == Some(2) || end.stderr.starts_with("lockkit: redis: "), "{}", end.stderr);
+    let output = job.wait();
+    assert!(matches!(output.code, Some(2 | 76)), "{output:?}");
+    assert!(
+        output.code == Some(2) || output.stderr.starts_with("lockkit: redis: "),
+        "{}",
+        output.stderr
+    );
 }

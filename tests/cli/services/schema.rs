@@ -1,20 +1,20 @@
-//! `lockkit schema`, for those who make the tables themselves.
+//! `lockkit schema` with `migrate=false` on PostgreSQL and MariaDB.
 
 use conformance_tests::servers::{MariaDb, Postgres};
 
-use super::On;
+use super::Cli;
 
 #[test]
-fn what_is_printed_is_all_that_locks_need() {
+fn the_printed_schema_is_sufficient_for_every_strategy() {
     let (postgres, mariadb) = (Postgres::start().unwrap(), MariaDb::start().unwrap());
-    let on = On::new("");
+    let cli = Cli::new("");
     for strategy in ["table", "version", "for-update", "advisory"] {
-        let print = |database| on.expect(0, &["schema", database, "--strategy", strategy]).stdout;
+        let print = |database| cli.expect(0, &["schema", database, "--strategy", strategy]).stdout;
         postgres.sql(&print("postgres")).unwrap();
         mariadb.sql(&format!("USE test; {}", print("mysql"))).unwrap();
         for server in [postgres.url(), mariadb.url()] {
             let url = format!("{server}?migrate=false&strategy={strategy}");
-            on.expect(0, &["run", "--url", &url, "key", "--", "true"]);
+            cli.expect(0, &["run", "--url", &url, "key", "--", "true"]);
         }
     }
 }

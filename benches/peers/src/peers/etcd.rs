@@ -1,36 +1,40 @@
-//! On etcd: the bare transactions, and the server's own lock service.
+//! The etcd locks that lockkit is compared with: a minimal lock (the baseline) and etcd's built-in
+//! lock service.
 
 use std::time::Duration;
 
 use async_trait::async_trait;
 use etcd_client::{Client, Compare, CompareOp, LockOptions, PutOptions, Txn, TxnOp};
 
-use crate::player::{Cycle, Locker, pause};
-use crate::work::MOST;
+use crate::work::MAX_TASKS;
+use crate::worker::{Cycle, Locker, pause};
 
 async fn connect(address: &str) -> Client {
-    Client::connect([address], None).await.expect("a connection")
+    Client::connect([address], None).await.expect("failed to connect")
 }
 
-/// A lease that lives as long as this process: neither a waiter nor a holder is there without one.
+/// Grants a lease and keeps it alive until the process exits. A task needs a live lease while it
+/// waits for a lock as well as while it holds the lock.
 async fn lease(client: &mut Client, ttl: Duration) -> i64 {
-    let lease = client.lease_grant(ttl.as_secs() as i64, None).await.expect("a lease").id();
-    let (mut keeper, mut answers) = client.lease_keep_alive(lease).await.expect("a stream");
+    let lease =
+        client.lease_grant(ttl.as_secs() as i64, None).await.expect("lease grant failed").id();
+    let (mut keeper, mut responses) =
+        client.lease_keep_alive(lease).await.expect("keep-alive failed");
     tokio::spawn(async move {
-        while keeper.keep_alive().await.is_ok() && answers.message().await.is_ok() {
+        while keeper.keep_alive().await.is_ok() && responses.message().await.is_ok() {
             tokio::time::sleep(ttl / 3).await;
         }
     });
     lease
 }
 
-/// A put if the key is not there, and a delete; one lease for all.
-pub struct Bare {
+/// Acquires with a put-if-absent and releases with a delete. All tasks share one lease.
+pub struct Baseline {
     client: Client,
     lease: i64,
 }
 
-impl Bare {
+impl Baseline {
     pub async fn new(address: &str, ttl: Duration) -> Self {
         let mut client = connect(address).await;
         let lease = lease(&mut client, ttl).await;
@@ -39,25 +43,25 @@ impl Bare {
 }
 
 #[async_trait]
-impl Locker for Bare {
+impl Locker for Baseline {
     async fn cycle(&self, cycle: &mut Cycle) -> bool {
-        let (key, mut client) = (format!("bare/{}", cycle.key), self.client.clone());
+        let (key, mut client) = (format!("baseline/{}", cycle.key), self.client.clone());
         loop {
             let free = Compare::version(key.clone(), CompareOp::Equal, 0);
             let put = TxnOp::put(key.clone(), "", Some(PutOptions::new().with_lease(self.lease)));
             let txn = Txn::new().when([free]).and_then([put]);
-            if client.txn(txn).await.expect("an answer").succeeded() {
+            if client.txn(txn).await.expect("request failed").succeeded() {
                 break;
             }
             pause().await;
         }
         cycle.hold(None).await;
-        client.delete(key, None).await.expect("an answer").deleted() == 1
+        client.delete(key, None).await.expect("request failed").deleted() == 1
     }
 }
 
-/// The lock RPC. A key is named by its lease, so that each task needs one of its own: two claims of
-/// one lease would both hold the lock.
+/// The lock RPC. It identifies a holder by lease ID, so each task needs its own lease: two tasks
+/// with the same lease would both acquire the lock.
 pub struct LockRpc {
     client: Client,
     leases: Vec<i64>,
@@ -67,7 +71,7 @@ impl LockRpc {
     pub async fn new(address: &str, ttl: Duration) -> Self {
         let mut client = connect(address).await;
         let mut leases = Vec::new();
-        for _ in 0..MOST {
+        for _ in 0..MAX_TASKS {
             leases.push(lease(&mut client, ttl).await);
         }
         Self { client, leases }

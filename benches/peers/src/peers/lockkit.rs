@@ -1,4 +1,4 @@
-//! lockkit.
+//! The adapter for lockkit, on any backend.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,24 +6,24 @@ use std::time::Duration;
 use async_trait::async_trait;
 use lockkit::{DistributedLock, LockExt, Request};
 
-use crate::player::{Cycle, Locker, PATIENCE};
+use crate::worker::{ACQUIRE_TIMEOUT, Cycle, Locker};
 
 pub struct Lockkit {
     lock: Arc<dyn DistributedLock>,
     ttl: Duration,
-    /// Whether the end of a release is waited for; else the guard is dropped.
+    /// Whether to await `release` instead of dropping the guard.
     releases: bool,
 }
 
 impl Lockkit {
     pub async fn new(url: &str, ttl: Duration, releases: bool) -> Self {
-        Self { lock: lockkit::connect(url).await.expect("a connection"), ttl, releases }
+        Self { lock: lockkit::connect(url).await.expect("failed to connect"), ttl, releases }
     }
 }
 
-/// The version of the server behind a URL.
+/// Returns the version of the server at `url`.
 pub async fn version(url: &str) -> String {
-    let lock = lockkit::connect(url).await.expect("a connection");
+    let lock = lockkit::connect(url).await.expect("failed to connect");
     let servers = lock.servers().await.unwrap_or_default();
     servers.into_iter().find_map(|server| server.version).unwrap_or_default()
 }
@@ -31,7 +31,7 @@ pub async fn version(url: &str) -> String {
 #[async_trait]
 impl Locker for Lockkit {
     async fn cycle(&self, cycle: &mut Cycle) -> bool {
-        let request = Request::new(cycle.key.as_str()).ttl(self.ttl).timeout(PATIENCE);
+        let request = Request::new(cycle.key.as_str()).ttl(self.ttl).timeout(ACQUIRE_TIMEOUT);
         let Ok(guard) = self.lock.acquire(request).await else { return false };
         cycle.hold(guard.fence()).await;
         !self.releases || guard.release().await.is_ok()

@@ -1,4 +1,5 @@
-//! On Redis: the bare commands, `rslock` and `distributed-lock`.
+//! The Redis locks that lockkit is compared with: a minimal lock (the baseline) and the `rslock`
+//! and `distributed-lock` crates.
 
 use std::time::Duration;
 
@@ -9,19 +10,20 @@ use redis::aio::MultiplexedConnection;
 use redis::{Script, Value};
 use rslock::LockManager;
 
-use crate::player::{Cycle, Locker, PATIENCE, pause};
+use crate::worker::{ACQUIRE_TIMEOUT, Cycle, Locker, pause};
 
-/// `SET NX PX` and a compare-and-delete script.
-pub struct Bare {
+/// Acquires with `SET NX PX` and releases with a compare-and-delete script.
+pub struct Baseline {
     connection: MultiplexedConnection,
     release: Script,
     ttl: Duration,
 }
 
-impl Bare {
+impl Baseline {
     pub async fn new(url: &str, ttl: Duration) -> Self {
-        let client = redis::Client::open(url).expect("a URL");
-        let connection = client.get_multiplexed_async_connection().await.expect("a connection");
+        let client = redis::Client::open(url).expect("invalid URL");
+        let connection =
+            client.get_multiplexed_async_connection().await.expect("failed to connect");
         let release = Script::new(
             "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end \
              return 0",
@@ -31,15 +33,15 @@ impl Bare {
 }
 
 #[async_trait]
-impl Locker for Bare {
+impl Locker for Baseline {
     async fn cycle(&self, cycle: &mut Cycle) -> bool {
-        let (key, token) = (format!("bare:{}", cycle.key), lockkit::Token::new().to_string());
+        let (key, token) = (format!("baseline:{}", cycle.key), lockkit::Token::new().to_string());
         let mut connection = self.connection.clone();
         loop {
             let mut set = redis::cmd("SET");
             set.arg(&key).arg(&token).arg("NX").arg("PX").arg(self.ttl.as_millis() as u64);
-            let answer: Value = set.query_async(&mut connection).await.expect("an answer");
-            if answer == Value::Okay {
+            let response: Value = set.query_async(&mut connection).await.expect("request failed");
+            if response == Value::Okay {
                 break;
             }
             pause().await;
@@ -47,12 +49,12 @@ impl Locker for Bare {
         cycle.hold(None).await;
         let mut invocation = self.release.key(&key);
         let freed: i64 =
-            invocation.arg(&token).invoke_async(&mut connection).await.expect("an answer");
+            invocation.arg(&token).invoke_async(&mut connection).await.expect("request failed");
         freed == 1
     }
 }
 
-/// As its README shows it.
+/// `rslock` with explicit acquire and release, as in its README. The second field is the TTL.
 pub struct Rslock(LockManager, Duration);
 
 impl Rslock {
@@ -72,7 +74,7 @@ impl Locker for Rslock {
     }
 }
 
-/// With its function that renews while some work is done.
+/// `rslock` with `using`, which renews the lock while a closure runs.
 pub struct Using(pub Rslock);
 
 #[async_trait]
@@ -87,11 +89,11 @@ impl Locker for Using {
 pub struct DistributedLockCrate(RedisLockProvider);
 
 impl DistributedLockCrate {
-    /// With its defaults for 30 s, in proportion.
+    /// Scales the crate's default timings, which assume a 30 s expiry, to `ttl`.
     pub async fn new(url: &str, ttl: Duration) -> Self {
         let builder = RedisLockProvider::builder().url(url).expiry(ttl);
         let provider = builder.extension_cadence(ttl / 3).min_validity(ttl * 9 / 10).build().await;
-        Self(provider.expect("a connection"))
+        Self(provider.expect("failed to connect"))
     }
 }
 
@@ -99,7 +101,7 @@ impl DistributedLockCrate {
 impl Locker for DistributedLockCrate {
     async fn cycle(&self, cycle: &mut Cycle) -> bool {
         let lock = self.0.create_lock(&format!("dl:{}", cycle.key));
-        let Ok(handle) = lock.acquire(Some(PATIENCE)).await else { return false };
+        let Ok(handle) = lock.acquire(Some(ACQUIRE_TIMEOUT)).await else { return false };
         cycle.hold(None).await;
         handle.release().await.is_ok()
     }

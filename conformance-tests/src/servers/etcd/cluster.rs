@@ -1,29 +1,28 @@
-//! Three etcd servers that are one store.
+//! A three-member etcd cluster.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::{Etcd, EtcdBuilder, Membership, PEER};
-use crate::servers::network::{Network, Place};
-use crate::servers::together::{start_if_ended, together};
+use super::{Etcd, EtcdBuilder, Membership, PEER_PORT_OFFSET};
+use crate::servers::network::{Network, PeerEndpoint};
+use crate::servers::parallel::{in_parallel, restart_if_exited};
 use crate::servers::{Fault, Result, eventually, free_port, on_free_port, ports};
 
-/// The least number of which one may fail.
+/// The smallest cluster that tolerates one failure.
 const MEMBERS: usize = 3;
 
-/// The members' addresses for one another, which lead nowhere but through the network's doors: a
-/// range that is set aside for examples. For addresses of the loopback, etcd would ask no door.
-const PEERS: [u8; 3] = [192, 0, 2];
+/// The subnet of the advertised peer addresses. It is reserved for documentation, so only the SOCKS
+/// proxies can route it. etcd would bypass its proxy for loopback addresses.
+const PEER_SUBNET: [u8; 3] = [192, 0, 2];
 
-/// How long the members may take to be of one mind.
-const LIMIT: Duration = Duration::from_secs(40);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// How long a member that is asked whom it follows is waited for: it may be stopped.
-const ANSWER: Duration = Duration::from_secs(1);
+/// The timeout of a status request. It is short because the member may be paused.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How a cluster is to be. Without further words: members as [`EtcdBuilder`] has them.
+/// Configures an [`EtcdCluster`]. By default, members use the defaults of [`EtcdBuilder`].
 #[derive(Debug, Clone, Default)]
 #[must_use]
 pub struct EtcdClusterBuilder {
@@ -31,23 +30,23 @@ pub struct EtcdClusterBuilder {
 }
 
 impl EtcdClusterBuilder {
-    /// Sets what the members are like. They may have users, but no TLS.
+    /// Sets the configuration of each member. Users are supported, but TLS is not.
     pub fn member(mut self, member: EtcdBuilder) -> Self {
         self.member = member;
         self
     }
 
-    /// Starts it, and waits until all members follow one leader.
+    /// Starts the cluster and waits until all members follow one leader.
     ///
     /// # Errors
-    /// As [`EtcdBuilder::start`], and if they do not become of one mind.
+    /// If [`EtcdBuilder::start`] fails, or the members do not agree on a leader.
     pub fn start(&self) -> Result<EtcdCluster> {
         let cluster = on_free_port(|first| self.start_at(first))?;
         cluster.wait_until_settled()?;
         self.member.add_users(&cluster.members[0])?;
         for member in &cluster.members {
             if !self.member.users.is_empty() {
-                member.gateway.guard();
+                member.gateway.enable_auth();
             }
         }
         Ok(cluster)
@@ -58,76 +57,79 @@ impl EtcdClusterBuilder {
         while all.len() < MEMBERS {
             all.push(free_port()?);
         }
-        let places = all.iter().enumerate().map(|(member, port)| {
-            vec![Place { known_as: known_as(member), address: ports::at(port + PEER) }]
+        let endpoints = all.iter().enumerate().map(|(member, port)| {
+            vec![PeerEndpoint {
+                advertised: advertised(member),
+                address: ports::loopback(port + PEER_PORT_OFFSET),
+            }]
         });
-        let network = Network::start(&places.collect::<Vec<_>>())?;
+        let network = Network::start(&endpoints.collect::<Vec<_>>())?;
         let name = |member: usize| format!("member{member}");
-        let url = |member: usize| format!("http://{}", known_as(member));
+        let url = |member: usize| format!("http://{}", advertised(member));
         let urls = (0..MEMBERS).map(|member| format!("{}={}", name(member), url(member)));
         let cluster = urls.collect::<Vec<_>>().join(",");
         let memberships = (0..MEMBERS).map(|member| Membership {
             name: name(member),
             peer_url: url(member),
             cluster: cluster.clone(),
-            variables: variables(network.door(member)),
+            variables: variables(network.socks_address(member)),
         });
         let members = all.into_iter().zip(memberships);
-        let members = together(members, |(port, membership)| {
-            // None of them is ready before most of them run.
+        let members = in_parallel(members, |(port, membership)| {
+            // No member becomes ready until a majority is running.
             self.member.start_at(port, membership)
         })?;
         Ok(EtcdCluster { members, network })
     }
 }
 
-/// By which address all members know this one.
-fn known_as(member: usize) -> SocketAddr {
-    let [a, b, c] = PEERS;
+/// Returns the advertised peer address of `member`.
+fn advertised(member: usize) -> SocketAddr {
+    let [a, b, c] = PEER_SUBNET;
     ([a, b, c, u8::try_from(member + 1).unwrap_or(u8::MAX)], 2380).into()
 }
 
-/// What the environment of a member must say, so that it asks this door for its peers.
-fn variables(door: SocketAddr) -> Vec<(&'static str, String)> {
-    let door = format!("socks5://{door}");
-    let mut variables = vec![("HTTP_PROXY", door.clone()), ("http_proxy", door)];
+/// Returns the environment that routes a member's peer connections through a SOCKS proxy.
+fn variables(socks_address: SocketAddr) -> Vec<(&'static str, String)> {
+    let socks_address = format!("socks5://{socks_address}");
+    let mut variables = vec![("HTTP_PROXY", socks_address.clone()), ("http_proxy", socks_address)];
     variables.extend(["NO_PROXY", "no_proxy"].map(|name| (name, String::new())));
     variables
 }
 
-/// An etcd cluster of three members. Ended when dropped.
+/// A three-member etcd cluster. The members are killed on drop.
 #[derive(Debug)]
 pub struct EtcdCluster {
     members: Vec<Etcd>,
     network: Network,
 }
 
-/// Whom a member follows.
+/// The leader according to one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Follows {
+struct LeaderView {
     term: u64,
     leader: usize,
 }
 
-/// What a member says of itself, in numbers of the store's own.
+/// A member's status, with etcd member IDs instead of indices.
 #[derive(Debug, Clone, Copy)]
 struct Status {
     id: u64,
-    /// 0 for none.
+    /// Zero if the member has no leader.
     leader: u64,
     term: u64,
 }
 
 impl EtcdCluster {
-    /// Starts one as it comes.
+    /// Starts an instance with the defaults of [`builder`](Self::builder).
     ///
     /// # Errors
-    /// As [`EtcdClusterBuilder::start`].
+    /// See [`EtcdClusterBuilder::start`].
     pub fn start() -> Result<Self> {
         Self::builder().start()
     }
 
-    /// One that is to be told more before it starts.
+    /// Returns a builder for custom settings.
     pub fn builder() -> EtcdClusterBuilder {
         EtcdClusterBuilder::default()
     }
@@ -137,120 +139,124 @@ impl EtcdCluster {
         &self.members
     }
 
-    /// Where the members are, as URLs name them: `host:port,host:port,host:port`.
+    /// The addresses of the members, as a URL host list: `host:port,host:port`.
     pub fn hosts(&self) -> String {
         let hosts = self.members.iter().map(|member| member.address().to_string());
         hosts.collect::<Vec<_>>().join(",")
     }
 
-    /// Which member leads: the one that most members follow. One that is cut off, and has not
-    /// noticed, may still think that it leads.
+    /// Returns the index of the leader that a majority follows. A partitioned member may still
+    /// consider itself the leader.
     ///
     /// # Errors
-    /// If there is none at the moment.
+    /// If there is currently no leader.
     pub fn leader(&self) -> Result<usize> {
         let views = self.views();
-        let seen: Vec<_> = views.iter().flatten().copied().collect();
-        let followers = |view: &Follows| seen.iter().filter(|other| *other == view).count();
-        let chosen = seen.iter().find(|view| 2 * followers(view) > self.members.len());
-        // It must know of it.
-        let leader = chosen.filter(|view| views[view.leader].as_ref() == Some(view));
+        let known_views: Vec<_> = views.iter().flatten().copied().collect();
+        let followers =
+            |view: &LeaderView| known_views.iter().filter(|other| *other == view).count();
+        let majority = known_views.iter().find(|view| 2 * followers(view) > self.members.len());
+        // The elected member must also report itself as the leader.
+        let leader = majority.filter(|view| views[view.leader].as_ref() == Some(view));
         let leader = leader.map(|view| view.leader);
         leader.ok_or_else(|| Fault::new(format!("there is no leader: {views:?}")))
     }
 
-    /// Waits for a leader that is not the member `old`, and gives it.
+    /// Waits for a leader other than member `old`, and returns its index.
     ///
     /// # Errors
-    /// After 40 s.
+    /// If the wait times out after 40 s.
     pub fn wait_for_other_leader(&self, old: usize) -> Result<usize> {
-        eventually("another leader", LIMIT, || {
+        eventually("another leader", SETTLE_TIMEOUT, || {
             let leader = self.leader()?;
-            if leader == old { Err(Fault::new("it is the old one")) } else { Ok(leader) }
+            if leader == old { Err(Fault::new("the leader has not changed")) } else { Ok(leader) }
         })
     }
 
-    /// Waits until all members run, follow one leader, and answer reads that it confirms.
+    /// Waits until all members follow one leader and serve linearizable reads.
     ///
     /// # Errors
-    /// After 40 s, with what is not yet so.
+    /// If the wait times out after 40 s. The error describes the unmet condition.
     pub fn wait_until_settled(&self) -> Result<()> {
-        eventually("members of one mind", LIMIT, || {
+        eventually("cluster convergence", SETTLE_TIMEOUT, || {
             let views = self.views();
             if views[0].is_none() || views.iter().any(|view| *view != views[0]) {
-                return Err(Fault::new(format!("they follow {views:?}")));
+                return Err(Fault::new(format!("the members disagree on the leader: {views:?}")));
             }
-            self.members.iter().try_for_each(|member| member.gateway.page("/health").map(drop))
+            self.members.iter().try_for_each(|member| member.gateway.get("/health").map(drop))
         })
     }
 
-    /// Has the leader give its place to the member `to`, although nothing is wrong; waits until
-    /// all members follow that.
+    /// Transfers leadership to member `to`, and waits until all members follow it.
     ///
     /// # Errors
-    /// If the leader refuses, or if it takes more than 40 s.
+    /// If the leader rejects the transfer, or it takes more than 40 s.
     pub fn move_leader(&self, to: usize) -> Result<()> {
         let leader = self.leader()?;
         if leader != to {
             let target = self.status(to)?.id.to_string();
-            let order = json!({ "targetID": target });
-            self.members[leader].gateway.call("maintenance/transfer-leadership", &order)?;
+            let request = json!({ "targetID": target });
+            self.members[leader].gateway.call("maintenance/transfer-leadership", &request)?;
         }
-        eventually("the new leader", LIMIT, || {
-            let all = |view: &Option<Follows>| view.is_some_and(|view| view.leader == to);
+        eventually("the new leader", SETTLE_TIMEOUT, || {
+            let all = |view: &Option<LeaderView>| view.is_some_and(|view| view.leader == to);
             let views = self.views();
             let settled = views.iter().all(all);
-            if settled { Ok(()) } else { Err(Fault::new(format!("they follow {views:?}"))) }
+            if settled {
+                Ok(())
+            } else {
+                Err(Fault::new(format!("the transfer is incomplete: {views:?}")))
+            }
         })
     }
 
-    /// Cuts the member `member` off from the others: nothing passes between them any more, in
-    /// either direction, and none of them is told. Clients reach all of them as before.
+    /// Partitions `member` from its peers by silently dropping traffic in both directions. Clients
+    /// can still reach all members.
+    #[doc(alias = "partition")]
     pub fn cut_off(&self, member: usize) {
         self.network.cut_off(member);
     }
 
-    /// Undoes [`cut_off`](Self::cut_off), and does not wait for the consequences.
+    /// Ends the partition made by [`cut_off`](Self::cut_off), without waiting for the member to
+    /// rejoin.
     pub fn heal(&self, member: usize) {
         self.network.heal(member);
     }
 
-    /// Kills all members at the same time, as a power cut does.
+    /// Kills all members, to simulate a power failure.
     ///
     /// # Errors
-    /// If the system refuses.
+    /// If a process cannot be signalled or reaped.
     pub fn kill_all(&self) -> Result<()> {
         self.members.iter().try_for_each(|member| member.process().kill().map(drop))
     }
 
-    /// Starts all members that have ended, with what they have on their disks, and waits until
-    /// all of them follow one leader.
+    /// Restarts all exited members with their data, and waits until all members follow one leader.
     ///
     /// # Errors
-    /// If one does not start, or if it takes more than 40 s.
+    /// If a member fails to start, or the members do not converge within 40 s.
     pub fn start_all_again(&self) -> Result<()> {
-        together(&self.members, |member| start_if_ended(member.process()))?;
+        in_parallel(&self.members, |member| restart_if_exited(member.process()))?;
         self.wait_until_settled()
     }
 
-    /// Whom each member follows; `None` for nobody, and where a member does not say.
-    fn views(&self) -> Vec<Option<Follows>> {
+    /// Returns each member's view, or `None` if the member has no leader or does not respond.
+    fn views(&self) -> Vec<Option<LeaderView>> {
         let all = 0..self.members.len();
         let statuses: Vec<_> = all.map(|member| self.status(member).ok()).collect();
         let index = |id: u64| {
             statuses.iter().position(|status| status.is_some_and(|status| status.id == id))
         };
-        let follows = |status: &Option<Status>| {
+        let to_view = |status: &Option<Status>| {
             let Status { leader, term, .. } = (*status)?;
-            Some(Follows { term, leader: index(leader)? })
+            Some(LeaderView { term, leader: index(leader)? })
         };
-        statuses.iter().map(follows).collect()
+        statuses.iter().map(to_view).collect()
     }
 
-    /// What a member says of itself.
     fn status(&self, member: usize) -> Result<Status> {
         let gateway = &self.members[member].gateway;
-        let status = gateway.call_within("maintenance/status", &json!({}), ANSWER)?;
+        let status = gateway.call_within("maintenance/status", &json!({}), STATUS_TIMEOUT)?;
         let number = |text: &Value| text.as_str().and_then(|text| text.parse().ok()).unwrap_or(0);
         let id = number(&status["header"]["member_id"]);
         Ok(Status { id, leader: number(&status["leader"]), term: number(&status["raftTerm"]) })

@@ -1,70 +1,74 @@
-//! The way by which the test bed itself asks a server.
+//! An admin client for etcd's JSON gateway.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use lockkit_core::support::Mutex;
 use serde_json::{Value, json};
 
 use super::ROOT;
-use crate::servers::http::{Answer, Request};
+use crate::servers::http::{Request, Response};
 use crate::servers::{Fault, Result};
 
-/// How long an answer may take.
-const LIMIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// JSON over a Unix socket: a way in that no port, proxy, certificate or password of a test bars.
+/// Connects over a Unix socket, so that a test's proxies and TLS settings do not affect it.
 #[derive(Debug, Clone)]
 pub(super) struct Gateway {
     socket: PathBuf,
-    /// There are users, so the bed is one: that of [`ROOT`].
-    guarded: Arc<Mutex<Guarded>>,
+    auth: Arc<Mutex<AuthState>>,
 }
 
 #[derive(Debug, Default)]
-struct Guarded {
-    on: bool,
+struct AuthState {
+    enabled: bool,
     token: Option<String>,
 }
 
 impl Gateway {
     pub(super) fn new(socket: PathBuf) -> Self {
-        Self { socket, guarded: Arc::default() }
+        Self { socket, auth: Arc::default() }
     }
 
-    /// From now on comes as a user.
-    pub(super) fn guard(&self) {
-        self.guarded().on = true;
+    /// Authenticates later calls as [`ROOT`].
+    pub(super) fn enable_auth(&self) {
+        self.auth.lock().enabled = true;
     }
 
-    /// Calls a method of the API: `kv/range`, `lease/grant`...
+    /// Calls an API method, such as `kv/range` or `lease/grant`.
     pub(super) fn call(&self, method: &str, body: &Value) -> Result<Value> {
-        self.call_within(method, body, LIMIT)
+        self.call_within(method, body, REQUEST_TIMEOUT)
     }
 
-    /// The same, for no longer than this.
-    pub(super) fn call_within(&self, method: &str, body: &Value, limit: Duration) -> Result<Value> {
-        let mut outcome = self.post(method, body, limit);
-        // Its token has expired, or is from before a restart.
-        if outcome.as_ref().is_err_and(|fault| fault.to_string().contains("auth")) {
-            let had = self.guarded().token.take();
-            if had.is_some() {
-                outcome = self.post(method, body, limit);
+    /// Like [`call`](Self::call), with a custom timeout.
+    pub(super) fn call_within(
+        &self,
+        method: &str,
+        body: &Value,
+        timeout: Duration,
+    ) -> Result<Value> {
+        let mut outcome = self.post(method, body, timeout);
+        // Authenticate again if the auth token has expired or predates a restart.
+        if outcome.as_ref().is_err_and(|error| error.to_string().contains("auth")) {
+            let stale_token = self.auth.lock().token.take();
+            if stale_token.is_some() {
+                outcome = self.post(method, body, timeout);
             }
         }
-        outcome.map_err(|fault| fault.during(&format!("`{method}`")))
+        outcome.map_err(|error| error.during(&format!("`{method}`")))
     }
 
-    /// A page that is not of the API.
-    pub(super) fn page(&self, path: &str) -> Result<String> {
+    /// Fetches a plain HTTP endpoint, such as `/health`.
+    pub(super) fn get(&self, path: &str) -> Result<String> {
         let request = Request { method: "GET", path, authorization: None, body: "" };
-        let answer = request.send(&self.socket, LIMIT)?;
-        if answer.status == 200 { Ok(answer.body) } else { Err(refusal(&answer)) }
+        let response = request.send(&self.socket, REQUEST_TIMEOUT)?;
+        if response.status == 200 { Ok(response.body) } else { Err(response_error(&response)) }
     }
 
-    fn post(&self, method: &str, body: &Value, limit: Duration) -> Result<Value> {
-        let token = self.token(limit)?;
-        self.post_as(token.as_deref(), method, body, limit)
+    fn post(&self, method: &str, body: &Value, timeout: Duration) -> Result<Value> {
+        let token = self.token(timeout)?;
+        self.post_as(token.as_deref(), method, body, timeout)
     }
 
     fn post_as(
@@ -72,36 +76,32 @@ impl Gateway {
         token: Option<&str>,
         method: &str,
         body: &Value,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Value> {
         let (path, body) = (format!("/v3/{method}"), body.to_string());
         let request = Request { method: "POST", path: &path, authorization: token, body: &body };
-        let answer = request.send(&self.socket, limit)?;
-        if answer.status != 200 {
-            return Err(refusal(&answer));
+        let response = request.send(&self.socket, timeout)?;
+        if response.status != 200 {
+            return Err(response_error(&response));
         }
-        serde_json::from_str(&answer.body).map_err(|error| Fault::new(error.to_string()))
+        serde_json::from_str(&response.body).map_err(|error| Fault::new(error.to_string()))
     }
 
-    /// What proves who the bed is, where anybody wants to know.
-    fn token(&self, limit: Duration) -> Result<Option<String>> {
-        let mut guarded = self.guarded();
-        if guarded.on && guarded.token.is_none() {
+    /// Returns the cached or a new auth token, or `None` if authentication is disabled.
+    fn token(&self, timeout: Duration) -> Result<Option<String>> {
+        let mut auth = self.auth.lock();
+        if auth.enabled && auth.token.is_none() {
             let (name, password) = ROOT;
-            let who = json!({ "name": name, "password": password });
-            let answer = self.post_as(None, "auth/authenticate", &who, limit)?;
-            guarded.token = answer["token"].as_str().map(str::to_owned);
+            let credentials = json!({ "name": name, "password": password });
+            let response = self.post_as(None, "auth/authenticate", &credentials, timeout)?;
+            auth.token = response["token"].as_str().map(str::to_owned);
         }
-        Ok(guarded.token.clone())
-    }
-
-    fn guarded(&self) -> MutexGuard<'_, Guarded> {
-        self.guarded.lock().unwrap_or_else(PoisonError::into_inner)
+        Ok(auth.token.clone())
     }
 }
 
-fn refusal(answer: &Answer) -> Fault {
-    let body: Value = serde_json::from_str(&answer.body).unwrap_or_default();
-    let text = body["message"].as_str().unwrap_or(&answer.body);
-    Fault::new(format!("{text} ({})", answer.status))
+fn response_error(response: &Response) -> Fault {
+    let body: Value = serde_json::from_str(&response.body).unwrap_or_default();
+    let text = body["message"].as_str().unwrap_or(&response.body);
+    Fault::new(format!("{text} ({})", response.status))
 }

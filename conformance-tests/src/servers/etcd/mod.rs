@@ -1,6 +1,5 @@
-//! One etcd server.
+//! etcd servers and clusters for tests.
 
-mod base64;
 mod cluster;
 mod gateway;
 mod store;
@@ -9,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::json;
 
 use self::gateway::Gateway;
@@ -20,18 +20,18 @@ pub use store::{EtcdKey, EtcdLease};
 
 const SERVER: Program = Program { name: "etcd", package: "etcd-server" };
 
-/// The user who may do everything, and its password: the test bed's own, where there are users.
+/// The superuser and password that the admin client uses when authentication is enabled.
 const ROOT: (&str, &str) = ("root", "lockkit-bed");
 
-/// Where the bed comes in: in the directory for data, where the server runs. The form of a host
-/// with a port is asked for; the whole of it is the name.
-const SOCKET: &str = "bed.sock:0";
+/// The admin socket's file name, relative to the data directory. etcd requires the form `host:port`
+/// and uses the whole string as the name.
+const ADMIN_SOCKET: &str = "admin.sock:0";
 
-/// A server's peers reach it that much above its clients.
-const PEER: u16 = 10_000;
+/// The peer port minus the client port.
+const PEER_PORT_OFFSET: u16 = 10_000;
 
-/// How an etcd server is to be. Without further words: one member, for everybody, no TLS; quick
-/// to elect a leader, so that leases can be as short as 1 s.
+/// Configures an [`Etcd`] server. The default is a single member without authentication or TLS. Its
+/// short election timeout allows leases as short as 1 s.
 #[derive(Debug, Clone, Default)]
 #[must_use]
 pub struct EtcdBuilder {
@@ -40,7 +40,7 @@ pub struct EtcdBuilder {
     tls: bool,
 }
 
-/// Somebody who may read and write what begins with `prefix`.
+/// A user with read and write access to the keys under `prefix`.
 #[derive(Debug, Clone)]
 struct User {
     name: String,
@@ -48,103 +48,105 @@ struct User {
     prefix: String,
 }
 
-/// What a member is called, and how the others are found.
+/// A member's identity and peer configuration.
 #[derive(Debug, Clone)]
 struct Membership {
     name: String,
-    /// The URL that its peers know it by.
+    /// The advertised peer URL.
     peer_url: String,
-    /// All of them: `name=URL,name=URL`.
+    /// All members, as `name=URL,name=URL`.
     cluster: String,
     variables: Vec<(&'static str, String)>,
 }
 
 impl Membership {
-    fn alone(port: u16) -> Self {
-        let (name, peer_url) = ("alone".to_owned(), format!("http://{}", ports::at(port + PEER)));
+    fn standalone(port: u16) -> Self {
+        let (name, peer_url) = (
+            "standalone".to_owned(),
+            format!("http://{}", ports::loopback(port + PEER_PORT_OFFSET)),
+        );
         let cluster = format!("{name}={peer_url}");
         Self { name, peer_url, cluster, variables: Vec::new() }
     }
 }
 
 impl EtcdBuilder {
-    /// Adds an argument to its command line.
+    /// Adds a command-line argument.
     pub fn arg(mut self, arg: impl Into<String>) -> Self {
         self.args.push(arg.into());
         self
     }
 
-    /// Accepts TLS connections only, and only with the certificate of [`Etcd::certificates`].
+    /// Requires mutual TLS, using the files from [`Etcd::certificates`].
     pub fn tls(mut self) -> Self {
         self.tls = true;
         self
     }
 
-    /// Adds a user who may read and write the keys that begin with `prefix`, and no others. With
-    /// the first one, whoever comes must say who they are.
+    /// Adds a user who can only read and write keys under `prefix`. Adding a user enables
+    /// authentication.
     pub fn user(mut self, name: &str, password: &str, prefix: &str) -> Self {
         let [name, password, prefix] = [name, password, prefix].map(str::to_owned);
         self.users.push(User { name, password, prefix });
         self
     }
 
-    /// Sets how long the tokens live that users get for their passwords; in whole seconds. The
-    /// server's own default is five minutes, and using a token makes it live longer.
+    /// Sets the lifetime of auth tokens, in whole seconds. The server's default is five minutes,
+    /// and each use extends a token.
     pub fn token_ttl(self, ttl: Duration) -> Self {
         self.arg("--auth-token-ttl").arg(ttl.as_secs().to_string())
     }
 
-    /// Starts it, and waits until it answers.
+    /// Starts the server and waits until it is ready.
     ///
     /// # Errors
-    /// If `etcd` is missing or does not start (with what it wrote); with TLS also if `openssl` is
-    /// missing or fails.
+    /// If `etcd` (or `openssl`, for TLS) is missing or fails. The error includes its output.
     pub fn start(&self) -> Result<Etcd> {
-        let server = on_free_port(|port| self.start_at(port, Membership::alone(port)))?;
+        let server = on_free_port(|port| self.start_at(port, Membership::standalone(port)))?;
         self.add_users(&server)?;
         Ok(server)
     }
 
     fn start_at(&self, port: u16, membership: Membership) -> Result<Etcd> {
-        let mut launch = Launch::new(SERVER)?.socket(SOCKET);
-        let gateway = Gateway::new(launch.data().join(SOCKET));
+        let mut launch = Launch::new(SERVER)?.socket(ADMIN_SOCKET);
+        let gateway = Gateway::new(launch.data().join(ADMIN_SOCKET));
         let certificates =
             self.tls.then(|| Certificates::make(launch.lasting()).map(Arc::new)).transpose()?;
         let scheme = if self.tls { "https" } else { "http" };
-        let url = format!("{scheme}://{}", ports::at(port));
+        let url = format!("{scheme}://{}", ports::loopback(port));
         for (option, value) in [
             ("--name", membership.name),
             ("--data-dir", "store".to_owned()),
-            ("--listen-client-urls", format!("{url},unix://{SOCKET}")),
+            ("--listen-client-urls", format!("{url},unix://{ADMIN_SOCKET}")),
             ("--advertise-client-urls", url),
-            ("--listen-peer-urls", format!("http://{}", ports::at(port + PEER))),
+            ("--listen-peer-urls", format!("http://{}", ports::loopback(port + PEER_PORT_OFFSET))),
             ("--initial-advertise-peer-urls", membership.peer_url),
             ("--initial-cluster", membership.cluster),
             ("--heartbeat-interval", "50".to_owned()),
             ("--election-timeout", "500".to_owned()),
-            // Passwords that cost nothing to check.
+            // Make password checks cheap.
             ("--bcrypt-cost", "4".to_owned()),
         ] {
             launch = launch.arg(option).arg(value);
         }
-        if let Some(made) = certificates.as_deref() {
-            let (certificate, key) = made.server();
+        if let Some(files) = certificates.as_deref() {
+            let (certificate, key) = files.server();
             launch =
-                launch.arg("--client-cert-auth").arg("--trusted-ca-file").arg(made.authority());
+                launch.arg("--client-cert-auth").arg("--trusted-ca-file").arg(files.authority());
             launch = launch.arg("--cert-file").arg(certificate).arg("--key-file").arg(key);
         }
         for (name, value) in membership.variables {
             launch = launch.variable(name, value);
         }
-        let asked = gateway.clone();
+        let probe = gateway.clone();
         let process = Process::start(launch.args(&self.args), move || {
-            // It says so only when there is a leader, and when that has confirmed a read.
-            asked.page("/health").map(drop)
+            // The health check needs a leader and a successful linearizable read.
+            probe.get("/health").map(drop)
         })?;
         Ok(Etcd { process, port, gateway, certificates })
     }
 
-    /// Makes the users, if there are to be any.
+    /// Creates the configured users, if any, and enables authentication.
     fn add_users(&self, server: &Etcd) -> Result<()> {
         if self.users.is_empty() {
             return Ok(());
@@ -155,7 +157,8 @@ impl EtcdBuilder {
         call("auth/role/add", json!({ "name": root }))?;
         call("auth/user/grant", json!({ "user": root, "role": root }))?;
         for User { name, password, prefix } in &self.users {
-            let (key, end) = (base64::encode(prefix), base64::encode(store::behind(prefix)));
+            let (key, end) =
+                (BASE64_STANDARD.encode(prefix), BASE64_STANDARD.encode(store::prefix_end(prefix)));
             let permission = json!({ "permType": "READWRITE", "key": key, "range_end": end });
             call("auth/user/add", json!({ "name": name, "password": password }))?;
             call("auth/role/add", json!({ "name": name }))?;
@@ -163,12 +166,12 @@ impl EtcdBuilder {
             call("auth/user/grant", json!({ "user": name, "role": name }))?;
         }
         call("auth/enable", json!({}))?;
-        server.gateway.guard();
+        server.gateway.enable_auth();
         Ok(())
     }
 }
 
-/// An etcd server of a test's own, on a loopback port of its own. Ended when dropped.
+/// An etcd server on a dedicated loopback port. It is killed on drop.
 #[derive(Debug)]
 pub struct Etcd {
     process: Process,
@@ -178,44 +181,46 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Starts one as it comes: for everybody, no TLS.
+    /// Starts an instance with the defaults of [`builder`](Self::builder).
     ///
     /// # Errors
-    /// As [`EtcdBuilder::start`].
+    /// See [`EtcdBuilder::start`].
     pub fn start() -> Result<Self> {
         Self::builder().start()
     }
 
-    /// One that is to be told more before it starts.
+    /// Returns a builder for custom settings.
     pub fn builder() -> EtcdBuilder {
         EtcdBuilder::default()
     }
 
-    /// The process, to be stopped, killed and started again. It keeps what it has answered, also
-    /// over a kill. A member of a cluster starts only when most of the others run.
+    /// The server process. Acknowledged writes survive a kill. A cluster member only becomes ready
+    /// while a majority is running.
     pub fn process(&self) -> &Process {
         &self.process
     }
 
-    /// The port that it listens at; with TLS, only for that.
+    /// The client port. If TLS is enabled, it accepts only TLS connections.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// Where it listens.
+    /// The address to which clients connect.
     pub fn address(&self) -> SocketAddr {
-        ports::at(self.port)
+        ports::loopback(self.port)
     }
 
-    /// The files for TLS.
+    /// The TLS certificates and keys.
     ///
     /// # Errors
-    /// If it has no TLS.
+    /// If the server was started without TLS.
     pub fn certificates(&self) -> Result<&Certificates> {
-        self.certificates.as_deref().ok_or_else(|| Fault::new("this server has no TLS"))
+        self.certificates
+            .as_deref()
+            .ok_or_else(|| Fault::new("the server was started without `tls()`"))
     }
 
-    /// The user who may do everything, and its password, where there are users.
+    /// The superuser's name and password, for servers with authentication enabled.
     pub fn root(&self) -> (&'static str, &'static str) {
         ROOT
     }

@@ -1,36 +1,37 @@
-//! Where one request or one answer ends in a stream.
+//! Splits a byte stream into requests and responses.
 
-/// How the proxy finds frames.
+/// How the proxy splits a stream into frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Framing {
-    /// Redis without TLS, of either version of its protocol: a frame is a command, an answer or a
-    /// message. Nothing is passed on before it is whole.
+    /// Redis RESP2 or RESP3 without TLS. A frame is a command, a response or a push message, and is
+    /// only forwarded once it is complete.
     Resp,
-    /// Everything else: a frame is whatever arrives at once, mostly what was written at once.
+    /// Any other protocol. A frame is the result of one read, which usually matches one write by
+    /// the sender.
     Raw,
 }
 
 impl Framing {
-    /// How long the first frame of `bytes` is; `None` if it is not whole.
+    /// Returns the length of the first frame, or `None` if it is incomplete.
     pub(super) fn first(self, bytes: &[u8]) -> Option<usize> {
         match self {
-            Self::Resp => resp(bytes, 0),
+            Self::Resp => resp_end(bytes, 0),
             Self::Raw => (!bytes.is_empty()).then_some(bytes.len()),
         }
     }
 
-    /// Whether a frame from the server belongs to no request.
-    pub(super) fn is_message(self, frame: &[u8]) -> bool {
+    /// Whether a server frame is a push message instead of a response.
+    pub(super) fn is_push(self, frame: &[u8]) -> bool {
         self == Self::Resp && frame.first() == Some(&b'>')
     }
 }
 
-/// Where the value that begins at `at` ends.
-fn resp(bytes: &[u8], at: usize) -> Option<usize> {
+/// Returns the end offset of the RESP value at offset `at`, or `None` if it is incomplete.
+fn resp_end(bytes: &[u8], at: usize) -> Option<usize> {
     let line = bytes.get(at..)?;
-    let length = line.windows(2).position(|two| two == b"\r\n")?;
-    let behind = at + length + 2;
-    // A length below zero stands for nothing, and a word is not a length.
+    let length = line.windows(2).position(|pair| pair == b"\r\n")?;
+    let header_end = at + length + 2;
+    // A negative (nil) or non-numeric length counts as zero.
     let number = || -> usize {
         let text = line.get(1..length).and_then(|text| std::str::from_utf8(text).ok());
         text.and_then(|text| text.parse().ok()).unwrap_or(0)
@@ -38,14 +39,14 @@ fn resp(bytes: &[u8], at: usize) -> Option<usize> {
     let is_nil = line.get(1) == Some(&b'-');
     match line.first()? {
         b'$' | b'!' | b'=' if !is_nil => {
-            let end = behind + number() + 2;
+            let end = header_end + number() + 2;
             (bytes.len() >= end).then_some(end)
         }
-        b'*' | b'~' | b'>' => (0..number()).try_fold(behind, |at, _| resp(bytes, at)),
-        b'%' => (0..2 * number()).try_fold(behind, |at, _| resp(bytes, at)),
-        // An attribute stands before the value that it is about.
-        b'|' => (0..=2 * number()).try_fold(behind, |at, _| resp(bytes, at)),
-        _ => Some(behind),
+        b'*' | b'~' | b'>' => (0..number()).try_fold(header_end, |at, _| resp_end(bytes, at)),
+        b'%' => (0..2 * number()).try_fold(header_end, |at, _| resp_end(bytes, at)),
+        // An attribute map is followed by the value that it annotates.
+        b'|' => (0..=2 * number()).try_fold(header_end, |at, _| resp_end(bytes, at)),
+        _ => Some(header_end),
     }
 }
 
@@ -54,7 +55,7 @@ mod tests {
     use super::Framing;
 
     #[test]
-    fn whole_frames_are_found_and_parts_are_not() {
+    fn finds_only_complete_frames() {
         let frames: [&[u8]; 12] = [
             b"+OK\r\n",
             b"-ERR no\r\n",

@@ -1,4 +1,4 @@
-//! One connection through the proxy: two streams, and what is under way between them.
+//! One proxied connection: its two sockets and the data queued between them.
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
@@ -9,35 +9,34 @@ use rustix::net::sockopt::set_socket_linger;
 
 use super::Cut;
 
-/// How much may be under way in one direction before the sender has to wait.
-const ROOM: usize = 1 << 20;
+/// How many bytes may be queued in one direction before the proxy stops reading.
+const BUFFER_SIZE: usize = 1 << 20;
 
-/// What becomes of what comes in one direction.
+/// How the proxy treats traffic in one direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum Policy {
     Pass,
     Hold,
-    Swallow,
+    Discard,
 }
 
-/// Something that is under way.
+/// An item queued for delivery.
 #[derive(Debug)]
 pub(super) enum Item {
     Bytes(Vec<u8>),
-    /// The sender sends nothing more.
+    /// The sender closed its write half.
     Fin,
-    /// The connection ends here.
+    /// Closes the connection when it reaches the front of the queue.
     Cut(Cut),
 }
 
 /// One direction of one connection.
 #[derive(Debug)]
 struct Flow {
-    /// What came of a frame that is not whole.
-    part: Vec<u8>,
-    under_way: VecDeque<(Instant, Item)>,
-    room: usize,
-    /// Of the first item under way.
+    partial_frame: Vec<u8>,
+    queue: VecDeque<(Instant, Item)>,
+    free_space: usize,
+    /// How many bytes of the first queued item have been written.
     sent: usize,
     sender_open: bool,
     receiver_open: bool,
@@ -47,9 +46,9 @@ struct Flow {
 impl Flow {
     fn new() -> Self {
         Self {
-            part: Vec::new(),
-            under_way: VecDeque::new(),
-            room: ROOM,
+            partial_frame: Vec::new(),
+            queue: VecDeque::new(),
+            free_space: BUFFER_SIZE,
             sent: 0,
             sender_open: true,
             receiver_open: true,
@@ -58,63 +57,62 @@ impl Flow {
     }
 }
 
-/// One connection. Direction 0 is from the client to the server, 1 is back; direction `d` comes
-/// from end `d`.
+/// One proxied connection. Direction 0 is client to server and direction 1 is server to client.
+/// Direction `dir` reads from `sockets[dir]`.
 #[derive(Debug)]
 pub(super) struct Link {
-    ends: [TcpStream; 2],
+    sockets: [TcpStream; 2],
     flows: [Flow; 2],
-    /// The number of the answer that ends the connection.
-    doom: Option<(u64, Cut)>,
-    over: bool,
+    /// The sequence number of the response at which to close the connection.
+    pending_cut: Option<(u64, Cut)>,
+    closed: bool,
 }
 
 impl Link {
     pub(super) fn new(client: TcpStream, server: TcpStream) -> std::io::Result<Self> {
-        let ends = [client, server];
-        for end in &ends {
-            end.set_nonblocking(true)?;
-            end.set_nodelay(true)?;
+        let sockets = [client, server];
+        for socket in &sockets {
+            socket.set_nonblocking(true)?;
+            socket.set_nodelay(true)?;
         }
-        Ok(Self { ends, flows: [Flow::new(), Flow::new()], doom: None, over: false })
+        Ok(Self { sockets, flows: [Flow::new(), Flow::new()], pending_cut: None, closed: false })
     }
 
-    /// Where direction `d` comes from.
-    pub(super) fn source(&self, d: usize) -> &TcpStream {
-        &self.ends[d]
+    pub(super) fn source(&self, dir: usize) -> &TcpStream {
+        &self.sockets[dir]
     }
 
-    /// Where direction `d` goes.
-    pub(super) fn target(&self, d: usize) -> &TcpStream {
-        &self.ends[1 - d]
+    pub(super) fn target(&self, dir: usize) -> &TcpStream {
+        &self.sockets[1 - dir]
     }
 
-    /// Whether anything can still happen to it.
-    pub(super) fn is_over(&self) -> bool {
-        self.over || self.flows.iter().all(|flow| !flow.receiver_open)
+    /// Whether the link is finished and can be dropped.
+    pub(super) fn is_closed(&self) -> bool {
+        self.closed || self.flows.iter().all(|flow| !flow.receiver_open)
     }
 
-    /// Whether the client has it open.
+    /// Whether the client's side is still open.
     pub(super) fn is_open(&self) -> bool {
-        !self.is_over() && self.flows[0].sender_open
+        !self.is_closed() && self.flows[0].sender_open
     }
 
-    pub(super) fn wants_to_read(&self, d: usize) -> bool {
-        !self.over && self.flows[d].sender_open && self.flows[d].room > 0
+    pub(super) fn wants_to_read(&self, dir: usize) -> bool {
+        !self.closed && self.flows[dir].sender_open && self.flows[dir].free_space > 0
     }
 
     /// When the next item is due.
-    pub(super) fn due(&self, d: usize) -> Option<Instant> {
-        let flow = &self.flows[d];
-        let open = !self.over && flow.receiver_open;
-        flow.under_way.front().filter(|_| open).map(|(due, _)| *due)
+    pub(super) fn due(&self, dir: usize) -> Option<Instant> {
+        let flow = &self.flows[dir];
+        let open = !self.closed && flow.receiver_open;
+        flow.queue.front().filter(|_| open).map(|(due, _)| *due)
     }
 
-    /// Reads once. `None`: the sender is not done.
-    pub(super) fn read(&mut self, d: usize, buffer: &mut [u8]) -> (usize, Option<Item>) {
-        match self.ends[d].read(buffer) {
+    /// Reads once. Returns the byte count and, if the sender has closed, the item that forwards the
+    /// close.
+    pub(super) fn read(&mut self, dir: usize, buffer: &mut [u8]) -> (usize, Option<Item>) {
+        match self.sockets[dir].read(buffer) {
             Ok(0) => {
-                self.flows[d].sender_open = false;
+                self.flows[dir].sender_open = false;
                 (0, Some(Item::Fin))
             }
             Ok(read) => (read, None),
@@ -122,108 +120,109 @@ impl Link {
                 (0, None)
             }
             Err(_) => {
-                self.flows[d].sender_open = false;
+                self.flows[dir].sender_open = false;
                 (0, Some(Item::Cut(Cut::Reset)))
             }
         }
     }
 
-    /// What has come but is not a whole frame.
-    pub(super) fn part(&mut self, d: usize) -> &mut Vec<u8> {
-        &mut self.flows[d].part
+    /// The received bytes that do not form a complete frame yet.
+    pub(super) fn partial_frame(&mut self, dir: usize) -> &mut Vec<u8> {
+        &mut self.flows[dir].partial_frame
     }
 
-    /// Counts one more frame, and gives its number.
-    pub(super) fn count(&mut self, d: usize) -> u64 {
-        self.flows[d].frames += 1;
-        self.flows[d].frames
+    /// Counts a frame and returns its sequence number.
+    pub(super) fn count(&mut self, dir: usize) -> u64 {
+        self.flows[dir].frames += 1;
+        self.flows[dir].frames
     }
 
-    /// The answer to the last request ends the connection.
-    pub(super) fn doom_at_answer(&mut self, raw: bool, cut: Cut) {
+    /// Arranges to close the connection when the response to the latest request arrives.
+    pub(super) fn cut_at_response(&mut self, raw: bool, cut: Cut) {
         let number = if raw { self.flows[1].frames + 1 } else { self.flows[0].frames };
-        self.doom.get_or_insert((number, cut));
+        self.pending_cut.get_or_insert((number, cut));
     }
 
-    /// How the answer with this number ends the connection.
-    pub(super) fn doomed(&self, answer: u64) -> Option<Cut> {
-        self.doom.and_then(|(number, cut)| (answer >= number).then_some(cut))
+    /// Returns how to close the connection, if the response with this sequence number triggers
+    /// that.
+    pub(super) fn cut_for_response(&self, response: u64) -> Option<Cut> {
+        self.pending_cut.and_then(|(number, cut)| (response >= number).then_some(cut))
     }
 
-    /// Puts something on its way, `delay` after now, and `pause` behind what is under way.
-    pub(super) fn push(&mut self, d: usize, item: Item, delay: Duration, pause: Duration) {
-        let flow = &mut self.flows[d];
+    /// Queues `item` for delivery after `delay`, and at least `pause` after the previous item.
+    pub(super) fn push(&mut self, dir: usize, item: Item, delay: Duration, pause: Duration) {
+        let flow = &mut self.flows[dir];
         let due = Instant::now() + delay;
-        let due = flow.under_way.back().map_or(due, |(last, _)| due.max(*last + pause));
+        let due = flow.queue.back().map_or(due, |(last, _)| due.max(*last + pause));
         if let Item::Bytes(bytes) = &item {
-            flow.room = flow.room.saturating_sub(bytes.len());
+            flow.free_space = flow.free_space.saturating_sub(bytes.len());
         }
         if let Item::Cut(_) = &item {
             flow.sender_open = false;
         }
-        flow.under_way.push_back((due, item));
+        flow.queue.push_back((due, item));
     }
 
-    /// Throws away what is under way; but not the rest of what has partly been sent.
-    pub(super) fn forget(&mut self, d: usize) {
-        let flow = &mut self.flows[d];
-        flow.under_way.truncate(usize::from(flow.sent > 0));
-        flow.room = ROOM;
+    /// Discards queued items, except for one that is partly written.
+    pub(super) fn discard_queued(&mut self, dir: usize) {
+        let flow = &mut self.flows[dir];
+        flow.queue.truncate(usize::from(flow.sent > 0));
+        flow.free_space = BUFFER_SIZE;
     }
 
-    /// Sends what is due, as far as the receiver takes it.
-    pub(super) fn write(&mut self, d: usize, now: Instant) {
-        while self.due(d).is_some_and(|due| due <= now) {
-            let flow = &mut self.flows[d];
-            let Some((due, item)) = flow.under_way.pop_front() else { return };
+    /// Writes due items until the socket would block.
+    pub(super) fn write(&mut self, dir: usize, now: Instant) {
+        while self.due(dir).is_some_and(|due| due <= now) {
+            let flow = &mut self.flows[dir];
+            let Some((due, item)) = flow.queue.pop_front() else { return };
             match item {
-                Item::Bytes(bytes) => match self.ends[1 - d].write(&bytes[flow.sent..]) {
+                Item::Bytes(bytes) => match self.sockets[1 - dir].write(&bytes[flow.sent..]) {
                     Ok(written) => {
                         flow.sent += written;
                         if flow.sent < bytes.len() {
-                            flow.under_way.push_front((due, Item::Bytes(bytes)));
+                            flow.queue.push_front((due, Item::Bytes(bytes)));
                         } else {
                             flow.sent = 0;
-                            flow.room = ROOM.min(flow.room + bytes.len());
+                            flow.free_space = BUFFER_SIZE.min(flow.free_space + bytes.len());
                         }
                     }
                     Err(e)
                         if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
                     {
-                        flow.under_way.push_front((due, Item::Bytes(bytes)));
+                        flow.queue.push_front((due, Item::Bytes(bytes)));
                         return;
                     }
-                    // Its own direction tells the sender.
+                    // The read in the opposite direction propagates the failure to the sender.
                     Err(_) => {
                         flow.receiver_open = false;
-                        flow.under_way.clear();
+                        flow.queue.clear();
                         return;
                     }
                 },
                 Item::Fin => {
                     flow.receiver_open = false;
-                    // An error means that the receiver is gone, which its own direction tells.
-                    let _ = self.ends[1 - d].shutdown(Shutdown::Write);
+                    // If the receiver is gone, the read in the opposite direction detects that.
+                    let _ = self.sockets[1 - dir].shutdown(Shutdown::Write);
                 }
                 Item::Cut(cut) => return self.cut(cut),
             }
         }
     }
 
-    /// Ends it now, at both ends.
+    /// Closes both sides immediately.
     pub(super) fn cut(&mut self, cut: Cut) {
-        self.over = true;
-        for end in &mut self.ends {
-            // Errors mean that the end is gone already. The streams are closed when the link is
-            // dropped, right behind this.
+        self.closed = true;
+        for socket in &mut self.sockets {
+            // An error means that the peer is already gone. The sockets are closed when the event
+            // loop drops the link, right after this call.
             let _ = match cut {
                 Cut::Reset => {
-                    set_socket_linger(&*end, Some(Duration::ZERO)).map_err(std::io::Error::from)
+                    set_socket_linger(&*socket, Some(Duration::ZERO)).map_err(std::io::Error::from)
                 }
-                Cut::Finish => end.shutdown(Shutdown::Write).map(|()| {
+                Cut::Finish => socket.shutdown(Shutdown::Write).map(|()| {
                     // Closing with unread bytes would send a RST.
                     let mut unread = [0; 4096];
-                    while matches!(end.read(&mut unread), Ok(1..)) {}
+                    while matches!(socket.read(&mut unread), Ok(1..)) {}
                 }),
             };
         }

@@ -1,7 +1,7 @@
-//! A TCP proxy that misbehaves exactly as it is told.
+//! A TCP proxy that injects network faults.
 
+mod event_loop;
 mod frames;
-mod hub;
 mod link;
 mod rule;
 
@@ -11,9 +11,9 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use event_loop::{Command, EventLoop};
 pub use frames::Framing;
-use hub::{Hub, Order};
-use link::Way;
+use link::Policy;
 pub use rule::{Action, Hits, Rule};
 
 use super::{Fault, Result, until};
@@ -23,15 +23,15 @@ use super::{Fault, Result, until};
 pub enum Toward {
     /// From clients to the server: requests.
     Server,
-    /// From the server to clients: answers and messages.
+    /// From the server to clients: responses and push messages.
     Client,
-    /// Both of them.
+    /// Both directions.
     Both,
 }
 
-/// The directions as indices: requests first.
 impl Toward {
-    fn lanes(self) -> &'static [usize] {
+    /// The direction indices: 0 toward the server, 1 toward the client.
+    fn directions(self) -> &'static [usize] {
         match self {
             Self::Server => &[0],
             Self::Client => &[1],
@@ -40,7 +40,8 @@ impl Toward {
     }
 }
 
-/// How a connection ends, to both of its sides.
+/// How the proxy disconnects both sides of a connection.
+#[doc(alias = "Disconnect")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cut {
     /// With a RST, as when a machine or a firewall forgets the connection.
@@ -49,173 +50,178 @@ pub enum Cut {
     Finish,
 }
 
-/// A proxy in front of one server, on a loopback port of its own.
+/// A fault-injecting proxy for one server, on a dedicated loopback port.
 ///
-/// It runs in a thread of its own, so it works while a test's runtime is blocked. Every method
-/// returns when what it asks for is in effect: what the proxy has passed on before it is passed
-/// on, and nothing else. A new proxy passes everything on.
+/// The proxy has its own thread, so it works while a test's runtime is blocked. Each setting is in
+/// effect by the time its method returns. A new proxy forwards all traffic.
 ///
-/// Dropping it cuts all connections.
+/// Dropping the proxy closes all connections.
 #[derive(Debug)]
 pub struct Proxy {
     address: SocketAddr,
-    orders: Sender<Order>,
+    commands: Sender<Command>,
     wake: UnixStream,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Proxy {
-    /// Starts a proxy for a Redis server without TLS: a frame is one command or one answer.
+    /// Starts a proxy with [`Framing::Resp`], for a Redis server without TLS.
     ///
     /// # Errors
-    /// If there is no port.
+    /// If no loopback port is free.
     pub fn start(server: SocketAddr) -> Result<Self> {
         Self::start_framed(server, Framing::Resp)
     }
 
-    /// Starts a proxy that finds frames in this way.
+    /// Starts a proxy with the given framing.
     ///
     /// # Errors
-    /// If there is no port.
+    /// If no loopback port is free.
     pub fn start_framed(server: SocketAddr, framing: Framing) -> Result<Self> {
-        let (wake, woken) = UnixStream::pair()?;
+        let (wake, wake_socket) = UnixStream::pair()?;
         wake.set_nonblocking(true)?;
-        let (orders, queue) = channel();
-        let (address, hub) =
-            super::on_free_port(|port| Hub::listen(super::ports::at(port), server, framing))?;
-        let run = move || hub.run(&woken, &queue);
+        let (commands, queue) = channel();
+        let (address, event_loop) = super::on_free_port(|port| {
+            EventLoop::listen(super::ports::loopback(port), server, framing)
+        })?;
+        let run = move || event_loop.run(&wake_socket, &queue);
         let thread = std::thread::Builder::new().name("proxy".to_owned()).spawn(run)?;
-        Ok(Self { address, orders, wake, thread: Some(thread) })
+        Ok(Self { address, commands, wake, thread: Some(thread) })
     }
 
-    /// Where clients connect.
+    /// The address to which clients connect.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// The port where clients connect.
+    /// The port to which clients connect.
     pub fn port(&self) -> u16 {
         self.address.port()
     }
 
-    /// New connections go to this server instead.
+    /// Routes new connections to `server`.
     pub fn set_server(&self, server: SocketAddr) {
-        self.ask(move |hub| hub.set_server(server));
+        self.execute(move |event_loop| event_loop.set_server(server));
     }
 
-    /// Ends all connections, and gives how many they were. New ones are accepted, unless they are
-    /// [refused](Self::refuse).
+    /// Closes all connections and returns their number. To also block new connections, call
+    /// [`refuse`](Self::refuse).
+    #[doc(alias = "disconnect")]
     pub fn cut(&self, cut: Cut) -> usize {
-        self.ask(move |hub| hub.cut(cut))
+        self.execute(move |event_loop| event_loop.cut(cut))
     }
 
-    /// New connections are refused, as by a machine on which no server runs. Those that are there
-    /// stay.
+    /// Refuses new connections, as if the server were down. Existing connections stay open.
     pub fn refuse(&self) {
-        self.ask(Hub::refuse);
+        self.execute(EventLoop::refuse);
     }
 
-    /// New connections are accepted again.
+    /// Accepts new connections again.
     ///
     /// # Errors
-    /// If somebody took the port meanwhile.
+    /// If another process has taken the port.
     pub fn accept(&self) -> Result<()> {
-        self.ask(Hub::accept)
+        self.execute(EventLoop::accept)
     }
 
-    /// Keeps in the proxy what comes, also ends of connections, until [`pass`](Self::pass): as a
-    /// network that is down for a while. Connections are accepted all the same.
+    /// Buffers data and connection closes until [`pass`](Self::pass), to simulate a temporary
+    /// outage. New connections are still accepted.
     pub fn hold(&self, toward: Toward) {
-        self.ask(move |hub| hub.set_way(toward, Way::Hold));
+        self.execute(move |event_loop| event_loop.set_policy(toward, Policy::Hold));
     }
 
-    /// Throws away what comes, also ends of connections, and what is still in the proxy: as a
-    /// network that never comes back. Connections are accepted all the same.
+    /// Silently discards data and connection closes, including those already buffered, to simulate
+    /// a black hole. New connections are still accepted.
+    #[doc(alias = "blackhole")]
     pub fn swallow(&self, toward: Toward) {
-        self.ask(move |hub| hub.set_way(toward, Way::Swallow));
+        self.execute(move |event_loop| event_loop.set_policy(toward, Policy::Discard));
     }
 
-    /// Passes on what comes, and what was [held](Self::hold).
+    /// Resumes forwarding, starting with any [buffered](Self::hold) traffic.
     pub fn pass(&self, toward: Toward) {
-        self.ask(move |hub| hub.set_way(toward, Way::Pass));
+        self.execute(move |event_loop| event_loop.set_policy(toward, Policy::Pass));
     }
 
-    /// Passes on later, by this much, what comes from now on. The order stays.
+    /// Adds the latency `by` to new traffic, preserving its order.
     pub fn delay(&self, toward: Toward, by: Duration) {
-        self.ask(move |hub| hub.set_delay(toward, by));
+        self.execute(move |event_loop| event_loop.set_delay(toward, by));
     }
 
-    /// Passes on what comes from now on byte by byte, with this much between two of them, on each
-    /// connection; zero: as it comes. As a network that is nearly, but not quite, dead.
+    /// Throttles each connection to one byte per `pause`, to simulate an extremely slow network.
+    /// This applies to new traffic; zero disables it.
+    #[doc(alias = "throttle")]
     pub fn drip(&self, toward: Toward, pause: Duration) {
-        self.ask(move |hub| hub.set_drip(toward, pause));
+        self.execute(move |event_loop| event_loop.set_drip(toward, pause));
     }
 
-    /// From now on looks for this in every frame. What it did is read from the [`Hits`].
+    /// Applies `rule` to all later frames, and returns its match counter.
     pub fn rule(&self, rule: Rule) -> Hits {
-        self.ask(move |hub| hub.add_rule(rule))
+        self.execute(move |event_loop| event_loop.add_rule(rule))
     }
 
-    /// Forgets all rules.
+    /// Removes all rules.
     pub fn clear_rules(&self) {
-        self.ask(Hub::clear_rules);
+        self.execute(EventLoop::clear_rules);
     }
 
-    /// How many connections there are that their client has not closed.
+    /// The number of connections that their clients have not closed.
     pub fn open(&self) -> usize {
-        self.ask(|hub| hub.open())
+        self.execute(|event_loop| event_loop.open())
     }
 
     /// How many connections have been accepted so far.
     pub fn total(&self) -> u64 {
-        self.ask(|hub| hub.total())
+        self.execute(|event_loop| event_loop.total())
     }
 
-    /// How many bytes have come so far, passed on or not.
+    /// The number of bytes received, whether or not they were forwarded.
     pub fn bytes(&self, toward: Toward) -> u64 {
-        self.ask(move |hub| hub.bytes(toward))
+        self.execute(move |event_loop| event_loop.bytes(toward))
     }
 
-    /// How many frames have come so far, passed on or not.
+    /// The number of frames received, whether or not they were forwarded.
     pub fn frames(&self, toward: Toward) -> u64 {
-        self.ask(move |hub| hub.frames(toward))
+        self.execute(move |event_loop| event_loop.frames(toward))
     }
 
-    /// Waits until exactly so many connections are [open](Self::open).
+    /// Waits until the number of [open](Self::open) connections equals `connections`.
     ///
     /// # Errors
-    /// After `limit`.
+    /// If `limit` elapses first.
     pub fn wait_until_open(&self, connections: usize, limit: Duration) -> Result<()> {
-        let waited = until("connections", limit, || Ok(self.open() == connections));
-        waited.map_err(|_| {
+        let result = until("connections", limit, || Ok(self.open() == connections));
+        result.map_err(|_| {
             let open = self.open();
-            Fault::new(format!("{open} connections and not {connections} after {limit:?}"))
+            Fault::new(format!("expected {connections} connections, found {open} after {limit:?}"))
         })
     }
 
-    /// Has the proxy's own thread do `what` between two events.
-    fn ask<R: Send + 'static>(&self, what: impl FnOnce(&mut Hub) -> R + Send + 'static) -> R {
-        let (answer, answered) = channel();
-        let order: Order = Box::new(move |hub| {
-            // Whoever asks, waits.
-            let _ = answer.send(what(hub));
+    /// Runs `action` on the proxy thread and waits for its result.
+    fn execute<R: Send + 'static>(
+        &self,
+        action: impl FnOnce(&mut EventLoop) -> R + Send + 'static,
+    ) -> R {
+        let (sender, receiver) = channel();
+        let command: Command = Box::new(move |event_loop| {
+            // This cannot fail, because the caller blocks on the receiver.
+            let _ = sender.send(action(event_loop));
         });
-        self.orders.send(order).expect("the proxy's thread");
+        self.commands.send(command).expect("the proxy thread has exited");
         self.wake();
-        answered.recv().expect("the proxy's thread")
+        receiver.recv().expect("the proxy thread has exited")
     }
 
     fn wake(&self) {
-        // If the pipe is full, the thread is awake.
+        // If the socket buffer is full, a wakeup is already pending.
         let _ = std::io::Write::write(&mut &self.wake, &[1]);
     }
 }
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        let stop: Order = Box::new(Hub::stop);
-        // A thread that has panicked is gone already.
-        let _ = self.orders.send(stop);
+        let stop: Command = Box::new(EventLoop::stop);
+        // This fails only if the thread has panicked.
+        let _ = self.commands.send(stop);
         self.wake();
         let _ = self.thread.take().map(JoinHandle::join);
     }

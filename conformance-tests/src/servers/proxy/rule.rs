@@ -1,32 +1,34 @@
-//! What the proxy does with frames that hold certain bytes.
+//! Rules that act on frames containing a byte pattern.
 
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, PoisonError};
 use std::time::Duration;
+
+use lockkit_core::support::Mutex;
 
 use super::{Cut, Toward};
 use crate::servers::{Fault, Result};
 
-/// What happens to a frame that a rule finds.
+/// What the proxy does with a matching frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// It is passed on, and counted.
+    /// Forwards the frame, and only counts the match.
     Count,
-    /// It is thrown away, and nobody learns of it.
+    /// Silently discards the frame.
     Lose,
-    /// It is passed on later by this much, and what comes behind it on the connection too.
+    /// Delays the frame, and with it all later frames in that direction of the connection.
     Delay(Duration),
-    /// It is thrown away, and the connection ends: the server has not seen the request.
+    /// Discards the frame and closes the connection. A matching request never reaches the server.
     Cut(Cut),
-    /// For requests: it is passed on, and when the server has answered it, the connection ends
-    /// without the answer. The server has done what the client does not know of.
+    /// Forwards a request, then closes the connection instead of delivering the response. The
+    /// request takes effect, but its outcome is unknown to the client.
     ///
-    /// Made for connections on which each request has one answer. Where frames are unknown, the
-    /// connection ends at the next bytes that come from the server.
+    /// This assumes one response per request. With [`Framing::Raw`](super::Framing::Raw), the next
+    /// bytes from the server count as the response.
     CutAtAnswer(Cut),
 }
 
-/// Bytes to look for in every frame of a direction, and what to do about it. The rule that was
-/// added first acts first; those that only count all count.
+/// A byte pattern and an action for the frames that contain it. Rules are evaluated in insertion
+/// order, up to the first match whose action is not [`Action::Count`].
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Rule {
@@ -37,64 +39,65 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// For frames from clients that hold `bytes`; every frame holds none. Without further words
-    /// they are counted.
+    /// Matches client frames that contain `bytes`. An empty pattern matches every frame. The
+    /// default action is [`Action::Count`].
     pub fn requests(bytes: impl Into<Vec<u8>>) -> Self {
         Self { toward: Toward::Server, bytes: bytes.into(), action: Action::Count, times: u64::MAX }
     }
 
-    /// For frames from the server that hold `bytes`: answers and messages.
+    /// Matches responses and push messages that contain `bytes`.
+    #[doc(alias = "responses")]
     pub fn answers(bytes: impl Into<Vec<u8>>) -> Self {
         Self { toward: Toward::Client, ..Self::requests(bytes) }
     }
 
-    /// Does this instead of counting.
+    /// Sets the action.
     pub fn act(mut self, action: Action) -> Self {
         self.action = action;
         self
     }
 
-    /// Acts so often and then no more; the default is always.
+    /// Limits the rule to its first `times` matches. The default is unlimited.
     pub fn times(mut self, times: u64) -> Self {
         self.times = times;
         self
     }
 
-    pub(super) fn finds(&self, frame: &[u8]) -> bool {
+    pub(super) fn matches(&self, frame: &[u8]) -> bool {
         self.bytes.is_empty() || frame.windows(self.bytes.len()).any(|part| part == self.bytes)
     }
 }
 
-/// How often a rule has acted.
+/// The match counter of a [`Rule`].
 #[derive(Debug, Clone, Default)]
 pub struct Hits {
     count: Arc<(Mutex<u64>, Condvar)>,
 }
 
 impl Hits {
-    /// How often so far.
+    /// The number of matches so far.
     pub fn count(&self) -> u64 {
-        *self.count.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.count.0.lock()
     }
 
-    /// Waits until it has acted `times` times at least.
+    /// Waits for at least `times` matches.
     ///
     /// # Errors
-    /// After `limit`.
+    /// If `limit` elapses first.
     pub fn wait(&self, times: u64, limit: Duration) -> Result<()> {
         let (count, changed) = &*self.count;
-        let count = count.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = count.lock();
         let waited = changed.wait_timeout_while(count, limit, |count| *count < times);
         let (count, _) = waited.unwrap_or_else(PoisonError::into_inner);
         if *count >= times {
             return Ok(());
         }
-        Err(Fault::new(format!("{count} times and not {times} within {limit:?}")))
+        Err(Fault::new(format!("expected {times} rule matches, found {count} after {limit:?}")))
     }
 
-    pub(super) fn add_one(&self) {
+    pub(super) fn increment(&self) {
         let (count, changed) = &*self.count;
-        *count.lock().unwrap_or_else(PoisonError::into_inner) += 1;
+        *count.lock() += 1;
         changed.notify_all();
     }
 }

@@ -1,27 +1,29 @@
-//! Three ZooKeeper servers that are one store.
+//! A three-member ZooKeeper ensemble.
 
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use super::wire::Wire;
-use super::{Membership, Zookeeper, ZookeeperBuilder, words};
-use crate::servers::network::{Network, Place};
-use crate::servers::together::{start_if_ended, together};
-use crate::servers::{Fault, Result, eventually, free_port, on_free_port, ports};
+use super::client::Client;
+use super::{Membership, Zookeeper, ZookeeperBuilder, four_letter};
+use crate::servers::network::{Network, PeerEndpoint};
+use crate::servers::parallel::{in_parallel, restart_if_exited};
+use crate::servers::{
+    Cut, Fault, Framing, Proxy, Result, eventually, free_port, on_free_port, ports,
+};
 
-/// The least number of which one may fail.
+/// The smallest ensemble that tolerates one failure.
 const MEMBERS: usize = 3;
 
-/// How long the members may take to be of one mind.
-const LIMIT: Duration = Duration::from_secs(40);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// How long a member that is asked what it is, is waited for: it may be stopped.
-const ANSWER: Duration = Duration::from_secs(1);
+/// The timeout of a status request. It is short because the member may be paused.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Members elect that much above the port where their leader listens.
-const ELECTION: u16 = 10_000;
+/// The election port minus the quorum port.
+const ELECTION_PORT_OFFSET: u16 = 10_000;
 
-/// How an ensemble is to be. Without further words: members as [`ZookeeperBuilder`] has them.
+/// Configures a [`ZookeeperEnsemble`]. By default, members use the defaults of
+/// [`ZookeeperBuilder`].
 #[derive(Debug, Clone, Default)]
 #[must_use]
 pub struct ZookeeperEnsembleBuilder {
@@ -29,16 +31,16 @@ pub struct ZookeeperEnsembleBuilder {
 }
 
 impl ZookeeperEnsembleBuilder {
-    /// Sets what the members are like.
+    /// Sets the configuration of each member.
     pub fn member(mut self, member: ZookeeperBuilder) -> Self {
         self.member = member;
         self
     }
 
-    /// Starts it, and waits until all members follow one leader.
+    /// Starts the ensemble and waits until all members follow one leader.
     ///
     /// # Errors
-    /// As [`ZookeeperBuilder::start`], and if they do not become of one mind.
+    /// If [`ZookeeperBuilder::start`] fails, or the members do not agree on a leader.
     pub fn start(&self) -> Result<ZookeeperEnsemble> {
         let ensemble = on_free_port(|first| self.start_at(first))?;
         ensemble.wait_until_settled()?;
@@ -52,47 +54,57 @@ impl ZookeeperEnsembleBuilder {
             clients.push(free_port()?);
         }
         let peers = (0..MEMBERS).map(|_| free_port()).collect::<Result<Vec<_>>>()?;
-        let place = |port| Place { known_as: ports::at(port), address: ports::at(port) };
-        let places = peers.iter().map(|port| vec![place(*port), place(port + ELECTION)]);
-        let network = Network::start(&places.collect::<Vec<_>>())?;
+        let endpoint = |port| PeerEndpoint {
+            advertised: ports::loopback(port),
+            address: ports::loopback(port),
+        };
+        let endpoints =
+            peers.iter().map(|port| vec![endpoint(*port), endpoint(port + ELECTION_PORT_OFFSET)]);
+        let network = Network::start(&endpoints.collect::<Vec<_>>())?;
+        let uplink = |member| Proxy::start_framed(network.socks_address(member), Framing::Raw);
+        let uplinks = (0..MEMBERS).map(uplink).collect::<Result<Vec<_>>>()?;
         let mut servers = String::new();
         for (id, (port, client)) in (1..).zip(peers.iter().zip(&clients)) {
-            let (election, client) = (port + ELECTION, self.member.bed(*client));
+            let (election, client) =
+                (port + ELECTION_PORT_OFFSET, self.member.admin_address(*client));
             let _ = writeln!(servers, "server.{id}=127.0.0.1:{port}:{election};{client}");
         }
-        let members = together(clients.into_iter().enumerate(), |(member, port)| {
-            let (id, door) = (member + 1, network.door(member));
-            self.member.start_at(port, Some(&Membership { id, servers: servers.clone(), door }))
+        let members = in_parallel(clients.into_iter().enumerate(), |(member, port)| {
+            let (id, socks_address) = (member + 1, uplinks[member].address());
+            self.member
+                .start_at(port, Some(&Membership { id, servers: servers.clone(), socks_address }))
         })?;
-        Ok(ZookeeperEnsemble { members, network })
+        Ok(ZookeeperEnsemble { members, network, uplinks })
     }
 }
 
-/// A ZooKeeper ensemble of three members. Ended when dropped.
+/// A three-member ZooKeeper ensemble. The members are killed on drop.
 #[derive(Debug)]
 pub struct ZookeeperEnsemble {
     members: Vec<Zookeeper>,
     network: Network,
+    /// For each member, the proxy that carries its outgoing connections into the network.
+    uplinks: Vec<Proxy>,
 }
 
-/// What a member says of itself.
+/// A member's state, as reported by `srvr`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct State {
-    /// How many leaders there were before the one that it knows.
+    /// Increases with each elected leader.
     epoch: u64,
-    leads: bool,
+    is_leader: bool,
 }
 
 impl ZookeeperEnsemble {
-    /// Starts one as it comes.
+    /// Starts an instance with the defaults of [`builder`](Self::builder).
     ///
     /// # Errors
-    /// As [`ZookeeperEnsembleBuilder::start`].
+    /// See [`ZookeeperEnsembleBuilder::start`].
     pub fn start() -> Result<Self> {
         Self::builder().start()
     }
 
-    /// One that is to be told more before it starts.
+    /// Returns a builder for custom settings.
     pub fn builder() -> ZookeeperEnsembleBuilder {
         ZookeeperEnsembleBuilder::default()
     }
@@ -102,100 +114,116 @@ impl ZookeeperEnsemble {
         &self.members
     }
 
-    /// Where the members are, as URLs name them: `host:port,host:port,host:port`.
+    /// The addresses of the members, as a URL host list: `host:port,host:port`.
     pub fn hosts(&self) -> String {
         let hosts = self.members.iter().map(|member| member.address().to_string());
         hosts.collect::<Vec<_>>().join(",")
     }
 
-    /// Which member leads: the last one that was elected. One that is cut off, and has not
-    /// noticed, still leads as long as there is no other.
+    /// Returns the index of the leader with the highest epoch. This can be a partitioned leader
+    /// that has not been replaced yet.
     ///
     /// # Errors
-    /// If there is none at the moment.
+    /// If there is currently no leader.
     pub fn leader(&self) -> Result<usize> {
         let states = self.states();
-        let leaders = states.iter().enumerate().filter(|(_, state)| state.is_some_and(|s| s.leads));
+        let leaders =
+            states.iter().enumerate().filter(|(_, state)| state.is_some_and(|s| s.is_leader));
         let leader = leaders.max_by_key(|(_, state)| **state).map(|(member, _)| member);
         leader.ok_or_else(|| Fault::new(format!("there is no leader: {states:?}")))
     }
 
-    /// Waits for a leader that is not the member `old`, and gives it.
+    /// Waits for a leader other than member `old`, and returns its index.
     ///
     /// # Errors
-    /// After 40 s.
+    /// If the wait times out after 40 s.
     pub fn wait_for_other_leader(&self, old: usize) -> Result<usize> {
-        eventually("another leader", LIMIT, || {
+        eventually("another leader", SETTLE_TIMEOUT, || {
             let leader = self.leader()?;
-            if leader == old { Err(Fault::new("it is the old one")) } else { Ok(leader) }
+            if leader == old { Err(Fault::new("the leader has not changed")) } else { Ok(leader) }
         })
     }
 
-    /// Waits until all members run, one of them leads, and all have what it has.
+    /// Waits until there is exactly one leader and all members have caught up with it.
     ///
     /// # Errors
-    /// After 40 s, with what is not yet so.
+    /// If the wait times out after 40 s. The error describes the unmet condition.
     pub fn wait_until_settled(&self) -> Result<()> {
-        self.settles_within(LIMIT)
+        self.settles_within(SETTLE_TIMEOUT)
     }
 
-    /// Waits for that no longer than `limit`.
+    /// Like [`wait_until_settled`](Self::wait_until_settled), with a custom timeout.
     ///
     /// # Errors
-    /// After that time, with what is not yet so.
+    /// If `limit` elapses. The error describes the unmet condition.
     pub fn settles_within(&self, limit: Duration) -> Result<()> {
-        eventually("members of one mind", limit, || {
+        eventually("ensemble convergence", limit, || {
             let states = self.states();
-            let leaders = states.iter().flatten().filter(|state| state.leads).count();
+            let leaders = states.iter().flatten().filter(|state| state.is_leader).count();
             if leaders != 1 || states.iter().any(Option::is_none) {
-                return Err(Fault::new(format!("they are {states:?}")));
+                return Err(Fault::new(format!(
+                    "expected one leader and all members serving: {states:?}"
+                )));
             }
-            // A session begins when a majority has agreed, and the member has heard of it.
-            self.members.iter().try_for_each(|member| Wire::connect(member.bed)?.close())
+            // Creating a session is a quorum write, so it shows that the member is up to date.
+            self.members
+                .iter()
+                .try_for_each(|member| Client::connect(member.admin_address)?.close())
         })
     }
 
-    /// Cuts the member `member` off from the others: nothing passes between them any more, in
-    /// either direction, and none of them is told. Clients reach all of them as before.
+    /// Partitions `member` from its peers by silently dropping traffic in both directions. Clients
+    /// can still reach all members.
+    #[doc(alias = "partition")]
     pub fn cut_off(&self, member: usize) {
         self.network.cut_off(member);
     }
 
-    /// Undoes [`cut_off`](Self::cut_off), and does not wait for the consequences.
+    /// Partitions `leader` so that only its followers notice. They elect a new leader immediately,
+    /// while the former leader serves its clients until `syncLimit` expires. [`heal`](Self::heal)
+    /// ends the partition.
+    pub fn depose(&self, leader: usize) {
+        self.cut_off(leader);
+        for (_, uplink) in self.uplinks.iter().enumerate().filter(|(member, _)| *member != leader) {
+            uplink.cut(Cut::Reset);
+        }
+    }
+
+    /// Ends the partition made by [`cut_off`](Self::cut_off), without waiting for the member to
+    /// rejoin.
     pub fn heal(&self, member: usize) {
         self.network.heal(member);
     }
 
-    /// Kills all members at the same time, as a power cut does.
+    /// Kills all members, to simulate a power failure.
     ///
     /// # Errors
-    /// If the system refuses.
+    /// If a process cannot be signalled or reaped.
     pub fn kill_all(&self) -> Result<()> {
         self.members.iter().try_for_each(|member| member.process().kill().map(drop))
     }
 
-    /// Starts all members that have ended, with what they have on their disks, and waits until
-    /// all of them follow one leader.
+    /// Restarts all exited members with their data, and waits until all members follow one leader.
     ///
     /// # Errors
-    /// If one does not start, or if it takes more than 40 s.
+    /// If a member fails to start, or the members do not converge within 40 s.
     pub fn start_all_again(&self) -> Result<()> {
-        together(&self.members, |member| start_if_ended(member.process()))?;
+        in_parallel(&self.members, |member| restart_if_exited(member.process()))?;
         self.wait_until_settled()
     }
 
-    /// What each member is; `None` for one that serves nobody or does not answer.
+    /// Returns each member's state, or `None` if the member is not serving or does not respond.
     fn states(&self) -> Vec<Option<State>> {
-        let ask = |member: &Zookeeper| Ok(state(member).ok());
-        together(&self.members, ask).unwrap_or_else(|_| vec![None; self.members.len()])
+        let query = |member: &Zookeeper| Ok(query_state(member).ok());
+        in_parallel(&self.members, query).unwrap_or_else(|_| vec![None; self.members.len()])
     }
 }
 
-fn state(member: &Zookeeper) -> Result<State> {
-    let text = words::ask(member.bed, "srvr", ANSWER)?;
+fn query_state(member: &Zookeeper) -> Result<State> {
+    let text = four_letter::query(member.admin_address, "srvr", STATUS_TIMEOUT)?;
     let value = |name: &str| text.lines().find_map(|line| line.strip_prefix(name));
-    let change = value("Zxid: 0x").and_then(|change| u64::from_str_radix(change, 16).ok());
-    let change = change.ok_or_else(|| Fault::new(format!("not understood: {text}")))?;
-    // The upper half of a change's number counts leaders.
-    Ok(State { epoch: change >> 32, leads: value("Mode: ") == Some("leader") })
+    let zxid = value("Zxid: 0x").and_then(|zxid| u64::from_str_radix(zxid, 16).ok());
+    let zxid = zxid.ok_or_else(|| Fault::new(format!("no zxid in the `srvr` response: {text}")))?;
+    // The upper 32 bits of a zxid are the epoch.
+    Ok(State { epoch: zxid >> 32, is_leader: value("Mode: ") == Some("leader") })
 }

@@ -1,19 +1,18 @@
-//! How ZooKeeper is run from the jars of Debian's packages.
+//! Runs ZooKeeper from the jars in Debian's packages.
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use crate::scratch;
 use crate::servers::{Fault, Launch, Program, Result};
+use crate::util::scratch;
 
 const JAVA: Program = Program { name: "java", package: "default-jre-headless" };
 
-/// The class that is the server.
-pub(super) const SERVER: &str = "org.apache.zookeeper.server.quorum.QuorumPeerMain";
+pub(super) const MAIN_CLASS: &str = "org.apache.zookeeper.server.quorum.QuorumPeerMain";
 
-/// Where Debian has them: the server, which itself names most of the jars that it needs; what it
-/// does not name and needs for TLS; and what writes its log to standard error.
+/// The server jar, whose manifest lists most dependencies; the Netty jars that it omits but TLS
+/// needs; and a logger that writes to stderr.
 const JARS: [&str; 5] = [
     "/usr/share/java/zookeeper.jar",
     "/usr/share/java/netty-codec.jar",
@@ -22,11 +21,11 @@ const JARS: [&str; 5] = [
     "/usr/share/java/slf4j-simple.jar",
 ];
 
-/// The package that has the server and depends on the rest. It brings no service.
+/// Provides the server and its dependencies, without installing a service.
 const PACKAGE: &str = "libzookeeper-java";
 
-/// Quick to start, and small: servers of tests live for seconds.
-const MACHINE: [&str; 5] = [
+/// Tuned for fast startup and low memory use, because test servers only live for seconds.
+const JVM_OPTIONS: [&str; 5] = [
     "-Xmx256m",
     "-XX:+UseSerialGC",
     "-XX:TieredStopAtLevel=1",
@@ -34,37 +33,37 @@ const MACHINE: [&str; 5] = [
     "-Dzookeeper.jmx.log4j.disable=true",
 ];
 
-/// Not lost with the process, only with the machine; and disks of test machines are slow.
-const DOES_NOT_WAIT_FOR_ITS_DISK: &str = "-Dzookeeper.forceSync=no";
+/// Syncing is slow on test machines, and unsynced writes still survive a killed process.
+const NO_FSYNC: &str = "-Dzookeeper.forceSync=no";
 
-/// The variable that names another server: its class path, as `java -cp` takes it.
+/// The environment variable that selects another ZooKeeper installation, as a `java -cp` value.
 const CLASS_PATH: &str = "LOCKKIT_ZOOKEEPER_CLASSPATH";
 
-/// Java with all that it needs before the name of the class.
+/// Returns the `java` command, up to but excluding the main class.
 pub(super) fn launch() -> Result<Launch> {
-    let quick = (!scratch::is_on_disk()).then_some(DOES_NOT_WAIT_FOR_ITS_DISK);
-    Ok(Launch::new(JAVA)?.args(MACHINE).args(quick).arg("-cp").arg(class_path()?))
+    let no_fsync = (!scratch::is_on_disk()).then_some(NO_FSYNC);
+    Ok(Launch::new(JAVA)?.args(JVM_OPTIONS).args(no_fsync).arg("-cp").arg(class_path()?))
 }
 
 fn class_path() -> Result<OsString> {
-    if let Some(other) = std::env::var_os(CLASS_PATH) {
-        return Ok(other);
+    if let Some(custom) = std::env::var_os(CLASS_PATH) {
+        return Ok(custom);
     }
     match JARS.iter().find(|jar| !Path::new(jar).exists()) {
         None => Ok(JARS.join(":").into()),
         Some(missing) => Err(Fault::new(format!(
-            "`{missing}` is missing; on Debian it comes with `{PACKAGE}`; `{CLASS_PATH}` may name \
-             another server"
+            "`{missing}` is missing; on Debian it comes with `{PACKAGE}`; set the environment \
+             variable `{CLASS_PATH}` to use another installation"
         ))),
     }
 }
 
-/// Options by which it asks this door (SOCKS) for every server that it connects to.
-pub(super) fn by_door(door: SocketAddr) -> [String; 3] {
+/// JVM options that route all outgoing connections through a SOCKS proxy.
+pub(super) fn socks_options(socks_address: SocketAddr) -> [String; 3] {
     [
-        format!("-DsocksProxyHost={}", door.ip()),
-        format!("-DsocksProxyPort={}", door.port()),
-        // Else it asks nobody for addresses of the loopback.
+        format!("-DsocksProxyHost={}", socks_address.ip()),
+        format!("-DsocksProxyPort={}", socks_address.port()),
+        // By default, Java bypasses the proxy for loopback addresses.
         "-DsocksNonProxyHosts=".to_owned(),
     ]
 }

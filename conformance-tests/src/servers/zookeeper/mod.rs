@@ -1,10 +1,10 @@
-//! One ZooKeeper server.
+//! ZooKeeper servers and ensembles for tests.
 
+mod client;
 mod ensemble;
+mod four_letter;
 mod java;
 mod store;
-mod wire;
-mod words;
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -17,19 +17,20 @@ use super::{Fault, Launch, Process, Result, WallClock, on_free_port, ports};
 pub use ensemble::{ZookeeperEnsemble, ZookeeperEnsembleBuilder};
 pub use store::ephemerals;
 
-/// The user that the test bed itself is, where there are users; and its password.
-const BED: &str = "lockkit-bed";
+/// The name and password of the admin client's user, on servers that have users.
+const ADMIN_USER: &str = "lockkit-bed";
 
-/// With TLS, the bed comes in without, that much above the port for clients.
-const PLAIN: u16 = 10_000;
+/// With TLS, the admin client uses a plaintext port at this offset from the client port.
+const PLAINTEXT_PORT_OFFSET: u16 = 10_000;
 
-/// What members of an ensemble are told besides. In ticks: how long one may take to join a leader,
-/// and how long it may be silent. In milliseconds: how often it asks whom the others elect, which
-/// is else asked less and less often while members start one after the other.
-const TOGETHER: &str = "initLimit=10\nsyncLimit=4\nfastleader.maxNotificationInterval=400\n";
+/// Extra settings for ensemble members. `initLimit` and `syncLimit` are the join and heartbeat
+/// timeouts, in ticks. The interval, in milliseconds, caps the election backoff, which would
+/// otherwise keep growing while the members start one by one.
+const ENSEMBLE_SETTINGS: &str =
+    "initLimit=10\nsyncLimit=4\nfastleader.maxNotificationInterval=400\n";
 
-/// How a ZooKeeper server is to be. Without further words: alone, for everybody, no TLS; with
-/// ticks of 500 ms, so that sessions can be as short as 1 s.
+/// Configures a [`Zookeeper`] server. The default is a standalone server without authentication or
+/// TLS. Its 500 ms tick allows sessions as short as 1 s.
 #[derive(Debug, Clone, Default)]
 #[must_use]
 pub struct ZookeeperBuilder {
@@ -40,7 +41,7 @@ pub struct ZookeeperBuilder {
     own_clock: bool,
 }
 
-/// Somebody for whom alone a node is, and what is below it.
+/// A user with exclusive access to the node `path`.
 #[derive(Debug, Clone)]
 struct User {
     name: String,
@@ -48,66 +49,65 @@ struct User {
     path: String,
 }
 
-/// What makes it a member of an ensemble.
+/// A member's identity and peer configuration.
 #[derive(Debug)]
 struct Membership {
-    /// Its number, from 1.
+    /// The server ID, starting at 1.
     id: usize,
-    /// Where all of them listen for one another: lines of the configuration.
+    /// The `server.N=` configuration lines of all members.
     servers: String,
-    /// Where it asks for the others.
-    door: SocketAddr,
+    /// The SOCKS proxy for outgoing peer connections.
+    socks_address: SocketAddr,
 }
 
 impl ZookeeperBuilder {
-    /// Adds a line to its configuration file: `name=value`.
+    /// Adds the line `name=value` to the configuration file.
     pub fn set(mut self, name: &str, value: impl std::fmt::Display) -> Self {
         self.lines.push(format!("{name}={value}"));
         self
     }
 
-    /// Accepts TLS connections only, and only with the certificate of
-    /// [`Zookeeper::certificates`].
+    /// Requires mutual TLS on the client port, using the files from [`Zookeeper::certificates`].
     pub fn tls(mut self) -> Self {
         self.tls = true;
         self
     }
 
-    /// Makes the node `path`, right below the root, for this user alone (scheme `digest`). With the
-    /// first one, nobody can make other nodes below the root any more.
+    /// Creates the top-level node `path`, accessible only to this `digest` user. Adding a user also
+    /// makes the root node read-only for clients.
     pub fn user(mut self, name: &str, password: &str, path: &str) -> Self {
         let [name, password, path] = [name, password, path].map(str::to_owned);
         self.users.push(User { name, password, path });
         self
     }
 
-    /// Lets only this user in, by SASL (DIGEST-MD5).
+    /// Requires clients to authenticate as this user with SASL (DIGEST-MD5).
     pub fn sasl(mut self, name: &str, password: &str) -> Self {
         self.sasl = Some((name.to_owned(), password.to_owned()));
         self.set("authProvider.1", "org.apache.zookeeper.server.auth.SASLAuthenticationProvider")
             .set("sessionRequireClientSASLAuth", "true")
     }
 
-    /// Gives it a clock of its own, [`Zookeeper::clock`].
+    /// Gives the server a fake wall clock; see [`Zookeeper::clock`].
     pub fn own_clock(mut self) -> Self {
         self.own_clock = true;
         self
     }
 
-    /// Starts it, and waits until it answers.
+    /// Starts the server and waits until it is ready.
     ///
     /// # Errors
-    /// If Java or the server is missing, or does not start (with what it wrote); with TLS also if
-    /// `openssl` is missing or fails.
+    /// If Java or ZooKeeper (or `openssl`, for TLS) is missing or fails. The error includes its
+    /// output.
     pub fn start(&self) -> Result<Zookeeper> {
         let server = on_free_port(|port| self.start_at(port, None))?;
         server.add_users()?;
         Ok(server)
     }
 
-    /// Where the test bed comes in to a server whose clients come in at `port`.
-    fn bed(&self, port: u16) -> SocketAddr {
-        ports::at(if self.tls { port + PLAIN } else { port })
+    /// Returns the plaintext address of a server whose client port is `port`.
+    fn admin_address(&self, port: u16) -> SocketAddr {
+        ports::loopback(if self.tls { port + PLAINTEXT_PORT_OFFSET } else { port })
     }
 
     fn start_at(&self, port: u16, membership: Option<&Membership>) -> Result<Zookeeper> {
@@ -115,18 +115,18 @@ impl ZookeeperBuilder {
         let store = launch.data();
         let certificates =
             self.tls.then(|| Certificates::make(launch.lasting()).map(Arc::new)).transpose()?;
-        let bed = self.bed(port);
+        let admin_address = self.admin_address(port);
         let mut text = format!(
             "dataDir={}\nclientPort={}\nclientPortAddress=127.0.0.1\ntickTime=500\n\
              maxClientCnxns=0\nadmin.enableServer=false\n4lw.commands.whitelist=*\n",
             store.display(),
-            bed.port(),
+            admin_address.port(),
         );
-        if let Some(made) = certificates.as_deref() {
-            text.push_str(&secure(port, made, launch.lasting())?);
+        if let Some(files) = certificates.as_deref() {
+            text.push_str(&tls_settings(port, files, launch.lasting())?);
         }
         if let Some(Membership { servers, .. }) = membership {
-            text.push_str(TOGETHER);
+            text.push_str(ENSEMBLE_SETTINGS);
             text.push_str(servers);
         }
         for line in &self.lines {
@@ -134,40 +134,47 @@ impl ZookeeperBuilder {
         }
         let launch = with_membership(launch.file("zoo.cfg", text), membership);
         let launch = with_sasl(launch, self.sasl.as_ref());
-        let mut launch = launch.args([java::SERVER, "./zoo.cfg"]);
+        let mut launch = launch.args([java::MAIN_CLASS, "./zoo.cfg"]);
         let mut clock = None;
         if self.own_clock {
-            let (with, own) = WallClock::of(launch)?;
-            (launch, clock) = (with, Some(own));
+            let (with_clock, fake_clock) = WallClock::attach(launch)?;
+            (launch, clock) = (with_clock, Some(fake_clock));
         }
-        let secure = certificates.clone();
+        let tls_files = certificates.clone();
         let process = Process::start(launch, move || {
-            words::check_serves(bed, &store)?;
-            // It serves the bed before it listens for its clients.
-            secure.as_ref().map_or(Ok(()), |made| made.check_accepted(ports::at(port)))
+            four_letter::check_serves(admin_address, &store)?;
+            // The plaintext port opens before the TLS port, so check both.
+            tls_files.as_ref().map_or(Ok(()), |files| files.check_handshake(ports::loopback(port)))
         })?;
-        Ok(Zookeeper { process, port, bed, users: self.users.clone(), certificates, clock })
+        Ok(Zookeeper {
+            process,
+            port,
+            admin_address,
+            users: self.users.clone(),
+            certificates,
+            clock,
+        })
     }
 }
 
-/// What its configuration says about TLS.
-fn secure(port: u16, made: &Certificates, directory: &Path) -> Result<String> {
-    let (certificate, key) = made.server();
-    let both = directory.join("server-with-key.pem");
-    std::fs::write(&both, [std::fs::read(key)?, std::fs::read(certificate)?].concat())?;
+/// Writes the key store and returns the TLS configuration lines.
+fn tls_settings(port: u16, files: &Certificates, directory: &Path) -> Result<String> {
+    let (certificate, key) = files.server();
+    let key_store = directory.join("server-with-key.pem");
+    std::fs::write(&key_store, [std::fs::read(key)?, std::fs::read(certificate)?].concat())?;
     Ok(format!(
         "secureClientPort={port}\nsecureClientPortAddress=127.0.0.1\n\
          serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory\n\
          ssl.keyStore.type=PEM\nssl.keyStore.location={}\n\
          ssl.trustStore.type=PEM\nssl.trustStore.location={}\n",
-        both.display(),
-        made.authority().display(),
+        key_store.display(),
+        files.authority().display(),
     ))
 }
 
 fn with_membership(launch: Launch, membership: Option<&Membership>) -> Launch {
-    let Some(Membership { id, door, .. }) = membership else { return launch };
-    launch.file("myid", id.to_string()).args(java::by_door(*door))
+    let Some(Membership { id, socks_address, .. }) = membership else { return launch };
+    launch.file("myid", id.to_string()).args(java::socks_options(*socks_address))
 }
 
 fn with_sasl(launch: Launch, user: Option<&(String, String)>) -> Launch {
@@ -177,61 +184,65 @@ fn with_sasl(launch: Launch, user: Option<&(String, String)>) -> Launch {
     launch.file("sasl.conf", text).args(["-Djava.security.auth.login.config=./sasl.conf"])
 }
 
-/// A ZooKeeper server of a test's own, on a loopback port of its own. Ended when dropped.
+/// A ZooKeeper server on a dedicated loopback port. It is killed on drop.
 #[derive(Debug)]
 pub struct Zookeeper {
     process: Process,
     port: u16,
-    /// Where the test bed itself comes in.
-    bed: SocketAddr,
+    /// The plaintext address that the admin client uses.
+    admin_address: SocketAddr,
     users: Vec<User>,
     certificates: Option<Arc<Certificates>>,
     clock: Option<WallClock>,
 }
 
 impl Zookeeper {
-    /// Starts one as it comes: for everybody, no TLS.
+    /// Starts an instance with the defaults of [`builder`](Self::builder).
     ///
     /// # Errors
-    /// As [`ZookeeperBuilder::start`].
+    /// See [`ZookeeperBuilder::start`].
     pub fn start() -> Result<Self> {
         Self::builder().start()
     }
 
-    /// One that is to be told more before it starts.
+    /// Returns a builder for custom settings.
     pub fn builder() -> ZookeeperBuilder {
         ZookeeperBuilder::default()
     }
 
-    /// The process, to be stopped, killed and started again. It keeps what it has answered, also
-    /// over a kill. A member of an ensemble starts only when most of the others run.
+    /// The server process. Acknowledged writes survive a kill. An ensemble member only becomes
+    /// ready while a majority is running.
     pub fn process(&self) -> &Process {
         &self.process
     }
 
-    /// The port that it listens at; with TLS, only for that.
+    /// The client port. If TLS is enabled, it accepts only TLS connections.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// Where it listens.
+    /// The address to which clients connect.
     pub fn address(&self) -> SocketAddr {
-        ports::at(self.port)
+        ports::loopback(self.port)
     }
 
-    /// Its clock on the wall.
+    /// The server's fake wall clock.
     ///
     /// # Errors
-    /// If it has [none of its own](ZookeeperBuilder::own_clock).
+    /// If the server was started without [`ZookeeperBuilder::own_clock`].
     pub fn clock(&self) -> Result<&WallClock> {
-        self.clock.as_ref().ok_or_else(|| Fault::new("this server has the machine's clock"))
+        self.clock
+            .as_ref()
+            .ok_or_else(|| Fault::new("the server was started without `own_clock()`"))
     }
 
-    /// The files for TLS.
+    /// The TLS certificates and keys.
     ///
     /// # Errors
-    /// If it has no TLS.
+    /// If the server was started without TLS.
     pub fn certificates(&self) -> Result<&Certificates> {
-        self.certificates.as_deref().ok_or_else(|| Fault::new("this server has no TLS"))
+        self.certificates
+            .as_deref()
+            .ok_or_else(|| Fault::new("the server was started without `tls()`"))
     }
 }

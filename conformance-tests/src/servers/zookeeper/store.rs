@@ -1,152 +1,156 @@
-//! What a test sees of a server's store, and does to it behind the backs of its clients.
+//! Inspects and modifies ZooKeeper's data directly, bypassing the client under test.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::wire::{For, Wire};
-use super::{BED, Zookeeper, words};
+use super::client::{Acl, Client};
+use super::{ADMIN_USER, Zookeeper, four_letter};
 use crate::servers::{Fault, Result, until};
 
 impl Zookeeper {
-    /// The paths of all nodes below `path`, which is not one of them; parents first. Without those
-    /// that the server has for itself.
+    /// Returns the paths of all descendants of `path`, parents first, excluding the `/zookeeper`
+    /// subtree.
     ///
     /// # Errors
-    /// If the server does not answer within 10 s.
+    /// If the server does not respond within 10 s.
     pub fn nodes(&self, path: &str) -> Result<Vec<String>> {
-        let mut wire = self.session()?;
+        let mut client = self.session()?;
         let mut found = Vec::new();
-        let mut open = vec![path.trim_end_matches('/').to_owned()];
-        while let Some(parent) = open.pop() {
-            let shown = if parent.is_empty() { "/" } else { &parent };
-            let mut names = wire.children(shown)?;
+        let mut pending = vec![path.trim_end_matches('/').to_owned()];
+        while let Some(parent) = pending.pop() {
+            let parent_path = if parent.is_empty() { "/" } else { &parent };
+            let mut names = client.children(parent_path)?;
             names.sort_unstable();
             let paths = names.iter().map(|name| format!("{parent}/{name}"));
             let paths: Vec<_> = paths.filter(|path| path != "/zookeeper").collect();
-            open.extend(paths.iter().cloned());
+            pending.extend(paths.iter().cloned());
             found.extend(paths);
         }
-        wire.close()?;
+        client.close()?;
         Ok(found)
     }
 
-    /// What a node holds; `None` if it is not there.
+    /// Returns a node's data, or `None` if the node does not exist.
     ///
     /// # Errors
-    /// If the server does not answer within 10 s.
+    /// If the server does not respond within 10 s.
     pub fn data(&self, path: &str) -> Result<Option<Vec<u8>>> {
-        self.session_for(|wire| wire.data(path))
+        self.with_session(|client| client.data(path))
     }
 
-    /// Makes a lasting node for everybody; gives whether it was not there.
+    /// Creates a persistent node with an open ACL. Returns `false` if it already exists.
     ///
     /// # Errors
-    /// If its parent is not there, or if the server does not answer within 10 s.
+    /// If the parent does not exist, or the server does not respond within 10 s.
     pub fn create(&self, path: &str, data: impl AsRef<[u8]>) -> Result<bool> {
-        self.session_for(|wire| wire.create(path, data.as_ref(), For::Everybody))
+        self.with_session(|client| client.create(path, data.as_ref(), Acl::Open))
     }
 
-    /// Deletes a node, as somebody does by hand; gives whether it was there.
+    /// Deletes a node and returns whether it existed.
     ///
     /// # Errors
-    /// If it has children, or if the server does not answer within 10 s.
+    /// If the node has children, or the server does not respond within 10 s.
     pub fn delete(&self, path: &str) -> Result<bool> {
-        self.session_for(|wire| wire.delete(path))
+        self.with_session(|client| client.delete(path))
     }
 
-    /// The sessions that have ephemeral nodes, with the paths of these.
+    /// Returns the paths of all ephemeral nodes, grouped by session ID.
     ///
     /// # Errors
-    /// As [`ephemerals`].
+    /// See [`ephemerals`].
     pub fn ephemerals(&self) -> Result<Vec<(i64, Vec<String>)>> {
-        ephemerals(self.bed)
+        ephemerals(self.admin_address)
     }
 
-    /// Ends a session as the server does when it has heard nothing for too long: its ephemeral
-    /// nodes are gone when this returns, and its client learns it when it comes again.
+    /// Expires a session. Its ephemeral nodes are gone when this returns, and its client sees the
+    /// expiry when it reconnects.
     ///
     /// # Errors
-    /// If there is no such session, or if the server does not answer within 10 s.
+    /// If the session does not exist, or the server does not respond within 10 s.
     pub fn expire(&self, session: i64) -> Result<()> {
-        Wire::take_over(self.bed, session)?.close()
+        Client::take_over(self.admin_address, session)?.close()
     }
 
-    /// One of the numbers in `mntr`, as `zk_watch_count` or `zk_packets_received`.
+    /// Returns a metric from `mntr`, such as `zk_watch_count` or `zk_packets_received`.
     ///
     /// # Errors
-    /// If there is none, if the server does not answer within 10 s, or serves nobody at the moment.
+    /// If the metric does not exist, or the server is not serving or does not respond within 10 s.
     pub fn metric(&self, name: &str) -> Result<u64> {
         let all = self.word("mntr")?;
         let mut lines = all.lines().filter_map(|line| line.split_once('\t'));
         let value = lines.find(|(known, _)| *known == name).map(|(_, value)| value);
-        value.and_then(|value| value.parse().ok()).ok_or_else(|| Fault::new(format!("no {name}")))
+        value
+            .and_then(|value| value.parse().ok())
+            .ok_or_else(|| Fault::new(format!("there is no metric `{name}`")))
     }
 
-    /// How many packets it has got. Each question of the test bed, like this one, is one more.
+    /// Returns the number of packets received. Admin requests, including this one, also count.
     ///
     /// # Errors
-    /// As [`metric`](Self::metric).
+    /// See [`metric`](Self::metric).
     pub fn packets(&self) -> Result<u64> {
         self.metric("zk_packets_received")
     }
 
-    /// Waits until exactly so many watches are set.
+    /// Waits until the number of watches equals `watches`.
     ///
     /// # Errors
-    /// After `limit`.
+    /// If `limit` elapses first.
     pub fn wait_until_watches(&self, watches: u64, limit: Duration) -> Result<()> {
         let mut last = 0;
-        let waited = until("watches", limit, || {
+        let result = until("watches", limit, || {
             last = self.metric("zk_watch_count")?;
             Ok(last == watches)
         });
-        waited.map_err(|_| Fault::new(format!("{last} and not {watches} watches after {limit:?}")))
+        result.map_err(|_| {
+            Fault::new(format!("expected {watches} watches, found {last} after {limit:?}"))
+        })
     }
 
-    /// A session of the bed's own, as everybody who is known here.
-    fn session(&self) -> Result<Wire> {
-        let mut wire = Wire::connect(self.bed)?;
+    /// Opens an admin session that is authenticated as every configured user.
+    fn session(&self) -> Result<Client> {
+        let mut client = Client::connect(self.admin_address)?;
         if !self.users.is_empty() {
-            wire.become_user(BED, BED)?;
+            client.add_auth(ADMIN_USER, ADMIN_USER)?;
         }
         for user in &self.users {
-            wire.become_user(&user.name, &user.password)?;
+            client.add_auth(&user.name, &user.password)?;
         }
-        Ok(wire)
+        Ok(client)
     }
 
-    fn session_for<T>(&self, what: impl FnOnce(&mut Wire) -> Result<T>) -> Result<T> {
-        let mut wire = self.session()?;
-        let outcome = what(&mut wire)?;
-        wire.close()?;
+    fn with_session<T>(&self, action: impl FnOnce(&mut Client) -> Result<T>) -> Result<T> {
+        let mut client = self.session()?;
+        let outcome = action(&mut client)?;
+        client.close()?;
         Ok(outcome)
     }
 
-    /// Makes each user's node, and keeps everybody from making others.
+    /// Creates each user's node, and makes the root read-only for clients.
     pub(super) fn add_users(&self) -> Result<()> {
         for user in &self.users {
-            let mut wire = Wire::connect(self.bed)?;
-            wire.become_user(&user.name, &user.password)?;
-            wire.create(&user.path, b"", For::Us)?;
-            wire.close()?;
+            let mut client = Client::connect(self.admin_address)?;
+            client.add_auth(&user.name, &user.password)?;
+            client.create(&user.path, b"", Acl::Creator)?;
+            client.close()?;
         }
         if self.users.is_empty() {
             return Ok(());
         }
-        let mut wire = Wire::connect(self.bed)?;
-        wire.become_user(BED, BED)?;
-        wire.give("/", For::UsAndReaders)?;
-        wire.close()
+        let mut client = Client::connect(self.admin_address)?;
+        client.add_auth(ADMIN_USER, ADMIN_USER)?;
+        client.set_acl("/", Acl::CreatorAndWorldRead)?;
+        client.close()
     }
 }
 
-/// The sessions that have ephemeral nodes, with the paths of these, as any server knows them that
-/// has no TLS.
+/// Returns the paths of all ephemeral nodes, grouped by session ID. `server` must accept plaintext
+/// connections.
 ///
 /// # Errors
-/// If the server does not answer within 10 s, or serves nobody at the moment.
+/// If the server is not serving or does not respond within 10 s.
 pub fn ephemerals(server: SocketAddr) -> Result<Vec<(i64, Vec<String>)>> {
-    let dump = words::ask(server, "dump", words::LIMIT)?;
+    let dump = four_letter::query(server, "dump", four_letter::TIMEOUT)?;
     let mut found: Vec<(i64, Vec<String>)> = Vec::new();
     let lines = dump.lines().skip_while(|line| !line.starts_with("Sessions with Ephemerals"));
     for line in lines.skip(1).take_while(|line| !line.starts_with("Connections")) {

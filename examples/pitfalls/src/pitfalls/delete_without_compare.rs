@@ -1,40 +1,39 @@
-//! A release deletes somebody else's lock.
+//! A late release deletes another client's lock.
 
 use std::time::Duration;
 
 use lockkit::{Error, LockExt, Result};
 
-use crate::Shown;
+use crate::Outcome;
+use crate::clients::Clients;
 use crate::naive::Store;
-use crate::place::Place;
 
 const KEY: &str = "order:lock:1001";
 
-pub(crate) async fn show(place: &Place) -> Result<Shown> {
+pub(crate) async fn demonstrate(clients: &Clients) -> Result<Outcome> {
     let (mut store, ttl) = (Store::default(), Duration::from_millis(20));
     store.set_if_absent(KEY, "one", Some(ttl));
-    // The first one is slow, its lock expires, and the second one gets it.
+    // Client one is slow, so its lock expires and client two acquires the key.
     tokio::time::sleep(ttl * 2).await;
     let second = store.set_if_absent(KEY, "two", Some(ttl * 100));
-    // The first one is done, and deletes "its" lock.
+    // Client one finishes and deletes the key, which now belongs to client two.
     store.delete(KEY);
     let third = store.set_if_absent(KEY, "three", Some(ttl * 100));
 
-    let late = place.one.acquire(place.request(KEY).renew(false)).await?;
+    let late = clients.one.acquire(clients.request(KEY).renew(false)).await?;
     late.lost().await;
-    let holder = place.two.acquire(place.request(KEY)).await?;
+    let holder = clients.two.acquire(clients.request(KEY)).await?;
     let refused = matches!(late.release().await, Err(Error::Lost(_)));
-    let alone = place.one.try_acquire(KEY).await?.is_none() && holder.is_held();
+    let still_exclusive = clients.one.try_acquire(KEY).await?.is_none() && holder.is_held();
     holder.release().await?;
-    Ok(Shown {
-        accident: (
+    Ok(Outcome {
+        problem: (
             second && third,
-            "the second and the third one hold it, since the first one deleted it".to_owned(),
+            "clients two and three both hold the lock after client one deleted it".to_owned(),
         ),
-        cure: (
-            refused && alone,
-            "the late one's release says `Lost` and touches nothing: tokens are compared"
-                .to_owned(),
+        fix: (
+            refused && still_exclusive,
+            "release compares the claim's token, so a late release only returns `Lost`".to_owned(),
         ),
     })
 }

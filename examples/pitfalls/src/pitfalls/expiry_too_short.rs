@@ -1,35 +1,35 @@
-//! The work takes longer than the lock lives.
+//! The lock expires before the work is finished.
 
 use std::time::Duration;
 
 use lockkit::{LockExt, Result};
 
-use crate::Shown;
+use crate::Outcome;
+use crate::clients::Clients;
 use crate::naive::Store;
-use crate::place::Place;
 
 const KEY: &str = "report:lock:42";
 
-pub(crate) async fn show(place: &Place) -> Result<Shown> {
+pub(crate) async fn demonstrate(clients: &Clients) -> Result<Outcome> {
     let (mut store, ttl) = (Store::default(), Duration::from_millis(20));
     store.set_if_absent(KEY, "one", Some(ttl));
-    // In the middle of the first one's work:
+    // Client one is still working when the TTL elapses.
     tokio::time::sleep(ttl * 2).await;
-    let beside = store.set_if_absent(KEY, "two", Some(ttl));
+    let overlapped = store.set_if_absent(KEY, "two", Some(ttl));
 
-    let guard = place.one.acquire(place.request(KEY)).await?;
+    let guard = clients.one.acquire(clients.request(KEY)).await?;
     let mut busy = 0;
     for _ in 0..6 {
-        tokio::time::sleep(place.ttl() / 2).await;
-        busy += u32::from(place.two.try_acquire(KEY).await?.is_none());
+        tokio::time::sleep(clients.ttl() / 2).await;
+        busy += u32::from(clients.two.try_acquire(KEY).await?.is_none());
     }
     let held = guard.is_held();
     guard.release().await?;
-    Ok(Shown {
-        accident: (beside, "a second one came in while the first one worked".to_owned()),
-        cure: (
+    Ok(Outcome {
+        problem: (overlapped, "a second client acquired the lock during the work".to_owned()),
+        fix: (
             held && busy == 6,
-            format!("held for three times its TTL of {:?}: a watchdog renews it", place.ttl()),
+            format!("the watchdog kept the lock for three times its TTL of {:?}", clients.ttl()),
         ),
     })
 }

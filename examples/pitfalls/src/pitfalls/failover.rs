@@ -1,13 +1,13 @@
-//! A failover forgets a lock that was not replicated yet.
+//! A failover loses a lock that has not been replicated yet.
 
 use lockkit::{Capability, Error, LockExt, Result, Which};
 
-use crate::Shown;
-use crate::place::Place;
+use crate::Outcome;
+use crate::clients::Clients;
 
 const KEY: &str = "payment:lock:7";
 
-/// What the lock protects: it remembers the latest fence, and refuses whoever comes with an older one.
+/// The protected resource. It stores the highest fencing token and rejects writes with a lower one.
 #[derive(Default)]
 struct Ledger {
     latest: u64,
@@ -15,33 +15,33 @@ struct Ledger {
 
 impl Ledger {
     fn write(&mut self, fence: u64) -> bool {
-        let new = fence >= self.latest;
+        let accepted = fence >= self.latest;
         self.latest = self.latest.max(fence);
-        new
+        accepted
     }
 }
 
-pub(crate) async fn show(place: &Place) -> Result<Shown> {
-    let promises = place.one.core().capabilities();
-    if !promises.has(Capability::Fenced) {
-        return Err(Error::unsupported(promises.name, "fences, which are the cure"));
+pub(crate) async fn demonstrate(clients: &Clients) -> Result<Outcome> {
+    let capabilities = clients.one.core().capabilities();
+    if !capabilities.has(Capability::Fenced) {
+        return Err(Error::unsupported(capabilities.name, "fencing tokens"));
     }
-    let first = place.one.acquire(KEY).await?;
-    // The new primary has never heard of it.
-    place.two.force_release(first.key(), Which::Whoever).await?;
-    let second = place.two.acquire(KEY).await?;
-    let two = first.is_held() && second.is_held();
+    let first = clients.one.acquire(KEY).await?;
+    // Simulate a failover to a replica that never received the first client's lock.
+    clients.two.force_release(first.key(), Which::Whoever).await?;
+    let second = clients.two.acquire(KEY).await?;
+    let both_hold = first.is_held() && second.is_held();
 
     let mut ledger = Ledger::default();
     let fences = first.fence().zip(second.fence());
-    let (new, old) =
+    let (new_accepted, old_accepted) =
         fences.map_or((false, true), |(old, new)| (ledger.write(new), ledger.write(old)));
     second.release().await?;
-    Ok(Shown {
-        accident: (two, "two hold it, until the first one's next renewal tells".to_owned()),
-        cure: (
-            new && !old,
-            format!("what is protected compares fences, and refuses the older one: {fences:?}"),
+    Ok(Outcome {
+        problem: (both_hold, "two holders until the next renewal detects the loss".to_owned()),
+        fix: (
+            new_accepted && !old_accepted,
+            format!("the protected resource rejects the lower fencing token: {fences:?}"),
         ),
     })
 }

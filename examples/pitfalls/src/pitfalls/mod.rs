@@ -1,4 +1,4 @@
-//! One accident each.
+//! One module per pitfall. Each reproduces the problem and then applies the fix.
 
 pub(crate) mod delete_without_compare;
 pub(crate) mod expiry_too_short;

@@ -1,4 +1,4 @@
-//! One lock for everything: whoever wants anything waits for everybody.
+//! A single global lock serializes unrelated work.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -6,35 +6,35 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use lockkit::{LockExt, Result};
 
-use crate::Shown;
-use crate::place::Place;
+use crate::Outcome;
+use crate::clients::Clients;
 
 const ORDERS: usize = 4;
 
-pub(crate) async fn show(place: &Place) -> Result<Shown> {
-    let coarse = at_once(place, |_| "orders:lock:all".to_owned()).await?;
-    let fine = at_once(place, |order| format!("orders:lock:{order}")).await?;
-    Ok(Shown {
-        accident: (coarse == 1, format!("{coarse} of {ORDERS} orders is worked on at a time")),
-        cure: (
+pub(crate) async fn demonstrate(clients: &Clients) -> Result<Outcome> {
+    let coarse = peak_concurrency(clients, |_| "orders:lock:all".to_owned()).await?;
+    let fine = peak_concurrency(clients, |order| format!("orders:lock:{order}")).await?;
+    Ok(Outcome {
+        problem: (coarse == 1, format!("{coarse} of {ORDERS} orders processed at a time")),
+        fix: (
             fine == ORDERS,
-            format!("{fine} of {ORDERS}: a key for each thing that is protected"),
+            format!("{fine} of {ORDERS} processed at a time, with one key per order"),
         ),
     })
 }
 
-/// How many of the orders were worked on at the same time.
-async fn at_once(place: &Place, key: impl Fn(usize) -> String) -> Result<usize> {
-    let (working, most) = (AtomicUsize::new(0), AtomicUsize::new(0));
+/// Processes all orders and returns the highest number in progress at the same time.
+async fn peak_concurrency(clients: &Clients, key: impl Fn(usize) -> String) -> Result<usize> {
+    let (working, peak) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let orders = (0..ORDERS).map(|order| {
-        let request = place.request(&key(order));
-        let (working, most) = (&working, &most);
+        let request = clients.request(&key(order));
+        let (working, peak) = (&working, &peak);
         async move {
-            let guard = place.one.acquire(request).await?;
-            most.fetch_max(working.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
-            // Until all are here, or for a moment.
+            let guard = clients.one.acquire(request).await?;
+            peak.fetch_max(working.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
+            // Hold the lock until all orders are in progress, or for about 50 ms.
             for _ in 0..50 {
-                if most.load(Ordering::Relaxed) == ORDERS {
+                if peak.load(Ordering::Relaxed) == ORDERS {
                     break;
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -44,5 +44,5 @@ async fn at_once(place: &Place, key: impl Fn(usize) -> String) -> Result<usize> 
         }
     });
     try_join_all(orders).await?;
-    Ok(most.into_inner())
+    Ok(peak.into_inner())
 }

@@ -1,19 +1,19 @@
-//! Whoever waits without a limit waits for ever when something is wrong.
+//! An acquire without a timeout hangs if the lock is never released.
 
 use std::time::Duration;
 
 use lockkit::{Error, LockExt, Result};
 
-use crate::Shown;
+use crate::Outcome;
+use crate::clients::Clients;
 use crate::naive::Store;
-use crate::place::Place;
 
 const KEY: &str = "import:lock:daily";
 
-pub(crate) async fn show(place: &Place) -> Result<Shown> {
+pub(crate) async fn demonstrate(clients: &Clients) -> Result<Outcome> {
     let mut store = Store::default();
     store.set_if_absent(KEY, "one", None);
-    // A loop without an end, which this program leaves after a moment.
+    // This loop never ends; the timeout below only lets the demonstration continue.
     let wait = async {
         while !store.set_if_absent(KEY, "two", None) {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -21,15 +21,16 @@ pub(crate) async fn show(place: &Place) -> Result<Shown> {
     };
     let hangs = tokio::time::timeout(Duration::from_millis(100), wait).await.is_err();
 
-    let holder = place.one.acquire(KEY).await?;
-    let refused = place.two.acquire(place.request(KEY).timeout(Duration::from_millis(100))).await;
+    let holder = clients.one.acquire(KEY).await?;
+    let refused =
+        clients.two.acquire(clients.request(KEY).timeout(Duration::from_millis(100))).await;
     holder.release().await?;
-    let (told, text) = match refused {
+    let (timed_out, text) = match refused {
         Err(Error::NotAcquired(busy)) => (true, busy.to_string()),
-        _ => (false, "it was not refused".to_owned()),
+        _ => (false, "the acquire did not time out".to_owned()),
     };
-    Ok(Shown {
-        accident: (hangs, "still waiting, and nobody is told".to_owned()),
-        cure: (told, format!("5 s by default, here 100 ms: \"{text}\"")),
+    Ok(Outcome {
+        problem: (hangs, "the acquire hangs without reporting an error".to_owned()),
+        fix: (timed_out, format!("times out after 100 ms (default 5 s): \"{text}\"")),
     })
 }

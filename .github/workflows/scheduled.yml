@@ -1,0 +1,56 @@
+name: Scheduled
+
+on:
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+env:
+  CARGO_TERM_COLOR: always
+
+jobs:
+  full:
+    name: Full tier (${{ matrix.part }})
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    strategy:
+      fail-fast: false
+      matrix:
+        part:
+          - lint
+          - tests
+          - conformance
+          - chaos
+          - examples
+          - features
+          - interop
+          - mysql
+          - disk
+          - portable-clock
+          - external-backend
+          - planted-bugs
+          - semver
+          - compatibility
+          - targets
+          - install
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # The released version is built from history.
+      - uses: ./.github/actions/setup
+      - if: matrix.part == 'mysql'
+        uses: mamba-org/setup-micromamba@v2
+      - run: scripts/test.sh --full ${{ matrix.part }}
+
+  latest-dependencies:
+    name: Latest dependencies
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+      - run: cargo update
+      - run: scripts/test.sh

@@ -1,0 +1,257 @@
+//! The definition of a case, and the capabilities that it requires.
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use lockkit_core::{Capabilities, Capability, LeaseKind, Mode};
+
+use crate::fixture::context::Test;
+use crate::fixture::network;
+use crate::fixture::subject::Subject;
+use crate::servers::clock;
+
+pub(crate) type CaseFuture = Pin<Box<dyn Future<Output = ()>>>;
+
+/// A requirement that a backend must meet for a case to apply.
+#[doc(alias = "requirement")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Need {
+    /// Fencing tokens.
+    Fenced,
+    /// A FIFO queue in the store.
+    Fair,
+    /// Shared mode.
+    Shared,
+    /// Semaphore permits.
+    Permits,
+    /// Inspection of the holder.
+    Inspection,
+    /// Forced release.
+    ForcedRelease,
+    /// Leases that expire after a TTL.
+    Expires,
+    /// Thousands of concurrent claims, which rules out one connection per claim.
+    ManyClaims,
+    /// Release notifications.
+    Push,
+    /// A store that other processes can reach.
+    Processes,
+    /// A URL that lists every server by host and port, so that proxies can be inserted.
+    Network,
+    /// Re-entrancy that is limited to one client.
+    LocalReentrancy,
+    /// Re-entrancy across clients and processes.
+    StoredReentrancy,
+}
+
+impl Need {
+    /// Returns why `subject` at `url` does not meet this requirement, or `None` if it does.
+    pub fn unmet(
+        self,
+        subject: &dyn Subject,
+        capabilities: &Capabilities,
+        url: &str,
+    ) -> Option<String> {
+        let capability = match self {
+            Self::Fenced => Capability::Fenced,
+            Self::Fair => Capability::Fair,
+            Self::Shared => Capability::Shared,
+            Self::Permits => Capability::Permits,
+            Self::Inspection => Capability::Inspection,
+            Self::ForcedRelease => Capability::ForcedRelease,
+            Self::StoredReentrancy => Capability::StoredReentrancy,
+            Self::Push => match subject.wakes() {
+                Ok(()) => Capability::Push,
+                Err(why) => return Some(why.to_owned()),
+            },
+            Self::Expires => {
+                return (capabilities.lease != LeaseKind::Expires)
+                    .then(|| "no expiring leases".to_owned());
+            }
+            Self::ManyClaims => {
+                let per_claim = capabilities.lease == LeaseKind::Connection;
+                return per_claim.then(|| "a connection for each claim".to_owned());
+            }
+            Self::Network => {
+                let has_addresses =
+                    subject.has_fixed_addresses() && network::addresses(url).is_some();
+                return (!has_addresses).then(|| "no fixed server addresses".to_owned());
+            }
+            Self::Processes => return subject.processes().err().map(str::to_owned),
+            Self::LocalReentrancy => {
+                return capabilities
+                    .has(Capability::StoredReentrancy)
+                    .then(|| "owners re-enter from other clients".to_owned());
+            }
+        };
+        (!capabilities.has(capability)).then(|| format!("no {capability}"))
+    }
+}
+
+/// Where a [`Plan`](crate::Plan) runs a case.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// Exclusion, ownership, expiry or token order: on every strategy and topology.
+    Safety,
+    /// Other behaviour that a backend implements: once on each store.
+    Store,
+    /// Behaviour that `lockkit-core` implements in the same way for all backends.
+    Engine,
+}
+
+/// A test of one behaviour that backends must provide.
+#[derive(Clone)]
+pub struct Case {
+    name: String,
+    needs: Vec<Need>,
+    heavy: bool,
+    scope: Scope,
+    needs_faketime: bool,
+    run: Arc<dyn Fn(Test) -> CaseFuture + Send + Sync>,
+}
+
+impl Case {
+    pub(crate) fn new(
+        name: String,
+        needs: &[Need],
+        run: impl Fn(Test) -> CaseFuture + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            name,
+            needs: needs.to_vec(),
+            heavy: false,
+            scope: Scope::Store,
+            needs_faketime: false,
+            run: Arc::new(run),
+        }
+    }
+
+    /// Creates one case per mode, each of which also requires support for its mode.
+    pub(crate) fn for_modes(
+        name: &str,
+        needs: &[Need],
+        run: impl Fn(Test, Mode) -> CaseFuture + Send + Sync + Copy + 'static,
+    ) -> Vec<Self> {
+        let permit = Mode::Permit { limit: std::num::NonZeroU32::MIN };
+        let modes = [
+            ("exclusive", Mode::Exclusive, None),
+            ("shared", Mode::Shared, Some(Need::Shared)),
+            ("permit", permit, Some(Need::Permits)),
+        ];
+        let case = |(suffix, mode, need): (&str, Mode, Option<Need>)| {
+            let needs: Vec<_> = needs.iter().copied().chain(need).collect();
+            Self::new(format!("{name}/{suffix}"), &needs, move |t| run(t, mode))
+        };
+        modes.into_iter().map(case).collect()
+    }
+
+    pub(crate) fn heavy(self) -> Self {
+        Self { heavy: true, ..self }
+    }
+
+    pub(crate) fn safety(self) -> Self {
+        Self { scope: Scope::Safety, ..self }
+    }
+
+    pub(crate) fn engine(self) -> Self {
+        Self { scope: Scope::Engine, ..self }
+    }
+
+    pub(crate) fn faketime(self) -> Self {
+        Self { needs_faketime: true, ..self }
+    }
+
+    pub(crate) fn scope(&self) -> Scope {
+        self.scope
+    }
+
+    /// Returns what this machine lacks to run the case.
+    pub(crate) fn missing_tool(&self) -> Option<String> {
+        self.needs_faketime.then(clock::faketime)?.err().map(|missing| missing.to_string())
+    }
+
+    /// Returns the name: `group::case`, followed by `/mode` if the case runs once per mode.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the requirements that a backend must meet.
+    pub fn needs(&self) -> &[Need] {
+        &self.needs
+    }
+
+    /// Returns whether the case creates enough load to disturb the timing of concurrent cases.
+    pub fn is_heavy(&self) -> bool {
+        self.heavy
+    }
+
+    /// Returns why the case does not apply to `subject`, or `None` if it does.
+    pub(crate) fn unmet(
+        &self,
+        subject: &dyn Subject,
+        capabilities: &Capabilities,
+        url: &str,
+    ) -> Option<String> {
+        let unmet = self.needs.iter().filter_map(|need| need.unmet(subject, capabilities, url));
+        let unmet: Vec<_> = unmet.collect();
+        (!unmet.is_empty()).then(|| unmet.join(", "))
+    }
+
+    pub(crate) fn run(&self, test: Test) -> CaseFuture {
+        (self.run)(test)
+    }
+}
+
+impl fmt::Debug for Case {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Case")
+            .field("name", &self.name)
+            .field("needs", &self.needs)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Returns a mode that conflicts with `mode`: exclusive for a reader, otherwise `mode` itself.
+pub(crate) fn conflicting_mode(mode: Mode) -> Mode {
+    if mode == Mode::Shared { Mode::Exclusive } else { mode }
+}
+
+/// Defines `cases()` for a group of cases.
+///
+/// An entry `name [Need Need] tag tag;` registers `async fn name(t: Test)`. With `name(modes)`, it
+/// registers `async fn name(t: Test, mode: Mode)` once per mode. The brackets list `Need` variants;
+/// the case is skipped on a backend that does not meet all of them.
+///
+/// Two tags set the [`Scope`], which selects the backends that run the case by default. A case with
+/// neither tag runs on the backends in `Plan::store_cases` and `Plan::all_cases`.
+///
+/// - `safety`: tests exclusion, ownership, expiry or fencing token order. Runs on every backend.
+/// - `engine`: tests backend-independent code in `lockkit-core`. Runs only on `Plan::all_cases`.
+///
+/// Two more tags describe what the case needs from the machine:
+///
+/// - `heavy`: creates high load, so it runs last and only alongside other heavy cases.
+/// - `faketime`: needs libfaketime, and is skipped if that library is missing.
+macro_rules! case_group {
+    ($group:literal; $($name:ident $(($modes:ident))? $([$($need:ident)*])? $($tag:ident)* ;)*) => {
+        pub(super) fn cases() -> Vec<$crate::cases::case::Case> {
+            let mut cases = Vec::new();
+            $({
+                let needs = &[$($($crate::cases::case::Need::$need),*)?];
+                let name = concat!($group, "::", stringify!($name));
+                let variants = case_group!(@make name needs $name $($modes)?);
+                cases.extend(variants.into_iter()$(.map($crate::cases::case::Case::$tag))*);
+            })*
+            cases
+        }
+    };
+    (@make $text:ident $needs:ident $name:ident) => {
+        [$crate::cases::case::Case::new($text.to_owned(), $needs, |t| Box::pin($name(t)))]
+    };
+    (@make $text:ident $needs:ident $name:ident modes) => {
+        $crate::cases::case::Case::for_modes($text, $needs, |t, mode| Box::pin($name(t, mode)))
+    };
+}
+pub(crate) use case_group;

@@ -1,0 +1,82 @@
+//! Runs one case in a subprocess and collects its result.
+
+use std::io::Read;
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, ExitStatus, Stdio};
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
+
+use crate::cases::case::Case;
+use crate::fixture::namespace;
+use crate::runner::backend_run::BackendRun;
+use crate::runner::{CASE_VARIABLE, PROCESS_LIMIT, TIMING_FAILURE_CODE, full_name};
+
+/// The result of a case's process.
+pub(crate) enum Outcome {
+    Passed,
+    /// A failure that is not retried, with the output of the case.
+    Failed(String),
+    /// Only [timing failures](crate::fixture::timing), with the output of the case.
+    Late(String),
+}
+
+/// Runs `case` in a new process of this binary. Kills the process group if it hangs.
+pub(crate) fn run(
+    backend: &BackendRun,
+    case: &Case,
+    show_output: bool,
+) -> std::io::Result<Outcome> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command
+        .env(CASE_VARIABLE, full_name(backend.subject, case))
+        .stdin(Stdio::null())
+        .process_group(0);
+    if let Some(started) = &backend.started {
+        command.env(namespace::url_variable(backend.subject), started.url());
+    }
+    if !show_output {
+        // Symbolizing a backtrace takes half a second of CPU time, and many cases panic on purpose.
+        command.env_remove("RUST_BACKTRACE");
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    }
+    let mut process = command.spawn()?;
+    let output = [
+        process.stdout.take().map(|pipe| std::thread::spawn(move || read(pipe))),
+        process.stderr.take().map(|pipe| std::thread::spawn(move || read(pipe))),
+    ];
+    let status = wait(&mut process)?;
+    let text: String =
+        output.into_iter().flatten().filter_map(|thread| thread.join().ok()).collect();
+    let text = text.trim();
+    Ok(match status {
+        Some(status) if status.success() => Outcome::Passed,
+        Some(status) if status.code() == Some(TIMING_FAILURE_CODE.into()) => {
+            Outcome::Late(text.to_owned())
+        }
+        Some(status) => Outcome::Failed(format!("{text}\n({status})")),
+        None => Outcome::Failed(format!("{text}\n(timed out and was killed)")),
+    })
+}
+
+fn read(mut pipe: impl Read) -> String {
+    let mut bytes = Vec::new();
+    // On an error, keep the partial output.
+    let _ = pipe.read_to_end(&mut bytes);
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// Returns the exit status, or `None` if the process timed out and was killed.
+fn wait(process: &mut Child) -> std::io::Result<Option<ExitStatus>> {
+    let pid = i32::try_from(process.id()).ok().and_then(Pid::from_raw);
+    let pid = pid.ok_or_else(|| std::io::Error::other("the case's process has an invalid id"))?;
+    let pidfd = pidfd_open(pid, PidfdFlags::empty())?;
+    let limit =
+        Timespec { tv_sec: PROCESS_LIMIT.as_secs().try_into().unwrap_or(i64::MAX), tv_nsec: 0 };
+    let ready = poll(&mut [PollFd::new(&pidfd, PollFlags::IN)], Some(&limit))?;
+    if ready == 0 {
+        kill_process_group(pid, Signal::KILL)?;
+    }
+    let status = process.wait()?;
+    Ok((ready > 0).then_some(status))
+}

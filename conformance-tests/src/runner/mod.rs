@@ -1,0 +1,303 @@
+//! The test runner. It runs each case on each backend as a separate test, in its own process.
+
+mod backend_run;
+mod case_process;
+mod chaos;
+mod claim_survival;
+mod leaks;
+pub(crate) mod plan;
+pub(crate) mod runs_table;
+mod scheduler;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use libtest_mimic::{Arguments, Completion, Failed, Trial};
+use lockkit_core::Capabilities;
+
+use crate::cases::case::Case;
+use crate::fixture::context::Test;
+use crate::fixture::namespace::Namespace;
+use crate::fixture::subject::{Midway, Subject};
+use crate::fixture::{child, timing};
+use crate::runner::backend_run::BackendRun;
+use crate::runner::case_process::Outcome;
+use crate::runner::leaks::ResourceCounts;
+use crate::runner::plan::Plan;
+use crate::runner::scheduler::{Load, Reservation};
+use crate::servers;
+use crate::util::{parse_url, runtime, stall};
+use crate::{cases, histories};
+
+/// The environment variable that makes this binary run a single case, given by its full name.
+const CASE_VARIABLE: &str = "LOCKKIT_SUITE_CASE";
+
+/// How long a case may take before it counts as hanging.
+const CASE_LIMIT: Duration = Duration::from_secs(90);
+
+/// The limit for a case's process. It exceeds [`CASE_LIMIT`] so that the case can report a hang.
+const PROCESS_LIMIT: Duration = Duration::from_secs(105);
+
+/// A single chaos test leaves the CPUs idle while faults block its processes, and more than two
+/// overload the machine.
+const CONCURRENT_CHAOS_TESTS: usize = 2;
+
+/// The exit code of a case that had only timing failures.
+const TIMING_FAILURE_CODE: u8 = 102;
+
+/// Runs every case on each backend. Call it from the `main` of a test target without a harness.
+pub fn main(subjects: &[&'static dyn Subject]) -> ExitCode {
+    main_with_plan(subjects, Plan::everything(&names(subjects)))
+}
+
+/// Like [`main`], but by default runs only what `plan` selects.
+pub fn main_with_plan(subjects: &[&'static dyn Subject], plan: Plan<'_>) -> ExitCode {
+    let was_worker = histories::run_if_worker(async |name, url| {
+        let subject = subjects.iter().find(|subject| subject.name() == name);
+        subject.unwrap_or_else(|| panic!("unknown backend `{name}`")).connect(url).await
+    });
+    if was_worker {
+        return ExitCode::SUCCESS;
+    }
+    if std::env::args().nth(1).is_some_and(|argument| argument == chaos::SUBCOMMAND) {
+        return chaos::main(subjects);
+    }
+    let Ok(name) = std::env::var(CASE_VARIABLE) else { return run_suite(subjects, plan) };
+    let parts = name.split_once("::");
+    let found = parts.and_then(|(subject, case)| {
+        let subject = subjects.iter().find(|known| known.name() == subject)?;
+        let case = cases::all().into_iter().find(|known| known.name() == case)?;
+        Some((*subject, case))
+    });
+    match (found, child::url_from_env()) {
+        (None, _) => {
+            eprintln!("unknown case `{name}`");
+            ExitCode::from(101)
+        }
+        (Some((subject, _)), Some(url)) => {
+            child::serve(subject, &url);
+            ExitCode::SUCCESS
+        }
+        (Some((subject, case)), None) => run_case(subject, &case),
+    }
+}
+
+/// Returns `backend::group::case`, followed by `/mode` if the case runs once per mode.
+fn full_name(subject: &dyn Subject, case: &Case) -> String {
+    format!("{}::{}", subject.name(), case.name())
+}
+
+fn names(subjects: &[&'static dyn Subject]) -> Vec<&'static str> {
+    subjects.iter().map(|subject| subject.name()).collect()
+}
+
+fn run_suite(subjects: &[&'static dyn Subject], plan: Plan<'_>) -> ExitCode {
+    let args = Arguments::from_args();
+    let names = names(subjects);
+    let plan = if args.include_ignored || args.exact { Plan::everything(&names) } else { plan };
+    let cases = cases::all();
+    let all = subjects;
+    let is_selected = |subject: &dyn Subject, case: &Case| {
+        !args.is_filtered_out(&Trial::test(full_name(subject, case), || Ok(())))
+    };
+    let has_selected_fault = |subject: &dyn Subject| {
+        let name = subject.midway().map(|midway| mid_run_name(subject, midway));
+        name.is_some_and(|name| !args.is_filtered_out(&Trial::test(name, || Ok(()))))
+    };
+    let has_selected_tests = |subject: &&dyn Subject| {
+        cases.iter().any(|case| is_selected(*subject, case)) || has_selected_fault(*subject)
+    };
+    let unfiltered = |subject: &dyn Subject| cases.iter().all(|case| is_selected(subject, case));
+    let subjects: Vec<_> = subjects.iter().copied().filter(has_selected_tests).collect();
+    // Listing the tests needs no servers.
+    let start =
+        if args.list { |subject| Ok(BackendRun::unstarted(subject)) } else { BackendRun::start };
+    let Some(backends) = start_all(&subjects, start) else { return ExitCode::from(101) };
+    let concurrency: usize = subjects.iter().map(|subject| subject.at_a_time()).sum();
+    let threads = args.test_threads.unwrap_or(concurrency.clamp(1, scheduler::TOTAL_SLOTS));
+    let trials = trials(&backends, &cases, plan, &args);
+    let run = Arguments { test_threads: Some(threads), ..args.clone() };
+    let conclusion = libtest_mimic::run(&run, trials);
+    for repeat in backends.iter().flat_map(|backend| backend.take_repeats()) {
+        println!("repeated {repeat}");
+    }
+    let check = |backend: &Arc<BackendRun>| backend.check(unfiltered(backend.subject)).err();
+    let differences: Vec<_> =
+        if args.list { Vec::new() } else { backends.iter().filter_map(check).collect() };
+    // Stop the servers.
+    drop(backends);
+    let chaos_failed = run_chaos_tests(all, plan, &args);
+    if args.list {
+        return ExitCode::SUCCESS;
+    }
+    if !differences.is_empty() {
+        eprintln!("{}", differences.join("\n"));
+    }
+    if chaos_failed || !differences.is_empty() {
+        ExitCode::from(101)
+    } else {
+        conclusion.exit_code()
+    }
+}
+
+/// Runs the chaos tests, and returns whether any failed. They run after the cases, which they would
+/// starve of CPU time.
+fn run_chaos_tests(subjects: &[&'static dyn Subject], plan: Plan<'_>, args: &Arguments) -> bool {
+    let chaos_tests = subjects.iter().filter(|subject| subject.has_storm());
+    let chaos_tests =
+        chaos_tests.map(|subject| chaos::trial(*subject, plan.chaos.contains(&subject.name())));
+    let chaos_tests: Vec<_> = chaos_tests.filter(|trial| !args.is_filtered_out(trial)).collect();
+    let args = Arguments {
+        test_threads: Some(args.test_threads.unwrap_or(CONCURRENT_CHAOS_TESTS)),
+        ..args.clone()
+    };
+    !chaos_tests.is_empty() && libtest_mimic::run(&args, chaos_tests).has_failed()
+}
+
+/// Starts the servers of all backends concurrently. Returns `None` if any backend is unavailable.
+fn start_all(
+    subjects: &[&'static dyn Subject],
+    start: fn(&'static dyn Subject) -> servers::Result<BackendRun>,
+) -> Option<Vec<Arc<BackendRun>>> {
+    let started: Vec<_> = std::thread::scope(|scope| {
+        let threads: Vec<_> =
+            subjects.iter().map(|subject| scope.spawn(move || start(*subject))).collect();
+        threads
+            .into_iter()
+            .map(|thread| thread.join().expect("a backend panicked during start-up"))
+            .collect()
+    });
+    let mut backends = Vec::new();
+    for (subject, started) in subjects.iter().zip(started) {
+        match started {
+            Ok(backend) => backends.push(Arc::new(backend)),
+            Err(reason) => eprintln!("backend `{}` is unavailable: {reason}", subject.name()),
+        }
+    }
+    (backends.len() == subjects.len()).then_some(backends)
+}
+
+/// Interleaves the backends to spread the load on each. Every backend starts at a different case,
+/// because copies of one case need the CPU at the same moments.
+fn trials(
+    backends: &[Arc<BackendRun>],
+    cases: &[Case],
+    plan: Plan<'_>,
+    args: &Arguments,
+) -> Vec<Trial> {
+    let first = |backend: usize| backend * cases.len() / backends.len();
+    let mut order: Vec<_> = (0..cases.len())
+        .flat_map(|round| {
+            backends.iter().enumerate().map(move |(index, backend)| (round, index, backend))
+        })
+        .map(|(round, index, backend)| (backend, &cases[(first(index) + round) % cases.len()]))
+        .collect();
+    // Heavy cases do not overlap with light ones, so they run together at the end.
+    order.sort_by_key(|(_, case)| case.is_heavy());
+    let mut trials: Vec<_> = order
+        .into_iter()
+        .map(|(backend, case)| trial(backend, case, plan, args.nocapture))
+        .filter(|trial| !args.is_filtered_out(trial))
+        .collect();
+    let rest = trials.split_off(trials.len() / 2);
+    for backend in backends {
+        let midway = backend.subject.midway().map(|midway| mid_run_trial(backend, midway));
+        trials.extend(midway.filter(|trial| !args.is_filtered_out(trial)));
+    }
+    trials.extend(rest);
+    trials
+}
+
+/// `scripts/test/summary.awk` groups skipped tests by the reasons given here.
+fn trial(backend: &Arc<BackendRun>, case: &Case, plan: Plan<'_>, show_output: bool) -> Trial {
+    let planned = plan.includes(backend.subject, case);
+    let (backend, case) = (Arc::clone(backend), case.clone());
+    Trial::ignorable_test(full_name(backend.subject, &case), move || {
+        let skipped = match backend.record(&case) {
+            Some(unmet) => Some(format!("not applicable: {unmet}")),
+            None if !planned => Some("full tier: conformance".to_owned()),
+            None => case.missing_tool(),
+        };
+        match skipped {
+            Some(reason) => Ok(Completion::ignored_with(reason)),
+            None => run_trial(&backend, &case, show_output).map(|()| Completion::Completed),
+        }
+    })
+}
+
+fn mid_run_name(subject: &dyn Subject, midway: Midway) -> String {
+    format!("{}::between::{}", subject.name(), midway.name)
+}
+
+/// Returns the test that injects a backend's mid-run fault.
+fn mid_run_trial(backend: &Arc<BackendRun>, midway: Midway) -> Trial {
+    let backend = Arc::clone(backend);
+    let name = mid_run_name(backend.subject, midway);
+    Trial::ignorable_test(name, move || {
+        Ok(match backend.inject(midway)? {
+            true => Completion::Completed,
+            false => Completion::ignored_with("not applicable: the servers are external"),
+        })
+    })
+}
+
+/// Runs a case. After a timing failure, runs it once more with less parallelism.
+fn run_trial(backend: &BackendRun, case: &Case, show_output: bool) -> Result<(), Failed> {
+    let attempt = |load| {
+        let _reservation = (backend.block_faults(), Reservation::wait(load));
+        case_process::run(backend, case, show_output)
+    };
+    let mut outcome = attempt(if case.is_heavy() { Load::Heavy } else { Load::Light })?;
+    if let Outcome::Late(text) = &outcome {
+        backend.record_repeat(case, text);
+        outcome = attempt(Load::Half)?;
+    }
+    match outcome {
+        Outcome::Passed => Ok(()),
+        Outcome::Failed(text) | Outcome::Late(text) => Err(text.into()),
+    }
+}
+
+/// Runs one case in this process, followed by the leak check.
+fn run_case(subject: &'static dyn Subject, case: &Case) -> ExitCode {
+    stall::watch();
+    let start = Instant::now();
+    let result = catch_unwind(AssertUnwindSafe(|| run_with_leak_check(subject, case)));
+    let late = timing::take_failures();
+    for failure in &late {
+        eprintln!("timing failure: {failure}");
+    }
+    match result {
+        Ok(()) if late.is_empty() => ExitCode::SUCCESS,
+        Ok(()) => ExitCode::from(TIMING_FAILURE_CODE),
+        Err(_) => {
+            let took = start.elapsed();
+            eprintln!("the process was paused for {:?} of {took:?}", stall::stood_still(took));
+            ExitCode::from(101)
+        }
+    }
+}
+
+fn run_with_leak_check(subject: &'static dyn Subject, case: &Case) {
+    let runtime = runtime();
+    runtime.block_on(async {
+        let (test, client) = Test::connect(subject).await;
+        let before = ResourceCounts::take(&test, client).await;
+        let running = tokio::time::timeout(CASE_LIMIT, case.run(test.clone()));
+        running.await.unwrap_or_else(|_| panic!("the case timed out after {CASE_LIMIT:?}"));
+        before.assert_no_leaks(&test).await;
+    });
+    // A case may have left a thread of this runtime blocked on purpose.
+    runtime.shutdown_background();
+}
+
+async fn read_capabilities(
+    subject: &dyn Subject,
+    template: &str,
+) -> lockkit_core::Result<Capabilities> {
+    let namespace = Namespace::fresh(template);
+    let client = subject.connect(&parse_url(namespace.url())).await?;
+    Ok(client.core().capabilities().clone())
+}

@@ -1,0 +1,148 @@
+//! Tests of the runner: the life cycle of servers, and when a case is repeated.
+
+use std::collections::HashSet;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use conformance_tests::servers::Redis;
+use tempfile::TempDir;
+
+/// One run of the suite on the test backend in `src/bin/started.rs`.
+struct Run {
+    output: Output,
+    directory: TempDir,
+}
+
+impl Run {
+    fn new(args: &[&str], variables: &[(&str, &str)]) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let output = Command::new(env!("CARGO_BIN_EXE_started"))
+            .args(args)
+            .env_remove("LOCKKIT_URL_MEMORY")
+            .env_remove("LOCKKIT_UPDATE_RUNS")
+            .env("STARTED_LOG", directory.path().join("log"))
+            .envs(variables.iter().copied())
+            .output()
+            .unwrap();
+        Self { output, directory }
+    }
+
+    fn code(&self) -> Option<i32> {
+        self.output.status.code()
+    }
+
+    fn text(&self) -> String {
+        let Output { stdout, stderr, .. } = &self.output;
+        String::from_utf8_lossy(&[&stdout[..], stderr].concat()).into_owned()
+    }
+
+    /// Returns the process id and text of each logged event, in order.
+    fn log(&self) -> Vec<(u32, String)> {
+        let log = std::fs::read_to_string(self.directory.path().join("log")).unwrap_or_default();
+        let parse = |line: &str| {
+            let (pid, event) = line.split_once(' ').unwrap();
+            (pid.parse().unwrap(), event.to_owned())
+        };
+        log.lines().map(parse).collect()
+    }
+}
+
+#[test]
+fn servers_start_once_and_stop_after_the_last_case() {
+    let run = Run::new(&["names::"], &[]);
+    assert_eq!(run.code(), Some(0), "{}", run.text());
+    let log = run.log();
+    let (suite, started) = &log[0];
+    let server = started.strip_prefix("starts ").unwrap();
+    assert!(!Path::new("/proc").join(server).exists());
+    let runner_log: Vec<_> = log.iter().filter(|(pid, _)| pid == suite).collect();
+    let events: Vec<_> = runner_log.iter().map(|(_, event)| event.as_str()).collect();
+    // The runner connects three times: to read the capabilities, then as the holder and the rival
+    // of the claim that must survive the mid-run fault.
+    assert_eq!(events, [started, "sees 0", "sees 0", "sees 0", "midway"]);
+    let midway = log.iter().position(|(_, event)| event == "midway").unwrap();
+    let before = log[2..midway].iter().all(|(_, event)| event == "sees 0");
+    let after = log[midway + 1..].iter().all(|(_, event)| event == "sees 1");
+    assert!(before && after && midway > 2 && midway + 1 < log.len(), "{log:?}");
+    assert!(run.text().contains("memory::between::names::of_this_subject"), "{}", run.text());
+}
+
+#[test]
+fn an_external_server_is_used_without_faults() {
+    let server = Redis::start().unwrap();
+    let url = format!("memory:{{space}}-{}", server.port());
+    let run = Run::new(&["names::"], &[("LOCKKIT_URL_MEMORY", &url)]);
+    assert_eq!(run.code(), Some(0), "{}", run.text());
+    let log = run.log();
+    assert!(log.len() > 2 && log.iter().all(|(_, event)| event == "sees 0"), "{log:?}");
+    assert!(run.text().contains("servers are external"), "{}", run.text());
+}
+
+#[test]
+fn a_missing_server_fails_the_run() {
+    let run = Run::new(&[], &[("STARTED_DOES", "miss-its-server")]);
+    assert_eq!(run.code(), Some(101));
+    let text = run.text();
+    assert!(text.contains("`memory` is unavailable") && text.contains("its-package"), "{text}");
+    assert_eq!(run.log(), []);
+}
+
+#[test]
+fn an_unreachable_external_server_fails_the_run() {
+    let stopped = Redis::start().unwrap();
+    let url = format!("memory:{{space}}-{}", stopped.port());
+    drop(stopped);
+    let run = Run::new(&[], &[("LOCKKIT_URL_MEMORY", &url)]);
+    assert_eq!(run.code(), Some(101));
+    assert!(run.text().contains("`memory` is unavailable"), "{}", run.text());
+}
+
+#[test]
+fn a_failed_mid_run_fault_fails_the_run() {
+    let run = Run::new(&["names::"], &[("STARTED_DOES", "fail-midway")]);
+    assert_eq!(run.code(), Some(101));
+    assert!(run.text().contains("simulated mid-run failure"), "{}", run.text());
+}
+
+#[test]
+fn listing_starts_no_servers() {
+    let run = Run::new(&["--list"], &[]);
+    assert_eq!(run.code(), Some(0));
+    let text = run.text();
+    assert!(text.contains("memory::between::names::") && text.contains("fence::"), "{text}");
+    assert_eq!(run.log(), []);
+}
+
+/// Runs one case with `faults`, and checks the exit code, the number of runs and the output.
+fn check_repeats(faults: &str, code: i32, runs: usize, message: &str) {
+    let case = "memory::options::one_attempt_is_a_try";
+    let run = Run::new(&["--exact", case], &[("STARTED_DOES", faults)]);
+    let processes: HashSet<_> = run.log().into_iter().map(|(process, _)| process).collect();
+    assert_eq!((run.code(), processes.len() - 1), (Some(code), runs), "{}", run.text());
+    assert!(run.text().contains(message), "{}", run.text());
+}
+
+#[test]
+fn a_timing_failure_is_repeated_and_reported() {
+    check_repeats("slow-once", 0, 2, "repeated memory::options::one_attempt_is_a_try");
+}
+
+#[test]
+fn a_second_timing_failure_is_final() {
+    check_repeats("slow-always", 101, 2, "timing failure");
+}
+
+#[test]
+fn a_long_delay_is_final() {
+    check_repeats("stuck-once", 101, 1, "a single attempt does not wait");
+}
+
+#[test]
+fn a_second_holder_is_final() {
+    check_repeats("split-once", 101, 1, "one attempt should fail");
+}
+
+#[test]
+fn a_timing_failure_does_not_excuse_a_leak() {
+    check_repeats("slow-once,leak-once", 101, 1, "a leaked claim");
+}

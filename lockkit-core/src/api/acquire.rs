@@ -1,0 +1,104 @@
+//! The futures that `acquire` and `try_acquire` return.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use super::Guard;
+use crate::driver::LiveClaim;
+use crate::machine::{Input, Status};
+use crate::types::{Error, Key, Result, Wait};
+
+/// The future returned by [`acquire`](crate::LockExt::acquire). It is `'static` and `Unpin`.
+///
+/// The timeout starts with the first poll. After it has completed, further polls return `Pending`.
+#[derive(Debug)]
+#[must_use = "futures do nothing unless polled"]
+pub struct Acquire(Option<Result<Arc<LiveClaim>>>);
+
+impl Acquire {
+    /// Takes a new claim, or the reason why its request is invalid.
+    pub(super) fn new(claim: Result<Arc<LiveClaim>>) -> Self {
+        Self(Some(claim))
+    }
+
+    fn live(&self) -> Option<&Arc<LiveClaim>> {
+        self.0.as_ref()?.as_ref().ok()
+    }
+
+    /// Returns an error if the request is invalid or the future has already been polled.
+    pub(crate) fn ensure_unstarted(&mut self) -> Result<()> {
+        self.0.take_if(|claim| claim.is_err()).transpose()?;
+        match self.live() {
+            Some(live) if live.status() == Status::New => Ok(()),
+            _ => Err(Error::configuration(
+                "`all` cannot take an acquire that has already been polled",
+            )),
+        }
+    }
+
+    /// The key and the name of its lock service.
+    pub(crate) fn target(&self) -> Option<(&Key, &str)> {
+        self.live().map(|live| (&live.claim.key, live.client.name()))
+    }
+
+    pub(crate) fn wait(&self) -> Option<Wait> {
+        self.live().map(|live| live.wait())
+    }
+
+    /// Limits the wait to `limit` from now. Must be called before the first poll.
+    pub(crate) fn end_within(&self, limit: Duration) {
+        if let Some(live) = self.live() {
+            live.handle(Input::LimitWait(live.now() + limit));
+        }
+    }
+}
+
+impl Future for Acquire {
+    type Output = Result<Guard>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let Some(live) = self.live() else {
+            return match self.0.take() {
+                Some(Err(invalid)) => Poll::Ready(Err(invalid)),
+                _ => Poll::Pending,
+            };
+        };
+        let result = ready!(live.poll_acquire(cx));
+        self.0 = None;
+        Poll::Ready(result.map(Guard))
+    }
+}
+
+impl Drop for Acquire {
+    fn drop(&mut self) {
+        if let Some(live) = self.live() {
+            live.cancel();
+        }
+    }
+}
+
+/// The future returned by [`try_acquire`](crate::LockExt::try_acquire). It resolves to `None` if
+/// the key is busy.
+#[derive(Debug)]
+#[must_use = "futures do nothing unless polled"]
+pub struct TryAcquire(Acquire);
+
+impl TryAcquire {
+    pub(crate) fn new(acquire: Acquire) -> Self {
+        Self(acquire)
+    }
+}
+
+impl Future for TryAcquire {
+    type Output = Result<Option<Guard>>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        Poll::Ready(match ready!(Pin::new(&mut self.0).poll(cx)) {
+            Ok(guard) => Ok(Some(guard)),
+            Err(Error::NotAcquired(busy)) if busy.last_error.is_none() => Ok(None),
+            Err(error) => Err(error),
+        })
+    }
+}

@@ -1,0 +1,90 @@
+//! The baseline operation against which benchmarks measure lockkit's overhead.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use super::Core;
+use crate::backend::{Attempt, Contender};
+use crate::runtime::{InFlight, PendingWork, background};
+use crate::types::{Error, Result, Stage};
+
+/// A baseline operation for benchmarks: one acquire and release using the store's raw commands,
+/// without waiting, renewal, notifications or events. Returned by
+/// [`DistributedLock::bare`](crate::DistributedLock::bare).
+///
+/// The future does not enforce a timeout.
+///
+/// # Cancel safety
+/// If dropped after the first poll, the operation continues in the background so that the key is
+/// released. [`close`](crate::LockExt::close) waits for it.
+#[doc(alias = "baseline")]
+#[derive(Debug)]
+#[must_use = "futures do nothing unless polled"]
+pub struct Bare {
+    /// `None` after completion.
+    request: Option<InFlight<()>>,
+    started: bool,
+    cleanups: PendingWork,
+    op_timeout: Duration,
+}
+
+impl Bare {
+    /// Wraps `commands` for the client that owns `core`. Like the futures of a [`Contender`],
+    /// `commands` runs in the context of the background runtime, whichever thread polls it.
+    pub fn new(core: &Core, commands: impl Future<Output = Result<()>> + Send + 'static) -> Self {
+        let runtime = background::get_or_start().map(drop);
+        let request = InFlight::new(async move {
+            runtime?;
+            commands.await
+        });
+        let (cleanups, op_timeout) = (core.cleanups().clone(), core.op_timeout());
+        Self { request: Some(request), started: false, cleanups, op_timeout }
+    }
+
+    /// Uses one attempt and one release of `contender` as the baseline. This suits backends whose
+    /// contender sends little more than the raw commands.
+    pub fn of_contender(core: &Core, mut contender: Box<dyn Contender>) -> Self {
+        let timeout = core.op_timeout();
+        Self::new(core, async move {
+            match contender.attempt(Stage::Try, timeout).await? {
+                Attempt::Granted { .. } => contender.release(timeout).await.map(drop),
+                Attempt::Busy { .. } => Err(Self::busy()),
+            }
+        })
+    }
+
+    /// Returns the error for a benchmark key that is already held.
+    pub fn busy() -> Error {
+        Error::unavailable("the baseline measurement failed: another client holds its key")
+    }
+}
+
+impl Future for Bare {
+    type Output = Result<()>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
+        self.started = true;
+        let Some(request) = &mut self.request else { return Poll::Pending };
+        let result = std::task::ready!(request.poll(cx));
+        self.request = None;
+        Poll::Ready(result)
+    }
+}
+
+impl Drop for Bare {
+    fn drop(&mut self) {
+        if self.started
+            && let Some(request) = self.request.take()
+            && let Some(runtime) = background::running()
+        {
+            // No backend's baseline needs more than four requests.
+            let (pending, timeout) = (self.cleanups.begin(), self.op_timeout * 4);
+            runtime.spawn(async move {
+                // The caller is gone, so an error cannot be reported.
+                let _ = request.finish(timeout).await;
+                drop(pending);
+            });
+        }
+    }
+}

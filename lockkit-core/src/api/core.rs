@@ -1,0 +1,236 @@
+//! The backend-independent part of a client.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use super::{Acquire, resolve};
+use crate::backend::{Claim, Contender, Settings};
+use crate::driver::{Client, LiveClaim};
+use crate::events::{Events, Subscriber};
+use crate::machine::timing;
+use crate::runtime::{PendingWork, background};
+use crate::types::{BootInstant, Capabilities, Clock, Error, EventKind, Request, Result};
+use crate::util::Mutex;
+
+/// The backend-independent part of a client: its capabilities, settings, claims and events.
+///
+/// Every [`DistributedLock`](crate::DistributedLock) owns one. Clones refer to the same client and
+/// share its local wait queue, re-entrancy state and events.
+#[derive(Debug, Clone)]
+pub struct Core(Arc<Inner>);
+
+/// Notifications can be lost, so even a waiter that receives them must poll eventually.
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(3600);
+
+#[derive(Debug)]
+struct Inner {
+    capabilities: Capabilities,
+    settings: Settings,
+    client: Arc<Client>,
+    warnings: Mutex<Vec<Arc<str>>>,
+    requires_failover_safety: AtomicBool,
+    /// The first failover risk that the backend reported.
+    failover_risk: OnceLock<Box<str>>,
+}
+
+impl Core {
+    /// Creates a core from the backend's `capabilities` and the client's `settings`.
+    pub fn new(capabilities: Capabilities, settings: Settings) -> Self {
+        Self::with_clock(capabilities, settings, Clock::default())
+    }
+
+    /// Like [`Core::new`], but reads the time from `clock`.
+    pub fn with_clock(capabilities: Capabilities, mut settings: Settings, clock: Clock) -> Self {
+        // The lower bound prevents a busy loop, and the upper bound prevents overflow.
+        let (min, max) = settings.poll;
+        let min = min.clamp(Duration::from_millis(1), MAX_POLL_INTERVAL);
+        settings.poll = (min, max.clamp(min, MAX_POLL_INTERVAL));
+        Self(Arc::new(Inner {
+            client: Arc::new(Client::new(capabilities.name, clock)),
+            capabilities,
+            settings,
+            warnings: Mutex::default(),
+            requires_failover_safety: AtomicBool::new(false),
+            failover_risk: OnceLock::new(),
+        }))
+    }
+
+    /// Returns the backend's capabilities.
+    pub fn capabilities(&self) -> &Capabilities {
+        &self.0.capabilities
+    }
+
+    /// Returns the name that distinguishes this lock service from others in the application. It is
+    /// the backend's name unless [`set_name`](Self::set_name) was called.
+    pub fn name(&self) -> &str {
+        self.0.client.name()
+    }
+
+    /// Sets the name of the lock service. Only the first call has an effect.
+    ///
+    /// All processes should use the same names, because [`all`](crate::all) uses them to order
+    /// acquires across services.
+    pub fn set_name(&self, name: &str) {
+        self.0.client.set_name(name);
+    }
+
+    /// The client's defaults.
+    pub fn settings(&self) -> &Settings {
+        &self.0.settings
+    }
+
+    /// Returns the timeout for requests that do not belong to a claim, such as a ping.
+    pub fn op_timeout(&self) -> Duration {
+        let settings = &self.0.settings;
+        let op_timeout =
+            settings.op_timeout.unwrap_or_else(|| timing::default_op_timeout(settings.ttl));
+        op_timeout.min(settings.ttl).min(resolve::MAX_LEASE)
+    }
+
+    /// Validates the client's defaults. Call it at startup to detect settings that would make every
+    /// acquire fail.
+    ///
+    /// # Errors
+    /// [`Error::Configuration`] if the TTL is outside the backend's range or `op_timeout` is zero.
+    pub fn check_settings(&self) -> Result<()> {
+        let settings = &self.0.settings;
+        resolve::check_times(settings.ttl, settings.op_timeout, &self.0.capabilities)
+    }
+
+    /// Returns a stream of this client's future events.
+    pub fn events(&self) -> Events {
+        self.0.client.events.subscribe()
+    }
+
+    /// Delivers this client's future events to `subscriber`, for as long as the client lives.
+    pub fn subscribe(&self, subscriber: impl Subscriber) {
+        self.0.client.events.add(Box::new(subscriber));
+    }
+
+    /// Waits until subscribers have handled all queued events and warnings have been logged.
+    /// Returns `false` if `timeout` elapses first.
+    ///
+    /// # Cancel safety
+    /// Cancel-safe.
+    pub async fn flush_events(&self, timeout: Duration) -> bool {
+        self.0.client.events.flush(BootInstant::now() + timeout).await
+    }
+
+    /// Reports a configuration that works but weakens a guarantee. `message` names the cause and
+    /// the remedy. Each distinct message is logged once through `tracing`, with the target
+    /// `lockkit`.
+    pub fn warn(&self, message: impl Into<Arc<str>>) {
+        let message = message.into();
+        let mut warnings = self.0.warnings.lock();
+        let is_new = !warnings.contains(&message);
+        warnings.extend(is_new.then(|| Arc::clone(&message)));
+        drop(warnings);
+        if is_new {
+            self.0.client.events.log_warning(Arc::clone(&message));
+        }
+        self.0.client.events.emit(|| (None, EventKind::Warning { message }));
+    }
+
+    /// Whether [`Require::failover_safe`](crate::Require::failover_safe) is enforced on this
+    /// client.
+    pub fn requires_failover_safety(&self) -> bool {
+        self.0.requires_failover_safety.load(Ordering::Acquire)
+    }
+
+    /// Reports that a failover of the server being connected to can lose held locks. `risk` names
+    /// the cause and the remedy. It is a [warning](Self::warn) unless failover safety is required.
+    ///
+    /// # Errors
+    /// [`Error::Unsupported`] if failover safety is required. The backend must not use the server.
+    pub fn report_failover_risk(&self, risk: &str) -> Result<()> {
+        self.0.failover_risk.get_or_init(|| risk.into());
+        if self.requires_failover_safety() {
+            let missing = format!("failover safety on this deployment: {risk}");
+            return Err(Error::unsupported(self.0.capabilities.name, &missing));
+        }
+        self.warn(risk);
+        Ok(())
+    }
+
+    pub(crate) fn enforce_failover_safety(&self) -> Result<()> {
+        self.0.requires_failover_safety.store(true, Ordering::Release);
+        self.0.failover_risk.get().map_or(Ok(()), |risk| self.report_failover_risk(risk))
+    }
+
+    /// Returns all distinct warnings so far, including those emitted while connecting, before the
+    /// application could subscribe to events.
+    pub fn warnings(&self) -> Vec<Arc<str>> {
+        self.0.warnings.lock().clone()
+    }
+
+    /// Returns the number of waiters in this client's local queues.
+    pub fn waiting(&self) -> usize {
+        self.0.client.queue.len()
+    }
+
+    pub(crate) fn cleanups(&self) -> &PendingWork {
+        &self.0.client.cleanups
+    }
+
+    /// Returns the number of claims that are being cleaned up in the background.
+    pub fn cleaning_up(&self) -> usize {
+        self.0.client.cleanups.count()
+    }
+
+    /// Runs a request that does not belong to a claim, such as a ping, on the background runtime.
+    ///
+    /// That runtime drives the client's connections, so the caller may use any executor and cannot
+    /// tie up a connection by no longer polling.
+    ///
+    /// # Errors
+    /// The error of `future`, or an error if it panics or the background runtime cannot be started.
+    ///
+    /// # Cancel safety
+    /// If this call is cancelled, `future` continues in the background.
+    pub async fn run<T>(
+        &self,
+        future: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T>
+    where
+        T: Send + 'static,
+    {
+        let task = background::get_or_start()?.handle().spawn(future);
+        task.await.unwrap_or_else(|error| {
+            Err(Error::unavailable("the backend panicked; this is a bug in the backend")
+                .with_source(error))
+        })
+    }
+
+    /// Acquires the lock that `request` describes, using the [`Contender`] that `contend` creates.
+    ///
+    /// The returned future sends nothing until polled, and borrows neither the backend nor the
+    /// request.
+    ///
+    /// # Errors
+    /// Same as [`LockExt::acquire`](crate::LockExt::acquire).
+    ///
+    /// # Cancel safety
+    /// Same as [`LockExt::acquire`](crate::LockExt::acquire).
+    pub fn acquire(
+        &self,
+        request: Request,
+        contend: impl FnOnce(Claim) -> Box<dyn Contender>,
+    ) -> Acquire {
+        let resolved = resolve::resolve(request, &self.0.settings, &self.0.capabilities);
+        Acquire::new(resolved.map(|(claim, options)| {
+            let contender = contend(claim.clone());
+            LiveClaim::new(Arc::clone(&self.0.client), claim, options, contender)
+        }))
+    }
+
+    /// Rejects new claims and waits up to `deadline` for background cleanup. Returns whether the
+    /// cleanup finished. See [`LockExt::close`](crate::LockExt::close).
+    ///
+    /// # Cancel safety
+    /// Cancel-safe. The client remains closed.
+    pub async fn close(&self, deadline: Duration) -> bool {
+        self.0.client.close();
+        self.0.client.cleanups.idle(self.0.client.clock.now() + deadline).await
+    }
+}

@@ -1,0 +1,136 @@
+//! The guard of several locks that were acquired together.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Poll;
+
+use super::{Guard, Interrupted};
+use crate::types::{Error, Lost, Result};
+
+/// The guards of several locks, returned by [`all`](crate::all).
+///
+/// Each lock is renewed independently. Dropping this value releases all of them in the background.
+#[derive(Debug, Default)]
+#[must_use = "the locks are released immediately unless the guards are bound to a named variable"]
+pub struct Guards(Vec<Guard>);
+
+impl Guards {
+    pub(crate) fn push(&mut self, guard: Guard) {
+        self.0.push(guard);
+    }
+
+    /// Iterates over the guards in acquisition order, which is sorted by key.
+    pub fn iter(&self) -> std::slice::Iter<'_, Guard> {
+        self.0.iter()
+    }
+
+    /// Returns the guard for `key`, or the first one if `key` is held on several lock services.
+    pub fn get(&self, key: &str) -> Option<&Guard> {
+        self.iter().find(|guard| guard.key().as_str() == key)
+    }
+
+    /// Returns whether all locks are still held. Performs no I/O. Once `false`, the result never
+    /// changes.
+    pub fn is_held(&self) -> bool {
+        self.iter().all(Guard::is_held)
+    }
+
+    /// Returns an error unless all locks are held.
+    ///
+    /// # Errors
+    /// [`Error::Lost`] after a loss, [`Error::NotHeld`] after a release.
+    pub fn ensure_held(&self) -> Result<()> {
+        self.iter().try_for_each(Guard::ensure_held)
+    }
+
+    /// Returns the first lost lock in key order, if any.
+    pub fn loss(&self) -> Option<Lost> {
+        self.iter().find_map(Guard::loss)
+    }
+
+    /// Resolves when any of the locks is lost. See [`Guard::lost`].
+    ///
+    /// # Cancel safety
+    /// Cancel-safe. A call made after the loss resolves immediately.
+    pub fn lost(&self) -> impl Future<Output = Lost> + Send + use<> {
+        let mut losses: Vec<Pin<Box<dyn Future<Output = Lost> + Send>>> = Vec::new();
+        for guard in self {
+            losses.push(Box::pin(guard.lost()));
+        }
+        poll_fn(move |cx| {
+            let ready = losses.iter_mut().find_map(|lost| match lost.as_mut().poll(cx) {
+                Poll::Ready(lost) => Some(lost),
+                Poll::Pending => None,
+            });
+            ready.map_or(Poll::Pending, Poll::Ready)
+        })
+    }
+
+    /// Runs `future` while all locks are held. See [`Guard::run`].
+    ///
+    /// # Errors
+    /// [`Interrupted`] if a lock was lost before `future` completed or before its output was
+    /// observed. The error contains the output, if any.
+    ///
+    /// # Cancel safety
+    /// Cancel-safe if `future` is. The locks remain held.
+    pub async fn run<F: Future>(&self, future: F) -> Result<F::Output, Interrupted<F::Output>> {
+        let released = self.iter().find_map(Guard::already_released);
+        Interrupted::run_until_lost(released, self.lost(), || self.loss(), future).await
+    }
+
+    /// Releases all locks in reverse order, so that a waiter that acquires the first key finds the
+    /// others free. Later calls wait for the outcome of the first one.
+    ///
+    /// Each release takes at most `op_timeout`. If one fails with [`Error::Unavailable`], the
+    /// remaining locks are released in the background.
+    ///
+    /// # Errors
+    /// Same as [`Guard::release`]. A loss takes precedence over other errors.
+    ///
+    /// # Cancel safety
+    /// If cancelled after the first poll, the remaining releases continue in the background.
+    pub async fn release(&self) -> Result<()> {
+        let _release_remaining = ReleaseOnDrop(self);
+        let mut outcome = Ok(());
+        for guard in self.0.iter().rev() {
+            let Err(error) = guard.release().await else { continue };
+            let unavailable = matches!(error, Error::Unavailable(_));
+            if outcome.is_ok() || error.is_lost() {
+                outcome = Err(error);
+            }
+            if unavailable {
+                break;
+            }
+        }
+        // A lock that the loop did not reach may have been lost in the meantime.
+        self.loss().map_or(outcome, |lost| Err(Error::Lost(lost)))
+    }
+
+    fn release_in_background(&self) {
+        self.0.iter().rev().for_each(Guard::release_in_background);
+    }
+}
+
+struct ReleaseOnDrop<'a>(&'a Guards);
+
+impl Drop for ReleaseOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.release_in_background();
+    }
+}
+
+impl Drop for Guards {
+    fn drop(&mut self) {
+        self.release_in_background();
+    }
+}
+
+impl<'a> IntoIterator for &'a Guards {
+    type Item = &'a Guard;
+    type IntoIter = std::slice::Iter<'a, Guard>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.iter()
+    }
+}

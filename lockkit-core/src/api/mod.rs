@@ -1,0 +1,18 @@
+//! The lock trait, its futures and its guards.
+
+mod acquire;
+mod bare;
+mod core;
+mod guard;
+mod guards;
+mod lock;
+mod require;
+mod resolve;
+
+pub use self::acquire::{Acquire, TryAcquire};
+pub use self::bare::Bare;
+pub use self::core::Core;
+pub use self::guard::{Guard, Interrupted};
+pub use self::guards::Guards;
+pub use self::lock::DistributedLock;
+pub use self::require::Require;

@@ -1,0 +1,105 @@
+//! Applies the client's defaults to a request and validates the result.
+
+use std::time::Duration;
+
+use crate::backend::{Claim, Settings};
+use crate::machine::{Options, timing};
+use crate::types::{Capabilities, Error, Key, Mode, Request, Result};
+
+/// Longer than any realistic lease, and short enough not to overflow any store's time arithmetic.
+pub(crate) const MAX_LEASE: Duration = Duration::from_secs(366 * 24 * 3600);
+
+/// Checks that `ttl` is within the backend's range and that `op_timeout` is not zero.
+pub(crate) fn check_times(
+    ttl: Duration,
+    op_timeout: Option<Duration>,
+    capabilities: &Capabilities,
+) -> Result<()> {
+    let min_ttl = capabilities.smallest_ttl;
+    if ttl < min_ttl || ttl > MAX_LEASE {
+        return Err(Error::configuration(format!(
+            "a TTL of {} is outside the range that the backend `{}` supports: {} to 366 days",
+            humantime::format_duration(ttl),
+            capabilities.name,
+            humantime::format_duration(min_ttl)
+        )));
+    }
+    if op_timeout.is_some_and(|op_timeout| op_timeout.is_zero()) {
+        return Err(Error::configuration("`op_timeout` must be greater than zero"));
+    }
+    Ok(())
+}
+
+/// Validates `request` against the backend's capabilities, before any I/O.
+pub(crate) fn resolve(
+    request: Request,
+    settings: &Settings,
+    capabilities: &Capabilities,
+) -> Result<(Claim, Options)> {
+    let key = Key::from_arc(request.key)?;
+    let missing = match request.mode {
+        Mode::Exclusive => None,
+        Mode::Shared => (!capabilities.shared).then_some("shared mode"),
+        Mode::Permit { .. } => (!capabilities.permits).then_some("permits"),
+    };
+    if let Some(missing) = missing {
+        return Err(Error::unsupported(capabilities.name, missing));
+    }
+    let ttl = request.ttl.unwrap_or(settings.ttl);
+    let op_timeout = request.op_timeout.or(settings.op_timeout);
+    check_times(ttl, op_timeout, capabilities)?;
+    let op_timeout = op_timeout.unwrap_or_else(|| timing::default_op_timeout(ttl));
+    if request.max_hold.is_some_and(|max| max <= request.min_hold) {
+        return Err(Error::configuration("`max_hold` must be longer than `min_hold`"));
+    }
+    if request.min_hold > MAX_LEASE {
+        return Err(Error::configuration("`min_hold` must not exceed 366 days"));
+    }
+    let mut claim = Claim::new(key, request.mode, ttl);
+    claim.label = request.label;
+    claim.owner = request.owner;
+    let options = Options {
+        key: claim.key.clone(),
+        mode: claim.mode,
+        ttl,
+        wait: request.wait.unwrap_or(settings.wait),
+        // A response that arrives after the lease has expired is useless.
+        op_timeout: op_timeout.min(ttl),
+        attempts: request.attempts,
+        renew: request.renew,
+        min_hold: request.min_hold,
+        max_hold: request.max_hold,
+        poll: settings.poll,
+        store_has_queue: capabilities.fair,
+        reentrant_in_store: claim.owner.is_some() && capabilities.stored_reentrancy,
+        late_effects: ttl,
+    };
+    Ok((claim, options))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU32;
+
+    use super::*;
+    use crate::types::{Consistency, LeaseKind};
+
+    fn error_for(request: Request) -> String {
+        let backend = Capabilities::new("bare", Consistency::Ap("never"), LeaseKind::Expires);
+        resolve(request, &Settings::default(), &backend).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn invalid_requests_are_rejected_with_a_reason() {
+        let request = || Request::new("a");
+        let zero = Duration::ZERO;
+        assert!(error_for(Request::new("")).contains("empty"));
+        assert!(error_for(request().shared()).contains("shared mode"));
+        assert!(error_for(request().permit(NonZeroU32::MIN)).contains("permits"));
+        assert!(error_for(request().ttl(Duration::from_millis(999))).contains("TTL"));
+        assert!(error_for(request().ttl(Duration::MAX)).contains("TTL"));
+        assert!(error_for(request().op_timeout(zero)).contains("op_timeout"));
+        assert!(error_for(request().max_hold(zero)).contains("max_hold"));
+        assert!(error_for(request().min_hold(Duration::MAX)).contains("min_hold"));
+    }
+}

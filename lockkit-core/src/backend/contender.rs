@@ -1,0 +1,163 @@
+//! The per-claim operations that a backend implements.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+use super::{SharedLease, Wake};
+use crate::types::{BootInstant, Holder, Key, Mode, Owner, Released, Result, Stage, Token};
+
+/// One caller's use of a lock, from its first attempt to its release. The fields never change.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Claim {
+    /// The key to lock.
+    pub key: Key,
+    /// Identifies the claim. The store grants, renews and releases by this token only.
+    pub token: Token,
+    /// The requested lock mode.
+    pub mode: Mode,
+    /// The requested TTL. The server may grant a different one.
+    pub ttl: Duration,
+    /// A description shown by inspection. It does not affect locking.
+    pub label: Option<Arc<str>>,
+    /// The owner, for re-entrancy. The engine handles re-entry within a client, so only backends
+    /// that support re-entry across processes use this field.
+    pub owner: Option<Owner>,
+}
+
+impl Claim {
+    /// Creates a claim with a new claim token and no label or owner. This is only needed to call a
+    /// [`Contender`] directly; an acquire creates its own claim.
+    pub fn new(key: Key, mode: Mode, ttl: Duration) -> Self {
+        Self { key, token: Token::new(), mode, ttl, label: None, owner: None }
+    }
+}
+
+/// The backend operations for one [`Claim`]: attempt, renew and release.
+///
+/// # Contract for implementers
+/// - The engine calls one method at a time.
+/// - Futures are polled and dropped in the context of the background runtime, on any thread. The
+///   contender is also dropped in that context.
+/// - A request without a response may have taken effect, or may still do so. Every method must be
+///   correct in either case.
+///
+/// # Errors
+/// - Return [`Error::Unavailable`](crate::Error::Unavailable) when `timeout` elapses.
+/// - Do not return `Unavailable` for errors that a retry cannot fix, such as missing permissions, a
+///   wrong schema or an incompatible mode on the key.
+/// - A busy key is not an error.
+///
+/// # Cancel safety
+/// The engine runs each call to completion unless it overruns `timeout` by more than a grace
+/// period. It treats a cancelled call as a request with an unknown outcome.
+#[async_trait]
+pub trait Contender: Debug + Send + 'static {
+    /// Tries to acquire the lock. The store must decide atomically.
+    ///
+    /// Must be idempotent per claim token: if an earlier attempt took effect, this call finds the
+    /// claim and resets its TTL in the same atomic step.
+    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt>;
+
+    /// Extends the lease and verifies that the store still has the claim.
+    ///
+    /// Must return [`Renewal::Gone`] for a missing claim instead of recreating it.
+    async fn renew(&mut self, timeout: Duration) -> Result<Renewal>;
+
+    /// Deletes the claim, its queue entry and any related data from the store.
+    ///
+    /// Must be idempotent, must compare the claim token, and must work whether the claim is unsent,
+    /// waiting, held or already gone.
+    async fn release(&mut self, timeout: Duration) -> Result<Released>;
+
+    /// Returns how long an abandoned request may still take effect. For that long, the engine
+    /// repeats the release to undo late requests.
+    ///
+    /// The default is limited only by the lease, which is correct for any store reached over a
+    /// network.
+    fn late_effects(&self) -> Duration {
+        Duration::MAX
+    }
+
+    /// Makes the claim expire exactly `remaining` from now, even if this process exits. The engine
+    /// calls this instead of `release` to implement `min_hold`.
+    ///
+    /// Returns `None`, the default, if the store's leases cannot outlive the process.
+    async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
+        let _ = (remaining, timeout);
+        Ok(None)
+    }
+}
+
+/// The result of [`Contender::attempt`].
+#[derive(Debug)]
+pub enum Attempt {
+    /// The lock was acquired.
+    Granted {
+        /// The fencing token, if the backend issues them.
+        fence: Option<u64>,
+        /// The granted lease.
+        lease: Lease,
+    },
+    /// Another claim holds the key.
+    Busy {
+        /// Notifies the waiter when another attempt may succeed.
+        wake: Wake,
+        /// The current holder. Backends that support inspection report it to waiters. Otherwise,
+        /// set it only if that needs no extra round trip.
+        holder: Option<Holder>,
+        /// The maximum time until the key becomes free, unless its lease is renewed.
+        free_in: Option<Duration>,
+    },
+}
+
+/// The result of [`Contender::renew`].
+#[derive(Debug)]
+pub enum Renewal {
+    /// The claim is still held, with this new lease.
+    Extended(Lease),
+    /// The store no longer has the claim.
+    Gone,
+}
+
+/// The period for which the store has granted a claim.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Lease {
+    /// The time just before the acknowledged request was sent. Never use the time of the response.
+    pub sent: BootInstant,
+    /// The granted TTL, counted from `sent`.
+    pub ttl: Duration,
+    /// The lease validity: the longest time after `sent` that the holder may consider the lock
+    /// held. It can shorten `ttl`, but not extend it.
+    #[doc(alias = "validity")]
+    pub believed: Duration,
+    /// The session, lease or connection that this claim shares with others, if any.
+    pub shared: Option<SharedLease>,
+}
+
+impl Lease {
+    /// Creates a lease that is not shared with other claims.
+    pub fn new(sent: BootInstant, ttl: Duration) -> Self {
+        Self { sent, ttl, believed: ttl, shared: None }
+    }
+
+    /// Limits the lease validity to `time`. Use this if the store may have started counting `ttl`
+    /// before `sent`.
+    #[doc(alias = "with_validity")]
+    #[must_use]
+    pub fn believed_for(mut self, time: Duration) -> Self {
+        self.believed = time;
+        self
+    }
+
+    /// Attaches the lease to `shared`, so that the lock is lost when `shared` ends.
+    #[must_use]
+    pub fn on(mut self, shared: SharedLease) -> Self {
+        self.shared = Some(shared);
+        self
+    }
+}

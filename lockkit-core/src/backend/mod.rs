@@ -1,0 +1,17 @@
+//! The interface that backends implement, and the parts that they share.
+
+mod contender;
+mod error;
+mod reconnect;
+mod settings;
+mod shared_lease;
+pub mod url;
+mod wake;
+
+pub use self::contender::{Attempt, Claim, Contender, Lease, Renewal};
+pub use self::error::{BackendError, ErrorClass, Outcome};
+pub use self::reconnect::{Disconnect, Reconnect, keep_connected};
+pub use self::settings::Settings;
+pub use self::shared_lease::SharedLease;
+pub(crate) use self::shared_lease::{LossListener, Membership};
+pub use self::wake::{Bell, Wake};

@@ -1,0 +1,72 @@
+//! The defaults of one client.
+
+use std::time::Duration;
+
+use crate::backend::url::Params;
+use crate::types::{Error, Result, Wait};
+
+/// A client's defaults for the options that a [`Request`](crate::Request) does not set.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The lease duration, after which a holder that stops renewing loses the lock. Default: 30 s.
+    pub ttl: Duration,
+    /// How long an acquire waits. Default: 5 s.
+    pub wait: Wait,
+    /// The timeout of a single request to the store. Default (`None`): the smaller of TTL/6 and 2
+    /// s.
+    pub op_timeout: Option<Duration>,
+    /// The minimum and maximum interval at which a waiter polls the store, in addition to any
+    /// release notifications. Intervals are randomized and grow over time. Default: 100 to 500 ms.
+    pub poll: (Duration, Duration),
+}
+
+impl Settings {
+    /// The URL parameters that [`Settings::read`] accepts.
+    pub const PARAMETERS: [&str; 5] = ["ttl", "timeout", "op_timeout", "poll_min", "poll_max"];
+
+    /// Applies the URL parameters `ttl`, `timeout` (a duration, or `none` for no limit),
+    /// `op_timeout`, `poll_min` and `poll_max`.
+    ///
+    /// # Errors
+    /// [`Error::Configuration`] if a value is not a duration, or if `poll_min` is zero or exceeds
+    /// `poll_max`.
+    pub fn read(mut self, params: &mut Params) -> Result<Self> {
+        if let Some(ttl) = params.duration("ttl")? {
+            self.ttl = ttl;
+        }
+        if let Some(text) = params.text("timeout")? {
+            self.wait = match text.as_str() {
+                "none" => Wait::Forever,
+                text => Wait::Within(Params::parse_duration("timeout", text)?),
+            };
+        }
+        if let Some(op_timeout) = params.duration("op_timeout")? {
+            self.op_timeout = Some(op_timeout);
+        }
+        if let Some(min) = params.duration("poll_min")? {
+            self.poll.0 = min;
+            self.poll.1 = self.poll.1.max(min);
+        }
+        if let Some(max) = params.duration("poll_max")? {
+            self.poll.1 = max;
+        }
+        if self.poll.0.is_zero() || self.poll.0 > self.poll.1 {
+            return Err(Error::configuration(
+                "URL parameter `poll_min` must be greater than zero and at most `poll_max`",
+            ));
+        }
+        Ok(self)
+    }
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            ttl: Duration::from_secs(30),
+            wait: Wait::Within(Duration::from_secs(5)),
+            op_timeout: None,
+            poll: (Duration::from_millis(100), Duration::from_millis(500)),
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! A session, lease or connection that several claims share.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Weak};
+
+use crate::util::Mutex;
+
+/// A session, lease or connection that several claims share. When it ends, all of them are lost.
+///
+/// A backend keeps one per session and attaches it to each grant with
+/// [`Lease::on`](crate::Lease::on). It is cheap to clone and needs no task or channel per claim.
+#[derive(Clone, Default)]
+pub struct SharedLease(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    ended: Option<Arc<str>>,
+    members: HashMap<u64, Weak<dyn LossListener>>,
+    next_id: u64,
+}
+
+/// A claim that is notified when its shared lease ends.
+pub(crate) trait LossListener: Send + Sync {
+    fn session_ended(self: Arc<Self>, detail: Arc<str>);
+}
+
+/// Unregisters a [`LossListener`] when dropped.
+pub(crate) struct Membership {
+    lease: SharedLease,
+    id: u64,
+}
+
+impl Drop for Membership {
+    fn drop(&mut self) {
+        self.lease.0.lock().members.remove(&self.id);
+    }
+}
+
+impl SharedLease {
+    /// Creates an active shared lease with no claims.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Ends the lease permanently. All its claims are lost immediately, regardless of their
+    /// deadlines. `detail` is a human-readable reason.
+    pub fn end(&self, detail: &str) {
+        let members = {
+            let mut state = self.0.lock();
+            state.ended.get_or_insert_with(|| Arc::from(detail));
+            std::mem::take(&mut state.members)
+        };
+        let detail: Arc<str> = Arc::from(detail);
+        for member in members.into_values().filter_map(|member| member.upgrade()) {
+            // A panic in one listener must not prevent the others from being notified.
+            let _ = catch_unwind(AssertUnwindSafe(|| member.session_ended(Arc::clone(&detail))));
+        }
+    }
+
+    /// Returns whether [`end`](Self::end) has been called.
+    pub fn has_ended(&self) -> bool {
+        self.0.lock().ended.is_some()
+    }
+
+    /// Returns the number of claims held on this lease.
+    pub fn claims(&self) -> usize {
+        self.0.lock().members.len()
+    }
+
+    /// Registers `listener`, or returns the reason why the lease has already ended.
+    pub(crate) fn join(
+        &self,
+        listener: Weak<dyn LossListener>,
+    ) -> std::result::Result<Membership, Arc<str>> {
+        let mut state = self.0.lock();
+        if let Some(detail) = &state.ended {
+            return Err(Arc::clone(detail));
+        }
+        let id = state.next_id;
+        state.next_id += 1;
+        state.members.insert(id, listener);
+        Ok(Membership { lease: self.clone(), id })
+    }
+}
+
+impl fmt::Debug for SharedLease {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let state = self.0.lock();
+        f.debug_struct("SharedLease")
+            .field("ended", &state.ended)
+            .field("claims", &state.members.len())
+            .finish()
+    }
+}

@@ -1,0 +1,86 @@
+//! Notifications that prompt a waiter to try again.
+
+use tokio::sync::watch;
+
+/// A notifier that wakes waiters. A backend keeps one per key or per predecessor in a queue.
+#[doc(alias = "notifier")]
+#[derive(Debug)]
+pub struct Bell(watch::Sender<()>);
+
+impl Bell {
+    /// Creates a notifier with no subscribers.
+    pub fn new() -> Self {
+        Self(watch::Sender::new(()))
+    }
+
+    /// Notifies all current subscribers.
+    #[doc(alias = "notify")]
+    pub fn ring(&self) {
+        self.0.send_replace(());
+    }
+
+    /// Subscribes to future notifications. Call it *before* sending an attempt, so that a
+    /// notification between the attempt and the wait is not missed.
+    #[doc(alias = "subscribe")]
+    pub fn listen(&self) -> Wake {
+        Wake { receiver: Some(self.0.subscribe()), for_one_claim: false }
+    }
+
+    /// Returns the number of subscribers.
+    pub fn listeners(&self) -> usize {
+        self.0.receiver_count()
+    }
+}
+
+impl Default for Bell {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// A notification receiver, created by [`Bell::listen`].
+///
+/// Notifications are only hints. They can be spurious or lost, so waiters also poll.
+#[doc(alias = "notification")]
+#[derive(Debug)]
+pub struct Wake {
+    receiver: Option<watch::Receiver<()>>,
+    for_one_claim: bool,
+}
+
+impl Wake {
+    /// Creates a receiver that is never notified, for stores that only support polling.
+    pub fn never() -> Self {
+        Self { receiver: None, for_one_claim: false }
+    }
+
+    /// Marks notifications as addressed to this specific claim, which then retries immediately,
+    /// regardless of its position in the client's local queue.
+    ///
+    /// Use this if the store may hand the lock to the claim, so that no other waiter could acquire
+    /// it.
+    #[must_use]
+    pub fn for_one_claim(self) -> Self {
+        Self { for_one_claim: true, ..self }
+    }
+
+    pub(crate) fn is_for_one_claim(&self) -> bool {
+        self.for_one_claim
+    }
+
+    /// Waits until a notification arrives or the [`Bell`] is dropped.
+    ///
+    /// # Cancel safety
+    /// Cancel-safe. The next call receives any pending notification.
+    pub async fn woken(&mut self) {
+        match &mut self.receiver {
+            // A dropped notifier wakes the waiter once, because the key's state may have changed.
+            Some(receiver) => {
+                if receiver.changed().await.is_err() {
+                    self.receiver = None;
+                }
+            }
+            None => std::future::pending().await,
+        }
+    }
+}

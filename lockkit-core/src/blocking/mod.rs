@@ -1,0 +1,280 @@
+//! A synchronous version of the API. Each call blocks the calling thread until it completes.
+//!
+//! ```
+//! use std::sync::Arc;
+//! use lockkit_core::{Memory, blocking::Lock};
+//!
+//! let lock = Lock::new(Arc::new(Memory::new()));
+//! let guard = lock.acquire("order:lock:1001")?;
+//! println!("fencing token: {:?}", guard.fence());
+//! guard.release()?;
+//! # Ok::<(), lockkit_core::Error>(())
+//! ```
+//!
+//! The caller needs no async runtime: one thread drives the blocking requests of all clients in the
+//! process. Calling this API inside a runtime blocks that worker thread, but does not panic or
+//! deadlock. The exception is a backend built from the application's own driver client. That
+//! client's runtime must keep running during the call, so it needs another worker thread.
+//!
+//! Synchronous work cannot be cancelled. Long-running work should check
+//! [`is_held`](crate::Guard::is_held) regularly and stop when it returns `false`.
+
+mod driver;
+mod guard;
+mod observer;
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::api::{DistributedLock, TryAcquire};
+use crate::ext::LockExt;
+use crate::ext::all as all_of;
+use crate::ext::lead::Campaign;
+use crate::ext::once::for_period;
+use crate::runtime::sleep_until;
+use crate::types::{
+    BootInstant, Cursor, Error, Holder, Key, Member, Page, Request, Result, Server, Which,
+};
+
+pub use guard::{Guard, Guards};
+pub use observer::Observer;
+
+/// Acquires all of several locks or none, possibly from different lock services. This is the
+/// blocking version of [`all`](crate::all). For a single service, use [`Lock::all`].
+///
+/// ```
+/// # use std::sync::Arc;
+/// # use lockkit_core::{DistributedLock, Memory};
+/// use lockkit_core::blocking::{Lock, all};
+///
+/// # let (orders, stock) = (Memory::new(), Memory::new());
+/// # stock.core().set_name("stock");
+/// # let (orders, stock) = (Lock::new(Arc::new(orders)), Lock::new(Arc::new(stock)));
+/// let both = all([(&orders, "order:lock:1001"), (&stock, "item:lock:7")])?;
+/// // ...
+/// both.release()?;
+/// # Ok::<(), lockkit_core::Error>(())
+/// ```
+///
+/// # Errors
+/// Same as [`all`](crate::all).
+pub fn all<'a, R: Into<Request>>(
+    requests: impl IntoIterator<Item = (&'a Lock, R)>,
+) -> Result<Guards> {
+    let requests =
+        requests.into_iter().map(|(lock, request)| (Arc::clone(&lock.0), request.into()));
+    let requests: Vec<(_, Request)> = requests.collect();
+    let acquire = async move {
+        all_of(requests.into_iter().map(|(lock, request)| lock.acquire_with(request))).await
+    };
+    driver::wait(acquire)?.map(Guards::new)
+}
+
+/// A blocking client of a lock service. Clones refer to the same client.
+#[derive(Debug, Clone)]
+pub struct Lock(Arc<dyn DistributedLock>);
+
+impl Lock {
+    /// Wraps an async client. Performs no I/O.
+    pub fn new(lock: Arc<dyn DistributedLock>) -> Self {
+        Self(lock)
+    }
+
+    /// Returns the underlying async client, whose [`core`](DistributedLock::core) provides the
+    /// capabilities.
+    pub fn as_async(&self) -> &Arc<dyn DistributedLock> {
+        &self.0
+    }
+
+    /// Acquires a lock, waiting up to the request's timeout (5 s by default).
+    ///
+    /// # Errors
+    /// Same as [`LockExt::acquire`].
+    pub fn acquire(&self, request: impl Into<Request>) -> Result<Guard> {
+        let request = request.into();
+        self.wait(move |lock| async move { lock.acquire(request).await })?.map(Guard::new)
+    }
+
+    /// Tries to acquire a lock without waiting. Returns `None` if the key is busy.
+    ///
+    /// # Errors
+    /// Same as [`LockExt::try_acquire`].
+    pub fn try_acquire(&self, request: impl Into<Request>) -> Result<Option<Guard>> {
+        let request = request.into();
+        Ok(self.wait(move |lock| async move { lock.try_acquire(request).await })??.map(Guard::new))
+    }
+
+    /// Acquires a shared (read) lock.
+    ///
+    /// # Errors
+    /// Same as [`LockExt::acquire`].
+    pub fn shared(&self, request: impl Into<Request>) -> Result<Guard> {
+        self.acquire(request.into().shared())
+    }
+
+    /// Acquires one of `limit` permits of a key.
+    ///
+    /// # Errors
+    /// Same as [`LockExt::acquire`].
+    pub fn permit(&self, request: impl Into<Request>, limit: NonZeroU32) -> Result<Guard> {
+        self.acquire(request.into().permit(limit))
+    }
+
+    /// Acquires all of several locks or none. See [`LockExt::all`].
+    ///
+    /// # Errors
+    /// Same as [`all`](crate::all).
+    pub fn all<R: Into<Request>>(&self, requests: impl IntoIterator<Item = R>) -> Result<Guards> {
+        all(requests.into_iter().map(|request| (self, request)))
+    }
+
+    /// Runs `work` while holding a lock, then releases the lock, even if `work` panics.
+    ///
+    /// # Errors
+    /// Same as [`LockExt::with`], except that a loss does not interrupt `work` and is reported
+    /// after it returns.
+    pub fn with<T>(
+        &self,
+        request: impl Into<Request>,
+        work: impl FnOnce(&Guard) -> T,
+    ) -> Result<T> {
+        self.acquire(request)?.work(work)
+    }
+
+    /// Runs a periodic job on only one of the instances that schedule it. See [`LockExt::once`].
+    ///
+    /// # Errors
+    /// Same as [`LockExt::once`], except that a hung job is not cancelled.
+    pub fn once<T>(
+        &self,
+        request: impl Into<Request>,
+        period: Duration,
+        job: impl FnOnce(&Guard) -> T,
+    ) -> Result<Option<T>> {
+        let request = for_period(request.into(), period)?;
+        let acquire = move |lock: Arc<dyn DistributedLock>| async move {
+            TryAcquire::new(lock.acquire_with(request)).await
+        };
+        let guard = self.wait(acquire)??.map(Guard::new);
+        guard.map(|guard| guard.work(job)).transpose()
+    }
+
+    /// Takes part in a leader election and calls `work` each time this instance becomes the leader.
+    /// The guard's fencing token is the term number. See [`LockExt::lead`].
+    ///
+    /// `work` cannot be cancelled when leadership is lost. It must check
+    /// [`is_held`](crate::Guard::is_held) regularly and return when that is `false`. This instance
+    /// then campaigns again.
+    ///
+    /// ```
+    /// # use std::sync::Arc;
+    /// # use lockkit_core::{Memory, Request, blocking::Lock};
+    /// # let lock = Lock::new(Arc::new(Memory::new()));
+    /// # let mut jobs = 3;
+    /// # let mut next_job = || { jobs -= 1; (jobs > 0).then_some(jobs) };
+    /// let candidate = Request::new("scheduler:lock:leader").label("node-3");
+    /// lock.lead(candidate, |term| {
+    ///     while term.is_held() {
+    ///         let Some(job) = next_job() else { return }; // resigns
+    ///         println!("job {job} of term {:?}", term.fence());
+    ///     }
+    /// })?;
+    /// # Ok::<(), lockkit_core::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Same as [`LockExt::lead`].
+    pub fn lead<T>(
+        &self,
+        request: impl Into<Request>,
+        mut work: impl FnMut(&Guard) -> T,
+    ) -> Result<T> {
+        let mut campaign = Campaign::new(self.0.core(), request.into())?;
+        loop {
+            let term = match self.acquire(campaign.request()) {
+                Err(error) if campaign.is_missed_grant(&error) => continue,
+                term => term?,
+            };
+            let started = BootInstant::now();
+            match term.work(&mut work) {
+                Err(Error::Lost(_)) => {}
+                ended => return ended,
+            }
+            let next = campaign.next_attempt_at(started);
+            driver::wait(async move { sleep_until(next).await })?;
+        }
+    }
+
+    /// Watches the holder of `key`. See [`LockExt::observe`].
+    pub fn observe(&self, key: Key) -> Observer {
+        Observer::new(self.clone(), key)
+    }
+
+    /// Checks that the store is reachable and accepts requests from this client.
+    ///
+    /// # Errors
+    /// Same as [`DistributedLock::ping`].
+    pub fn ping(&self) -> Result<()> {
+        self.wait(move |lock| async move { lock.ping().await })?
+    }
+
+    /// Returns the holder of `key`, or `None` if the key is free.
+    ///
+    /// # Errors
+    /// Same as [`DistributedLock::inspect`].
+    pub fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
+        let key = key.clone();
+        self.wait(move |lock| async move { lock.inspect(&key).await })?
+    }
+
+    /// Returns one page of the held keys. See [`DistributedLock::list`].
+    ///
+    /// # Errors
+    /// Same as [`DistributedLock::list`].
+    pub fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
+        let (prefix, from) = (prefix.to_owned(), from.cloned());
+        self.wait(move |lock| async move { lock.list(&prefix, from.as_ref()).await })?
+    }
+
+    /// Returns diagnostics from each server. See [`DistributedLock::servers`].
+    ///
+    /// # Errors
+    /// Same as [`DistributedLock::servers`].
+    pub fn servers(&self) -> Result<Vec<Server>> {
+        self.wait(move |lock| async move { lock.servers().await })?
+    }
+
+    /// Returns the cluster membership. See [`DistributedLock::members`].
+    ///
+    /// # Errors
+    /// Same as [`DistributedLock::members`].
+    pub fn members(&self) -> Result<Vec<Member>> {
+        self.wait(move |lock| async move { lock.members().await })?
+    }
+
+    /// Forcibly releases `key`. See [`DistributedLock::force_release`].
+    ///
+    /// # Errors
+    /// Same as [`DistributedLock::force_release`].
+    pub fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
+        let key = key.clone();
+        self.wait(move |lock| async move { lock.force_release(&key, which).await })?
+    }
+
+    /// Rejects new claims and waits up to `deadline` for background cleanup. See
+    /// [`LockExt::close`].
+    pub fn close(&self, deadline: Duration) -> bool {
+        self.wait(move |lock| async move { lock.close(deadline).await }).unwrap_or(false)
+    }
+
+    /// Blocks on the future that `call` returns. `call` itself also runs on the driver thread,
+    /// because a claim may capture the runtime in which it is created.
+    fn wait<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        &self,
+        call: impl FnOnce(Arc<dyn DistributedLock>) -> F + Send + 'static,
+    ) -> Result<T> {
+        let lock = Arc::clone(&self.0);
+        driver::wait(async move { call(lock).await })
+    }
+}

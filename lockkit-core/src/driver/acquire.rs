@@ -1,0 +1,114 @@
+//! The caller's side of an acquire.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+
+use super::claim::State;
+use super::{ClaimHandle, LiveClaim};
+use crate::machine::{Acquired, Input, Options, Status};
+use crate::runtime::background;
+use crate::types::{BootInstant, Error, EventKind, Result};
+
+impl LiveClaim {
+    /// Polls the acquire. Must not be called again after it has returned a result.
+    pub(crate) fn poll_acquire(
+        self: &Arc<Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<ClaimHandle>> {
+        let request = if self.status() == Status::New {
+            match self.check_client().and_then(|()| self.client.owners.reenter(self)) {
+                Ok(Some(handle)) => {
+                    handle.live.emit(EventKind::Reentered { waiter: None });
+                    return Poll::Ready(Ok(handle));
+                }
+                Ok(None) => self.update(|state, now| {
+                    state.span = self.client.events.caller_span();
+                    state.machine.handle(now, self.first_input(state.machine.options()));
+                    self.start_inline(state, now)
+                }),
+                Err(error) => {
+                    self.handle(Input::Reject(error));
+                    None
+                }
+            }
+        } else {
+            self.resume_inline()
+        };
+        let waker = cx.waker();
+        let collect = |state: &mut State, now| self.collect(state, now, waker);
+        let result = ready!(match request {
+            Some(request) => ready!(self.poll_inline(request, cx, collect)),
+            None => self.update(collect),
+        });
+        self.drop_span();
+        Poll::Ready(result.map(|handle| self.register_owner(handle)))
+    }
+
+    /// Called when the acquire future is dropped before it has returned a result.
+    pub(crate) fn cancel(self: &Arc<Self>) {
+        let waker = self.update(|state, now| {
+            state.handoff_at = None;
+            state.machine.handle(now, Input::Cancel);
+            state.caller.take()
+        });
+        drop(waker);
+        self.drop_span();
+    }
+
+    fn check_client(&self) -> Result<()> {
+        if self.client.is_closed() {
+            return Err(Error::configuration("cannot acquire a lock: this client was closed"));
+        }
+        background::get_or_start().map(drop)
+    }
+
+    /// Decides whether the claim makes an attempt now or queues behind this client's other waiters.
+    fn first_input(&self, options: &Options) -> Input {
+        let Some(first) = self.client.queue.first(&options.key) else {
+            return Input::Start { behind_waiters: false };
+        };
+        if !first.mode.same_family(options.mode) {
+            return Input::Reject(Error::other_family(&options.key, first.mode, options.mode));
+        }
+        // The queued waiters may be waiting for this claim's owner, so a re-entrant claim may
+        // bypass the queue. It queues if a local release has reserved the key for the first waiter.
+        // Otherwise an owner that releases and acquires in a loop would starve the waiters.
+        let may_overtake =
+            options.reentrant_in_store && (options.is_try() || !first.has_reservation());
+        Input::Start { behind_waiters: !may_overtake }
+    }
+
+    fn collect(
+        self: &Arc<Self>,
+        state: &mut State,
+        now: BootInstant,
+        waker: &Waker,
+    ) -> Poll<Result<ClaimHandle>> {
+        let handle = match state.machine.collect(now).transpose()? {
+            Some(Acquired::Held { fence }) => Some(ClaimHandle::new(Arc::clone(self), fence)),
+            Some(Acquired::Reentered) => state.reentry.take(),
+            None => None,
+        };
+        state.caller = handle.is_none().then(|| waker.clone());
+        handle.map_or(Poll::Pending, |handle| Poll::Ready(Ok(handle)))
+    }
+
+    /// Returns the handle for the caller. Concurrent acquires of one owner can all be granted: they
+    /// then share the first claim, and the others are released.
+    fn register_owner(self: &Arc<Self>, handle: ClaimHandle) -> ClaimHandle {
+        if !Arc::ptr_eq(&handle.live, self) {
+            handle.live.emit(EventKind::Reentered { waiter: Some(self.claim.token) });
+            return handle;
+        }
+        let Some(existing) = self.client.owners.register(&handle) else { return handle };
+        drop(handle);
+        existing.live.emit(EventKind::Reentered { waiter: None });
+        existing
+    }
+
+    /// Closing a span may log, so it must happen on the caller's thread and outside the mutex.
+    fn drop_span(&self) {
+        let span = self.state.lock().span.take();
+        drop(span);
+    }
+}

@@ -1,0 +1,167 @@
+//! The data of one claim that its caller, the background runtime and the watchdog share.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::Waker;
+
+use tokio::runtime::{Handle, Id};
+use tokio::sync::Notify;
+
+use super::queue::QueueGuard;
+use super::request::PendingRequest;
+use super::{ClaimHandle, Client};
+use crate::backend::{Claim, Contender, LossListener, Membership, SharedLease, Wake};
+use crate::machine::{Input, Machine, Options, Status};
+use crate::runtime::{CallerSpan, PendingGuard, TimerSlot, background};
+use crate::types::{BootInstant, EventKind, Lost, Subject, Wait};
+use crate::util::Mutex;
+
+/// A claim's state machine and the resources that it controls.
+pub(crate) struct LiveClaim {
+    pub(crate) client: Arc<Client>,
+    pub(crate) claim: Claim,
+    /// Notified when the status changes or the deadline moves closer.
+    pub(crate) changed: Notify,
+    pub(super) state: Mutex<State>,
+    /// A copy of the machine's deadline in nanoseconds, or zero, for reading without the mutex.
+    pub(super) deadline: AtomicU64,
+    /// Dropped once the claim is released, so that a retained guard does not keep a connection open.
+    pub(super) contender: tokio::sync::Mutex<Option<Box<dyn Contender>>>,
+    /// The runtime in which the claim was created.
+    pub(super) caller_runtime: Option<Id>,
+    /// Whether the application may have done work under any of the claim's guards.
+    pub(super) used: AtomicBool,
+    pub(super) wake_task: Notify,
+    pub(super) timer: TimerSlot,
+}
+
+pub(super) struct State {
+    pub(super) machine: Machine,
+    /// When the background task takes over the request in flight. Set only while the caller's task
+    /// is responsible for polling that request.
+    pub(super) handoff_at: Option<BootInstant>,
+    /// Stores the request that the caller's task is polling, between two polls.
+    pub(super) parked: Option<PendingRequest>,
+    pub(super) task_running: bool,
+    /// Wakes the pending acquire or inline release.
+    pub(super) caller: Option<Waker>,
+    /// The span of the pending acquire, for a `Waiting` event that the watchdog emits.
+    pub(super) span: Option<CallerSpan>,
+    /// The notification receiver from the last busy response, until the background task takes it.
+    pub(super) notifications: Option<Wake>,
+    pub(super) queue_entry: Option<QueueGuard>,
+    /// On re-entry, a handle to the claim that the owner already holds. The next poll of the
+    /// acquire future returns it.
+    pub(super) reentry: Option<ClaimHandle>,
+    /// The session of the latest lease. Once the claim is held, it registers with the session and
+    /// `membership` replaces this field.
+    pub(super) session: Option<SharedLease>,
+    pub(super) membership: Option<Membership>,
+    /// Makes `close` wait for this claim's release.
+    pub(super) cleanup: Option<PendingGuard>,
+}
+
+impl LiveClaim {
+    pub(crate) fn new(
+        client: Arc<Client>,
+        claim: Claim,
+        mut options: Options,
+        contender: Box<dyn Contender>,
+    ) -> Arc<Self> {
+        options.late_effects = options.late_effects.min(contender.late_effects());
+        let state = State {
+            machine: Machine::new(options, fastrand::u64(..)),
+            handoff_at: None,
+            parked: None,
+            task_running: false,
+            caller: None,
+            span: None,
+            notifications: None,
+            queue_entry: None,
+            reentry: None,
+            session: None,
+            membership: None,
+            cleanup: None,
+        };
+        Arc::new(Self {
+            client,
+            claim,
+            changed: Notify::new(),
+            state: Mutex::new(state),
+            deadline: AtomicU64::new(0),
+            contender: tokio::sync::Mutex::new(Some(contender)),
+            caller_runtime: Handle::try_current().ok().map(|runtime| runtime.id()),
+            used: AtomicBool::new(false),
+            wake_task: Notify::new(),
+            timer: TimerSlot::new(),
+        })
+    }
+
+    pub(crate) fn now(&self) -> BootInstant {
+        self.client.clock.now()
+    }
+
+    pub(crate) fn status(&self) -> Status {
+        self.state.lock().machine.status()
+    }
+
+    pub(crate) fn wait(&self) -> Wait {
+        self.state.lock().machine.options().wait
+    }
+
+    pub(crate) fn deadline(&self) -> Option<BootInstant> {
+        let nanos = self.deadline.load(Ordering::Acquire);
+        (nanos != 0).then_some(BootInstant::from_nanos(nanos))
+    }
+
+    /// Compares the deadline with the clock. A concurrent renewal can turn `false` back into `true`.
+    pub(super) fn is_before_deadline(&self) -> bool {
+        self.deadline().is_some_and(|deadline| self.now() < deadline)
+    }
+
+    /// Whether the lock is held. A passed deadline is confirmed with the state machine, so the
+    /// result never changes from `false` back to `true`.
+    pub(crate) fn is_held(self: &Arc<Self>) -> bool {
+        self.is_before_deadline()
+            || self.update(|state, now| {
+                state.machine.handle(now, Input::Timeout);
+                state.machine.status() == Status::Held
+            })
+    }
+
+    /// Checks the deadline and returns the loss, if any.
+    pub(crate) fn loss(self: &Arc<Self>) -> Option<Lost> {
+        if self.is_held() { None } else { self.state.lock().machine.loss() }
+    }
+
+    pub(super) fn emit(&self, kind: EventKind) {
+        let Claim { key, token, mode, .. } = &self.claim;
+        self.client.events.emit(|| (Some(Subject::new(key.clone(), *token, *mode)), kind));
+    }
+
+    pub(super) fn drop_contender(&self) {
+        let contender = self.contender.try_lock().ok().and_then(|mut contender| contender.take());
+        if let Some(contender) = contender {
+            background::drop_in_context(contender);
+        }
+    }
+}
+
+impl LossListener for LiveClaim {
+    fn session_ended(self: Arc<Self>, detail: Arc<str>) {
+        self.handle(Input::SessionEnded(detail));
+    }
+}
+
+impl Drop for LiveClaim {
+    fn drop(&mut self) {
+        self.drop_contender();
+    }
+}
+
+impl fmt::Debug for LiveClaim {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LiveClaim").field("claim", &self.claim).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,91 @@
+//! The state that all claims of one client share.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::sync::Notify;
+
+use super::owners::Owners;
+use super::queue::LocalQueue;
+use crate::events::Emitter;
+use crate::runtime::PendingWork;
+use crate::types::{BootInstant, Clock, EventKind};
+use crate::util::Mutex;
+
+#[derive(Debug)]
+pub(crate) struct Client {
+    pub(crate) clock: Clock,
+    pub(crate) events: Emitter,
+    /// The releases that `close` waits for.
+    pub(crate) cleanups: PendingWork,
+    pub(crate) queue: LocalQueue,
+    pub(super) owners: Owners,
+    /// Notified when the client is closed.
+    pub(super) closing: Notify,
+    closed: AtomicBool,
+    backend: &'static str,
+    name: OnceLock<Box<str>>,
+    /// The first and last failure of the current outage. Locked while its events are emitted, to keep
+    /// them in order.
+    outage: Mutex<Option<(BootInstant, BootInstant)>>,
+    /// Whether `outage` is set, so that successful requests do not need the mutex.
+    in_outage: AtomicBool,
+}
+
+impl Client {
+    pub(crate) fn new(backend: &'static str, clock: Clock) -> Self {
+        Self {
+            clock,
+            events: Emitter::new(backend),
+            cleanups: PendingWork::default(),
+            queue: LocalQueue::default(),
+            owners: Owners::default(),
+            closing: Notify::new(),
+            closed: AtomicBool::new(false),
+            backend,
+            name: OnceLock::new(),
+            outage: Mutex::default(),
+            in_outage: AtomicBool::new(false),
+        }
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        self.name.get().map_or(self.backend, |name| name)
+    }
+
+    pub(crate) fn set_name(&self, name: &str) {
+        self.name.get_or_init(|| name.into());
+    }
+
+    pub(crate) fn close(&self) {
+        self.closed.store(true, Ordering::Release);
+        self.closing.notify_waiters();
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Acquire)
+    }
+
+    pub(super) fn record_unavailable(&self) {
+        let (mut outage, now) = (self.outage.lock(), self.clock.now());
+        if let Some((_, last)) = &mut *outage {
+            *last = now;
+            return;
+        }
+        *outage = Some((now, now));
+        self.in_outage.store(true, Ordering::Relaxed);
+        self.events.emit(|| (None, EventKind::Unavailable));
+    }
+
+    pub(super) fn record_available(&self) {
+        if !self.in_outage.load(Ordering::Relaxed) {
+            return;
+        }
+        let mut outage = self.outage.lock();
+        if let Some((first, last)) = outage.take() {
+            self.in_outage.store(false, Ordering::Relaxed);
+            // Measured to the last failure, because the client may have been idle since then.
+            self.events.emit(|| (None, EventKind::Available { after: last.since(first) }));
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! Connects the [state machine](crate::machine) of each claim to time, threads and its backend.
+//!
+//! The caller's task polls the first attempt and the first release request *inline*, so an uncontended
+//! lock needs no thread switch. A task on the background runtime sends all other requests, and takes
+//! over an inline request that is slow or dropped. The watchdog thread delivers timeouts.
+//!
+//! Every state change goes through [`LiveClaim::update`]. Backend code never runs under its mutex.
+
+mod acquire;
+mod claim;
+mod client;
+mod handle;
+mod inline;
+mod owners;
+mod queue;
+mod release;
+mod request;
+mod task;
+mod update;
+
+pub(crate) use claim::LiveClaim;
+pub(crate) use client::Client;
+pub(crate) use handle::ClaimHandle;

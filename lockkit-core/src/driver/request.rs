@@ -1,0 +1,127 @@
+//! Translates between the machine's operations and the backend's [`Contender`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::LiveClaim;
+use super::claim::State;
+use crate::backend::{Attempt, Contender, Lease, Renewal};
+use crate::machine::{AttemptOutcome, Grant, Input, LeaseTimes, Operation, Status};
+use crate::runtime::InFlight;
+use crate::types::{BootInstant, Error, Released, Result};
+
+/// An operation whose result the machine is waiting for.
+pub(super) struct PendingRequest {
+    pub(super) operation: Operation,
+    pub(super) timeout: Duration,
+    pub(super) future: InFlight<Response>,
+}
+
+pub(super) enum Response {
+    Attempt(Attempt),
+    Renewal(Renewal),
+    Release(Option<Released>),
+}
+
+impl LiveClaim {
+    /// Returns the request that is due, if any. Its first poll sends it.
+    pub(super) fn take_request(
+        self: &Arc<Self>,
+        state: &mut State,
+        now: BootInstant,
+    ) -> Option<PendingRequest> {
+        let operation = state.machine.take_request(now)?;
+        let timeout = match operation {
+            Operation::Renew { timeout } => timeout,
+            _ => state.machine.options().op_timeout,
+        };
+        let live = Arc::clone(self);
+        let future = InFlight::new(async move {
+            match live.contender.lock().await.as_deref_mut() {
+                Some(contender) => call(contender, operation, timeout).await,
+                None => Err(Error::unavailable("the claim has already ended")),
+            }
+        });
+        Some(PendingRequest { operation, timeout, future })
+    }
+
+    /// Passes the result of `operation` to the machine, and runs `then` under the same mutex.
+    pub(super) fn complete<R>(
+        self: &Arc<Self>,
+        operation: Operation,
+        result: Result<Response>,
+        then: impl FnOnce(&mut State, BootInstant) -> R,
+    ) -> R {
+        self.track_availability(&result);
+        self.update(|state, now| {
+            let input = match (result, operation) {
+                (Ok(response), _) => state.unpack(response),
+                (Err(error), Operation::Attempt(_)) => Input::Attempted(Err(error)),
+                (Err(error), Operation::Renew { .. }) => Input::Renewed(Err(error)),
+                (Err(error), Operation::Release | Operation::Linger(_)) => {
+                    Input::Released(Err(error))
+                }
+            };
+            state.handoff_at = None;
+            state.machine.handle(now, input);
+            then(state, now)
+        })
+    }
+
+    fn track_availability(&self, result: &Result<Response>) {
+        match result {
+            // A backend can return these without contacting the store.
+            Ok(
+                Response::Renewal(Renewal::Gone)
+                | Response::Release(None | Some(Released::NotFound)),
+            ) => {}
+            // A sweep (a precautionary repeat of the release) affects no caller, so its failure is
+            // not reported as an outage.
+            Err(_) if self.status() == Status::Sweeping => {}
+            Err(Error::Unavailable(_)) => self.client.record_unavailable(),
+            _ => self.client.record_available(),
+        }
+    }
+}
+
+async fn call(
+    contender: &mut dyn Contender,
+    operation: Operation,
+    timeout: Duration,
+) -> Result<Response> {
+    Ok(match operation {
+        Operation::Attempt(stage) => Response::Attempt(contender.attempt(stage, timeout).await?),
+        Operation::Renew { .. } => Response::Renewal(contender.renew(timeout).await?),
+        Operation::Release => Response::Release(Some(contender.release(timeout).await?)),
+        Operation::Linger(remaining) => {
+            Response::Release(contender.linger(remaining, timeout).await?)
+        }
+    })
+}
+
+impl State {
+    /// Keeps the notification receiver and the session of `response`, and returns its plain data.
+    fn unpack(&mut self, response: Response) -> Input {
+        match response {
+            Response::Attempt(Attempt::Granted { fence, lease }) => {
+                let grant = Grant { fence, lease: self.unpack_lease(lease) };
+                Input::Attempted(Ok(AttemptOutcome::Granted(grant)))
+            }
+            Response::Attempt(Attempt::Busy { wake, holder, free_in }) => {
+                self.notifications = Some(wake);
+                Input::Attempted(Ok(AttemptOutcome::Busy { holder, free_in }))
+            }
+            Response::Renewal(Renewal::Extended(lease)) => {
+                Input::Renewed(Ok(Some(self.unpack_lease(lease))))
+            }
+            Response::Renewal(Renewal::Gone) => Input::Renewed(Ok(None)),
+            Response::Release(released) => Input::Released(Ok(released)),
+        }
+    }
+
+    fn unpack_lease(&mut self, lease: Lease) -> LeaseTimes {
+        // A renewal can move the claim to another session.
+        (self.membership, self.session) = (None, lease.shared);
+        LeaseTimes { sent: lease.sent, ttl: lease.ttl, validity: lease.believed }
+    }
+}

@@ -1,0 +1,108 @@
+//! The background task of a claim. It exists only while there is a request to send or a notification
+//! to wait for, so a held lock has no task between renewals.
+
+use std::future::pending;
+use std::sync::Arc;
+
+use super::LiveClaim;
+use super::claim::State;
+use super::queue::QueueEntry;
+use super::request::PendingRequest;
+use crate::backend::Wake;
+use crate::machine::{Input, Status};
+use crate::types::BootInstant;
+
+enum Step {
+    Send(PendingRequest),
+    Listen { new_receiver: Option<Wake>, entry: Option<Arc<QueueEntry>> },
+    Exit,
+}
+
+/// Whether the task keeps running between requests in this `status`, to wait for a notification or
+/// for the client to close.
+pub(super) fn listens_in(status: Status) -> bool {
+    matches!(status, Status::Waiting | Status::Sweeping)
+}
+
+pub(super) async fn run(live: Arc<LiveClaim>) {
+    let mut receiver = Wake::never();
+    let mut input = None;
+    loop {
+        // Created before the state is read, so that no change is missed.
+        let closed = live.client.closing.notified();
+        let owner_acquired = live.client.owners.acquired.notified();
+        live.reenter_if_owner_holds();
+        match live.update(|state, now| live.next_step(state, now, input.take())) {
+            Step::Send(PendingRequest { operation, timeout, future }) => {
+                receiver = Wake::never();
+                live.complete(operation, future.finish(timeout).await, |_, _| ());
+            }
+            Step::Listen { new_receiver, entry } => {
+                receiver = new_receiver.unwrap_or(receiver);
+                let direct = receiver.is_for_one_claim();
+                tokio::select! {
+                    biased;
+                    () = receiver.woken() => {
+                        receiver = Wake::never();
+                        input = Some(Input::Notified { direct });
+                    }
+                    notification = queue_changed(entry) => input = notification,
+                    () = live.wake_task.notified() => {}
+                    () = owner_acquired, if live.claim.owner.is_some() => {}
+                    () = closed => {}
+                }
+            }
+            Step::Exit => return,
+        }
+    }
+}
+
+async fn queue_changed(entry: Option<Arc<QueueEntry>>) -> Option<Input> {
+    let Some(entry) = entry else { return pending().await };
+    tokio::select! {
+        () = entry.key_released.notified() => Some(Input::Notified { direct: false }),
+        () = entry.turn_granted.notified() => None,
+    }
+}
+
+impl LiveClaim {
+    fn next_step(
+        self: &Arc<Self>,
+        state: &mut State,
+        now: BootInstant,
+        input: Option<Input>,
+    ) -> Step {
+        let entry = state.queue_entry.as_ref().map(|guard| Arc::clone(guard.entry()));
+        let turn = entry.as_ref().map(|entry| Input::Turn(entry.has_turn()));
+        let closed = self.client.is_closed().then_some(Input::ClientClosed);
+        for input in [input, turn, closed].into_iter().flatten() {
+            state.machine.handle(now, input);
+        }
+        let handed_off = state.parked.take_if(|_| state.handoff_at.is_none());
+        let new_receiver = state.notifications.take();
+        if let Some(request) = handed_off.or_else(|| self.take_request(state, now)) {
+            Step::Send(request)
+        } else if listens_in(state.machine.status()) {
+            Step::Listen { new_receiver, entry }
+        } else {
+            state.task_running = false;
+            Step::Exit
+        }
+    }
+
+    /// Ends the wait if the claim's owner has acquired the key through another claim.
+    fn reenter_if_owner_holds(self: &Arc<Self>) {
+        if self.claim.owner.is_none() || self.status() != Status::Waiting {
+            return;
+        }
+        match self.client.owners.reenter(self) {
+            Ok(Some(handle)) => self.update(|state, now| {
+                let until = handle.live.deadline().unwrap_or(now);
+                state.machine.handle(now, Input::OwnerHolds { until });
+                state.reentry = Some(handle);
+            }),
+            Ok(None) => {}
+            Err(error) => self.handle(Input::Reject(error)),
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Applies a state change, then brings timers, queues, sessions and tasks in line with the machine.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
+
+use super::claim::State;
+use super::{LiveClaim, task};
+use crate::machine::{Effect, Input, Status};
+use crate::runtime::{CallerSpan, TimerHandler, TimerSlot, background};
+use crate::types::{BootInstant, EventKind};
+use crate::util::waker::{notify_all, wake};
+
+/// The watchdog's retry delay for a claim whose mutex is locked.
+const LOCKED_RETRY: Duration = Duration::from_millis(2);
+
+impl LiveClaim {
+    pub(crate) fn handle(self: &Arc<Self>, input: Input) {
+        self.update(|state, now| state.machine.handle(now, input));
+    }
+
+    /// Runs `change` with the locked state and the current time, then carries out its consequences.
+    pub(super) fn update<R>(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut State, BootInstant) -> R,
+    ) -> R {
+        self.update_locked(self.state.lock(), change)
+    }
+
+    fn update_locked<R>(
+        self: &Arc<Self>,
+        mut state: MutexGuard<'_, State>,
+        change: impl FnOnce(&mut State, BootInstant) -> R,
+    ) -> R {
+        let (now, old_status) = (self.now(), state.machine.status());
+        let result = change(&mut state, now);
+
+        self.sync_session(&mut state, now);
+        let deadline_shrank = self.publish_deadline(&state);
+        self.sync_queue(&mut state);
+        let deferred = self.apply_ordered_effects(&mut state);
+        let needs_task = self.sync_background(&mut state, now);
+
+        // The rest can run application or backend code, so it happens after unlocking.
+        let State { machine, caller, reentry, cleanup, handoff_at, .. } = &mut *state;
+        let status = machine.status();
+        let caller_waits =
+            !machine.can_collect() && (status == Status::Waiting || handoff_at.is_some());
+        let caller = caller.take_if(|_| !caller_waits);
+        let reentry = reentry.take_if(|_| !machine.has_reentry());
+        let cleanup = cleanup.take_if(|_| !delays_close(status));
+        drop(state);
+
+        // Notify first, so that the steps below cannot delay a loss notification.
+        if deadline_shrank {
+            notify_all(&self.changed);
+        }
+        if status == Status::Finished
+            && (delays_close(old_status) || old_status == Status::Sweeping)
+        {
+            self.drop_contender();
+        }
+        deferred.into_iter().for_each(|effect| self.apply_deferred(effect));
+        if needs_task && let Some(background) = background::running() {
+            background.spawn(task::run(Arc::clone(self)));
+        }
+        drop((reentry, cleanup));
+        wake(caller);
+        if status != old_status {
+            notify_all(&self.changed);
+        }
+        result
+    }
+
+    /// A claim listens for the end of its session only while it is held.
+    fn sync_session(self: &Arc<Self>, state: &mut State, now: BootInstant) {
+        if state.machine.status() != Status::Held {
+            state.membership = None;
+        } else if let Some(session) = state.session.take() {
+            match session.join(Arc::<Self>::downgrade(self)) {
+                Ok(membership) => state.membership = Some(membership),
+                Err(detail) => state.machine.handle(now, Input::SessionEnded(detail)),
+            }
+        }
+    }
+
+    /// Returns whether the deadline moved closer.
+    fn publish_deadline(&self, state: &State) -> bool {
+        let deadline = state.machine.deadline().map_or(0, BootInstant::as_nanos);
+        deadline < self.deadline.swap(deadline, Ordering::AcqRel)
+    }
+
+    /// A waiter leaves the queue before its caller sees the result. Otherwise the caller's next
+    /// acquire could find the key busy because of that entry.
+    fn sync_queue(&self, state: &mut State) {
+        if state.machine.status() != Status::Waiting {
+            state.queue_entry = None;
+            state.notifications = None;
+        } else if state.queue_entry.is_none() && state.machine.options().queues_locally() {
+            state.queue_entry = Some(self.client.queue.join(&self.claim.key, self.claim.mode));
+        }
+    }
+
+    /// Applies the effects that must happen under the mutex to stay in order with later updates.
+    /// Returns the remaining effects.
+    fn apply_ordered_effects(&self, state: &mut State) -> Vec<Effect> {
+        use EventKind::{Acquired, Waiting};
+        let apply = |effect| {
+            match effect {
+                Effect::Emit(Waiting) => {
+                    CallerSpan::attribute(state.span.clone(), || self.emit(Waiting));
+                }
+                Effect::Emit(event @ Acquired { .. }) => self.emit(event),
+                Effect::Emit(_) | Effect::NotifyQueue => return Some(effect),
+                Effect::Stalled(stalled) => {
+                    state.queue_entry.iter().for_each(|guard| guard.entry().set_stalled(stalled));
+                }
+            }
+            None
+        };
+        state.machine.take_effects().into_iter().filter_map(apply).collect()
+    }
+
+    fn apply_deferred(&self, effect: Effect) {
+        match effect {
+            Effect::Emit(event) => {
+                if let EventKind::Lost { .. } = event {
+                    self.client.owners.remove(self);
+                }
+                self.emit(event);
+            }
+            Effect::NotifyQueue => self.client.queue.notify(&self.claim.key),
+            Effect::Stalled(_) => {}
+        }
+    }
+
+    /// Sets the timer and wakes the background task. Returns `true` if that task must be spawned.
+    fn sync_background(self: &Arc<Self>, state: &mut State, now: BootInstant) -> bool {
+        // A forked child has no background threads, and must not release the parent's claims.
+        let Some(background) = background::running() else { return false };
+        let (status, request_at) = (state.machine.status(), state.machine.next_request_at());
+        if delays_close(status) {
+            state.cleanup.get_or_insert_with(|| self.client.cleanups.begin());
+        }
+        if state.is_being_polled() {
+            return false;
+        }
+
+        let has_request =
+            request_at <= now || (state.parked.is_some() && state.handoff_at.is_none());
+        if state.task_running && (has_request || !task::listens_in(status)) {
+            self.wake_task.notify_one();
+        }
+        let needs_task = !state.task_running && (has_request || task::listens_in(status));
+        state.task_running |= needs_task;
+
+        let times = [state.handoff_at, Some(request_at).filter(|at| *at > now)];
+        let at = times.into_iter().flatten().fold(state.machine.next_timeout(), Ord::min);
+        if at == BootInstant::FAR_FUTURE {
+            background.timers().cancel(&self.timer);
+        } else {
+            background.timers().schedule(self, self.client.clock.to_real(at));
+        }
+        needs_task
+    }
+}
+
+/// Whether `close` waits for a claim in this `status`. It does not wait in `Sweeping`, which only
+/// repeats the release as a precaution and rarely finds anything to delete.
+fn delays_close(status: Status) -> bool {
+    matches!(status, Status::Releasing | Status::Lingering)
+}
+
+impl TimerHandler for LiveClaim {
+    fn slot(&self) -> &TimerSlot {
+        &self.timer
+    }
+
+    fn on_timer(self: Arc<Self>) {
+        // A thread that is paused while it holds this mutex must not delay other claims.
+        let Some(state) = self.state.try_lock() else {
+            if let Some(background) = background::running() {
+                background.timers().schedule(&self, BootInstant::now() + LOCKED_RETRY);
+            }
+            return;
+        };
+        if state.is_being_polled() {
+            return;
+        }
+        self.update_locked(state, |state, now| {
+            state.machine.handle(now, Input::Timeout);
+            if state.handoff_at.take_if(|at| now >= *at).is_some() {
+                state.machine.handle(now, Input::HandedOff);
+            }
+        });
+    }
+}

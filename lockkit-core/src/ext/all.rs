@@ -1,0 +1,116 @@
+//! Acquires several locks together.
+
+use std::fmt;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use crate::api::{Acquire, Guard, Guards};
+use crate::types::{BootInstant, Error, Result, Wait};
+
+/// Acquires all of several locks or none, possibly from different lock services.
+///
+/// Takes unpolled futures from `acquire`, `shared` or `permit`. For a single service, use
+/// [`LockExt::all`](crate::LockExt::all).
+///
+/// ```
+/// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+/// use lockkit_core::{LockExt, Memory, all};
+///
+/// let (orders, stock) = (Memory::new(), Memory::new());
+/// stock.core().set_name("stock"); // both are `memory` otherwise
+/// # use lockkit_core::DistributedLock;
+/// let both = all([orders.acquire("order:lock:1001"), stock.acquire("item:lock:7")]).await?;
+/// both.run(async { /* stops when either is lost */ }).await?;
+/// both.release().await
+/// # }).unwrap();
+/// ```
+///
+/// The locks are acquired in sorted order: by key, then by [service name](crate::Core::name). This
+/// prevents deadlock, provided that all callers use the same service names and hold no other locks.
+///
+/// The shortest non-zero timeout limits the total wait. A request with a zero timeout gets a single
+/// attempt.
+///
+/// # Errors
+/// Returns the error of the first acquire that fails, and releases the other locks in the
+/// background. In addition:
+/// - [`Error::Configuration`], before any I/O, if a key of one service is requested twice or a
+///   future has already been polled.
+/// - [`Error::Lost`] if one lock is lost while waiting for another.
+///
+/// # Cancel safety
+/// Cancel-safe. Locks that were already acquired are released in the background.
+pub fn all(acquires: impl IntoIterator<Item = Acquire>) -> AcquireAll {
+    AcquireAll(Box::pin(acquire_in_order(acquires.into_iter().collect())))
+}
+
+/// The future returned by [`all()`]. It is `'static`.
+#[must_use = "futures do nothing unless polled"]
+pub struct AcquireAll(Pin<Box<dyn Future<Output = Result<Guards>> + Send>>);
+
+impl Future for AcquireAll {
+    type Output = Result<Guards>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        self.0.as_mut().poll(cx)
+    }
+}
+
+impl fmt::Debug for AcquireAll {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("AcquireAll")
+    }
+}
+
+async fn acquire_in_order(mut acquires: Vec<Acquire>) -> Result<Guards> {
+    acquires.iter_mut().try_for_each(Acquire::ensure_unstarted)?;
+    acquires.sort_by(|a, b| a.target().cmp(&b.target()));
+    if let Some(twice) = acquires.windows(2).find(|pair| pair[0].target() == pair[1].target()) {
+        return Err(duplicate_key_error(&twice[0]));
+    }
+    let (started, limit) = (BootInstant::now(), shortest_timeout(&acquires));
+    let mut partial = PartialGuards(Guards::default());
+    let guards = &mut partial.0;
+    for acquire in acquires {
+        if let Some(limit) = limit {
+            acquire.end_within(limit.saturating_sub(BootInstant::now().since(started)));
+        }
+        let guard = tokio::select! {
+            biased;
+            lost = guards.lost() => return Err(Error::Lost(lost)),
+            granted = acquire => granted?,
+        };
+        guards.push(guard);
+    }
+    guards.ensure_held()?;
+    Ok(std::mem::take(guards))
+}
+
+/// The locks acquired so far. If `all` fails or is cancelled, no work was done under them, so they
+/// are released without waiting for `min_hold`.
+struct PartialGuards(Guards);
+
+impl Drop for PartialGuards {
+    fn drop(&mut self) {
+        self.0.iter().for_each(Guard::mark_unused);
+    }
+}
+
+/// The shortest timeout that is neither zero nor unlimited.
+fn shortest_timeout(acquires: &[Acquire]) -> Option<Duration> {
+    let timeouts = acquires.iter().filter_map(|acquire| match acquire.wait() {
+        Some(Wait::Within(wait)) if !wait.is_zero() => Some(wait),
+        _ => None,
+    });
+    timeouts.min()
+}
+
+fn duplicate_key_error(acquire: &Acquire) -> Error {
+    let (key, name) = acquire.target().map_or(("", ""), |(key, name)| (key.as_str(), name));
+    Error::configuration(format!(
+        "key `{}` of `{name}` is requested twice in one call; if these are two lock services, \
+         give them different names (`Core::set_name`)",
+        key.escape_debug()
+    ))
+}

@@ -1,0 +1,327 @@
+//! Transitions from the first poll of an acquire until the caller has its result.
+//!
+//! The caller *collects* that result by polling its acquire future. A waiter has its *turn* when
+//! the client's local wait queue allows it to send acquire attempts.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::history::AttemptHistory;
+use super::{Acquired, AttemptOutcome, Effect, Machine, NEVER, Operation, Options, Phase, timing};
+use crate::types::{BootInstant, Error, EventKind, Holder, Mode, Result, Stage, Wait};
+use crate::util::Backoff;
+
+/// The initial delay before a failed attempt is retried, unless `poll_min` is shorter.
+const FIRST_RETRY: Duration = Duration::from_millis(100);
+
+/// The longest poll interval of a writer that waits for readers. In a store without a queue, each
+/// attempt refreshes an intent marker that blocks new readers for two seconds.
+const WRITER_POLL: Duration = Duration::from_millis(600);
+
+/// The schedule of attempts.
+#[derive(Debug)]
+pub(super) struct Acquiring {
+    has_turn: bool,
+    /// When the next attempt is due if it is this waiter's turn.
+    in_turn_at: BootInstant,
+    /// When the next attempt is due if it is not this waiter's turn.
+    out_of_turn_at: BootInstant,
+    /// When the attempt in flight is next reported as stalled.
+    pub(super) stalled_at: BootInstant,
+    /// Whether the next attempt repeats the first one in order to subscribe to notifications. It
+    /// does not count towards the attempt limit.
+    subscribing: bool,
+    poll_backoff: Backoff,
+    error_backoff: Backoff,
+}
+
+/// An error or re-entry that the caller has not collected yet. The claim is removed from the store
+/// without waiting for the caller.
+#[derive(Debug)]
+pub(super) enum Uncollected {
+    Error(Error),
+    Reentry { collect_by: BootInstant },
+}
+
+impl Acquiring {
+    fn new(now: BootInstant, options: &Options) -> Self {
+        let (min, max) = options.poll;
+        Self {
+            has_turn: !options.queues_locally(),
+            in_turn_at: now,
+            out_of_turn_at: now,
+            stalled_at: NEVER,
+            subscribing: false,
+            poll_backoff: Backoff::between(min, max),
+            error_backoff: Backoff::between(min.min(FIRST_RETRY), max),
+        }
+    }
+
+    pub(super) fn next_attempt_at(&self) -> BootInstant {
+        if self.has_turn { self.in_turn_at } else { self.out_of_turn_at }
+    }
+
+    pub(super) fn attempt(
+        &mut self,
+        now: BootInstant,
+        options: &Options,
+        history: &mut AttemptHistory,
+    ) -> Operation {
+        if !std::mem::take(&mut self.subscribing) {
+            history.attempts = history.attempts.saturating_add(1);
+        }
+        if history.has_waited {
+            self.start_stall_timer(now, options);
+            return Operation::Attempt(Stage::Wait);
+        }
+        Operation::Attempt(if options.is_try() { Stage::Try } else { Stage::First })
+    }
+
+    fn start_stall_timer(&mut self, now: BootInstant, options: &Options) {
+        if options.queues_locally() {
+            self.stalled_at = now + (options.op_timeout / 4).max(timing::TICK);
+        }
+    }
+}
+
+impl Machine {
+    /// Whether [`collect`](Self::collect) would return a result.
+    pub(crate) fn can_collect(&self) -> bool {
+        self.uncollected.is_some() || matches!(self.phase, Phase::Granted { .. })
+    }
+
+    /// Whether [`collect`](Self::collect) would return [`Acquired::Reentered`].
+    pub(crate) fn has_reentry(&self) -> bool {
+        matches!(self.uncollected, Some(Uncollected::Reentry { .. }))
+    }
+
+    /// Passes the result of the acquire to the caller, if there is one.
+    pub(crate) fn collect(&mut self, now: BootInstant) -> Option<Result<Acquired>> {
+        let (after_waiting, waited) = (self.history.has_waited, self.history.elapsed(now));
+        if let Phase::Granted { grant, collect_by } = self.phase {
+            if now < collect_by {
+                self.hold(now, grant.lease);
+                self.emit(EventKind::Acquired { after_waiting, waited, fence: grant.fence });
+                return Some(Ok(Acquired::Held { fence: grant.fence }));
+            }
+            self.time_out(now);
+        }
+        Some(match self.uncollected.take()? {
+            Uncollected::Reentry { .. } => Ok(Acquired::Reentered),
+            Uncollected::Error(error) => {
+                self.emit(EventKind::AcquireFailed {
+                    after_waiting,
+                    waited,
+                    reason: error.reason(),
+                });
+                Err(error)
+            }
+        })
+    }
+
+    /// When an uncollected grant or re-entry is released.
+    pub(super) fn collect_by(&self) -> BootInstant {
+        match (&self.phase, &self.uncollected) {
+            (Phase::Granted { collect_by, .. }, _)
+            | (_, Some(Uncollected::Reentry { collect_by })) => *collect_by,
+            _ => NEVER,
+        }
+    }
+
+    pub(super) fn start(&mut self, now: BootInstant, behind_waiters: bool) {
+        let Phase::New = self.phase else { return };
+        self.acquire_deadline = self.acquire_deadline.min(match self.options.wait {
+            Wait::Forever => NEVER,
+            Wait::Within(Duration::ZERO) => now + self.options.op_timeout,
+            Wait::Within(timeout) => now + timeout,
+        });
+        self.history = AttemptHistory::new(now);
+        self.phase = Phase::Acquiring(Acquiring::new(now, &self.options));
+        if behind_waiters && self.options.is_try() {
+            self.reject(now, self.history.not_acquired(now, &self.options));
+        } else if behind_waiters {
+            self.history.seen_busy = true;
+            self.start_waiting(now);
+            self.schedule_attempt(now);
+        }
+    }
+
+    pub(super) fn start_waiting(&mut self, now: BootInstant) {
+        let Phase::Acquiring(acquiring) = &mut self.phase else { return };
+        if self.in_flight.is_some() {
+            acquiring.start_stall_timer(now, &self.options);
+        }
+        if !std::mem::replace(&mut self.history.has_waited, true) {
+            self.emit(EventKind::Waiting);
+        }
+    }
+
+    pub(super) fn set_turn(&mut self, has_turn: bool) {
+        if let Phase::Acquiring(acquiring) = &mut self.phase {
+            acquiring.has_turn = has_turn;
+        }
+    }
+
+    pub(super) fn on_notification(&mut self, now: BootInstant, direct: bool) {
+        let Phase::Acquiring(acquiring) = &mut self.phase else { return };
+        if direct {
+            // The store may have granted the key to this claim, which blocks the waiters ahead of it.
+            (acquiring.in_turn_at, acquiring.out_of_turn_at) = (now, now);
+        } else if now < acquiring.in_turn_at {
+            self.schedule_attempt(now);
+        }
+    }
+
+    fn schedule_attempt(&mut self, at: BootInstant) {
+        let Phase::Acquiring(acquiring) = &mut self.phase else { return };
+        acquiring.stalled_at = NEVER;
+        acquiring.in_turn_at = at;
+        acquiring.out_of_turn_at = if self.history.last_error.is_some() {
+            // The failed attempt may have taken the lock, which would block the waiters ahead.
+            at
+        } else if self.options.reentrant_in_store {
+            // The owner may hold the lock through another client, so waiting for a turn could deadlock.
+            let delay = acquiring.poll_backoff.next_delay_with(self.rng.f64());
+            at + delay.min(self.acquire_deadline.since(at) / 2).max(Duration::from_millis(5))
+        } else {
+            NEVER
+        };
+    }
+
+    pub(super) fn on_attempt_result(&mut self, now: BootInstant, result: Result<AttemptOutcome>) {
+        let Some((Operation::Attempt(stage), _)) = self.in_flight.take() else { return };
+        self.in_doubt.record_attempt(now, &result);
+        // A `try_acquire` on a busy key leaves nothing in the store.
+        let left_nothing = stage == Stage::Try && matches!(result, Ok(AttemptOutcome::Busy { .. }));
+        match result {
+            // The caller has stopped waiting. The release that is now due undoes the attempt.
+            _ if !matches!(self.phase, Phase::Acquiring(_)) => {}
+            Ok(AttemptOutcome::Granted(grant)) if now >= grant.lease.deadline() => {
+                self.on_error(
+                    now,
+                    Error::unavailable("the grant arrived after its lease had expired"),
+                );
+            }
+            Ok(AttemptOutcome::Granted(grant)) => {
+                // If the claim never had to wait, accept the grant even after the acquire timeout.
+                let limit = if self.history.has_waited { self.acquire_deadline } else { NEVER };
+                self.phase =
+                    Phase::Granted { grant, collect_by: grant.lease.deadline().min(limit) };
+            }
+            Ok(AttemptOutcome::Busy { holder, free_in }) => {
+                self.on_busy(now, stage, holder, free_in);
+            }
+            Err(error) => self.on_error(now, error),
+        }
+        if left_nothing {
+            self.phase = Phase::Finished;
+        }
+    }
+
+    fn on_busy(
+        &mut self,
+        now: BootInstant,
+        stage: Stage,
+        holder: Option<Holder>,
+        mut free_in: Option<Duration>,
+    ) {
+        let Phase::Acquiring(acquiring) = &mut self.phase else { return };
+        let has_readers = holder.as_ref().is_some_and(|holder| holder.mode == Mode::Shared);
+        if has_readers && self.options.mode == Mode::Exclusive && self.options.queues_locally() {
+            free_in = Some(free_in.unwrap_or(WRITER_POLL).min(WRITER_POLL));
+        }
+        self.history.record_busy(holder);
+        acquiring.error_backoff.reset();
+        acquiring.subscribing = stage == Stage::First;
+        let poll = timing::poll_delay(&mut acquiring.poll_backoff, free_in, self.rng.f64());
+        let at = if acquiring.subscribing { now } else { now + poll };
+        self.retry(now, at);
+    }
+
+    fn on_error(&mut self, now: BootInstant, error: Error) {
+        let Phase::Acquiring(acquiring) = &mut self.phase else { return };
+        if !error.is_retryable() || self.options.is_try() {
+            return self.reject(now, error);
+        }
+        self.history.last_error = Some(Arc::new(error));
+        // No notification signals that the store has recovered, so start with a short delay. If
+        // attempts are limited, use the poll interval instead, so that a short outage does not use
+        // up all of them.
+        let backoff = match self.options.attempts {
+            Some(_) => &mut acquiring.poll_backoff,
+            None => &mut acquiring.error_backoff,
+        };
+        let delay = backoff.next_delay_with(self.rng.f64());
+        self.retry(now, now + delay);
+    }
+
+    fn retry(&mut self, now: BootInstant, at: BootInstant) {
+        let exhausted = self.options.attempts.is_some_and(|max| self.history.attempts >= max.get());
+        if exhausted || self.options.is_try() {
+            return self.reject(now, self.history.not_acquired(now, &self.options));
+        }
+        self.start_waiting(now);
+        self.effects.push(Effect::Stalled(self.history.last_error.is_some()));
+        self.schedule_attempt(at);
+    }
+
+    pub(super) fn check_acquire_timers(&mut self, now: BootInstant) {
+        let collect_by = self.collect_by();
+        match &mut self.phase {
+            Phase::Acquiring(_) if now >= self.acquire_deadline => self.time_out(now),
+            Phase::Acquiring(acquiring) if now >= acquiring.stalled_at => {
+                // Report the stall periodically, because the local queue clears the `stalled` flag
+                // of a waiter that loses its turn.
+                acquiring.start_stall_timer(now, &self.options);
+                self.effects.push(Effect::Stalled(true));
+            }
+            _ if now >= collect_by => self.time_out(now),
+            _ => {}
+        }
+    }
+
+    fn time_out(&mut self, now: BootInstant) {
+        if let Phase::Granted { .. } = self.phase {
+            self.history.record_uncollected_grant();
+        }
+        let attempt_sent = match self.in_flight {
+            Some((Operation::Attempt(_), sent)) => Some(sent),
+            _ => None,
+        };
+        let error = self.history.timeout_error(now, attempt_sent, &self.options);
+        self.withdraw(now, Some(Uncollected::Error(error)));
+    }
+
+    pub(super) fn reject(&mut self, now: BootInstant, error: Error) {
+        if let Phase::New | Phase::Acquiring(_) = self.phase {
+            self.withdraw(now, Some(Uncollected::Error(error)));
+        }
+    }
+
+    /// Ends the wait because the owner already holds the key through another claim. The caller must
+    /// collect the result before `until`, the current deadline of that claim.
+    pub(super) fn reenter(&mut self, now: BootInstant, until: BootInstant) {
+        if let Phase::Acquiring(_) = self.phase {
+            let collect_by = until.min(self.acquire_deadline);
+            self.withdraw(now, Some(Uncollected::Reentry { collect_by }));
+        }
+    }
+
+    pub(super) fn cancel(&mut self, now: BootInstant) {
+        if self.can_collect() || matches!(self.phase, Phase::Acquiring(_)) {
+            let (after_waiting, waited) = (self.history.has_waited, self.history.elapsed(now));
+            self.emit(EventKind::AcquireCancelled { after_waiting, waited });
+            self.withdraw(now, None);
+        }
+    }
+
+    /// Ends the acquire without holding this claim, and removes whatever its attempts have stored.
+    fn withdraw(&mut self, now: BootInstant, result: Option<Uncollected>) {
+        self.uncollected = result;
+        if self.history.attempts == 0 {
+            self.phase = Phase::Finished;
+        } else if let Phase::Acquiring(_) | Phase::Granted { .. } = self.phase {
+            self.start_release(now, None);
+        }
+    }
+}

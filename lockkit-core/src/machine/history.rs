@@ -1,0 +1,84 @@
+//! The results of a claim's attempts, from which the error of a failed acquire is built.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Options;
+use crate::types::{BootInstant, Error, Holder, NotAcquired};
+
+#[derive(Debug)]
+pub(super) struct AttemptHistory {
+    started: BootInstant,
+    pub(super) attempts: u32,
+    /// Whether the `Waiting` event was emitted.
+    pub(super) has_waited: bool,
+    /// Whether the key was ever found held or awaited by another claim.
+    pub(super) seen_busy: bool,
+    /// Set if the most recent attempt failed.
+    pub(super) last_error: Option<Arc<Error>>,
+    holder: Option<Holder>,
+}
+
+impl AttemptHistory {
+    pub(super) fn new(started: BootInstant) -> Self {
+        Self {
+            started,
+            attempts: 0,
+            has_waited: false,
+            seen_busy: false,
+            last_error: None,
+            holder: None,
+        }
+    }
+
+    pub(super) fn elapsed(&self, now: BootInstant) -> Duration {
+        now.since(self.started)
+    }
+
+    pub(super) fn record_busy(&mut self, holder: Option<Holder>) {
+        self.holder = holder;
+        self.seen_busy = true;
+        self.last_error = None;
+    }
+
+    /// Records that the caller did not poll its future in time to receive a granted lock. This
+    /// counts as an error, so that the caller does not conclude that another client holds the key.
+    pub(super) fn record_uncollected_grant(&mut self) {
+        self.last_error = Some(Arc::new(Error::unavailable(
+            "the lock was granted, but released again because the acquire future was not polled in time",
+        )));
+    }
+
+    /// The error for an expired timeout. `attempt_sent` is the send time of an attempt still in flight.
+    pub(super) fn timeout_error(
+        &mut self,
+        now: BootInstant,
+        attempt_sent: Option<BootInstant>,
+        options: &Options,
+    ) -> Error {
+        // A key that was busy is reported as busy unless the pending response is overdue.
+        let tolerated = if self.seen_busy { options.op_timeout } else { Duration::ZERO };
+        if let Some(pending) = attempt_sent.map(|sent| now.since(sent))
+            && pending >= tolerated
+        {
+            let error = Error::unavailable(format!("the store has not responded for {pending:?}"));
+            if options.is_try() {
+                return error;
+            }
+            // An earlier error from the store is more specific.
+            self.last_error.get_or_insert_with(|| Arc::new(error));
+        }
+        self.not_acquired(now, options)
+    }
+
+    pub(super) fn not_acquired(&self, now: BootInstant, options: &Options) -> Error {
+        Error::NotAcquired(Box::new(NotAcquired {
+            key: options.key.clone(),
+            waited: self.elapsed(now),
+            attempts: self.attempts,
+            last_error: self.last_error.clone(),
+            holder: self.holder.clone(),
+            at_once: options.is_try(),
+        }))
+    }
+}

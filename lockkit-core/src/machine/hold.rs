@@ -1,0 +1,117 @@
+//! Transitions of a held claim: renewal and loss.
+
+use std::sync::Arc;
+
+use super::release::Failure;
+use super::{LeaseTimes, Machine, NEVER, Operation, Options, Phase, timing};
+use crate::types::{BootInstant, Error, EventKind, LossReason, Released, Result};
+
+/// The lease and time limits of a claim whose guard has been returned to the caller.
+#[derive(Debug, Clone)]
+pub(super) struct Held {
+    lease: LeaseTimes,
+    pub(super) since: BootInstant,
+    pub(super) min_hold_end: BootInstant,
+    max_hold_end: BootInstant,
+    pub(super) renew_at: BootInstant,
+    /// Set if the most recent renewal failed.
+    last_error: Option<Arc<Error>>,
+    /// If set, a release that does not find the claim in the store is not reported as a loss. Set
+    /// when a failed release request may have removed the claim, or when the caller's `release` has
+    /// succeeded and the client keeps the claim only for `min_hold`.
+    pub(super) may_be_absent: bool,
+}
+
+impl Held {
+    pub(super) fn deadline(&self) -> BootInstant {
+        self.lease.deadline().min(self.max_hold_end)
+    }
+
+    /// Schedules the next renewal, unless the deadline comes first. The lease is renewed even if it
+    /// already lasts until `max_hold` ends, because renewals also detect a forced release.
+    pub(super) fn schedule_renewal(&mut self) {
+        let at = self.lease.renew_at();
+        self.renew_at = if at < self.deadline() { at } else { NEVER };
+    }
+
+    pub(super) fn renewal(&self, now: BootInstant, options: &Options) -> Operation {
+        Operation::Renew { timeout: self.lease.renewal_timeout(now, options.op_timeout) }
+    }
+}
+
+impl Machine {
+    pub(super) fn hold(&mut self, now: BootInstant, lease: LeaseTimes) {
+        let mut held = Held {
+            lease,
+            since: now,
+            min_hold_end: now + self.options.min_hold,
+            max_hold_end: self.options.max_hold.map_or(NEVER, |max_hold| now + max_hold),
+            renew_at: NEVER,
+            last_error: None,
+            may_be_absent: false,
+        };
+        if self.options.renew {
+            held.schedule_renewal();
+        }
+        self.phase = Phase::Held(held);
+    }
+
+    pub(super) fn on_renewal_result(
+        &mut self,
+        now: BootInstant,
+        result: Result<Option<LeaseTimes>>,
+    ) {
+        let Some((_, sent)) = self.in_flight.take() else { return };
+        if result.is_err() && !self.options.min_hold.is_zero() {
+            // The failed renewal may still reach the store after the release and extend the claim
+            // beyond `min_hold`. Record it so that the release is repeated.
+            self.in_doubt.record_failure(now);
+        }
+        let is_lingering = matches!(self.phase, Phase::Lingering(_));
+        let (Phase::Held(held) | Phase::Lingering(held)) = &mut self.phase else { return };
+        match result {
+            Ok(Some(lease)) => {
+                held.lease = lease;
+                held.last_error = None;
+                held.schedule_renewal();
+                self.emit(EventKind::Renewed);
+            }
+            Ok(None) if is_lingering => self.finish_release(now, sent, Ok(Released::NotFound)),
+            Ok(None) => self.lose(now, LossReason::Gone),
+            Err(error) => {
+                let error = Arc::new(error);
+                held.last_error = Some(Arc::clone(&error));
+                held.renew_at = now + timing::renewal_retry_delay(held.lease.ttl, self.rng.f64());
+                self.emit(EventKind::RenewalFailed { error });
+            }
+        }
+    }
+
+    pub(super) fn expire_if_due(&mut self, now: BootInstant) {
+        let Phase::Held(held) = &self.phase else { return };
+        if now < held.deadline() {
+            return;
+        }
+        let reason = if held.max_hold_end <= held.lease.deadline() {
+            LossReason::MaxHold
+        } else {
+            LossReason::Expired { last_error: held.last_error.clone() }
+        };
+        self.lose(now, reason);
+    }
+
+    /// Ends a held claim permanently and schedules its removal from the store.
+    pub(super) fn lose(&mut self, now: BootInstant, reason: LossReason) {
+        let Phase::Held(Held { lease, since, .. }) = self.phase else { return };
+        // If the claim may still exist in the store, delay its release so that the holder has time
+        // to stop its work before another client can acquire the lock.
+        let release_at = match reason {
+            LossReason::Gone | LossReason::SessionEnded { .. } => now,
+            LossReason::MaxHold => now + timing::margin(lease.ttl),
+            _ => lease.sent + lease.ttl,
+        };
+        self.failure = Some(Failure::Lost(reason.clone()));
+        self.emit(EventKind::Lost { reason, held: now.since(since) });
+        self.start_release(release_at, None);
+    }
+}

@@ -1,0 +1,36 @@
+//! Tracks requests with an unknown outcome, which can take effect after the claim is released.
+
+use super::AttemptOutcome;
+use crate::types::{BootInstant, Result};
+
+#[derive(Debug, Default)]
+pub(super) struct InDoubtRequests {
+    count: u32,
+    last_failure: Option<BootInstant>,
+    /// Whether the store acknowledged a grant.
+    granted: bool,
+}
+
+impl InDoubtRequests {
+    pub(super) fn record_failure(&mut self, now: BootInstant) {
+        self.count = self.count.saturating_add(1);
+        self.last_failure = Some(now);
+    }
+
+    pub(super) fn record_attempt(&mut self, now: BootInstant, result: &Result<AttemptOutcome>) {
+        match result {
+            Ok(AttemptOutcome::Granted(_)) => self.granted = true,
+            Err(error) if error.is_retryable() => self.record_failure(now),
+            _ => {}
+        }
+    }
+
+    /// When the last request failed, if any may still be pending after the release.
+    ///
+    /// If the release `found` a claim that no response had reported, one of the requests created it
+    /// and is therefore no longer pending.
+    pub(super) fn unresolved_since(&self, found: bool) -> Option<BootInstant> {
+        let resolved = u32::from(found && !self.granted);
+        self.last_failure.filter(|_| self.count > resolved)
+    }
+}

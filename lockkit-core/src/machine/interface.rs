@@ -1,0 +1,163 @@
+//! The plain data that the state machine exchanges with its driver.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::types::{
+    BootInstant, Error, EventKind, Holder, Key, Mode, Released, Result, Stage, Wait,
+};
+
+/// A validated [`Request`](crate::Request), with the client's defaults and the backend's properties.
+#[derive(Debug, Clone)]
+pub(crate) struct Options {
+    pub(crate) key: Key,
+    pub(crate) mode: Mode,
+    pub(crate) ttl: Duration,
+    pub(crate) wait: Wait,
+    pub(crate) op_timeout: Duration,
+    pub(crate) attempts: Option<NonZeroU32>,
+    pub(crate) renew: bool,
+    pub(crate) min_hold: Duration,
+    pub(crate) max_hold: Option<Duration>,
+    /// The shortest and longest poll interval.
+    pub(crate) poll: (Duration, Duration),
+    /// Whether the store orders its waiters. If not, they queue inside the client.
+    pub(crate) store_has_queue: bool,
+    /// Whether the store grants the lock if the same owner holds it through another client.
+    pub(crate) reentrant_in_store: bool,
+    /// How long after its timeout a request can still take effect.
+    pub(crate) late_effects: Duration,
+}
+
+impl Options {
+    /// Whether the acquire ends after its first attempt.
+    pub(crate) fn is_try(&self) -> bool {
+        self.wait == Wait::Within(Duration::ZERO) || self.attempts == NonZeroU32::new(1)
+    }
+
+    /// Whether the claim is in the client's local queue while it waits.
+    pub(crate) fn queues_locally(&self) -> bool {
+        !self.store_has_queue && !self.is_try()
+    }
+}
+
+/// The states of a claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Status {
+    /// The acquire future has not been polled.
+    New,
+    /// The first attempt is in flight.
+    Attempting,
+    /// The key is busy, or the store is slow or failing.
+    Waiting,
+    /// The store granted the lock, but the caller has not *collected* the guard by polling its future.
+    /// The claim is not renewed, so a future that is never polled again cannot keep the lock.
+    Granted,
+    /// The caller has a guard.
+    Held,
+    /// The claim is being removed from the store, with retries.
+    Releasing,
+    /// The guard was released, but the client renews the claim until `min_hold` has elapsed.
+    Lingering,
+    /// The release is repeated, because a request that timed out could still re-create the claim.
+    Sweeping,
+    /// No further request will be sent.
+    Finished,
+}
+
+/// An occurrence that the driver reports to the machine.
+#[derive(Debug)]
+pub(crate) enum Input {
+    /// Before `Start`: the acquire must end by this time, even if its timeout is longer.
+    LimitWait(BootInstant),
+    /// The acquire future was polled for the first time. With `behind_waiters`, the claim enters the
+    /// local queue without making an attempt.
+    Start {
+        behind_waiters: bool,
+    },
+    /// A slow request moved from the caller's task to the background runtime.
+    HandedOff,
+    /// Whether the local queue allows this waiter to send attempts.
+    Turn(bool),
+    /// The key may be free. A `direct` notification is addressed to this claim alone.
+    Notified {
+        direct: bool,
+    },
+    /// The claim's owner holds the key through another claim, whose deadline is `until`.
+    OwnerHolds {
+        until: BootInstant,
+    },
+    /// The acquire fails for a local reason, such as a closed client.
+    Reject(Error),
+    /// The acquire future was dropped.
+    Cancel,
+    /// The last guard was released or dropped. `min_hold` applies only if the lock was `used`.
+    Release {
+        used: bool,
+    },
+    /// The session, shared lease or connection of the claim ended, for the given reason.
+    SessionEnded(Arc<str>),
+    ClientClosed,
+    /// Time has passed. May be reported at any moment.
+    Timeout,
+    Attempted(Result<AttemptOutcome>),
+    /// `None`: the store no longer has the claim.
+    Renewed(Result<Option<LeaseTimes>>),
+    /// `None`: the store does not support [`Operation::Linger`].
+    Released(Result<Option<Released>>),
+}
+
+/// A request to the store: a call to the [`Contender`](crate::Contender) method of the same name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Operation {
+    Attempt(Stage),
+    Renew {
+        timeout: Duration,
+    },
+    Release,
+    /// Sets the claim to expire after the remainder of `min_hold`.
+    Linger(Duration),
+}
+
+/// An action for the driver.
+#[derive(Debug)]
+pub(crate) enum Effect {
+    Emit(EventKind),
+    /// Whether this waiter's requests are slow or failing. If so, the next local waiter may also try.
+    Stalled(bool),
+    /// The release has ended, so the first local waiter should try now.
+    NotifyQueue,
+}
+
+/// The store's response to an acquire attempt. [`Attempt`](crate::Attempt) describes the fields.
+#[derive(Debug)]
+pub(crate) enum AttemptOutcome {
+    Granted(Grant),
+    Busy { holder: Option<Holder>, free_in: Option<Duration> },
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Grant {
+    pub(crate) fence: Option<u64>,
+    pub(crate) lease: LeaseTimes,
+}
+
+/// The times of a [`Lease`](crate::Lease).
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LeaseTimes {
+    /// The send time of the acknowledged request.
+    pub(crate) sent: BootInstant,
+    pub(crate) ttl: Duration,
+    /// The backend's limit on how long after `sent` the lock may be considered held.
+    pub(crate) validity: Duration,
+}
+
+/// The result of a successful acquire.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Acquired {
+    /// This claim is now held.
+    Held { fence: Option<u64> },
+    /// The caller shares the claim that was reported with [`Input::OwnerHolds`].
+    Reentered,
+}

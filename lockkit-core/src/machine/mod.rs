@@ -1,0 +1,197 @@
+//! The life cycle of one claim as a pure state machine: no clock, mutex, task or I/O.
+//!
+//! The driver passes the time and an [`Input`] to [`Machine::handle`]. It then asks the machine which
+//! request to send ([`Machine::take_request`]), when to call again ([`Machine::next_timeout`]) and what
+//! else to do ([`Machine::take_effects`]). At most one request is in flight, and the driver always
+//! reports its result, even after a cancellation.
+//!
+//! ```text
+//! New -> Attempting -> Granted -> Held -> Releasing -> Finished
+//!  |         |          ^                  ^ |   |        ^
+//!  |         v          |                  | v   v        |
+//!  +----> Waiting ------+           Lingering   Sweeping -+
+//! ```
+//!
+//! A timeout, cancellation, error or loss also leads to `Releasing`, unless the store cannot have the
+//! claim. [`Status`] describes each state.
+
+mod acquire;
+mod history;
+mod hold;
+mod in_doubt;
+mod interface;
+mod release;
+#[cfg(test)]
+mod simulation;
+pub(crate) mod timing;
+
+use self::acquire::{Acquiring, Uncollected};
+use self::history::AttemptHistory;
+use self::hold::Held;
+use self::in_doubt::InDoubtRequests;
+pub(crate) use self::interface::{
+    Acquired, AttemptOutcome, Effect, Grant, Input, LeaseTimes, Operation, Options, Status,
+};
+use self::release::{Failure, Releasing, Sweeping};
+use crate::types::{BootInstant, EventKind, LossReason, Lost};
+
+const NEVER: BootInstant = BootInstant::FAR_FUTURE;
+
+/// The state of one claim, from the call to `acquire` until nothing of it remains in the store.
+#[derive(Debug)]
+pub(crate) struct Machine {
+    options: Options,
+    phase: Phase,
+    /// The request in flight and its send time.
+    in_flight: Option<(Operation, BootInstant)>,
+    /// When the caller stops waiting for the lock.
+    acquire_deadline: BootInstant,
+    history: AttemptHistory,
+    uncollected: Option<Uncollected>,
+    in_doubt: InDoubtRequests,
+    /// Why `release` returns an error.
+    failure: Option<Failure>,
+    effects: Vec<Effect>,
+    rng: fastrand::Rng,
+}
+
+/// A [`Status`] with its data.
+#[derive(Debug)]
+enum Phase {
+    New,
+    Acquiring(Acquiring),
+    Granted { grant: Grant, collect_by: BootInstant },
+    Held(Held),
+    Releasing(Releasing),
+    Lingering(Held),
+    Sweeping(Sweeping),
+    Finished,
+}
+
+impl Machine {
+    /// `seed` determines all jitter.
+    pub(crate) fn new(options: Options, seed: u64) -> Self {
+        Self {
+            options,
+            phase: Phase::New,
+            in_flight: None,
+            acquire_deadline: NEVER,
+            history: AttemptHistory::new(NEVER),
+            uncollected: None,
+            in_doubt: InDoubtRequests::default(),
+            failure: None,
+            effects: Vec::new(),
+            rng: fastrand::Rng::with_seed(seed),
+        }
+    }
+
+    /// Applies `input`. An input that does not concern the current state is ignored.
+    pub(crate) fn handle(&mut self, now: BootInstant, input: Input) {
+        // Checked first, so that a late response cannot revive an expired claim.
+        self.expire_if_due(now);
+        match input {
+            Input::LimitWait(deadline) => self.acquire_deadline = deadline,
+            Input::Start { behind_waiters } => self.start(now, behind_waiters),
+            Input::HandedOff => self.start_waiting(now),
+            Input::Turn(has_turn) => self.set_turn(has_turn),
+            Input::Notified { direct } => self.on_notification(now, direct),
+            Input::OwnerHolds { until } => self.reenter(now, until),
+            Input::Reject(error) => self.reject(now, error),
+            Input::Cancel => self.cancel(now),
+            Input::Release { used } => self.release(now, used),
+            Input::SessionEnded(detail) => self.lose(now, LossReason::SessionEnded { detail }),
+            Input::ClientClosed => self.stop_sweeping(),
+            Input::Timeout => {
+                self.check_acquire_timers(now);
+                self.stop_lingering_if_due(now);
+            }
+            Input::Attempted(result) => self.on_attempt_result(now, result),
+            Input::Renewed(result) => self.on_renewal_result(now, result),
+            Input::Released(result) => self.on_release_result(now, result),
+        }
+    }
+
+    /// When the next request is due. Returns `NEVER` while a request is in flight.
+    pub(crate) fn next_request_at(&self) -> BootInstant {
+        match &self.phase {
+            _ if self.in_flight.is_some() => NEVER,
+            Phase::Acquiring(acquiring) => acquiring.next_attempt_at(),
+            Phase::Held(held) | Phase::Lingering(held) => held.renew_at,
+            Phase::Releasing(releasing) => releasing.send_at,
+            Phase::Sweeping(sweeping) => sweeping.send_at,
+            Phase::New | Phase::Granted { .. } | Phase::Finished => NEVER,
+        }
+    }
+
+    /// Returns the request that is due, if any. The driver must send it now and report its result.
+    pub(crate) fn take_request(&mut self, now: BootInstant) -> Option<Operation> {
+        self.expire_if_due(now);
+        self.stop_lingering_if_due(now);
+        if now < self.next_request_at() {
+            return None;
+        }
+        let options = &self.options;
+        let operation = match &mut self.phase {
+            Phase::Acquiring(acquiring) => acquiring.attempt(now, options, &mut self.history),
+            Phase::Held(held) | Phase::Lingering(held) => held.renewal(now, options),
+            Phase::Releasing(releasing) => releasing.request(now, options),
+            Phase::Sweeping(_) => Operation::Release,
+            Phase::New | Phase::Granted { .. } | Phase::Finished => return None,
+        };
+        self.in_flight = Some((operation, now));
+        Some(operation)
+    }
+
+    /// When the machine next needs [`Input::Timeout`].
+    pub(crate) fn next_timeout(&self) -> BootInstant {
+        match &self.phase {
+            Phase::Acquiring(acquiring) => self.acquire_deadline.min(acquiring.stalled_at),
+            Phase::Held(held) => held.deadline(),
+            Phase::Lingering(held) => held.min_hold_end,
+            _ => self.collect_by(),
+        }
+    }
+
+    pub(crate) fn take_effects(&mut self) -> Vec<Effect> {
+        std::mem::take(&mut self.effects)
+    }
+
+    pub(crate) fn options(&self) -> &Options {
+        &self.options
+    }
+
+    pub(crate) fn status(&self) -> Status {
+        match self.phase {
+            Phase::New => Status::New,
+            Phase::Acquiring(_) if self.history.has_waited => Status::Waiting,
+            Phase::Acquiring(_) => Status::Attempting,
+            Phase::Granted { .. } => Status::Granted,
+            Phase::Held(_) => Status::Held,
+            Phase::Releasing(_) => Status::Releasing,
+            Phase::Lingering(_) => Status::Lingering,
+            Phase::Sweeping(_) => Status::Sweeping,
+            Phase::Finished => Status::Finished,
+        }
+    }
+
+    /// The time until which the lock is held without another renewal. `None` if it is not held.
+    pub(crate) fn deadline(&self) -> Option<BootInstant> {
+        match &self.phase {
+            Phase::Held(held) => Some(held.deadline()),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn loss(&self) -> Option<Lost> {
+        match &self.failure {
+            Some(Failure::Lost(reason)) => {
+                Some(Lost::new(self.options.key.clone(), reason.clone()))
+            }
+            _ => None,
+        }
+    }
+
+    fn emit(&mut self, event: EventKind) {
+        self.effects.push(Effect::Emit(event));
+    }
+}

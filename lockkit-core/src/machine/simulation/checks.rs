@@ -1,0 +1,206 @@
+//! The numbered guarantees of `docs/guarantees.md`, as assertions on a state machine's requests,
+//! events and deadline.
+
+use super::client::Client;
+use super::network::ROUND_TRIP;
+use super::{START, TTL, World};
+use crate::machine::{Input, NEVER, Operation, Status};
+use crate::types::{BootInstant, EventKind, LossReason, Mode, Wait};
+
+/// A client's history, recorded independently of its machine.
+#[derive(Default)]
+pub(super) struct Observed {
+    pub(super) acquired_at: Option<BootInstant>,
+    /// When a forced release removed the claim. Guarantees 1 and 5 do not apply after that.
+    pub(super) evicted_at: Option<BootInstant>,
+    pub(super) released: bool,
+    pub(super) faults: u32,
+    pub(super) acquire_results: u32,
+    hold_results: u32,
+    lost: bool,
+    in_flight: bool,
+    deadline: Option<BootInstant>,
+    last_request_at: Option<BootInstant>,
+    first_release_at: Option<BootInstant>,
+    last_release_failed: bool,
+    linger_disturbed: bool,
+}
+
+impl Observed {
+    pub(super) fn record_result(&mut self, result: &Input) {
+        self.in_flight = false;
+        self.last_release_failed = matches!(result, Input::Released(Err(_)));
+    }
+}
+
+pub(super) fn check_exclusion(clients: &[Client], now: BootInstant) {
+    let holders = || {
+        let holders = clients.iter().filter(|c| c.holds(now) && c.observed.evicted_at.is_none());
+        holders.map(|client| client.script.options.mode)
+    };
+    let allows_the_others = |mode| match mode {
+        Mode::Exclusive => holders().count() == 1,
+        Mode::Permit { limit } => holders().count() <= limit.get() as usize,
+        Mode::Shared => true,
+    };
+    assert!(holders().all(allows_the_others), "guarantee 1: conflicting holders");
+}
+
+impl Client {
+    /// What `Guard::is_held` would return, even in a paused process.
+    fn holds(&self, now: BootInstant) -> bool {
+        self.machine.deadline().is_some_and(|deadline| now < deadline)
+    }
+
+    /// Whether the process runs without delays and has had at most `faults` network faults.
+    fn is_healthy(&self, faults: u32) -> bool {
+        self.script.pause.is_empty()
+            && self.script.collect_delay.is_zero()
+            && self.observed.faults <= faults
+    }
+
+    /// The end of `min_hold`, if it applies.
+    fn kept_until(&self) -> BootInstant {
+        let acquired_at = self.observed.acquired_at.filter(|_| !self.observed.lost);
+        acquired_at.map_or(START, |at| at + self.script.options.min_hold)
+    }
+
+    pub(super) fn check_state(&self, world: &World<'_>) {
+        let (now, observed, options) = (world.now, &self.observed, &self.script.options);
+        let (status, expiry) = (self.machine.status(), world.store.expiry(self.id, now));
+        if self.holds(now) && observed.evicted_at.is_none() {
+            assert!(
+                self.machine.deadline() < expiry,
+                "guarantee 5: the deadline outlasts the lease"
+            );
+        }
+        if self.holds(now) && self.is_healthy(0) && options.renew {
+            let due = observed.last_request_at.unwrap() + TTL / 3;
+            assert!(now <= due, "guarantee 4: no renewal within a third of the TTL");
+            let noticed_by = observed.evicted_at.map_or(NEVER, |at| at + TTL / 3 + ROUND_TRIP);
+            assert!(now <= noticed_by, "guarantee 4: a forced release was not detected");
+        }
+        if !self.script.pause.contains(&now) {
+            assert!(
+                status != Status::Held || self.holds(now),
+                "guarantee 5: the loss is reported late"
+            );
+            if let (Status::Waiting | Status::Granted, Wait::Within(wait)) = (status, options.wait)
+            {
+                let limit = self.script.start_at + wait.max(options.op_timeout);
+                assert!(now <= limit, "guarantee 2: a waiter or grant outlasts its timeout");
+            }
+        }
+        if self.is_healthy(0) && observed.evicted_at.is_none() && now < self.kept_until() {
+            let unrenewed = !options.renew && options.min_hold > TTL / 2;
+            assert!(expiry.is_some() || unrenewed, "the claim ended before `min_hold`");
+        }
+        // If the last release failed or `Linger` was delayed, only expiry can remove the claim.
+        if status == Status::Finished && !observed.last_release_failed && !observed.linger_disturbed
+        {
+            let is_clean = expiry.is_none_or(|expiry| expiry <= self.kept_until() + ROUND_TRIP);
+            assert!(is_clean, "guarantees 8 and 10: a finished claim is still in the store");
+        }
+    }
+
+    pub(super) fn check_deadline(&mut self, now: BootInstant) {
+        let Some(deadline) = self.machine.deadline() else { return };
+        let expired =
+            self.observed.deadline.replace(deadline).is_some_and(|previous| previous <= now);
+        let ended = expired || self.observed.lost || self.observed.released;
+        assert!(!ended || deadline <= now, "guarantee 5: a claim is held again after it ended");
+    }
+
+    pub(super) fn check_request(
+        &mut self,
+        world: &mut World<'_>,
+        operation: Operation,
+        with_fault: bool,
+    ) {
+        let now = world.now;
+        let (holds, is_kept) = (self.holds(now), now < self.kept_until());
+        let observed = &mut self.observed;
+        assert!(!std::mem::replace(&mut observed.in_flight, true), "guarantee 8: requests overlap");
+        observed.faults += u32::from(with_fault);
+        observed.last_request_at = Some(now);
+        match operation {
+            Operation::Attempt(_) => {
+                assert_eq!(
+                    observed.acquire_results, 0,
+                    "guarantee 8: an attempt after the acquire"
+                );
+            }
+            Operation::Renew { .. } if observed.released && is_kept => {
+                world.log.covered.insert("lingered");
+            }
+            Operation::Renew { .. } => {
+                assert!(holds, "guarantees 2 and 3: a renewal without a guard");
+            }
+            Operation::Release | Operation::Linger(_) => {
+                assert!(!holds, "guarantee 3: a held claim was released");
+                assert_eq!(
+                    operation != Operation::Release,
+                    is_kept,
+                    "`min_hold` was not respected"
+                );
+                observed.linger_disturbed |= is_kept && with_fault;
+                observed.first_release_at.get_or_insert(now);
+            }
+        }
+    }
+
+    pub(super) fn check_event(&mut self, world: &mut World<'_>, event: &EventKind) {
+        let (now, options) = (world.now, &self.script.options);
+        let must_survive = options.renew && self.is_healthy(u32::from(options.op_timeout < TTL));
+        let holds = self.holds(now);
+        let observed = &mut self.observed;
+        match event {
+            EventKind::Acquired { .. } => {
+                assert!(holds, "guarantee 5: an expired grant was returned");
+                observed.acquired_at = Some(now);
+                observed.acquire_results += 1;
+            }
+            EventKind::AcquireFailed { .. } => observed.acquire_results += 1,
+            EventKind::AcquireCancelled { .. } => {
+                observed.acquire_results += 1;
+                world.log.covered.insert("cancelled");
+            }
+            EventKind::Lost { reason, .. } => {
+                let is_justified = match reason {
+                    LossReason::Expired { .. } => !must_survive,
+                    LossReason::Gone => observed.evicted_at.is_some(),
+                    _ => true,
+                };
+                assert!(is_justified, "guarantee 4: a healthy claim was lost");
+                observed.lost = true;
+                observed.hold_results += 1;
+                world.log.covered.insert(reason.reason());
+            }
+            EventKind::ReleaseGivenUp { .. } => {
+                let retry_until = observed.first_release_at.unwrap() + TTL;
+                assert!(now >= retry_until, "guarantee 3: the release was not retried");
+                observed.hold_results += 1;
+                world.log.covered.insert("release abandoned");
+            }
+            EventKind::Released { .. } | EventKind::ReleaseMismatch { .. } => {
+                observed.hold_results += 1;
+            }
+            _ => {}
+        }
+    }
+
+    /// Called when nothing further is scheduled.
+    pub(super) fn check_finished(&self) {
+        let has_crashed = self.script.pause.end == NEVER;
+        if has_crashed {
+            return;
+        }
+        assert_eq!(self.machine.status(), Status::Finished, "guarantee 2: a claim is stuck");
+        let Observed { acquire_results, hold_results, acquired_at, .. } = self.observed;
+        assert_eq!(
+            (acquire_results, hold_results),
+            (1, acquired_at.is_some().into()),
+            "unpaired events"
+        );
+    }
+}

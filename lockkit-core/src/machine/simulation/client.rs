@@ -1,0 +1,197 @@
+//! Simulates the driver and the application of one state machine.
+
+use super::checks::Observed;
+use super::script::{Incident, Script};
+use super::store::Request;
+use super::{MS, TTL, World};
+use crate::machine::{Acquired, Effect, Input, Machine, NEVER, Operation, Status};
+use crate::types::{BootInstant, Released};
+
+pub(super) struct Client {
+    pub(super) id: usize,
+    pub(super) script: Script,
+    pub(super) machine: Machine,
+    pub(super) observed: Observed,
+    collect_at: BootInstant,
+    release_at: BootInstant,
+    releases_seen: u32,
+}
+
+impl Client {
+    pub(super) fn new(id: usize, script: Script, seed: u64) -> Self {
+        let machine = Machine::new(script.options.clone(), seed);
+        let observed = Observed::default();
+        Self {
+            id,
+            script,
+            machine,
+            observed,
+            collect_at: NEVER,
+            release_at: NEVER,
+            releases_seen: 0,
+        }
+    }
+
+    pub(super) fn is_waiting(&self, now: BootInstant) -> bool {
+        self.machine.status() == Status::Waiting && !self.script.pause.contains(&now)
+    }
+
+    pub(super) fn next_step_at(&self, world: &World<'_>) -> BootInstant {
+        let driver = match self.machine.status() {
+            Status::New => self.script.start_at,
+            Status::Attempting => self.handoff_at(),
+            // Checks whether its turn has come.
+            Status::Waiting => world.now + MS(200),
+            _ => NEVER,
+        };
+        let times = [
+            self.machine.next_timeout(),
+            self.machine.next_request_at(),
+            world.network.result_at(self.id),
+            self.script.incident.map_or(NEVER, |(at, _)| at),
+            self.collect_at,
+            self.release_at,
+        ];
+        let at = times.into_iter().fold(driver, Ord::min).max(world.now);
+        if self.script.pause.contains(&at) { self.script.pause.end } else { at }
+    }
+
+    fn handoff_at(&self) -> BootInstant {
+        self.script.start_at + MS(50)
+    }
+
+    pub(super) fn step(&mut self, world: &mut World<'_>, first_waiter: Option<usize>) {
+        if self.script.pause.contains(&world.now) || world.now < self.script.start_at {
+            return;
+        }
+        if self.machine.status() == Status::New {
+            world.log.record(world.now, self.id, &self.script);
+            let behind_waiters = first_waiter.is_some() && !self.script.options.store_has_queue;
+            self.input(world, Input::Start { behind_waiters });
+            return self.send(world);
+        }
+        if self.machine.status() == Status::Waiting && self.script.options.queues_locally() {
+            self.machine.handle(world.now, Input::Turn(first_waiter == Some(self.id)));
+        }
+        // In production these actions run on different threads, so after a process pause they can
+        // resume in any order.
+        let mut actions =
+            [Self::receive, Self::fire_timers, Self::run_caller, Self::run_incident, Self::send];
+        world.rng.shuffle(&mut actions);
+        for action in actions {
+            action(self, world);
+        }
+    }
+
+    fn receive(&mut self, world: &mut World<'_>) {
+        let status = self.machine.status();
+        if let Some(result) = world.network.take_result(self.id, world.now) {
+            let freed = matches!(result, Input::Released(Ok(Some(Released::Freed))));
+            if freed && status == Status::Sweeping && self.observed.acquired_at.is_none() {
+                world.log.covered.insert("swept a late attempt");
+            }
+            self.observed.record_result(&result);
+            self.input(world, result);
+            if status == Status::Attempting {
+                self.collect(world);
+            }
+        }
+        // Half of the notifications are lost.
+        let published =
+            std::mem::replace(&mut self.releases_seen, world.store.releases) < self.releases_seen;
+        if published && world.rng.bool() {
+            let direct = world.rng.bool();
+            self.input(world, Input::Notified { direct });
+        }
+    }
+
+    fn fire_timers(&mut self, world: &mut World<'_>) {
+        if world.now >= self.machine.next_timeout() {
+            self.input(world, Input::Timeout);
+        }
+        if self.machine.status() == Status::Attempting && world.now >= self.handoff_at() {
+            self.input(world, Input::HandedOff);
+        }
+    }
+
+    fn run_caller(&mut self, world: &mut World<'_>) {
+        if world.now >= self.collect_at {
+            self.collect(world);
+        }
+        if world.now >= self.release_at {
+            self.release_at = NEVER;
+            self.observed.released = true;
+            // Twice, because release is idempotent.
+            self.input(world, Input::Release { used: true });
+            self.input(world, Input::Release { used: true });
+        }
+    }
+
+    fn collect(&mut self, world: &mut World<'_>) {
+        self.collect_at = NEVER;
+        match self.machine.collect(world.now) {
+            Some(Ok(Acquired::Held { .. })) => self.release_at = world.now + self.script.hold_for,
+            Some(Ok(Acquired::Reentered)) => {
+                self.observed.acquire_results += 1;
+                world.log.covered.insert("re-entered");
+            }
+            _ => {}
+        }
+        self.apply_effects(world);
+    }
+
+    fn run_incident(&mut self, world: &mut World<'_>) {
+        let Some((_, incident)) = self.script.incident.take_if(|(at, _)| *at <= world.now) else {
+            return;
+        };
+        match incident {
+            Incident::Cancel => self.input(world, Input::Cancel),
+            Incident::OwnerAcquires => {
+                self.input(world, Input::OwnerHolds { until: world.now + TTL });
+            }
+            _ if self.machine.status() != Status::Held => {}
+            Incident::ForcedRelease => {
+                world.store.remove(self.id);
+                self.observed.evicted_at = Some(world.now);
+            }
+            Incident::SessionEnd => {
+                world.store.remove(self.id);
+                self.input(world, Input::SessionEnded("injected".into()));
+            }
+        }
+    }
+
+    fn send(&mut self, world: &mut World<'_>) {
+        let operation = self.machine.take_request(world.now);
+        self.apply_effects(world);
+        let Some(operation) = operation else { return };
+        let Script { options, max_faults, fault_rate, .. } = &self.script;
+        let with_fault = self.observed.faults < *max_faults && world.rng.f64() < *fault_rate;
+        let timeout = match operation {
+            Operation::Renew { timeout } => timeout,
+            _ => options.op_timeout,
+        };
+        let request = Request { client: self.id, mode: options.mode, operation, sent: world.now };
+        world.send(request, timeout, with_fault);
+        self.check_request(world, operation, with_fault);
+    }
+
+    fn input(&mut self, world: &mut World<'_>, input: Input) {
+        world.log.record(world.now, self.id, &input);
+        self.machine.handle(world.now, input);
+        self.apply_effects(world);
+    }
+
+    fn apply_effects(&mut self, world: &mut World<'_>) {
+        for effect in self.machine.take_effects() {
+            world.log.record(world.now, self.id, &effect);
+            if let Effect::Emit(event) = effect {
+                self.check_event(world, &event);
+            }
+        }
+        self.check_deadline(world.now);
+        if self.machine.can_collect() {
+            self.collect_at = self.collect_at.min(world.now + self.script.collect_delay);
+        }
+    }
+}

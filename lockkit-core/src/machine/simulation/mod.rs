@@ -1,0 +1,118 @@
+//! Runs several state machines against a model store in simulated time.
+//!
+//! A seed determines a whole schedule: options, network faults, pauses, crashes and cancellations.
+//! Assertions name the guarantee in `docs/guarantees.md` that they check. To replay a failure with a
+//! trace, run this test with `LOCKKIT_SIMULATION_SEED` set.
+
+mod checks;
+mod client;
+mod network;
+mod script;
+mod store;
+
+use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+use fastrand::Rng;
+
+use self::client::Client;
+use self::network::Network;
+use self::store::Store;
+use super::NEVER;
+use crate::types::BootInstant;
+
+const SCHEDULES: u64 = 100_000;
+const MS: fn(u64) -> Duration = Duration::from_millis;
+const TTL: Duration = Duration::from_millis(900);
+const START: BootInstant = BootInstant::from_nanos(0);
+
+/// What the schedules did.
+#[derive(Default)]
+struct Log {
+    /// Every input, request and effect, if tracing is enabled.
+    trace: Option<Vec<String>>,
+    /// The rare situations that occurred at least once.
+    covered: BTreeSet<&'static str>,
+}
+
+impl Log {
+    fn with_trace() -> Self {
+        Self { trace: Some(Vec::new()), ..Self::default() }
+    }
+
+    fn record(&mut self, now: BootInstant, client: usize, entry: &impl std::fmt::Debug) {
+        if let Some(trace) = &mut self.trace {
+            trace.push(format!("{:>12.3?} client {client}: {entry:?}", now.since(START)));
+        }
+    }
+}
+
+/// Everything outside the clients.
+struct World<'a> {
+    now: BootInstant,
+    rng: Rng,
+    store: Store,
+    network: Network,
+    log: &'a mut Log,
+}
+
+fn run(seed: u64, log: &mut Log) {
+    let mut rng = Rng::with_seed(seed);
+    let scripts = script::generate(&mut rng).into_iter().enumerate();
+    let mut clients: Vec<_> =
+        scripts.map(|(id, script)| Client::new(id, script, rng.u64(..))).collect();
+    let store = Store::new(&mut rng);
+    let mut world = World { now: START, rng, store, network: Network::default(), log };
+    for _ in 0..20_000 {
+        let next = clients.iter().map(|client| client.next_step_at(&world));
+        world.now = next.fold(world.network.next_arrival(), Ord::min);
+        if world.now == NEVER {
+            return clients.iter().for_each(Client::check_finished);
+        }
+        world.deliver_requests();
+        // All clients share one local queue, in the order of their ids.
+        let first_waiter = clients.iter().position(|client| client.is_waiting(world.now));
+        for client in &mut clients {
+            client.step(&mut world, first_waiter);
+        }
+        checks::check_exclusion(&clients, world.now);
+        clients.iter().for_each(|client| client.check_state(&world));
+    }
+    panic!("guarantee 2: the claims never finish");
+}
+
+#[test]
+fn guarantees_hold_in_every_schedule() {
+    if let Ok(seed) = std::env::var("LOCKKIT_SIMULATION_SEED") {
+        let seed = seed.parse().expect("LOCKKIT_SIMULATION_SEED must be a number");
+        let mut log = Log::with_trace();
+        let result = catch_unwind(AssertUnwindSafe(|| run(seed, &mut log)));
+        println!("{}", log.trace.unwrap().join("\n"));
+        return assert!(result.is_ok(), "seed {seed} failed");
+    }
+    let mut log = Log::default();
+    for seed in 0..SCHEDULES {
+        let result = catch_unwind(AssertUnwindSafe(|| run(seed, &mut log)));
+        assert!(result.is_ok(), "replay with LOCKKIT_SIMULATION_SEED={seed}");
+    }
+    let losses = ["expired", "gone", "session_ended", "max_hold"];
+    let others =
+        ["cancelled", "lingered", "swept a late attempt", "release abandoned", "re-entered"];
+    for situation in losses.iter().chain(&others) {
+        assert!(log.covered.contains(situation), "no schedule covers `{situation}`");
+    }
+}
+
+#[test]
+fn a_seed_determines_its_schedule() {
+    let trace = |seed| {
+        let mut log = Log::with_trace();
+        run(seed, &mut log);
+        log.trace
+    };
+    for seed in 0..100 {
+        assert_eq!(trace(seed), trace(seed));
+        assert_ne!(trace(seed), trace(seed + 1));
+    }
+}

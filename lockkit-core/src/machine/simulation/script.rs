@@ -1,0 +1,94 @@
+//! Generates the options and the behaviour of each simulated client.
+
+use std::num::NonZeroU32;
+use std::ops::Range;
+use std::time::Duration;
+
+use fastrand::Rng;
+
+use super::{MS, START, TTL};
+use crate::machine::{NEVER, Options};
+use crate::types::{BootInstant, Key, Mode, Wait};
+
+#[derive(Debug)]
+pub(super) struct Script {
+    pub(super) options: Options,
+    pub(super) start_at: BootInstant,
+    /// How long the caller takes to poll its future after a wake-up.
+    pub(super) collect_delay: Duration,
+    pub(super) hold_for: Duration,
+    /// When the process does not run. A crash is a pause without an end.
+    pub(super) pause: Range<BootInstant>,
+    pub(super) incident: Option<(BootInstant, Incident)>,
+    /// How many requests the network may disturb.
+    pub(super) max_faults: u32,
+    pub(super) fault_rate: f64,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Incident {
+    Cancel,
+    ForcedRelease,
+    SessionEnd,
+    OwnerAcquires,
+}
+
+/// Two to four clients that contend for one key.
+pub(super) fn generate(rng: &mut Rng) -> Vec<Script> {
+    let permit = Mode::Permit { limit: NonZeroU32::new(2).unwrap() };
+    let modes = pick(rng, [[Mode::Exclusive; 2], [Mode::Exclusive, Mode::Shared], [permit; 2]]);
+    (0..rng.usize(2..=4)).map(|_| Script::new(rng, modes)).collect()
+}
+
+impl Script {
+    fn new(rng: &mut Rng, modes: [Mode; 2]) -> Self {
+        use Incident::{Cancel, ForcedRelease, OwnerAcquires, SessionEnd};
+        let start_at = START + duration(rng);
+        let paused_at = start_at + duration(rng);
+        let resumed_at = paused_at + duration(rng);
+        let incident = pick(rng, [Cancel, Cancel, ForcedRelease, SessionEnd, OwnerAcquires]);
+        Self {
+            options: options(rng, modes),
+            start_at,
+            collect_delay: rarely(rng).unwrap_or_default(),
+            hold_for: duration(rng),
+            pause: paused_at..pick(rng, [START, START, START, resumed_at, resumed_at, NEVER]),
+            incident: rng.bool().then(|| (start_at + duration(rng), incident)),
+            max_faults: pick(rng, [0, 1, 3, 12]),
+            fault_rate: pick(rng, [0.2, 0.5, 0.9]),
+        }
+    }
+}
+
+fn options(rng: &mut Rng, modes: [Mode; 2]) -> Options {
+    let (timeout, min_hold) = (duration(rng), rarely(rng).unwrap_or_default());
+    Options {
+        key: Key::new("key").unwrap(),
+        mode: pick(rng, modes),
+        ttl: TTL,
+        wait: pick(rng, [Wait::Forever, Wait::Within(timeout), Wait::Within(Duration::ZERO)]),
+        op_timeout: pick(rng, [TTL / 6, TTL / 6, TTL]),
+        attempts: NonZeroU32::new(pick(rng, [0, 0, 0, 0, 1, 3])),
+        renew: rng.u8(..8) > 0,
+        min_hold,
+        max_hold: rarely(rng).map(|extra| min_hold + extra),
+        poll: (MS(100), MS(500)),
+        store_has_queue: rng.bool(),
+        reentrant_in_store: rng.u8(..8) == 0,
+        late_effects: TTL,
+    }
+}
+
+pub(super) fn pick<T: Copy, const N: usize>(rng: &mut Rng, values: [T; N]) -> T {
+    values[rng.usize(..N)]
+}
+
+/// A duration on the scale of a round trip, of a renewal interval, or of several TTLs.
+fn duration(rng: &mut Rng) -> Duration {
+    let max = pick(rng, [10, 400, 3000]);
+    MS(rng.u64(1..max))
+}
+
+fn rarely(rng: &mut Rng) -> Option<Duration> {
+    (rng.u8(..4) == 0).then(|| duration(rng))
+}

@@ -1,0 +1,109 @@
+//! Arithmetic of deadlines and delays. Each `random` argument is a number in `0.0..1.0`.
+
+use std::time::Duration;
+
+use super::LeaseTimes;
+use crate::types::BootInstant;
+use crate::util::Backoff;
+
+/// The resolution of the stores' clocks, and the shortest delay.
+pub(super) const TICK: Duration = Duration::from_millis(1);
+
+/// The interval over which waiters spread their attempts after a holder's lease expires.
+const EXPIRY_JITTER: Duration = Duration::from_millis(8);
+
+/// How long before the end of a lease its holder considers it lost: 1 % of the TTL for clock drift,
+/// plus 2 ms for clock resolution.
+pub(super) fn margin(ttl: Duration) -> Duration {
+    ttl / 100 + Duration::from_millis(2)
+}
+
+impl LeaseTimes {
+    /// The time until which the lock is held. It counts from the send time of the request, because the
+    /// store may have started the lease at that moment.
+    pub(super) fn deadline(&self) -> BootInstant {
+        self.sent + self.ttl.saturating_sub(margin(self.ttl)).min(self.validity)
+    }
+
+    pub(super) fn renew_at(&self) -> BootInstant {
+        self.sent + self.ttl / 3
+    }
+
+    /// Caps a large `op_timeout`, so that a failed renewal can be retried before the deadline.
+    pub(super) fn renewal_timeout(&self, now: BootInstant, op_timeout: Duration) -> Duration {
+        let remaining = self.deadline().since(now);
+        let cap = default_op_timeout(self.ttl).max(remaining / 2).min(remaining);
+        op_timeout.min(cap).max(TICK)
+    }
+}
+
+pub(super) fn renewal_retry_delay(ttl: Duration, random: f64) -> Duration {
+    (ttl / 30).clamp(Duration::from_millis(5), Duration::from_secs(1)).mul_f64(0.5 + random)
+}
+
+/// The next poll interval. It is shortened if the holder's lease expires sooner, in `free_in`.
+pub(super) fn poll_delay(
+    backoff: &mut Backoff,
+    free_in: Option<Duration>,
+    random: f64,
+) -> Duration {
+    let interval = backoff.next_delay_with(random);
+    match free_in {
+        Some(free_in) if free_in < interval => free_in + TICK + EXPIRY_JITTER.mul_f64(random),
+        _ => interval,
+    }
+}
+
+/// Long enough for a slow response, and short enough for several retries within a TTL.
+pub(crate) fn default_op_timeout(ttl: Duration) -> Duration {
+    (ttl / 6).min(Duration::from_secs(2))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const MS: fn(u64) -> Duration = Duration::from_millis;
+
+    fn lease(sent: u64, ttl: Duration) -> LeaseTimes {
+        LeaseTimes { sent: BootInstant::from_nanos(sent), ttl, validity: ttl }
+    }
+
+    proptest! {
+        #[test]
+        fn renewal_precedes_the_deadline_and_the_deadline_precedes_expiry(
+            sent in 0_u64..1 << 60, ttl in 10_u64..86_400_000,
+        ) {
+            let lease = lease(sent, MS(ttl));
+            prop_assert!(lease.sent < lease.renew_at() && lease.renew_at() < lease.deadline());
+            prop_assert_eq!((lease.sent + lease.ttl).since(lease.deadline()), MS(ttl) / 100 + MS(2));
+        }
+
+        #[test]
+        fn three_renewals_can_start_before_the_deadline(
+            ttl in 100_u64..86_400_000, random in 0.0_f64..1.0,
+        ) {
+            let lease = lease(1, MS(ttl));
+            let cycle = default_op_timeout(lease.ttl) + renewal_retry_delay(lease.ttl, random);
+            prop_assert!(lease.renew_at() + cycle * 2 < lease.deadline());
+        }
+
+        #[test]
+        fn a_waiter_polls_soon_after_an_expiry(free_in in 0_u64..100, random in 0.0_f64..1.0) {
+            let mut backoff = Backoff::between(MS(100), MS(500));
+            let delay = poll_delay(&mut backoff, Some(MS(free_in)), random);
+            prop_assert!(delay > MS(free_in) && delay <= MS(free_in + 9));
+        }
+    }
+
+    #[test]
+    fn default_ttl_gives_the_documented_times() {
+        let lease = lease(0, MS(30_000));
+        assert_eq!(lease.deadline().as_nanos(), 29_698_000_000);
+        assert_eq!(lease.renew_at().as_nanos(), 10_000_000_000);
+        assert_eq!(default_op_timeout(lease.ttl), MS(2000));
+        assert_eq!(default_op_timeout(MS(3000)), MS(500));
+    }
+}

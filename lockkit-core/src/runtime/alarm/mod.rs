@@ -1,0 +1,11 @@
+//! The alarm that wakes the watchdog. Any thread can set it.
+
+#[cfg(all(target_os = "linux", not(lockkit_portable_clock)))]
+mod boottime;
+#[cfg(not(all(target_os = "linux", not(lockkit_portable_clock))))]
+mod portable;
+
+#[cfg(all(target_os = "linux", not(lockkit_portable_clock)))]
+pub(super) use boottime::Alarm;
+#[cfg(not(all(target_os = "linux", not(lockkit_portable_clock))))]
+pub(super) use portable::Alarm;

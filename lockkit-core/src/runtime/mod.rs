@@ -1,0 +1,21 @@
+//! The background threads and their timers. Nothing here is specific to locks.
+
+mod alarm;
+pub(crate) mod background;
+mod caller;
+pub(crate) mod fork;
+mod in_flight;
+pub(crate) mod logging;
+mod pending;
+mod per_runtime;
+mod sleep;
+mod timers;
+
+pub use self::background::{on_lock_thread, until_taken_over};
+pub use self::caller::{CallerRuntime, unless_stalled};
+pub(crate) use self::in_flight::InFlight;
+pub(crate) use self::logging::CallerSpan;
+pub(crate) use self::pending::{PendingGuard, PendingWork};
+pub use self::per_runtime::{PerRuntime, runs_tasks};
+pub(crate) use self::sleep::sleep_until;
+pub(crate) use self::timers::{TimerHandler, TimerSlot};

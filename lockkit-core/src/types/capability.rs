@@ -1,0 +1,241 @@
+//! The features and guarantees of a backend.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use super::{Error, Result};
+use crate::util::shown;
+
+/// The features and guarantees of a backend.
+///
+/// Start from [`Capabilities::new`] and set the fields that differ.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Capabilities {
+    /// The backend's name, used in metric labels and messages.
+    pub name: &'static str,
+    /// Whether two holders are possible, and when.
+    pub consistency: Consistency,
+    /// How the store frees the lock of a crashed holder.
+    pub lease: LeaseKind,
+    /// The minimum supported TTL.
+    #[doc(alias = "min_ttl")]
+    pub smallest_ttl: Duration,
+    /// Whether the store serves waiters in FIFO order across all clients.
+    pub fair: bool,
+    /// The guarantee that fencing tokens provide.
+    pub fencing: Fencing,
+    /// Whether [`Mode::Shared`](crate::Mode::Shared) is supported.
+    pub shared: bool,
+    /// Whether [`Mode::Permit`](crate::Mode::Permit) is supported.
+    pub permits: bool,
+    /// Whether one owner can re-enter from another process.
+    pub stored_reentrancy: bool,
+    /// Whether the holder of a key can be inspected.
+    pub inspection: bool,
+    /// Whether another client can forcibly release a lock.
+    pub forced_release: bool,
+    /// Whether a release notifies the waiters of other clients. Otherwise they rely on polling.
+    pub push: bool,
+    /// The minimum supported server version, if any.
+    #[doc(alias = "min_version")]
+    pub least_version: Option<&'static str>,
+    /// Whether held locks survive a failover.
+    pub failover: Failover,
+}
+
+impl Capabilities {
+    /// Describes a backend with none of the optional capabilities.
+    pub const fn new(name: &'static str, consistency: Consistency, lease: LeaseKind) -> Self {
+        Self {
+            name,
+            consistency,
+            lease,
+            smallest_ttl: Duration::from_secs(1),
+            fair: false,
+            fencing: Fencing::None,
+            shared: false,
+            permits: false,
+            stored_reentrancy: false,
+            inspection: false,
+            forced_release: false,
+            push: false,
+            least_version: None,
+            failover: Failover::Unsafe,
+        }
+    }
+
+    /// Whether the backend has `capability`. [`Failover::IfSynchronous`] does not count as
+    /// failover-safe here; [`Require::enforce`](crate::Require::enforce) checks the deployment.
+    pub fn has(&self, capability: Capability) -> bool {
+        match capability {
+            Capability::Cp => matches!(self.consistency, Consistency::Cp(_)),
+            Capability::Fenced => self.fencing != Fencing::None,
+            Capability::StrictlyFenced => self.fencing == Fencing::Strict,
+            Capability::Fair => self.fair,
+            Capability::Shared => self.shared,
+            Capability::Permits => self.permits,
+            Capability::StoredReentrancy => self.stored_reentrancy,
+            Capability::Inspection => self.inspection,
+            Capability::ForcedRelease => self.forced_release,
+            Capability::Push => self.push,
+            Capability::FailoverSafe => self.failover == Failover::Safe,
+        }
+    }
+}
+
+/// A feature or guarantee that an application can [require](crate::Require) of a backend.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Capability {
+    /// Mutual exclusion holds during failures, under the assumptions stated in [`Consistency::Cp`].
+    Cp,
+    /// Fencing tokens of any strength.
+    Fenced,
+    /// Fencing tokens that always increase unless the store loses committed data.
+    StrictlyFenced,
+    /// First come, first served, across all clients.
+    Fair,
+    /// Shared (read) locks.
+    Shared,
+    /// Semaphore permits.
+    Permits,
+    /// Re-entrancy across processes.
+    StoredReentrancy,
+    /// Inspection of the holder.
+    Inspection,
+    /// Forced release.
+    ForcedRelease,
+    /// Release notifications for the waiters of other clients.
+    Push,
+    /// A failover cannot lose a held lock. See [`Failover`].
+    FailoverSafe,
+}
+
+impl Capability {
+    /// The capabilities that do not depend on the deployment, in the order of the capability table.
+    /// [`all`](Self::all) lists every capability.
+    pub const ALL: [Self; 10] = [
+        Self::Cp,
+        Self::Fenced,
+        Self::StrictlyFenced,
+        Self::Fair,
+        Self::Shared,
+        Self::Permits,
+        Self::StoredReentrancy,
+        Self::Inspection,
+        Self::ForcedRelease,
+        Self::Push,
+    ];
+
+    /// Every capability.
+    pub fn all() -> impl Iterator<Item = Self> {
+        // The length of `ALL` is part of its public type, so it cannot grow.
+        Self::ALL.into_iter().chain([Self::FailoverSafe])
+    }
+
+    /// Returns the name used on the command line and in configuration files, such as `cp` or
+    /// `strictly-fenced`. [`FromStr`] parses it.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Cp => "cp",
+            Self::Fenced => "fenced",
+            Self::StrictlyFenced => "strictly-fenced",
+            Self::Fair => "fair",
+            Self::Shared => "shared",
+            Self::Permits => "permits",
+            Self::StoredReentrancy => "stored-reentrancy",
+            Self::Inspection => "inspection",
+            Self::ForcedRelease => "forced-release",
+            Self::Push => "push",
+            Self::FailoverSafe => "failover-safe",
+        }
+    }
+}
+
+impl FromStr for Capability {
+    type Err = Error;
+
+    /// # Errors
+    /// [`Error::Configuration`], listing the valid names.
+    fn from_str(name: &str) -> Result<Self> {
+        Self::all().find(|capability| capability.name() == name).ok_or_else(|| {
+            let names: Vec<_> = Self::all().map(|known| format!("`{}`", known.name())).collect();
+            Error::configuration(format!(
+                "`{}` is not a capability; expected one of {}",
+                shown(name).escape_debug(),
+                names.join(", ")
+            ))
+        })
+    }
+}
+
+impl fmt::Display for Capability {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Cp => "consistency under failures (CP)",
+            Self::Fenced => "fencing tokens",
+            Self::StrictlyFenced => "strict fencing tokens",
+            Self::Fair => "fair (FIFO) queue",
+            Self::Shared => "shared mode",
+            Self::Permits => "permits",
+            Self::StoredReentrancy => "re-entrancy across processes",
+            Self::Inspection => "holder inspection",
+            Self::ForcedRelease => "forced release",
+            Self::Push => "release notifications",
+            Self::FailoverSafe => "failover safety",
+        })
+    }
+}
+
+/// Whether a backend favors availability or mutual exclusion during failures.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Consistency {
+    /// Favors availability. The text describes the failures that can result in two holders.
+    Ap(&'static str),
+    /// Becomes unavailable rather than grant a lock twice. The text states the assumptions.
+    Cp(&'static str),
+}
+
+/// Whether held locks survive when another server takes over.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Failover {
+    /// Locks survive, because a majority stores each grant or the store has no replicas.
+    Safe,
+    /// Locks survive if replication is synchronous. The backend checks this whenever it connects,
+    /// and calls [`Core::report_failover_risk`](crate::Core::report_failover_risk) otherwise.
+    IfSynchronous,
+    /// A failover can free a lock before its holder is notified.
+    Unsafe,
+}
+
+/// How the store frees the lock of a crashed holder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LeaseKind {
+    /// A TTL, on the claim or on a lease that claims share.
+    Expires,
+    /// A session that the server expires.
+    Session,
+    /// A database connection. The server frees the lock as soon as it detects a disconnect.
+    Connection,
+}
+
+/// The guarantee that a backend's fencing tokens provide.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Fencing {
+    /// Tokens increase with every grant unless the store loses committed data.
+    Strict,
+    /// Tokens increase, but the server may reissue the most recent ones after a crash.
+    UnlessServerCrashes,
+    /// Tokens increase unless the server's clock steps backwards or a server with a lagging clock
+    /// takes over.
+    UnlessClockStepsBack,
+    /// The backend issues no fencing tokens, and [`Guard::fence`](crate::Guard::fence) returns
+    /// `None`.
+    None,
+}

@@ -1,0 +1,218 @@
+//! Error types.
+
+use std::error::Error as StdError;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Holder, Key, LossReason, Lost, Mode};
+
+/// A `Result` whose error type defaults to [`Error`].
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+type BoxError = Box<dyn StdError + Send + Sync + 'static>;
+
+/// The error type of all lock operations.
+///
+/// Messages, `Debug` output and sources never contain passwords.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The lock was not acquired within the request's timeout or attempt limit. This indicates
+    /// normal contention unless [`last_error`](NotAcquired::last_error) is set.
+    #[error("{0}")]
+    NotAcquired(Box<NotAcquired>),
+    /// A held lock was lost. See [`LossReason`].
+    #[error("{0}")]
+    Lost(Lost),
+    /// The guard has already been released.
+    #[error("`{0}` is not held: this guard was released")]
+    NotHeld(Key),
+    /// The store did not respond or is temporarily unable to serve requests. Retrying may help.
+    #[error("unavailable: {0}")]
+    Unavailable(#[source] Failure),
+    /// Authentication or authorization failed. Retrying does not help.
+    #[error("permission denied: {0}")]
+    Permission(#[source] Failure),
+    /// The request, the URL or the stored data is invalid. Retrying does not help.
+    #[error("configuration: {0}")]
+    Configuration(#[source] Failure),
+    /// The backend lacks a capability, which the message names.
+    #[error("unsupported: {0}")]
+    Unsupported(#[source] Failure),
+}
+
+impl Error {
+    /// Creates an [`Error::Unavailable`].
+    pub fn unavailable(message: impl Into<String>) -> Self {
+        Self::Unavailable(Failure::new(message))
+    }
+
+    /// Creates an [`Error::Permission`].
+    pub fn permission(message: impl Into<String>) -> Self {
+        Self::Permission(Failure::new(message))
+    }
+
+    /// Creates an [`Error::Configuration`].
+    pub fn configuration(message: impl Into<String>) -> Self {
+        Self::Configuration(Failure::new(message))
+    }
+
+    /// Creates an [`Error::Unsupported`] stating that `backend` lacks `capability`.
+    pub fn unsupported(backend: &str, capability: &str) -> Self {
+        Self::Unsupported(Failure::new(format!("the backend `{backend}` has no {capability}")))
+    }
+
+    /// Creates the [`Error::Configuration`] for incompatible modes: `key` is requested as `wanted`
+    /// while it is held or awaited as `other`. Backends must return it instead of letting the claim
+    /// wait.
+    #[doc(alias = "incompatible_modes")]
+    pub fn other_family(key: &Key, other: Mode, wanted: Mode) -> Self {
+        Self::configuration(format!(
+            "`{key}` is in use as {other}, which is incompatible with the requested mode: {wanted}"
+        ))
+    }
+
+    /// Creates the [`Error::Lost`] for a write with the stale fencing token `fence` to a resource
+    /// that has already seen the newer token `by`.
+    pub fn overtaken(key: Key, fence: u64, by: u64) -> Self {
+        Self::Lost(Lost::new(key, LossReason::Overtaken { fence, by }))
+    }
+
+    /// Sets the underlying error. Has no effect on variants without a [`Failure`].
+    #[must_use]
+    pub fn with_source(mut self, source: impl Into<BoxError>) -> Self {
+        match &mut self {
+            Self::Unavailable(f)
+            | Self::Permission(f)
+            | Self::Configuration(f)
+            | Self::Unsupported(f) => f.source = Some(source.into().into()),
+            Self::NotAcquired(_) | Self::Lost(_) | Self::NotHeld(_) => {}
+        }
+        self
+    }
+
+    /// Prefixes the message with the context `what`. Has no effect on variants without a
+    /// [`Failure`].
+    #[doc(alias = "context")]
+    #[must_use]
+    pub fn about(mut self, what: &str) -> Self {
+        match &mut self {
+            Self::Unavailable(f)
+            | Self::Permission(f)
+            | Self::Configuration(f)
+            | Self::Unsupported(f) => f.message = format!("{what}: {}", f.message),
+            Self::NotAcquired(_) | Self::Lost(_) | Self::NotHeld(_) => {}
+        }
+        self
+    }
+
+    /// Returns whether a retry may succeed without an operator's intervention.
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, Self::NotAcquired(_) | Self::Unavailable(_))
+    }
+
+    /// Returns whether the timeout or attempt limit was reached. [`reason`](Self::reason) is then
+    /// `timeout` if the key was busy, or `unavailable` if the store failed.
+    pub fn is_not_acquired(&self) -> bool {
+        matches!(self, Self::NotAcquired(_))
+    }
+
+    /// Whether the claim was lost.
+    pub fn is_lost(&self) -> bool {
+        matches!(self, Self::Lost(_))
+    }
+
+    /// Returns a lowercase identifier of the error kind, for metric labels. It never contains a
+    /// key.
+    pub fn reason(&self) -> &'static str {
+        match self {
+            Self::NotAcquired(e) if e.last_error.is_some() => "unavailable",
+            Self::NotAcquired(_) => "timeout",
+            Self::Lost(_) => "lost",
+            Self::NotHeld(_) => "not_held",
+            Self::Unavailable(_) => "unavailable",
+            Self::Permission(_) => "permission",
+            Self::Configuration(_) => "configuration",
+            Self::Unsupported(_) => "unsupported",
+        }
+    }
+}
+
+/// A human-readable error message with an optional source.
+#[derive(Debug, Clone)]
+pub struct Failure {
+    pub(crate) message: String,
+    pub(crate) source: Option<Arc<dyn StdError + Send + Sync>>,
+}
+
+impl Failure {
+    pub(crate) fn new(message: impl Into<String>) -> Self {
+        Self { message: message.into(), source: None }
+    }
+
+    /// Returns the message without the source.
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)?;
+        if let Some(source) = &self.source {
+            write!(f, ": {source}")?;
+        }
+        Ok(())
+    }
+}
+
+impl StdError for Failure {
+    fn source(&self) -> Option<&(dyn StdError + 'static)> {
+        self.source.as_deref().map(|e| e as &(dyn StdError + 'static))
+    }
+}
+
+/// The details of [`Error::NotAcquired`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct NotAcquired {
+    /// The key.
+    pub key: Key,
+    /// How long the call waited.
+    pub waited: Duration,
+    /// The number of attempts sent to the store.
+    pub attempts: u32,
+    /// The error of the last attempt, or `None` if the key was busy.
+    pub last_error: Option<Arc<Error>>,
+    /// The most recently observed holder, if the backend reports one.
+    pub holder: Option<Holder>,
+    /// Whether the request had a zero timeout, as in `try_acquire`.
+    pub at_once: bool,
+}
+
+impl fmt::Display for NotAcquired {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let waited = humantime::format_duration(Duration::from_millis(
+            u64::try_from(self.waited.as_millis()).unwrap_or(u64::MAX),
+        ));
+        match (self.at_once, &self.last_error) {
+            (true, None) => write!(f, "`{}` is busy", self.key)?,
+            (true, Some(_)) => write!(f, "`{}` was not acquired", self.key)?,
+            (false, _) => write!(f, "`{}` was not acquired within {waited}", self.key)?,
+        }
+        if let Some(holder) = &self.holder {
+            write!(f, ", {holder}")?;
+        }
+        if let Some(error) = &self.last_error {
+            write!(f, "; the last error was: {error}")?;
+        }
+        Ok(())
+    }
+}
+
+impl StdError for NotAcquired {
+    fn source(&self) -> Option<&(dyn StdError + 'static)> {
+        self.last_error.as_deref().map(|e| e as &(dyn StdError + 'static))
+    }
+}

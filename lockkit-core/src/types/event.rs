@@ -1,0 +1,143 @@
+//! The events from which logs, spans and metrics are derived.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{BootInstant, Error, Key, LossReason, Mode, Token};
+
+/// An event in the life cycle of a claim or client.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Event {
+    /// The backend's name.
+    pub backend: &'static str,
+    /// The claim; `None` when the event concerns the whole client.
+    pub claim: Option<Subject>,
+    /// The type of the event and its data.
+    pub kind: EventKind,
+    /// When it happened, which may be long before it is delivered.
+    pub at: BootInstant,
+}
+
+impl Event {
+    pub(crate) fn new(backend: &'static str, claim: Option<Subject>, kind: EventKind) -> Self {
+        Self { backend, claim, kind, at: BootInstant::now() }
+    }
+}
+
+/// The claim that an event is about.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Subject {
+    /// The claim's key. Do not use it as a metric label, because its cardinality is unbounded.
+    pub key: Key,
+    /// The claim's token.
+    pub token: Token,
+    /// The claim's mode.
+    pub mode: Mode,
+}
+
+/// The type of an [`Event`] and its data.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub enum EventKind {
+    /// The key was busy and the claim started waiting.
+    ///
+    /// Exactly one event ends the wait, so the pair can drive a gauge of waiters: `Acquired`,
+    /// `AcquireFailed` or `AcquireCancelled` with `after_waiting`, or `Reentered` with a `waiter`.
+    Waiting,
+    /// The lock was granted and its guard returned to the caller.
+    ///
+    /// Exactly one event ends the hold, so the pair can drive a gauge of held locks: `Released`,
+    /// `ReleaseMismatch`, `ReleaseGivenUp` or `Lost`.
+    Acquired {
+        /// Whether a `Waiting` event preceded this one.
+        after_waiting: bool,
+        /// The time since the acquire was first polled.
+        waited: Duration,
+        /// The fencing token, if the backend issues them.
+        fence: Option<u64>,
+    },
+    /// An owner re-entered a lock that it already holds, without a request to the store.
+    Reentered {
+        /// The claim token of the preceding `Waiting` event, if any. [`Event::claim`] refers to the
+        /// claim that was re-entered.
+        waiter: Option<Token>,
+    },
+    /// The acquire returned an error.
+    AcquireFailed {
+        /// Whether a `Waiting` event preceded this one.
+        after_waiting: bool,
+        /// The time since the acquire was first polled.
+        waited: Duration,
+        /// The error's [`reason`](Error::reason).
+        reason: &'static str,
+    },
+    /// The acquire was dropped before it had a result.
+    AcquireCancelled {
+        /// Whether a `Waiting` event preceded this one.
+        after_waiting: bool,
+        /// The time since the acquire was first polled.
+        waited: Duration,
+    },
+    /// A renewal was acknowledged.
+    Renewed,
+    /// A renewal failed. It is retried until the deadline.
+    RenewalFailed {
+        /// The cause of the failure.
+        error: Arc<Error>,
+    },
+    /// The claim was released, and the store acknowledged it.
+    Released {
+        /// The time from the grant to the release.
+        held: Duration,
+    },
+    /// A release was not acknowledged. It is retried until the lease expires.
+    ReleaseFailed {
+        /// The cause of the failure.
+        error: Arc<Error>,
+    },
+    /// A release found that the store no longer had the claim.
+    ReleaseMismatch {
+        /// The time from the grant to the release.
+        held: Duration,
+    },
+    /// A release was abandoned without an acknowledgement, because the lease expired or the store
+    /// rejected the request. The store frees the lock within one TTL.
+    ReleaseGivenUp {
+        /// The time from the grant until the release was abandoned.
+        held: Duration,
+    },
+    /// A held lock was lost.
+    Lost {
+        /// The cause of the loss.
+        reason: LossReason,
+        /// The time from the grant to the loss.
+        held: Duration,
+    },
+    /// The store stopped responding. The affected claims report the individual errors.
+    Unavailable,
+    /// The store is responding again.
+    Available {
+        /// The time between the first and the last failed request.
+        after: Duration,
+    },
+    /// The configuration works but is unsafe, such as an eviction policy or a connection to a
+    /// replica.
+    Warning {
+        /// The cause and the remedy.
+        message: Arc<str>,
+    },
+    /// This [`Subscriber`](crate::Subscriber) fell behind and missed events. Streams use
+    /// [`Events::missed`](crate::Events::missed) instead.
+    EventsDropped {
+        /// The number of events dropped since the previous report.
+        count: u64,
+    },
+}
+
+impl Subject {
+    pub(crate) fn new(key: Key, token: Token, mode: Mode) -> Self {
+        Self { key, token, mode }
+    }
+}

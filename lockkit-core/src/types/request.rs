@@ -1,0 +1,222 @@
+//! The options of an acquire.
+
+use std::fmt;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Key, Mode};
+
+/// A caller-chosen identity that may re-enter a lock that it already holds.
+///
+/// All callers that use the same value are the same owner, so choose a unique one, such as a
+/// request ID rather than a host name.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub struct Owner(Arc<str>);
+
+impl Owner {
+    /// Creates an owner.
+    pub fn new(value: impl AsRef<str>) -> Self {
+        Self(Arc::from(value.as_ref()))
+    }
+
+    /// Returns the owner as a string.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Debug for Owner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&*self.0, f)
+    }
+}
+
+impl<T: AsRef<str>> From<T> for Owner {
+    fn from(value: T) -> Self {
+        Self::new(value)
+    }
+}
+
+/// How long an acquire may wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Wait {
+    /// A limit on the total duration of the acquire. Zero means a single attempt, which may take up
+    /// to `op_timeout`.
+    Within(Duration),
+    /// Wait until the lock is granted or a non-retryable error occurs.
+    Forever,
+}
+
+/// A key and the options for locking it. Unset options use the client's
+/// [`Settings`](crate::Settings) or the defaults documented here.
+///
+/// ```
+/// use lockkit_core::Request;
+/// use std::time::Duration;
+///
+/// let request = Request::new("order:lock:1001")
+///     .ttl(Duration::from_secs(10))
+///     .timeout(Duration::from_millis(500))
+///     .label("checkout-7");
+/// ```
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct Request {
+    pub(crate) key: Arc<str>,
+    pub(crate) mode: Mode,
+    pub(crate) ttl: Option<Duration>,
+    pub(crate) wait: Option<Wait>,
+    pub(crate) op_timeout: Option<Duration>,
+    pub(crate) attempts: Option<NonZeroU32>,
+    pub(crate) owner: Option<Owner>,
+    pub(crate) label: Option<Arc<str>>,
+    pub(crate) renew: bool,
+    pub(crate) min_hold: Duration,
+    pub(crate) max_hold: Option<Duration>,
+}
+
+impl Request {
+    /// Creates a request for an exclusive lock on `key`.
+    pub fn new(key: impl Into<String>) -> Self {
+        let key: String = key.into();
+        Self::from_arc(key.into())
+    }
+
+    fn from_arc(key: Arc<str>) -> Self {
+        Self {
+            key,
+            mode: Mode::Exclusive,
+            ttl: None,
+            wait: None,
+            op_timeout: None,
+            attempts: None,
+            owner: None,
+            label: None,
+            renew: true,
+            min_hold: Duration::ZERO,
+            max_hold: None,
+        }
+    }
+
+    /// Sets the lock mode. Default: exclusive.
+    pub fn mode(mut self, mode: Mode) -> Self {
+        self.mode = mode;
+        self
+    }
+
+    /// Requests a shared (read) lock.
+    pub fn shared(self) -> Self {
+        self.mode(Mode::Shared)
+    }
+
+    /// Requests one of `limit` semaphore permits. All users of the key must specify the same limit.
+    pub fn permit(self, limit: NonZeroU32) -> Self {
+        self.mode(Mode::Permit { limit })
+    }
+
+    /// Sets the lease duration, after which a holder that stops renewing loses the lock. Default:
+    /// 30 s.
+    ///
+    /// The TTL does not limit the duration of the work, because the lease is renewed every third of
+    /// the TTL while the guard exists.
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = Some(ttl);
+        self
+    }
+
+    /// Limits the total duration of the acquire. Default: 5 s.
+    ///
+    /// Zero means a single attempt. See [`Wait::Within`].
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.wait = Some(Wait::Within(timeout));
+        self
+    }
+
+    /// Removes the timeout.
+    ///
+    /// The acquire then returns [`Error::NotAcquired`](crate::Error::NotAcquired) only if it
+    /// reaches the [`attempts`](Self::attempts) limit, or if a granted lock was released again
+    /// because the future was not polled for a whole TTL.
+    pub fn wait_forever(mut self) -> Self {
+        self.wait = Some(Wait::Forever);
+        self
+    }
+
+    /// Sets the timeout of a single request to the store. Default: the smaller of TTL/6 and 2 s.
+    pub fn op_timeout(mut self, op_timeout: Duration) -> Self {
+        self.op_timeout = Some(op_timeout);
+        self
+    }
+
+    /// Limits the number of attempts sent to the store. Default: no limit.
+    pub fn attempts(mut self, attempts: NonZeroU32) -> Self {
+        self.attempts = Some(attempts);
+        self
+    }
+
+    /// Makes the lock re-entrant for `owner`. By default, locks are not re-entrant, even within a
+    /// task.
+    ///
+    /// While this client has a guard for the same owner and key, the request succeeds immediately.
+    /// The lock is released with the last of those guards. On backends with stored re-entrancy
+    /// (Redis), the owner can re-enter from any client or process, so owner values must be globally
+    /// unique.
+    pub fn owner(mut self, owner: impl Into<Owner>) -> Self {
+        self.owner = Some(owner.into());
+        self
+    }
+
+    /// Sets a description that inspection shows. Labels do not affect locking and need not be
+    /// unique.
+    pub fn label(mut self, label: impl AsRef<str>) -> Self {
+        self.label = Some(Arc::from(label.as_ref()));
+        self
+    }
+
+    /// Sets whether the lease is renewed automatically. Default: `true`.
+    pub fn renew(mut self, renew: bool) -> Self {
+        self.renew = renew;
+        self
+    }
+
+    /// Keeps the key locked for at least this long after the grant, even if the guard is released
+    /// earlier. This prevents duplicate runs of a job that several instances start at about the
+    /// same time. Default: zero.
+    pub fn min_hold(mut self, min_hold: Duration) -> Self {
+        self.min_hold = min_hold;
+        self
+    }
+
+    /// Limits how long the lock is held. This long after the grant, it is reported as lost and
+    /// released, even if the guard still exists. Default: no limit.
+    pub fn max_hold(mut self, max_hold: Duration) -> Self {
+        self.max_hold = Some(max_hold);
+        self
+    }
+}
+
+impl From<&str> for Request {
+    fn from(key: &str) -> Self {
+        Self::new(key)
+    }
+}
+
+impl From<String> for Request {
+    fn from(key: String) -> Self {
+        Self::new(key)
+    }
+}
+
+impl From<&String> for Request {
+    fn from(key: &String) -> Self {
+        Self::new(key.as_str())
+    }
+}
+
+impl From<&Key> for Request {
+    fn from(key: &Key) -> Self {
+        Self::from_arc(Arc::clone(key.name()))
+    }
+}

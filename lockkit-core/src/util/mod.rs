@@ -1,0 +1,10 @@
+//! Helpers that do not depend on the rest of the crate.
+
+mod backoff;
+mod mutex;
+mod redact;
+pub(crate) mod waker;
+
+pub use self::backoff::{Backoff, jitter};
+pub use self::mutex::Mutex;
+pub use self::redact::shown;

@@ -1,0 +1,304 @@
+//! Cancel safety. After each number of polls, a future is dropped, left unpolled, leaked, or
+//! dropped with its runtime. Nothing may remain in the store, the local queue or the background
+//! runtime.
+//!
+//! All cases run in one test, because background tasks are counted per process.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::common::{
+    Fixture, MS, assert_no_tasks, eventually, fair_fixture, fixture, poll_up_to, timed,
+};
+use lockkit_core::testing::{Fault, Op, Outcome, watchdog_entries};
+use lockkit_core::{Acquire, DistributedLock, LockExt, Memory, Request, Stage};
+
+const TTL: Duration = Duration::from_secs(60);
+const WAIT: Duration = Duration::from_millis(400);
+
+fn request() -> Request {
+    Request::new("k").ttl(TTL).op_timeout(MS(300)).timeout(WAIT)
+}
+
+fn fixtures() -> [Fixture; 2] {
+    [fixture(), fair_fixture()]
+}
+
+/// How an unfinished future is abandoned.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Abandonment {
+    Dropped,
+    Kept,
+    Forgotten,
+    RuntimeEnds,
+}
+
+const ABANDONMENTS: [Abandonment; 4] =
+    [Abandonment::Dropped, Abandonment::Kept, Abandonment::Forgotten, Abandonment::RuntimeEnds];
+
+/// Polls the future from `start` up to `polls` times, then abandons it. Returns the future if the
+/// caller must keep it alive.
+async fn abandon<F>(start: F, polls: usize, abandonment: Abandonment) -> Option<Acquire>
+where
+    F: FnOnce() -> Acquire + Send + 'static,
+{
+    if abandonment == Abandonment::RuntimeEnds {
+        let thread = std::thread::spawn(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            runtime.unwrap().block_on(async {
+                // The runtime shuts down while one of its tasks owns the future.
+                let task = tokio::spawn(async move {
+                    let _unfinished = poll_up_to(start(), polls).await;
+                    std::future::pending::<()>().await;
+                });
+                let _ = tokio::time::timeout(MS(60), task).await;
+            });
+        });
+        tokio::task::spawn_blocking(move || thread.join().unwrap()).await.unwrap();
+        return None;
+    }
+    let since = Instant::now();
+    match poll_up_to(start(), polls).await {
+        Ok(Ok(guard)) => drop(guard),
+        // On an overloaded machine, the acquire may time out.
+        Ok(Err(error)) => assert!(since.elapsed() >= WAIT, "failed before the timeout: {error}"),
+        Err(future) => match abandonment {
+            Abandonment::Dropped => drop(future),
+            Abandonment::Forgotten => std::mem::forget(future),
+            _ => return Some(future),
+        },
+    }
+    None
+}
+
+#[tokio::test]
+async fn abandoned_futures_leak_nothing() {
+    if conformance_tests::passed_in_own_process() {
+        return;
+    }
+    acquire_of_a_free_key().await;
+    acquire_of_a_busy_key().await;
+    acquire_that_gets_the_key_but_is_not_polled().await;
+    acquire_with_a_late_response().await;
+    cancelled_release().await;
+    guards_dropped_in_unusual_contexts().await;
+    acquire_that_fails_early().await;
+    eventually("the watchdog has no entry", || watchdog_entries() == 0).await;
+}
+
+/// The response is delayed so that the future is polled several times.
+async fn acquire_of_a_free_key() {
+    for abandonment in ABANDONMENTS {
+        for polls in 0..4 {
+            for fixture in fixtures() {
+                let faulty = Arc::clone(&fixture.faulty);
+                for stage in [Stage::First, Stage::Wait] {
+                    faulty.every(Op::Attempt(stage), Fault::DelayAnswer(MS(20)));
+                }
+                let kept = abandon(move || faulty.acquire(request()), polls, abandonment).await;
+                fixture.assert_free("k").await;
+                drop(kept);
+                fixture.assert_clean().await;
+            }
+        }
+    }
+    assert_no_tasks().await;
+}
+
+async fn acquire_of_a_busy_key() {
+    for abandonment in ABANDONMENTS {
+        for polls in 0..4 {
+            for fixture in fixtures() {
+                let holder = fixture.other.acquire(request()).await.unwrap();
+                let faulty = Arc::clone(&fixture.faulty);
+                faulty.every(Op::Attempt(Stage::First), Fault::DelayAnswer(MS(10)));
+                let start = move || faulty.acquire(request().wait_forever());
+                // Only a dropped future may wait forever. The other cases rely on the timeout for
+                // cleanup.
+                let start: Box<dyn FnOnce() -> Acquire + Send> =
+                    if abandonment == Abandonment::Dropped {
+                        Box::new(start)
+                    } else {
+                        let faulty = Arc::clone(&fixture.faulty);
+                        Box::new(move || faulty.acquire(request()))
+                    };
+                let kept = abandon_while_busy(start, polls, abandonment).await;
+                eventually("the waiter leaves the queue", || fixture.faulty.core().waiting() == 0)
+                    .await;
+                holder.release().await.unwrap();
+                fixture.assert_free("k").await;
+                drop(kept);
+                fixture.assert_clean().await;
+            }
+        }
+    }
+    assert_no_tasks().await;
+}
+
+/// Like `abandon`, but polls on a timer, because a waiting future may not be woken `polls` times.
+async fn abandon_while_busy(
+    start: Box<dyn FnOnce() -> Acquire + Send>,
+    polls: usize,
+    abandonment: Abandonment,
+) -> Option<Acquire> {
+    if abandonment == Abandonment::RuntimeEnds {
+        return abandon(start, polls, abandonment).await;
+    }
+    let mut future = start();
+    for _ in 0..polls {
+        let _ = tokio::time::timeout(
+            MS(15),
+            std::future::poll_fn(|cx| {
+                let _ = std::pin::Pin::new(&mut future).poll(cx);
+                std::task::Poll::<()>::Pending
+            }),
+        )
+        .await;
+    }
+    match abandonment {
+        Abandonment::Dropped => drop(future),
+        Abandonment::Forgotten => std::mem::forget(future),
+        _ => return Some(future),
+    }
+    None
+}
+
+/// A grant that the waiter never collects is released when its timeout expires.
+async fn acquire_that_gets_the_key_but_is_not_polled() {
+    for fixture in fixtures() {
+        let holder = fixture.other.acquire(request()).await.unwrap();
+        let waiting = poll_up_to(fixture.faulty.acquire(request()), 1).await.unwrap_err();
+        eventually("the waiter retries", || fixture.faulty.count(Op::Attempt(Stage::Wait)) > 0)
+            .await;
+        holder.release().await.unwrap();
+        let granted = |op: &lockkit_core::testing::Exchanged| {
+            op.op == Op::Attempt(Stage::Wait) && op.outcome == Outcome::Yes
+        };
+        fixture.faulty.logged(|log| log.iter().any(granted)).await;
+        fixture.assert_free("k").await;
+        assert_eq!(fixture.faulty.count(Op::Renew), 0, "renewed before it was collected");
+        let error = waiting.await.unwrap_err();
+        assert!(error.is_not_acquired(), "{error}");
+        fixture.assert_clean().await;
+    }
+    assert_no_tasks().await;
+}
+
+/// If the store responds too slowly, the acquire fails on time and is cleaned up in the background.
+async fn acquire_with_a_late_response() {
+    for fault in [Fault::DelayAnswer(MS(250)), Fault::LoseAnswer, Fault::HangAfter] {
+        for fixture in fixtures() {
+            fixture.faulty.next(Op::Attempt(Stage::First), fault.clone());
+            fixture.faulty.every(Op::Attempt(Stage::Wait), Fault::Refuse);
+            // A short TTL, because the cleanup of an in-doubt attempt can last for the whole lease.
+            let acquire = fixture.faulty.acquire(request().ttl(MS(1500)).timeout(MS(120)));
+            // Compare with a plain sleep to allow for scheduling delays.
+            let sleep = timed(tokio::time::sleep(MS(120)));
+            let ((result, took), (_, baseline)) = tokio::join!(timed(acquire), sleep);
+            let error = result.unwrap_err();
+            assert!(
+                took >= MS(120) && took < baseline + MS(50),
+                "{fault:?}: {took:?}, not {baseline:?}"
+            );
+            assert_eq!(error.reason(), "unavailable", "{error}");
+            fixture.assert_free("k").await;
+            fixture.assert_clean().await;
+        }
+    }
+    assert_no_tasks().await;
+}
+
+async fn cancelled_release() {
+    for polls in 0..4 {
+        for fault in [Fault::Delay(MS(20)), Fault::DelayAnswer(MS(20)), Fault::LoseAnswer] {
+            for forgotten in [false, true] {
+                let fixture = fixture();
+                let guard = fixture.faulty.acquire(request()).await.unwrap();
+                fixture.faulty.next(Op::Release, fault.clone());
+                if forgotten {
+                    let guard: &'static _ = Box::leak(Box::new(guard));
+                    let future = Box::pin(guard.release());
+                    if let Err(future) = poll_up_to(future, polls).await {
+                        std::mem::forget(future);
+                        if polls == 0 {
+                            // The release was never polled, so the lock is still held.
+                            assert!(guard.is_held());
+                            guard.release().await.unwrap_or_default();
+                        }
+                    }
+                } else {
+                    let _ = poll_up_to(Box::pin(guard.release()), polls).await;
+                    drop(guard);
+                }
+                fixture.assert_free("k").await;
+                fixture.assert_clean().await;
+                let log = fixture.faulty.log();
+                let release = log.iter().position(|e| e.op == Op::Release).unwrap();
+                let after = &log[release..];
+                assert!(after.iter().all(|e| e.op != Op::Renew), "renewed after the release");
+            }
+        }
+    }
+    assert_no_tasks().await;
+}
+
+async fn guards_dropped_in_unusual_contexts() {
+    let memory = Memory::new();
+    let take = async |key: &str| memory.acquire(Request::new(key).ttl(TTL)).await.unwrap();
+
+    let outside = take("outside").await;
+    std::thread::spawn(move || drop(outside)).join().unwrap();
+
+    let ended = take("ended").await;
+    std::thread::spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let handle = runtime.handle().clone();
+        drop(runtime);
+        let _inside = handle.enter();
+        drop(ended);
+    })
+    .join()
+    .unwrap();
+
+    thread_local! {
+        static LATE: std::cell::RefCell<Option<lockkit_core::Guard>> =
+            const { std::cell::RefCell::new(None) };
+    }
+    let late = take("late").await;
+    std::thread::spawn(move || LATE.set(Some(late))).join().unwrap();
+
+    let unwound = take("unwound").await;
+    let panicked = tokio::spawn(async move {
+        let _guard = unwound;
+        panic!("intentional panic");
+    });
+    assert!(panicked.await.unwrap_err().is_panic());
+
+    let aborted = take("aborted").await;
+    let task = tokio::spawn(async move {
+        let _guard = aborted;
+        std::future::pending::<()>().await;
+    });
+    task.abort();
+    assert!(task.await.unwrap_err().is_cancelled());
+
+    assert!(memory.close(MS(2000)).await);
+    assert_eq!(memory.entries(), 0);
+    assert_no_tasks().await;
+}
+
+/// An acquire that fails before its timeout must cancel its timer.
+async fn acquire_that_fails_early() {
+    let attempts = std::num::NonZeroU32::new(2).unwrap();
+    for fixture in fixtures() {
+        let holder = fixture.other.acquire(request()).await.unwrap();
+        for _ in 0..20 {
+            let request = request().attempts(attempts).timeout(TTL);
+            assert!(fixture.faulty.acquire(request).await.unwrap_err().is_not_acquired());
+        }
+        holder.release().await.unwrap();
+        fixture.assert_clean().await;
+        eventually("the watchdog has no entry", || watchdog_entries() == 0).await;
+    }
+    assert_no_tasks().await;
+}

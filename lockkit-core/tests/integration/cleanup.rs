@@ -1,0 +1,105 @@
+//! Failed releases, and cleanup after requests with an unknown outcome.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use lockkit_core::testing::{Fault, Op};
+use lockkit_core::{
+    Attempt, Contender, DistributedLock, Error, LockExt, Memory, Released, Renewal, Request,
+    Result, Stage, Which,
+};
+
+use crate::common::{MS, eventually, fixture};
+
+#[tokio::test]
+async fn a_denied_release_keeps_returning_its_error() {
+    let fixture = fixture();
+    let guard = fixture.faulty.acquire("k").await.unwrap();
+    fixture.faulty.every(Op::Release, Fault::Deny);
+    for _ in 0..2 {
+        assert!(matches!(guard.release().await, Err(Error::Permission(_))));
+    }
+}
+
+/// An in-doubt attempt may take effect after the first release.
+#[tokio::test]
+async fn the_release_is_repeated_after_in_doubt_attempts() {
+    let fixture = fixture();
+    fixture.faulty.set_late_effects(Duration::MAX);
+    // Two attempts get no response. Only one takes effect before the release.
+    fixture.faulty.next(Op::Attempt(Stage::First), Fault::Hang);
+    fixture.faulty.next(Op::Attempt(Stage::Wait), Fault::LoseAnswer);
+    fixture.faulty.every(Op::Attempt(Stage::Wait), Fault::Refuse);
+    let request = Request::new("k").ttl(MS(1200)).op_timeout(MS(60)).timeout(MS(400));
+    assert!(fixture.faulty.acquire(request).await.is_err());
+    eventually("the first release is sent", || fixture.faulty.count(Op::Release) > 0).await;
+    let released = fixture.faulty.count(Op::Release);
+    eventually("the release is repeated", || fixture.faulty.count(Op::Release) > released + 1)
+        .await;
+}
+
+/// The first release fails, and its retry may still arrive before the attempt that it should undo.
+#[tokio::test]
+async fn a_retried_release_is_still_repeated() {
+    let fixture = fixture();
+    fixture.faulty.set_late_effects(Duration::MAX);
+    fixture.faulty.next(Op::Attempt(Stage::Try), Fault::Hang);
+    fixture.faulty.next(Op::Release, Fault::Refuse);
+    let request = Request::new("k").ttl(MS(1200)).op_timeout(MS(60));
+    assert!(fixture.faulty.try_acquire(request).await.is_err());
+    eventually("the release is repeated", || fixture.faulty.count(Op::Release) > 2).await;
+}
+
+/// A claim that the store has already deleted needs no cleanup.
+#[tokio::test]
+async fn close_does_not_wait_for_a_deleted_claim() {
+    let memory = Memory::new();
+    let guard = memory.acquire(Request::new("k").ttl(MS(3000))).await.unwrap();
+    memory.force_release(guard.key(), Which::Whoever).await.unwrap();
+    guard.lost().await;
+    assert!(memory.close(MS(500)).await);
+}
+
+/// Records whether it was dropped inside a runtime, as a contender with connections must be.
+#[derive(Debug)]
+struct DropProbe(Box<dyn Contender>, Arc<AtomicBool>);
+
+impl Drop for DropProbe {
+    fn drop(&mut self) {
+        self.1.store(tokio::runtime::Handle::try_current().is_ok(), Ordering::Release);
+    }
+}
+
+#[async_trait]
+impl Contender for DropProbe {
+    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
+        self.0.attempt(stage, timeout).await
+    }
+
+    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
+        self.0.renew(timeout).await
+    }
+
+    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+        self.0.release(timeout).await
+    }
+}
+
+#[test]
+fn a_contender_is_dropped_in_a_runtime_even_if_the_caller_has_none() {
+    let mut context = Context::from_waker(Waker::noop());
+    let (memory, in_runtime) = (Memory::new(), Arc::new(AtomicBool::new(false)));
+    let mut acquire = || {
+        let probe = |claim| DropProbe(memory.contend(claim), Arc::clone(&in_runtime));
+        let request = Request::new("k").timeout(Duration::ZERO);
+        let mut acquire = memory.core().acquire(request, |claim| Box::new(probe(claim)));
+        std::pin::Pin::new(&mut acquire).poll(&mut context)
+    };
+    let holder = acquire();
+    assert!(matches!(holder, std::task::Poll::Ready(Ok(_))), "{holder:?}");
+    assert!(matches!(acquire(), std::task::Poll::Ready(Err(_))), "the key should be busy");
+    assert!(in_runtime.load(Ordering::Acquire));
+}

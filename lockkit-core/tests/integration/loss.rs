@@ -1,0 +1,97 @@
+//! Deadlines and loss detection. A loss is permanent, even if it races with a renewal.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::common::{MS, eventually, fixture};
+use lockkit_core::testing::{Exchanged, Fault, Op, Outcome};
+use lockkit_core::{BootInstant, LockExt, LossReason, Request, Stage};
+
+/// Renewal responses arrive close to the deadline while two threads call `is_held`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_guard_is_never_held_again() {
+    for round in 0..30_u64 {
+        let fixture = fixture();
+        let ttl = MS(60);
+        // The deadline is at 57.4 ms. The renewal is sent at 20 ms and acknowledged at 50 to 65 ms.
+        fixture.faulty.every(Op::Renew, Fault::DelayAnswer(MS(30 + round / 2)));
+        let request = Request::new("k").ttl(ttl).op_timeout(MS(60));
+        let guard = Arc::new(fixture.faulty.acquire(request).await.unwrap());
+        let lost = Arc::new(AtomicBool::new(false));
+        let readers: Vec<_> = (0..2)
+            .map(|_| {
+                let (guard, lost) = (Arc::clone(&guard), Arc::clone(&lost));
+                std::thread::spawn(move || {
+                    let end = std::time::Instant::now() + MS(90);
+                    while std::time::Instant::now() < end {
+                        let was_lost = lost.load(Ordering::SeqCst);
+                        let held = guard.is_held();
+                        assert!(!(was_lost && held), "held again after a loss");
+                        if !held {
+                            lost.store(true, Ordering::SeqCst);
+                        }
+                    }
+                })
+            })
+            .collect();
+        for reader in readers {
+            reader.join().unwrap();
+        }
+        if lost.load(Ordering::SeqCst) {
+            assert!(!guard.is_held() && guard.loss().is_some());
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_late_renewal_does_not_revive_the_lock() {
+    let fixture = fixture();
+    fixture.faulty.every(Op::Renew, Fault::Hold);
+    let request = Request::new("k").ttl(MS(3000)).op_timeout(MS(3000));
+    let guard = fixture.faulty.acquire(request).await.unwrap();
+    fixture.faulty.logged(|log| log.iter().any(|e| e.op == Op::Renew)).await;
+    let lost = guard.lost().await;
+    fixture.faulty.let_go();
+    assert!(matches!(lost.reason, LossReason::Expired { .. }));
+    tokio::time::sleep(MS(100)).await;
+    assert!(!guard.is_held());
+}
+
+#[tokio::test]
+async fn an_expiry_reports_the_last_renewal_error() {
+    let fixture = fixture();
+    fixture.faulty.every(Op::Renew, Fault::Refuse);
+    let guard = fixture.faulty.acquire(Request::new("k").ttl(MS(1500))).await.unwrap();
+    let LossReason::Expired { last_error: Some(error) } = guard.lost().await.reason else {
+        panic!("the loss has no renewal error");
+    };
+    assert!(error.to_string().contains("injected"), "{error}");
+    assert!(fixture.faulty.count(Op::Renew) >= 3, "too few renewal retries");
+}
+
+#[tokio::test]
+async fn the_deadline_counts_from_when_the_request_was_sent() {
+    let fixture = fixture();
+    let ttl = MS(3000);
+    fixture.faulty.every(Op::Attempt(Stage::First), Fault::DelayAnswer(MS(80)));
+    fixture.faulty.every(Op::Renew, Fault::DelayAnswer(MS(80)));
+    let begun = BootInstant::now();
+    let guard = fixture.faulty.acquire(Request::new("k").ttl(ttl)).await.unwrap();
+    let log = fixture.faulty.log();
+    assert!(log[0].begun >= begun);
+    let latest = log[0].begun + ttl;
+    assert!(guard.deadline().unwrap() < latest, "the deadline counts from the response");
+
+    let renewed =
+        |log: &[Exchanged]| log.iter().any(|e| e.op == Op::Renew && e.outcome == Outcome::Yes);
+    fixture.faulty.logged(renewed).await;
+    let log = fixture.faulty.log();
+    let first = guard.deadline().unwrap();
+    eventually("the deadline has moved", || guard.deadline().unwrap() > first || first > latest)
+        .await;
+    let sent = log.iter().find(|e| e.op == Op::Renew).unwrap().begun;
+    assert!(
+        guard.deadline().unwrap() < sent + ttl + MS(1),
+        "the deadline counts from the response"
+    );
+}

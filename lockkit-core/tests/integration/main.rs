@@ -1,0 +1,23 @@
+//! Integration tests of the engine, on the memory backend.
+
+#![cfg(test)] // Lets clippy treat helper functions as test code.
+
+mod basics;
+mod cancel;
+mod chaos;
+mod cleanup;
+mod common;
+mod events;
+mod failover;
+mod forked;
+mod handoff;
+mod hold_limits;
+mod loss;
+mod queue;
+mod reentrancy;
+mod retries;
+mod sessions;
+mod stalls;
+mod suspend;
+mod unusual_backend;
+mod wakers;

@@ -1,0 +1,155 @@
+//! The client's local wait queue.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use lockkit_core::testing::{Fault, Op};
+use lockkit_core::{
+    Attempt, Bell, BootInstant, Contender, Core, DistributedLock, Lease, LockExt, Memory, Released,
+    Renewal, Request, Result, Settings, Stage,
+};
+
+use crate::common::{MS, eventually, fixture, poll_up_to};
+
+/// The client's other waiters may be able to reach the store on other connections.
+#[tokio::test]
+async fn a_hung_attempt_does_not_block_the_next_waiter() {
+    for stage in [Stage::First, Stage::Wait] {
+        let fixture = fixture();
+        let request = || Request::new("k").op_timeout(Duration::from_secs(2)).wait_forever();
+        let holder = fixture.other.acquire("k").await.unwrap();
+        fixture.faulty.next(Op::Attempt(stage), Fault::Hang);
+        let first = tokio::spawn(fixture.faulty.acquire(request()));
+        eventually("the first waiter is queued", || fixture.faulty.core().waiting() == 1).await;
+        let second = fixture.faulty.acquire(request());
+        holder.release().await.unwrap();
+        let guard = tokio::time::timeout(MS(1500), second)
+            .await
+            .expect("the second waiter should get a turn")
+            .unwrap();
+        guard.release().await.unwrap();
+        first.await.unwrap().unwrap().release().await.unwrap();
+    }
+}
+
+/// The first attempt is granted but its response is lost. The head of the queue then waits for that
+/// claim.
+#[tokio::test]
+async fn an_in_doubt_waiter_retries_out_of_turn() {
+    let fixture = fixture();
+    let request = || Request::new("k").op_timeout(MS(200)).timeout(MS(8000));
+    fixture.faulty.next(Op::Attempt(Stage::First), Fault::HangAfter);
+    let granted = poll_up_to(fixture.faulty.acquire(request()), 1).await.unwrap_err();
+    fixture.faulty.next(Op::Attempt(Stage::First), Fault::Refuse);
+    let first = poll_up_to(fixture.faulty.acquire(request()), 1).await.unwrap_err();
+    eventually("both waiters are queued", || fixture.faulty.core().waiting() == 2).await;
+    let granted = tokio::time::timeout(MS(3000), granted)
+        .await
+        .expect("the in-doubt waiter should retry")
+        .unwrap();
+    granted.release().await.unwrap();
+    first.await.unwrap().release().await.unwrap();
+    fixture.assert_clean().await;
+}
+
+/// The waiter's request is still in flight, but must not block later callers.
+#[tokio::test]
+async fn a_cancelled_or_timed_out_waiter_leaves_the_queue_immediately() {
+    for dropped in [true, false] {
+        let fixture = fixture();
+        let holder = fixture.other.acquire("k").await.unwrap();
+        fixture.faulty.next(Op::Attempt(Stage::Wait), Fault::Hang);
+        let waiting = fixture.faulty.acquire(Request::new("k").timeout(MS(200)));
+        let waiting = poll_up_to(waiting, 1).await.unwrap_err();
+        fixture.faulty.logged(|log| log.iter().any(|e| e.op == Op::Attempt(Stage::Wait))).await;
+        if dropped {
+            drop(waiting);
+        } else {
+            assert!(waiting.await.unwrap_err().is_not_acquired());
+        }
+        assert_eq!(fixture.faulty.core().waiting(), 0, "a waiter remains in the local queue");
+        holder.release().await.unwrap();
+        let guard = fixture.faulty.try_acquire("k").await.unwrap().expect("the key should be free");
+        guard.release().await.unwrap();
+    }
+}
+
+/// Simulates a store with its own queue. One slow response lets two claims of a client join that
+/// queue.
+#[derive(Debug)]
+struct QueuedContender {
+    slow: bool,
+    attempted: Arc<AtomicBool>,
+    notifier: Arc<Bell>,
+    granted: Arc<AtomicBool>,
+}
+
+#[async_trait]
+impl Contender for QueuedContender {
+    async fn attempt(&mut self, stage: Stage, _: Duration) -> Result<Attempt> {
+        if self.granted.load(Ordering::Acquire) {
+            let lease = Lease::new(BootInstant::now(), Duration::from_secs(60));
+            return Ok(Attempt::Granted { fence: None, lease });
+        }
+        let wake = self.notifier.listen().for_one_claim();
+        if stage == Stage::Wait {
+            if std::mem::take(&mut self.slow) {
+                tokio::time::sleep(MS(300)).await;
+            }
+            self.attempted.store(true, Ordering::Release);
+        }
+        Ok(Attempt::Busy { wake, holder: None, free_in: None })
+    }
+
+    async fn renew(&mut self, _: Duration) -> Result<Renewal> {
+        Ok(Renewal::Gone)
+    }
+
+    async fn release(&mut self, _: Duration) -> Result<Released> {
+        Ok(Released::Freed)
+    }
+}
+
+/// Otherwise the waiter would hold the lock while queued locally after waiters that need it: a
+/// deadlock.
+#[tokio::test]
+async fn a_directly_notified_waiter_acquires_out_of_turn() {
+    // With a long poll interval the waiter is asleep when notified. With a short one it awaits its
+    // turn.
+    for poll in [Duration::from_secs(60), MS(10)] {
+        let mut settings = Settings::default();
+        settings.poll = (poll, poll);
+        let core = Core::new(Memory::new().core().capabilities().clone(), settings);
+        let wait = |slow| {
+            let (attempted, granted) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
+            let notifier = Arc::new(Bell::new());
+            let contender = QueuedContender {
+                slow,
+                attempted: Arc::clone(&attempted),
+                notifier: Arc::clone(&notifier),
+                granted: Arc::clone(&granted),
+            };
+            let request = Request::new("k").op_timeout(MS(400)).wait_forever();
+            let waiting = tokio::spawn(core.acquire(request, |_| Box::new(contender)));
+            (waiting, attempted, notifier, granted)
+        };
+        let (first, first_attempted, ..) = wait(true);
+        eventually("the first waiter is queued", || core.waiting() == 1).await;
+        let (second, second_attempted, notifier, granted) = wait(false);
+        eventually("the second waiter's attempt completes", || {
+            second_attempted.load(Ordering::Acquire)
+        })
+        .await;
+        eventually("the slow attempt completes", || first_attempted.load(Ordering::Acquire)).await;
+        tokio::time::sleep(MS(50)).await;
+        granted.store(true, Ordering::Release);
+        notifier.ring();
+        let guard = tokio::time::timeout(MS(3000), second)
+            .await
+            .expect("the notified waiter should acquire");
+        drop(guard.unwrap().unwrap());
+        first.abort();
+    }
+}

@@ -1,0 +1,150 @@
+//! Session-based leases, as with etcd, ZooKeeper and database connections. Several claims share a
+//! lease, which cannot outlive the process. The simulated leases are valid for two thirds of the
+//! TTL.
+
+use std::time::Duration;
+
+use crate::common::{MS, eventually};
+use async_trait::async_trait;
+use lockkit_core::{
+    Attempt, Claim, Contender, Core, DistributedLock, EventKind, Lease, LockExt, LossReason,
+    Memory, Released, Renewal, Request, Result, SharedLease, Stage,
+};
+
+/// The in-memory backend with all claims attached to one session.
+#[derive(Debug)]
+struct Sessions {
+    memory: Memory,
+    session: SharedLease,
+}
+
+impl Sessions {
+    fn new() -> Self {
+        Self { memory: Memory::new(), session: SharedLease::new() }
+    }
+}
+
+#[async_trait]
+impl DistributedLock for Sessions {
+    fn core(&self) -> &Core {
+        self.memory.core()
+    }
+
+    fn contend(&self, claim: Claim) -> Box<dyn Contender> {
+        Box::new(OnSession { inner: self.memory.contend(claim), session: self.session.clone() })
+    }
+
+    async fn ping(&self) -> Result<()> {
+        Ok(())
+    }
+}
+
+#[derive(Debug)]
+struct OnSession {
+    inner: Box<dyn Contender>,
+    session: SharedLease,
+}
+
+impl OnSession {
+    fn on_session(&self, lease: Lease) -> Lease {
+        let validity = lease.ttl * 2 / 3;
+        lease.believed_for(validity).on(self.session.clone())
+    }
+}
+
+#[async_trait]
+impl Contender for OnSession {
+    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
+        Ok(match self.inner.attempt(stage, timeout).await? {
+            Attempt::Granted { fence, lease } => {
+                Attempt::Granted { fence, lease: self.on_session(lease) }
+            }
+            busy @ Attempt::Busy { .. } => busy,
+        })
+    }
+
+    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
+        Ok(match self.inner.renew(timeout).await? {
+            Renewal::Extended(lease) => Renewal::Extended(self.on_session(lease)),
+            Renewal::Gone => Renewal::Gone,
+        })
+    }
+
+    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+        self.inner.release(timeout).await
+    }
+}
+
+#[tokio::test]
+async fn the_end_of_a_session_ends_its_claims_and_no_others() {
+    let lock = Sessions::new();
+    let other = Sessions { memory: lock.memory.another_client(), session: SharedLease::new() };
+    let (a, b) = (lock.acquire("a").await.unwrap(), lock.acquire("b").await.unwrap());
+    let released = lock.acquire("c").await.unwrap();
+    released.release().await.unwrap();
+    let elsewhere = other.acquire("d").await.unwrap();
+    assert_eq!(lock.session.claims(), 2);
+
+    lock.session.end("the server expired it");
+    assert!(!a.is_held() && !b.is_held() && elsewhere.is_held());
+    for guard in [&a, &b] {
+        let LossReason::SessionEnded { detail } = guard.lost().await.reason else {
+            panic!("expected `SessionEnded`");
+        };
+        assert_eq!(&*detail, "the server expired it");
+        assert!(guard.release().await.unwrap_err().is_lost());
+    }
+    assert!(released.loss().is_none());
+
+    let late = lock.acquire("e").await.unwrap();
+    assert!(!late.is_held(), "granted on a session that had ended");
+}
+
+#[tokio::test]
+async fn renewals_keep_a_claim_on_its_session() {
+    let lock = Sessions::new();
+    let mut events = lock.core().events();
+    let guard = lock.acquire(Request::new("a").ttl(MS(3000))).await.unwrap();
+    while !matches!(events.recv().await.unwrap().kind, EventKind::Renewed) {}
+    assert!(guard.is_held());
+    assert_eq!(lock.session.claims(), 1);
+    lock.session.end("closed");
+    assert!(!guard.is_held());
+}
+
+#[tokio::test]
+async fn the_lease_validity_limits_the_deadline() {
+    let lock = Sessions::new();
+    let request = || Request::new("a").ttl(MS(3000));
+    let guard = lock.acquire(request().renew(false)).await.unwrap();
+    assert!(guard.remaining() <= MS(2000), "{:?}", guard.remaining());
+    guard.lost().await;
+    assert!(lock.try_acquire(request()).await.unwrap().is_none(), "the store's lease ended early");
+    let renewed = lock.acquire(request()).await.unwrap();
+    tokio::time::sleep(MS(2500)).await;
+    assert!(renewed.is_held());
+}
+
+#[tokio::test]
+async fn the_client_enforces_min_hold_if_the_store_cannot() {
+    let lock = Sessions::new();
+    let request = || Request::new("a").ttl(MS(3000)).min_hold(MS(4000));
+    let start = std::time::Instant::now();
+    let guard = lock.acquire(request()).await.unwrap();
+    guard.release().await.unwrap();
+    assert!(!guard.is_held());
+    guard.release().await.unwrap();
+    assert!(lock.try_acquire("a").await.unwrap().is_none());
+    assert!(!lock.close(MS(50)).await, "closed before `min_hold` elapsed");
+    assert!(lock.close(MS(9000)).await);
+    assert!(start.elapsed() >= MS(4000));
+    assert_eq!(lock.memory.entries(), 0);
+}
+
+#[tokio::test]
+async fn min_hold_counts_when_the_guard_is_dropped() {
+    let lock = Sessions::new();
+    drop(lock.acquire(Request::new("a").min_hold(MS(150))).await.unwrap());
+    assert!(lock.try_acquire("a").await.unwrap().is_none());
+    eventually("the key is free", || lock.memory.entries() == 0).await;
+}

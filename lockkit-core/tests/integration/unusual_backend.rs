@@ -1,0 +1,74 @@
+//! A backend that yields before it releases, and whose renewals hang and panic when cancelled.
+
+use std::future::{pending, poll_fn};
+use std::task::Poll;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use lockkit_core::{
+    Attempt, Contender, DistributedLock, Guard, LockExt, Memory, Released, Renewal, Request,
+    Result, Stage,
+};
+
+use crate::common::MS;
+
+#[derive(Debug)]
+struct Unusual(Box<dyn Contender>);
+
+struct PanicOnDrop;
+
+impl Drop for PanicOnDrop {
+    fn drop(&mut self) {
+        panic!("deliberate panic in a destructor");
+    }
+}
+
+#[async_trait]
+impl Contender for Unusual {
+    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
+        self.0.attempt(stage, timeout).await
+    }
+
+    async fn renew(&mut self, _: Duration) -> Result<Renewal> {
+        let _guard = PanicOnDrop;
+        pending().await
+    }
+
+    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+        let mut yielded = false;
+        poll_fn(|cx| {
+            cx.waker().wake_by_ref();
+            if std::mem::replace(&mut yielded, true) { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+        self.0.release(timeout).await
+    }
+}
+
+async fn acquire(memory: &Memory, request: Request) -> Guard {
+    memory.core().acquire(request, |claim| Box::new(Unusual(memory.contend(claim)))).await.unwrap()
+}
+
+/// The number of guards exceeds tokio's cooperative budget.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn dropped_guards_are_released_before_the_task_yields() {
+    let remaining = tokio::spawn(async {
+        let (memory, mut guards) = (Memory::new(), Vec::new());
+        for n in 0..300 {
+            guards.push(acquire(&memory, Request::new(n.to_string())).await);
+        }
+        assert_eq!(memory.entries(), 300);
+        drop(guards);
+        memory.entries()
+    });
+    // If the thread is preempted during a drop, that release is handed off instead.
+    assert!(remaining.await.unwrap() < 5);
+}
+
+#[tokio::test]
+async fn a_panic_while_cancelling_a_request_does_not_block_clean_up() {
+    let memory = Memory::new();
+    let guard = acquire(&memory, Request::new("k").ttl(MS(600))).await;
+    guard.lost().await;
+    assert!(memory.close(MS(10_000)).await);
+}

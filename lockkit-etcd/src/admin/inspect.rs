@@ -1,0 +1,146 @@
+//! Inspects and force-releases the holders of a lock.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use etcd_client::{
+    Compare, CompareOp, DeleteOptions, GetOptions, KeyValue, SortOrder, SortTarget, Txn, TxnOp,
+};
+use lockkit_core::{Holder, Key, Mode, Result, Which};
+
+use crate::format::{Keys, holder, value};
+use crate::shared::Shared;
+
+/// Only this many of a lock's oldest claims are read.
+const MAX_CLAIMS: i64 = 4096;
+
+/// Stays below etcd's default limit of 128 operations per transaction.
+const DELETES_PER_TXN: usize = 100;
+
+/// Each lease costs one request, so no expiry is reported for holders on more leases than this.
+const MAX_LEASE_LOOKUPS: usize = 8;
+
+/// Counts the holders in a queue, given the modes of its claims from oldest to newest.
+fn count_holders(modes: impl Iterator<Item = Mode>) -> usize {
+    let mut modes = modes.peekable();
+    match modes.peek().copied() {
+        None => 0,
+        Some(Mode::Shared) => modes.take_while(|mode| *mode == Mode::Shared).count(),
+        Some(Mode::Permit { limit }) => {
+            modes.count().min(usize::try_from(limit.get()).unwrap_or(usize::MAX))
+        }
+        Some(_) => 1,
+    }
+}
+
+impl Shared {
+    /// Returns the oldest claims in order, and the total number of claims.
+    async fn read_queue(&self, keys: &Keys, timeout: Duration) -> Result<(Vec<KeyValue>, usize)> {
+        let all = keys.all();
+        let send = |client: Arc<etcd_client::Client>| {
+            let all = all.clone();
+            let options = GetOptions::new()
+                .with_range(all.end)
+                .with_sort(SortTarget::Create, SortOrder::Ascend)
+                .with_limit(MAX_CLAIMS);
+            async move { client.kv_client().get(all.start, Some(options)).await }
+        };
+        let mut response = self.endpoints.call(timeout, send).await?.value;
+        let count = usize::try_from(response.count()).unwrap_or_default();
+        Ok((response.take_kvs(), count))
+    }
+
+    pub(crate) async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
+        let (keys, timeout) = (self.keys(key), self.core.op_timeout());
+        let (queue, count) = self.read_queue(&keys, timeout).await?;
+        let Some(first) = queue.first() else { return Ok(None) };
+        let holders = count_holders(queue.iter().map(|kv| keys.mode(kv.key())));
+        let mut holder = holder(&keys, first);
+        holder.holders = holders;
+        holder.waiting = Some(count.saturating_sub(holders));
+        holder.expires_in = self.expires_in(queue.iter().take(holders), timeout).await?;
+        Ok(Some(holder))
+    }
+
+    /// The time until the last lease of these keys expires, if known.
+    async fn expires_in(
+        &self,
+        holders: impl Iterator<Item = &KeyValue>,
+        timeout: Duration,
+    ) -> Result<Option<Duration>> {
+        let mut leases: Vec<i64> = holders.map(KeyValue::lease).collect();
+        leases.sort_unstable();
+        leases.dedup();
+        if leases.contains(&0) || leases.len() > MAX_LEASE_LOOKUPS {
+            return Ok(None);
+        }
+        let mut last = None;
+        for lease in leases {
+            let send = |client: Arc<etcd_client::Client>| async move {
+                client.lease_client().time_to_live(lease, None).await
+            };
+            let seconds = self.endpoints.call(timeout, send).await?.value.ttl();
+            // etcd rounds down to whole seconds, but a live lease should not be reported as zero.
+            last = last.max(u64::try_from(seconds).ok().map(|s| Duration::from_secs(s.max(1))));
+        }
+        Ok(last)
+    }
+
+    pub(crate) async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
+        let (keys, timeout) = (self.keys(key), self.core.op_timeout());
+        let (queue, _) = self.read_queue(&keys, timeout).await?;
+        let holders = count_holders(queue.iter().map(|kv| keys.mode(kv.key())));
+        let selected = |kv: &&KeyValue| match which {
+            Which::Fence(fence) => u64::try_from(kv.create_revision()) == Ok(fence),
+            Which::Token(token) => value::has_token(kv.value(), token),
+            _ => true,
+        };
+        let selected: Vec<&KeyValue> = queue.iter().take(holders).filter(selected).collect();
+        let mut deleted = false;
+        for part in selected.chunks(DELETES_PER_TXN) {
+            deleted |= self.delete_unchanged(part, timeout).await?;
+        }
+        Ok(deleted)
+    }
+
+    /// Deletes the keys whose create revision is unchanged. Returns whether any was deleted.
+    async fn delete_unchanged(&self, kvs: &[&KeyValue], timeout: Duration) -> Result<bool> {
+        let deletes = kvs.iter().map(|kv| {
+            let same = Compare::create_revision(kv.key(), CompareOp::Equal, kv.create_revision());
+            let delete = TxnOp::delete(kv.key(), None::<DeleteOptions>);
+            TxnOp::txn(Txn::new().when([same]).and_then([delete]))
+        });
+        let response = self
+            .endpoints
+            .txn(None, Txn::new().and_then(deletes.collect::<Vec<_>>()), timeout)
+            .await?;
+        let parts = response.value.op_responses();
+        let deleted = parts
+            .iter()
+            .any(|part| matches!(part, etcd_client::TxnOpResponse::Txn(txn) if txn.succeeded()));
+        // If the request was sent twice, the other copy may have deleted the keys.
+        Ok(deleted || response.in_doubt)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU32;
+
+    use super::*;
+
+    #[test]
+    fn holders_are_at_the_front_of_the_queue() {
+        let permit = Mode::Permit { limit: NonZeroU32::new(2).unwrap() };
+        let (x, s, p) = (Mode::Exclusive, Mode::Shared, permit);
+        for (queue, expected) in [
+            (vec![], 0),
+            (vec![x, x, s], 1),
+            (vec![s, s, x, s], 2),
+            (vec![p], 1),
+            (vec![p, p, p], 2),
+        ] {
+            assert_eq!(count_holders(queue.clone().into_iter()), expected, "{queue:?}");
+        }
+    }
+}

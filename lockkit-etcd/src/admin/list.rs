@@ -1,0 +1,57 @@
+//! Lists the locks that are held.
+
+use std::sync::Arc;
+
+use etcd_client::{GetOptions, KeyValue};
+use lockkit_core::listing::{behind, stored_prefix};
+use lockkit_core::{Cursor, Key, Page, Result, encoding};
+
+use crate::shared::Shared;
+
+/// How many keys one page scans, including those of waiters.
+const PAGE_SIZE: i64 = 1000;
+
+impl Shared {
+    pub(crate) async fn list(&self, name_prefix: &str, from: Option<&Cursor>) -> Result<Page> {
+        let prefix = self.prefix.as_bytes();
+        let range = [prefix, stored_prefix(name_prefix).as_bytes()].concat();
+        let from = from.map_or(range.clone(), |from| [prefix, from.as_bytes()].concat());
+        // etcd rejects an empty key; `\0` is the lowest valid one.
+        let (start, end) = (if from.is_empty() { vec![0] } else { from }, behind(&range));
+        let send = |client: Arc<etcd_client::Client>| {
+            let options =
+                GetOptions::new().with_range(end.clone()).with_keys_only().with_limit(PAGE_SIZE);
+            let start = start.clone();
+            async move { client.kv_client().get(start, Some(options)).await }
+        };
+        let response = self.endpoints.call(self.core.op_timeout(), send).await?.value;
+        let names = response.kvs().iter().filter_map(|kv| lock_name(prefix, kv));
+        let mut keys: Vec<_> = names.filter(|name| name.starts_with(name_prefix)).collect();
+        keys.dedup();
+        let next = if response.more() {
+            response.kvs().last().map(|kv| cursor_after(prefix, kv))
+        } else {
+            None
+        };
+        Ok(Page::new(keys.into_iter().filter_map(|name| Key::new(name).ok()).collect(), next))
+    }
+}
+
+/// The name of the lock that `kv` belongs to, or `None` if it is not a claim.
+fn lock_name(prefix: &[u8], kv: &KeyValue) -> Option<String> {
+    let rest = kv.key().strip_prefix(prefix)?;
+    let slash = rest.iter().position(|byte| *byte == b'/')?;
+    // Every claim has a lease. With an empty prefix, the range also contains unrelated keys.
+    let claim = kv.lease() != 0;
+    claim.then(|| encoding::decode(std::str::from_utf8(&rest[..slash]).ok()?)).flatten()
+}
+
+/// A cursor that skips this key and all other claims of the same lock.
+fn cursor_after(prefix: &[u8], kv: &KeyValue) -> Cursor {
+    let rest = kv.key().strip_prefix(prefix).unwrap_or_default();
+    Cursor::new(match rest.iter().position(|byte| *byte == b'/') {
+        // `0` is the byte after `/`.
+        Some(slash) => [&rest[..slash], b"0"].concat(),
+        None => [rest, &[0]].concat(),
+    })
+}

@@ -1,0 +1,192 @@
+//! The two kinds of acquire attempt: one that waits in the queue, and one that does not.
+
+use std::time::Duration;
+
+use etcd_client::KeyValue;
+use lockkit_core::{Attempt, BootInstant, Error, Holder, Mode, Result, Stage, Wake};
+use tokio::time::Instant;
+
+use super::txn::{Position, QueueView, StoredKey};
+use super::{EtcdContender, remaining};
+use crate::format;
+use crate::notify::{WatchHandle, WatchTarget};
+
+/// A view of the queue younger than this is reused without another read. The waiter's watch covers
+/// any changes since the view's revision.
+const MAX_CACHED_VIEW_AGE: Duration = Duration::from_millis(100);
+
+impl EtcdContender {
+    /// Attempts to acquire, and stays in the queue if the lock is busy.
+    pub(super) async fn acquire_or_wait(
+        &mut self,
+        stage: Stage,
+        deadline: Instant,
+    ) -> Result<Attempt> {
+        loop {
+            // Subscribe before reading, so that no notification is missed.
+            let subscription = self.watch.as_ref().map(WatchHandle::subscribe);
+            let view = match (self.stored, self.cached_view.take()) {
+                (Some(_), Some((view, at))) if at.elapsed() < MAX_CACHED_VIEW_AGE => view,
+                (Some(stored), _) => self.read_queue(stored, deadline).await?,
+                (None, _) => match self.join_queue(stage, deadline).await? {
+                    Some(view) if view.own.is_none() && self.incompatible_mode(&view).is_none() => {
+                        // The incompatible claim is further back in the queue.
+                        self.forget_key();
+                        if let Mode::Permit { .. } = self.claim.mode {
+                            return Err(self.foreign_waiter_error());
+                        }
+                        return Ok(busy(Wake::never(), self.holder(view.oldest.as_ref())));
+                    }
+                    Some(view) => view,
+                    None => continue,
+                },
+            };
+            if view.own.is_none()
+                && let Some(other) = self.incompatible_mode(&view)
+            {
+                self.forget_key();
+                return Err(Error::other_family(&self.claim.key, other, self.claim.mode));
+            }
+            if stage == Stage::First && matches!(view.position, Position::Blocked(_)) {
+                // `lockkit-core` retries immediately with `Stage::Wait`, which creates the watch.
+                let holder = self.holder(view.oldest.as_ref());
+                self.stored = view.own;
+                self.cached_view = Some((view, Instant::now()));
+                return Ok(busy(Wake::never(), holder));
+            }
+            if let Some(attempt) = self.finish_attempt(view, subscription, deadline).await? {
+                return Ok(attempt);
+            }
+        }
+    }
+
+    async fn read_queue(&self, stored: StoredKey, deadline: Instant) -> Result<QueueView> {
+        let response = self.txn(self.txns.read_queue(stored.created), remaining(deadline)).await?;
+        Ok(self.txns.parse_read(&response.value, stored.created)?)
+    }
+
+    /// Joins the queue. Except for permits, the first acquire attempt starts with a smaller
+    /// transaction that succeeds only if the lock is free.
+    async fn join_queue(&mut self, stage: Stage, deadline: Instant) -> Result<Option<QueueView>> {
+        let try_fast_path =
+            stage == Stage::First && !matches!(self.claim.mode, Mode::Permit { .. });
+        if try_fast_path {
+            match self.create_key(Stage::First, deadline).await? {
+                Some(view) if view.own.is_some() || self.incompatible_mode(&view).is_some() => {
+                    return Ok(Some(view));
+                }
+                Some(_) => self.forget_key(),
+                None => return Ok(None),
+            }
+        }
+        self.create_key(Stage::Wait, deadline).await
+    }
+
+    /// Attempts to acquire, and leaves no key behind if the lock is busy.
+    pub(super) async fn try_acquire(&mut self, deadline: Instant) -> Result<Attempt> {
+        loop {
+            let view = match self.stored {
+                Some(stored) => self.read_queue(stored, deadline).await?,
+                None => match self.create_key(Stage::Try, deadline).await? {
+                    Some(view) => view,
+                    None => continue,
+                },
+            };
+            let Some(stored) = view.own else {
+                let other = self.incompatible_mode(&view);
+                if self.in_doubt {
+                    // Allows the retired lease to be revoked, after which a delayed create fails.
+                    self.delete_key(remaining(deadline)).await?;
+                }
+                self.forget_key();
+                return match (other, self.holder(view.oldest.as_ref())) {
+                    (Some(other), _) => {
+                        Err(Error::other_family(&self.claim.key, other, self.claim.mode))
+                    }
+                    (None, Some(holder)) => Ok(busy(Wake::never(), Some(holder))),
+                    // Do not retry: a duplicate of the delete above could remove the new key.
+                    (None, None) if self.in_doubt => Ok(busy(Wake::never(), None)),
+                    // The holder released between two requests.
+                    (None, None) => continue,
+                };
+            };
+            self.stored = Some(stored);
+            match view.position {
+                Position::Unblocked => {
+                    if let Some(attempt) = self.finish_attempt(view, None, deadline).await? {
+                        return Ok(attempt);
+                    }
+                }
+                // The key was queued by a request with an unknown outcome, or by
+                // `try_create_permit` after repeated conflicts.
+                Position::Blocked(_) => {
+                    self.delete_key(remaining(deadline)).await?;
+                    return Ok(busy(Wake::never(), self.holder(view.oldest.as_ref())));
+                }
+                Position::Unknown => {}
+            }
+        }
+    }
+
+    /// Converts `view` into the result of an attempt, or returns `None` if the attempt must be
+    /// repeated. `subscription` must predate the request that produced `view`.
+    async fn finish_attempt(
+        &mut self,
+        view: QueueView,
+        subscription: Option<Wake>,
+        deadline: Instant,
+    ) -> Result<Option<Attempt>> {
+        let Some(stored) = view.own else {
+            self.forget_key();
+            return Ok(None);
+        };
+        let Some(lease) = self.ensure_lease(stored, deadline).await? else { return Ok(None) };
+        match view.position {
+            Position::Unblocked => {
+                self.watch = None;
+                // The grant is valid even with less than a full TTL left, so wait only briefly for
+                // a keep-alive, which may be stalled.
+                lease.wait_until_fresh(remaining(deadline) / 4).await;
+                if lease.has_ended() {
+                    self.forget_key();
+                    return Ok(None);
+                }
+                let fence = u64::try_from(stored.created).ok();
+                Ok(Some(Attempt::Granted { fence, lease: lease.validity() }))
+            }
+            Position::Blocked(target) => {
+                lease.keep_alive_until(
+                    BootInstant::now() + lease.ttl() + self.shared.max_poll_gap(),
+                );
+                let same_target = self.watch.as_ref().is_some_and(|w| w.is_for(&target));
+                let wake = match subscription.filter(|_| same_target) {
+                    Some(wake) => wake,
+                    None => self.start_watch(target, view.revision + 1),
+                };
+                Ok(Some(busy(wake, self.holder(view.oldest.as_ref()))))
+            }
+            Position::Unknown => Ok(None),
+        }
+    }
+
+    /// Watches `target` from revision `from`, and returns the receiver of its notifications.
+    fn start_watch(&mut self, target: WatchTarget, from: i64) -> Wake {
+        // After a failed watch, wait for the next poll. A server that rejects every watch would
+        // otherwise cause a busy loop.
+        let refused = self.watch.as_ref().is_some_and(WatchHandle::is_broken);
+        let watch = self.shared.notifier.watch(target, from);
+        let wake = if refused { Wake::never() } else { watch.subscribe() };
+        self.watch = Some(watch);
+        wake
+    }
+
+    fn holder(&self, oldest: Option<&KeyValue>) -> Option<Holder> {
+        oldest.map(|oldest| format::holder(&self.txns.keys, oldest))
+    }
+}
+
+/// The result for a busy lock. `wake` notifies the waiter when to retry. The time until the lock
+/// expires (`free_in`) is not reported.
+fn busy(wake: Wake, holder: Option<Holder>) -> Attempt {
+    Attempt::Busy { wake, holder, free_in: None }
+}

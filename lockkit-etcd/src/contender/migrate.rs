@@ -1,0 +1,94 @@
+//! Moves the key of a claim from a retired lease to a new lease. A lease is retired when it may
+//! carry an orphaned key, which keep-alives would otherwise preserve.
+
+use std::sync::Arc;
+
+use lockkit_core::Result;
+use tokio::time::Instant;
+
+use super::txn::StoredKey;
+use super::{EtcdContender, remaining};
+use crate::session::ServerLease;
+
+impl EtcdContender {
+    /// Returns the lease of the claim's key, or `None` if the key no longer exists.
+    ///
+    /// A key on a retired lease is moved first. The move is postponed if it might not finish by
+    /// `deadline`, because after an interrupted move the key could be on either lease.
+    pub(super) async fn ensure_lease(
+        &mut self,
+        mut stored: StoredKey,
+        deadline: Instant,
+    ) -> Result<Option<Arc<ServerLease>>> {
+        loop {
+            self.stored = Some(stored);
+            let usable = |lease: &&Arc<ServerLease>| !lease.is_retired();
+            if let Some(lease) = self.lease(stored.lease).filter(usable).map(Arc::clone) {
+                // The key's lease is now known, so the other candidates can be dropped.
+                if self.lease_refs.len() > 1 {
+                    self.lease_refs.retain(|lease_ref| lease_ref.lease().id() == lease.id());
+                }
+                return Ok(Some(lease));
+            }
+            // Do not use the old lease while the outcome of an earlier move is unknown: that move
+            // could detach the key from the lease on which the holder's deadline is based.
+            let old = self.lease(stored.lease).filter(|lease| lease.is_extendable());
+            let old = old.filter(|_| self.lease_refs.len() == 1).map(Arc::clone);
+            let latency = self.shared.endpoints.expected_latency();
+            // Reserve time to fall back to the old lease.
+            let timeout = if old.is_some() { remaining(deadline) / 2 } else { remaining(deadline) };
+            let lease_ref = match (self.shared.leases.join(self.claim.ttl, timeout).await, &old) {
+                (Ok(_), Some(old)) if remaining(deadline) < latency => {
+                    return Ok(Some(Arc::clone(old)));
+                }
+                (Err(_), Some(old)) => return Ok(Some(Arc::clone(old))),
+                (joined, _) => joined?,
+            };
+            let lease = Arc::clone(lease_ref.lease());
+            // The new lease must last until the deadline that the holder already has.
+            if let Some(old) = &old
+                && (lease.extend(old.validity().sent, remaining(deadline)).await.is_err()
+                    || remaining(deadline) < latency)
+            {
+                return Ok(Some(Arc::clone(old)));
+            }
+            self.lease_refs.push(lease_ref);
+            let moved =
+                self.txn(self.txns.move_to_lease(stored, lease.id()), remaining(deadline)).await;
+            let moved = match moved {
+                Ok(response) => self.txns.parse_move(&response.value, stored, lease.id())?,
+                Err(error) => {
+                    if error.is_lease_not_found() {
+                        lease.mark_lost();
+                    }
+                    let Some(old) = old.filter(|_| error.is_out_of_space() && !error.in_doubt)
+                    else {
+                        return Err(error.into());
+                    };
+                    // The move was not applied, unless it was the write that exceeded the quota.
+                    match self.read_own_key(remaining(deadline)).await? {
+                        Some(current) if current.lease != lease.id() => {
+                            self.drop_lease_ref(lease.id());
+                            old.restart_grace_period();
+                            return Ok(Some(old));
+                        }
+                        current => current,
+                    }
+                }
+            };
+            match moved {
+                Some(current) if current.lease == lease.id() => {
+                    self.stored = Some(current);
+                    self.lease_refs.retain(|lease_ref| lease_ref.lease().id() == lease.id());
+                    return Ok(Some(lease));
+                }
+                // A delayed earlier move was applied first.
+                Some(current) => stored = current,
+                None => {
+                    self.stored = None;
+                    return Ok(None);
+                }
+            }
+        }
+    }
+}

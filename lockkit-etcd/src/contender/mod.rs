@@ -1,0 +1,262 @@
+//! Acquires, renews and releases one claim.
+//!
+//! A claim is one etcd key, attached to a shared lease. The keys of a lock form a queue in order of
+//! their create revisions.
+
+mod acquire;
+mod create;
+mod migrate;
+mod txn;
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use async_trait::async_trait;
+use etcd_client::{GetOptions, Txn, TxnResponse};
+use lockkit_core::support::CallerRuntime;
+use lockkit_core::{
+    Attempt, BootInstant, Claim, Contender, Error, Mode, Released, Renewal, Result, Stage,
+};
+use tokio::time::Instant;
+
+use crate::client::{CallError, Response};
+use crate::format::value;
+use crate::notify::WatchHandle;
+use crate::session::{Acknowledgement, KeySuffix, LeaseRef, ServerLease};
+use crate::shared::Shared;
+use txn::{ClaimTxns, QueueView, StoredKey};
+
+#[derive(Debug)]
+pub(crate) struct EtcdContender {
+    shared: Arc<Shared>,
+    claim: Claim,
+    caller: CallerRuntime,
+    txns: ClaimTxns,
+    /// Always `Some` until `drop`.
+    suffix: Option<KeySuffix>,
+    /// Set if the key name must not be reused: a delete may still arrive, or the key outlives this
+    /// claim because of `min_hold`.
+    suffix_tainted: bool,
+    /// The last known state of the claim's key.
+    stored: Option<StoredKey>,
+    /// Every lease that the key may be attached to.
+    lease_refs: Vec<LeaseRef>,
+    /// Whether a request with an unknown outcome may have created the key, or may still do so.
+    in_doubt: bool,
+    /// The lease of a create request in flight. It stays set if the call is cancelled.
+    create_in_flight: Option<Arc<ServerLease>>,
+    watch: Option<WatchHandle>,
+    /// The queue as the first acquire attempt read it, and when. Saves the second attempt a read.
+    cached_view: Option<(QueueView, Instant)>,
+}
+
+impl EtcdContender {
+    pub(crate) fn new(shared: Arc<Shared>, claim: Claim) -> Self {
+        let value = value::encode(&claim, SystemTime::now());
+        let keys = shared.keys(&claim.key);
+        let suffix = shared.suffixes.take(keys.base());
+        let txns = ClaimTxns::new(keys, &claim, &suffix.name(), value);
+        Self {
+            shared,
+            claim,
+            caller: CallerRuntime::current(),
+            txns,
+            suffix: Some(suffix),
+            suffix_tainted: false,
+            stored: None,
+            lease_refs: Vec::new(),
+            in_doubt: false,
+            create_in_flight: None,
+            watch: None,
+            cached_view: None,
+        }
+    }
+
+    async fn txn(&self, txn: Txn, timeout: Duration) -> Result<Response<TxnResponse>, CallError> {
+        let response = self.shared.endpoints.txn(self.caller.for_request(), txn, timeout).await?;
+        let acknowledgement = Acknowledgement::new(response.sent, response.value.header());
+        self.shared.leases.quorum.record(acknowledgement);
+        Ok(response)
+    }
+
+    /// Reads the claim's key. The read is linearizable, so it involves a majority.
+    async fn read_own_key(&self, timeout: Duration) -> Result<Option<StoredKey>, CallError> {
+        let key = &self.txns.own_key[..];
+        let get = |etcd: Arc<etcd_client::Client>| async move {
+            etcd.kv_client().get(key, Some(GetOptions::new().with_keys_only())).await
+        };
+        let Response { value, sent, .. } = self.shared.endpoints.call(timeout, get).await?;
+        self.shared.leases.quorum.record(Acknowledgement::new(sent, value.header()));
+        Ok(value
+            .kvs()
+            .first()
+            .map(|kv| StoredKey { created: kv.create_revision(), lease: kv.lease() }))
+    }
+
+    /// Records a create request with an unknown outcome. It may be applied after the clean-up and
+    /// leave an orphaned key, so its lease is retired: other claims move to a new lease, and the
+    /// old lease is revoked or expires.
+    fn mark_in_doubt(&mut self, lease: &ServerLease) {
+        self.in_doubt = true;
+        lease.retire();
+    }
+
+    /// Treats a create request whose future was dropped as having an unknown outcome.
+    fn check_cancelled_create(&mut self) {
+        if let Some(lease) = self.create_in_flight.take() {
+            self.mark_in_doubt(&lease);
+        }
+    }
+
+    /// The mode of the oldest claim, if it is incompatible with this one.
+    fn incompatible_mode(&self, view: &QueueView) -> Option<Mode> {
+        let mode = self.txns.keys.mode(view.oldest.as_ref()?.key());
+        (!mode.same_family(self.claim.mode)).then_some(mode)
+    }
+
+    /// The error for a permit claim when another library's key, which counts as exclusive, is
+    /// queued behind other permits.
+    fn foreign_waiter_error(&self) -> Error {
+        Error::other_family(&self.claim.key, Mode::Exclusive, self.claim.mode)
+    }
+
+    /// Records that the key cannot be attached to this lease.
+    fn drop_lease_ref(&mut self, lease: i64) {
+        self.lease_refs.retain(|lease_ref| lease_ref.lease().id() != lease);
+    }
+
+    fn lease(&self, id: i64) -> Option<&Arc<ServerLease>> {
+        self.lease_refs.iter().map(LeaseRef::lease).find(|lease| lease.id() == id)
+    }
+
+    /// Records that the key does not exist. A delayed request can create it only on a retired
+    /// lease.
+    fn forget_key(&mut self) {
+        self.stored = None;
+        self.watch = None;
+        self.cached_view = None;
+        if !self.in_doubt {
+            self.lease_refs.clear();
+        }
+    }
+
+    async fn delete_key(&mut self, timeout: Duration) -> Result<Released> {
+        // Set before the request, in case this future is dropped.
+        let was_tainted = std::mem::replace(&mut self.suffix_tainted, true);
+        let key = &self.txns.own_key[..];
+        let delete = |etcd: Arc<etcd_client::Client>| async move {
+            etcd.kv_client().delete(key, None).await
+        };
+        let call = self.shared.endpoints.call_from(self.caller.for_request(), timeout, delete);
+        let deleted = match call.await {
+            Ok(response) => {
+                self.suffix_tainted = was_tainted || response.in_doubt;
+                // If the request was sent twice, the other copy may have deleted the key.
+                response.value.deleted() > 0 || response.in_doubt
+            }
+            Err(error) => {
+                self.suffix_tainted = was_tainted || error.in_doubt;
+                return Err(error.into());
+            }
+        };
+        self.stored = None;
+        self.watch = None;
+        self.cached_view = None;
+        self.lease_refs.clear();
+        Ok(if deleted { Released::Freed } else { Released::NotFound })
+    }
+}
+
+#[async_trait]
+impl Contender for EtcdContender {
+    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
+        self.check_cancelled_create();
+        let deadline = Instant::now() + timeout;
+        match stage {
+            Stage::Try => self.try_acquire(deadline).await,
+            Stage::First | Stage::Wait => self.acquire_or_wait(stage, deadline).await,
+        }
+    }
+
+    /// Extends the lease and concurrently verifies that the key still exists.
+    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
+        self.check_cancelled_create();
+        let deadline = Instant::now() + timeout;
+        let Some(stored) = self.stored else { return Ok(Renewal::Gone) };
+        let since = BootInstant::now();
+        let lease = self.lease(stored.lease).map(Arc::clone);
+        let extend = async {
+            if let Some(lease) = lease.filter(|lease| lease.is_extendable()) {
+                // The second `extend` below reports any failure.
+                let _ = lease.extend(since, remaining(deadline)).await;
+            }
+        };
+        let (current, ()) = tokio::join!(self.read_own_key(remaining(deadline)), extend);
+        let Some(current) = current?.filter(|key| key.created == stored.created) else {
+            self.forget_key();
+            return Ok(Renewal::Gone);
+        };
+        let Some(lease) = self.ensure_lease(current, deadline).await? else {
+            return Ok(Renewal::Gone);
+        };
+        lease.extend(since, remaining(deadline)).await?;
+        Ok(Renewal::Extended(lease.validity()))
+    }
+
+    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+        self.check_cancelled_create();
+        if self.stored.is_none() && self.lease_refs.is_empty() && !self.in_doubt {
+            // The key was never created, or is known to be deleted.
+            return Ok(Released::NotFound);
+        }
+        self.delete_key(timeout).await
+    }
+
+    async fn linger(&mut self, rest: Duration, timeout: Duration) -> Result<Option<Released>> {
+        self.check_cancelled_create();
+        let deadline = Instant::now() + timeout;
+        let Some(mut stored) = self.stored else { return Ok(Some(Released::NotFound)) };
+        // To keep the lock for the rest of `min_hold`, move the key to a dedicated lease that is
+        // never extended.
+        let lease = self.shared.leases.grant_dedicated(rest, remaining(deadline)).await?;
+        let moved = loop {
+            let moved =
+                self.txn(self.txns.move_to_lease(stored, lease), remaining(deadline)).await?;
+            match self.txns.parse_move(&moved.value, stored, lease)? {
+                // A delayed earlier move was applied first.
+                Some(current) if current.lease != lease => {
+                    stored = current;
+                    self.stored = Some(current);
+                }
+                moved => break moved.is_some(),
+            }
+        };
+        // The name stays occupied until that lease expires.
+        self.suffix_tainted = true;
+        self.stored = None;
+        self.lease_refs.clear();
+        Ok(Some(if moved { Released::Freed } else { Released::NotFound }))
+    }
+}
+
+impl Drop for EtcdContender {
+    fn drop(&mut self) {
+        self.check_cancelled_create();
+        // The key may still exist, and renewals of other claims must not keep it alive.
+        for lease_ref in &self.lease_refs {
+            lease_ref.lease().abandon();
+        }
+        let clean = self.stored.is_none() && self.lease_refs.is_empty();
+        if let Some(suffix) = self.suffix.take()
+            && clean
+            && !self.in_doubt
+            && !self.suffix_tainted
+        {
+            suffix.recycle();
+        }
+    }
+}
+
+fn remaining(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now())
+}

@@ -1,0 +1,23 @@
+//! The stored format of claims. It is frozen, because different versions of lockkit share a server.
+
+mod keys;
+pub(crate) mod value;
+
+use etcd_client::KeyValue;
+use lockkit_core::Holder;
+
+pub(crate) use keys::{Keys, probe_key};
+
+/// Describes the claim stored in `kv`.
+pub(crate) fn holder(keys: &Keys, kv: &KeyValue) -> Holder {
+    let mut holder = Holder::new(keys.mode(kv.key()));
+    holder.fence = u64::try_from(kv.create_revision()).ok();
+    if let Some(value) = value::decode(kv.value()) {
+        holder.token = Some(value.token);
+        holder.label = value.label.map(str::to_owned);
+        if let Some(millis) = value.claimed_at {
+            holder.claimed_at(millis);
+        }
+    }
+    holder
+}

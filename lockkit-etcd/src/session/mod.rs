@@ -1,0 +1,161 @@
+//! Resources that the claims of one client share: leases and key suffixes.
+
+mod keep_alive;
+mod lease;
+mod quorum;
+mod suffix;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use etcd_client::LeaseGrantResponse;
+use lockkit_core::support::Mutex;
+use lockkit_core::{BootInstant, Error, Result};
+use tokio::time;
+
+use crate::client::{CallError, Endpoints, Response};
+use crate::error::missing_field;
+pub(crate) use lease::{LeaseRef, ServerLease};
+pub(crate) use quorum::Acknowledgement;
+use quorum::LastQuorum;
+pub(crate) use suffix::{KeySuffix, KeySuffixPool};
+
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The leases of one client: at most one open lease per TTL, and older ones until they end.
+#[derive(Debug)]
+pub(crate) struct Leases {
+    endpoints: Arc<Endpoints>,
+    pub(crate) quorum: Arc<LastQuorum>,
+    /// Keyed by the requested TTL in seconds.
+    groups: Mutex<HashMap<i64, Arc<TtlGroup>>>,
+}
+
+#[derive(Debug, Default)]
+struct TtlGroup {
+    /// Only the last lease can be open.
+    leases: Mutex<Vec<Arc<ServerLease>>>,
+    /// Makes concurrent claims share one grant request.
+    granting: tokio::sync::Mutex<()>,
+}
+
+impl Leases {
+    pub(crate) fn new(endpoints: Arc<Endpoints>) -> Self {
+        Self { endpoints, quorum: Arc::default(), groups: Mutex::default() }
+    }
+
+    /// Adds a claim to the open lease with this TTL, requesting a new lease if there is none.
+    pub(crate) async fn join(&self, ttl: Duration, timeout: Duration) -> Result<LeaseRef> {
+        let seconds = whole_seconds(ttl);
+        let group = Arc::clone(self.groups.lock().entry(seconds).or_default());
+        if let Some(lease_ref) = group.join() {
+            return Ok(lease_ref);
+        }
+        let grant = async {
+            let _guard = group.granting.lock().await;
+            match group.join() {
+                Some(lease_ref) => Ok(lease_ref),
+                None => self.grant(&group, seconds, timeout).await,
+            }
+        };
+        time::timeout(timeout, grant).await.map_err(|_| {
+            Error::unavailable(format!("etcd did not grant a lease within {timeout:?}"))
+        })?
+    }
+
+    /// Returns the ID of a new lease that is neither shared nor extended.
+    pub(crate) async fn grant_dedicated(&self, ttl: Duration, timeout: Duration) -> Result<i64> {
+        Ok(self.request_grant(whole_seconds(ttl), timeout).await?.value.id())
+    }
+
+    async fn request_grant(
+        &self,
+        seconds: i64,
+        timeout: Duration,
+    ) -> Result<Response<LeaseGrantResponse>, CallError> {
+        // Each copy of the request creates its own lease. Unused ones expire.
+        let grant = |client: Arc<etcd_client::Client>| async move {
+            client.lease_client().grant(seconds, None).await
+        };
+        self.endpoints.call(timeout, grant).await
+    }
+
+    async fn grant(&self, group: &TtlGroup, seconds: i64, timeout: Duration) -> Result<LeaseRef> {
+        let result = self.request_grant(seconds, timeout).await;
+        if result.as_ref().is_err_and(CallError::is_out_of_space) {
+            group.leases.lock().iter().for_each(|lease| lease.restart_grace_period());
+        }
+        let granted = result?;
+        let ttl = u64::try_from(granted.value.ttl()).unwrap_or_default();
+        if ttl == 0 {
+            return Err(missing_field("the TTL of a lease").into());
+        }
+        let (ttl, quorum) = (Duration::from_secs(ttl), Arc::clone(&self.quorum));
+        let lease = ServerLease::new(granted.value.id(), ttl, granted.sent, quorum);
+        let lease_ref = lease.join(BootInstant::now()).ok_or_else(|| {
+            Error::unavailable("etcd's lease grant took most of the TTL; increase `ttl`")
+        });
+        let mut leases = group.leases.lock();
+        leases.retain(|lease| !lease.has_ended());
+        leases.push(Arc::clone(&lease));
+        drop(leases);
+        tokio::spawn(keep_alive::run(lease, Arc::clone(&self.endpoints)));
+        lease_ref
+    }
+
+    /// All leases that are not known to have ended.
+    fn all(&self) -> Vec<Arc<ServerLease>> {
+        let groups: Vec<_> = self.groups.lock().values().cloned().collect();
+        let leases = groups.iter().flat_map(|group| group.leases.lock().clone());
+        leases.filter(|lease| !lease.has_ended()).collect()
+    }
+
+    /// Closes all leases, and waits until the unused ones are revoked. Each of the others is
+    /// revoked after its last claim is released.
+    pub(crate) async fn close(&self, timeout: Duration) {
+        let all = self.all();
+        for lease in &all {
+            lease.close();
+        }
+        let revoked = async {
+            while all.iter().any(|lease| lease.is_empty() && !lease.has_ended()) {
+                time::sleep(CLOSE_POLL_INTERVAL).await;
+            }
+        };
+        let _ = time::timeout(timeout, revoked).await;
+    }
+}
+
+impl Drop for Leases {
+    fn drop(&mut self) {
+        // The keep-alive tasks outlive this value and revoke the leases.
+        for lease in self.all() {
+            lease.close();
+        }
+    }
+}
+
+impl TtlGroup {
+    fn join(&self) -> Option<LeaseRef> {
+        self.leases.lock().last().and_then(|lease| lease.join(BootInstant::now()))
+    }
+}
+
+/// Rounds up, because etcd TTLs are whole seconds and a lease must not be shorter than requested.
+fn whole_seconds(ttl: Duration) -> i64 {
+    let up = u64::from(ttl.subsec_nanos() > 0);
+    i64::try_from(ttl.as_secs() + up).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn seconds_are_rounded_up() {
+        for (millis, seconds) in [(1000, 1), (1001, 2), (29_999, 30), (30_000, 30)] {
+            assert_eq!(whole_seconds(Duration::from_millis(millis)), seconds);
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Cluster members that crash, restart or are partitioned.
+
+use std::time::Duration;
+
+use conformance_tests::servers::{Data, Etcd, EtcdCluster};
+use lockkit_core::{BootInstant, LockExt, LossReason, Request};
+use lockkit_etcd::EtcdLock;
+
+use super::{KEY, PROMPTLY, long_wait};
+use crate::clients::*;
+
+/// Enough for an election on a busy machine.
+const TTL: Duration = Duration::from_secs(12);
+
+/// A client that initially prefers the member with index `first`.
+fn client_at(cluster: &EtcdCluster, first: usize) -> EtcdLock {
+    let mut members: Vec<_> = cluster.members().iter().map(Etcd::address).collect();
+    members.rotate_left(first);
+    client(&members, "ttl=12s")
+}
+
+/// Covers ETC-08, CLI-05.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lock_survives_a_leader_crash() {
+    let cluster = EtcdCluster::start().unwrap();
+    let leader = cluster.leader().unwrap();
+    let lock = client_at(&cluster, leader);
+    let guard = must_acquire(&lock, KEY).await;
+    cluster.members()[leader].process().kill().unwrap();
+    cluster.wait_for_other_leader(leader).unwrap();
+    let elected = BootInstant::now();
+    // Only a renewal sent around or after the election can reach this deadline.
+    let renewed = || guard.deadline().is_some_and(|end| end > elected + TTL * 9 / 10);
+    eventually(TTL / 3 + PROMPTLY, "the new leader renews the claim", renewed).await;
+    for n in 0..20 {
+        must_acquire(&lock, format!("a{n}")).await.release().await.unwrap();
+    }
+    assert!(guard.is_held(), "{:?}", guard.loss());
+    guard.release().await.unwrap();
+}
+
+/// Covers ETC-11.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn locks_survive_rolling_restarts() {
+    let cluster = EtcdCluster::start().unwrap();
+    let mut holders = Vec::new();
+    for n in 0..20 {
+        let lock = client_at(&cluster, n % 3);
+        let guard = must_acquire(&lock, format!("a{n}")).await;
+        holders.push((lock, guard));
+    }
+    for round in 0..10 {
+        cluster.members()[round % 3].process().restart(Data::Kept).unwrap();
+        cluster.wait_until_settled().unwrap();
+        for (_, guard) in &holders {
+            assert!(guard.is_held(), "in round {round}: {:?}", guard.loss());
+        }
+    }
+    // Every lease must also be extended after the last restart.
+    let end = BootInstant::now() + TTL * 9 / 10;
+    let renewed = |guard: &lockkit_core::Guard| guard.deadline().is_some_and(|at| at > end);
+    let all = || holders.iter().all(|(_, guard)| renewed(guard));
+    eventually(TTL, "all claims are renewed", all).await;
+}
+
+/// Covers ETC-17.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiter_fails_over_from_a_partitioned_member() {
+    let cluster = EtcdCluster::start().unwrap();
+    let leader = cluster.leader().unwrap();
+    let isolated = (leader + 1) % 3;
+    let (holder, waiter) = (client_at(&cluster, leader), client_at(&cluster, isolated));
+    let held = must_acquire(&holder, KEY).await;
+    let waiting = tokio::spawn(waiter.acquire(long_wait(KEY)));
+    cluster.members()[isolated].wait_until_watchers(1, PROMPTLY).unwrap();
+    cluster.cut_off(isolated);
+    held.release().await.unwrap();
+    let within = tokio::time::timeout(Duration::from_secs(10), waiting).await;
+    let guard = within.expect("the waiter did not fail over").unwrap().unwrap();
+    // Keep-alives must fail over too.
+    let deadline = guard.deadline().unwrap();
+    let renewed = || guard.deadline().is_some_and(|now| now > deadline);
+    eventually(TTL, "the claim is renewed", renewed).await;
+    guard.release().await.unwrap();
+}
+
+/// The holder releases during the election, while the waiter's watch is disconnected.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiter_acquires_after_a_leader_crash() {
+    let cluster = EtcdCluster::start().unwrap();
+    let leader = cluster.leader().unwrap();
+    let (holder, waiter) = (client_at(&cluster, leader), client_at(&cluster, leader));
+    let held = must_acquire(&holder, KEY).await;
+    let waiting = tokio::spawn(waiter.acquire(long_wait(KEY)));
+    cluster.members()[leader].wait_until_watchers(1, PROMPTLY).unwrap();
+    cluster.members()[leader].process().kill().unwrap();
+    // If the election outlasts `op_timeout`, the release is retried in the background.
+    if let Err(error) = held.release().await {
+        assert_eq!(error.reason(), "unavailable", "{error}");
+    }
+    let within = tokio::time::timeout(Duration::from_secs(20), waiting).await;
+    let guard = within.expect("the waiter never acquired the lock").unwrap().unwrap();
+    assert!(guard.fence() > held.fence());
+    guard.release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn quorum_loss_prevents_grants_and_notifies_holders() {
+    let cluster = EtcdCluster::start().unwrap();
+    let members: Vec<_> = cluster.members().iter().map(Etcd::address).collect();
+    let [holder, other] = [(); 2].map(|()| client(&members, "ttl=3s"));
+    let guard = must_acquire(&holder, KEY).await;
+    for member in &cluster.members()[1..] {
+        member.process().kill().unwrap();
+    }
+    let limit = Duration::from_secs(1);
+    for key in [KEY, "free"] {
+        let start = BootInstant::now();
+        let refused = other.acquire(Request::new(key).timeout(limit)).await;
+        assert!(refused.is_err(), "`{key}` was granted without a majority");
+        assert!(BootInstant::now() < start + limit + PROMPTLY / 2, "`{key}`: timed out late");
+    }
+    let lost = guard.lost().await;
+    assert!(matches!(lost.reason, LossReason::Expired { .. }), "{lost}");
+    cluster.start_all_again().unwrap();
+    let again = must_acquire(&other, long_wait(KEY)).await;
+    assert!(again.fence() > guard.fence());
+    again.release().await.unwrap();
+}

@@ -1,0 +1,44 @@
+//! Helpers for creating clients and checking the state of a server.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use conformance_tests::servers::{Etcd, Framing, Proxy};
+use lockkit_core::url::ConnectUrl;
+use lockkit_core::{Guard, LockExt, Request};
+use lockkit_etcd::EtcdLock;
+
+pub(crate) const PREFIX: &str = "t:";
+
+/// Starts a server, and a fault-injecting proxy in front of it.
+pub(crate) fn proxied_server() -> (Etcd, Proxy) {
+    let etcd = Etcd::start().unwrap();
+    let proxy = Proxy::start_framed(etcd.address(), Framing::Raw).unwrap();
+    (etcd, proxy)
+}
+
+pub(crate) fn client(servers: &[SocketAddr], params: &str) -> EtcdLock {
+    let servers: Vec<_> = servers.iter().map(ToString::to_string).collect();
+    let url = format!("etcd://{}?prefix={PREFIX}&{params}", servers.join(","));
+    EtcdLock::from_url(&ConnectUrl::parse(&url).unwrap()).unwrap()
+}
+
+/// Acquires a lock, and panics on failure.
+pub(crate) async fn must_acquire(lock: &EtcdLock, request: impl Into<Request>) -> Guard {
+    lock.acquire(request).await.unwrap()
+}
+
+/// Polls `done` until it returns `true`. Panics after `limit`.
+pub(crate) async fn eventually(limit: Duration, what: &str, mut done: impl FnMut() -> bool) {
+    let start = Instant::now();
+    while !done() {
+        assert!(start.elapsed() < limit, "timed out after {limit:?}, expected: {what}");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// Waits until the server has no keys and no leases.
+pub(crate) async fn wait_until_empty(server: &Etcd) {
+    let nothing = || server.keys("").unwrap().is_empty() && server.leases().unwrap().is_empty();
+    eventually(Duration::from_secs(3), "all keys and leases are removed", nothing).await;
+}

@@ -1,0 +1,137 @@
+//! The server load of a hand-over does not depend on the number of waiters.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use conformance_tests::servers::Etcd;
+use lockkit_core::LockExt;
+use tokio::task::JoinSet;
+
+use super::children::{Waiters, spawn_waiters};
+use super::counters::Counters;
+use super::fixture::*;
+
+/// Measures `count` hand-overs between tasks of one client, which queue again after each release.
+async fn measure_tasks(contenders: usize, count: usize) -> Counters {
+    let server = Etcd::start().unwrap();
+    let (holder, lock) = (client(&url(&server)), client(&url(&server)));
+    let guard = acquire(&holder).await;
+    let grants = Arc::new(AtomicUsize::new(0));
+    let (done, mut finished) = tokio::sync::mpsc::channel(1);
+    let mut tasks = JoinSet::new();
+    for n in 0..contenders {
+        let (lock, grants, done) = (lock.clone(), Arc::clone(&grants), done.clone());
+        tasks.spawn(async move {
+            loop {
+                let guard = acquire(&lock).await;
+                if grants.fetch_add(1, Ordering::Relaxed) == count {
+                    // Keep holding the lock until the counters have been read.
+                    let _ = done.send(guard).await;
+                    return;
+                }
+                guard.release().await.unwrap();
+            }
+        });
+        tokio::task::block_in_place(|| wait_for_waiters(&server, n + 1));
+    }
+    let before = Counters::read(&server);
+    guard.release().await.unwrap();
+    let last = within("all hand-overs", finished.recv()).await.unwrap();
+    // Wait until all other tasks have queued again.
+    tokio::task::block_in_place(|| wait_for_waiters(&server, contenders - 1));
+    let cost = Counters::since(&server, before);
+    tasks.abort_all();
+    last.release().await.unwrap();
+    assert!(lock.close(TIMEOUT).await && holder.close(TIMEOUT).await);
+    assert_eq!(queued_keys(&server), [], "the queue should be empty");
+    cost
+}
+
+/// In each hand-over, the holder deletes its key and the notified waiter reads the queue. The
+/// former holder then tries the uncontended transaction and queues again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hand_over_costs_the_same_with_8_and_with_64_contenders() {
+    const COUNT: u64 = 300;
+    let few = measure_tasks(8, COUNT as usize).await;
+    let many = measure_tasks(64, COUNT as usize).await;
+    println!("{COUNT} hand-overs: with 8 {few:?}, with 64 {many:?}");
+    for cost in [few, many] {
+        // One release by the initial holder, and one per hand-over.
+        assert_eq!(cost.deletes, COUNT + 1, "{cost:?}");
+        assert_eq!(cost.releases, COUNT + 1, "{cost:?}");
+        assert_eq!(cost.puts, COUNT, "expected one put per acquire: {cost:?}");
+        // A waiter that happens to be reading can acquire before its event is sent.
+        let expected = COUNT - COUNT / 10..=COUNT + 1;
+        assert!(expected.contains(&cost.events), "expected one event per release: {cost:?}");
+        assert!(cost.entries <= 3 * (COUNT + 1), "{cost:?}");
+        // A new waiter reads once more if the revision advanced before its watch started.
+        assert!(cost.txns <= 4 * (COUNT + 1), "{cost:?}");
+        assert!(cost.watches <= 2 * (COUNT + 1), "{cost:?}");
+    }
+}
+
+/// Measures the hand-overs between `count` waiters in child processes, which each acquire once.
+async fn measure_processes(processes: usize, count: usize) -> Counters {
+    let server = Etcd::start().unwrap();
+    let holder = client(&url(&server));
+    let guard = acquire(&holder).await;
+    let mut children = tokio::task::block_in_place(|| spawn_waiters(&server, processes, count));
+    let before = Counters::read(&server);
+    guard.release().await.unwrap();
+    tokio::task::block_in_place(|| {
+        let read_grants =
+            |child: &mut Waiters| (0..count / processes).map(|_| child.next_grant()).count();
+        assert_eq!(children.iter_mut().map(read_grants).sum::<usize>(), count);
+    });
+    // The server updates its counters after responding. This read waits for the earlier writes.
+    assert_eq!(queued_keys(&server), [], "the queue should be empty");
+    let cost = Counters::since(&server, before);
+    assert!(holder.close(TIMEOUT).await);
+    cost
+}
+
+/// The notified waiter reads once, and the others send no requests.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cross_process_hand_over_costs_the_same_with_8_and_with_64_contenders() {
+    for (processes, count) in [(4, 8), (4, 64)] {
+        let cost = measure_processes(processes, count).await;
+        println!("{count} hand-overs over {processes} processes: {cost:?}");
+        let handovers = count as u64;
+        assert_eq!((cost.releases, cost.deletes), (handovers + 1, handovers + 1), "{cost:?}");
+        assert_eq!(cost.events, handovers, "expected one event per waiter: {cost:?}");
+        assert_eq!(cost.txns, handovers, "expected one read per waiter: {cost:?}");
+        assert_eq!(cost.entries, handovers + 1, "only the releases are written: {cost:?}");
+        assert_eq!(cost.puts, 0, "{cost:?}");
+        assert!(cost.watches <= handovers, "{cost:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hand_over_wakes_one_waiter() {
+    const WAITERS: usize = 64;
+    let server = Etcd::start().unwrap();
+    let clients = [(); 4].map(|()| client(&url(&server)));
+    let mut holder = acquire(&clients[0]).await;
+    let mut waiters = std::collections::VecDeque::new();
+    for n in 0..WAITERS {
+        let lock = clients[n % clients.len()].clone();
+        waiters.push_back(tokio::spawn(async move { acquire(&lock).await }));
+        tokio::task::block_in_place(|| wait_for_waiters(&server, n + 1));
+    }
+    while let Some(next) = waiters.pop_front() {
+        let before = Counters::read(&server);
+        holder.release().await.unwrap();
+        holder = within("the next grant", next).await.unwrap();
+        // Wait until the new holder's watch is cancelled.
+        let left = waiters.len();
+        tokio::task::block_in_place(|| wait_for_waiters(&server, left));
+        let cost = Counters::since(&server, before);
+        assert_eq!(
+            (cost.events, cost.txns, cost.releases),
+            (1, 1, 1),
+            "more than one waiter was woken: {cost:?}"
+        );
+        assert_eq!((cost.entries, cost.puts, cost.deletes), (1, 0, 1), "{left} waiters: {cost:?}");
+    }
+    holder.release().await.unwrap();
+}

@@ -1,0 +1,144 @@
+//! Inspection and forced release.
+
+use lockkit_core::{Error, Holder, Key, Result, Which};
+use redis::Value;
+use tokio::time::sleep;
+
+use crate::client::node::ConnectionRole;
+use crate::client::request::Request;
+use crate::config::options::Layout;
+use crate::contender::redlock::fan_out::{FanOut, most_frequent};
+use crate::contender::redlock::{RedlockBackend, votes};
+use crate::contender::single::SinglePrimaryBackend;
+use crate::contender::single::pending_token_writes::FENCE_WRITE_DELAY;
+use crate::error::fencing_unsupported;
+use crate::format::{reply, scripts};
+
+/// How many times to retry while a new claim's fencing token has not been stored yet.
+const FENCE_RETRIES: u32 = 8;
+
+/// The reply of `force_release.lua` if the holder's fencing token has not been stored yet.
+const FENCE_UNKNOWN: i64 = -3;
+
+impl SinglePrimaryBackend {
+    pub(crate) async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
+        let (keys, timeout) = (self.keys(key), self.core.op_timeout());
+        let request = Request::script(&scripts::INSPECT, &keys, Vec::new());
+        let mut retries = 0;
+        loop {
+            let response = self
+                .client
+                .send(keys.slot(), ConnectionRole::Background, &request, timeout)
+                .await?;
+            let mut holder = reply::inspect(&response.first())?;
+            if let Some(holder) = holder.as_mut().filter(|_| self.options.fair) {
+                holder.waiting.get_or_insert(0);
+            }
+            // A claim created with `SET` receives its fencing token shortly after the grant.
+            let fence_pending = holder.as_ref().is_some_and(|holder| {
+                self.options.fences
+                    && holder.fence.is_none()
+                    && holder.token.is_some()
+                    && holder.held_for.is_some_and(|held| held < FENCE_WRITE_DELAY * 4)
+            });
+            if !fence_pending || retries == FENCE_RETRIES {
+                return Ok(holder);
+            }
+            retries += 1;
+            sleep(FENCE_WRITE_DELAY).await;
+        }
+    }
+
+    pub(crate) async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
+        if matches!(which, Which::Fence(_)) && !self.options.fences {
+            return Err(fencing_unsupported(&self.core));
+        }
+        let (keys, timeout) = (self.keys(key), self.core.op_timeout());
+        let args = scripts::force_release_args(&keys, which, self.options.layout);
+        let request = Request::script(&scripts::FORCE_RELEASE, &keys, args);
+        for _ in 0..=FENCE_RETRIES {
+            let response = self
+                .client
+                .send(keys.slot(), ConnectionRole::Background, &request, timeout)
+                .await?;
+            let sent_twice = response.sent_twice;
+            match reply::number(Some(&response.first()))? {
+                FENCE_UNKNOWN => sleep(FENCE_WRITE_DELAY).await,
+                ..=0 if sent_twice => {
+                    return Err(Error::unavailable(format!(
+                        "the connection failed during the forced release of `{key}`: no matching \
+                         claim exists now, but it is unknown whether one was removed"
+                    )));
+                }
+                removed => return Ok(removed > 0),
+            }
+        }
+        Err(Error::unavailable(format!(
+            "the fencing token of the holder of `{key}` is not stored yet; inspect the key and \
+             select the holder by its claim token"
+        )))
+    }
+}
+
+impl RedlockBackend {
+    /// Returns the holder that has a quorum, or would have one with the instances that failed to
+    /// respond.
+    pub(crate) async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
+        let request = Request::script(&scripts::INSPECT, &self.keys(key), Vec::new());
+        let (holders, failed) = self.send_to_all(request, reply::inspect).await?;
+        let leading = most_frequent(holders.iter().flatten().map(votes::identity));
+        let Some((leading, _)) = leading.filter(|(_, count)| count + failed >= self.majority())
+        else {
+            return Ok(None);
+        };
+        // In-flight requests make the instances differ. Report the most holders and, among those,
+        // the earliest expiry.
+        let views =
+            holders.into_iter().flatten().filter(|holder| votes::identity(holder) == leading);
+        let mut holder =
+            views.max_by_key(|view| (view.holders, std::cmp::Reverse(view.expires_in)));
+        if let Some(holder) = &mut holder {
+            holder.fence = None;
+        }
+        Ok(holder)
+    }
+
+    pub(crate) async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
+        if matches!(which, Which::Fence(_)) {
+            return Err(fencing_unsupported(&self.core));
+        }
+        let keys = self.keys(key);
+        let args = scripts::force_release_args(&keys, which, Layout::String);
+        let request = Request::script(&scripts::FORCE_RELEASE, &keys, args);
+        let (replies, failed) = self.send_to_all(request, reply::applied).await?;
+        let removed = replies.into_iter().filter(|removed| *removed).count();
+        // As in `inspect`, entries on a minority do not count as a holder: a release may still be
+        // removing them.
+        Ok(removed + failed >= self.majority())
+    }
+
+    /// Returns the parsed replies and the number of failed instances. Fails unless a majority
+    /// responds.
+    async fn send_to_all<T>(
+        &self,
+        request: Request,
+        parse: impl Fn(&Value) -> Result<T>,
+    ) -> Result<(Vec<T>, usize)> {
+        let timeout = self.core.op_timeout();
+        let mut results = FanOut::new(&self.instances, |_, instance| {
+            let request = request.clone();
+            async move { instance.send(ConnectionRole::Background, &request, timeout).await }
+        });
+        let (mut replies, mut failed) = (Vec::new(), Vec::new());
+        while let Some((index, result)) = results.next().await {
+            match result {
+                Ok(response) => replies.push(parse(&response.first())?),
+                Err(error) => failed.push((index, error)),
+            }
+        }
+        if replies.len() < self.majority() {
+            return Err(self.quorum_error(&failed, self.majority()));
+        }
+        Ok((replies, failed.len()))
+    }
+}

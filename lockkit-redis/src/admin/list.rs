@@ -1,0 +1,192 @@
+//! Lists the held keys page by page, with `SCAN`.
+
+use std::time::Duration;
+
+use lockkit_core::listing::stored_prefix;
+use lockkit_core::{Cursor, Error, Key, Page, Prefix, Result, encoding};
+use redis::Value;
+
+use crate::client::node::Node;
+use crate::client::request::command;
+use crate::contender::redlock::RedlockBackend;
+use crate::contender::single::SinglePrimaryBackend;
+use crate::error::{BackendError, server_error};
+use crate::format::reply;
+
+/// The number of keys that the server examines per page, including unrelated keys. It is small
+/// enough not to delay other clients noticeably.
+const SCAN_COUNT: &[u8] = b"1000";
+
+/// The decoded form of a listing's [`Cursor`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Position {
+    /// The index of the server being scanned.
+    server: usize,
+    /// The number of servers that have been scanned completely.
+    completed: usize,
+    /// The current server's `SCAN` cursor. Zero starts a scan.
+    scan_cursor: u64,
+}
+
+impl Position {
+    fn parse(from: Option<&Cursor>) -> Result<Self> {
+        let Some(from) = from else { return Ok(Self::default()) };
+        let text = std::str::from_utf8(from.as_bytes()).unwrap_or_default();
+        let mut numbers = text.split(' ').map(|part| part.parse::<u64>().ok());
+        let mut next_number = || numbers.next().flatten();
+        let position = (next_number(), next_number(), next_number());
+        let (Some(server), Some(completed), Some(scan_cursor)) = position else {
+            return Err(Error::configuration(
+                "invalid cursor: it does not come from a Redis key listing",
+            ));
+        };
+        let to_usize = |n| usize::try_from(n).unwrap_or(usize::MAX);
+        Ok(Self { server: to_usize(server), completed: to_usize(completed), scan_cursor })
+    }
+
+    fn cursor(self) -> Cursor {
+        Cursor::new(format!("{} {} {}", self.server, self.completed, self.scan_cursor))
+    }
+
+    /// The next position, given the cursor that `SCAN` returned.
+    fn after(self, scan_cursor: u64) -> Self {
+        match scan_cursor {
+            0 => Self {
+                server: self.server.saturating_add(1),
+                completed: self.completed + 1,
+                scan_cursor,
+            },
+            _ => Self { scan_cursor, ..self },
+        }
+    }
+}
+
+/// Returns one page of keys and the next `SCAN` cursor, which is zero after the last page.
+async fn scan(
+    node: &Node,
+    prefix: &Prefix,
+    name_prefix: &str,
+    position: Position,
+    timeout: Duration,
+) -> Result<(Vec<Key>, u64), BackendError> {
+    let (scan_cursor, pattern) = (position.scan_cursor.to_string(), pattern(prefix, name_prefix));
+    let scan =
+        command(&[b"SCAN", scan_cursor.as_bytes(), b"MATCH", &pattern, b"COUNT", SCAN_COUNT]);
+    let replies = node.query(vec![scan], timeout).await?;
+    match replies.into_iter().next() {
+        Some(Value::ServerError(rejection)) => Err(server_error(node.address(), &rejection)),
+        Some(Value::Array(parts)) if parts.len() == 2 => {
+            let next = reply::text(&parts[0]).ok().and_then(|next| next.parse().ok());
+            let Value::Array(names) = &parts[1] else { return Ok((Vec::new(), 0)) };
+            let mut keys: Vec<_> =
+                names.iter().filter_map(|n| decode_key(prefix, name_prefix, n)).collect();
+            keys.sort_unstable();
+            keys.dedup();
+            Ok((keys, next.unwrap_or(0)))
+        }
+        _ => Err(BackendError::rejected(format!(
+            "{} sent a malformed reply to SCAN",
+            node.address()
+        ))),
+    }
+}
+
+/// Builds the `MATCH` pattern. Only `prefix` needs escaping, because encoded names contain no
+/// wildcards.
+fn pattern(prefix: &Prefix, name_prefix: &str) -> Vec<u8> {
+    let mut pattern = Vec::new();
+    for byte in prefix.as_bytes() {
+        if b"*?[]^-\\".contains(byte) {
+            pattern.push(b'\\');
+        }
+        pattern.push(*byte);
+    }
+    pattern.extend_from_slice(stored_prefix(name_prefix).as_bytes());
+    pattern.push(b'*');
+    pattern
+}
+
+/// Decodes a Redis key into a lock key. Returns `None` for a lock's helper keys (such as its wait
+/// queue) and for unrelated data.
+fn decode_key(prefix: &Prefix, name_prefix: &str, name: &Value) -> Option<Key> {
+    let Value::BulkString(name) = name else { return None };
+    let stored = std::str::from_utf8(name.strip_prefix(prefix.as_bytes())?).ok()?;
+    let name = encoding::decode(stored)?;
+    if name.starts_with(name_prefix) { Key::new(name).ok() } else { None }
+}
+
+impl SinglePrimaryBackend {
+    pub(crate) async fn list(&self, name_prefix: &str, from: Option<&Cursor>) -> Result<Page> {
+        let position = Position::parse(from)?;
+        let mut nodes = self.client.topology.primaries().await?;
+        // The cursor stores an index, so the order must be the same for every page.
+        nodes.sort_by_cached_key(|node| node.address().to_string());
+        let Some(node) = nodes.get(position.server) else { return Ok(Page::default()) };
+        let scanned = scan(node, &self.prefix, name_prefix, position, self.core.op_timeout()).await;
+        let (keys, scan_cursor) =
+            scanned.inspect_err(|_| self.client.topology.mark_suspect(node))?;
+        let next = position.after(scan_cursor);
+        Ok(Page::new(keys, (next.server < nodes.len()).then(|| next.cursor())))
+    }
+}
+
+impl RedlockBackend {
+    /// Scans just enough instances to intersect every majority, which finds every held key.
+    pub(crate) async fn list(&self, name_prefix: &str, from: Option<&Cursor>) -> Result<Page> {
+        let required = self.instances.len() - self.majority() + 1;
+        let (mut position, mut failed) = (Position::parse(from)?, Vec::new());
+        while let Some(instance) = self.instances.get(position.server) {
+            match scan(&instance.node, &self.prefix, name_prefix, position, self.core.op_timeout())
+                .await
+            {
+                Ok((keys, scan_cursor)) => {
+                    let next = position.after(scan_cursor);
+                    return Ok(Page::new(keys, (next.completed < required).then(|| next.cursor())));
+                }
+                Err(error) => failed.push((position.server, error)),
+            }
+            position = Position {
+                server: position.server + 1,
+                completed: position.completed,
+                scan_cursor: 0,
+            };
+        }
+        Err(self.quorum_error(&failed, required))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn name(bytes: &[u8]) -> Value {
+        Value::BulkString(bytes.to_vec())
+    }
+
+    #[test]
+    fn cursors_round_trip() {
+        let position = Position { server: 2, completed: 1, scan_cursor: u64::MAX };
+        assert_eq!(Position::parse(Some(&position.cursor())).unwrap(), position);
+        assert_eq!(Position::parse(None).unwrap(), Position::default());
+        assert!(Position::parse(Some(&Cursor::new("a\0"))).is_err());
+        assert_eq!(position.after(0), Position { server: 3, completed: 2, scan_cursor: 0 });
+    }
+
+    #[test]
+    fn helper_keys_and_unrelated_keys_are_skipped() {
+        let prefix = Prefix::new("p*:").unwrap();
+        let parse =
+            |bytes: &[u8]| decode_key(&prefix, "a", &name(bytes)).map(|key| key.to_string());
+        assert_eq!(parse(b"p*:a%20b").as_deref(), Some("a b"));
+        for other in [&b"p*:b"[..], b"p*:\xffinfo{p*:a}", b"q:a", b"p*:a b", b"p*:"] {
+            assert_eq!(parse(other), None, "{other:?}");
+        }
+    }
+
+    #[test]
+    fn wildcards_in_the_prefix_are_escaped() {
+        let prefix = Prefix::new("p*[1]:").unwrap();
+        assert_eq!(pattern(&prefix, "a b"), b"p\\*\\[1\\]:a%20b*");
+        assert_eq!(pattern(&prefix, "."), b"p\\*\\[1\\]:*");
+    }
+}

@@ -1,0 +1,8 @@
+//! Operations outside the life cycle of a claim, for both the single-primary and the Redlock
+//! backend.
+
+mod baseline;
+mod holders;
+mod list;
+mod preflight;
+mod servers;

@@ -1,0 +1,208 @@
+//! The preflight check that `ping` runs.
+//!
+//! It warns about unsafe server settings and runs the lock operations on temporary keys. A missing
+//! ACL permission then fails at connect, instead of at the first renewal or release.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use lockkit_core::{Mode, Prefix, Result, Token};
+
+use crate::client::node::ConnectionRole;
+use crate::client::request::Request;
+use crate::client::{Client, info};
+use crate::config::options::{Layout, RedisOptions};
+use crate::contender::redlock::RedlockBackend;
+use crate::contender::redlock::fan_out::FanOut;
+use crate::contender::redlock::instance::Instance;
+use crate::contender::single::SinglePrimaryBackend;
+use crate::error::{BackendError, BackendErrorExt, driver_error};
+use crate::format::keys::Keys;
+use crate::format::scripts::{self, AcquireArgs};
+use crate::format::value::millis;
+
+/// The TTL of the temporary keys, in case the check is interrupted.
+const PROBE_TTL: Duration = Duration::from_secs(1);
+
+impl SinglePrimaryBackend {
+    pub(crate) async fn ping(&self) -> Result<()> {
+        let timeout = self.core.op_timeout();
+        for node in self.client.topology.primaries().await? {
+            let Some(info) = info::fetch(&node, timeout).await? else { continue };
+            let server = node.address().to_string();
+            info::check_supported(&server, &info)?;
+            let replicas =
+                info::asynchronous_replicas(&server, &info, Some(self.options.wait_replicas));
+            for warning in info::warnings(&server, &info, false).into_iter().chain(replicas) {
+                self.core.warn(warning);
+            }
+        }
+        self.check_permissions(timeout).await
+    }
+
+    async fn check_permissions(&self, timeout: Duration) -> Result<()> {
+        let token = Token::new();
+        let keys = Keys::probe(&self.prefix, token);
+        let set = Request::Set {
+            base: Arc::clone(keys.base()),
+            // This value differs from the value passed to the release script, so that the script
+            // also runs `PUBLISH`.
+            value: format!("{token}:").into(),
+            ttl: PROBE_TTL,
+            read_time: true,
+            read_holder: true,
+        };
+        // Checks only the permission to run `WAIT`. The replicas need not confirm.
+        let set = self.replicated(set, Duration::from_millis(1));
+        let set = self.client.send(keys.slot(), ConnectionRole::Background, &set, timeout).await?;
+        // `send` checked only the reply to `SET`, not those to `TIME`, `GET` and `WAIT`.
+        for reply in set.values {
+            reply.extract_error().map_err(|error| driver_error(&"the server", error))?;
+        }
+        let release = Request::Script {
+            script: &scripts::RELEASE_PLAIN,
+            keys: vec![keys.base().to_vec()],
+            args: vec![token.to_string().into(), keys.channel()],
+        };
+        self.client.send(keys.slot(), ConnectionRole::Background, &release, timeout).await?;
+        let RedisOptions { fair, layout, .. } = self.options;
+        let features = Features { fair, layout, owners: true };
+        Ok(check_scripts(&self.client, &self.prefix, features, timeout).await?)
+    }
+}
+
+impl RedlockBackend {
+    /// Checks every instance. A majority must be reachable, and each reachable instance must be a
+    /// distinct server that grants the required permissions.
+    pub(crate) async fn ping(&self) -> Result<()> {
+        let timeout = self.core.op_timeout();
+        let mut results = FanOut::new(&self.instances, |_, instance| {
+            let prefix = self.prefix.clone();
+            async move {
+                let info = instance.verify(timeout).await?;
+                check_instance_permissions(&instance, &prefix, timeout).await?;
+                Ok(info)
+            }
+        });
+        let mut failed = Vec::new();
+        while let Some((index, result)) = results.next().await {
+            match result {
+                Ok(Some(info)) => {
+                    let server = self.instances[index].address().to_string();
+                    let replicas = info::asynchronous_replicas(&server, &info, None);
+                    for warning in info::warnings(&server, &info, true).into_iter().chain(replicas)
+                    {
+                        self.core.warn(warning);
+                    }
+                }
+                Ok(None) => self.core.warn(format!(
+                    "{} rejected `INFO`, so lockkit cannot detect whether it is listed under two \
+                     addresses and votes twice; allow `INFO` for this user",
+                    self.instances[index].address()
+                )),
+                // Configuration and permission errors are fatal even if a quorum is available.
+                Err(error) if !error.is_retryable() => return Err(error.into()),
+                Err(error) => failed.push((index, error)),
+            }
+        }
+        if self.instances.len() - failed.len() < self.majority() {
+            return Err(self.quorum_error(&failed, self.majority()));
+        }
+        for (_, error) in failed {
+            self.core.warn(format!("a Redlock instance is unavailable and cannot vote: {error}"));
+        }
+        Ok(())
+    }
+}
+
+async fn check_instance_permissions(
+    instance: &Instance,
+    prefix: &Prefix,
+    timeout: Duration,
+) -> Result<(), BackendError> {
+    let token = Token::new();
+    let keys = Keys::probe(prefix, token);
+    let (base, channel) = (Arc::clone(keys.base()), keys.channel());
+    let release = Request::ReleasePlain { base, value: token.digits().to_vec(), channel };
+    instance.send(ConnectionRole::Background, &release, timeout).await?;
+    let features = Features { fair: false, layout: Layout::String, owners: false };
+    let checked = check_scripts(&instance.client, prefix, features, timeout).await;
+    checked.map_err(|error| error.with_address(instance.address()))
+}
+
+/// The client's features that determine which commands the scripts run.
+#[derive(Debug, Clone, Copy)]
+struct Features {
+    fair: bool,
+    layout: Layout,
+    /// Whether the server tracks re-entrant owners.
+    owners: bool,
+}
+
+/// Runs the life cycle of each kind of claim, concurrently and on separate keys.
+async fn check_scripts(
+    client: &Client,
+    prefix: &Prefix,
+    features: Features,
+    timeout: Duration,
+) -> Result<(), BackendError> {
+    let mut kinds = vec![(Mode::Exclusive, ""), (Mode::Shared, "")];
+    if features.owners {
+        kinds.push((Mode::Exclusive, "preflight"));
+    }
+    let mut checks = Vec::new();
+    for (mode, owner) in kinds {
+        let keys = Keys::probe(prefix, Token::new());
+        checks.push(run_steps(client, life_cycle(&keys, features, mode, owner), keys, timeout));
+    }
+    // Do not cancel the other checks when one fails, because each must delete its keys.
+    join_all(checks).await.into_iter().collect()
+}
+
+async fn run_steps(
+    client: &Client,
+    steps: Vec<Request>,
+    keys: Keys,
+    timeout: Duration,
+) -> Result<(), BackendError> {
+    for step in steps {
+        if let Err(error) =
+            client.send(keys.slot(), ConnectionRole::Background, &step, timeout).await
+        {
+            // Redis does not roll back a failed script, so it may have left keys without an expiry.
+            let delete = Request::Delete { keys: keys.all().into() };
+            let _ = client.send(keys.slot(), ConnectionRole::Background, &delete, timeout).await;
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
+fn life_cycle(keys: &Keys, features: Features, mode: Mode, owner: &str) -> Vec<Request> {
+    let Features { fair, layout, .. } = features;
+    let (holder, waiter) = (Token::new(), Token::new());
+    let acquire = |token, mode, waits| {
+        let args =
+            AcquireArgs { token, mode, ttl: PROBE_TTL, waits, fair, layout, owner, label: "" };
+        Request::script(&scripts::ACQUIRE, keys, args.encode(keys))
+    };
+    let release = |token| {
+        Request::script(
+            &scripts::RELEASE,
+            keys,
+            scripts::release_args(keys, token, mode, fair, layout),
+        )
+    };
+    let renew_args =
+        vec![holder.to_string().into(), millis(PROBE_TTL).to_string().into(), Vec::new()];
+    vec![
+        acquire(holder, mode, false),
+        // This claim registers as a waiter or, with an owner, re-enters the lock.
+        acquire(waiter, Mode::Exclusive, true),
+        Request::script(&scripts::INSPECT, keys, Vec::new()),
+        Request::script(&scripts::RENEW, keys, renew_args),
+        release(waiter),
+        release(holder),
+    ]
+}

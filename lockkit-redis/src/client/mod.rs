@@ -1,0 +1,203 @@
+//! Connections, request routing and failover.
+//!
+//! [`Client`] looks up a key's server in the [`Topology`], applies the timeout and follows
+//! redirects. That server's [`Node`] selects one of its connections, which reconnects on demand.
+
+mod batch;
+pub(crate) mod connection;
+pub(crate) mod connector;
+pub(crate) mod info;
+pub(crate) mod node;
+mod replica_wait;
+pub(crate) mod request;
+mod role;
+mod task;
+mod tls;
+pub(crate) mod topology;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use lockkit_core::support::{Outcome, unless_stalled};
+use lockkit_core::until_taken_over;
+use redis::{ServerErrorKind, Value};
+use tokio::runtime::Handle;
+
+use self::node::{ConnectionRole, Node};
+use self::replica_wait::ReplicaWaitPool;
+use self::request::{Encoding, Request, Response};
+use self::topology::Topology;
+use crate::error::{BackendError, BackendErrorExt, Code, server_error};
+
+const MAX_REDIRECTS: u32 = 4;
+
+/// Sends each request to the primary that serves its key.
+#[derive(Debug)]
+pub(crate) struct Client {
+    pub(crate) topology: Topology,
+    replica_wait_pool: ReplicaWaitPool,
+    closed: AtomicBool,
+}
+
+impl Client {
+    pub(crate) fn new(topology: Topology) -> Arc<Self> {
+        Arc::new(Self {
+            topology,
+            replica_wait_pool: ReplicaWaitPool::new(),
+            closed: AtomicBool::new(false),
+        })
+    }
+
+    /// Sends `request` and returns one reply per command. The first reply is never an error, but
+    /// later ones may be.
+    pub(crate) async fn send(
+        &self,
+        slot: u16,
+        role: ConnectionRole<'_>,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<Response, BackendError> {
+        let replicated = matches!(request, Request::Replicated { .. });
+        // The less frequent paths are boxed to keep the future of an uncontended acquire small.
+        let result = match role {
+            ConnectionRole::Caller(_) | ConnectionRole::Background if replicated => {
+                Box::pin(with_timeout(timeout, async {
+                    let reserved = self.replica_wait_pool.reserve().await;
+                    self.route(slot, ConnectionRole::ReplicaWait(reserved.index), request).await
+                }))
+                .await
+            }
+            ConnectionRole::Caller(runtime) => {
+                self.send_from_caller(slot, runtime, request, timeout).await
+            }
+            _ => Box::pin(with_timeout(timeout, self.route(slot, role, request))).await,
+        };
+        if self.is_closed() {
+            self.topology.disconnect();
+        }
+        result
+    }
+
+    /// Closes all connections. Later cleanup requests still work, but leave no connection open.
+    pub(crate) fn close(&self) {
+        self.closed.store(true, Ordering::Release);
+        self.topology.disconnect();
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Acquire)
+    }
+
+    /// Sends `request` over the connection on the caller's `runtime`. The timeout starts only when
+    /// `lockkit-core` hands the request off to the background runtime.
+    async fn send_from_caller(
+        &self,
+        slot: u16,
+        runtime: &Handle,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<Response, BackendError> {
+        let mut routed = pin!(self.route(slot, ConnectionRole::Caller(runtime), request));
+        let result = match until_taken_over(routed.as_mut()).await {
+            Some(result) => result,
+            None => {
+                let grace = timeout / 2;
+                Box::pin(with_timeout(timeout.saturating_add(grace), async {
+                    let stalled = "the request cannot complete: the caller's runtime, which \
+                                   drives the connection, is blocked or has shut down";
+                    unless_stalled(runtime, grace, routed)
+                        .await
+                        .ok_or_else(|| BackendError::unknown(stalled))?
+                }))
+                .await
+            }
+        };
+        match result {
+            // The guard has outlived the runtime on which it was acquired.
+            Err(error) if error.code == Some(Code::RuntimeShutDown) => {
+                let routed = self.route(slot, ConnectionRole::Background, request);
+                Box::pin(with_timeout(timeout, routed)).await
+            }
+            result => result,
+        }
+    }
+
+    /// Sends `request` to the primary of `slot`, and repeats it after a redirect or a `NOSCRIPT`
+    /// error.
+    async fn route(
+        &self,
+        slot: u16,
+        role: ConnectionRole<'_>,
+        request: &Request,
+    ) -> Result<Response, BackendError> {
+        // Even if a discovery query went unacknowledged, `request` itself has not been sent.
+        let mut node =
+            self.topology.node(slot).await.map_err(|e| e.with_outcome(Outcome::NotSent))?;
+        let (mut encoding, mut redirects, mut sent_twice) = (Encoding::default(), 0, false);
+        // A replica in a cluster redirects all writes, even if it is writable.
+        let checks_role = request.starts_lease() && !self.topology.is_cluster();
+        loop {
+            let mut suspect = SuspectOnDrop { topology: &self.topology, node: &node, armed: true };
+            let result = node.send(role, request, encoding, checks_role).await;
+            let (response, demoted) = result.map_err(|error| error.in_doubt_if(sent_twice))?;
+            sent_twice |= response.sent_twice;
+            suspect.armed = false;
+            drop(suspect);
+            let unknown = |cause| Err(BackendError::unknown(format!("{} {cause}", node.address())));
+            let rejection = match response.values.first() {
+                Some(Value::ServerError(rejection)) => rejection,
+                Some(_) if self.topology.has_replaced(&node) => {
+                    return unknown("responded after it was replaced as primary");
+                }
+                Some(_) if demoted => {
+                    // The host name may already resolve to the new primary, or the sentinels may
+                    // already report it.
+                    node.disconnect();
+                    self.topology.mark_suspect(&node);
+                    return unknown("was demoted to a replica");
+                }
+                Some(_) => return Ok(Response { sent_twice, ..response }),
+                None => return unknown("sent an empty response"),
+            };
+            let not_cached = rejection.kind() == Some(ServerErrorKind::NoScript);
+            if not_cached && request.runs_script() && !encoding.with_source {
+                encoding.with_source = true;
+                continue;
+            }
+            let redirect = Box::pin(self.topology.handle_rejection(slot, &node, rejection)).await;
+            let Some(redirect) = redirect.filter(|_| redirects < MAX_REDIRECTS) else {
+                return Err(server_error(node.address(), rejection).in_doubt_if(sent_twice));
+            };
+            redirects += 1;
+            node = redirect.node;
+            encoding.asking = redirect.asking;
+        }
+    }
+}
+
+/// Triggers rediscovery of the primary if a request fails or is cancelled before its response
+/// arrives.
+struct SuspectOnDrop<'a> {
+    topology: &'a Topology,
+    node: &'a Arc<Node>,
+    armed: bool,
+}
+
+impl Drop for SuspectOnDrop<'_> {
+    fn drop(&mut self) {
+        if self.armed {
+            self.topology.mark_suspect(self.node);
+        }
+    }
+}
+
+async fn with_timeout(
+    timeout: Duration,
+    request: impl Future<Output = Result<Response, BackendError>>,
+) -> Result<Response, BackendError> {
+    tokio::time::timeout(timeout, request).await.map_err(|_| {
+        BackendError::unknown(format!("request timed out after {timeout:?}: Redis did not respond"))
+    })?
+}

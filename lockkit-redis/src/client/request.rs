@@ -1,0 +1,160 @@
+//! Requests, their encoding as commands, and responses.
+
+use std::iter::once;
+use std::sync::Arc;
+use std::time::Duration;
+
+use redis::{Cmd, Value};
+
+use crate::format::keys::Keys;
+use crate::format::scripts::{self, Script};
+use crate::format::value::millis;
+
+/// Commands that are sent in one round trip. The request fails if its first command fails.
+#[derive(Debug, Clone)]
+pub(crate) enum Request {
+    /// Creates a claim with `SET NX PX`.
+    Set {
+        base: Arc<[u8]>,
+        value: Vec<u8>,
+        ttl: Duration,
+        /// Appends `TIME` to obtain the fencing token. A time read before the `SET` could be lower
+        /// than the previous holder's fencing token.
+        read_time: bool,
+        /// Appends `GET`, to report the holder if the key is busy.
+        read_holder: bool,
+    },
+    /// Releases a claim that is stored as a single string key.
+    ///
+    /// If `value` is what `SET` originally stored, waiters are notified only if the stored value
+    /// has changed since. If `value` is just the claim token, waiters are always notified.
+    ReleasePlain { base: Arc<[u8]>, value: Vec<u8>, channel: Vec<u8> },
+    /// Deletes the temporary keys of the preflight check.
+    Delete { keys: Vec<Vec<u8>> },
+    /// Runs a Lua script.
+    Script { script: &'static Script, keys: Vec<Vec<u8>>, args: Vec<Vec<u8>> },
+    /// Follows `request` with `WAIT`, which covers only the writes on its own connection.
+    Replicated { request: Box<Request>, replicas: u32, timeout: Duration },
+}
+
+/// The replies to a request, one per command.
+#[derive(Debug, Clone)]
+pub(crate) struct Response {
+    pub(crate) values: Vec<Value>,
+    /// Whether the request was repeated after a connection failure. The first copy may have taken
+    /// effect, or may still do so.
+    pub(crate) sent_twice: bool,
+}
+
+impl Response {
+    /// The reply to the first command.
+    pub(crate) fn first(self) -> Value {
+        self.values.into_iter().next().unwrap_or(Value::Nil)
+    }
+}
+
+/// Adjustments for repeating a request that a server rejected.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Encoding {
+    /// Sends `ASKING`, for a cluster node that is still importing the slot.
+    pub(crate) asking: bool,
+    /// Uses `EVAL` instead of `EVALSHA`, for a server that has not cached the script.
+    pub(crate) with_source: bool,
+}
+
+impl Encoding {
+    /// The name and first argument of the command that runs `script`.
+    fn script(self, script: &Script) -> (&'static [u8], &[u8]) {
+        if self.with_source {
+            (b"EVAL", script.text.as_bytes())
+        } else {
+            (b"EVALSHA", script.sha.as_bytes())
+        }
+    }
+
+    fn push(self, commands: &mut Vec<Cmd>, next: Cmd) {
+        if self.asking {
+            // `ASKING` applies only to the next command.
+            commands.push(command(&[b"ASKING"]));
+        }
+        commands.push(next);
+    }
+}
+
+/// Builds a command from its name and arguments.
+pub(crate) fn command(parts: &[&[u8]]) -> Cmd {
+    let mut command = Cmd::with_capacity(parts.len(), parts.iter().map(|part| part.len()).sum());
+    for part in parts {
+        command.arg(*part);
+    }
+    command
+}
+
+pub(super) fn wait_command(replicas: u32, timeout: Duration) -> Cmd {
+    redis::cmd("WAIT").arg(replicas).arg(millis(timeout)).take()
+}
+
+impl Request {
+    /// Runs `script` with all keys of a lock.
+    pub(crate) fn script(script: &'static Script, keys: &Keys, args: Vec<Vec<u8>>) -> Self {
+        Self::Script { script, keys: keys.all().into(), args }
+    }
+
+    pub(crate) fn runs_script(&self) -> bool {
+        match self {
+            Self::Set { .. } | Self::Delete { .. } => false,
+            Self::ReleasePlain { .. } | Self::Script { .. } => true,
+            Self::Replicated { request, .. } => request.runs_script(),
+        }
+    }
+
+    /// Whether the request can grant or renew a claim.
+    pub(crate) fn starts_lease(&self) -> bool {
+        match self {
+            Self::Set { .. } => true,
+            Self::ReleasePlain { .. } | Self::Delete { .. } => false,
+            Self::Script { script, .. } => {
+                script.sha == scripts::ACQUIRE.sha || script.sha == scripts::RENEW.sha
+            }
+            Self::Replicated { request, .. } => request.starts_lease(),
+        }
+    }
+
+    pub(crate) fn commands(&self, encoding: Encoding) -> Vec<Cmd> {
+        let mut commands = Vec::new();
+        let mut add = |parts: &[&[u8]]| encoding.push(&mut commands, command(parts));
+        let mut digits = itoa::Buffer::new();
+        match self {
+            Self::Set { base, value, ttl, read_time, read_holder } => {
+                let ttl = digits.format(millis(*ttl)).as_bytes();
+                add(&[b"SET", base, value, b"NX", b"PX", ttl]);
+                if *read_time {
+                    add(&[b"TIME"]);
+                }
+                if *read_holder {
+                    add(&[b"GET", base]);
+                }
+            }
+            Self::ReleasePlain { base, value, channel } => {
+                let (eval, script) = encoding.script(&scripts::RELEASE_PLAIN);
+                add(&[eval, script, b"1", base, value, channel]);
+            }
+            Self::Delete { keys } => {
+                let keys = keys.iter().map(Vec::as_slice);
+                add(&once(&b"DEL"[..]).chain(keys).collect::<Vec<_>>());
+            }
+            Self::Script { script, keys, args } => {
+                let (eval, script) = encoding.script(script);
+                let count = digits.format(keys.len()).as_bytes();
+                let arguments = keys.iter().chain(args).map(Vec::as_slice);
+                let parts: Vec<_> = [eval, script, count].into_iter().chain(arguments).collect();
+                add(&parts);
+            }
+            Self::Replicated { request, replicas, timeout } => {
+                commands = request.commands(encoding);
+                encoding.push(&mut commands, wait_command(*replicas, *timeout));
+            }
+        }
+        commands
+    }
+}

@@ -1,0 +1,55 @@
+//! Redis-specific options.
+
+use std::time::Duration;
+
+use lockkit_core::Prefix;
+
+/// Redis-specific options. The URL parameters have the same names as the fields.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RedisOptions {
+    /// The prefix of every key and channel: at most 128 bytes, without braces. Leave it empty to
+    /// share locks with other libraries under the unprefixed name. Default: `lockkit:`.
+    pub prefix: String,
+    /// Whether grants carry a fencing token, which is the server's time in microseconds. Default:
+    /// `true`.
+    #[doc(alias = "fencing_tokens")]
+    pub fences: bool,
+    /// Whether the server queues the waiters of all clients in FIFO order. Every acquire then runs
+    /// a script. Enable it on all clients of a key, because a client without it bypasses the queue.
+    /// Default: `false`.
+    pub fair: bool,
+    /// How exclusive claims without an owner are stored. Default: [`Layout::String`].
+    pub layout: Layout,
+    /// How many replicas must confirm a grant or renewal before it counts; see
+    /// [`RedisLock`](crate::RedisLock). Default: 0.
+    pub wait_replicas: u32,
+    /// How long to wait for the replicas' confirmation. Default: 100 ms.
+    pub wait_timeout: Duration,
+}
+
+impl Default for RedisOptions {
+    fn default() -> Self {
+        Self {
+            prefix: Prefix::DEFAULT.to_owned(),
+            fences: true,
+            fair: false,
+            layout: Layout::default(),
+            wait_replicas: 0,
+            wait_timeout: Duration::from_millis(100),
+        }
+    }
+}
+
+/// How exclusive claims without an owner are stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+#[non_exhaustive]
+pub enum Layout {
+    /// A string key, as in redis-py's `Lock`. An uncontended acquire takes one round trip and runs
+    /// no script.
+    #[default]
+    String,
+    /// A hash, for locks shared with Redisson, which fails on string keys. Every acquire runs a
+    /// script.
+    Hash,
+}

@@ -1,0 +1,348 @@
+//! The operations of one Redlock claim.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use lockkit_core::support::Outcome;
+use lockkit_core::{
+    Attempt, BootInstant, Claim, Contender, Lease, Released, Renewal, Result, Stage, Token, Wake,
+};
+
+use super::RedlockBackend;
+use super::cleanup::{Cleanup, Ended};
+use super::fan_out::FanOut;
+use super::pending_releases::{PendingRelease, PendingReleases};
+use super::state::QuorumState;
+use super::votes::{Vote, Votes};
+use crate::client::node::ConnectionRole;
+use crate::client::request::Request;
+use crate::config::options::Layout;
+use crate::contender::MIN_TIMEOUT;
+use crate::error::{BackendError, BackendErrorExt};
+use crate::format::reply::{self, AcquireReply};
+use crate::format::scripts::{self, AcquireArgs};
+use crate::format::value::millis;
+use crate::notify::Subscription;
+
+#[derive(Debug)]
+pub(crate) struct RedlockContender {
+    backend: Arc<RedlockBackend>,
+    claim: Claim,
+    state: Arc<QuorumState>,
+    subscription: Option<Subscription>,
+}
+
+/// How many times an acquire attempt is retried when competing clients split the votes.
+const MAX_SPLIT_RETRIES: u32 = 6;
+
+/// The range of the random delay that desynchronizes clients after a split vote. The upper bound
+/// doubles with each retry.
+const SPLIT_DELAY_MS: (u64, u64) = (1, 4);
+
+const MINORITY_WAIT_BOUNDS: (Duration, Duration) =
+    (Duration::from_millis(75), Duration::from_millis(500));
+
+impl RedlockContender {
+    pub(crate) fn new(backend: Arc<RedlockBackend>, claim: Claim) -> Self {
+        let state = new_state(&backend, &claim, claim.token);
+        Self { backend, claim, state, subscription: None }
+    }
+
+    /// How long a round of voting waits for a slow minority of the instances. This is much less
+    /// than the TTL, so that most of the lease remains if a slow vote completes the quorum. Until a
+    /// majority has responded, the full request timeout applies instead.
+    fn minority_wait(&self) -> Duration {
+        (self.claim.ttl / 8).clamp(MINORITY_WAIT_BOUNDS.0, MINORITY_WAIT_BOUNDS.1)
+    }
+
+    /// Sends an acquire attempt to all instances and collects votes until the outcome is certain or
+    /// time runs out. Returns the send time and the votes. Remaining requests continue in the
+    /// background, and their grants are released unless the claim is held.
+    async fn round(&self, stage: Stage, deadline: BootInstant) -> (BootInstant, Votes) {
+        // The lease is counted from before the first request.
+        let sent = BootInstant::now();
+        let timeout = deadline.since(sent).max(MIN_TIMEOUT);
+        let (round, targets) = self.state.start_round(stage == Stage::Wait);
+        for index in targets {
+            self.send_attempt(index, round, stage, timeout);
+        }
+        let majority = self.backend.majority();
+        let votes_if = |enough: fn(&Votes) -> bool| {
+            move |state: &QuorumState| Some(Votes::new(state.votes(), majority)).filter(enough)
+        };
+        let minority_wait = self.minority_wait().min(timeout);
+        if let Some(votes) = self.state.wait_for(minority_wait, votes_if(Votes::is_certain)).await {
+            return (sent, votes);
+        }
+        let remaining = deadline.since(BootInstant::now());
+        let received = self
+            .state
+            .wait_for(remaining, votes_if(|v| v.is_certain() || v.majority_responded()))
+            .await;
+        let mut votes = received.unwrap_or_else(|| Votes::new(self.state.votes(), majority));
+        if !votes.is_certain() {
+            votes.fail_missing(&BackendError::unknown(format!(
+                "acquire request timed out after {timeout:?}: the Redis server did not respond"
+            )));
+        }
+        (sent, votes)
+    }
+
+    fn send_attempt(&self, index: usize, round: u32, stage: Stage, timeout: Duration) {
+        let (instance, state) =
+            (Arc::clone(&self.backend.instances[index]), Arc::clone(&self.state));
+        let (key, mode, ttl) = (self.claim.key.clone(), self.claim.mode, self.claim.ttl);
+        let label = self.claim.label.as_deref().unwrap_or_default();
+        let args = AcquireArgs {
+            token: state.token,
+            mode,
+            ttl,
+            waits: stage == Stage::Wait,
+            fair: false,
+            layout: Layout::String,
+            owner: "",
+            label,
+        };
+        let request = Request::script(&scripts::ACQUIRE, &state.keys, args.encode(&state.keys));
+        // Contenders are polled in the context of the background runtime.
+        tokio::spawn(async move {
+            let result = instance.acquire(&request, timeout).await;
+            let sent_twice = result.as_ref().is_ok_and(|response| response.sent_twice);
+            let vote = match result.map(|response| reply::acquire(&key, mode, &response.first())) {
+                Ok(Ok(AcquireReply::Granted { .. })) => Vote::Granted,
+                Ok(Ok(AcquireReply::Busy { holder, free_in })) => Vote::Busy { holder, free_in },
+                // The reply is malformed, so the claim may have been granted.
+                Ok(Err(error)) if error.is_retryable() => Vote::Failed(
+                    BackendError::from_error(&error, Outcome::Unknown)
+                        .with_address(instance.address()),
+                ),
+                Ok(Err(error)) => {
+                    Vote::Incompatible(BackendError::from_error(&error, Outcome::Rejected))
+                }
+                Err(error) => Vote::Failed(error),
+            };
+            if let Some(cleanup) = state.on_vote(index, round, vote, sent_twice) {
+                instance.schedule_release(&state, cleanup, ttl, timeout);
+            }
+        });
+    }
+
+    fn schedule_releases(&self, cleanups: Vec<(usize, Cleanup)>, timeout: Duration) {
+        for (index, cleanup) in cleanups {
+            self.backend.instances[index].schedule_release(
+                &self.state,
+                cleanup,
+                self.claim.ttl,
+                timeout,
+            );
+        }
+    }
+
+    /// Starts with fresh state after a release. Also generates a new claim token if a request with
+    /// the old token can still reach an instance.
+    fn reset_state_if_needed(&mut self, timeout: Duration) {
+        let ended = self.state.has_ended();
+        if !ended && !self.state.needs_new_token() {
+            return;
+        }
+        let mut token = self.claim.token;
+        if !ended || !self.state.is_clean() {
+            token = Token::new();
+            self.end(false, timeout);
+        }
+        self.state = new_state(&self.backend, &self.claim, token);
+    }
+
+    /// Releases the claim on all instances in the background. Notifies waiters if `wake` is set.
+    fn end(&self, wake: bool, timeout: Duration) {
+        self.schedule_releases(
+            self.state.end(Ended { wake, not_before: BootInstant::now() }),
+            timeout,
+        );
+    }
+
+    /// The result of an attempt without a quorum: busy, or an error if too many instances failed.
+    fn no_quorum(&self, votes: &Votes, wake: Wake) -> Result<Attempt> {
+        if let Some(failed) = votes.failed() {
+            return Err(self.backend.quorum_error(&failed, self.backend.majority()));
+        }
+        if let Some(error) = votes.incompatibility() {
+            return Err(error.into());
+        }
+        Ok(Attempt::Busy { wake, holder: votes.holder(), free_in: votes.free_in() })
+    }
+
+    async fn subscribe(&mut self, timeout: Duration) -> Wake {
+        let (backend, keys, token) = (&self.backend, &self.state.keys, self.claim.token);
+        let subscription = self
+            .subscription
+            .get_or_insert_with(|| backend.notifier.subscribe(keys.channel(), token));
+        subscription.ready(timeout).await
+    }
+
+    /// Whether the claim exists on a majority. Fails if errors leave that undecided.
+    async fn exists_on_majority(&self, mut results: FanOut<bool>) -> Result<bool> {
+        let (total, majority) = (self.backend.instances.len(), self.backend.majority());
+        let (mut present, mut absent, mut failed) = (0, 0, Vec::new());
+        while let Some((index, result)) = results.next().await {
+            match result {
+                Ok(true) => present += 1,
+                Ok(false) => absent += 1,
+                Err(error) => failed.push((index, error)),
+            }
+            if present >= majority || absent > total - majority {
+                return Ok(present >= majority);
+            }
+        }
+        Err(self.backend.quorum_error(&failed, majority))
+    }
+}
+
+fn new_state(backend: &RedlockBackend, claim: &Claim, token: Token) -> Arc<QuorumState> {
+    let keys = backend.keys(&claim.key);
+    Arc::new(QuorumState::new(backend.instances.len(), token, keys, claim.mode))
+}
+
+/// Returns a timeout slightly shorter than the `timeout` that `lockkit-core` enforces, so that this
+/// backend fails first and its error can name the unresponsive instances.
+fn internal_timeout(timeout: Duration) -> Duration {
+    timeout - timeout / 8
+}
+
+#[async_trait]
+impl Contender for RedlockContender {
+    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
+        let deadline = BootInstant::now() + internal_timeout(timeout);
+        let mut wake = Wake::never();
+        if stage == Stage::Wait {
+            wake = self.subscribe(timeout).await;
+        }
+        self.reset_state_if_needed(timeout);
+        let mut splits = 0;
+        loop {
+            let (sent, votes) = self.round(stage, deadline).await;
+            if votes.has_quorum() {
+                // `lockkit-core` checks that the lease is still valid. The safety margin that it
+                // subtracts serves as Redlock's allowance for clock drift.
+                self.subscription = None;
+                let lease = Lease::new(sent, self.claim.ttl);
+                return Ok(Attempt::Granted { fence: None, lease });
+            }
+            let delay = fastrand::u64(SPLIT_DELAY_MS.0..=SPLIT_DELAY_MS.1 << splits);
+            let delay = Duration::from_millis(delay);
+            let has_time = BootInstant::now() + delay + self.minority_wait() < deadline;
+            let give_up = !votes.are_split() || splits == MAX_SPLIT_RETRIES || !has_time;
+            self.schedule_releases(self.state.fail_round(give_up && stage == Stage::Try), timeout);
+            if give_up {
+                return self.no_quorum(&votes, wake);
+            }
+            splits += 1;
+            tokio::time::sleep(delay).await;
+            // The next round skips instances that have not acknowledged the release.
+            let finished = |state: &QuorumState| state.releases_finished().then_some(());
+            let _ = self.state.wait_for(self.minority_wait() / 4, finished).await;
+        }
+    }
+
+    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
+        let ttl = millis(self.claim.ttl).to_string().into_bytes();
+        let args = vec![self.state.token.to_string().into_bytes(), ttl, Vec::new()];
+        let sent = BootInstant::now();
+        let results = FanOut::new(&self.backend.instances, |index, instance| {
+            let state = Arc::clone(&self.state);
+            let request = Request::script(&scripts::RENEW, &state.keys, args.clone());
+            async move {
+                if !state.is_vote_valid(index) {
+                    return Ok(false);
+                }
+                let exists =
+                    instance.update_expiry(ConnectionRole::Renewal, &request, timeout).await?;
+                // An attempt from a failed round may have completed and triggered a release.
+                Ok(exists && state.is_vote_valid(index))
+            }
+        });
+        Ok(if self.exists_on_majority(results).await? {
+            Renewal::Extended(Lease::new(sent, self.claim.ttl))
+        } else {
+            Renewal::Gone
+        })
+    }
+
+    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+        self.subscription = None;
+        self.end(true, timeout);
+        let (total, majority) = (self.backend.instances.len(), self.backend.majority());
+        let certain = |state: &QuorumState| match state.release_counts() {
+            counts if counts.absent > total - majority => Some(Released::NotFound),
+            counts => (counts.freed >= majority).then_some(Released::Freed),
+        };
+        let enough = |state: &QuorumState| {
+            let counts = state.release_counts();
+            let free = counts.freed + counts.absent >= majority;
+            certain(state).or(free.then_some(Released::Freed))
+        };
+        // The lock is free once a majority has responded. Wait briefly for the other instances,
+        // which may show that the claim had already been lost.
+        let limit = internal_timeout(timeout);
+        let minority_wait = self.minority_wait().min(limit / 2);
+        let released = match self.state.wait_for(minority_wait, certain).await {
+            None => self.state.wait_for(limit - minority_wait, enough).await,
+            released => released,
+        };
+        match released {
+            Some(released) => {
+                self.state.mark_release_reported();
+                Ok(released)
+            }
+            None => Err(self.backend.quorum_error(&self.state.release_errors(), majority)),
+        }
+    }
+
+    /// `lockkit-core` need not clean up after delayed acquire attempts, because [`PendingReleases`]
+    /// does.
+    fn late_effects(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Leaves the claim stored for the `remaining` part of `min_hold` instead of releasing it now.
+    async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
+        self.subscription = None;
+        let until = BootInstant::now() + remaining;
+        let valid: Vec<_> = (0..self.backend.instances.len())
+            .map(|index| self.state.is_vote_valid(index))
+            .collect();
+        self.schedule_releases(self.state.linger(until), timeout);
+        let (token, ttl) = (self.state.token.to_string().into_bytes(), self.claim.ttl);
+        let args = vec![token, millis(remaining).to_string().into_bytes()];
+        let results = FanOut::new(&self.backend.instances, |index, instance| {
+            let state = Arc::clone(&self.state);
+            let request = Request::script(&scripts::LINGER, &state.keys, args.clone());
+            let valid = valid[index];
+            async move {
+                if !valid {
+                    return Ok(false);
+                }
+                let kept =
+                    instance.update_expiry(ConnectionRole::Background, &request, timeout).await;
+                if kept.is_err() {
+                    let cleanup = Cleanup::after_min_hold(until, 0);
+                    PendingReleases::enqueue(
+                        &instance,
+                        vec![PendingRelease::new(&state, cleanup, ttl)],
+                    );
+                }
+                kept
+            }
+        });
+        let kept = self.exists_on_majority(results).await?;
+        Ok(Some(if kept { Released::Freed } else { Released::NotFound }))
+    }
+}
+
+impl Drop for RedlockContender {
+    fn drop(&mut self) {
+        // Any grant that arrives from now on must be released.
+        self.state.abandon();
+    }
+}

@@ -1,0 +1,76 @@
+//! Runs an operation on all instances concurrently.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+
+use super::instance::Instance;
+use crate::error::BackendError;
+
+/// The results of all instances, in order of arrival.
+pub(crate) struct FanOut<T> {
+    results: mpsc::UnboundedReceiver<(usize, Result<T, BackendError>)>,
+}
+
+impl<T: Send + 'static> FanOut<T> {
+    /// Spawns one task per instance, so that the caller need not wait for the slowest. The tasks
+    /// run to completion even if the `FanOut` is dropped.
+    ///
+    /// Must be called in the context of the background runtime.
+    pub(crate) fn new<F>(
+        instances: &[Arc<Instance>],
+        operation: impl Fn(usize, Arc<Instance>) -> F,
+    ) -> Self
+    where
+        F: Future<Output = Result<T, BackendError>> + Send + 'static,
+    {
+        let (sender, results) = mpsc::unbounded_channel();
+        for (index, instance) in instances.iter().enumerate() {
+            let (sender, request) = (sender.clone(), operation(index, Arc::clone(instance)));
+            tokio::spawn(async move {
+                let _ = sender.send((index, request.await));
+            });
+        }
+        Self { results }
+    }
+
+    /// The next instance's index and result, or `None` after the last.
+    pub(crate) async fn next(&mut self) -> Option<(usize, Result<T, BackendError>)> {
+        self.results.recv().await
+    }
+}
+
+pub(crate) fn majority(n: usize) -> usize {
+    n / 2 + 1
+}
+
+/// The most frequent item and its count.
+pub(crate) fn most_frequent<T: Eq + Hash + Copy>(
+    items: impl Iterator<Item = T>,
+) -> Option<(T, usize)> {
+    let mut counts: HashMap<T, usize> = HashMap::new();
+    for item in items {
+        *counts.entry(item).or_default() += 1;
+    }
+    counts.into_iter().max_by_key(|(_, count)| *count)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn majorities_overlap() {
+        for n in 3..=9 {
+            assert!(2 * majority(n) > n && majority(n) < n);
+        }
+    }
+
+    #[test]
+    fn the_most_frequent_item_is_found() {
+        assert_eq!(most_frequent([1, 2, 2, 3].into_iter()), Some((2, 2)));
+        assert_eq!(most_frequent(std::iter::empty::<u8>()), None);
+    }
+}

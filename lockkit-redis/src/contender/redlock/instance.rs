@@ -1,0 +1,188 @@
+//! The requests to one Redlock instance.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use lockkit_core::BootInstant;
+use lockkit_core::support::{Mutex, Outcome};
+use lockkit_core::url::Address;
+
+use super::cleanup::Cleanup;
+use super::pending_releases::{PendingRelease, PendingReleases};
+use super::state::QuorumState;
+use crate::client::Client;
+use crate::client::connector::Connector;
+use crate::client::info::{self, Info};
+use crate::client::node::{ConnectionRole, Node};
+use crate::client::request::{Request, Response};
+use crate::client::topology::Topology;
+use crate::error::{BackendError, BackendErrorExt};
+use crate::format::{reply, scripts};
+
+/// One instance, with its connections and the releases that it has not acknowledged.
+#[derive(Debug)]
+pub(crate) struct Instance {
+    /// The position of the instance in the URL.
+    pub(super) index: usize,
+    pub(crate) node: Arc<Node>,
+    pub(crate) client: Arc<Client>,
+    pub(super) pending_releases: PendingReleases,
+    run_ids: Arc<RunIds>,
+    verified: AtomicBool,
+}
+
+/// Maps each server's `run_id` to its instance index, to detect two addresses of one server.
+#[derive(Debug, Default)]
+pub(super) struct RunIds(Mutex<HashMap<String, usize>>);
+
+impl Instance {
+    pub(super) fn new(
+        index: usize,
+        address: Address,
+        connector: &Arc<Connector>,
+        run_ids: &Arc<RunIds>,
+    ) -> Arc<Self> {
+        let node = Node::new(address, Arc::clone(connector));
+        Arc::new(Self {
+            index,
+            client: Client::new(Topology::Single(Arc::clone(&node))),
+            node,
+            pending_releases: PendingReleases::default(),
+            run_ids: Arc::clone(run_ids),
+            verified: AtomicBool::new(false),
+        })
+    }
+
+    pub(crate) fn address(&self) -> &Address {
+        self.node.address()
+    }
+
+    /// Checks that the server is supported and differs from the other instances. Returns `None`,
+    /// and accepts the server, if it rejects `INFO`.
+    pub(crate) async fn verify(&self, timeout: Duration) -> Result<Option<Info>, BackendError> {
+        let info = info::fetch(&self.node, timeout).await?;
+        if let Some(info) = &info {
+            info::check_supported(&self.address().to_string(), info)
+                .map_err(|error| BackendError::from_error(&error, Outcome::NotSent))?;
+            self.register_run_id(info.run_id())?;
+        }
+        self.verified.store(true, Ordering::Release);
+        Ok(info)
+    }
+
+    fn register_run_id(&self, run_id: &str) -> Result<(), BackendError> {
+        let mut run_ids = self.run_ids.0.lock();
+        if run_id.is_empty()
+            || *run_ids.entry(run_id.to_owned()).or_insert(self.index) == self.index
+        {
+            return Ok(());
+        }
+        Err(BackendError::configuration(format!(
+            "{} is the same server as another host in the URL and would vote twice; list \
+             independent servers",
+            self.address()
+        )))
+    }
+
+    /// Sends `request` and records whether the instance is failing.
+    pub(crate) async fn send(
+        &self,
+        role: ConnectionRole<'_>,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<Response, BackendError> {
+        // A standalone server ignores the slot.
+        let result = self.client.send(0, role, request, timeout).await;
+        self.pending_releases.record_result(result.is_ok());
+        result.map_err(|error| error.with_address(self.address()))
+    }
+
+    /// Sends a request that changes a claim's expiry, and returns whether the claim exists.
+    pub(super) async fn update_expiry(
+        &self,
+        role: ConnectionRole<'_>,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<bool, BackendError> {
+        was_applied(self.send(role, request, timeout).await?)
+    }
+
+    /// Sends an acquire attempt. Verifies the instance on first use.
+    pub(super) async fn acquire(
+        &self,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<Response, BackendError> {
+        if !self.verified.load(Ordering::Acquire) {
+            // Even if `INFO` goes unacknowledged, the acquire attempt itself has not been sent.
+            let verified = self.verify(timeout).await;
+            verified.map_err(|e| e.with_address(self.address()).with_outcome(Outcome::NotSent))?;
+        }
+        self.send(ConnectionRole::Background, request, timeout).await
+    }
+
+    /// Releases a claim and returns whether it existed.
+    pub(super) async fn release(
+        &self,
+        state: &QuorumState,
+        cleanup: Cleanup,
+        timeout: Duration,
+    ) -> Result<bool, BackendError> {
+        // An unverified server has received no acquire attempt, and may not support the script.
+        if !self.verified.load(Ordering::Acquire) {
+            return Ok(false);
+        }
+        let (keys, token) = (&state.keys, state.token.digits().to_vec());
+        let channel = if cleanup.wake { keys.channel() } else { keys.quiet_channel() };
+        let request = if cleanup.full {
+            // Redlock has no fair queue, Redisson channel or permits.
+            let args = vec![channel, token, b"0".to_vec(), Vec::new(), Vec::new()];
+            Request::script(&scripts::RELEASE, keys, args)
+        } else {
+            Request::ReleasePlain { base: Arc::clone(keys.base()), value: token, channel }
+        };
+        let response = self.send(ConnectionRole::Background, &request, timeout).await?;
+        let sent_twice = response.sent_twice;
+        let freed = was_applied(response)?;
+        if sent_twice && !freed {
+            let message = format!("connection to {} failed during the release", self.address());
+            return Err(BackendError::unknown(message));
+        }
+        Ok(freed)
+    }
+
+    /// Releases a claim in the background, with retries. Must be called in the context of the
+    /// background runtime.
+    pub(super) fn schedule_release(
+        self: &Arc<Self>,
+        state: &Arc<QuorumState>,
+        cleanup: Cleanup,
+        ttl: Duration,
+        timeout: Duration,
+    ) {
+        let release = PendingRelease::new(state, cleanup, ttl);
+        if self.pending_releases.is_failing() || cleanup.not_before > BootInstant::now() {
+            // One retry task sends all postponed releases, instead of one task per claim.
+            return PendingReleases::enqueue(self, vec![release]);
+        }
+        let instance = Arc::clone(self);
+        tokio::spawn(async move {
+            let remaining = release.send(&instance, timeout).await;
+            PendingReleases::enqueue(&instance, remaining);
+        });
+    }
+}
+
+impl Drop for Instance {
+    fn drop(&mut self) {
+        self.pending_releases.notify();
+    }
+}
+
+/// A malformed reply leaves the outcome unknown.
+fn was_applied(response: Response) -> Result<bool, BackendError> {
+    reply::applied(&response.first())
+        .map_err(|error| BackendError::from_error(&error, Outcome::Unknown))
+}

@@ -1,0 +1,93 @@
+//! Redlock: a claim is held if a majority of independent instances has granted it.
+//!
+//! The algorithm is from "Distributed Locks with Redis" in the Redis documentation (S. Sanfilippo).
+//! The client sends an acquire attempt to all instances concurrently. It holds the lock if a
+//! majority grants the claim and the lease, counted from before the first request, has not expired.
+//! Otherwise it releases all partial grants and retries after a random delay.
+//!
+//! This implementation also requires a quorum to renew, stops waiting once the outcome is certain,
+//! and cleans up after unacknowledged requests for one TTL.
+
+mod cleanup;
+pub(crate) mod contender;
+pub(crate) mod fan_out;
+pub(crate) mod instance;
+mod pending_releases;
+mod state;
+pub(crate) mod votes;
+
+use std::sync::Arc;
+
+use lockkit_core::support::{ErrorClass, Outcome};
+use lockkit_core::url::Address;
+use lockkit_core::{Core, Error, Key, Prefix};
+
+use self::fan_out::majority;
+use self::instance::{Instance, RunIds};
+use crate::client::connector::Connector;
+use crate::error::{BackendError, BackendErrorExt};
+use crate::format::keys::Keys;
+use crate::notify::Notifier;
+use crate::notify::source::Source;
+
+/// The state that all claims of one Redlock client share.
+#[derive(Debug)]
+pub(crate) struct RedlockBackend {
+    pub(crate) core: Core,
+    pub(crate) instances: Vec<Arc<Instance>>,
+    notifier: Notifier,
+    pub(crate) prefix: Prefix,
+}
+
+impl RedlockBackend {
+    pub(crate) fn new(
+        core: Core,
+        addresses: &[Address],
+        connector: &Arc<Connector>,
+        prefix: Prefix,
+    ) -> Self {
+        let run_ids = Arc::new(RunIds::default());
+        let instance = |(index, address): (usize, &Address)| {
+            Instance::new(index, address.clone(), connector, &run_ids)
+        };
+        let instances: Vec<_> = addresses.iter().enumerate().map(instance).collect();
+        let source =
+            |instance: &Arc<Instance>| Source::new(&instance.client, Arc::clone(connector));
+        let sources = instances.iter().map(source).collect();
+        let notifier = Notifier::new(core.clone(), sources, majority(addresses.len()));
+        Self { core, instances, notifier, prefix }
+    }
+
+    pub(crate) fn keys(&self, key: &Key) -> Keys {
+        Keys::new(&self.prefix, key)
+    }
+
+    pub(crate) fn majority(&self) -> usize {
+        majority(self.instances.len())
+    }
+
+    /// The error for an operation that succeeded on fewer than `required` instances. It is
+    /// retryable unless all `failed` instances report the same non-retryable class.
+    pub(crate) fn quorum_error(&self, failed: &[(usize, BackendError)], required: usize) -> Error {
+        let describe = |(index, error): &(usize, BackendError)| {
+            error.clone().with_address(self.instances[*index].address()).to_string()
+        };
+        let causes = failed.iter().map(describe).collect::<Vec<_>>().join("; ");
+        let message = format!(
+            "{} of {} servers failed, but {required} must succeed: {causes}",
+            failed.len(),
+            self.instances.len()
+        );
+        let mut classes = failed.iter().map(|(_, error)| error.class);
+        let common = classes.next().filter(|first| classes.all(|class| class == *first));
+        BackendError::new(common.unwrap_or(ErrorClass::Unavailable), Outcome::Unknown, message)
+            .into()
+    }
+
+    pub(crate) fn close(&self) {
+        for instance in &self.instances {
+            instance.client.close();
+            instance.pending_releases.notify();
+        }
+    }
+}

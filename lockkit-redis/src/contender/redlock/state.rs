@@ -1,0 +1,403 @@
+//! Tracks the state of one claim's token on every instance.
+//!
+//! A request can take effect long after it timed out. A delayed acquire attempt is harmless while
+//! the caller holds or waits for the lock, because attempts are idempotent. A delayed release could
+//! remove a vote that has since been counted towards a quorum. Two rules prevent that:
+//!
+//! - An instance receives no new attempt until it has acknowledged the previous release.
+//! - After an unacknowledged release, the claim switches to a new token as soon as that instance
+//!   responds again.
+
+use std::time::Duration;
+
+use lockkit_core::support::Mutex;
+use lockkit_core::{BootInstant, Mode, Token};
+use tokio::sync::Notify;
+
+use super::cleanup::{Cleanup, Ended};
+use super::votes::Vote;
+use crate::error::BackendError;
+use crate::format::keys::Keys;
+
+/// One claim token and its state on every instance.
+#[derive(Debug)]
+pub(super) struct QuorumState {
+    pub(super) token: Token,
+    pub(super) keys: Keys,
+    mode: Mode,
+    state: Mutex<State>,
+    changed: Notify,
+}
+
+#[derive(Debug)]
+struct State {
+    instances: Vec<InstanceState>,
+    /// The number of the current round. A round sends one attempt to each available instance.
+    round: u32,
+    /// Rounds up to this number did not reach a quorum.
+    last_failed_round: u32,
+    /// Whether no retry follows the failed round.
+    final_round: bool,
+    ended: Option<Ended>,
+}
+
+#[derive(Debug, Default)]
+struct InstanceState {
+    /// The round of the attempt that is in flight.
+    in_flight: Option<u32>,
+    /// The vote in the current round.
+    vote: Option<Vote>,
+    attempted: bool,
+    /// Whether the last response was a grant.
+    granted: bool,
+    /// The number of unacknowledged attempts, each of which may still take effect.
+    in_doubt_attempts: u32,
+    /// Whether a [`Cleanup`] has taken responsibility for unacknowledged attempts.
+    cleanup_scheduled: bool,
+    /// Whether the instance may store a writer-intent marker for this token.
+    writer_intent: bool,
+    release: Release,
+    /// Whether a release can arrive at any time, because one is unacknowledged or is being repeated
+    /// to catch delayed attempts.
+    late_release_possible: bool,
+    last_error: Option<BackendError>,
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum Release {
+    #[default]
+    NotStarted,
+    InProgress,
+    /// The instance acknowledged the release. `freed` is whether the claim existed.
+    Done {
+        freed: bool,
+    },
+}
+
+/// The number of instances that no longer store the claim.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(super) struct ReleaseCounts {
+    /// Instances on which the release removed the claim.
+    pub(super) freed: usize,
+    /// Instances that did not have the claim.
+    pub(super) absent: usize,
+}
+
+impl QuorumState {
+    pub(super) fn new(servers: usize, token: Token, keys: Keys, mode: Mode) -> Self {
+        let instances = (0..servers).map(|_| InstanceState::default()).collect();
+        let state = Mutex::new(State {
+            instances,
+            round: 0,
+            last_failed_round: 0,
+            final_round: false,
+            ended: None,
+        });
+        Self { token, keys, mode, state, changed: Notify::new() }
+    }
+
+    /// Calls `check` after every state change, until it returns `Some` or `limit` has passed.
+    pub(super) async fn wait_for<T>(
+        &self,
+        limit: Duration,
+        mut check: impl FnMut(&Self) -> Option<T>,
+    ) -> Option<T> {
+        let wait = async {
+            loop {
+                let mut changed = std::pin::pin!(self.changed.notified());
+                changed.as_mut().enable();
+                if let Some(found) = check(self) {
+                    return found;
+                }
+                changed.await;
+            }
+        };
+        tokio::time::timeout(limit, wait).await.ok()
+    }
+
+    /// Whether an instance is excluded from voting only because a late release of this token is
+    /// possible.
+    pub(super) fn needs_new_token(&self) -> bool {
+        self.state.lock().instances.iter().any(|instance| {
+            instance.late_release_possible && matches!(instance.release, Release::Done { .. })
+        })
+    }
+
+    /// Whether an instance's vote is safe to count. It is not if a release has started, or will
+    /// start once an attempt from a failed round completes.
+    pub(super) fn is_vote_valid(&self, index: usize) -> bool {
+        let state = self.state.lock();
+        let instance = &state.instances[index];
+        let from_failed_round =
+            instance.in_flight.is_some_and(|round| round <= state.last_failed_round);
+        instance.release == Release::NotStarted
+            && !instance.late_release_possible
+            && !from_failed_round
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.state.lock().ended.is_some()
+    }
+
+    /// Whether no request with this token can still reach any instance.
+    pub(super) fn is_clean(&self) -> bool {
+        let idle = |instance: &InstanceState| {
+            let in_doubt = instance.in_doubt_attempts > 0 || instance.cleanup_scheduled;
+            instance.in_flight.is_none()
+                && instance.release != Release::InProgress
+                && !instance.late_release_possible
+                && !in_doubt
+        };
+        self.state.lock().instances.iter().all(idle)
+    }
+
+    /// Makes a repeated release report that the claim was not found.
+    pub(super) fn mark_release_reported(&self) {
+        for instance in &mut self.state.lock().instances {
+            if let Release::Done { freed } = &mut instance.release {
+                *freed = false;
+            }
+        }
+    }
+
+    /// Starts a round. Returns its number and the instances that should receive an acquire attempt.
+    /// If `waits` is set, a writer may leave an intent marker, which blocks new readers.
+    pub(super) fn start_round(&self, waits: bool) -> (u32, Vec<usize>) {
+        let mut state = self.state.lock();
+        state.round += 1;
+        state.final_round = false;
+        let round = state.round;
+        let mut targets = Vec::with_capacity(state.instances.len());
+        for (index, instance) in state.instances.iter_mut().enumerate() {
+            if instance.in_flight.is_some()
+                || instance.release == Release::InProgress
+                || instance.late_release_possible
+            {
+                let error = || {
+                    BackendError::not_sent(
+                        "skipped, because an earlier request is still unacknowledged",
+                    )
+                };
+                instance.vote =
+                    Some(Vote::Failed(instance.last_error.clone().unwrap_or_else(error)));
+                continue;
+            }
+            instance.in_flight = Some(round);
+            instance.vote = None;
+            instance.release = Release::NotStarted;
+            instance.attempted = true;
+            instance.writer_intent |= waits && self.mode == Mode::Exclusive;
+            targets.push(index);
+        }
+        (round, targets)
+    }
+
+    /// Records an instance's vote in `round`. Returns a cleanup if the attempt is no longer wanted.
+    /// If `sent_twice` is set, another copy of the attempt may still take effect.
+    pub(super) fn on_vote(
+        &self,
+        index: usize,
+        round: u32,
+        vote: Vote,
+        sent_twice: bool,
+    ) -> Option<Cleanup> {
+        let mut state = self.state.lock();
+        let (current, last_failed_round, final_round, ended) =
+            (state.round, state.last_failed_round, state.final_round, state.ended);
+        let instance = &mut state.instances[index];
+        instance.in_flight = None;
+        instance.in_doubt_attempts += u32::from(sent_twice);
+        if let Vote::Failed(error) = &vote {
+            instance.in_doubt_attempts += u32::from(error.is_in_doubt());
+            instance.last_error = Some(error.clone());
+        } else {
+            instance.last_error = None;
+            instance.granted = matches!(vote, Vote::Granted);
+        }
+        if round == current {
+            instance.vote = Some(vote);
+        }
+        let cleanup = match ended {
+            Some(ended) => instance.end(self.mode, ended),
+            None if round <= last_failed_round => instance.fail_round(self.mode, final_round),
+            None => None,
+        };
+        drop(state);
+        self.changed.notify_waiters();
+        cleanup
+    }
+
+    /// The votes received in the current round.
+    pub(super) fn votes(&self) -> Vec<Option<Vote>> {
+        self.state.lock().instances.iter().map(|instance| instance.vote.clone()).collect()
+    }
+
+    /// Records that the round reached no quorum, and returns the partial grants to release, by
+    /// instance index. `final_round` means that neither a retry nor a call to `end` will follow.
+    pub(super) fn fail_round(&self, final_round: bool) -> Vec<(usize, Cleanup)> {
+        let mut state = self.state.lock();
+        (state.last_failed_round, state.final_round) = (state.round, final_round);
+        let mode = self.mode;
+        let instances = state.instances.iter_mut().enumerate();
+        instances
+            .filter_map(|(index, instance)| Some((index, instance.fail_round(mode, final_round)?)))
+            .collect()
+    }
+
+    /// Ends the claim and returns the releases to send now. Instances with a request in flight are
+    /// cleaned up when it completes.
+    pub(super) fn end(&self, ended: Ended) -> Vec<(usize, Cleanup)> {
+        let mut state = self.state.lock();
+        let first = state.ended.is_none();
+        state.ended = Some(ended);
+        let mode = self.mode;
+        let instances = state.instances.iter_mut().enumerate();
+        instances
+            .filter_map(|(index, instance)| {
+                if first && let Release::Done { freed } = &mut instance.release {
+                    // That release removed a partial grant of a failed round, not the held claim.
+                    *freed = false;
+                }
+                Some((index, instance.end(mode, ended)?))
+            })
+            .collect()
+    }
+
+    /// Ends the claim but leaves it stored until `until`, for `min_hold`. Returns deferred releases
+    /// for the instances with unacknowledged attempts. In-flight attempts are also released at that
+    /// time.
+    pub(super) fn linger(&self, until: BootInstant) -> Vec<(usize, Cleanup)> {
+        let mut state = self.state.lock();
+        state.ended = Some(Ended { wake: true, not_before: until });
+        let instances = state.instances.iter_mut().enumerate();
+        instances
+            .filter(|(_, instance)| instance.in_doubt_attempts > 0)
+            .map(|(index, instance)| {
+                let in_doubt_attempts = std::mem::take(&mut instance.in_doubt_attempts);
+                instance.cleanup_scheduled = true;
+                (index, Cleanup::after_min_hold(until, in_doubt_attempts))
+            })
+            .collect()
+    }
+
+    /// Ends the claim, so that in-flight attempts are released when they complete.
+    pub(super) fn abandon(&self) {
+        let ended = Ended { wake: false, not_before: BootInstant::now() };
+        self.state.lock().ended.get_or_insert(ended);
+    }
+
+    /// Records an acknowledged release. Returns a further cleanup if one is needed.
+    pub(super) fn on_released(&self, index: usize, freed: bool) -> Option<Cleanup> {
+        let mut state = self.state.lock();
+        let ended = state.ended;
+        let instance = &mut state.instances[index];
+        if instance.release == Release::InProgress {
+            // If a granted claim is missing, assume that an earlier, unacknowledged release freed
+            // it. That is more likely than a lost claim, and if the claim had expired, the holder
+            // would detect that from its local lease deadline.
+            let freed = freed || (instance.granted && instance.late_release_possible);
+            instance.release = Release::Done { freed: freed && ended.is_some() };
+            instance.granted = false;
+        }
+        instance.last_error = None;
+        let cleanup = ended.and_then(|ended| instance.end(self.mode, ended));
+        drop(state);
+        self.changed.notify_waiters();
+        cleanup
+    }
+
+    /// Records a failed release, which may still take effect if its outcome is unknown.
+    pub(super) fn on_release_failed(&self, index: usize, error: BackendError) {
+        let mut state = self.state.lock();
+        let instance = &mut state.instances[index];
+        instance.late_release_possible |= error.is_in_doubt();
+        instance.last_error = Some(error);
+        drop(state);
+        self.changed.notify_waiters();
+    }
+
+    /// Records that retries of the release have stopped and the claim is left to its TTL.
+    pub(super) fn on_expired(&self, index: usize) {
+        let mut state = self.state.lock();
+        let instance = &mut state.instances[index];
+        if instance.release == Release::InProgress {
+            instance.release = Release::Done { freed: false };
+        }
+        drop(state);
+        self.changed.notify_waiters();
+    }
+
+    pub(super) fn releases_finished(&self) -> bool {
+        self.state.lock().instances.iter().all(|instance| instance.release != Release::InProgress)
+    }
+
+    /// Counts the release results. Only meaningful after the claim has ended.
+    pub(super) fn release_counts(&self) -> ReleaseCounts {
+        let mut counts = ReleaseCounts::default();
+        for instance in &self.state.lock().instances {
+            match instance.release {
+                Release::Done { freed: true } => counts.freed += 1,
+                Release::Done { freed: false } => counts.absent += 1,
+                Release::NotStarted if !instance.attempted => counts.absent += 1,
+                Release::NotStarted | Release::InProgress => {}
+            }
+        }
+        counts
+    }
+
+    /// The last error of each instance that has not acknowledged the release.
+    pub(super) fn release_errors(&self) -> Vec<(usize, BackendError)> {
+        let state = self.state.lock();
+        let instances = state.instances.iter().enumerate();
+        instances
+            .filter(|(_, instance)| {
+                instance.attempted && !matches!(instance.release, Release::Done { .. })
+            })
+            .map(|(index, instance)| {
+                let timed_out = || BackendError::unknown("the release timed out");
+                (index, instance.last_error.clone().unwrap_or_else(timed_out))
+            })
+            .collect()
+    }
+}
+
+impl InstanceState {
+    /// Releases a partial grant, but keeps the intent marker because the writer is still waiting.
+    /// Unacknowledged attempts are cleaned up only after the final round, since a retry supersedes
+    /// them.
+    fn fail_round(&mut self, mode: Mode, final_round: bool) -> Option<Cleanup> {
+        let in_doubt = final_round && self.in_doubt_attempts > 0;
+        if !(self.granted || in_doubt)
+            || self.in_flight.is_some()
+            || self.release != Release::NotStarted
+        {
+            return None;
+        }
+        self.release = Release::InProgress;
+        self.late_release_possible |= in_doubt;
+        self.cleanup_scheduled |= in_doubt;
+        let in_doubt_attempts =
+            if in_doubt { std::mem::take(&mut self.in_doubt_attempts) } else { 0 };
+        let full = mode != Mode::Exclusive;
+        let not_before = BootInstant::now();
+        Some(Cleanup { full, wake: false, not_before, granted: self.granted, in_doubt_attempts })
+    }
+
+    fn end(&mut self, mode: Mode, ended: Ended) -> Option<Cleanup> {
+        let idle =
+            self.in_flight.is_none() && self.release != Release::InProgress && self.attempted;
+        let done = matches!(self.release, Release::Done { .. });
+        if !idle || (done && !self.writer_intent && self.in_doubt_attempts == 0) {
+            return None;
+        }
+        let in_doubt_attempts = std::mem::take(&mut self.in_doubt_attempts);
+        self.cleanup_scheduled |= in_doubt_attempts > 0;
+        let writer_intent = std::mem::take(&mut self.writer_intent);
+        let Ended { wake, not_before } = ended;
+        if !done {
+            self.release = Release::InProgress;
+        }
+        let full = writer_intent || mode != Mode::Exclusive;
+        Some(Cleanup { full, wake, not_before, granted: self.granted, in_doubt_attempts })
+    }
+}

@@ -1,0 +1,231 @@
+//! Evaluates the votes of one round. This module performs no I/O.
+
+use std::time::Duration;
+
+use lockkit_core::{Holder, Mode, Token};
+
+use super::fan_out::most_frequent;
+use crate::error::BackendError;
+
+/// One instance's response to an acquire attempt.
+#[derive(Debug, Clone)]
+pub(super) enum Vote {
+    Granted,
+    Busy {
+        holder: Option<Holder>,
+        /// The time until the key is expected to be free on this instance, if known.
+        free_in: Option<Duration>,
+    },
+    /// The key is held in an incompatible mode or is not a lock, so retrying does not help.
+    Incompatible(BackendError),
+    /// The request failed or was skipped.
+    Failed(BackendError),
+}
+
+/// The votes of one round, by instance. `None` marks a pending response.
+#[derive(Debug)]
+pub(super) struct Votes {
+    all: Vec<Option<Vote>>,
+    majority: usize,
+}
+
+impl Votes {
+    pub(super) fn new(all: Vec<Option<Vote>>, majority: usize) -> Self {
+        Self { all, majority }
+    }
+
+    fn count(&self, predicate: impl Fn(&Vote) -> bool) -> usize {
+        self.all.iter().flatten().filter(|vote| predicate(vote)).count()
+    }
+
+    fn granted(&self) -> usize {
+        self.count(|vote| matches!(vote, Vote::Granted))
+    }
+
+    /// Whether a quorum is impossible if `count` instances do not grant the claim.
+    fn prevents_quorum(&self, count: usize) -> bool {
+        count > self.all.len() - self.majority
+    }
+
+    pub(super) fn has_quorum(&self) -> bool {
+        self.granted() >= self.majority
+    }
+
+    /// Whether the pending responses can no longer change the outcome.
+    pub(super) fn is_certain(&self) -> bool {
+        self.has_quorum() || self.prevents_quorum(self.count(|vote| !matches!(vote, Vote::Granted)))
+    }
+
+    pub(super) fn majority_responded(&self) -> bool {
+        self.count(|vote| !matches!(vote, Vote::Failed(_))) >= self.majority
+    }
+
+    /// Records `error` for every instance that has not responded.
+    pub(super) fn fail_missing(&mut self, error: &BackendError) {
+        for vote in &mut self.all {
+            vote.get_or_insert_with(|| Vote::Failed(error.clone()));
+        }
+    }
+
+    /// The errors of the failed instances, if these alone prevent a quorum.
+    pub(super) fn failed(&self) -> Option<Vec<(usize, BackendError)>> {
+        let failed: Vec<_> = self.all.iter().enumerate().filter_map(failure).collect();
+        self.prevents_quorum(failed.len()).then_some(failed)
+    }
+
+    /// The error of the [`Vote::Incompatible`] votes, if these alone prevent a quorum.
+    pub(super) fn incompatibility(&self) -> Option<BackendError> {
+        let mut errors = self.all.iter().flatten().filter_map(|vote| match vote {
+            Vote::Incompatible(error) => Some(error),
+            _ => None,
+        });
+        let first = errors.next()?;
+        self.prevents_quorum(1 + errors.count()).then(|| first.clone())
+    }
+
+    fn holders(&self) -> impl Iterator<Item = &Holder> {
+        self.all.iter().flatten().filter_map(|vote| match vote {
+            Vote::Busy { holder, .. } => holder.as_ref(),
+            _ => None,
+        })
+    }
+
+    /// The holder that the busy instances report most often.
+    pub(super) fn holder(&self) -> Option<Holder> {
+        // On a tie, prefer a holder whose claim token is known.
+        let known = self.holders().filter(|holder| holder.token.is_some());
+        let (known, all) =
+            (most_frequent(known.map(identity)), most_frequent(self.holders().map(identity)));
+        let (identity, _) = known.filter(|(_, n)| all.is_none_or(|(_, m)| *n >= m)).or(all)?;
+        let mut holder = self.holders().find(|holder| identity == self::identity(holder))?.clone();
+        // Each instance computes its own fencing token, so none is valid for the quorum.
+        holder.fence = None;
+        Some(holder)
+    }
+
+    /// The time until a majority of the instances is free, assuming no renewals.
+    pub(super) fn free_in(&self) -> Option<Duration> {
+        let mut free: Vec<_> = self
+            .all
+            .iter()
+            .flatten()
+            .filter_map(|vote| match vote {
+                Vote::Busy { free_in, .. } => *free_in,
+                _ => None,
+            })
+            .collect();
+        free.sort_unstable();
+        free.get(self.majority.saturating_sub(self.granted() + 1)).copied()
+    }
+
+    /// Whether a quorum is reachable but no client appears to have one, so that a quick retry may
+    /// succeed.
+    pub(super) fn are_split(&self) -> bool {
+        let is_valid = |vote: &Vote| matches!(vote, Vote::Granted | Vote::Busy { .. });
+        let failed = self.count(|vote| !is_valid(vote));
+        // A reader blocked by a writer-intent marker sees no holder. That is not a split vote.
+        let no_holder = |vote: &Vote| matches!(vote, Vote::Busy { holder: None, .. });
+        let leading = most_frequent(self.holders().map(identity)).map_or(0, |(_, count)| count);
+        self.count(is_valid) + self.all.iter().filter(|vote| vote.is_none()).count()
+            >= self.majority
+            && leading.max(self.count(no_holder)) + failed < self.majority
+    }
+}
+
+fn failure((index, vote): (usize, &Option<Vote>)) -> Option<(usize, BackendError)> {
+    match vote {
+        Some(Vote::Failed(error)) => Some((index, error.clone())),
+        _ => None,
+    }
+}
+
+/// Returns `(is shared, claim token)`, for comparing holders across instances. All readers compare
+/// equal, because they hold the lock together and each instance may report a different reader.
+pub(crate) fn identity(holder: &Holder) -> (bool, Option<Token>) {
+    let shared = holder.mode == Mode::Shared;
+    (shared, holder.token.filter(|_| !shared))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn busy(token: Token, free_in: u64) -> Vote {
+        let mut holder = Holder::new(Mode::Exclusive);
+        holder.token = Some(token);
+        Vote::Busy { holder: Some(holder), free_in: Some(Duration::from_millis(free_in)) }
+    }
+
+    fn failed() -> Vote {
+        Vote::Failed(BackendError::not_sent("dead"))
+    }
+
+    fn votes(all: impl IntoIterator<Item = Option<Vote>>) -> Votes {
+        let all: Vec<_> = all.into_iter().collect();
+        let majority = all.len() / 2 + 1;
+        Votes::new(all, majority)
+    }
+
+    #[test]
+    fn the_outcome_is_certain_once_pending_votes_cannot_change_it() {
+        let token = Token::new();
+        let granted = || Some(Vote::Granted);
+        assert!(votes([granted(), granted(), None]).has_quorum());
+        assert!(!votes([granted(), None, None]).is_certain());
+        assert!(!votes([granted(), Some(failed()), None]).is_certain());
+        assert!(votes([Some(busy(token, 1)), Some(failed()), None]).is_certain());
+        // Four instances need three grants, so two busy votes decide the round.
+        assert!(votes([Some(busy(token, 1)), Some(busy(token, 1)), None, None]).is_certain());
+        let three = [granted(), granted(), Some(busy(token, 1)), None, None];
+        assert!(votes(three.clone()).majority_responded() && !votes(three).is_certain());
+    }
+
+    #[test]
+    fn votes_are_split_only_without_a_possible_holder() {
+        let (a, b) = (Token::new(), Token::new());
+        let held_by = |token| Some(busy(token, 1));
+        assert!(!votes([held_by(a), held_by(a), Some(Vote::Granted)]).are_split());
+        assert!(votes([held_by(a), held_by(b), Some(Vote::Granted)]).are_split());
+        assert!(
+            votes([held_by(a), held_by(b), None]).are_split(),
+            "the pending vote may be a grant"
+        );
+        // The failed instance may have the holder's second vote.
+        assert!(!votes([held_by(a), Some(failed()), Some(Vote::Granted)]).are_split());
+        assert!(!votes([Some(failed()), Some(failed()), Some(Vote::Granted)]).are_split());
+    }
+
+    #[test]
+    fn free_in_is_the_time_until_a_majority_is_free() {
+        let (a, b) = (Token::new(), Token::new());
+        let free = votes([Some(busy(a, 30)), Some(busy(a, 10)), Some(busy(b, 20))]).free_in();
+        assert_eq!(free, Some(Duration::from_millis(20)));
+        let free = votes([Some(Vote::Granted), Some(busy(a, 10)), Some(busy(a, 20))]).free_in();
+        assert_eq!(free, Some(Duration::from_millis(10)));
+        assert_eq!(votes([Some(busy(a, 30)), Some(failed()), None]).free_in(), None);
+    }
+
+    proptest! {
+        #[test]
+        fn a_certain_outcome_never_changes(kinds in prop::collection::vec(0..4_u8, 3..10)) {
+            let token = Token::new();
+            let vote = |kind: &u8| match kind {
+                0 => None,
+                1 => Some(Vote::Granted),
+                2 => Some(busy(token, 1)),
+                _ => Some(failed()),
+            };
+            let now = votes(kinds.iter().map(vote));
+            let all = |kind: u8| votes(kinds.iter().map(|k| vote(if *k == 0 { &kind } else { k })));
+            let (best, worst) = (all(1), all(2));
+            prop_assert!(best.is_certain() && worst.is_certain());
+            if now.is_certain() {
+                prop_assert_eq!(now.has_quorum(), best.has_quorum());
+                prop_assert_eq!(now.has_quorum(), worst.has_quorum());
+            } else {
+                prop_assert!(best.has_quorum() && !worst.has_quorum());
+            }
+        }
+    }
+}

@@ -1,0 +1,405 @@
+//! The operations of one claim on a single primary.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use lockkit_core::support::CallerRuntime;
+use lockkit_core::{
+    Attempt, BootInstant, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result, Stage,
+    Token, Wake,
+};
+use redis::Value;
+
+use super::SinglePrimaryBackend;
+use super::pending_token_writes::FenceWrite;
+use crate::client::node::ConnectionRole;
+use crate::client::request::{Request, Response};
+use crate::config::options::RedisOptions;
+use crate::contender::MIN_TIMEOUT;
+use crate::error::BackendError;
+use crate::format::keys::Keys;
+use crate::format::reply::{self, AcquireReply};
+use crate::format::scripts::{self, AcquireArgs};
+use crate::format::value::{self, millis};
+use crate::notify::Subscription;
+
+#[derive(Debug)]
+pub(crate) struct SingleContender {
+    backend: Arc<SinglePrimaryBackend>,
+    claim: Claim,
+    keys: Keys,
+    /// The first acquire attempt and the release use this runtime's connection.
+    caller: CallerRuntime,
+    subscription: Option<Subscription>,
+    fence: Option<u64>,
+    /// Whether the server may store more than the claim's single string key: a queue entry, a
+    /// writer-intent marker, or the effects of an unacknowledged request.
+    needs_full_release: bool,
+    /// Whether the rollback of an under-replicated grant is unacknowledged, and may still run.
+    rollback_in_doubt: bool,
+    /// Earlier claim tokens, whose delayed acquire attempts may still take effect.
+    retired_tokens: Vec<Token>,
+    attempted: bool,
+    /// How many replicas have confirmed the last attempt or renewal.
+    replicas: u32,
+}
+
+impl SingleContender {
+    pub(crate) fn new(backend: Arc<SinglePrimaryBackend>, claim: Claim) -> Self {
+        let keys = backend.keys(&claim.key);
+        Self {
+            backend,
+            keys,
+            claim,
+            caller: CallerRuntime::current(),
+            subscription: None,
+            fence: None,
+            needs_full_release: false,
+            rollback_in_doubt: false,
+            retired_tokens: Vec::new(),
+            attempted: false,
+            replicas: 0,
+        }
+    }
+
+    /// Sends `request` and records whether it may have unacknowledged effects.
+    async fn send(
+        &mut self,
+        sender: Sender,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<Response, BackendError> {
+        let role = match sender {
+            Sender::Caller => {
+                self.caller.for_request().map_or(ConnectionRole::Background, ConnectionRole::Caller)
+            }
+            Sender::Watchdog => ConnectionRole::Renewal,
+            Sender::Background => ConnectionRole::Background,
+        };
+        let result = self.backend.client.send(self.keys.slot(), role, request, timeout).await;
+        self.needs_full_release |= match &result {
+            Ok(response) => response.sent_twice,
+            Err(error) => error.is_in_doubt(),
+        };
+        result
+    }
+
+    /// Renews an exclusive claim in a cluster, declaring only its base key. Returns `None` if the
+    /// caller must renew with all keys.
+    ///
+    /// While a slot migrates, nodes serve a multi-key request only if all its keys exist, and most
+    /// helper keys never do.
+    async fn renew_base_key(
+        &mut self,
+        args: &[Vec<u8>],
+        timeout: Duration,
+    ) -> Result<Option<Value>> {
+        if !self.backend.client.topology.is_cluster() || self.claim.mode != Mode::Exclusive {
+            return Ok(None);
+        }
+        match self.send_renewal(vec![self.keys.base().to_vec()], args.to_vec(), timeout).await {
+            Ok(reply) => Ok(Some(reply)),
+            // The key may now contain shared claims or permits, for which the script needs the
+            // helper keys.
+            Err(error) if !error.is_in_doubt() => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Runs the renewal script and counts the replicas that confirm it.
+    async fn send_renewal(
+        &mut self,
+        keys: Vec<Vec<u8>>,
+        args: Vec<Vec<u8>>,
+        timeout: Duration,
+    ) -> Result<Value, BackendError> {
+        let request =
+            self.replicated(Request::Script { script: &scripts::RENEW, keys, args }, timeout);
+        let mut response = self.send(Sender::Watchdog, &request, timeout).await?;
+        self.count_replicas(&mut response.values);
+        Ok(response.first())
+    }
+
+    fn token(&self) -> Vec<u8> {
+        self.claim.token.to_string().into_bytes()
+    }
+
+    /// The fast path, which runs no script. Returns `None` if the result is ambiguous and requires
+    /// the script.
+    async fn attempt_with_set(
+        &mut self,
+        stage: Stage,
+        sent: BootInstant,
+        timeout: Duration,
+    ) -> Result<Option<Attempt>> {
+        let fences = self.backend.options.fences;
+        let request = Request::Set {
+            base: Arc::clone(self.keys.base()),
+            value: value::initial(&self.claim),
+            ttl: self.claim.ttl,
+            read_time: fences,
+            read_holder: stage == Stage::Try,
+        };
+        let request = self.replicated(request, timeout);
+        let Response { mut values, sent_twice } =
+            self.send(Sender::Caller, &request, timeout).await?;
+        self.count_replicas(&mut values);
+        if matches!(values.first(), Some(Value::Okay)) {
+            let received = BootInstant::now();
+            let fence = values.get(1).filter(|_| fences).map(reply::time).transpose()?;
+            // Only this path samples the clock: the script may return the fencing token of an
+            // earlier grant.
+            if let Some(fence) = fence {
+                self.backend.check_clock(fence, sent, received);
+            }
+            return Ok(Some(self.granted(fence, sent, received)));
+        }
+        if sent_twice {
+            // The first copy of the request may have created the key.
+            return Ok(None);
+        }
+        let holder = match values.get(1 + usize::from(fences)) {
+            // No `GET` was sent: the caller will wait, and its next attempt reports the holder.
+            None => None,
+            // The key was released between `SET` and `GET`.
+            Some(Value::Nil) => None,
+            Some(Value::BulkString(stored)) if value::token(stored) != Some(self.claim.token) => {
+                Some(value::holder(stored))
+            }
+            Some(_) => return Ok(None),
+        };
+        Ok(Some(Attempt::Busy { wake: Wake::never(), holder, free_in: None }))
+    }
+
+    async fn attempt_with_script(
+        &mut self,
+        stage: Stage,
+        wake: Wake,
+        timeout: Duration,
+    ) -> Result<Attempt> {
+        let options = &self.backend.options;
+        let (fair, fences) = (options.fair, options.fences);
+        // A fair waiter joins the queue on its first attempt, and subscribes afterwards.
+        let waits = stage == Stage::Wait || (fair && stage == Stage::First);
+        let args = AcquireArgs {
+            token: self.claim.token,
+            mode: self.claim.mode,
+            ttl: self.claim.ttl,
+            waits,
+            fair,
+            layout: options.layout,
+            owner: self.claim.owner.as_ref().map_or("", |owner| owner.as_str()),
+            label: self.claim.label.as_deref().unwrap_or_default(),
+        };
+        let request = Request::script(&scripts::ACQUIRE, &self.keys, args.encode(&self.keys));
+        let sender = if stage == Stage::Wait { Sender::Background } else { Sender::Caller };
+        // The script may create a queue entry or a writer-intent marker.
+        self.needs_full_release |= waits;
+        let request = self.replicated(request, timeout);
+        let sent = BootInstant::now();
+        let mut values = self.send(sender, &request, timeout).await?.values;
+        self.count_replicas(&mut values);
+        let reply = values.into_iter().next().unwrap_or(Value::Nil);
+        match reply::acquire(&self.claim.key, self.claim.mode, &reply)? {
+            AcquireReply::Granted { fence } => {
+                Ok(self.granted(Some(fence).filter(|_| fences), sent, BootInstant::now()))
+            }
+            AcquireReply::Busy { holder, mut free_in } => {
+                if fair {
+                    // Each attempt refreshes the queue entry, so retry well before it expires.
+                    let refresh_in = value::queue_entry_ttl(self.claim.ttl) / 3;
+                    free_in = Some(free_in.map_or(refresh_in, |free_in| free_in.min(refresh_in)));
+                }
+                Ok(Attempt::Busy { wake, holder, free_in })
+            }
+        }
+    }
+
+    /// The cheaper release, for a plain claim that stored only its base key.
+    fn plain_release(&self) -> Request {
+        Request::ReleasePlain {
+            base: Arc::clone(self.keys.base()),
+            value: value::initial(&self.claim),
+            channel: self.keys.channel(),
+        }
+    }
+
+    fn full_release(&self, token: Token) -> Request {
+        let RedisOptions { fair, layout, .. } = self.backend.options;
+        let args = scripts::release_args(&self.keys, token, self.claim.mode, fair, layout);
+        Request::script(&scripts::RELEASE, &self.keys, args)
+    }
+
+    /// Adds `WAIT` if required, and reserves a quarter of `timeout` for a rollback.
+    fn replicated(&self, request: Request, timeout: Duration) -> Request {
+        let timeout = self.backend.options.wait_timeout.min(timeout * 3 / 4);
+        self.backend.replicated(request, timeout)
+    }
+
+    /// Removes the reply to `WAIT`, if one was sent, and records its count.
+    fn count_replicas(&mut self, replies: &mut Vec<Value>) {
+        if self.backend.options.wait_replicas > 0 {
+            let count = reply::number(replies.pop().as_ref()).ok();
+            self.replicas = count.and_then(|count| u32::try_from(count).ok()).unwrap_or(0);
+        }
+    }
+
+    /// Rolls back a grant that too few replicas confirmed.
+    async fn require_replicas(&mut self, attempt: Attempt, timeout: Duration) -> Result<Attempt> {
+        let (confirmed, required) = (self.replicas, self.backend.options.wait_replicas);
+        if confirmed >= required || !matches!(attempt, Attempt::Granted { .. }) {
+            return Ok(attempt);
+        }
+        self.needs_full_release = true;
+        // Set before awaiting, so that the flag remains if the engine cancels this attempt.
+        self.rollback_in_doubt = true;
+        let rollback = self.release(timeout).await;
+        self.rollback_in_doubt = rollback.is_err();
+        let verb = if rollback.is_ok() { "was" } else { "is being" };
+        Err(Error::unavailable(format!(
+            "the claim reached {confirmed} of the {required} replicas that `wait_replicas` \
+             requires, and {verb} rolled back"
+        )))
+    }
+
+    /// Releases the claim and generates a new claim token. A delayed rollback could otherwise
+    /// delete a later grant that has the same token.
+    async fn replace_token(&mut self, timeout: Duration) -> Result<()> {
+        if let Err(error) = self.release(timeout).await {
+            let text = "the claim reached fewer replicas than `wait_replicas` requires, and its \
+                        rollback was not acknowledged";
+            return Err(Error::unavailable(text).with_source(error));
+        }
+        self.retired_tokens.push(std::mem::replace(&mut self.claim.token, Token::new()));
+        (self.rollback_in_doubt, self.needs_full_release, self.attempted) = (false, false, false);
+        Ok(())
+    }
+
+    async fn release_retired_tokens(&mut self, timeout: Duration) -> Result<()> {
+        for token in self.retired_tokens.clone() {
+            let release = self.full_release(token);
+            self.send(Sender::Caller, &release, timeout).await?;
+        }
+        Ok(())
+    }
+
+    fn granted(&mut self, fence: Option<u64>, sent: BootInstant, received: BootInstant) -> Attempt {
+        self.subscription = None;
+        self.fence = fence;
+        if let Some(fence) = fence {
+            self.schedule_fence_write(fence, received);
+        }
+        Attempt::Granted { fence, lease: Lease::new(sent, self.claim.ttl) }
+    }
+
+    fn schedule_fence_write(&self, fence: u64, granted: BootInstant) {
+        if !self.backend.is_plain(&self.claim) {
+            return;
+        }
+        let write = FenceWrite {
+            granted,
+            slot: self.keys.slot(),
+            base: Arc::clone(self.keys.base()),
+            fence,
+        };
+        self.backend.pending_token_writes.add(self.claim.token, write);
+    }
+
+    /// Subscribes to release notifications until the claim is granted or released.
+    async fn subscribe(&mut self, timeout: Duration) -> Wake {
+        let (backend, keys, token) = (&self.backend, &self.keys, self.claim.token);
+        let subscription = self
+            .subscription
+            .get_or_insert_with(|| backend.notifier.subscribe(keys.channel(), token));
+        subscription.ready(timeout).await
+    }
+}
+
+/// The origin of a request, which determines its connection.
+#[derive(Debug, Clone, Copy)]
+enum Sender {
+    Caller,
+    Watchdog,
+    Background,
+}
+
+#[async_trait]
+impl Contender for SingleContender {
+    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
+        let start = BootInstant::now();
+        let sent = if self.rollback_in_doubt {
+            self.replace_token(timeout / 2).await?;
+            BootInstant::now()
+        } else {
+            start
+        };
+        let wake = if stage == Stage::Wait { self.subscribe(timeout).await } else { Wake::never() };
+        // Only the script recognizes a claim that an earlier request created.
+        let first = stage != Stage::Wait && !self.needs_full_release && !self.attempted;
+        let fast_path = first && self.backend.is_plain(&self.claim);
+        self.attempted = true;
+        if fast_path && let Some(attempt) = self.attempt_with_set(stage, sent, timeout).await? {
+            return self.require_replicas(attempt, timeout).await;
+        }
+        let remaining = timeout.saturating_sub(BootInstant::now().since(start)).max(MIN_TIMEOUT);
+        let attempt = Box::pin(self.attempt_with_script(stage, wake, remaining)).await?;
+        self.require_replicas(attempt, remaining).await
+    }
+
+    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
+        let fence = self.fence.map(|fence| fence.to_string()).unwrap_or_default();
+        let args =
+            vec![self.token(), millis(self.claim.ttl).to_string().into(), fence.into_bytes()];
+        let sent = BootInstant::now();
+        let reply = match self.renew_base_key(&args, timeout).await? {
+            Some(reply) => reply,
+            None => self.send_renewal(self.keys.all().to_vec(), args, timeout).await?,
+        };
+        if !reply::applied(&reply)? {
+            return Ok(Renewal::Gone);
+        }
+        // A replica that stops confirming may have been promoted.
+        let (confirmed, required) = (self.replicas, self.backend.options.wait_replicas);
+        if confirmed < required {
+            return Err(Error::unavailable(format!(
+                "the renewal reached {confirmed} of the {required} replicas that `wait_replicas` \
+                 requires"
+            )));
+        }
+        Ok(Renewal::Extended(Lease::new(sent, self.claim.ttl)))
+    }
+
+    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+        self.backend.pending_token_writes.remove(self.claim.token);
+        self.subscription = None;
+        if !self.retired_tokens.is_empty() {
+            Box::pin(self.release_retired_tokens(timeout)).await?;
+        }
+        let request = if !self.needs_full_release && self.backend.is_plain(&self.claim) {
+            self.plain_release()
+        } else {
+            self.full_release(self.claim.token)
+        };
+        let response = self.send(Sender::Caller, &request, timeout).await?;
+        let sent_twice = response.sent_twice;
+        match reply::applied(&response.first())? {
+            true => Ok(Released::Freed),
+            // The first copy of the request may have released the claim.
+            false if sent_twice => Err(Error::unavailable(
+                "the connection failed during the release; the claim no longer exists, but it may \
+                 have been lost before the release",
+            )),
+            false => Ok(Released::NotFound),
+        }
+    }
+
+    /// Leaves the claim stored for the `remaining` part of `min_hold` instead of releasing it now.
+    async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
+        self.backend.pending_token_writes.remove(self.claim.token);
+        let args = vec![self.token(), millis(remaining).to_string().into_bytes()];
+        let request = Request::script(&scripts::LINGER, &self.keys, args);
+        let reply = self.send(Sender::Caller, &request, timeout).await?.first();
+        Ok(Some(if reply::applied(&reply)? { Released::Freed } else { Released::NotFound }))
+    }
+}

@@ -1,0 +1,92 @@
+//! Locks whose claims are stored on a single primary: standalone, Sentinel and Cluster.
+
+mod clock;
+pub(crate) mod contender;
+pub(crate) mod pending_token_writes;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lockkit_core::{BootInstant, Claim, Core, Key, Mode, Prefix};
+
+use self::clock::ServerClock;
+use self::pending_token_writes::DeferredFenceWrites;
+use crate::client::Client;
+use crate::client::connector::Connector;
+use crate::client::request::Request;
+use crate::client::topology::Topology;
+use crate::config::options::{Layout, RedisOptions};
+use crate::format::keys::Keys;
+use crate::notify::Notifier;
+use crate::notify::source::Source;
+
+/// The state that all claims of one client share.
+#[derive(Debug)]
+pub(crate) struct SinglePrimaryBackend {
+    pub(crate) core: Core,
+    pub(crate) client: Arc<Client>,
+    pub(crate) prefix: Prefix,
+    pub(crate) options: RedisOptions,
+    notifier: Notifier,
+    clock: ServerClock,
+    pending_token_writes: Arc<DeferredFenceWrites>,
+}
+
+impl SinglePrimaryBackend {
+    pub(crate) fn new(
+        core: Core,
+        topology: Topology,
+        connector: Arc<Connector>,
+        prefix: Prefix,
+        options: RedisOptions,
+    ) -> Self {
+        let client = Client::new(topology);
+        let notifier = Notifier::new(core.clone(), vec![Source::new(&client, connector)], 1);
+        let pending_token_writes = DeferredFenceWrites::new(Arc::clone(&client));
+        Self {
+            core,
+            client,
+            prefix,
+            options,
+            notifier,
+            clock: ServerClock::default(),
+            pending_token_writes,
+        }
+    }
+
+    pub(crate) fn keys(&self, key: &Key) -> Keys {
+        Keys::new(&self.prefix, key)
+    }
+
+    /// Whether `claim` is *plain*: a single string key that `SET NX` can create without a script.
+    fn is_plain(&self, claim: &Claim) -> bool {
+        claim.mode == Mode::Exclusive
+            && claim.owner.is_none()
+            && self.options.layout == Layout::String
+            && !self.options.fair
+    }
+
+    /// Adds `WAIT` to `request` if `wait_replicas` is set.
+    pub(crate) fn replicated(&self, request: Request, timeout: Duration) -> Request {
+        match self.options.wait_replicas {
+            0 => request,
+            replicas => Request::Replicated { request: Box::new(request), replicas, timeout },
+        }
+    }
+
+    /// Emits a warning if the server's clock has stepped since the previous grant.
+    fn check_clock(&self, micros: u64, sent: BootInstant, received: BootInstant) {
+        if !self.client.topology.is_standalone() {
+            // The two grants may come from different servers with different clocks.
+            return;
+        }
+        if let Some((step, back)) = self.clock.observe(micros, sent, received) {
+            let direction = if back { "back" } else { "ahead" };
+            self.core.warn(format!(
+                "the clock of the Redis server has stepped {direction} by {step:?}: claims may \
+                 have expired early or late, and fencing tokens shifted by the same amount; \
+                 configure time synchronization to slew the clock",
+            ));
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Writes fencing tokens into claims shortly after the grant.
+//!
+//! The fast path creates a claim with `SET` before its fencing token is known, but inspection and
+//! forced release need the token in the stored value. The write is deferred, so that short-lived
+//! claims avoid its cost.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use lockkit_core::support::Mutex;
+use lockkit_core::{BootInstant, Token};
+
+use crate::client::Client;
+use crate::client::node::ConnectionRole;
+use crate::client::request::Request;
+use crate::format::scripts;
+
+pub(crate) const FENCE_WRITE_DELAY: Duration = Duration::from_millis(10);
+
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The claims whose fencing tokens have not been stored yet.
+#[derive(Debug)]
+pub(crate) struct DeferredFenceWrites {
+    client: Arc<Client>,
+    pending: Mutex<Pending>,
+}
+
+#[derive(Debug, Default)]
+struct Pending {
+    writes: HashMap<Token, FenceWrite, BuildHasherDefault<TokenHasher>>,
+    /// Whether the writer task is running.
+    running: bool,
+}
+
+/// Claim tokens are random and generated locally, so their first eight bytes are a sufficient hash.
+#[derive(Debug, Default)]
+struct TokenHasher(u64);
+
+impl Hasher for TokenHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        if let Some(first) = bytes.first_chunk() {
+            self.0 = u64::from_ne_bytes(*first);
+        }
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct FenceWrite {
+    pub(crate) granted: BootInstant,
+    pub(crate) slot: u16,
+    pub(crate) base: Arc<[u8]>,
+    pub(crate) fence: u64,
+}
+
+impl DeferredFenceWrites {
+    pub(crate) fn new(client: Arc<Client>) -> Arc<Self> {
+        Arc::new(Self { client, pending: Mutex::default() })
+    }
+
+    /// Schedules `write`. Must be called in the context of the background runtime.
+    pub(crate) fn add(self: &Arc<Self>, token: Token, write: FenceWrite) {
+        let mut pending = self.pending.lock();
+        pending.writes.insert(token, write);
+        if !std::mem::replace(&mut pending.running, true) {
+            drop(pending);
+            tokio::spawn(run(Arc::downgrade(self)));
+        }
+    }
+
+    /// Cancels the write for a claim that is being released.
+    pub(crate) fn remove(&self, token: Token) {
+        let write = self.pending.lock().writes.remove(&token);
+        drop(write);
+    }
+
+    /// Removes and returns the writes that are due. Returns `None` if none is scheduled, and the
+    /// task must then stop.
+    fn take_due(&self) -> Option<Vec<(Token, FenceWrite)>> {
+        let mut pending = self.pending.lock();
+        pending.running = !pending.writes.is_empty();
+        let now = BootInstant::now();
+        let due = pending.writes.extract_if(|_, write| now >= write.granted + FENCE_WRITE_DELAY);
+        let due = due.collect();
+        pending.running.then_some(due)
+    }
+}
+
+async fn run(writes: Weak<DeferredFenceWrites>) {
+    loop {
+        tokio::time::sleep(FENCE_WRITE_DELAY).await;
+        let Some(writes) = writes.upgrade() else { return };
+        let Some(due) = writes.take_due() else { return };
+        for (token, write) in due {
+            // If this write fails, the first renewal stores the fencing token.
+            let request = Request::Script {
+                script: &scripts::RECORD_FENCE,
+                keys: vec![write.base.to_vec()],
+                args: vec![token.to_string().into(), write.fence.to_string().into()],
+            };
+            let _ = writes
+                .client
+                .send(write.slot, ConnectionRole::Background, &request, WRITE_TIMEOUT)
+                .await;
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! The data stored in Redis, and the scripts that operate on it.
+//!
+//! The stored format is frozen, because different lockkit versions share a server. Golden tests
+//! detect changes.
+
+pub(crate) mod keys;
+pub(crate) mod reply;
+pub(crate) mod scripts;
+pub(crate) mod value;

@@ -1,0 +1,59 @@
+-- Removes all claims of a key, or those that match a selector. The behaviour is FROZEN.
+-- ARGV: 1 channel, 2 selector (any, token, fence), 3 value to match, 4 Redisson's channel or ''
+-- Reply: the number of removed claims, or -3 if the holder's fencing token is not stored yet
+local channel, selector, wanted, redisson = ARGV[1], ARGV[2], ARGV[3], ARGV[4]
+local lock = read_lock()
+if lock.kind == 'other' then
+  return 0
+end
+purge(lock)
+local function matches(token, fence)
+  return selector == 'any' or (selector == 'token' and token == wanted)
+    or (selector == 'fence' and fence and digits(fence) == wanted)
+end
+local removed = 0
+if lock.kind == 'foreign' then
+  if selector == 'any' then
+    redis.call('DEL', base)
+    removed = 1
+  end
+elseif lock.kind == 'string' then
+  if selector == 'fence' and lock.form == 't' then
+    return -3
+  end
+  if matches(lock.token, lock.form == 'f' and lock.number) then
+    redis.call('DEL', base)
+    removed = 1
+  end
+elseif lock.kind == 'hash' then
+  for token, claim in pairs(lock.claims) do
+    if matches(token, claim.fence) then
+      redis.call('HDEL', base, 't:' .. token)
+      redis.call('HINCRBY', base, 'o:' .. lock.owner, -1)
+      lock.claims[token] = nil
+      removed = removed + 1
+    end
+  end
+  if removed == lock.live then
+    redis.call('DEL', base)
+  elseif removed > 0 then
+    update_hash_expiry(lock.claims)
+  end
+elseif lock.kind == 'zset' and lock.live > 0 then
+  local tokens = redis.call('ZRANGE', base, 0, -1)
+  for _, token in ipairs(tokens) do
+    if matches(token, claim_of(token).fence) then
+      redis.call('ZREM', base, token)
+      redis.call('HDEL', info, 'c' .. token)
+      removed = removed + 1
+    end
+  end
+  update_zset_expiry()
+end
+if removed > 0 then
+  wake(channel)
+  if redisson ~= '' and redis.call('EXISTS', base) == 0 then
+    redis.call('PUBLISH', redisson, '0')
+  end
+end
+return removed

@@ -1,0 +1,139 @@
+//! The Lua scripts and their arguments. The server runs each script atomically.
+//!
+//! Their behaviour is **frozen**. Any edit, even to a comment, requires updating `digests.txt`.
+
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use lockkit_core::{Mode, Token, Which};
+
+use super::keys::Keys;
+use super::value::millis;
+use crate::config::options::Layout;
+
+/// A script and its SHA-1 digest for `EVALSHA`.
+#[derive(Debug)]
+pub(crate) struct Script {
+    pub(crate) text: &'static str,
+    pub(crate) sha: String,
+}
+
+impl Script {
+    pub(crate) fn new(text: &'static str) -> Self {
+        Self { text, sha: sha1_smol::Sha1::from(text).digest().to_string() }
+    }
+}
+
+macro_rules! scripts {
+    ($($(#[$doc:meta])* $name:ident = $($part:literal)+;)*) => {
+        $($(#[$doc])* pub(crate) static $name: LazyLock<Script> =
+            LazyLock::new(|| Script::new(concat!($(include_str!($part)),+)));)*
+
+        #[cfg(test)]
+        fn all() -> Vec<(&'static str, &'static Script)> {
+            vec![$((stringify!($name), &*$name)),*]
+        }
+    };
+}
+
+scripts! {
+    /// Attempts to acquire a claim.
+    ACQUIRE = "common.lua" "acquire.lua";
+    /// Extends the lease of a claim.
+    RENEW = "common.lua" "renew.lua";
+    /// Releases a claim that is stored as a string and has no helper keys.
+    RELEASE_PLAIN = "release_plain.lua";
+    /// Releases any claim, including its queue entry and writer-intent marker.
+    RELEASE = "common.lua" "release.lua";
+    /// Sets a claim to expire when its `min_hold` ends.
+    LINGER = "common.lua" "linger.lua";
+    /// Describes the holder of a key.
+    INSPECT = "common.lua" "inspect.lua";
+    /// Removes claims regardless of which client holds them.
+    FORCE_RELEASE = "common.lua" "force_release.lua";
+    /// Adds the fencing token to a claim that was created with `SET`.
+    RECORD_FENCE = "record_fence.lua";
+}
+
+/// The arguments of [`ACQUIRE`].
+pub(crate) struct AcquireArgs<'a> {
+    pub(crate) token: Token,
+    pub(crate) mode: Mode,
+    pub(crate) ttl: Duration,
+    /// Whether to register as a waiter if the lock is busy, for example with a queue entry or a
+    /// writer-intent marker.
+    pub(crate) waits: bool,
+    pub(crate) fair: bool,
+    pub(crate) layout: Layout,
+    /// Empty if the claim has no owner.
+    pub(crate) owner: &'a str,
+    pub(crate) label: &'a str,
+}
+
+impl AcquireArgs<'_> {
+    pub(crate) fn encode(&self, keys: &Keys) -> Vec<Vec<u8>> {
+        let layout = match self.layout {
+            Layout::Hash => "hash",
+            Layout::String => "string",
+        };
+        vec![
+            keys.channel(),
+            self.token.to_string().into(),
+            encode_mode(self.mode),
+            millis(self.ttl).to_string().into(),
+            if self.waits { "wait" } else { "try" }.into(),
+            encode_flag(self.fair),
+            layout.into(),
+            self.owner.into(),
+            self.label.into(),
+            keys.redisson_channel(self.layout),
+        ]
+    }
+}
+
+/// The arguments of [`RELEASE`].
+pub(crate) fn release_args(
+    keys: &Keys,
+    token: Token,
+    mode: Mode,
+    fair: bool,
+    layout: Layout,
+) -> Vec<Vec<u8>> {
+    let redisson = keys.redisson_channel(layout);
+    vec![keys.channel(), token.to_string().into(), encode_flag(fair), redisson, encode_mode(mode)]
+}
+
+/// The arguments of [`FORCE_RELEASE`].
+pub(crate) fn force_release_args(keys: &Keys, which: Which, layout: Layout) -> Vec<Vec<u8>> {
+    let (selector, value) = match which {
+        Which::Fence(fence) => ("fence", fence.to_string()),
+        Which::Token(token) => ("token", token.to_string()),
+        _ => ("any", String::new()),
+    };
+    vec![keys.channel(), selector.into(), value.into(), keys.redisson_channel(layout)]
+}
+
+fn encode_mode(mode: Mode) -> Vec<u8> {
+    match mode {
+        Mode::Shared => "s".into(),
+        Mode::Permit { limit } => format!("p{limit}").into(),
+        _ => "x".into(),
+    }
+}
+
+fn encode_flag(flag: bool) -> Vec<u8> {
+    if flag { "1" } else { "0" }.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// FROZEN: before updating a digest, verify that the script stays compatible with other lockkit
+    /// versions.
+    #[test]
+    fn golden_digests() {
+        let digests: Vec<_> = all().iter().map(|(name, s)| format!("{name} {}", s.sha)).collect();
+        assert_eq!(digests.join("\n"), include_str!("digests.txt").trim_end());
+    }
+}

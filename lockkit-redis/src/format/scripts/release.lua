@@ -1,0 +1,55 @@
+-- Removes a token's claim, queue entry and writer-intent marker, whichever exist. The behaviour is
+-- FROZEN.
+-- ARGV: 1 channel, 2 token, 3 fair (0, 1), 4 Redisson's channel or '', 5 mode
+-- Reply: 1, or 0 if there was no claim
+local channel, token, redisson = ARGV[1], ARGV[2], ARGV[4]
+local lock = read_lock()
+local freed, waiter_removed, notify_redisson = 0, false, false
+if lock.kind == 'string' and lock.token == token then
+  redis.call('DEL', base)
+  freed = 1
+elseif lock.kind == 'hash' then
+  purge(lock)
+  if lock.claims[token] then
+    freed = 1
+    if lock.live == 1 then
+      redis.call('DEL', base)
+      notify_redisson = redisson ~= ''
+    else
+      redis.call('HDEL', base, 't:' .. token)
+      redis.call('HINCRBY', base, 'o:' .. lock.owner, -1)
+      lock.claims[token] = nil
+      update_hash_expiry(lock.claims)
+    end
+  end
+elseif lock.kind == 'zset' then
+  purge(lock)
+  local removed = redis.call('ZREM', base, token)
+  redis.call('HDEL', info, 'c' .. token)
+  update_zset_expiry()
+  freed = removed
+elseif lock.kind == 'other' then
+  -- This may be a zset of claims whose metadata key was deleted.
+  local removed = redis.pcall('ZREM', base, token)
+  freed = type(removed) == 'number' and removed or 0
+end
+if redis.call('GET', writer) == token then
+  redis.call('DEL', writer)
+  waiter_removed = true
+end
+-- Remove the queue entry, in whichever mode it was created.
+if redis.call('EXISTS', queue) == 1 then
+  for _, mode in ipairs({ 'x', 's', ARGV[5] }) do
+    if redis.call('ZREM', queue, mode .. token) == 1 then
+      redis.call('ZREM', queue_expiries, mode .. token)
+      waiter_removed = true
+    end
+  end
+end
+if freed == 1 or waiter_removed then
+  wake(channel)
+end
+if notify_redisson then
+  redis.call('PUBLISH', redisson, '0')
+end
+return freed

@@ -1,0 +1,142 @@
+//! A primary that has lost its authority but still accepts writes.
+
+use conformance_tests::servers::{Rule, Sentinels};
+use lockkit_core::{Attempt, Claim, Contender, Key, Mode, Renewal, Stage};
+
+use super::*;
+
+/// Acquires a key and renews it once. The test sends all further renewals itself.
+async fn holder(lock: &RedisLock, key: &str, mode: Mode) -> Box<dyn Contender> {
+    let mut holder = lock.contend(Claim::new(Key::new(key).unwrap(), mode, ms(60_000)));
+    assert!(matches!(holder.attempt(Stage::Try, TEST_TIMEOUT).await, Ok(Attempt::Granted { .. })));
+    assert!(renews(&mut holder).await);
+    holder
+}
+
+async fn renews(holder: &mut Box<dyn Contender>) -> bool {
+    matches!(holder.renew(TEST_TIMEOUT).await, Ok(Renewal::Extended(_)))
+}
+
+/// Turns `servers` into replicas that keep their data, and checks that `lock` stops using them.
+async fn check_demotion(lock: &RedisLock, servers: &[&Redis], read_only: &str) {
+    let mut holders =
+        [holder(lock, "x", Mode::Exclusive).await, holder(lock, "s", Mode::Shared).await];
+    let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = unresponsive.local_addr().unwrap().port().to_string();
+    for server in servers {
+        run_command(server, &["CONFIG", "SET", "replica-read-only", read_only]);
+        run_command(server, &["REPLICAOF", "127.0.0.1", &port]);
+    }
+    // Longer than a client caches the role.
+    tokio::time::sleep(ms(20)).await;
+    for holder in &mut holders {
+        assert!(!renews(holder).await, "a demoted primary renewed the claim");
+    }
+    for request in [long_lived("new-x"), long_lived("new-s").shared()] {
+        let error = lock.try_acquire(request).await.expect_err("a demoted primary granted a claim");
+        assert!(is_unavailable(&error) && error.to_string().contains("replica"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_demoted_primary_neither_renews_nor_grants() {
+    // A user who may not run ROLE, and a server that lacks HELLO as those before 6.2 do.
+    let restricted = Redis::builder().user("default on nopass ~* &* +@all -@dangerous");
+    let old = Redis::builder().set("rename-command", r#"HELLO """#);
+    for (builder, read_only) in [(Redis::builder(), "yes"), (restricted, "no"), (old, "no")] {
+        let server = builder.start().unwrap();
+        let lock = client(&server, "");
+        check_demotion(&lock, &[&server], read_only).await;
+        run_command(&server, &["REPLICAOF", "NO", "ONE"]);
+        holder(&lock, "promoted", Mode::Exclusive).await;
+    }
+}
+
+#[tokio::test]
+async fn a_demotion_after_the_first_grant_is_detected_without_hello() {
+    let server = Redis::builder().set("rename-command", r#"HELLO """#);
+    let server = server.set("replica-read-only", "no").start().unwrap();
+    let claim = Claim::new(Key::new("k").unwrap(), Mode::Exclusive, ms(60_000));
+    let mut holder = client(&server, "").contend(claim);
+    assert!(matches!(holder.attempt(Stage::Try, TEST_TIMEOUT).await, Ok(Attempt::Granted { .. })));
+    let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = unresponsive.local_addr().unwrap().port().to_string();
+    run_command(&server, &["REPLICAOF", "127.0.0.1", &port]);
+    tokio::time::sleep(ms(20)).await;
+    assert!(!renews(&mut holder).await, "a demoted primary renewed the claim");
+}
+
+#[tokio::test]
+async fn demoted_redlock_instances_do_not_vote() {
+    let [a, b, c] = [(); 3].map(|()| Redis::start().unwrap());
+    let lock = client_at(&format!("redlock://{},{},{}", a.address(), b.address(), c.address()));
+    lock.ping().await.unwrap();
+    check_demotion(&lock, &[&a, &b], "no").await;
+}
+
+#[tokio::test]
+async fn a_demotion_is_detected_before_the_sentinels_notice_it() {
+    let group = Sentinels::builder().down_after(ms(60_000)).start().unwrap();
+    let lock = client_at(&format!("redis+sentinel://{}/{}", group.hosts(), group.name()));
+    check_demotion(&lock, &[group.primary().unwrap()], "no").await;
+}
+
+fn replica_of(primary: &Redis) -> Redis {
+    let replica =
+        Redis::builder().replica_of(primary).set("replica-read-only", "no").start().unwrap();
+    replica.wait_until_copying(primary, TEST_TIMEOUT).unwrap();
+    replica
+}
+
+async fn warns(lock: &RedisLock, text: &str) -> bool {
+    lock.ping().await.unwrap();
+    lock.core().warnings().iter().any(|warning| warning.contains(text))
+}
+
+#[tokio::test]
+async fn a_url_that_names_a_writable_replica_works_with_a_warning() {
+    let primary = Redis::start().unwrap();
+    let replica = replica_of(&primary);
+    let lock = client(&replica, "");
+    assert!(warns(&lock, "is a replica").await);
+    holder(&lock, "k", Mode::Exclusive).await;
+}
+
+#[tokio::test]
+async fn renewals_fail_once_the_awaited_replica_is_promoted() {
+    let primary = Redis::start().unwrap();
+    let replica = replica_of(&primary);
+    let lock = client(&primary, "wait_replicas=1&wait_timeout=10s");
+    let mut holder = holder(&lock, "k", Mode::Exclusive).await;
+    run_command(&replica, &["REPLICAOF", "NO", "ONE"]);
+    tokio::time::sleep(ms(5)).await;
+    holder.renew(ms(1_200)).await.expect_err("the old primary renewed the claim");
+}
+
+#[tokio::test]
+async fn replicas_that_grants_do_not_wait_for_cause_a_warning() {
+    let primary = Redis::start().unwrap();
+    let warned = async |params| warns(&client(&primary, params), "asynchronous").await;
+    assert!(!warned("").await);
+    let _first = replica_of(&primary);
+    assert!(warned("").await, "no warning about asynchronous replication");
+    assert!(!warned("wait_replicas=1").await);
+    let _second = replica_of(&primary);
+    assert!(warned("wait_replicas=1").await);
+}
+
+#[tokio::test]
+async fn concurrent_renewals_share_a_wait_for_replicas() {
+    let primary = Redis::start().unwrap();
+    let _replica = replica_of(&primary);
+    let proxied = Proxied::new(primary);
+    let lock = proxied.client("wait_replicas=1&wait_timeout=10s");
+    let mut holders = Vec::new();
+    for n in 0..50 {
+        holders.push(holder(&lock, &n.to_string(), Mode::Exclusive).await);
+    }
+    let waits = proxied.proxy.rule(Rule::requests("WAIT"));
+    let renewed = futures_util::future::join_all(holders.iter_mut().map(renews)).await;
+    assert_eq!(renewed, [true; 50]);
+    assert!((1..25).contains(&waits.count()), "{} WAIT commands", waits.count());
+}

@@ -1,0 +1,100 @@
+//! Delayed responses.
+
+use conformance_tests::servers::{Hits, Rule};
+
+use super::*;
+
+const KEY: &str = "order:lock:1001";
+
+/// Counts fast-path attempts, which send `SET NX PX` together with `TIME`.
+fn count_attempts(proxied: &Proxied) -> Hits {
+    proxied.proxy.rule(Rule::requests("PX"))
+}
+
+/// RED-02.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_acquire_cancelled_in_flight_leaves_no_claim() {
+    let proxied = Proxied::start();
+    let lock = proxied.client("");
+    warm_up(&lock).await;
+    proxied.proxy.delay(Toward::Client, ms(200));
+    let mut events = lock.core().events();
+    let sent = count_attempts(&proxied);
+    let acquiring = tokio::spawn(lock.acquire(long_lived(KEY).ttl(ms(3_000))));
+    sent.wait(1, PROMPTLY).unwrap();
+    // Cancel after the server has stored the claim but before the response arrives.
+    tokio::time::sleep(ms(50)).await;
+    assert!(!is_free(&proxied.server, KEY), "the server should have stored the claim");
+    acquiring.abort();
+    let _ = acquiring.await;
+    eventually(ms(900), "released", || is_free(&proxied.server, KEY)).await;
+    let other = client(&proxied.server, "");
+    let guard = must_try_acquire(&other, long_lived(KEY), "the cancelled claim was released").await;
+    wait_until_idle(&lock).await;
+    // Wait longer than the renewal interval, a third of the TTL.
+    let unexpected =
+        tokio::time::timeout(ms(1_200), wait_for_event(&mut events, "renewed", renewed)).await;
+    assert!(unexpected.is_err(), "renewed without a holder");
+    assert!(stores_claim(&proxied.server, &guard));
+}
+
+/// GEN-46.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_acquire_that_times_out_in_flight_does_not_block_others() {
+    let proxied = Proxied::start();
+    let (lock, other) = (proxied.client(""), client(&proxied.server, SLOW_POLLS));
+    warm_up(&lock).await;
+    proxied.proxy.delay(Toward::Client, ms(600));
+    let sent = count_attempts(&proxied);
+    let acquiring = lock.acquire(with_op_timeout(KEY, 1_500).timeout(ms(300)));
+    let acquiring = tokio::spawn(timed(acquiring));
+    sent.wait(1, PROMPTLY).unwrap();
+    eventually(PROMPTLY, "the server stores the claim", || !is_free(&proxied.server, KEY)).await;
+    let waiting = spawn_waiter(&other, long_lived(KEY));
+    let (result, took) = acquiring.await.unwrap();
+    let error = result.expect_err("the response arrives after the timeout");
+    assert!(error.is_retryable(), "{error}");
+    assert!(took < ms(400) + stood_still(took), "{took:?}");
+    let guard = within(ms(3_000), "the other client acquires", waiting).await.unwrap();
+    proxied.proxy.delay(Toward::Client, Duration::ZERO);
+    wait_until_idle(&lock).await;
+    assert!(guard.is_held() && stores_claim(&proxied.server, &guard));
+}
+
+/// With a 20 ms round trip, requests complete on the caller's runtime. Slower requests are handed
+/// off to the background runtime.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn locks_work_at_low_and_high_latency() {
+    for one_way_ms in [10, 40, 200] {
+        let proxied = Proxied::start();
+        proxied.proxy.delay(Toward::Both, ms(one_way_ms));
+        let (lock, other) = (proxied.client(""), proxied.client(""));
+        let round_trip = ms(2 * one_way_ms);
+        // The first acquisition opens the connection.
+        must_acquire(&lock, long_lived("warm")).await.release().await.unwrap();
+        let (guard, took) = timed(must_acquire(&lock, long_lived(KEY))).await;
+        assert!(
+            took >= round_trip && took < 2 * round_trip + ms(100) + stood_still(took),
+            "{one_way_ms}: an acquire took {took:?}"
+        );
+        assert_busy(&other, long_lived(KEY), "held").await;
+        let (_, took) = timed(assert_busy(&other, long_lived(KEY), "held")).await;
+        assert!(
+            took < 2 * round_trip + ms(100) + stood_still(took),
+            "{one_way_ms}: a try took {took:?}"
+        );
+        let waiting = spawn_waiter(&other, long_lived(KEY));
+        wait_for_channels(&proxied.server, 1).await;
+        let (released, took) = timed(guard.release()).await;
+        released.unwrap();
+        assert!(
+            took < 2 * round_trip + ms(100) + stood_still(took),
+            "{one_way_ms}: a release took {took:?}"
+        );
+        let limit = 4 * round_trip + MAX_POLL + PROMPTLY;
+        let next = within(limit, "the handover", waiting).await.unwrap();
+        assert!(next.fence() > guard.fence());
+        next.release().await.unwrap();
+        eventually(TEST_TIMEOUT, "the claim is released", || is_free(&proxied.server, KEY)).await;
+    }
+}

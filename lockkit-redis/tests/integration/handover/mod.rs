@@ -1,0 +1,6 @@
+//! Handovers from a holder to a waiter: their cost in server commands, and their order.
+
+mod children;
+mod cost;
+mod counters;
+mod fairness;

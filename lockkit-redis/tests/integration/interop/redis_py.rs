@@ -1,0 +1,236 @@
+//! Interoperability with the `Lock` of redis-py, installed from PyPI.
+
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use conformance_tests::servers::Redis;
+use conformance_tests::stood_still;
+use lockkit_core::{
+    Attempt, Claim, DistributedLock, Key, LockExt, Mode, Released, Renewal, Stage, Token, Which,
+};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::sync::Mutex;
+
+use crate::helpers::single_server::*;
+
+const NAME: &str = "order:lock:1001";
+
+/// A virtual environment with redis-py. It is deleted when the last test that uses it ends.
+struct Python(tempfile::TempDir);
+
+impl Python {
+    async fn with_redis() -> Arc<Self> {
+        static CACHE: Mutex<Weak<Python>> = Mutex::const_new(Weak::new());
+        let mut cached = CACHE.lock().await;
+        if let Some(python) = cached.upgrade() {
+            return python;
+        }
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().to_str().unwrap();
+        run(Path::new("python3"), &["-m", "venv", path]).await;
+        let python = Arc::new(Self(directory));
+        let install = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "redis"];
+        run(&python.path(), &install).await;
+        *cached = Arc::downgrade(&python);
+        python
+    }
+
+    fn path(&self) -> PathBuf {
+        self.0.path().join("bin/python")
+    }
+}
+
+async fn run(program: &Path, args: &[&str]) {
+    let output = Command::new(program).args(args).output().await;
+    let output = output.unwrap_or_else(|e| panic!("cannot run {}: {e}", program.display()));
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{} {args:?}: {stderr}", program.display());
+}
+
+/// A Python process that operates a redis-py lock on command.
+struct Peer {
+    process: Child,
+    stdin: ChildStdin,
+    stdout: Lines<BufReader<ChildStdout>>,
+    _python: Arc<Python>,
+}
+
+impl Peer {
+    async fn start(server: &Redis) -> Self {
+        let python = Python::with_redis().await;
+        let mut process = Command::new(python.path())
+            .args(["-c", include_str!("peer.py"), &server.port().to_string(), NAME])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
+        let stdin = process.stdin.take().unwrap();
+        let stdout = BufReader::new(process.stdout.take().unwrap()).lines();
+        let mut peer = Self { process, stdin, stdout, _python: python };
+        assert_eq!(peer.read_line(TEST_TIMEOUT).await, "ready");
+        peer
+    }
+
+    async fn send(&mut self, command: &str) {
+        self.stdin.write_all(format!("{command}\n").as_bytes()).await.unwrap();
+    }
+
+    async fn read_line(&mut self, limit: Duration) -> String {
+        let line = within(limit, "redis-py responds", self.stdout.next_line()).await;
+        line.unwrap().expect("the redis-py process exited")
+    }
+
+    async fn call(&mut self, command: &str) -> String {
+        self.send(command).await;
+        self.read_line(TEST_TIMEOUT).await
+    }
+}
+
+/// The interval between the attempts of a redis-py lock.
+const REDIS_PY_POLL: Duration = Duration::from_millis(100);
+
+/// Starts a server, a lockkit client without a prefix, and a redis-py peer for [`NAME`].
+async fn setup(params: &str) -> (Redis, lockkit_redis::RedisLock, Peer) {
+    let server = Redis::start().unwrap();
+    let lock = client(&server, &format!("prefix=&{params}"));
+    let peer = Peer::start(&server).await;
+    (server, lock, peer)
+}
+
+#[tokio::test]
+#[ignore = "full tier: interop"]
+async fn redis_py_waits_for_a_lockkit_holder() {
+    for params in ["", "fair=true", "layout=hash"] {
+        let (server, lock, mut peer) = setup(params).await;
+        let guard = must_acquire(&lock, long_lived(NAME)).await;
+        assert_eq!(peer.call("acquire 30 0").await, "refused", "{params}");
+        peer.send("acquire 30 10").await;
+        let early = tokio::time::timeout(REDIS_PY_POLL * 3, peer.stdout.next_line()).await;
+        assert!(early.is_err(), "{params}: redis-py acquired a held lock: {early:?}");
+        guard.release().await.unwrap();
+        assert_eq!(peer.read_line(REDIS_PY_POLL + SLACK).await, "granted", "{params}");
+        assert_busy(&lock, long_lived(NAME), "redis-py holds it").await;
+        assert_eq!(peer.call("release").await, "released");
+        must_try_acquire(&lock, long_lived(NAME), "redis-py released")
+            .await
+            .release()
+            .await
+            .unwrap();
+        assert!(!exists(&server, NAME));
+    }
+}
+
+#[tokio::test]
+#[ignore = "full tier: interop"]
+async fn lockkit_waits_for_a_redis_py_holder() {
+    for params in ["", "fair=true", "layout=hash"] {
+        let (_server, lock, mut peer) = setup(params).await;
+        // This lock has no TTL and redis-py publishes nothing, so only polling detects the release.
+        assert_eq!(peer.call("acquire never 0").await, "granted");
+        assert_busy(&lock, long_lived(NAME), "redis-py holds it").await;
+        assert_busy(&lock, long_lived(NAME).owner("me"), "redis-py holds it").await;
+        assert_busy(&lock, long_lived(NAME).shared(), "redis-py holds it").await;
+        let acquire = lock.acquire(long_lived(NAME));
+        let waiter = tokio::spawn(acquire);
+        wait_for_waiters(&lock, NAME, 1).await;
+        assert_eq!(peer.call("owned").await, "owned", "{params}");
+        assert_eq!(
+            peer.call("release").await,
+            "released",
+            "{params}: the waiter modified the lock"
+        );
+        let guard = within(MAX_POLL + SLACK, "the waiter acquires by polling", waiter)
+            .await
+            .unwrap()
+            .unwrap();
+        assert_eq!(peer.call("acquire 30 0").await, "refused", "{params}: lockkit holds the lock");
+        guard.release().await.unwrap();
+    }
+}
+
+#[tokio::test]
+#[ignore = "full tier: interop"]
+async fn a_late_release_never_frees_the_other_librarys_lock() {
+    let (server, lock, mut peer) = setup("").await;
+    // The lockkit claim expires, then redis-py acquires.
+    let first = must_acquire(&lock, short_request(NAME, 200)).await;
+    peer.send("acquire 30 10").await;
+    let response = peer.read_line(Duration::from_millis(200) + REDIS_PY_POLL + SLACK).await;
+    assert_eq!(response, "granted", "after the lockkit claim expired");
+    assert!(first.release().await.unwrap_err().is_lost());
+    drop(first);
+    assert_eq!(peer.call("owned").await, "owned", "a late release deleted the redis-py lock");
+    assert_busy(&lock, long_lived(NAME), "redis-py holds it").await;
+    assert_eq!(peer.call("release").await, "released");
+
+    // Repeat with the backend directly, because the engine does not renew or release an expired
+    // claim on the caller's request.
+    let claim = Claim::new(Key::new(NAME).unwrap(), Mode::Exclusive, Duration::from_millis(200));
+    let mut late = lock.contend(claim);
+    let granted = late.attempt(Stage::Try, TEST_TIMEOUT).await.unwrap();
+    assert!(matches!(granted, Attempt::Granted { .. }), "{granted:?}");
+    assert_eq!(peer.call("acquire 30 10").await, "granted", "after the lockkit claim expired");
+    assert!(matches!(late.renew(TEST_TIMEOUT).await.unwrap(), Renewal::Gone));
+    assert_eq!(late.release(TEST_TIMEOUT).await.unwrap(), Released::NotFound);
+    assert_eq!(peer.call("owned").await, "owned", "a late release deleted the redis-py lock");
+    assert_eq!(peer.call("release").await, "released");
+
+    // The redis-py lock expires, then lockkit acquires.
+    assert_eq!(peer.call("acquire 0.2 0").await, "granted");
+    let start = Instant::now();
+    let second = must_acquire(&lock, long_lived(NAME)).await;
+    let took = start.elapsed();
+    assert!(
+        took < Duration::from_millis(200) + SLACK + stood_still(took),
+        "acquired after {took:?}"
+    );
+    let before = dump(&server, NAME);
+    assert_eq!(peer.call("extend 60").await, "LockNotOwnedError");
+    assert_eq!(peer.call("release").await, "LockNotOwnedError");
+    assert_eq!(dump(&server, NAME), before, "a late redis-py call modified the lockkit claim");
+    assert!(second.is_held());
+    second.release().await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "full tier: interop"]
+async fn a_killed_redis_py_frees_the_key_within_its_ttl() {
+    let (_server, lock, mut peer) = setup("").await;
+    assert_eq!(peer.call("acquire 1 0").await, "granted");
+    let start = Instant::now();
+    peer.process.kill().await.unwrap();
+    let guard = must_acquire(&lock, long_lived(NAME)).await;
+    let took = start.elapsed();
+    assert!(took < Duration::from_secs(1) + SLACK + stood_still(took), "it took {took:?}");
+    guard.release().await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "full tier: interop"]
+async fn a_redis_py_lock_can_be_inspected_and_force_released() {
+    let (_server, lock, mut peer) = setup("").await;
+    let key = Key::new(NAME).unwrap();
+    assert_eq!(peer.call("acquire 30 0").await, "granted");
+    let holder = lock.inspect(&key).await.unwrap().expect("the lock is held");
+    assert_eq!((holder.mode, holder.holders), (Mode::Exclusive, 1));
+    assert_eq!((holder.token, holder.fence, holder.label), (None, None, None));
+    let left = holder.expires_in.expect("it has a TTL");
+    assert!(left <= Duration::from_secs(30) && left > Duration::from_secs(20), "{left:?}");
+
+    for which in [Which::Token(Token::new()), Which::Fence(0), Which::Fence(1)] {
+        assert!(!lock.force_release(&key, which).await.unwrap(), "{which:?} hit a foreign lock");
+        assert_eq!(peer.call("owned").await, "owned", "{which:?}");
+    }
+    let waiter = tokio::spawn(lock.acquire(long_lived(NAME)));
+    wait_for_waiters(&lock, NAME, 1).await;
+    assert!(lock.force_release(&key, Which::Whoever).await.unwrap());
+    let guard = within(SLACK, "the waiter is notified", waiter).await.unwrap().unwrap();
+    assert_eq!(peer.call("release").await, "LockNotOwnedError");
+    assert!(!lock.force_release(&key, Which::Token(Token::new())).await.unwrap());
+    assert!(guard.is_held());
+    guard.release().await.unwrap();
+}

@@ -1,0 +1,214 @@
+//! Interoperability with Redisson's lock format: a hash with one field per thread, and a TTL.
+
+use std::collections::BTreeSet;
+use std::num::NonZeroU32;
+use std::time::{Duration, Instant};
+
+use conformance_tests::servers::{Redis, Reply, Resp};
+use conformance_tests::stood_still;
+use lockkit_core::{DistributedLock, Key, LockExt, Request, Token, Which};
+
+use crate::helpers::single_server::*;
+
+const NAME: &str = "order:lock:1001";
+
+/// The hash field that identifies a Redisson thread.
+const THREAD: &str = "0b2cd5f2-95ab-4e41-a8ae-19a1c3b31e1d:52";
+
+/// Emulates Redisson's `tryLock`, based on its documentation. On success, it increments the hold
+/// count and resets the lease. Otherwise it returns the remaining TTL.
+const TRY_LOCK: &str = "
+    local lock, lease, thread = KEYS[1], ARGV[1], ARGV[2]
+    if redis.call('EXISTS', lock) == 0 or redis.call('HEXISTS', lock, thread) == 1 then
+        redis.call('HINCRBY', lock, thread, 1)
+        redis.call('PEXPIRE', lock, lease)
+        return false
+    end
+    return redis.call('PTTL', lock)";
+
+/// Returns `None` if the lock was acquired, or else its remaining TTL.
+fn redisson_try_lock(server: &Redis, thread: &str) -> Option<i64> {
+    run_command(server, &["EVAL", TRY_LOCK, "1", NAME, "30000", thread]).number()
+}
+
+fn store_redisson_lock(server: &Redis, ttl_ms: u32) {
+    run_command(server, &["HSET", NAME, THREAD, "1"]);
+    run_command(server, &["PEXPIRE", NAME, &ttl_ms.to_string()]);
+}
+
+const URL_PARAMS: [&str; 5] =
+    ["", "layout=hash", "fair=true", "fair=true&layout=hash", "fences=false"];
+
+/// Returns one request of each kind.
+fn requests() -> [Request; 5] {
+    [
+        long_lived(NAME),
+        long_lived(NAME).owner("job-7"),
+        // An owner named like the Redisson thread must not re-enter that thread's lock.
+        long_lived(NAME).owner(THREAD),
+        long_lived(NAME).shared(),
+        long_lived(NAME).label("a label"),
+    ]
+}
+
+#[tokio::test]
+async fn a_redisson_lock_excludes_lockkit() {
+    for params in URL_PARAMS {
+        let server = Redis::start().unwrap();
+        let lock = client(&server, &format!("prefix=&{params}"));
+        store_redisson_lock(&server, 60_000);
+        let before = dump(&server, NAME);
+        for request in requests() {
+            let context = format!("{params}: {request:?}");
+            assert_busy(&lock, request.clone(), &context).await;
+            let brief = request.timeout(Duration::from_millis(150));
+            let refusal = lock.acquire(brief).await.unwrap_err();
+            assert!(refusal.is_not_acquired(), "{context}: {refusal}");
+        }
+        // Permits are incompatible with an exclusive lock.
+        let permit = long_lived(NAME).permit(NonZeroU32::new(2).unwrap());
+        expect_config_error(&lock, permit, params).await;
+
+        let key = Key::new(NAME).unwrap();
+        let holder = lock.inspect(&key).await.unwrap().expect("the lock is held");
+        assert_eq!((holder.token, holder.fence, holder.label), (None, None, None), "{params}");
+        assert!(holder.expires_in.is_some());
+        for which in [Which::Token(Token::new()), Which::Fence(0), Which::Fence(1)] {
+            match lock.force_release(&key, which).await {
+                Ok(hit) => assert!(!hit, "{params}: {which:?}"),
+                Err(error) => assert!(params.contains("fences=false"), "{params}: {error}"),
+            }
+        }
+        assert_eq!(dump(&server, NAME), before, "{params}: the Redisson lock was modified");
+        let left = run_command(&server, &["PTTL", NAME]).number().unwrap();
+        assert!((1..=60_000).contains(&left), "{params}: its TTL was changed: {left}");
+
+        // The Redisson thread can still re-enter and release its lock.
+        assert_eq!(redisson_try_lock(&server, THREAD), None);
+        run_command(&server, &["DEL", NAME]);
+        must_try_acquire(&lock, long_lived(NAME), "Redisson released the lock")
+            .await
+            .release()
+            .await
+            .unwrap();
+        assert!(lock.close(TEST_TIMEOUT).await);
+        eventually(TEST_TIMEOUT, "no keys remain", || {
+            run_command(&server, &["DBSIZE"]).number() == Some(0)
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_waiter_acquires_after_a_redisson_lock_is_released_or_expires() {
+    for params in URL_PARAMS {
+        let server = Redis::start().unwrap();
+        let lock = client(&server, &format!("prefix=&{params}"));
+        for request in requests() {
+            let context = format!("{params}: {request:?}");
+            // Redisson publishes releases on its own channel, so the waiter detects this one by
+            // polling.
+            store_redisson_lock(&server, 60_000);
+            let waiter = tokio::spawn(lock.acquire(request.clone()));
+            wait_for_waiters(&lock, NAME, 1).await;
+            run_command(&server, &["DEL", NAME]);
+            let guard = within(MAX_POLL + SLACK, &context, waiter).await.unwrap().unwrap();
+            guard.release().await.unwrap();
+
+            // This lock expires instead.
+            store_redisson_lock(&server, 100);
+            let start = Instant::now();
+            let guard = within(TEST_TIMEOUT, &context, lock.acquire(request)).await.unwrap();
+            let took = start.elapsed();
+            let limit = Duration::from_millis(100) + SLACK + stood_still(took);
+            assert!(took < limit, "{context}: {took:?}");
+            guard.release().await.unwrap();
+        }
+    }
+}
+
+/// A subscriber to the channel that Redisson's waiters use.
+struct ReleaseSubscriber(Resp);
+
+impl ReleaseSubscriber {
+    fn new(server: &Redis) -> Self {
+        let mut connection = server.connect().unwrap();
+        let channel = format!("redisson_lock__channel:{{{NAME}}}");
+        connection.call(&["SUBSCRIBE", &channel]).unwrap();
+        Self(connection)
+    }
+
+    /// Blocks until the next message arrives.
+    fn next(&mut self) -> String {
+        let message = self.0.read().unwrap();
+        message.members().last().map(Reply::text).unwrap_or_default()
+    }
+
+    /// Counts the pending messages by publishing an end marker and reading up to it.
+    fn count_pending(mut self, server: &Redis) -> usize {
+        run_command(server, &["PUBLISH", &format!("redisson_lock__channel:{{{NAME}}}"), "end"]);
+        (0..).find(|_| self.next() == "end").unwrap_or_default()
+    }
+}
+
+#[tokio::test]
+async fn the_hash_layout_excludes_redisson_and_notifies_it_on_release() {
+    for params in ["layout=hash", "layout=hash&fair=true", "layout=hash&fences=false"] {
+        let server = Redis::start().unwrap();
+        let lock = client(&server, &format!("prefix=&{params}"));
+        for request in [long_lived(NAME), long_lived(NAME).owner("job-7")] {
+            let mut releases = ReleaseSubscriber::new(&server);
+            let guard = must_acquire(&lock, request.clone()).await;
+            assert_eq!(run_command(&server, &["TYPE", NAME]).text(), "hash");
+            let before = dump(&server, NAME);
+            let left = redisson_try_lock(&server, THREAD).expect("the lock is held");
+            assert!((1..=60_000).contains(&left), "Redisson would wait {left} ms");
+            assert_eq!(dump(&server, NAME), before, "Redisson's attempt modified the claim");
+            // Owner fields have a prefix. Otherwise Redisson could mistake an owner for one of its
+            // threads.
+            let fields = run_command(&server, &["HKEYS", NAME]).texts();
+            let fields: BTreeSet<_> = fields.iter().map(String::as_str).collect();
+            assert!(!fields.contains("job-7"), "{fields:?}");
+
+            guard.release().await.unwrap();
+            assert_eq!(releases.next(), "0", "Redisson's waiters wait for a `0`");
+            assert_eq!(releases.count_pending(&server), 0, "one release, one message");
+            assert_eq!(redisson_try_lock(&server, THREAD), None, "the lock should be free");
+            assert_busy(&lock, request, "Redisson holds the lock").await;
+            run_command(&server, &["DEL", NAME]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn redisson_is_notified_of_an_owners_last_release_and_of_a_forced_release() {
+    let server = Redis::start().unwrap();
+    let (one, two) =
+        (client(&server, "prefix=&layout=hash"), client(&server, "prefix=&layout=hash"));
+    let request = || long_lived(NAME).owner("job-7");
+    let releases = ReleaseSubscriber::new(&server);
+    let (first, second) =
+        (must_acquire(&one, request()).await, must_acquire(&two, request()).await);
+    first.release().await.unwrap();
+    assert_eq!(releases.count_pending(&server), 0, "the owner still holds the lock");
+    assert!(redisson_try_lock(&server, THREAD).is_some());
+    let mut releases = ReleaseSubscriber::new(&server);
+    second.release().await.unwrap();
+    assert_eq!(releases.next(), "0");
+
+    let mut releases = ReleaseSubscriber::new(&server);
+    let guard = must_acquire(&one, long_lived(NAME)).await;
+    assert!(one.force_release(&Key::new(NAME).unwrap(), Which::Whoever).await.unwrap());
+    assert_eq!(releases.next(), "0");
+    assert!(guard.release().await.is_err());
+}
+
+#[tokio::test]
+async fn claims_with_an_owner_are_hashes_in_every_layout() {
+    let server = Redis::start().unwrap();
+    let lock = client(&server, "prefix=");
+    let guard = must_acquire(&lock, long_lived(NAME).owner("job-7")).await;
+    assert!(redisson_try_lock(&server, THREAD).is_some(), "Redisson acquired a held lock");
+    guard.release().await.unwrap();
+    assert_eq!(redisson_try_lock(&server, THREAD), None);
+}

@@ -1,0 +1,6 @@
+//! Many locks and claims leak neither keys on the server nor memory in the client.
+
+mod fencing_tokens;
+mod keys;
+mod memory;
+mod workload;

@@ -1,0 +1,16 @@
+//! Integration tests of the Redis backends, on real servers.
+//!
+//! Ids such as `RED-07` in comments refer to known failure cases in `conformance-tests/CASES.md`.
+
+#![cfg(test)] // Lets clippy treat helper functions as test code.
+
+mod cluster;
+mod faults;
+mod handover;
+mod helpers;
+mod interop;
+mod leaks;
+mod redlock;
+mod scripts;
+mod sentinel;
+mod tls;

@@ -1,0 +1,84 @@
+//! How quickly a holder detects that it has lost its quorum.
+
+use conformance_tests::servers::{Action, Data, Rule};
+use lockkit_core::{Error, LossReason};
+
+use super::latency::digest;
+use super::*;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_a_majority_acquire_fails_and_the_lease_expires_on_time() {
+    let nodes = Nodes::start(5).unwrap();
+    let client = redlock(&nodes, "");
+    warm_up(&client).await;
+    let ttl = LONG_TTL / 20;
+    let guard = client.acquire(Request::new("k").ttl(ttl)).await.unwrap();
+    for node in &nodes[..3] {
+        node.process().kill().unwrap();
+    }
+    let limit = Duration::from_secs(1);
+    let (failed, took) = timed(client.acquire(Request::new("other").timeout(limit))).await;
+    let failed = failed.expect_err("two of five instances are not a majority");
+    let text = match &failed {
+        Error::NotAcquired(error) => error.last_error.as_ref().unwrap().to_string(),
+        other => other.to_string(),
+    };
+    for node in &nodes[..3] {
+        assert!(text.contains(&node.address().to_string()), "{text}");
+    }
+    assert!(took < limit + Duration::from_millis(50) + stood_still(took), "{took:?}");
+    let error = client.try_acquire("third").await.unwrap_err();
+    assert!(matches!(error, Error::Unavailable(_)), "{error}");
+    let deadline = guard.deadline();
+    let lost = within(ttl + PROMPTLY, "the loss is reported", guard.lost()).await;
+    assert!(!guard.is_held());
+    if let Some(deadline) = deadline {
+        let late = BootInstant::now().since(deadline);
+        assert!(
+            late < Duration::from_millis(50) + stood_still(late),
+            "the loss was reported {late:?} after the deadline"
+        );
+    }
+    assert!(matches!(lost.reason, LossReason::Expired { last_error: Some(_) }), "{lost}");
+    eventually(TEST_TIMEOUT, "no keys on the running instances", || {
+        count_with_key(&nodes[3..], "k") == 0
+    })
+    .await;
+}
+
+/// A declared limitation: after an instance loses its data, two clients can consider the lock held.
+/// The overlap ends at the older holder's next renewal, well before its deadline.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_overlap_after_data_loss_ends_at_the_next_renewal() {
+    let proxied = Proxied::start(3);
+    let nodes = &proxied.nodes;
+    let (client, rival) = (proxied.client(""), redlock(nodes, ""));
+    warm_up(&client).await;
+    warm_up(&rival).await;
+    // The third instance never receives the older claim.
+    proxied.proxies[2].rule(Rule::requests(digest("ACQUIRE")).act(Action::Lose).times(1));
+    let ttl = Duration::from_secs(6);
+    let acquired = Instant::now();
+    let older = client.acquire(Request::new("k").ttl(ttl)).await.unwrap();
+    assert_eq!(count_with_key(&nodes[2..], "k"), 0);
+    let mut loss = Box::pin(older.lost());
+    nodes[1].process().restart(Data::Emptied).unwrap();
+    let emptied_at = Instant::now();
+    let newer = rival.acquire(Request::new("k").ttl(ttl).timeout(PROMPTLY)).await.unwrap();
+    let overlap_start = Instant::now();
+    assert!(
+        overlap_start > emptied_at && older.is_held() && newer.is_held(),
+        "the holders did not overlap"
+    );
+    let lost = within(ttl / 2, "the loss is reported", &mut loss).await;
+    let ended = Instant::now();
+    println!("two holders for {:?} of a TTL of {ttl:?}", ended - overlap_start);
+    assert!(matches!(lost.reason, LossReason::Gone), "{lost}");
+    let interval = ttl / 3 + Duration::from_millis(200);
+    assert!(ended - acquired < interval, "the loss was reported after {:?}", ended - acquired);
+    // Neither the older holder's cleanup nor its in-doubt request affects the successor.
+    eventually(TEST_TIMEOUT, "the cleanup", || client.core().cleaning_up() == 0).await;
+    assert!(newer.is_held() && votes(&nodes[1..], &newer) == 2);
+    newer.release().await.unwrap();
+    wait_until_empty(nodes).await;
+}

@@ -1,0 +1,11 @@
+//! Tests of the Lua scripts, called directly without the lockkit client. Each test starts its own
+//! server.
+
+mod admin;
+mod cost;
+mod fixture;
+mod foreign;
+mod owners;
+mod plain;
+mod queue;
+mod shared;

@@ -1,0 +1,311 @@
+//! Opens connections to the first configured server that accepts writes.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use lockkit_core::support::Outcome;
+use lockkit_core::{BootInstant, Core, LeaseKind, Result};
+use tokio::sync::Semaphore;
+
+use super::connection::{Connection, ServerProperties, SessionSettings};
+use super::deployment::Report;
+use super::deployment::probe::Queryable;
+use super::{deployment, mysql, postgres, tls};
+use crate::server::config::location::Location;
+use crate::server::config::{Config, DriverOptions, Endpoint};
+use crate::server::error::{SqlError, SqlErrorExt};
+use crate::server::format::dialect::Dialect;
+
+/// The minimum and maximum timeout of an optional deployment check (a check of the server's
+/// configuration). The check is optional unless the client requires failover safety.
+const CHECK_TIMEOUT: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
+
+/// How long new connections skip an optional deployment check after one has timed out.
+const CHECK_BACKOFF_NANOS: u64 = 60_000_000_000;
+
+const CHECK_INCOMPLETE: &str = "the check of the server's configuration did not complete, so \
+                                warnings may be missing; run `lockkit doctor`";
+
+const POOLED_RENEWALS: &str = "with synchronous standbys, a `for-update` renewal needs a second \
+                               connection: locks are lost if holders and waiters use up the \
+                               pooler's server pool; enlarge it, or use the strategy `table`";
+
+/// The maximum number of concurrent optional checks. Further connections skip the check: its cost
+/// grows with the number of sessions on the server, and it would only repeat the same warnings.
+const CONCURRENT_CHECKS: usize = 3;
+
+/// A server that may be the primary.
+#[derive(Clone)]
+pub(crate) struct Candidate {
+    /// The address, for messages.
+    name: Arc<str>,
+    options: DriverOptions,
+}
+
+#[derive(Debug)]
+pub(crate) struct Connector {
+    pub(crate) dialect: Dialect,
+    candidates: Vec<Candidate>,
+    /// The index of the candidate to try first, normally the last one that accepted a connection.
+    first: AtomicUsize,
+    /// Whether the last connection was made to a pooler.
+    pooled: AtomicBool,
+    /// When optional deployment checks resume, as [`BootInstant::as_nanos`].
+    next_check: AtomicU64,
+    /// One permit for each optional check in progress.
+    checks: Semaphore,
+    timeout: Duration,
+    relaxed: bool,
+    location: Location,
+    core: Core,
+}
+
+impl Candidate {
+    /// The servers of a URL, in the order given.
+    pub(crate) fn all(config: &Config) -> Result<Vec<Self>> {
+        let candidate =
+            |name: String, host: Option<(&str, u16)>, socket: Option<&std::path::Path>| {
+                let connect = &config.connect;
+                let options = match config.dialect {
+                    Dialect::Postgres => {
+                        DriverOptions::Postgres(Box::new(postgres::options(connect, host, socket)?))
+                    }
+                    Dialect::MySql => {
+                        DriverOptions::MySql(Box::new(mysql::options(connect, host, socket)))
+                    }
+                };
+                Ok(Self { name: name.into(), options })
+            };
+        match &config.endpoint {
+            Endpoint::Hosts(all) => all
+                .iter()
+                .map(|a| candidate(a.to_string(), Some((&a.host, a.port)), None))
+                .collect(),
+            Endpoint::Socket(path, port) => {
+                let host = Some(("localhost", *port));
+                Ok(vec![candidate(path.display().to_string(), host, Some(path))?])
+            }
+        }
+    }
+
+    /// The server of an application's pool.
+    pub(crate) fn from_options(options: DriverOptions) -> Self {
+        let (host, port) = match &options {
+            DriverOptions::Postgres(options) => (options.get_host(), options.get_port()),
+            DriverOptions::MySql(options) => (options.get_host(), options.get_port()),
+        };
+        Self { name: format!("{host}:{port}").into(), options }
+    }
+}
+
+impl fmt::Debug for Candidate {
+    /// Omits the options, which contain the password.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Candidate").field(&self.name).finish()
+    }
+}
+
+impl Connector {
+    /// `timeout` is divided evenly among the candidates.
+    pub(crate) fn new(
+        dialect: Dialect,
+        candidates: Vec<Candidate>,
+        timeout: Duration,
+        relaxed: bool,
+        location: Location,
+        core: Core,
+    ) -> Self {
+        let (first, pooled, next_check) = Default::default();
+        let candidates = candidates
+            .into_iter()
+            .map(|candidate| Candidate {
+                options: tls::enforce(candidate.options, &core),
+                ..candidate
+            })
+            .collect();
+        let checks = Semaphore::new(CONCURRENT_CHECKS);
+        Self {
+            dialect,
+            candidates,
+            first,
+            pooled,
+            next_check,
+            checks,
+            timeout,
+            relaxed,
+            location,
+            core,
+        }
+    }
+
+    /// Connects to the first server that accepts writes, starting with the last one that did.
+    pub(crate) async fn open(&self) -> Result<Box<Connection>, SqlError> {
+        let count = self.candidates.len();
+        let first = self.first.load(Ordering::Relaxed);
+        let mut last = None;
+        for n in 0..count {
+            let index = (first + n) % count;
+            let share = self.timeout / u32::try_from(count).unwrap_or(1);
+            match self.open_checked(&self.candidates[index], share).await {
+                Ok(conn) => {
+                    self.first.store(index, Ordering::Relaxed);
+                    self.pooled.store(conn.properties.pooled, Ordering::Relaxed);
+                    self.warn_if_not_durable(&conn);
+                    return Ok(conn);
+                }
+                // This server is down or read-only, but another one may be the primary.
+                Err(error) if error.is_retryable() && !error.is_transient() => last = Some(error),
+                Err(error) => return Err(error),
+            }
+        }
+        // Rotate, because an unresponsive first candidate may have used up the caller's time.
+        self.first.store((first + 1) % count.max(1), Ordering::Relaxed);
+        Err(last
+            .unwrap_or_else(|| SqlError::configuration("cannot connect: no server is configured")))
+    }
+
+    /// The address of the current server, for messages.
+    pub(crate) fn address(&self) -> &str {
+        let first = self.first.load(Ordering::Relaxed);
+        self.candidates.get(first).map_or("", |candidate| &candidate.name)
+    }
+
+    /// Whether the last connection was made to a transaction pooler.
+    pub(crate) fn is_pooled(&self) -> bool {
+        self.pooled.load(Ordering::Relaxed)
+    }
+
+    /// The options for a `LISTEN` connection, or `None` where notifications do not work.
+    pub(crate) fn listener_options(&self) -> Option<sqlx::postgres::PgConnectOptions> {
+        if self.is_pooled() {
+            return None;
+        }
+        match &self.candidates.get(self.first.load(Ordering::Relaxed))?.options {
+            DriverOptions::Postgres(options) => Some(postgres::base_options(options)),
+            DriverOptions::MySql(_) => None,
+        }
+    }
+
+    /// Checks the configuration of the server that `session` is connected to.
+    pub(crate) async fn check(&self, session: &mut impl Queryable) -> Result<Report, SqlError> {
+        let lease = self.core.capabilities().lease;
+        deployment::check(session, self.dialect, &self.location, lease).await
+    }
+
+    /// Checks the server and emits the warnings. Returns `false` if the check did not complete,
+    /// which leaves `session` unusable. After a timeout, optional checks are skipped for a while.
+    ///
+    /// # Errors
+    /// Only if the client requires failover safety and the check does not confirm it.
+    pub(crate) async fn verify(
+        &self,
+        session: &mut impl Queryable,
+        pooled: bool,
+    ) -> Result<bool, SqlError> {
+        let required = self.core.requires_failover_safety();
+        let backs_off = BootInstant::now().as_nanos() < self.next_check.load(Ordering::Relaxed);
+        let permit = self.checks.try_acquire();
+        if !required && (backs_off || permit.is_err()) {
+            return Ok(true);
+        }
+        // If an optional check times out, the caller must still have time to connect without it.
+        let optional = (self.op_timeout() / 2).clamp(CHECK_TIMEOUT.0, CHECK_TIMEOUT.1);
+        let limit = if required { self.timeout } else { optional };
+        let checked = tokio::time::timeout(limit, self.check(session)).await.unwrap_or_else(|_| {
+            let resume = BootInstant::now().as_nanos().saturating_add(CHECK_BACKOFF_NANOS);
+            self.next_check.store(resume, Ordering::Relaxed);
+            let text = format!("the replication check timed out after {limit:?}");
+            Err(SqlError::not_sent(text))
+        });
+        match checked {
+            Ok(report) => {
+                let is_pinned = self.core.capabilities().lease == LeaseKind::Connection;
+                if pooled && is_pinned && report.has_synchronous_standbys {
+                    self.core.warn(POOLED_RENEWALS);
+                }
+                report
+                    .publish(&self.core)
+                    .map_err(|unmet| SqlError::from_error(&unmet, Outcome::Rejected))?;
+            }
+            Err(error) if required => return Err(error),
+            Err(_) => {
+                self.core.warn(CHECK_INCOMPLETE);
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn open_checked(
+        &self,
+        candidate: &Candidate,
+        timeout: Duration,
+    ) -> Result<Box<Connection>, SqlError> {
+        let mut conn = self.open_one(candidate, timeout).await?;
+        let pooled = conn.properties.pooled;
+        if self.verify(&mut *conn, pooled).await? {
+            return Ok(conn);
+        }
+        drop(conn);
+        self.open_one(candidate, timeout).await
+    }
+
+    async fn open_one(
+        &self,
+        candidate: &Candidate,
+        timeout: Duration,
+    ) -> Result<Box<Connection>, SqlError> {
+        let open = async {
+            match &candidate.options {
+                DriverOptions::Postgres(options) => {
+                    postgres::open(
+                        &candidate.name,
+                        options,
+                        self.relaxed,
+                        self.location.qualifier(),
+                    )
+                    .await
+                }
+                DriverOptions::MySql(options) => mysql::open(&candidate.name, options).await,
+            }
+        };
+        match tokio::time::timeout(timeout, open).await {
+            Ok(conn) => {
+                let (driver, properties) = conn?;
+                let (address, settings) = (Arc::clone(&candidate.name), SessionSettings::default());
+                Ok(Box::new(Connection { driver, properties, address, runtime: None, settings }))
+            }
+            Err(_) => Err(SqlError::not_sent(format!(
+                "connection to {} timed out after {timeout:?}",
+                candidate.name
+            ))),
+        }
+    }
+
+    pub(crate) fn op_timeout(&self) -> Duration {
+        self.core.op_timeout()
+    }
+
+    fn warn_if_not_durable(&self, conn: &Connection) {
+        let ServerProperties { pooled, non_durable_commits, .. } = conn.properties;
+        if !non_durable_commits || self.relaxed {
+            return;
+        }
+        match self.dialect {
+            // A direct connection has already enabled `synchronous_commit` for its session.
+            Dialect::Postgres if pooled => self.core.warn(
+                "the server acknowledges grants before they are on disk (synchronous_commit = \
+                 off): after a crash, two clients can hold the same key; set it to `on` for this \
+                 user",
+            ),
+            Dialect::Postgres => {}
+            Dialect::MySql => self.core.warn(
+                "the server acknowledges grants before they are on disk \
+                 (innodb_flush_log_at_trx_commit is not 1): after a crash, two clients can hold \
+                 the same key; set it to 1",
+            ),
+        }
+    }
+}

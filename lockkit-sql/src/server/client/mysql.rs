@@ -1,0 +1,90 @@
+//! Opens and configures connections to MySQL and MariaDB.
+
+use std::path::Path;
+
+use sqlx::ConnectOptions;
+use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
+
+use super::connection::{DriverConnection, ServerProperties};
+use super::tls::handshake;
+use crate::server::config::{ConnectSettings, Tls};
+use crate::server::error::{SqlError, classify, read_only};
+use crate::server::format::dialect::IS_PRIMARY;
+
+/// Builds the driver's connect options.
+pub(crate) fn options(
+    connect: &ConnectSettings,
+    host: Option<(&str, u16)>,
+    socket: Option<&Path>,
+) -> MySqlConnectOptions {
+    let mut options = MySqlConnectOptions::new();
+    if let Some((host, port)) = host {
+        options = options.host(host).port(port);
+    }
+    if let Some(socket) = socket {
+        options = options.socket(socket);
+    }
+    if let Some(username) = &connect.username {
+        options = options.username(username);
+    }
+    if let Some(password) = &connect.password {
+        options = options.password(password);
+    }
+    if let Some(database) = &connect.database {
+        options = options.database(database);
+    }
+    if let Some(ca) = &connect.files.ca {
+        options = options.ssl_ca(ca);
+    }
+    if let Some((cert, key)) = &connect.files.client {
+        options = options.ssl_client_cert(cert).ssl_client_key(key);
+    }
+    options.ssl_mode(match connect.tls.unwrap_or_default() {
+        Tls::Disable => MySqlSslMode::Disabled,
+        Tls::Prefer => MySqlSslMode::Preferred,
+        Tls::Require => MySqlSslMode::Required,
+        Tls::VerifyCa => MySqlSslMode::VerifyCa,
+        Tls::VerifyFull => MySqlSslMode::VerifyIdentity,
+    })
+}
+
+/// Connects, configures the session and rejects a read-only server.
+pub(crate) async fn open(
+    address: &str,
+    options: &MySqlConnectOptions,
+) -> Result<(DriverConnection, ServerProperties), SqlError> {
+    // Calling a TLS setter makes the driver reread the files, which picks up rotated certificates.
+    let options = options.clone().ssl_mode(options.get_ssl_mode()).disable_statement_logging();
+    let inner = handshake::mysql(options).await.map_err(|error| classify(address, error))?;
+    let mut driver = DriverConnection::MySql(inner);
+    let configure = async {
+        // lockkit's statements are short, so row lock waits can be too. The server's `sql_mode`
+        // could include MariaDB's `SIMULTANEOUS_ASSIGNMENT`, which would break the upserts.
+        let settings = "SET SESSION autocommit = 1, innodb_lock_wait_timeout = 1, \
+                        sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION'";
+        driver.run_text(settings.to_owned()).await?;
+        // `SHOW` returns no row, rather than an error, if the server lacks the variable.
+        let query = format!(
+            "SELECT CAST({IS_PRIMARY} AS SIGNED), \
+             CAST(@@global.innodb_flush_log_at_trx_commit AS SIGNED); \
+             SHOW SESSION VARIABLES WHERE variable_name = 'binlog_format' AND value = 'STATEMENT'"
+        );
+        let result = driver.run_text(query).await?;
+        let statement_replication = result.rows.len() > 1;
+        let Some(row) = result.rows.first() else { return Ok((1, 1, statement_replication)) };
+        Ok::<_, sqlx::Error>((row.int(0)?, row.int(1)?, statement_replication))
+    };
+    let (primary, flushed, statement_replication) =
+        configure.await.map_err(|error| classify(address, error))?;
+    if primary == 0 {
+        return Err(read_only(address));
+    }
+    Ok((
+        driver,
+        ServerProperties {
+            pooled: false,
+            non_durable_commits: flushed != 1,
+            statement_replication,
+        },
+    ))
+}

@@ -1,0 +1,66 @@
+//! Keeps the driver's blocking file reads off the background runtime.
+//!
+//! To verify a certificate, sqlx reads the system's roots synchronously inside its connect future.
+
+use std::pin::pin;
+
+use futures_util::future::{Either, select};
+use lockkit_core::on_lock_thread;
+use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use sqlx::{ConnectOptions, MySqlConnection, PgConnection};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+const PANICKED: &str = "the SQL driver panicked while connecting";
+
+/// For `verify-ca` only, sqlx uses the process-wide crypto provider. If none is installed, rustls
+/// would install a provider itself, or panic if two are compiled in.
+fn ensure_default_provider() {
+    // An error means that a provider is already installed.
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+}
+
+pub(crate) fn postgres_verifies(options: &PgConnectOptions) -> bool {
+    matches!(options.get_ssl_mode(), PgSslMode::VerifyCa | PgSslMode::VerifyFull)
+}
+
+pub(crate) async fn postgres(options: PgConnectOptions) -> sqlx::Result<PgConnection> {
+    if matches!(options.get_ssl_mode(), PgSslMode::VerifyCa) {
+        ensure_default_provider();
+    }
+    run(postgres_verifies(&options), async move { options.connect().await }).await
+}
+
+pub(crate) async fn mysql(options: MySqlConnectOptions) -> sqlx::Result<MySqlConnection> {
+    let mode = options.get_ssl_mode();
+    if matches!(mode, MySqlSslMode::VerifyCa) {
+        ensure_default_provider();
+    }
+    let verifies = matches!(mode, MySqlSslMode::VerifyCa | MySqlSslMode::VerifyIdentity);
+    run(verifies, async move { options.connect().await }).await
+}
+
+/// Polls `connect`, on a blocking thread if it `verifies` a certificate and would otherwise run on
+/// the background runtime. Either way, the socket is registered with the current runtime.
+///
+/// # Cancel safety
+/// Cancelling drops `connect` as soon as it yields.
+pub(crate) async fn run<T: Send + 'static>(
+    verifies: bool,
+    connect: impl Future<Output = sqlx::Result<T>> + Send + 'static,
+) -> sqlx::Result<T> {
+    if !verifies || !on_lock_thread() {
+        return connect.await;
+    }
+    let (mut sender, receiver) = oneshot::channel();
+    tokio::task::spawn_blocking(move || {
+        let result = match Handle::current().block_on(select(pin!(sender.closed()), pin!(connect)))
+        {
+            Either::Left(_) => return,
+            Either::Right((result, _)) => result,
+        };
+        drop(sender.send(result));
+    });
+    receiver.await.unwrap_or_else(|_| Err(sqlx::Error::Tls(PANICKED.into())))
+}

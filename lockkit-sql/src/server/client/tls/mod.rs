@@ -1,0 +1,148 @@
+//! Makes the driver's TLS settings as strict as requested, and warns where that is impossible.
+
+pub(crate) mod handshake;
+pub(crate) mod libpq;
+
+use std::path::{Path, PathBuf};
+
+use lockkit_core::Core;
+use sqlx::ConnectOptions;
+use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+
+use crate::server::config::DriverOptions;
+
+const UNUSED_CA: &str = "a CA is configured, but `sslmode` allows plaintext and the server's \
+                         certificate is not verified; use `sslmode=verify-full`";
+
+const MISSING_CA: &str =
+    "the configured CA file does not exist, so the server's certificate is not verified";
+
+const SYSTEM_ROOTS: &str = "the SQL driver trusts the system's root certificates in addition to \
+                            the configured CA; to trust only that CA in this process, set \
+                            `SSL_CERT_FILE` to its file and unset `SSL_CERT_DIR`";
+
+const ANY_HOST: &str = "the server's host name is not verified, so a certificate that a system \
+                        root issued for any host is accepted; use `sslmode=verify-full`";
+
+/// The CA in the driver's options.
+enum Ca {
+    File(PathBuf),
+    Inline,
+}
+
+impl Ca {
+    /// The driver exposes the CA only as a parameter of its URL. Building that URL panics if the
+    /// user or the host is not valid in a URL, so the caller must replace both with placeholders.
+    fn of(options: &impl ConnectOptions, parameter: &str) -> Option<Self> {
+        let url = options.to_url_lossy();
+        let (_, value) = url.query_pairs().find(|(name, _)| name == parameter)?;
+        match value.strip_prefix("file: ") {
+            Some("") => None,
+            Some(path) => Some(Self::File(path.into())),
+            None => Some(Self::Inline),
+        }
+    }
+
+    fn is_missing(&self) -> bool {
+        matches!(self, Self::File(path) if matches!(path.try_exists(), Ok(false)))
+    }
+
+    /// Whether the environment replaces the system's roots with this CA.
+    fn is_only_root(&self) -> bool {
+        let (Self::File(ca), Some(roots)) = (self, std::env::var_os("SSL_CERT_FILE")) else {
+            return false;
+        };
+        let paths = (ca.canonicalize(), Path::new(&roots).canonicalize());
+        std::env::var_os("SSL_CERT_DIR").is_none() && matches!(paths, (Ok(a), Ok(b)) if a == b)
+    }
+}
+
+/// Adjusts options that came from a URL or from a pool. Accesses the file system, so it must not
+/// run on the background runtime.
+pub(crate) fn enforce(options: DriverOptions, core: &Core) -> DriverOptions {
+    match options {
+        DriverOptions::Postgres(options) => {
+            DriverOptions::Postgres(Box::new(postgres(*options, core)))
+        }
+        DriverOptions::MySql(options) => DriverOptions::MySql(Box::new(mysql(*options, core))),
+    }
+}
+
+fn postgres(mut options: PgConnectOptions, core: &Core) -> PgConnectOptions {
+    libpq::warn_about_ignored_variables(core);
+    let mode = options.get_ssl_mode();
+    let is_socket = options.get_socket().is_some() || options.get_host().starts_with('/');
+    if is_socket || matches!(mode, PgSslMode::Disable) {
+        return options;
+    }
+    let mut ca = Ca::of(&options.clone().username("user").host("host"), "sslrootcert");
+    if matches!(&ca, Some(Ca::File(path)) if path.as_os_str() == "system") {
+        // libpq's keyword for the system's roots. The driver would open a file of that name.
+        return options.ssl_root_cert_from_pem(Vec::new()).ssl_mode(PgSslMode::VerifyFull);
+    }
+    if matches!(mode, PgSslMode::Allow | PgSslMode::Prefer) {
+        if ca.is_some() {
+            core.warn(UNUSED_CA);
+        }
+        return options;
+    }
+    if ca.is_none() {
+        let default = libpq::default_file("root.crt");
+        options = match &default {
+            Some(path) => options.ssl_root_cert(path),
+            // The driver would treat an empty `PGSSLROOTCERT` as a file name.
+            None => options.ssl_root_cert_from_pem(Vec::new()),
+        };
+        ca = default.map(Ca::File);
+    }
+    if matches!(mode, PgSslMode::Require) {
+        if !can_verify(ca.as_ref(), core) {
+            return options;
+        }
+        options = options.ssl_mode(PgSslMode::VerifyCa);
+    }
+    if libpq::default_file("root.crl").is_some() {
+        core.warn("libpq's `root.crl` is ignored: the SQL driver does not check revocation");
+    }
+    warn_about_roots(ca.as_ref(), matches!(mode, PgSslMode::VerifyFull), core);
+    options
+}
+
+fn mysql(mut options: MySqlConnectOptions, core: &Core) -> MySqlConnectOptions {
+    let ca = Ca::of(&options.clone().username("user").host("host"), "ssl-ca");
+    match options.get_ssl_mode() {
+        MySqlSslMode::Preferred if ca.is_some() => core.warn(UNUSED_CA),
+        MySqlSslMode::Required if can_verify(ca.as_ref(), core) => {
+            options = options.ssl_mode(MySqlSslMode::VerifyCa);
+            warn_about_roots(ca.as_ref(), false, core);
+        }
+        MySqlSslMode::VerifyCa => warn_about_roots(ca.as_ref(), false, core),
+        MySqlSslMode::VerifyIdentity => warn_about_roots(ca.as_ref(), true, core),
+        MySqlSslMode::Disabled | MySqlSslMode::Preferred | MySqlSslMode::Required => {}
+    }
+    options
+}
+
+/// Whether `require` verifies the certificate chain. As in libpq, it does if the CA exists.
+fn can_verify(ca: Option<&Ca>, core: &Core) -> bool {
+    if ca.is_some_and(Ca::is_missing) {
+        core.warn(MISSING_CA);
+        return false;
+    }
+    ca.is_some()
+}
+
+/// Warns if more certificates are trusted than the user may expect. The driver always loads the
+/// system's root certificates, and accepts neither a custom verifier nor an already open socket.
+fn warn_about_roots(ca: Option<&Ca>, verifies_host: bool, core: &Core) {
+    if ca.is_some_and(Ca::is_only_root) {
+        return;
+    }
+    if ca.is_some() {
+        core.warn(SYSTEM_ROOTS);
+    }
+    if !verifies_host {
+        core.warn(ANY_HOST);
+    }
+}

@@ -1,0 +1,46 @@
+//! The public options for PostgreSQL, MySQL and MariaDB.
+
+use std::ops::RangeInclusive;
+
+use crate::common::strategy::Strategy;
+
+/// The valid range of [`SqlOptions::pool`].
+pub(crate) const POOL_SIZES: RangeInclusive<u64> = 1..=1000;
+
+/// Options for PostgreSQL, MySQL and MariaDB, in addition to [`Settings`](lockkit_core::Settings).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SqlOptions {
+    /// The locking strategy (`strategy=`). Clients that share locks must use the same one. Default:
+    /// `table`.
+    pub strategy: Strategy,
+    /// The table name (`table=`). Clients that share locks must use the same one. Default:
+    /// `lockkit_claims` for `table`, `lockkit_versions` for `version`, otherwise `lockkit_rows`.
+    pub table: Option<String>,
+    /// PostgreSQL only: the schema of the table and its sequence (`schema=`). It must exist, and
+    /// its name is case-sensitive. Default: the user's `search_path` decides.
+    pub schema: Option<String>,
+    /// Whether to create a missing table (`migrate=`). Default: `true`. To create it yourself, see
+    /// [`postgres_schema`](crate::postgres_schema) and [`mysql_schema`](crate::mysql_schema).
+    pub migrate: bool,
+    /// The maximum number of connections for acquire attempts and releases (`pool=`), from 1 to
+    /// 1000. Renewals use two additional connections, and notifications use one. Default: 8.
+    pub pool: usize,
+    /// PostgreSQL only: commit without waiting for the disk (`durability=relaxed`). This is faster,
+    /// but a server crash can lose the last grants, so two clients can hold the same key. Default:
+    /// `false`.
+    pub relaxed: bool,
+}
+
+impl Default for SqlOptions {
+    fn default() -> Self {
+        Self {
+            strategy: Strategy::Table,
+            table: None,
+            schema: None,
+            migrate: true,
+            pool: 8,
+            relaxed: false,
+        }
+    }
+}

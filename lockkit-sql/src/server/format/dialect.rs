@@ -1,0 +1,52 @@
+//! The SQL dialects, and expressions that several strategies use.
+
+/// A MySQL expression that evaluates to 1 on a writable server and fails with an overflow
+/// otherwise. An expression cannot raise an error with `SIGNAL`, and a false condition would look
+/// like a busy key or a lost claim. MariaDB 12 uses `OFF` for 0.
+pub(crate) const GUARD: &str = "((CAST(@@global.read_only AS CHAR) NOT IN ('0', 'OFF')) + ~0 > 0)";
+
+/// A MySQL condition: the server accepts writes. MariaDB 12 uses `OFF` for 0.
+pub(crate) const IS_PRIMARY: &str = "(CAST(@@global.read_only AS CHAR) IN ('0', 'OFF'))";
+
+/// The SQL dialect of a server. `MySql` includes MariaDB: every statement runs on both.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Dialect {
+    Postgres,
+    MySql,
+}
+
+impl Dialect {
+    /// The URL scheme, which is also the backend's name in labels and messages.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Postgres => "postgres",
+            Self::MySql => "mysql",
+        }
+    }
+
+    pub(crate) fn default_port(self) -> u16 {
+        match self {
+            Self::Postgres => 5432,
+            Self::MySql => 3306,
+        }
+    }
+
+    /// A condition that is always true and makes the transaction commit without waiting for the
+    /// disk. Releases use it: if a crash loses a release, the claim still expires at its TTL.
+    ///
+    /// MySQL has no per-transaction equivalent.
+    pub(crate) fn async_commit(self) -> &'static str {
+        match self {
+            Self::Postgres => " AND set_config('synchronous_commit', 'off', true) = 'off'",
+            Self::MySql => "",
+        }
+    }
+}
+
+/// An expression for a positive number that distinguishes a server from its replicas.
+pub(crate) fn server_id(dialect: Dialect) -> &'static str {
+    match dialect {
+        Dialect::Postgres => "(date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint",
+        Dialect::MySql => "CAST(@@global.server_id + 1 AS SIGNED)",
+    }
+}

@@ -1,0 +1,167 @@
+//! The prepared statements of the `for-update` and `advisory` strategies.
+//!
+//! A key's row with `part = 0` stores its last fencing token. `for-update` locks the *gate* row,
+//! `part = 1`, whose `fence` column stores the key's permit limit (0 for readers and writers).
+
+use super::dialect::{Dialect, GUARD, server_id};
+use super::sequence::next_token;
+use super::statement::Statement;
+use crate::common::strategy::Strategy;
+use crate::common::table::TableName;
+
+/// The statements for one table. All except `lock_gate` run as their own transaction.
+#[derive(Debug)]
+pub(crate) struct SessionStatements {
+    pub(crate) create_gate: Statement,
+    /// Generates a fencing token. The write makes the commit wait for `fsync`, so a crash cannot
+    /// undo the token.
+    ///
+    /// If the lock was lost before this statement runs, the next holder may have a lower fencing
+    /// token. A nonzero `mark` detects that, and the statement then returns 0. In PostgreSQL,
+    /// `mark` is the ID of the lock's transaction, which must still be in progress. In MySQL, it is
+    /// the previous token plus one, and no token may have been generated since: if two clients send
+    /// the same `mark`, the second gets 0.
+    ///
+    /// With `for-update`, it affects no row on any server other than `server`.
+    pub(crate) fence: Statement,
+    /// Acquires a free advisory lock and generates a fencing token. Index 0 is for exclusive locks,
+    /// index 1 for shared locks.
+    pub(crate) acquire: [Statement; 2],
+    /// Releases an advisory lock and returns whether the session held it. Indexed like `acquire`.
+    pub(crate) release: [Statement; 2],
+    /// MySQL only: locks a free gate exclusively, and returns the last fencing token plus one.
+    pub(crate) lock_gate: Statement,
+    /// Changes the gate's permit limit, unless the gate is locked.
+    pub(crate) set_permit_limit: Statement,
+    /// MySQL only: fails if a row is locked.
+    pub(crate) try_lock_row: Statement,
+    /// PostgreSQL only: stores a waiting writer's intent marker. MySQL's readers cannot starve
+    /// writers.
+    pub(crate) set_intent: Statement,
+    /// Returns the hex-encoded name and the part of rows whose `used` is more than a day old.
+    pub(crate) find_old: Statement,
+    /// Deletes one row that `find_old` returned, unless it is locked.
+    pub(crate) sweep: Statement,
+    /// Checks the write privilege without changing a row.
+    pub(crate) probe: Statement,
+}
+
+/// Builds a MySQL statement that generates a fencing token if `condition` is true, and if `mark` is
+/// 0 or the previous token plus one.
+pub(crate) fn mysql_fence(condition: &str, mark: &str) -> String {
+    format!(
+        "INSERT INTO `{{t}}` SELECT {{key}}, 0, \
+         LAST_INSERT_ID(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))), UNIX_TIMESTAMP() \
+         FROM DUAL WHERE {condition} ON DUPLICATE KEY UPDATE fence = IF({mark} IN (0, fence + 1), \
+         LAST_INSERT_ID(GREATEST(fence + 1, VALUES(fence))), fence + LAST_INSERT_ID(0)), \
+         used = UNIX_TIMESTAMP()"
+    )
+}
+
+/// PostgreSQL evaluates `WHERE` first, so the fencing token is generated under the lock.
+const POSTGRES_ACQUIRE: &str = r#"INSERT INTO "{t}" AS t
+SELECT {key}, 0, {next_token}, now() WHERE pg_try_advisory_lock{shared}({number})
+ON CONFLICT (name, part) DO UPDATE SET fence = EXCLUDED.fence, used = now()
+RETURNING t.fence, set_config('idle_session_timeout', {limit}, false)"#;
+
+const POSTGRES_RELEASE: &str = "SELECT pg_advisory_unlock{shared}({number})::int::bigint, \
+                             set_config('idle_session_timeout', '0', false)";
+
+impl SessionStatements {
+    pub(crate) fn new(dialect: Dialect, strategy: Strategy, table: &TableName) -> Self {
+        let same_server =
+            if strategy == Strategy::ForUpdate { "{server_id} = {server}" } else { "TRUE" };
+        let next_token = next_token();
+        let new = |text: &str| {
+            let text = text
+                .replace("{same_server}", same_server)
+                .replace("{server_id}", server_id(dialect))
+                .replace("{next_token}", &next_token)
+                .replace("{guard}", GUARD);
+            Statement::new(
+                dialect,
+                &text.replace("{t}", table.as_str()),
+                &[
+                    "key",
+                    "reads",
+                    "name",
+                    "part",
+                    "permit_limit",
+                    "number",
+                    "limit",
+                    "mark",
+                    "server",
+                ],
+            )
+        };
+        let acquire = ["", "_shared"].map(|shared| match dialect {
+            Dialect::Postgres => new(&POSTGRES_ACQUIRE.replace("{shared}", shared)),
+            Dialect::MySql => new(&mysql_fence("{guard} AND GET_LOCK({number}, 0) = 1", "0")),
+        });
+        let release = ["", "_shared"].map(|shared| match dialect {
+            Dialect::Postgres => new(&POSTGRES_RELEASE.replace("{shared}", shared)),
+            Dialect::MySql => new("SELECT CAST(RELEASE_ALL_LOCKS() AS SIGNED)"),
+        });
+        match dialect {
+            Dialect::Postgres => Self {
+                create_gate: new(
+                    r#"INSERT INTO "{t}" VALUES ({key}, 1, {permit_limit}, now()) ON CONFLICT DO NOTHING"#,
+                ),
+                fence: new(
+                    r#"INSERT INTO "{t}" AS t SELECT {key}, 0, {next_token}, now() WHERE {same_server}
+ON CONFLICT (name, part) DO UPDATE SET fence = EXCLUDED.fence, used = now(),
+  closed = CASE {reads} WHEN 0 THEN '-infinity' ELSE t.closed END
+RETURNING CASE WHEN {mark} = 0 OR txid_status({mark}) = 'in progress' THEN t.fence ELSE 0 END"#,
+                ),
+                acquire,
+                release,
+                lock_gate: new("SELECT 1"),
+                set_permit_limit: new(
+                    r#"UPDATE "{t}" AS t SET fence = {permit_limit} FROM (SELECT name, part FROM "{t}"
+  WHERE name = {key} AND part = 1 AND fence <> {permit_limit} FOR UPDATE SKIP LOCKED) AS free
+WHERE t.name = free.name AND t.part = free.part"#,
+                ),
+                try_lock_row: new("SELECT 1"),
+                set_intent: new(
+                    r#"INSERT INTO "{t}" VALUES ({key}, 0, 0, now(), now() + interval '2 s')
+ON CONFLICT (name, part) DO UPDATE SET closed = EXCLUDED.closed"#,
+                ),
+                find_old: new(r#"SELECT encode(name, 'hex'), part FROM "{t}"
+WHERE used < now() - interval '1 day' LIMIT 1000"#),
+                sweep: new(r#"DELETE FROM "{t}" AS t USING (SELECT name, part FROM "{t}"
+  WHERE name = decode({name}, 'hex') AND part = {part} AND used < now() - interval '1 day'
+  FOR UPDATE SKIP LOCKED) AS old WHERE t.name = old.name AND t.part = old.part"#),
+                // Refers to the sequence, so that a dropped sequence is detected and recreated.
+                probe: new(r#"UPDATE "{t}" SET part = nextval('"{t}_fence"') WHERE name = ''"#),
+            },
+            Dialect::MySql => Self {
+                // MySQL's minimum lock wait is one second, so `NOWAIT` first checks the row.
+                create_gate: new("/*M! SET STATEMENT innodb_lock_wait_timeout = 0 FOR */ \
+                     INSERT IGNORE INTO `{t}` SELECT n.name, 1, {permit_limit}, UNIX_TIMESTAMP() * {guard} \
+                     FROM (SELECT {key} AS name) AS n /*!80000 WHERE NOT EXISTS (SELECT 1 FROM `{t}` AS o \
+                     WHERE o.name = n.name AND o.part = 1 FOR UPDATE NOWAIT) */"),
+                fence: new(&mysql_fence("{guard} AND {same_server}", "{mark}")),
+                acquire,
+                release,
+                lock_gate: new(
+                    "SELECT COALESCE((SELECT fence FROM `{t}` WHERE name = {key} AND part = 0), 0) + 1, \
+                     {server_id} FROM `{t}` \
+                     WHERE {guard} AND name = {key} AND part = 1 AND fence = 0 FOR UPDATE SKIP LOCKED",
+                ),
+                set_permit_limit: new("/*M! SET STATEMENT innodb_lock_wait_timeout = 0 FOR */ \
+                     UPDATE `{t}` SET fence = {permit_limit} WHERE {guard} AND name = {key} AND part = 1"),
+                try_lock_row: new(
+                    "SELECT part FROM `{t}` WHERE name = {key} AND part = {part} FOR UPDATE NOWAIT",
+                ),
+                set_intent: new("DO 0"),
+                find_old: new("SELECT HEX(name), part FROM `{t}` \
+                     WHERE {guard} AND used < UNIX_TIMESTAMP() - 86400 LIMIT 1000"),
+                sweep: new(
+                    "/*M! SET STATEMENT innodb_lock_wait_timeout = 0 FOR */ DELETE FROM `{t}` \
+                     WHERE name = UNHEX({name}) AND part = {part} AND used < UNIX_TIMESTAMP() - 86400",
+                ),
+                probe: new("UPDATE `{t}` SET part = 0 WHERE {guard} AND name = ''"),
+            },
+        }
+    }
+}

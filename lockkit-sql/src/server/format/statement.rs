@@ -1,0 +1,160 @@
+//! Statements with named placeholders, translated for one dialect.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use sqlx::AssertSqlSafe;
+
+use super::dialect::{Dialect, GUARD};
+use super::hex::push_hex;
+
+/// A parameter value. Only integers, bytes and ASCII are used, so character sets and collations
+/// have no effect.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Value<'a> {
+    Int(i64),
+    Bytes(&'a [u8]),
+    /// Digits, letters, spaces and semicolons, for a text column.
+    Ascii(&'a str),
+}
+
+/// Values by placeholder name.
+pub(crate) type Bindings<'a> = &'a [(&'static str, Value<'a>)];
+
+/// A reusable statement.
+#[derive(Debug, Clone)]
+pub(crate) struct Statement {
+    /// The SQL with the dialect's placeholders, `$1` or `?`.
+    prepared: Arc<str>,
+    /// The placeholder names, in binding order.
+    order: Vec<&'static str>,
+    /// Each SQL fragment and the placeholder that follows it.
+    parts: Vec<(String, Option<&'static str>)>,
+    unguarded: Option<Box<Self>>,
+}
+
+impl Statement {
+    /// Parses `text`, in which `{name}` is a placeholder if `names` contains `name`.
+    pub(crate) fn new(dialect: Dialect, text: &str, names: &[&'static str]) -> Self {
+        let (mut prepared, mut order, mut parts) = (String::new(), Vec::new(), Vec::new());
+        let mut rest = text;
+        while let Some((before, name, after)) = next_placeholder(rest, names) {
+            prepared.push_str(before);
+            match dialect {
+                Dialect::Postgres => {
+                    let index =
+                        order.iter().position(|known| *known == name).unwrap_or_else(|| {
+                            order.push(name);
+                            order.len() - 1
+                        });
+                    let _ = write!(prepared, "${}", index + 1);
+                }
+                Dialect::MySql => {
+                    order.push(name);
+                    prepared.push('?');
+                }
+            }
+            parts.push((before.to_owned(), Some(name)));
+            rest = after;
+        }
+        prepared.push_str(rest);
+        parts.push((rest.to_owned(), None));
+        let unguarded = text
+            .contains(GUARD)
+            .then(|| Box::new(Self::new(dialect, &text.replace(GUARD, "1"), names)));
+        Self { prepared: prepared.into(), order, parts, unguarded }
+    }
+
+    /// This statement without its [`GUARD`], if it has one.
+    pub(crate) fn unguarded(&self) -> Option<&Self> {
+        self.unguarded.as_deref()
+    }
+
+    /// Safe from injection: the only external input in the SQL is a validated table name.
+    pub(crate) fn sql(&self) -> AssertSqlSafe<Arc<str>> {
+        AssertSqlSafe(Arc::clone(&self.prepared))
+    }
+
+    /// The values in binding order. A missing value is null.
+    pub(crate) fn values<'a>(
+        &'a self,
+        args: Bindings<'a>,
+    ) -> impl Iterator<Item = Option<Value<'a>>> + 'a {
+        self.order.iter().map(|name| find(args, name))
+    }
+
+    /// The SQL with inlined values, for connections that cannot use prepared statements. See
+    /// [`literal`] for why it is safe from injection.
+    pub(crate) fn with_literals(&self, args: Bindings<'_>) -> AssertSqlSafe<String> {
+        let mut text = String::with_capacity(self.prepared.len() + 128);
+        for (before, name) in &self.parts {
+            text.push_str(before);
+            if let Some(name) = name {
+                literal(&mut text, find(args, name));
+            }
+        }
+        AssertSqlSafe(text)
+    }
+}
+
+fn next_placeholder<'t>(
+    text: &'t str,
+    names: &[&'static str],
+) -> Option<(&'t str, &'static str, &'t str)> {
+    let start = text.find('{')?;
+    let end = start + text[start..].find('}')?;
+    let name = names.iter().find(|name| **name == &text[start + 1..end])?;
+    Some((&text[..start], name, &text[end + 1..]))
+}
+
+fn find<'a>(args: Bindings<'a>, name: &str) -> Option<Value<'a>> {
+    args.iter().find(|(known, _)| *known == name).map(|(_, value)| *value)
+}
+
+/// Appends a PostgreSQL literal. It never contains a quote or backslash from the value, so it is
+/// safe under any string-escaping setting.
+fn literal(text: &mut String, value: Option<Value<'_>>) {
+    let _ = match value {
+        None => write!(text, "NULL"),
+        Some(Value::Int(n)) => write!(text, "({n})::bigint"),
+        Some(Value::Ascii(ascii)) => {
+            text.push('\'');
+            text.extend(ascii.chars().filter(|c| c.is_ascii_alphanumeric() || " ;".contains(*c)));
+            write!(text, "'::text")
+        }
+        Some(Value::Bytes(bytes)) => {
+            text.push_str("decode('");
+            push_hex(text, bytes);
+            write!(text, "', 'hex')")
+        }
+    };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TEXT: &str = "f({key}, {n}::bigint) AND {key} > {other}";
+
+    #[test]
+    fn placeholders_use_the_syntax_of_each_dialect() {
+        let pg = Statement::new(Dialect::Postgres, TEXT, &["key", "n"]);
+        assert_eq!(&*pg.prepared, "f($1, $2::bigint) AND $1 > {other}");
+        assert_eq!(pg.order, ["key", "n"]);
+        let mysql = Statement::new(Dialect::MySql, TEXT, &["key", "n"]);
+        assert_eq!(&*mysql.prepared, "f(?, ?::bigint) AND ? > {other}");
+        assert_eq!(mysql.order, ["key", "n", "key"]);
+    }
+
+    #[test]
+    fn inlined_values_cannot_inject_sql() {
+        let pg = Statement::new(Dialect::Postgres, "{a} {b} {c} {d}", &["a", "b", "c", "d"]);
+        let args = [
+            ("a", Value::Bytes(b"'; \\\0\xff")),
+            ("b", Value::Ascii("x'); DROP--")),
+            ("c", Value::Int(-7)),
+        ];
+        let AssertSqlSafe(text) = pg.with_literals(&args);
+        assert_eq!(text, "decode('273b205c00ff', 'hex') 'x; DROP'::text (-7)::bigint NULL");
+    }
+}

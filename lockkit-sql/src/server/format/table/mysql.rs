@@ -1,0 +1,132 @@
+//! The statements of the `table` strategy for MySQL and MariaDB.
+//!
+//! An upsert locks the conflicting row and sees its latest version at any isolation level.
+//! Assignments take effect from left to right. The clock is fixed at the start of a statement, even
+//! if it waits for a row lock. That is safe: a claim only expires slightly earlier, or is seen as
+//! free slightly later.
+
+use super::Templates;
+use crate::server::format::dialect::GUARD;
+
+/// The server's clock in microseconds, independent of the session's time zone.
+const NOW: &str = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))";
+
+/// The `claims` column without this claim's record.
+const OTHERS: &str = "IF(LOCATE({token}, claims) = 0, claims, INSERT(claims, \
+                      LOCATE({token}, claims), LOCATE(';', claims, LOCATE({token}, claims)) \
+                      - LOCATE({token}, claims) + 1, ''))";
+
+/// The new claim's values in an upsert. `VALUES` is cheaper than binding a parameter again. The
+/// claim token is read from the `closer` column, which the update never assigns: in MariaDB,
+/// assigning a `BLOB` column also changes its `VALUES`.
+const TOKEN: &str = "VALUES(closer)";
+const SINCE: &str = "VALUES(since)";
+const ENDS: &str = "VALUES(ends)";
+
+/// Builds an upsert that returns the fencing token through `LAST_INSERT_ID(expression)`, or zero if
+/// the key is busy. The affected-row count cannot show that, because it is nonzero for an unchanged
+/// row too. In the `VALUES` list, a column name refers to the value just given to that column.
+fn acquire(free: &str, claims: &str, ends: &str) -> String {
+    let has_record = format!("LOCATE({TOKEN}, claims) > 0");
+    format!(
+        "INSERT INTO `{{t}}` (name, mode, closer, since, ends, fence, claims) \
+         VALUES ({{key}}, {{mode}}, {{token}}, {NOW}, since + {{ttl}} * {GUARD}, LAST_INSERT_ID(since), \
+         CONCAT(closer, ' ', LPAD(ends, 16, '0'), ' ', LPAD(since, 16, '0'), ' ', \
+         LPAD(since, 19, '0'), ' ', {{label}}, ';')) \
+         ON DUPLICATE KEY UPDATE \
+         fence = IF({free}, LAST_INSERT_ID(GREATEST(fence + 1, {SINCE})), fence + LAST_INSERT_ID(0)), \
+         claims = IF({free}, {claims}, claims), \
+         since = IF({has_record}, {SINCE}, since), \
+         mode = IF({has_record}, VALUES(mode), mode), \
+         closed = IF({has_record} AND closer = {TOKEN}, 0, closed), \
+         ends = IF({has_record}, {ends}, ends)"
+    )
+}
+
+/// Builds an update of this claim's expiry that matches only while the claim is unexpired.
+fn update_expiry(end: &str, ends: &str) -> String {
+    format!(
+        "UPDATE `{{t}}` SET ends = {ends}, \
+         claims = INSERT(claims, LOCATE({{token}}, claims) + 33, 16, {end}) \
+         WHERE {GUARD} AND name = {{key}} AND ends > 0 AND LOCATE({{token}}, claims) > 0 \
+         AND SUBSTRING(claims, LOCATE({{token}}, claims) + 33, 16) > LPAD({NOW}, 16, '0')"
+    )
+}
+
+pub(crate) fn templates() -> Templates {
+    let has_record = "LOCATE({token}, claims) > 0";
+    let already_held = format!("LOCATE({TOKEN}, claims) > 0");
+    let others = OTHERS.replace("{token}", TOKEN);
+    let own = "INSERT(VALUES(claims), 68, 19, LPAD(fence, 19, '0'))";
+    let joined = format!("CONCAT(IF(ends <= {SINCE}, '', {others}), {own})");
+    // An update that changes nothing does not wait for a semi-synchronous replica.
+    let later = format!("GREATEST(ends + 1, {NOW} + {{ttl}})");
+    let count = format!("LENGTH({others}) - LENGTH(REPLACE({others}, ';', ''))");
+    let new_end = format!("LPAD({NOW} + {{ttl}}, 16, '0')");
+    let old_end = "SUBSTRING(claims, LOCATE({token}, claims) + 33, 16)";
+    Templates {
+        exclusive: acquire(&format!("ends <= {SINCE} OR {already_held}"), own, ENDS),
+        shared: acquire(
+            &format!("{already_held} OR closed <= {SINCE} AND (mode = -1 OR ends <= {SINCE})"),
+            &joined,
+            &format!("GREATEST(ends, {ENDS})"),
+        ),
+        permit: acquire(
+            &format!("ends <= {SINCE} OR mode = VALUES(mode) AND {count} < VALUES(mode)"),
+            &joined,
+            &format!("GREATEST(ends, {ENDS})"),
+        ),
+        acquire_existing: format!(
+            "UPDATE `{{t}}` SET since = {NOW}, fence = LAST_INSERT_ID(GREATEST(fence + 1, since)), \
+             ends = since + {{ttl}}, mode = 0, claims = CONCAT({{token}}, ' ', LPAD(ends, 16, '0'), ' ', \
+             LPAD(since, 16, '0'), ' ', LPAD(fence, 19, '0'), ' ', {{label}}, ';') \
+             WHERE {GUARD} AND name = {{key}} AND ends <= {NOW}"
+        ),
+        renew: update_expiry(&format!("GREATEST({old_end}, {new_end})"), &later),
+        linger: update_expiry(&new_end, &format!("IF(mode = 0, {NOW} + {{ttl}}, {later})")),
+        release: format!(
+            "UPDATE `{{t}}` SET ends = IF({OTHERS} = '', 0, ends), claims = {OTHERS}, \
+             closed = IF(closer = {{token}}, 0, closed) WHERE {GUARD} AND name = {{key}} AND {has_record}"
+        ),
+        // Changes only `ends`, because each changed column is logged twice and the commit waits for
+        // the log. The claim's record remains but is ignored while `ends` is 0. `LEFT` then returns
+        // an empty string, which matches no claim token and so saves a second condition.
+        release_exclusive: format!(
+            "UPDATE `{{t}}` SET ends = 0 \
+             WHERE {GUARD} AND name = {{key}} AND LEFT(claims, LEAST(ends, 32)) = {{token}}"
+        ),
+        set_intent: format!(
+            "UPDATE `{{t}}` SET closed = {NOW} + {{ttl}}, closer = {{token}} \
+             WHERE {GUARD} AND name = {{key}} AND mode = -1 AND ends > {NOW}"
+        ),
+        clear_intent: format!(
+            "UPDATE `{{t}}` SET closed = 0 \
+             WHERE {GUARD} AND name = {{key}} AND closer = {{token}} AND closed > 0"
+        ),
+        read: format!(
+            "SELECT mode, claims, ends, closed, 0, {NOW} FROM `{{t}}` WHERE name = {{key}}"
+        ),
+        // MySQL has no notifications.
+        watch: String::new(),
+        rewrite: format!(
+            "UPDATE `{{t}}` SET claims = {{claims}}, ends = {{ends}} \
+             WHERE {GUARD} AND name = {{key}} AND claims = {{old}} AND ends > 0"
+        ),
+        // A `DELETE` locks every row that it scans, so the names are selected first.
+        sweep: format!(
+            "SELECT HEX(name) FROM `{{t}}` \
+             WHERE {GUARD} AND ends <= {NOW} AND since <= {NOW} - {{ttl}} LIMIT 1000"
+        ),
+        probe: format!("UPDATE `{{t}}` SET mode = 0 WHERE {GUARD} AND name = ''"),
+    }
+}
+
+/// Deletes the rows with these hex-encoded `names`, if they are still expired and their last grant
+/// is at least `time` microseconds old.
+pub(crate) fn delete_expired(table: &str, names: &[String], time: i64) -> String {
+    let names: Vec<_> = names.iter().map(|name| format!("x'{name}'")).collect();
+    format!(
+        "DELETE FROM `{table}` WHERE name IN ({}) AND ends <= {NOW} AND since <= {NOW} - {time}",
+        names.join(",")
+    )
+}

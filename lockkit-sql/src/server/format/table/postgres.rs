@@ -1,0 +1,131 @@
+//! The statements of the `table` strategy for PostgreSQL.
+//!
+//! An upsert locks the conflicting row and sees its latest version, but sees other rows as of the
+//! start of the statement. All claims of a key must therefore be in one row.
+
+use super::Templates;
+use crate::server::format::dialect::Dialect;
+use crate::server::format::sequence::next_token;
+
+/// The server's clock in microseconds. It advances within a statement.
+const NOW: &str = "(extract(epoch FROM clock_timestamp()) * 1000000)::bigint";
+
+/// A subquery that reads the clock once, as `n.now`.
+const CLOCK: &str =
+    "(SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint AS now) AS n";
+
+/// Sends a notification if a waiter has requested one.
+const NOTIFY: &str = r#"RETURNING (CASE WHEN t.waited > n.now
+  THEN pg_notify('{t}', encode(t.name, 'hex')) END IS NULL)::int::bigint"#;
+
+/// The `claims` column without this claim's record.
+const OTHERS: &str = "(CASE WHEN strpos(t.claims, {token}) = 0 THEN t.claims
+  ELSE substr(t.claims, 1, strpos(t.claims, {token}) - 1) || substr(t.claims,
+    strpos(t.claims, {token}) + strpos(substr(t.claims, strpos(t.claims, {token})), ';')) END)";
+
+/// Builds the upsert. If the row exists, the fencing token is generated again under the row lock,
+/// because the first token may be stale after waiting for that lock.
+fn acquire(free: &str, claims: &str, ends: &str) -> String {
+    let fence = next_token();
+    format!(
+        r#"INSERT INTO "{{t}}" AS t (name, mode, claims, ends, since)
+SELECT {{key}}, {{mode}}, {{token}} || ' ' || lpad((n.now + {{ttl}})::text, 16, '0') || ' '
+  || lpad(n.now::text, 16, '0') || ' ' || lpad({fence}::text, 19, '0') || ' '
+  || {{label}} || ';', n.now + {{ttl}}, n.now FROM {CLOCK}
+ON CONFLICT (name) DO UPDATE SET mode = EXCLUDED.mode, since = EXCLUDED.since, ends = {ends},
+  claims = {claims}
+    || overlay(EXCLUDED.claims PLACING lpad(nextval('"{{t}}_fence"')::text, 19, '0') FROM 68 FOR 19),
+  closed = CASE t.closer WHEN {{token}} THEN 0 ELSE t.closed END
+WHERE {free}
+RETURNING substr(t.claims, strpos(t.claims, {{token}}) + 67, 19)::bigint"#
+    )
+}
+
+/// Builds an update that matches only while this claim is unexpired.
+fn update_expiry(set: &str) -> String {
+    format!(
+        r#"UPDATE "{{t}}" AS t SET {set} FROM {CLOCK}
+WHERE t.name = {{key}} AND strpos(t.claims, {{token}}) > 0
+  AND substr(t.claims, strpos(t.claims, {{token}}) + 33, 16) > lpad(n.now::text, 16, '0')"#
+    )
+}
+
+pub(crate) fn templates() -> Templates {
+    let async_commit = Dialect::Postgres.async_commit();
+    let has_record = "strpos(t.claims, {token}) > 0";
+    let joined = format!("CASE WHEN t.ends <= EXCLUDED.since THEN '' ELSE {OTHERS} END");
+    let later = "greatest(t.ends, EXCLUDED.ends)";
+    let count = format!("length({OTHERS}) - length(replace({OTHERS}, ';', ''))");
+    let own = "overlay(t.claims PLACING {end} FROM strpos(t.claims, {token}) + 33 FOR 16)";
+    let new_end = "lpad((n.now + {ttl})::text, 16, '0')";
+    let old_end = "substr(t.claims, strpos(t.claims, {token}) + 33, 16)";
+    Templates {
+        exclusive: acquire(
+            &format!("t.ends <= EXCLUDED.since OR {has_record}"),
+            "''",
+            "EXCLUDED.ends",
+        ),
+        shared: acquire(
+            &format!(
+                "{has_record} OR t.closed <= EXCLUDED.since AND (t.mode = -1 OR t.ends <= EXCLUDED.since)"
+            ),
+            &joined,
+            later,
+        ),
+        permit: acquire(
+            &format!("t.ends <= EXCLUDED.since OR t.mode = {{mode}} AND {count} < {{mode}}"),
+            &joined,
+            later,
+        ),
+        acquire_existing: String::new(),
+        renew: update_expiry(&format!(
+            "ends = greatest(t.ends, n.now + {{ttl}}), claims = {}",
+            own.replace("{end}", &format!("greatest({old_end}, {new_end})"))
+        )),
+        linger: update_expiry(&format!(
+            "ends = CASE t.mode WHEN 0 THEN n.now + {{ttl}} ELSE greatest(t.ends, n.now + {{ttl}}) END, \
+             claims = {}",
+            own.replace("{end}", new_end)
+        )),
+        release: format!(
+            r#"UPDATE "{{t}}" AS t SET claims = {OTHERS},
+  ends = CASE {OTHERS} WHEN '' THEN 0 ELSE t.ends END,
+  closed = CASE t.closer WHEN {{token}} THEN 0 ELSE t.closed END
+FROM {CLOCK} WHERE t.name = {{key}} AND {has_record}{async_commit} {NOTIFY}"#
+        ),
+        // Avoids the cost of a `RETURNING` row by notifying in an assignment that adds zero.
+        release_exclusive: format!(
+            r#"UPDATE "{{t}}" AS t SET claims = '', ends = 0,
+  closed = CASE t.closer WHEN {{token}} THEN 0 ELSE t.closed END,
+  waited = t.waited + CASE WHEN t.waited > 0 AND t.waited > {NOW}
+    THEN (pg_notify('{{t}}', encode(t.name, 'hex')) IS NULL)::int ELSE 0 END
+WHERE t.name = {{key}} AND left(t.claims, 32) = {{token}}{async_commit}"#
+        ),
+        set_intent: format!(
+            r#"UPDATE "{{t}}" AS t SET closed = n.now + {{ttl}}, closer = {{token}} FROM {CLOCK}
+WHERE t.name = {{key}} AND t.mode = -1 AND t.ends > n.now"#
+        ),
+        clear_intent: format!(
+            r#"UPDATE "{{t}}" AS t SET closed = 0 FROM {CLOCK}
+WHERE t.name = {{key}} AND t.closer = {{token}} AND t.closed > 0 {NOTIFY}"#
+        ),
+        read: format!(
+            r#"SELECT t.mode, t.claims, t.ends, t.closed, t.waited, n.now
+FROM "{{t}}" AS t, {CLOCK} WHERE t.name = {{key}}"#
+        ),
+        watch: format!(
+            r#"UPDATE "{{t}}" AS t SET waited = greatest(t.waited, n.now + {{ttl}}) FROM {CLOCK}
+WHERE t.name = {{key}} RETURNING t.mode, t.claims, t.ends, t.closed, t.waited, n.now"#
+        ),
+        rewrite: format!(
+            r#"UPDATE "{{t}}" AS t SET claims = {{claims}}, ends = {{ends}} FROM {CLOCK}
+WHERE t.name = {{key}} AND t.claims = {{old}} {NOTIFY}"#
+        ),
+        sweep: format!(
+            r#"DELETE FROM "{{t}}" AS t USING (SELECT d.name, n.now FROM "{{t}}" AS d, {CLOCK}
+  WHERE d.ends <= n.now AND d.since <= n.now - {{ttl}} LIMIT 1000 FOR UPDATE OF d SKIP LOCKED) AS d
+WHERE t.name = d.name AND t.ends <= d.now AND t.since <= d.now - {{ttl}}"#
+        ),
+        probe: r#"UPDATE "{t}" SET mode = 0 WHERE name = ''"#.to_owned(),
+    }
+}

@@ -1,0 +1,38 @@
+//! The locking strategies: how a claim is acquired, renewed and released.
+
+mod outcome;
+pub(crate) mod session;
+pub(crate) mod table;
+pub(crate) mod version;
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use lockkit_core::{Claim, Contender, Error, Holder, Key, Result, Which};
+
+/// A strategy bound to one table. All methods except `contend` run on the background runtime.
+#[async_trait]
+pub(crate) trait LockStrategy: Debug + Send + Sync + 'static {
+    /// Creates the backend operations for one claim. Does no I/O.
+    fn contend(self: Arc<Self>, claim: Claim) -> Box<dyn Contender>;
+
+    /// Checks that the server is reachable and lets this client write to the table.
+    async fn ping(&self, timeout: Duration) -> Result<()>;
+
+    /// Returns the current holder of `key`.
+    async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
+        let _ = (key, timeout);
+        Err(Error::unsupported("sql", "holder inspection"))
+    }
+
+    /// Releases the claims that `which` selects, and returns whether there were any.
+    async fn force_release(&self, key: &Key, which: Which, timeout: Duration) -> Result<bool> {
+        let _ = (key, which, timeout);
+        Err(Error::unsupported("sql", "forced release"))
+    }
+
+    /// Closes the connections that the strategy has in addition to the client's.
+    fn close(&self) {}
+}

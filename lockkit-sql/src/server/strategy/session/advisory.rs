@@ -1,0 +1,75 @@
+//! Acquires an advisory lock.
+
+use lockkit_core::{Claim, Error, Mode, Result};
+
+use super::connection::Session;
+use super::statements::advisory::AdvisorySql;
+use super::statements::{LockTimeout, millis};
+use super::{AUXILIARY_TIMEOUT, AcquiredLock, MAX_ROUNDS, SessionStrategy, read_fence};
+use crate::server::error::{Code, SqlErrorExt};
+use crate::server::format::dialect::Dialect;
+use crate::server::format::statement::Value;
+
+impl SessionStrategy {
+    pub(super) async fn acquire_advisory_lock(
+        &self,
+        sql: &AdvisorySql,
+        session: &mut Session,
+        claim: &Claim,
+        wait: LockTimeout,
+    ) -> Result<Option<AcquiredLock>> {
+        for _ in 0..MAX_ROUNDS {
+            session.configure(&sql.settings(claim)).await?;
+            let response = match wait {
+                LockTimeout::Slice(slice) => session.send(sql.wait(claim, slice)).await,
+                LockTimeout::NoWait if session.statement_replication() => {
+                    session.send(sql.acquire(claim)).await
+                }
+                LockTimeout::NoWait if self.client.dialect == Dialect::MySql => {
+                    let args = [
+                        ("key", Value::Bytes(claim.key.as_str().as_bytes())),
+                        ("number", Value::Ascii(&sql.name(claim))),
+                    ];
+                    session.run(&self.statements.acquire[0], &args).await
+                }
+                LockTimeout::NoWait => {
+                    let limit = millis(claim.ttl).to_string();
+                    let args = [
+                        ("key", Value::Bytes(claim.key.as_str().as_bytes())),
+                        ("number", Value::Int(sql.number(claim))),
+                        ("limit", Value::Ascii(&limit)),
+                    ];
+                    let shared = usize::from(claim.mode == Mode::Shared);
+                    session.run(&self.statements.acquire[shared], &args).await
+                }
+            };
+            let table_is_missing = match response {
+                Ok(response) if !response.succeeded => return Ok(None),
+                Ok(response) => {
+                    let fence = (wait == LockTimeout::NoWait).then(|| response.result.number());
+                    let fence = fence.map(read_fence).transpose()?;
+                    return Ok(Some(AcquiredLock {
+                        sent: response.sent,
+                        fence,
+                        mark: 0,
+                        server: 0,
+                    }));
+                }
+                Err(error) if error.code == Some(Code::MissingTable) => true,
+                Err(error) if error.is_transient() => false,
+                Err(error) => return Err(error.into()),
+            };
+            // The session may have acquired the lock despite the error.
+            session.send(sql.undo()).await?;
+            if table_is_missing {
+                self.probe(AUXILIARY_TIMEOUT).await?;
+            } else if wait != LockTimeout::NoWait {
+                return Ok(None);
+            }
+        }
+        Err(Error::unavailable(
+            "cannot generate a fencing token: the statement keeps conflicting with other \
+             transactions",
+        ))
+    }
+}

@@ -1,0 +1,290 @@
+//! Acquires, renews and releases one lock that a database session holds.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use lockkit_core::{
+    Attempt, BootInstant, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result, Stage,
+    Wake,
+};
+
+use super::connection::{Session, SessionResponse};
+use super::statements::LockTimeout;
+use super::wait::WaitTask;
+use super::{AcquiredLock, SessionStrategy, authority};
+use crate::server::client::RequestOrder;
+use crate::server::error::Code;
+use crate::server::format::dialect::Dialect;
+
+#[derive(Debug)]
+pub(super) struct SessionContender {
+    strategy: Arc<SessionStrategy>,
+    claim: Claim,
+    state: State,
+    fence: Option<u64>,
+    /// Orders the claim's requests on connections other than its session.
+    order: RequestOrder,
+    release_sent: bool,
+    /// Whether the session's pending request is a check of the lock, rather than a write.
+    checking: bool,
+    /// See [`AcquiredLock::server`].
+    server: i64,
+}
+
+#[derive(Debug)]
+enum State {
+    /// The claim has no session.
+    None,
+    /// An acquire request was sent, and its response has not been processed.
+    Acquiring(Session),
+    /// A task is waiting in the database's lock queue.
+    Waiting(WaitTask),
+    Held(Session),
+    Releasing(Session),
+}
+
+/// How long the cleanup after a cancelled attempt may take. After that, the connection is closed,
+/// which frees its lock.
+const CLEANUP_TIMEOUT: Duration = Duration::from_millis(500);
+
+impl SessionContender {
+    pub(super) fn new(strategy: Arc<SessionStrategy>, claim: Claim) -> Self {
+        let order = RequestOrder::new();
+        Self {
+            strategy,
+            claim,
+            state: State::None,
+            fence: None,
+            order,
+            release_sent: false,
+            checking: false,
+            server: 0,
+        }
+    }
+
+    /// Completes a grant once the session holds the lock, generating a fencing token if needed.
+    async fn granted(&mut self, acquired: AcquiredLock, timeout: Duration) -> Result<Attempt> {
+        self.server = acquired.server;
+        self.complete_grant(acquired, timeout).await.inspect_err(|_| self.disconnect())
+    }
+
+    /// Closes the session, which frees its lock. A session that failed is not reused, because it
+    /// may be connected to a former primary.
+    fn disconnect(&mut self) {
+        self.state = State::None;
+        self.fence = None;
+    }
+
+    async fn complete_grant(
+        &mut self,
+        acquired: AcquiredLock,
+        timeout: Duration,
+    ) -> Result<Attempt> {
+        let State::Held(session) = &mut self.state else { return Ok(busy(Wake::never())) };
+        self.strategy.sweep_if_due();
+        let mut verified = true;
+        self.fence = self.fence.or(acquired.fence);
+        if self.fence.is_none() {
+            let lock = (&self.claim, &acquired);
+            let Some(token) =
+                self.strategy.generate_token(session, lock, &self.order, timeout).await?
+            else {
+                self.state = State::None;
+                return Ok(busy(Wake::never()));
+            };
+            self.fence = Some(token.fence);
+            verified = token.verified;
+        }
+        // The lease counts from when the request was sent. After a long wait, restart it with a new
+        // request, which also resets the server's idle timeout.
+        let late = BootInstant::now().since(acquired.sent) > self.claim.ttl / 20;
+        let lease = if verified && !late {
+            Lease::new(acquired.sent, self.claim.ttl)
+        } else {
+            // Generating the fencing token already committed a write, which proves that the server
+            // is the primary.
+            let Some((response, _)) = self.check(false).await? else {
+                return Ok(busy(Wake::never()));
+            };
+            Lease::new(response.sent, self.claim.ttl)
+        };
+        Ok(Attempt::Granted { fence: self.fence, lease })
+    }
+
+    /// Checks that the session still holds the lock. If so, returns the response and whether a
+    /// commit must confirm that the server is still the primary. If the previous request is still
+    /// in flight, its response and send time are used instead of sending a new check.
+    async fn check(&mut self, is_renewal: bool) -> Result<Option<(SessionResponse, bool)>> {
+        let State::Held(session) = &mut self.state else { return Ok(None) };
+        let response = if session.is_in_flight() {
+            session.receive().await
+        } else {
+            self.checking = true;
+            let mut batch = self.strategy.sql.check(&self.claim, session.is_pooled());
+            if is_renewal && self.strategy.client.dialect == Dialect::MySql {
+                batch.text.push_str(authority::MYSQL_REPLICATION);
+            }
+            session.send(batch).await
+        };
+        let was_check = std::mem::take(&mut self.checking);
+        match response {
+            Ok(response) if response.succeeded => {
+                let needs_commit = was_check && authority::needs_commit(&response.result);
+                Ok(Some((response, needs_commit)))
+            }
+            // A check locks nothing, so a conflict means that a cluster node aborted the transaction.
+            Err(error)
+                if !(session.is_closed() || was_check && error.code == Some(Code::Conflict)) =>
+            {
+                Err(error.into())
+            }
+            // The session has ended, and the lock with it.
+            _ => {
+                self.disconnect();
+                Ok(None)
+            }
+        }
+    }
+
+    /// Tries to acquire the lock without waiting.
+    async fn try_acquire(&mut self, timeout: Duration) -> Result<Option<AcquiredLock>> {
+        let session = self.strategy.session(timeout).await?;
+        let reused = session.is_reused();
+        match self.acquire(session).await {
+            // The server closed the session while it was idle.
+            Err((_, true)) if reused => {
+                let session = self.strategy.session(timeout).await?;
+                self.acquire(session).await.map_err(|(error, _)| error)
+            }
+            acquired => acquired.map_err(|(error, _)| error),
+        }
+    }
+
+    /// Tries once to acquire the lock on `session`. The `bool` in an error is `true` if the session
+    /// has ended.
+    async fn acquire(&mut self, session: Session) -> Result<Option<AcquiredLock>, (Error, bool)> {
+        self.state = State::Acquiring(session);
+        let State::Acquiring(session) = &mut self.state else { return Ok(None) };
+        let acquired = self.strategy.acquire(session, &self.claim, LockTimeout::NoWait).await;
+        let State::Acquiring(session) = std::mem::replace(&mut self.state, State::None) else {
+            return Ok(None);
+        };
+        // An error drops and so closes the session, because it may hold the lock.
+        let acquired = acquired.map_err(|error| (error, session.is_closed()))?;
+        match acquired {
+            Some(_) => self.state = State::Held(session),
+            None => session.return_to_pool(),
+        }
+        Ok(acquired)
+    }
+
+    /// Completes the grant if the wait task has acquired the lock.
+    async fn poll_wait(&mut self, timeout: Duration) -> Result<Attempt> {
+        let State::Waiting(waiting) = &mut self.state else { return Ok(busy(Wake::never())) };
+        let wake = waiting.wake();
+        let Some(outcome) = waiting.outcome().await else { return Ok(busy(wake)) };
+        self.state = State::None;
+        let Some((session, acquired)) = outcome? else { return Ok(busy(Wake::never())) };
+        self.state = State::Held(session);
+        self.granted(acquired, timeout).await
+    }
+
+    /// Releases any lock that a cancelled attempt may have acquired.
+    async fn undo_cancelled_attempt(&mut self) {
+        if let State::Acquiring(session) = &mut self.state {
+            let undo = session.send(self.strategy.sql.undo(&self.claim));
+            let clean = tokio::time::timeout(CLEANUP_TIMEOUT, undo)
+                .await
+                .is_ok_and(|response| response.is_ok());
+            if let State::Acquiring(session) = std::mem::replace(&mut self.state, State::None)
+                && clean
+            {
+                session.return_to_pool();
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl Contender for SessionContender {
+    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
+        if let State::Held(_) = self.state
+            && let Renewal::Extended(lease) =
+                self.renew(timeout).await.inspect_err(|_| self.disconnect())?
+        {
+            let acquired =
+                AcquiredLock { sent: lease.sent, fence: None, mark: 0, server: self.server };
+            return self.granted(acquired, timeout).await;
+        }
+        if let State::Waiting(_) = self.state {
+            return self.poll_wait(timeout).await;
+        }
+        self.undo_cancelled_attempt().await;
+        self.strategy.warm_up();
+        // A permit always tries without waiting first. That checks all slots, and detects an
+        // incompatible mode.
+        let permit = matches!(self.claim.mode, Mode::Permit { .. });
+        if stage != Stage::Wait || permit {
+            if let Some(acquired) = self.try_acquire(timeout).await? {
+                return self.granted(acquired, timeout).await;
+            }
+            if stage != Stage::Wait {
+                return Ok(busy(Wake::never()));
+            }
+        }
+        let session = self.strategy.session(timeout).await?;
+        self.state = State::Waiting(WaitTask::spawn(&self.strategy, &self.claim, session, timeout));
+        self.poll_wait(timeout).await
+    }
+
+    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
+        let Some((response, needs_commit)) = self.check(true).await? else {
+            return Ok(Renewal::Gone);
+        };
+        if needs_commit && let State::Held(session) = &mut self.state {
+            self.strategy
+                .prove_authority(session, (&self.claim, self.server), &self.order, timeout)
+                .await?;
+        }
+        Ok(Renewal::Extended(Lease::new(response.sent, self.claim.ttl)))
+    }
+
+    async fn release(&mut self, _timeout: Duration) -> Result<Released> {
+        if let State::Waiting(waiting) = &mut self.state {
+            let acquired = waiting.stop().await;
+            self.state = acquired.map_or(State::None, |(session, _)| State::Acquiring(session));
+        }
+        self.undo_cancelled_attempt().await;
+        self.fence = None;
+        self.checking = false;
+        self.state = match std::mem::replace(&mut self.state, State::None) {
+            State::Held(session) => State::Releasing(session),
+            other => other,
+        };
+        let State::Releasing(session) = &mut self.state else { return Ok(Released::NotFound) };
+        if !self.release_sent && session.is_in_flight() {
+            let _ = session.receive().await;
+        }
+        // If an earlier release was cancelled, wait for its response instead of sending another.
+        let response = if std::mem::replace(&mut self.release_sent, true) {
+            session.receive().await
+        } else {
+            self.strategy.release(session, &self.claim).await
+        };
+        self.release_sent = false;
+        let session = std::mem::replace(&mut self.state, State::None);
+        match (response, session) {
+            (Ok(response), State::Releasing(session)) if response.succeeded => {
+                session.return_to_pool();
+            }
+            (Err(_), State::Releasing(session)) if !session.is_closed() => drop(session),
+            _ => return Ok(Released::NotFound),
+        }
+        Ok(Released::Freed)
+    }
+}
+
+fn busy(wake: Wake) -> Attempt {
+    Attempt::Busy { wake, holder: None, free_in: None }
+}

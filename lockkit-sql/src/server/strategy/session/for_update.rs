@@ -1,0 +1,166 @@
+//! Acquires a row lock, and creates or reconfigures the key's rows when that fails.
+//!
+//! Every claim locks its key's *gate* row, and a permit also locks one *slot* row. See
+//! [`statements::for_update`](super::statements::for_update).
+
+use std::time::{Duration, Instant};
+
+use lockkit_core::{Claim, Error, Mode, Result};
+
+use super::connection::{Session, SessionResponse};
+use super::statements::LockTimeout;
+use super::statements::batch::{StatementBatch, SuccessCondition};
+use super::statements::for_update::{ForUpdateSql, LockFailure, permit_limit};
+use super::{AUXILIARY_TIMEOUT, AcquiredLock, MAX_ROUNDS, NO_RETRY, SessionStrategy};
+use crate::common::strategy::Strategy;
+use crate::server::error::{Code, SqlError, SqlErrorExt, malformed};
+use crate::server::format::dialect::Dialect;
+use crate::server::format::statement::{Bindings, Statement, Value};
+
+const MAX_SETUP_WAIT: Duration = Duration::from_millis(500);
+
+const SETUP_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+impl SessionStrategy {
+    pub(super) async fn acquire_row_lock(
+        &self,
+        sql: &ForUpdateSql,
+        session: &mut Session,
+        claim: &Claim,
+        wait: LockTimeout,
+    ) -> Result<Option<AcquiredLock>> {
+        let (mut rounds, mut since) = (0, None);
+        // Another client may create missing rows between the failed lock query and the diagnosis,
+        // which then reports `Held`. A reader or permit that did not wait therefore tries twice.
+        let mut trust_held = claim.mode == Mode::Exclusive || wait != LockTimeout::NoWait;
+        while rounds < MAX_ROUNDS {
+            rounds += 1;
+            let failure = match self.send_lock_query(sql, session, claim, wait).await? {
+                Ok(response) if response.succeeded => {
+                    let mark = sql.mark(claim, wait, &response.result);
+                    let server = response.result.rows.first().map_or(Ok(0), |row| row.int(1));
+                    let server = server.map_err(malformed)?;
+                    return Ok(Some(AcquiredLock {
+                        sent: response.sent,
+                        fence: None,
+                        mark,
+                        server,
+                    }));
+                }
+                Err(error) if error.code == Some(Code::MissingTable) => {
+                    session.send(StatementBatch::new("ROLLBACK", SuccessCondition::Always)).await?;
+                    LockFailure::MissingGate
+                }
+                Err(error) if !error.is_transient() => return Err(error.into()),
+                _ => ForUpdateSql::failure(claim, &session.send(sql.undo(claim)).await?.result)?,
+            };
+            let mut may_retry =
+                || since.get_or_insert_with(Instant::now).elapsed() < self.setup_wait(claim);
+            match failure {
+                LockFailure::Held if trust_held => return Ok(None),
+                LockFailure::Held => {
+                    trust_held = true;
+                    continue;
+                }
+                LockFailure::MissingGate if self.create_gate(claim).await? => continue,
+                // Another client is creating the gate, so an exclusive claim has lost the race.
+                LockFailure::MissingGate if claim.mode == Mode::Exclusive || !may_retry() => {
+                    return Ok(None);
+                }
+                LockFailure::MissingGate => {}
+                LockFailure::MissingSlots => match session.send(sql.create_slots(claim)?).await {
+                    Ok(_) => continue,
+                    Err(error) if !error.is_transient() => return Err(error.into()),
+                    // Another client is creating the slots.
+                    Err(_) if !may_retry() => return Ok(None),
+                    Err(_) => {}
+                },
+                LockFailure::IncompatibleMode(_) if self.set_permit_limit(claim).await? => continue,
+                LockFailure::IncompatibleMode(other) if !may_retry() => {
+                    return Err(Error::other_family(&claim.key, other, claim.mode));
+                }
+                LockFailure::IncompatibleMode(_) => {}
+            }
+            tokio::time::sleep(SETUP_POLL_INTERVAL).await;
+            rounds -= 1;
+        }
+        Err(Error::unavailable("cannot lock the key: other clients keep changing its rows"))
+    }
+
+    /// How long to retry when the key's rows may be locked only because another client is creating
+    /// or reconfiguring them, which takes longer on a slow disk. The retries end before the acquire
+    /// attempt times out.
+    fn setup_wait(&self, claim: &Claim) -> Duration {
+        (claim.ttl / 12).min(MAX_SETUP_WAIT).min(self.client.connector.op_timeout() / 2)
+    }
+
+    async fn send_lock_query(
+        &self,
+        sql: &ForUpdateSql,
+        session: &mut Session,
+        claim: &Claim,
+        wait: LockTimeout,
+    ) -> Result<Result<SessionResponse, SqlError>> {
+        // Session settings cannot be used behind a pooler.
+        let pooled = session.is_pooled();
+        if !pooled && let Err(error) = session.configure(&sql.settings(claim)).await {
+            return Ok(Err(error));
+        }
+        if self.client.dialect == Dialect::MySql && ForUpdateSql::is_prepared(claim, wait) {
+            let args = [("key", Value::Bytes(claim.key.as_str().as_bytes()))];
+            return Ok(session.run(&self.statements.lock_gate, &args).await);
+        }
+        Ok(session.send(sql.acquire(claim, wait, pooled)?).await)
+    }
+
+    /// Blocks new readers with an intent marker, if they could otherwise starve `claim`.
+    pub(super) async fn set_intent(&self, claim: &Claim) {
+        if self.client.dialect == Dialect::Postgres
+            && self.strategy == Strategy::ForUpdate
+            && claim.mode == Mode::Exclusive
+        {
+            let args = [("key", Value::Bytes(claim.key.as_str().as_bytes()))];
+            let (client, set_intent) = (&self.client, &self.statements.set_intent);
+            // Best effort: without the marker, the writer only waits longer.
+            let _ = client.execute(&client.requests, set_intent, &args, AUXILIARY_TIMEOUT).await;
+        }
+    }
+
+    /// Creates the gate row. Returns `false` if another client has created and locked it first.
+    /// The row starts with the claim's permit limit, because concurrent permits would conflict if
+    /// each tried to set it afterwards.
+    async fn create_gate(&self, claim: &Claim) -> Result<bool> {
+        let key = Value::Bytes(claim.key.as_str().as_bytes());
+        let args = [("key", key), ("permit_limit", Value::Int(permit_limit(claim.mode)?))];
+        Ok(self.execute_once(&self.statements.create_gate, &args).await?.is_some())
+    }
+
+    /// Stores the claim's permit limit in the gate row. Returns `false` if the row is locked.
+    async fn set_permit_limit(&self, claim: &Claim) -> Result<bool> {
+        let key = Value::Bytes(claim.key.as_str().as_bytes());
+        let args = [("key", key), ("permit_limit", Value::Int(permit_limit(claim.mode)?))];
+        if self.is_locked(claim.key.as_str().as_bytes(), 1).await? {
+            return Ok(false);
+        }
+        let changed = self.execute_once(&self.statements.set_permit_limit, &args).await?;
+        Ok(changed.is_some_and(|rows| rows > 0))
+    }
+
+    /// Whether a MySQL row is locked; a write would wait a full second for it. Always `false` in
+    /// PostgreSQL, whose statements skip locked rows.
+    pub(super) async fn is_locked(&self, key: &[u8], part: i64) -> Result<bool> {
+        let args = [("key", Value::Bytes(key)), ("part", Value::Int(part))];
+        Ok(self.client.dialect == Dialect::MySql
+            && self.execute_once(&self.statements.try_lock_row, &args).await?.is_none())
+    }
+
+    /// Returns the number of affected rows, or `None` if the statement conflicts with a lock.
+    async fn execute_once(&self, statement: &Statement, args: Bindings<'_>) -> Result<Option<u64>> {
+        let client = &self.client;
+        match client.execute(&client.requests, statement, args, NO_RETRY).await {
+            Ok(response) => Ok(Some(response.result.affected)),
+            Err(error) if error.code == Some(Code::Conflict) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+}

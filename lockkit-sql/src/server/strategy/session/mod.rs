@@ -1,0 +1,281 @@
+//! The `for-update` and `advisory` strategies: a native database lock, held by a dedicated session.
+//!
+//! The server frees the lock when the session ends, and ends a session that is idle for one TTL. A
+//! crashed holder therefore needs no cleanup, but a lock can be free before its holder finds out.
+//! In that case, only the fencing token protects the resource. The token is generated under the
+//! lock by a separately committed statement, because a write in the lock's transaction would be
+//! rolled back on release.
+
+mod advisory;
+mod authority;
+mod connection;
+mod contender;
+mod for_update;
+mod statements;
+mod sweep;
+mod wait;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use futures_util::future::join;
+use lockkit_core::{BootInstant, Claim, Contender, Error, Mode, Result};
+
+use self::connection::{Session, SessionResponse};
+use self::contender::SessionContender;
+use self::statements::{LockStatements, LockTimeout};
+use super::LockStrategy;
+use crate::common::strategy::Strategy;
+use crate::common::table::TableName;
+use crate::server::client::pool::Pool;
+use crate::server::client::{Client, RequestOrder};
+use crate::server::error::{Code, SqlError, SqlErrorExt};
+use crate::server::format::dialect::Dialect;
+use crate::server::format::session::SessionStatements;
+use crate::server::format::statement::{Bindings, Statement, Value};
+
+/// The timeout of auxiliary statements, which write at most one unlocked row.
+const AUXILIARY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a claim waits for a free connection. It is short, so that the caller sees a "pool
+/// exhausted" error rather than a response timeout. Waiters retry.
+const POOL_WAIT: Duration = Duration::from_millis(30);
+
+/// A timeout so short that a statement is not retried after a conflict.
+const NO_RETRY: Duration = Duration::from_millis(1);
+
+/// The maximum number of tries in one acquire attempt. An attempt retries after a conflict or after
+/// creating rows, which other clients can change again.
+const MAX_ROUNDS: usize = 10;
+
+/// A lock that the session has acquired.
+#[derive(Debug)]
+struct AcquiredLock {
+    /// When the acquire request was sent.
+    sent: BootInstant,
+    /// The fencing token, if that request generated one.
+    fence: Option<u64>,
+    /// Lets another session verify that its fencing token is not stale. In PostgreSQL, the ID of
+    /// the transaction that holds the lock; in MySQL, the previous token plus one. 0 if unknown.
+    mark: i64,
+    /// The ID of the server that holds a row lock, or 0 for an advisory lock.
+    server: i64,
+}
+
+#[derive(Debug)]
+struct GeneratedToken {
+    fence: u64,
+    /// Whether the lock is known to have been held when the token was generated. If not, the caller
+    /// must check the lock, because the next holder could have a lower token.
+    verified: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct SessionStrategy {
+    client: Arc<Client>,
+    /// The connections that hold locks, or wait for them.
+    sessions: Pool,
+    strategy: Strategy,
+    sql: LockStatements,
+    statements: SessionStatements,
+    warmed_up: AtomicBool,
+}
+
+impl SessionStrategy {
+    pub(crate) fn new(
+        client: Arc<Client>,
+        strategy: Strategy,
+        pool_size: usize,
+        table: &TableName,
+    ) -> Self {
+        let sessions = Pool::new(Arc::clone(&client.connector), pool_size);
+        let sql = LockStatements::new(client.dialect, strategy, table.clone());
+        let statements = SessionStatements::new(client.dialect, strategy, table);
+        Self { client, sessions, strategy, sql, statements, warmed_up: AtomicBool::new(false) }
+    }
+
+    /// Checks out a session that holds no locks.
+    async fn session(&self, timeout: Duration) -> Result<Session> {
+        let conn = self.sessions.acquire(Instant::now() + timeout.min(POOL_WAIT), None).await?;
+        let Some(pinned) = conn.pin() else {
+            return Err(Error::unavailable(
+                "cannot start a database session for the lock: the connection was closed after an \
+                 earlier error",
+            ));
+        };
+        if self.strategy == Strategy::Advisory && pinned.conn.properties.pooled {
+            return Err(Error::unsupported(
+                self.client.dialect.name(),
+                "strategy `advisory` behind a transaction pooler; connect directly to the server, \
+                 or use `table`, `version` or `for-update`",
+            ));
+        }
+        Ok(Session::new(pinned))
+    }
+
+    /// Acquires the lock, or returns `None` if it is busy.
+    ///
+    /// # Cancel safety
+    /// The request stays in flight on `session`.
+    async fn acquire(
+        &self,
+        session: &mut Session,
+        claim: &Claim,
+        wait: LockTimeout,
+    ) -> Result<Option<AcquiredLock>> {
+        let acquired = match &self.sql {
+            LockStatements::ForUpdate(sql) => {
+                self.acquire_row_lock(sql, session, claim, wait).await
+            }
+            LockStatements::Advisory(sql) => {
+                self.acquire_advisory_lock(sql, session, claim, wait).await
+            }
+        };
+        if session.is_closed() {
+            // The idle connections use the same server, so they are probably unusable too.
+            self.sessions.close_idle();
+        }
+        acquired
+    }
+
+    /// Prepares for the first `for-update` claim in the background: opens the connection that
+    /// generates fencing tokens, and creates the table if it is missing.
+    fn warm_up(self: &Arc<Self>) {
+        if self.strategy == Strategy::ForUpdate && !self.warmed_up.swap(true, Ordering::Relaxed) {
+            let strategy = Arc::clone(self);
+            // Requests are polled in the background runtime's context, so the task runs there.
+            tokio::spawn(async move {
+                // The claim's own requests report any error.
+                let _ = strategy.probe(AUXILIARY_TIMEOUT).await;
+            });
+        }
+    }
+
+    async fn probe(&self, timeout: Duration) -> Result<()> {
+        let client = &self.client;
+        client.execute(&client.requests, &self.statements.probe, &[], timeout).await?;
+        Ok(())
+    }
+
+    /// Generates and commits a fencing token for the lock that `session` holds. Returns `None` if
+    /// the lock was lost.
+    ///
+    /// # Cancel safety
+    /// The request stays in flight.
+    async fn generate_token(
+        self: &Arc<Self>,
+        session: &mut Session,
+        (claim, acquired): (&Claim, &AcquiredLock),
+        order: &RequestOrder,
+        timeout: Duration,
+    ) -> Result<Option<GeneratedToken>> {
+        let is_row_lock = self.strategy == Strategy::ForUpdate;
+        let mut mark = acquired.mark;
+        loop {
+            let args = [
+                ("key", Value::Bytes(claim.key.as_str().as_bytes())),
+                ("reads", Value::Int(i64::from(claim.mode == Mode::Shared))),
+                ("mark", Value::Int(mark)),
+                ("server", Value::Int(acquired.server)),
+            ];
+            let number = self.commit_token(session, &args, order, timeout).await?.number();
+            if number != 0 || mark == 0 {
+                let verified = mark != 0 || !is_row_lock;
+                return Ok(Some(GeneratedToken { fence: read_fence(number)?, verified }));
+            }
+            if self.client.dialect == Dialect::Postgres {
+                return Ok(None);
+            }
+            // The previous holder or a new holder has generated a fencing token since `mark` was
+            // read. Generate a token unconditionally, and let the caller check the lock.
+            mark = 0;
+        }
+    }
+
+    /// Releases the lock. The response shows whether the session held it.
+    ///
+    /// # Cancel safety
+    /// The request stays in flight on `session`.
+    async fn release(
+        &self,
+        session: &mut Session,
+        claim: &Claim,
+    ) -> Result<SessionResponse, SqlError> {
+        match &self.sql {
+            LockStatements::ForUpdate(sql) => {
+                session.send(sql.release(claim, session.is_pooled())).await
+            }
+            LockStatements::Advisory(sql) => {
+                let args = [("number", Value::Int(sql.number(claim)))];
+                session
+                    .run(&self.statements.release[usize::from(claim.mode == Mode::Shared)], &args)
+                    .await
+            }
+        }
+    }
+
+    /// Runs a statement on `session`, retrying after transient errors.
+    async fn run(
+        &self,
+        session: &mut Session,
+        statement: &Statement,
+        args: Bindings<'_>,
+        timeout: Duration,
+    ) -> Result<SessionResponse> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            let error = match session.run(statement, args).await {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
+            };
+            match error.code {
+                _ if error.is_transient() && Instant::now() < deadline => {}
+                // The probe creates the table.
+                Some(Code::MissingTable) => self.probe(timeout).await?,
+                _ => return Err(error.into()),
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl LockStrategy for SessionStrategy {
+    fn contend(self: Arc<Self>, claim: Claim) -> Box<dyn Contender> {
+        Box::new(SessionContender::new(self, claim))
+    }
+
+    async fn ping(&self, timeout: Duration) -> Result<()> {
+        if self.strategy == Strategy::ForUpdate {
+            // Opens both connections that the first claim needs, concurrently.
+            let (session, probed) = join(self.session(timeout), self.probe(timeout)).await;
+            session?.return_to_pool();
+            return probed;
+        }
+        let mut session = self.session(timeout).await?;
+        let mut probed = self.run(&mut session, &self.statements.probe, &[], timeout).await;
+        if session.is_closed() {
+            // The server may have closed the session while it was idle.
+            self.sessions.close_idle();
+            session = self.session(timeout).await?;
+            probed = self.run(&mut session, &self.statements.probe, &[], timeout).await;
+        }
+        session.return_to_pool();
+        probed.map(drop)
+    }
+
+    fn close(&self) {
+        self.sessions.close();
+    }
+}
+
+fn read_fence(number: i64) -> Result<u64> {
+    match u64::try_from(number) {
+        Ok(fence @ 1..) => Ok(fence),
+        _ => Err(Error::configuration(format!(
+            "cannot acquire the lock: the lock table returned an invalid fencing token \
+             ({number}); expected a positive number"
+        ))),
+    }
+}

@@ -1,0 +1,108 @@
+//! Builds the SQL for advisory locks: `pg_advisory_lock` and `GET_LOCK`.
+//!
+//! An acquire that does not wait also generates and commits the fencing token.
+
+use std::time::Duration;
+
+use lockkit_core::{Claim, Mode};
+
+use super::batch::{StatementBatch, SuccessCondition};
+use super::{check_held, millis, mysql_idle_timeout};
+use crate::common::table::TableName;
+use crate::server::client::connection::SessionSettings;
+use crate::server::format::advisory_key;
+use crate::server::format::dialect::{Dialect, GUARD};
+use crate::server::format::hex::push_hex;
+use crate::server::format::session::mysql_fence;
+
+#[derive(Debug)]
+pub(crate) struct AdvisorySql {
+    pub(crate) dialect: Dialect,
+    pub(crate) table: TableName,
+}
+
+impl AdvisorySql {
+    pub(crate) fn settings(&self, claim: &Claim) -> SessionSettings {
+        match self.dialect {
+            // The acquire statement sets the idle timeout, without another round trip.
+            Dialect::Postgres => SessionSettings::default(),
+            Dialect::MySql => mysql_idle_timeout(claim.ttl),
+        }
+    }
+
+    /// Acquires the lock and generates the fencing token under statement-based replication. The
+    /// result of `GET_LOCK` goes through a variable, because replicas receive a variable's value
+    /// but would call a function themselves. Other servers use a prepared statement.
+    pub(crate) fn acquire(&self, claim: &Claim) -> StatementBatch {
+        let (name, table) = (self.name(claim), self.table.as_str());
+        let mut hex = String::new();
+        push_hex(&mut hex, claim.key.as_str().as_bytes());
+        let fence = mysql_fence("@lockkit = 1", "0");
+        let fence = fence.replace("{t}", table).replace("{key}", &format!("X'{hex}'"));
+        StatementBatch::new(
+            format!("SET @lockkit = {GUARD} AND GET_LOCK('{name}', 0); {fence}"),
+            SuccessCondition::Written,
+        )
+    }
+
+    /// Waits at most `slice` for the lock.
+    pub(crate) fn wait(&self, claim: &Claim, slice: Duration) -> StatementBatch {
+        let text = match self.dialect {
+            Dialect::Postgres => format!(
+                "SET LOCAL lock_timeout = {}; SELECT (pg_advisory_lock{}({}) IS NOT NULL)::int::bigint, \
+                 set_config('idle_session_timeout', '{}', false)",
+                slice.as_millis().max(1),
+                shared(claim),
+                self.number(claim),
+                millis(claim.ttl)
+            ),
+            // MySQL's `GET_LOCK` counts whole seconds, so the optimizer hint limits the wait.
+            // MariaDB accepts fractions and ignores the hint.
+            Dialect::MySql => format!(
+                "SELECT /*+ MAX_EXECUTION_TIME({}) */ GET_LOCK('{}', {:.3} /*!80000 + 1 */)",
+                slice.as_millis().max(1),
+                self.name(claim),
+                slice.as_secs_f64()
+            ),
+        };
+        StatementBatch::new(text, SuccessCondition::Positive)
+    }
+
+    /// Releases all of the session's locks. A lock granted just as the wait times out stays held
+    /// even though the statement fails.
+    pub(crate) fn undo(&self) -> StatementBatch {
+        let text = match self.dialect {
+            Dialect::Postgres => {
+                "SELECT pg_advisory_unlock_all(), set_config('idle_session_timeout', '0', false)"
+            }
+            Dialect::MySql => "DO RELEASE_ALL_LOCKS()",
+        };
+        StatementBatch::new(text, SuccessCondition::Always)
+    }
+
+    /// Checks that the session still holds the lock.
+    pub(crate) fn check(&self, claim: &Claim) -> StatementBatch {
+        let held = match self.dialect {
+            Dialect::Postgres => format!(
+                "EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 1 \
+                 AND pid = pg_backend_pid() AND granted AND (classid::bigint << 32) \
+                 | objid::bigint = ({})::bigint)",
+                self.number(claim)
+            ),
+            Dialect::MySql => format!("IS_USED_LOCK('{}') = CONNECTION_ID()", self.name(claim)),
+        };
+        check_held(self.dialect, &held)
+    }
+
+    pub(crate) fn number(&self, claim: &Claim) -> i64 {
+        advisory_key::number(&self.table, &claim.key)
+    }
+
+    pub(crate) fn name(&self, claim: &Claim) -> String {
+        advisory_key::name(&self.table, &claim.key)
+    }
+}
+
+fn shared(claim: &Claim) -> &'static str {
+    if claim.mode == Mode::Shared { "_shared" } else { "" }
+}

@@ -1,0 +1,349 @@
+//! Builds the SQL for row locks.
+//!
+//! A key has these rows:
+//!
+//! - `part = 0` stores the last fencing token.
+//! - `part = 1` is the *gate*. Writers lock it exclusively; readers and permits lock it in shared
+//!   mode. Its `fence` column stores the key's permit limit, or 0 for readers and writers. The
+//!   limit can only change while the gate is unlocked, which keeps incompatible modes apart.
+//! - `part >= 2` are the *slots*, one per permit. Each permit holder locks one exclusively.
+
+use std::fmt::Write as _;
+
+use lockkit_core::{Claim, Error, Key, Mode, Result};
+
+use super::batch::{StatementBatch, SuccessCondition};
+use super::{LockTimeout, check_held, millis, mysql_idle_timeout};
+use crate::common::table::{TableName, decode_mode, encode_mode};
+use crate::server::client::connection::{QueryResult, SessionSettings};
+use crate::server::error::malformed;
+use crate::server::format::dialect::{Dialect, GUARD, server_id};
+use crate::server::format::hex::push_hex;
+
+/// The highest permit limit. Each holder needs a connection, and few servers accept more.
+const MAX_PERMITS: u32 = 1000;
+
+/// A transaction-local setting with the claim token. Behind a pooler, it identifies the
+/// transaction.
+const CLAIM: &str = "lockkit.claim";
+
+/// Selects PostgreSQL 17's `transaction_timeout` if it is set. That timeout must be disabled,
+/// because it would abort the transaction and free the lock despite renewals.
+const TRANSACTION_TIMEOUT: &str =
+    "FROM pg_settings WHERE name = 'transaction_timeout' AND setting <> '0'";
+
+#[derive(Debug)]
+pub(crate) struct ForUpdateSql {
+    pub(crate) dialect: Dialect,
+    pub(crate) table: TableName,
+}
+
+/// Why a lock query did not acquire the lock.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum LockFailure {
+    /// Other claims hold the key.
+    Held,
+    MissingGate,
+    /// The gate's permit limit belongs to this incompatible mode.
+    IncompatibleMode(Mode),
+    MissingSlots,
+}
+
+/// The value that the gate stores for claims of this mode.
+pub(crate) fn permit_limit(mode: Mode) -> Result<i64> {
+    match encode_mode(mode)? {
+        limit if limit > i64::from(MAX_PERMITS) => Err(Error::configuration(format!(
+            "strategy `for-update` supports at most {MAX_PERMITS} permits, because each holder needs its \
+             own connection; use `table` for more"
+        ))),
+        limit => Ok(limit.max(0)),
+    }
+}
+
+impl ForUpdateSql {
+    /// PostgreSQL prepares the most common lock query, which takes as long to plan as to run. MySQL
+    /// disables autocommit to save a `BEGIN`, and uses `READ COMMITTED` so that a query for a
+    /// missing row takes no gap lock, which would block other clients' inserts.
+    pub(crate) fn settings(&self, claim: &Claim) -> SessionSettings {
+        let (table, columns) = (self.table.as_str(), self.columns());
+        match self.dialect {
+            Dialect::Postgres => SessionSettings {
+                text: format!(
+                    "SET idle_in_transaction_session_timeout = {}; \
+                     SELECT set_config(name, '0', false) {TRANSACTION_TIMEOUT}; \
+                     DEALLOCATE ALL; PREPARE lockkit_gate (bytea) AS SELECT {columns} FROM \"{table}\" \
+                     WHERE name = $1 AND part = 1 AND fence = 0 FOR UPDATE SKIP LOCKED",
+                    millis(claim.ttl)
+                ),
+                idle_timeout: None,
+            },
+            Dialect::MySql => {
+                let limit = mysql_idle_timeout(claim.ttl);
+                let level = "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED";
+                SessionSettings {
+                    text: format!("{level}; {}; SET autocommit = 0", limit.text),
+                    ..limit
+                }
+            }
+        }
+    }
+
+    /// Acquires the lock. PostgreSQL returns the transaction's ID. A `pooled` session has no
+    /// [`settings`](Self::settings), so they are applied to the transaction instead.
+    pub(crate) fn acquire(
+        &self,
+        claim: &Claim,
+        wait: LockTimeout,
+        pooled: bool,
+    ) -> Result<StatementBatch> {
+        let permit_limit = permit_limit(claim.mode)?;
+        let mut text = match self.dialect {
+            Dialect::Postgres if pooled => format!(
+                // `DO` keeps the last statement from adding a row to the result.
+                "BEGIN; SET LOCAL idle_in_transaction_session_timeout = {}; SET LOCAL {CLAIM} = '{}'; \
+                 DO $$BEGIN PERFORM set_config(name, '0', true) {TRANSACTION_TIMEOUT}; END$$; ",
+                millis(claim.ttl),
+                claim.token
+            ),
+            Dialect::Postgres => "BEGIN; ".to_owned(),
+            Dialect::MySql => String::new(),
+        };
+        if Self::is_prepared(claim, wait) && !pooled && self.dialect == Dialect::Postgres {
+            let _ = write!(text, "EXECUTE lockkit_gate({})", self.name(&claim.key));
+            return Ok(StatementBatch::new(text, SuccessCondition::RowCount(1)));
+        }
+        let (before, after) = self.wait_timeout(wait);
+        text.push_str(&before);
+        if permit_limit == 0 {
+            let (select, gate) = (self.select(wait), self.gate(&claim.key));
+            let _ = write!(text, "{select} {} {gate} AND fence = {permit_limit}", self.columns());
+            if claim.mode == Mode::Shared {
+                text.push_str(&self.unless_a_writer_waits(&claim.key));
+            }
+            let _ = write!(text, " {}{}", self.locking(claim.mode), skip(wait));
+        } else {
+            text.push_str(&self.lock_gate_and_slot(claim, permit_limit, wait));
+        }
+        text.push_str(after);
+        let both = permit_limit != 0 && self.dialect == Dialect::MySql;
+        Ok(StatementBatch::new(text, SuccessCondition::RowCount(if both { 2 } else { 1 })))
+    }
+
+    /// Whether the prepared lock query applies.
+    pub(crate) fn is_prepared(claim: &Claim, wait: LockTimeout) -> bool {
+        claim.mode == Mode::Exclusive && wait == LockTimeout::NoWait
+    }
+
+    /// Extracts `AcquiredLock::mark` from the result of a lock query.
+    pub(crate) fn mark(&self, claim: &Claim, wait: LockTimeout, result: &QueryResult) -> i64 {
+        match self.dialect {
+            Dialect::MySql if !Self::is_prepared(claim, wait) => 0,
+            _ => result.number(),
+        }
+    }
+
+    /// Locks the gate and any free slot. A waiter picks one slot at random, because no statement
+    /// can wait for any one of several rows.
+    ///
+    /// PostgreSQL rewrites the list of a row's shared lockers whenever a locker is added, so its
+    /// statement locks the gate only after getting a slot.
+    fn lock_gate_and_slot(&self, claim: &Claim, limit: i64, wait: LockTimeout) -> String {
+        let (columns, from, name) = (self.columns(), self.from(), self.name(&claim.key));
+        let (locking, share) = (self.locking(Mode::Exclusive), self.locking(Mode::Shared));
+        let (which, skip) = match wait {
+            LockTimeout::NoWait => {
+                (format!("BETWEEN 2 AND {} LIMIT 1", limit + 1), skip(LockTimeout::NoWait))
+            }
+            LockTimeout::Slice(_) => (format!("= {}", fastrand::i64(2..=limit + 1)), ""),
+        };
+        let select = self.select(wait);
+        let slot = format!("{from} WHERE name = {name} AND part {which} {locking}{skip}");
+        match self.dialect {
+            // Table names are lower case, so `Slot` cannot shadow the lock table.
+            Dialect::Postgres => format!(
+                "WITH \"Slot\" AS MATERIALIZED (SELECT part {slot}) SELECT {columns} {from} AS gate, \"Slot\" \
+                 WHERE gate.name = {name} AND gate.part = 1 AND gate.fence = {limit} \
+                 {share} OF gate SKIP LOCKED"
+            ),
+            Dialect::MySql => {
+                let gate = self.gate(&claim.key);
+                format!(
+                    "SELECT {columns} {gate} AND fence = {limit} {share} SKIP LOCKED; \
+                     {select} {columns} {slot}"
+                )
+            }
+        }
+    }
+
+    /// Rolls back a failed [`acquire`](Self::acquire), and reads which of the key's rows exist.
+    pub(crate) fn undo(&self, claim: &Claim) -> StatementBatch {
+        let (from, name) = (self.from(), self.name(&claim.key));
+        let last = permit_limit(claim.mode).unwrap_or(0) + 1;
+        let commit = self.commit();
+        StatementBatch::new(
+            format!(
+                "ROLLBACK; SELECT COUNT(CASE part WHEN 1 THEN 1 END), \
+                 COALESCE(MAX(CASE part WHEN 1 THEN fence END), 0), \
+                 COUNT(CASE part WHEN 1 THEN NULL ELSE 1 END) \
+                 {from} WHERE name = {name} AND part BETWEEN 1 AND {last}{commit}"
+            ),
+            SuccessCondition::Always,
+        )
+    }
+
+    /// Interprets the result of [`undo`](Self::undo).
+    pub(crate) fn failure(claim: &Claim, result: &QueryResult) -> Result<LockFailure> {
+        let Some(row) = result.rows.first() else { return Ok(LockFailure::MissingGate) };
+        let read = || Ok((row.int(0)?, row.int(1)?, row.int(2)?));
+        let (gates, stored_limit, slots) = read().map_err(malformed)?;
+        let permit_limit = permit_limit(claim.mode)?;
+        Ok(match gates {
+            0 => LockFailure::MissingGate,
+            _ if stored_limit != permit_limit => {
+                LockFailure::IncompatibleMode(decode_mode(stored_limit).unwrap_or_default())
+            }
+            _ if slots < permit_limit => LockFailure::MissingSlots,
+            _ => LockFailure::Held,
+        })
+    }
+
+    /// Creates the missing slots. It reads without locking, so holders do not block it.
+    pub(crate) fn create_slots(&self, claim: &Claim) -> Result<StatementBatch> {
+        let (table, name) = (self.table.as_str(), self.name(&claim.key));
+        let last = permit_limit(claim.mode)? + 1;
+        let text = match self.dialect {
+            Dialect::Postgres => format!(
+                "INSERT INTO \"{table}\" SELECT {name}, part, 0, now() \
+                 FROM generate_series(2, {last}) AS part ON CONFLICT DO NOTHING"
+            ),
+            Dialect::MySql => format!(
+                "/*M! SET STATEMENT innodb_lock_wait_timeout = 0 FOR */ \
+                 INSERT IGNORE INTO `{table}` WITH RECURSIVE p AS \
+                 (SELECT 2 AS part UNION ALL SELECT part + 1 FROM p WHERE part < {last}) \
+                 SELECT {name}, part, 0, UNIX_TIMESTAMP() FROM p WHERE NOT EXISTS \
+                 (SELECT 1 FROM `{table}` AS o WHERE o.name = {name} AND o.part = p.part){}",
+                self.commit()
+            ),
+        };
+        Ok(StatementBatch::new(text, SuccessCondition::Always))
+    }
+
+    /// Ends the transaction that MySQL starts implicitly, because autocommit is off.
+    fn commit(&self) -> &'static str {
+        match self.dialect {
+            Dialect::Postgres => "",
+            Dialect::MySql => "; COMMIT",
+        }
+    }
+
+    /// Checks that the transaction that acquired the lock is still open.
+    pub(crate) fn check(&self, claim: &Claim, pooled: bool) -> StatementBatch {
+        // Without a pooler, the transaction lasts as long as the session.
+        let held = if pooled {
+            format!("current_setting('{CLAIM}', true) = '{}'", claim.token)
+        } else {
+            "TRUE".to_owned()
+        };
+        check_held(self.dialect, &held)
+    }
+
+    /// Releases the lock. The response shows whether the session held it.
+    pub(crate) fn release(&self, claim: &Claim, pooled: bool) -> StatementBatch {
+        if self.dialect == Dialect::Postgres && pooled {
+            return StatementBatch::new(
+                format!("SHOW {CLAIM}; ROLLBACK"),
+                SuccessCondition::Text(claim.token.to_string()),
+            );
+        }
+        StatementBatch::new("ROLLBACK", SuccessCondition::Always)
+    }
+
+    /// PostgreSQL statements to run before and after a wait. They set a timeout and then remove it,
+    /// so that it cannot abort the transaction during a renewal. `lock_timeout` would not work: it
+    /// restarts for each reader that a writer waits for.
+    fn wait_timeout(&self, wait: LockTimeout) -> (String, &'static str) {
+        match (self.dialect, wait) {
+            (Dialect::Postgres, LockTimeout::Slice(slice)) => {
+                let slice = slice.as_millis().max(1);
+                let limit =
+                    format!("SET LOCAL lock_timeout = 0; SET LOCAL statement_timeout = {slice}; ");
+                (limit, "; SET LOCAL statement_timeout = 0")
+            }
+            _ => (String::new(), ""),
+        }
+    }
+
+    /// `SELECT`, with a statement timeout for MySQL and MariaDB. Each treats the other's syntax as
+    /// a comment.
+    fn select(&self, wait: LockTimeout) -> String {
+        match (self.dialect, wait) {
+            (Dialect::MySql, LockTimeout::Slice(slice)) => format!(
+                "/*M! SET STATEMENT max_statement_time = {:.3} FOR */ \
+                 SELECT /*+ MAX_EXECUTION_TIME({}) */",
+                slice.as_secs_f64(),
+                slice.as_millis().max(1)
+            ),
+            _ => "SELECT".to_owned(),
+        }
+    }
+
+    fn locking(&self, mode: Mode) -> &'static str {
+        match (self.dialect, mode) {
+            (_, Mode::Exclusive) => "FOR UPDATE",
+            (Dialect::Postgres, _) => "FOR SHARE",
+            (Dialect::MySql, _) => "/*M! LOCK IN SHARE MODE */ /*!80000 FOR SHARE */",
+        }
+    }
+
+    /// Makes a reader respect the intent marker. PostgreSQL would otherwise let new readers
+    /// overtake a waiting writer.
+    fn unless_a_writer_waits(&self, key: &Key) -> String {
+        match self.dialect {
+            Dialect::Postgres => {
+                let (from, name) = (self.from(), self.name(key));
+                format!(
+                    " AND NOT EXISTS (SELECT {from} WHERE name = {name} AND part = 0 \
+                     AND closed > now())"
+                )
+            }
+            Dialect::MySql => String::new(),
+        }
+    }
+
+    fn gate(&self, key: &Key) -> String {
+        format!("{} WHERE name = {} AND part = 1", self.from(), self.name(key))
+    }
+
+    fn from(&self) -> String {
+        let table = self.table.as_str();
+        match self.dialect {
+            Dialect::Postgres => format!("FROM \"{table}\""),
+            Dialect::MySql => format!("FROM `{table}`"),
+        }
+    }
+
+    /// The columns that a lock query returns: the [`mark`](Self::mark) and the server's ID.
+    fn columns(&self) -> String {
+        let mark = match self.dialect {
+            Dialect::Postgres => "txid_current()",
+            Dialect::MySql => GUARD,
+        };
+        format!("{mark}, {}", server_id(self.dialect))
+    }
+
+    fn name(&self, key: &Key) -> String {
+        let mut hex = String::new();
+        push_hex(&mut hex, key.as_str().as_bytes());
+        match self.dialect {
+            Dialect::Postgres => format!("decode('{hex}', 'hex')"),
+            Dialect::MySql => format!("X'{hex}'"),
+        }
+    }
+}
+
+fn skip(wait: LockTimeout) -> &'static str {
+    match wait {
+        LockTimeout::NoWait => " SKIP LOCKED",
+        LockTimeout::Slice(_) => "",
+    }
+}

@@ -1,0 +1,90 @@
+//! Builds the SQL that a session sends for one claim.
+
+pub(crate) mod advisory;
+pub(crate) mod batch;
+pub(crate) mod for_update;
+
+use std::time::Duration;
+
+use lockkit_core::Claim;
+
+use self::advisory::AdvisorySql;
+use self::batch::{StatementBatch, SuccessCondition};
+use self::for_update::ForUpdateSql;
+use crate::common::strategy::Strategy;
+use crate::common::table::TableName;
+use crate::server::client::connection::SessionSettings;
+use crate::server::format::dialect::{Dialect, IS_PRIMARY};
+
+/// How long a statement waits for the lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LockTimeout {
+    NoWait,
+    Slice(Duration),
+}
+
+/// The SQL builder of either strategy.
+#[derive(Debug)]
+pub(crate) enum LockStatements {
+    ForUpdate(ForUpdateSql),
+    Advisory(AdvisorySql),
+}
+
+impl LockStatements {
+    pub(crate) fn new(dialect: Dialect, strategy: Strategy, table: TableName) -> Self {
+        match strategy {
+            Strategy::Advisory => Self::Advisory(AdvisorySql { dialect, table }),
+            _ => Self::ForUpdate(ForUpdateSql { dialect, table }),
+        }
+    }
+
+    /// Releases whatever a failed or cancelled acquire has locked.
+    pub(crate) fn undo(&self, claim: &Claim) -> StatementBatch {
+        match self {
+            Self::ForUpdate(sql) => sql.undo(claim),
+            Self::Advisory(sql) => sql.undo(),
+        }
+    }
+
+    /// Checks that the session still holds the lock.
+    pub(crate) fn check(&self, claim: &Claim, pooled: bool) -> StatementBatch {
+        match self {
+            Self::ForUpdate(sql) => sql.check(claim, pooled),
+            Self::Advisory(sql) => sql.check(claim),
+        }
+    }
+}
+
+/// The result of [`check_held`] if the lock is held, but commits may depend on another server.
+pub(crate) const NEEDS_COMMIT: i64 = 2;
+
+/// Succeeds if the condition `held` is true and the server is writable.
+pub(crate) fn check_held(dialect: Dialect, held: &str) -> StatementBatch {
+    let text = match dialect {
+        Dialect::Postgres => format!(
+            "SELECT CASE WHEN ({held}) IS NOT TRUE \
+             OR current_setting('default_transaction_read_only') = 'on' THEN 0::bigint \
+             WHEN current_setting('synchronous_standby_names') = '' THEN 1 ELSE {NEEDS_COMMIT} END"
+        ),
+        Dialect::MySql => format!("SELECT IF({held} AND {IS_PRIMARY}, {NEEDS_COMMIT}, 0)"),
+    };
+    StatementBatch::new(text, SuccessCondition::Positive)
+}
+
+/// Converts a TTL to a PostgreSQL timeout: milliseconds, up to about 24 days.
+pub(crate) fn millis(ttl: Duration) -> i32 {
+    i32::try_from(ttl.as_millis()).unwrap_or(i32::MAX).max(1)
+}
+
+/// Makes MySQL end a session that is idle for `ttl`, rounded up to seconds. Disables MariaDB's
+/// idle-transaction timeouts, which could end it sooner.
+pub(crate) fn mysql_idle_timeout(ttl: Duration) -> SessionSettings {
+    let seconds = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
+    SessionSettings {
+        text: format!(
+            "SET SESSION wait_timeout = {seconds} /*M! , SESSION idle_transaction_timeout = 0, \
+             SESSION idle_readonly_transaction_timeout = 0, SESSION idle_write_transaction_timeout = 0 */"
+        ),
+        idle_timeout: Some(Duration::from_secs(seconds)),
+    }
+}

@@ -1,0 +1,146 @@
+//! Waits in the database's lock queue, in time slices of one statement each.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use lockkit_core::support::jitter;
+use lockkit_core::{Bell, Claim, Error, Mode, Result, Wake};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::connection::Session;
+use super::statements::LockTimeout;
+use super::{AcquiredLock, SessionStrategy};
+
+/// A killed waiter stays in the queue until its slice ends, because the server does not detect a
+/// closed connection while a statement waits.
+const MAX_SLICE: Duration = Duration::from_secs(1);
+
+/// The shortest slice, and the minimum interval between requests if the server responds without
+/// waiting.
+const MIN_SLICE: Duration = Duration::from_millis(50);
+
+/// How long after the end of a slice the response may arrive.
+const RESPONSE_GRACE: Duration = Duration::from_secs(5);
+
+/// How long an attempt waits for the task's outcome. Attempts are usually triggered by a release,
+/// so the grant is often imminent.
+const OUTCOME_WAIT: Duration = Duration::from_millis(10);
+
+/// How long a permit waits for one slot (a row that represents one permit) before it tries all
+/// slots again.
+const SLOT_WAIT: Duration = Duration::from_millis(100);
+
+/// A session and the lock that it has acquired.
+pub(super) type LockedSession = (Session, AcquiredLock);
+
+/// A task that waits for the lock on its own session.
+#[derive(Debug)]
+pub(super) struct WaitTask {
+    bell: Arc<Bell>,
+    stop: Arc<AtomicBool>,
+    outcome: oneshot::Receiver<Result<Option<LockedSession>>>,
+}
+
+impl WaitTask {
+    /// Starts the task. A slice is shorter than the request `timeout`, so that a release can stop
+    /// the task in time.
+    pub(super) fn spawn(
+        strategy: &Arc<SessionStrategy>,
+        claim: &Claim,
+        session: Session,
+        timeout: Duration,
+    ) -> Self {
+        let (bell, stop) = (Arc::new(Bell::new()), Arc::new(AtomicBool::new(false)));
+        let (sender, outcome) = oneshot::channel();
+        let slice = (timeout / 2).clamp(MIN_SLICE, MAX_SLICE);
+        let (strategy, claim) = (Arc::clone(strategy), claim.clone());
+        let (task_bell, stopped) = (Arc::clone(&bell), Arc::clone(&stop));
+        // Requests are polled in the background runtime's context, so the task runs there.
+        tokio::spawn(async move {
+            let outcome = wait(&strategy, &claim, session, slice, &stopped).await;
+            // If the receiver is gone, this drops the session, which frees the lock.
+            let _ = sender.send(outcome);
+            task_bell.ring();
+        });
+        Self { bell, stop, outcome }
+    }
+
+    /// Subscribes to the end of the wait.
+    pub(super) fn wake(&self) -> Wake {
+        self.bell.listen().for_one_claim()
+    }
+
+    /// Returns the outcome, or `None` if the task is still waiting after [`OUTCOME_WAIT`].
+    ///
+    /// # Cancel safety
+    /// Cancel-safe.
+    pub(super) async fn outcome(&mut self) -> Option<Result<Option<LockedSession>>> {
+        let outcome = timeout(OUTCOME_WAIT, &mut self.outcome).await.ok()?;
+        Some(outcome.unwrap_or(Ok(None)))
+    }
+
+    /// Stops after the current slice. Returns the lock if that slice acquired it.
+    ///
+    /// # Cancel safety
+    /// Cancel-safe.
+    pub(super) async fn stop(&mut self) -> Option<LockedSession> {
+        self.stop.store(true, Ordering::Release);
+        (&mut self.outcome).await.ok()?.ok()?
+    }
+}
+
+impl Drop for WaitTask {
+    fn drop(&mut self) {
+        self.stop.store(true, Ordering::Release);
+    }
+}
+
+async fn wait(
+    strategy: &Arc<SessionStrategy>,
+    claim: &Claim,
+    mut session: Session,
+    slice: Duration,
+    stopped: &AtomicBool,
+) -> Result<Option<LockedSession>> {
+    while !stopped.load(Ordering::Acquire) {
+        let start = Instant::now();
+        // A server that dies during the slice never responds.
+        let acquire = acquire(strategy, &mut session, claim, slice);
+        let timed_out =
+            |_| Err(Error::unavailable("the server stopped responding during a lock wait"));
+        match timeout(slice + RESPONSE_GRACE, acquire).await.unwrap_or_else(timed_out) {
+            Ok(Some(acquired)) => return Ok(Some((session, acquired))),
+            Ok(None) => {}
+            Err(error) => return Err(error),
+        }
+        if stopped.load(Ordering::Acquire) {
+            break;
+        }
+        strategy.set_intent(claim).await;
+        let took = start.elapsed();
+        // An intent marker makes a reader's query return immediately, so poll less often.
+        let blocked = claim.mode == Mode::Shared && took < MIN_SLICE;
+        let min = if blocked { jitter(MIN_SLICE * 7 / 2) } else { MIN_SLICE };
+        tokio::time::sleep(min.saturating_sub(took)).await;
+    }
+    session.return_to_pool();
+    Ok(None)
+}
+
+/// Waits for one slice. A permit can wait for only one slot, so it first tries all of them.
+async fn acquire(
+    strategy: &SessionStrategy,
+    session: &mut Session,
+    claim: &Claim,
+    slice: Duration,
+) -> Result<Option<AcquiredLock>> {
+    if !matches!(claim.mode, Mode::Permit { .. }) {
+        return strategy.acquire(session, claim, LockTimeout::Slice(slice)).await;
+    }
+    match strategy.acquire(session, claim, LockTimeout::NoWait).await? {
+        None => strategy.acquire(session, claim, LockTimeout::Slice(slice.min(SLOT_WAIT))).await,
+        acquired => Ok(acquired),
+    }
+}

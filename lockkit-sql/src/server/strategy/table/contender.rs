@@ -1,0 +1,234 @@
+//! Acquires, renews and releases one claim of the `table` strategy.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use lockkit_core::{
+    Attempt, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result, Stage, Wake,
+};
+
+use super::TableStrategy;
+use super::row::KeyRow;
+use crate::common::table::{INTENT_TTL, encode_mode};
+use crate::server::client::connection::QueryResult;
+use crate::server::client::pool::Pool;
+use crate::server::client::{RequestOrder, Response};
+use crate::server::error::malformed;
+use crate::server::format::dialect::Dialect;
+use crate::server::format::hex::encode_label;
+use crate::server::format::statement::{Statement, Value};
+use crate::server::strategy::outcome::OutcomeTracker;
+
+/// How many times an acquire attempt retries when its write is refused but the next read shows the
+/// key as free.
+const MAX_ROUNDS: u32 = 3;
+
+/// A grant whose response takes longer than this is discarded. A new row's fencing token is
+/// generated before the insert. That token is only known to be the highest if no other claim's row
+/// can have been inserted and deleted in between, which takes [`RETENTION`](super::RETENTION).
+const MAX_GRANT_LATENCY: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(super) struct TableContender {
+    table: Arc<TableStrategy>,
+    claim: Claim,
+    token: String,
+    label: String,
+    outcome: OutcomeTracker,
+    /// Whether the row may contain this claim's intent marker.
+    may_have_intent: bool,
+    order: RequestOrder,
+}
+
+impl TableContender {
+    pub(super) fn new(table: Arc<TableStrategy>, claim: Claim) -> Self {
+        let (token, label) = (claim.token.to_string(), encode_label(claim.label.as_deref()));
+        Self {
+            table,
+            claim,
+            token,
+            label,
+            outcome: OutcomeTracker::default(),
+            may_have_intent: false,
+            order: RequestOrder::new(),
+        }
+    }
+
+    async fn send(
+        &self,
+        pool: &Pool,
+        statement: &Statement,
+        time: Duration,
+        timeout: Duration,
+    ) -> Result<Response> {
+        let args = [
+            ("key", Value::Bytes(self.claim.key.as_str().as_bytes())),
+            ("token", Value::Ascii(&self.token)),
+            ("mode", Value::Int(encode_mode(self.claim.mode)?)),
+            ("label", Value::Ascii(&self.label)),
+            ("ttl", Value::Int(i64::try_from(time.as_micros()).unwrap_or(i64::MAX))),
+        ];
+        Ok(self
+            .table
+            .client
+            .execute_in_order(pool, statement, &args, timeout, Some(&self.order))
+            .await?)
+    }
+
+    /// Sends the acquire statement. Returns `None` if the key is busy. The `first` request of an
+    /// attempt may assume that the row exists, and then also returns `None` if it does not.
+    async fn try_grant(&mut self, first: bool, timeout: Duration) -> Result<Option<Attempt>> {
+        let table = Arc::clone(&self.table);
+        let (key, mode, ttl) = (&self.claim.key, self.claim.mode, self.claim.ttl);
+        let is_new = first && !self.outcome.needs_release() && !self.may_have_intent;
+        let acquire_existing = table.statements.acquire_existing(mode);
+        let statement = acquire_existing.filter(|_| is_new && table.recent.contains(key));
+        let statement = statement.unwrap_or_else(|| table.statements.acquire(mode));
+        let before = self.outcome.begin();
+        let response = self.send(&table.client.requests, statement, ttl, timeout).await;
+        let response = response.inspect_err(|error| self.outcome.finish(before, Err(error)))?;
+        let fence = table.fence(&response.result);
+        self.outcome.finish(before, Ok(!matches!(fence, Ok(None))));
+        let Some(fence) = fence? else { return Ok(None) };
+        if acquire_existing.is_some() {
+            table.recent.insert(&self.claim.key);
+        }
+        if lockkit_core::BootInstant::now().since(response.sent) > MAX_GRANT_LATENCY {
+            return Err(Error::unavailable(format!(
+                "the grant took longer than {MAX_GRANT_LATENCY:?}, so its fencing token may be stale; \
+                 the attempt must be retried"
+            )));
+        }
+        table.sweep_if_due();
+        let lease = Lease::new(response.sent, self.claim.ttl);
+        Ok(Some(Attempt::Granted { fence: Some(fence), lease }))
+    }
+
+    /// Reads the row, and retries the acquire while no claim blocks this one.
+    async fn read_and_retry(&mut self, stage: Stage, deadline: Instant) -> Result<Attempt> {
+        let remaining = || deadline.saturating_duration_since(Instant::now());
+        let table = Arc::clone(&self.table);
+        let mut wake = None;
+        let mut rounds = 0;
+        loop {
+            if stage == Stage::Wait && wake.is_none() {
+                wake = Some(table.subscribe(&self.claim.key));
+            }
+            let row = match stage {
+                Stage::Wait => table.watch(&self.claim.key, remaining()).await?,
+                _ => table.read(&self.claim.key, remaining()).await?,
+            };
+            rounds += 1;
+            if let Some(row) = &row {
+                let snapshot = row.snapshot();
+                if snapshot.blocks(&self.claim.key, self.claim.mode)? || rounds > MAX_ROUNDS {
+                    if stage != Stage::Try
+                        && self.claim.mode == Mode::Exclusive
+                        && snapshot.has_readers()
+                    {
+                        self.set_intent(row, remaining()).await;
+                    }
+                    return Ok(Attempt::Busy {
+                        wake: wake.unwrap_or_else(Wake::never),
+                        holder: snapshot.holder(),
+                        free_in: snapshot.free_in(self.claim.mode),
+                    });
+                }
+                if let Some(pruned) = row.pruned() {
+                    table.rewrite(&self.claim.key, row, &pruned, remaining()).await?;
+                }
+            }
+            if let Some(granted) = self.try_grant(false, remaining()).await? {
+                return Ok(granted);
+            }
+        }
+    }
+
+    /// Blocks new readers with an intent marker, unless a fresh one exists. Errors are ignored:
+    /// without the marker, the writer only waits longer.
+    async fn set_intent(&mut self, row: &KeyRow, timeout: Duration) {
+        let remaining = u128::try_from(row.closed.saturating_sub(row.now)).unwrap_or(0);
+        if remaining > INTENT_TTL.as_micros() / 2 {
+            return;
+        }
+        self.may_have_intent = true;
+        let table = Arc::clone(&self.table);
+        let _ = self
+            .send(&table.client.requests, &table.statements.set_intent, INTENT_TTL, timeout)
+            .await;
+    }
+
+    /// Returns `None` if the claim is no longer held.
+    async fn update_expiry(
+        &self,
+        statement: &Statement,
+        time: Duration,
+        timeout: Duration,
+    ) -> Result<Option<Response>> {
+        let client = &self.table.client;
+        client
+            .update_claim(timeout, |limit| self.send(&client.renewals, statement, time, limit))
+            .await
+    }
+}
+
+#[async_trait]
+impl Contender for TableContender {
+    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
+        let deadline = Instant::now() + timeout;
+        self.table.client.renewals.warm_up();
+        // A waiter reads first, to avoid writes while the key is busy. The read does not recognize
+        // this claim's own record, so a claim that may already be held skips the read.
+        let read_first = stage == Stage::Wait && !self.outcome.may_be_held();
+        if !read_first && let Some(granted) = self.try_grant(true, timeout).await? {
+            return Ok(granted);
+        }
+        // Boxed to keep the future small in the uncontended case.
+        Box::pin(self.read_and_retry(stage, deadline)).await
+    }
+
+    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
+        let response =
+            self.update_expiry(&self.table.statements.renew, self.claim.ttl, timeout).await?;
+        Ok(match response {
+            Some(response) => Renewal::Extended(Lease::new(response.sent, self.claim.ttl)),
+            None => Renewal::Gone,
+        })
+    }
+
+    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+        let table = Arc::clone(&self.table);
+        let (requests, statements) = (&table.client.requests, &table.statements);
+        if self.may_have_intent {
+            self.send(requests, &statements.clear_intent, Duration::ZERO, timeout).await?;
+        }
+        if !self.outcome.needs_release() {
+            return Ok(Released::NotFound);
+        }
+        let response = self
+            .send(requests, statements.release(self.claim.mode), Duration::ZERO, timeout)
+            .await?;
+        Ok(if response.result.affected > 0 { Released::Freed } else { Released::NotFound })
+    }
+
+    async fn linger(&mut self, rest: Duration, timeout: Duration) -> Result<Option<Released>> {
+        let held =
+            self.update_expiry(&self.table.statements.linger, rest, timeout).await?.is_some();
+        Ok(Some(if held { Released::Freed } else { Released::NotFound }))
+    }
+}
+
+impl TableStrategy {
+    /// The fencing token of a grant, or `None` if the key was busy.
+    fn fence(&self, result: &QueryResult) -> Result<Option<u64>> {
+        match self.client.dialect {
+            Dialect::Postgres => {
+                let Some(row) = result.rows.first() else { return Ok(None) };
+                let fence = row.int(0).map_err(malformed)?;
+                Ok(Some(u64::try_from(fence).unwrap_or(0)))
+            }
+            Dialect::MySql => Ok((result.last_insert_id > 0).then_some(result.last_insert_id)),
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! The `table` strategy: one row per key, granted by an atomic upsert.
+//!
+//! The row contains all claims of its key, so every operation in every mode is one statement on one
+//! row. A released row is kept briefly, to keep fencing tokens in order. A periodic cleanup, the
+//! *sweep*, then deletes it.
+
+mod contender;
+mod recent;
+mod row;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use lockkit_core::{Claim, Contender, Holder, Key, Result, Wake, Which};
+
+use self::contender::TableContender;
+use self::recent::RecentKeys;
+use self::row::{KeyRow, RowUpdate};
+use super::LockStrategy;
+use crate::common::snapshot::is_selected;
+use crate::common::table::TableName;
+use crate::server::client::Client;
+use crate::server::client::connection::Request;
+use crate::server::error::malformed;
+use crate::server::format::dialect::Dialect;
+use crate::server::format::statement::{Statement, Value};
+use crate::server::format::table::TableStatements;
+use crate::server::format::table::mysql::delete_expired;
+use crate::server::notify::Notifier;
+
+/// How long a row is kept after its last grant.
+const RETENTION: Duration = Duration::from_secs(10);
+
+/// How long releases send notifications after a waiter has requested them.
+const WATCH_TTL: Duration = Duration::from_secs(60);
+
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(crate) struct TableStrategy {
+    client: Arc<Client>,
+    name: String,
+    statements: TableStatements,
+    notifier: Arc<Notifier>,
+    recent: RecentKeys,
+}
+
+impl TableStrategy {
+    pub(crate) fn new(client: Arc<Client>, table: &TableName) -> Self {
+        Self {
+            statements: TableStatements::new(client.dialect, table),
+            client,
+            name: table.as_str().to_owned(),
+            notifier: Arc::new(Notifier::new(table.as_str())),
+            recent: RecentKeys::new(RETENTION),
+        }
+    }
+
+    async fn read(&self, key: &Key, timeout: Duration) -> Result<Option<KeyRow>> {
+        self.query_row(&self.statements.read, key, Duration::ZERO, timeout).await
+    }
+
+    /// Reads the row for a waiter, and requests release notifications if the key is held.
+    async fn watch(&self, key: &Key, timeout: Duration) -> Result<Option<KeyRow>> {
+        let row = self.read(key, timeout).await?;
+        if self.client.dialect == Dialect::Postgres
+            && self.notifier.is_up()
+            && row.as_ref().is_some_and(|row| row.needs_watch(WATCH_TTL / 2))
+        {
+            return self.query_row(&self.statements.watch, key, WATCH_TTL, timeout).await;
+        }
+        Ok(row)
+    }
+
+    async fn query_row(
+        &self,
+        statement: &Statement,
+        key: &Key,
+        time: Duration,
+        timeout: Duration,
+    ) -> Result<Option<KeyRow>> {
+        let time = i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
+        let args = [("key", Value::Bytes(key.as_str().as_bytes())), ("ttl", Value::Int(time))];
+        let response =
+            self.client.execute(&self.client.requests, statement, &args, timeout).await?;
+        response.result.rows.first().map(KeyRow::read).transpose().map_err(malformed)
+    }
+
+    /// Replaces the claims of `key` if they still equal those in `expected`. Returns whether it
+    /// did.
+    async fn rewrite(
+        &self,
+        key: &Key,
+        expected: &KeyRow,
+        new: &RowUpdate,
+        timeout: Duration,
+    ) -> Result<bool> {
+        let args = [
+            ("key", Value::Bytes(key.as_str().as_bytes())),
+            ("old", Value::Ascii(&expected.claims)),
+            ("claims", Value::Ascii(&new.claims)),
+            ("ends", Value::Int(new.ends)),
+        ];
+        let rewrite = &self.statements.rewrite;
+        let response = self.client.execute(&self.client.requests, rewrite, &args, timeout).await?;
+        Ok(response.result.affected > 0)
+    }
+
+    /// Subscribes to releases of `key`. MySQL has no notifications.
+    fn subscribe(&self, key: &Key) -> Wake {
+        match self.client.dialect {
+            Dialect::Postgres => self.notifier.subscribe(&self.client, key),
+            Dialect::MySql => Wake::never(),
+        }
+    }
+
+    /// Deletes unused rows in the background, ignoring errors.
+    fn sweep_if_due(self: &Arc<Self>) {
+        if self.client.sweep_is_due() {
+            let table = Arc::clone(self);
+            // Requests are polled in the background runtime's context, so the task runs there.
+            tokio::spawn(async move {
+                let all = async { while matches!(table.sweep().await, Ok(1..)) {} };
+                // A half-open connection would otherwise occupy a renewal slot indefinitely.
+                let _ = tokio::time::timeout(SWEEP_TIMEOUT, all).await;
+            });
+        }
+    }
+
+    /// Deletes one batch of unused rows, and returns their number.
+    async fn sweep(&self) -> Result<u64> {
+        let time = i64::try_from(RETENTION.as_micros()).unwrap_or(i64::MAX);
+        let (client, args) = (&self.client, [("ttl", Value::Int(time))]);
+        // Use the renewal pool. A sweep starts after a grant, and the claim's next request is more
+        // likely to be a release, which needs the `requests` pool, than a renewal.
+        let spare = &client.renewals;
+        let swept = client.execute(spare, &self.statements.sweep, &args, SWEEP_TIMEOUT).await?;
+        match client.dialect {
+            Dialect::Postgres => Ok(swept.result.affected),
+            Dialect::MySql => {
+                let names = swept.result.rows.iter().map(|row| row.ascii(0));
+                let names = names.collect::<Result<Vec<_>, _>>().map_err(malformed)?;
+                if names.is_empty() {
+                    return Ok(0);
+                }
+                let mut conn = spare.acquire(Instant::now() + SWEEP_TIMEOUT, None).await?;
+                let text = delete_expired(&self.name, &names, time);
+                Ok(conn.send(Request::Text(&text), None).await?.affected)
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl LockStrategy for TableStrategy {
+    fn contend(self: Arc<Self>, claim: Claim) -> Box<dyn Contender> {
+        Box::new(TableContender::new(self, claim))
+    }
+
+    async fn ping(&self, timeout: Duration) -> Result<()> {
+        let client = &self.client;
+        client.execute(&client.requests, &self.statements.probe, &[], timeout).await?;
+        Ok(())
+    }
+
+    async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
+        Ok(self.read(key, timeout).await?.and_then(|row| row.snapshot().holder()))
+    }
+
+    async fn force_release(&self, key: &Key, which: Which, timeout: Duration) -> Result<bool> {
+        loop {
+            let Some(row) = self.read(key, timeout).await? else { return Ok(false) };
+            let (update, found) = row.without(|fence, token| is_selected(which, fence, token));
+            if !found || self.rewrite(key, &row, &update, timeout).await? {
+                return Ok(found);
+            }
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! The `version` strategy on a database server. [`crate::common::version`] describes the algorithm.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use lockkit_core::{
+    Attempt, Claim, Contender, Holder, Key, Lease, Released, Renewal, Result, Stage, Wake, Which,
+};
+
+use super::LockStrategy;
+use super::outcome::OutcomeTracker;
+use crate::common::snapshot::is_selected;
+use crate::common::table::TableName;
+use crate::common::version::{Decision, VersionRow, granted_or_busy};
+use crate::server::client::connection::{QueryResult, Row};
+use crate::server::client::pool::Pool;
+use crate::server::client::{Client, RequestOrder, Response};
+use crate::server::error::malformed;
+use crate::server::format::hex::{decode_hex, encode_label};
+use crate::server::format::statement::{Statement, Value};
+use crate::server::format::version::VersionStatements;
+
+#[derive(Debug)]
+pub(crate) struct VersionStrategy {
+    client: Arc<Client>,
+    statements: VersionStatements,
+}
+
+impl VersionStrategy {
+    pub(crate) fn new(client: Arc<Client>, table: &TableName) -> Self {
+        Self { statements: VersionStatements::new(client.dialect, table), client }
+    }
+
+    async fn read(&self, key: &Key, timeout: Duration) -> Result<Option<VersionRow>> {
+        let args = [("key", Value::Bytes(key.as_str().as_bytes()))];
+        let read = &self.statements.read;
+        let response = self.client.execute(&self.client.requests, read, &args, timeout).await?;
+        decode_row(&response.result)
+    }
+}
+
+fn decode_row(result: &QueryResult) -> Result<Option<VersionRow>> {
+    let micros = |n: i64| Duration::from_micros(u64::try_from(n).unwrap_or(0));
+    let decode = |row: &Row| {
+        let (ends, since, now) = (row.int(2)?, row.int(3)?, row.int(5)?);
+        Ok(VersionRow {
+            version: row.int(0)?,
+            is_held: ends > now,
+            token: row.ascii(1)?.parse().ok(),
+            label: decode_hex(&row.ascii(4)?),
+            held_for: micros(now.saturating_sub(since)),
+            expires_in: micros(ends.saturating_sub(now)),
+        })
+    };
+    result.rows.first().map(decode).transpose().map_err(malformed)
+}
+
+#[async_trait]
+impl LockStrategy for VersionStrategy {
+    fn contend(self: Arc<Self>, claim: Claim) -> Box<dyn Contender> {
+        Box::new(VersionContender::new(self, claim))
+    }
+
+    async fn ping(&self, timeout: Duration) -> Result<()> {
+        let client = &self.client;
+        client.execute(&client.requests, &self.statements.probe, &[], timeout).await?;
+        Ok(())
+    }
+
+    async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
+        Ok(self.read(key, timeout).await?.and_then(VersionRow::into_holder))
+    }
+
+    async fn force_release(&self, key: &Key, which: Which, timeout: Duration) -> Result<bool> {
+        let Some(row) = self.read(key, timeout).await? else { return Ok(false) };
+        if !row.is_held || !is_selected(which, row.version, row.token) {
+            return Ok(false);
+        }
+        let version = Value::Int(row.version);
+        let args = [("key", Value::Bytes(key.as_str().as_bytes())), ("version", version)];
+        let client = &self.client;
+        let response = client
+            .execute(&client.requests, &self.statements.force_release, &args, timeout)
+            .await?;
+        Ok(response.result.affected > 0)
+    }
+}
+
+#[derive(Debug)]
+struct VersionContender {
+    strategy: Arc<VersionStrategy>,
+    claim: Claim,
+    token: String,
+    label: String,
+    outcome: OutcomeTracker,
+    order: RequestOrder,
+}
+
+impl VersionContender {
+    fn new(strategy: Arc<VersionStrategy>, claim: Claim) -> Self {
+        let (token, label) = (claim.token.to_string(), encode_label(claim.label.as_deref()));
+        Self {
+            strategy,
+            claim,
+            token,
+            label,
+            outcome: OutcomeTracker::default(),
+            order: RequestOrder::new(),
+        }
+    }
+
+    async fn send(
+        &self,
+        pool: &Pool,
+        statement: &Statement,
+        (version, time): (i64, Duration),
+        timeout: Duration,
+    ) -> Result<Response> {
+        let args = [
+            ("key", Value::Bytes(self.claim.key.as_str().as_bytes())),
+            ("token", Value::Ascii(&self.token)),
+            ("label", Value::Ascii(&self.label)),
+            ("version", Value::Int(version)),
+            ("ttl", Value::Int(i64::try_from(time.as_micros()).unwrap_or(i64::MAX))),
+        ];
+        let client = &self.strategy.client;
+        Ok(client.execute_in_order(pool, statement, &args, timeout, Some(&self.order)).await?)
+    }
+
+    /// Sends a conditional write that grants the claim. Returns `None` if it affected no row.
+    async fn try_grant(
+        &mut self,
+        statement: &Statement,
+        version: i64,
+        timeout: Duration,
+    ) -> Result<Option<Response>> {
+        let before = self.outcome.begin();
+        let (requests, ttl) = (&self.strategy.client.requests, self.claim.ttl);
+        let response = self.send(requests, statement, (version, ttl), timeout).await;
+        let held = response.as_ref().map(|response| response.result.affected > 0);
+        self.outcome.finish(before, held);
+        let held = self.outcome.may_be_held();
+        Ok(Some(response?).filter(|_| held))
+    }
+
+    /// Returns `None` if the claim is no longer held.
+    async fn update_expiry(
+        &self,
+        statement: &Statement,
+        time: Duration,
+        timeout: Duration,
+    ) -> Result<Option<Lease>> {
+        let client = &self.strategy.client;
+        let send = |limit| self.send(&client.renewals, statement, (0, time), limit);
+        let response = client.update_claim(timeout, send).await?;
+        Ok(response.map(|response| Lease::new(response.sent, time)))
+    }
+}
+
+#[async_trait]
+impl Contender for VersionContender {
+    async fn attempt(&mut self, _: Stage, timeout: Duration) -> Result<Attempt> {
+        let deadline = Instant::now() + timeout;
+        let remaining = || deadline.saturating_duration_since(Instant::now());
+        let strategy = Arc::clone(&self.strategy);
+        let (requests, statements) = (&strategy.client.requests, &strategy.statements);
+        let ttl = self.claim.ttl;
+        strategy.client.renewals.warm_up();
+        let read = self.send(requests, &statements.read, (0, ttl), remaining()).await?;
+        let grant = match Decision::new(decode_row(&read.result)?, self.claim.token) {
+            Decision::Insert => match self.try_grant(&statements.insert, 0, remaining()).await? {
+                Some(inserted) => {
+                    // The first version comes from the server's clock, so it must be read back.
+                    let row = strategy.read(&self.claim.key, remaining()).await?;
+                    row.filter(|row| row.token == Some(self.claim.token))
+                        .map(|row| (row.version, Lease::new(inserted.sent, ttl)))
+                }
+                None => None,
+            },
+            Decision::Update(version) => {
+                let updated = self.try_grant(&statements.update, version, remaining()).await?;
+                updated.map(|updated| (updated.result.number(), Lease::new(updated.sent, ttl)))
+            }
+            Decision::Renew(version) => {
+                let lease = self.update_expiry(&statements.renew, ttl, remaining()).await?;
+                lease.map(|lease| (version, lease))
+            }
+            Decision::Busy(row) => return Ok(row.into_busy(Wake::never())),
+        };
+        Ok(granted_or_busy(grant, Wake::never()))
+    }
+
+    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
+        let lease =
+            self.update_expiry(&self.strategy.statements.renew, self.claim.ttl, timeout).await?;
+        Ok(lease.map_or(Renewal::Gone, Renewal::Extended))
+    }
+
+    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+        if !self.outcome.needs_release() {
+            return Ok(Released::NotFound);
+        }
+        let strategy = Arc::clone(&self.strategy);
+        let release = &strategy.statements.release;
+        let unused = (0, Duration::ZERO);
+        let response = self.send(&strategy.client.requests, release, unused, timeout).await?;
+        Ok(if response.result.affected > 0 { Released::Freed } else { Released::NotFound })
+    }
+
+    async fn linger(&mut self, rest: Duration, timeout: Duration) -> Result<Option<Released>> {
+        let held =
+            self.update_expiry(&self.strategy.statements.linger, rest, timeout).await?.is_some();
+        Ok(Some(if held { Released::Freed } else { Released::NotFound }))
+    }
+}

@@ -1,0 +1,137 @@
+//! Operations that are not part of a claim.
+
+use std::time::Duration;
+
+use lockkit_core::listing::behind;
+use lockkit_core::{Cursor, Error, Holder, Key, Page, Result, Which};
+use sqlx::Row;
+use sqlx::sqlite::SqliteRow;
+
+use crate::common::snapshot::is_selected;
+use crate::common::strategy::Strategy;
+use crate::common::table::TableName;
+use crate::common::version::VersionRow;
+use crate::sqlite::client::Client;
+use crate::sqlite::format::Statement;
+
+/// The number of keys that one page scans, whether or not they are held.
+const PAGE_SIZE: usize = 500;
+
+impl Client {
+    /// Checks that this client can write to the table.
+    pub(super) async fn ping(&self, timeout: Duration) -> Result<()> {
+        let db = &self.db;
+        let probe = if db.uses_versions() { &db.versions.probe } else { &db.statements.probe };
+        self.write(timeout, |_| sqlx::query(probe.sql())).await.map(drop)
+    }
+
+    pub(super) async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
+        if self.db.uses_versions() {
+            return Ok(self.read_version(key, timeout).await?.and_then(VersionRow::into_holder));
+        }
+        Ok(self.read_claims(key, timeout).await?.holder())
+    }
+
+    /// Returns one page of the held keys that start with `prefix`.
+    pub(super) async fn list(
+        &self,
+        prefix: &str,
+        from: Option<&Cursor>,
+        timeout: Duration,
+    ) -> Result<Page> {
+        let db = &self.db;
+        let list = if db.uses_versions() { &db.versions.list } else { &db.statements.list };
+        let from = from.map_or(prefix.as_bytes(), Cursor::as_bytes);
+        let query = |now| {
+            sqlx::query(list.sql())
+                .bind(&db.boot.id[..])
+                .bind(now)
+                .bind(from.to_vec())
+                .bind(behind(prefix.as_bytes()))
+                .bind(i64::try_from(PAGE_SIZE).unwrap_or(i64::MAX))
+        };
+        let keys =
+            self.read(timeout, query, |rows, _| rows.iter().map(decode_key).collect()).await?;
+        Ok(Page::in_order(keys, PAGE_SIZE))
+    }
+
+    /// Releases the unexpired claims that `which` selects, and returns whether there were any.
+    pub(super) async fn force_release(
+        &self,
+        key: &Key,
+        which: Which,
+        timeout: Duration,
+    ) -> Result<bool> {
+        let (name, boot) = (key.as_str().as_bytes(), &self.db.boot.id[..]);
+        if self.db.uses_versions() {
+            let row = self.read_version(key, timeout).await?;
+            let Some(row) = row.filter(|row| is_selected(which, row.version, row.token)) else {
+                return Ok(false);
+            };
+            let statement = &self.db.versions.force_release;
+            let query = |now| {
+                sqlx::query(statement.sql()).bind(name).bind(row.version).bind(boot).bind(now)
+            };
+            return self.write(timeout, query).await;
+        }
+        let statements = &self.db.statements;
+        let query = |statement: &Statement, now: i64| {
+            sqlx::query(statement.sql()).bind(name).bind(boot).bind(now)
+        };
+        match which {
+            Which::Whoever => {
+                self.write(timeout, |now| query(&statements.force_release, now)).await
+            }
+            Which::Fence(fence) => {
+                // A fencing token outside SQLite's integer range matches no claim.
+                let id = i64::try_from(fence).unwrap_or(-1);
+                self.write(timeout, |now| query(&statements.force_fence, now).bind(id)).await
+            }
+            Which::Token(token) => {
+                let token = token.as_bytes().as_slice();
+                self.write(timeout, |now| query(&statements.force_token, now).bind(token)).await
+            }
+            _ => Err(Error::unsupported("sqlite", "forced release with this holder selector")),
+        }
+    }
+}
+
+/// Decodes a key and whether it is held.
+fn decode_key(row: &SqliteRow) -> sqlx::Result<(String, bool)> {
+    let name: Vec<u8> = row.try_get(0)?;
+    Ok((String::from_utf8_lossy(&name).into_owned(), row.try_get(1)?))
+}
+
+/// The benchmark baseline: an insert and a delete, each in its own transaction. It has its own
+/// statements, because reusing a strategy's would hide regressions in that strategy.
+#[derive(Debug, Clone)]
+pub(super) struct Baseline([Statement; 2]);
+
+impl Baseline {
+    pub(super) fn new(strategy: Strategy, table: &TableName) -> Self {
+        let column = if strategy == Strategy::Version { "version" } else { "mode" };
+        let table = table.as_str();
+        // The row is already expired, so it holds nothing.
+        let insert = format!(
+            "INSERT OR IGNORE INTO \"{table}\" (key, {column}, token, boot, since, expires) \
+             VALUES (?1, 0, x'', x'', 0, 0)"
+        );
+        let delete = format!("DELETE FROM \"{table}\" WHERE key = ?1");
+        Self([insert, delete].map(Statement::new))
+    }
+
+    /// Runs both statements on a row whose name differs from `key`, so the key's lock is
+    /// unaffected.
+    pub(super) async fn write(&self, client: &Client, key: &Key, timeout: Duration) -> Result<()> {
+        let name = [b"\0", key.as_str().as_bytes()].concat();
+        for statement in &self.0 {
+            let mut conn = client.writer.acquire(&client.db, timeout).await?;
+            while let Err(error) =
+                conn.execute(sqlx::query(statement.sql()).bind(name.clone())).await
+            {
+                conn.prepare_retry(error).await?;
+            }
+        }
+        Ok(())
+    }
+}

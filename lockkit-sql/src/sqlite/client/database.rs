@@ -1,0 +1,110 @@
+//! The immutable description of a client's database: path, connect options, table and clock.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use lockkit_core::Result;
+use sqlx::ConnectOptions;
+use sqlx::sqlite::{SqliteConnectOptions, SqliteSynchronous};
+
+use super::blocking::Blocking;
+use super::boot::BootClock;
+use super::file::FileId;
+use crate::common::strategy::Strategy;
+use crate::common::table::TableName;
+use crate::sqlite::config::SqliteOptions;
+use crate::sqlite::format::table::TableStatements;
+use crate::sqlite::format::version::VersionStatements;
+
+pub(crate) struct Database {
+    pub(crate) path: PathBuf,
+    pub(crate) blocking: Blocking,
+    pub(crate) connect: SqliteConnectOptions,
+    /// Whether to switch the file to write-ahead logging. An application's pool keeps its mode.
+    pub(crate) wal: bool,
+    pub(crate) table: TableName,
+    pub(crate) statements: TableStatements,
+    pub(crate) versions: VersionStatements,
+    pub(crate) options: SqliteOptions,
+    pub(crate) boot: BootClock,
+}
+
+impl Database {
+    /// `path` must be absolute. `connect` is set if the options come from an application's pool.
+    pub(crate) fn new(
+        path: PathBuf,
+        connect: Option<SqliteConnectOptions>,
+        options: SqliteOptions,
+    ) -> Result<Self> {
+        let table = TableName::or_default(options.table.as_deref(), options.strategy)?;
+        let wal = connect.is_none();
+        let connect = connect.unwrap_or_else(|| default_options(&path));
+        Ok(Self {
+            connect: required_options(connect.filename(&path), options.migrate),
+            blocking: Blocking::new(&path),
+            path,
+            wal,
+            statements: TableStatements::new(&table),
+            versions: VersionStatements::new(&table),
+            table,
+            boot: BootClock::read(options.any_filesystem)?,
+            options,
+        })
+    }
+
+    /// The file that is currently at the path, if any.
+    pub(crate) async fn file(&self) -> Result<Option<FileId>> {
+        self.blocking.run(FileId::of).await
+    }
+
+    pub(crate) fn uses_versions(&self) -> bool {
+        self.options.strategy == Strategy::Version
+    }
+}
+
+/// Omits the connect options, whose pragmas may include an encryption key.
+impl fmt::Debug for Database {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Database")
+            .field("path", &self.path)
+            .field("table", &self.table.as_str())
+            .finish_non_exhaustive()
+    }
+}
+
+/// How long SQLite waits for a locked file before lockkit's own retry loop takes over. It is short
+/// because an expired request must not block the connection, and SQLite's sleeps grow with each
+/// try.
+const BUSY_TIMEOUT: Duration = Duration::from_millis(10);
+
+/// The connect options if the application supplies none. The journal mode is set after connecting,
+/// because switching it fails when processes race and must be retried.
+///
+/// With `synchronous=NORMAL`, a commit does not wait for `fsync`. A process crash loses nothing. A
+/// power failure can lose the last claims, but the reboot expires those anyway, and
+/// [`fencing`](crate::sqlite::format::fencing) keeps fencing tokens from repeating. Platforms
+/// without a boot ID use `FULL`.
+///
+/// A commit writes whole pages and a claim is about 100 bytes, so new files get small pages.
+/// Checkpoints wait for `fsync`, so they are made less frequent.
+fn default_options(path: &Path) -> SqliteConnectOptions {
+    SqliteConnectOptions::new()
+        .filename(path)
+        .page_size(1024)
+        .synchronous(if cfg!(target_os = "linux") {
+            SqliteSynchronous::Normal
+        } else {
+            SqliteSynchronous::Full
+        })
+        .pragma("wal_autocheckpoint", "4000")
+}
+
+/// Applies the options that lockkit needs on every connection.
+fn required_options(options: SqliteConnectOptions, migrate: bool) -> SqliteConnectOptions {
+    options
+        .create_if_missing(migrate)
+        .busy_timeout(BUSY_TIMEOUT)
+        .thread_name(|id| format!("lockkit-sqlite-{id}"))
+        .disable_statement_logging()
+}

@@ -1,0 +1,139 @@
+//! A client's connections to the SQLite database file. After a statement, the client checks that
+//! the open file is still the one at the configured path, because it may have been deleted or
+//! replaced.
+
+mod blocking;
+pub(crate) mod boot;
+mod connection;
+pub(crate) mod database;
+pub(crate) mod dedicated;
+pub(crate) mod file;
+mod open;
+
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use lockkit_core::{Key, Result};
+use sqlx::sqlite::SqliteRow;
+
+use self::database::Database;
+use self::dedicated::{BoundQuery, ConnectionGuard, DedicatedConnection};
+use crate::common::snapshot::KeySnapshot;
+use crate::common::version::VersionRow;
+use crate::sqlite::format::Statement;
+use crate::sqlite::format::table::decode_claims;
+use crate::sqlite::format::version::decode_version;
+
+/// The minimum interval between a client's sweeps. A sweep deletes the expired rows of all keys.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The connections that all claims of one client share.
+#[derive(Debug)]
+pub(crate) struct Client {
+    pub(crate) db: Database,
+    /// Serves acquire attempts and releases, so all inserts and deletes of a claim run in order.
+    pub(crate) writer: DedicatedConnection,
+    /// Serves expiry updates, which must not queue behind acquire attempts.
+    pub(crate) renewer: DedicatedConnection,
+    pub(crate) reader: DedicatedConnection,
+    last_sweep: AtomicI64,
+}
+
+impl Client {
+    pub(crate) fn new(db: Database) -> Self {
+        Self {
+            db,
+            writer: DedicatedConnection::default(),
+            renewer: DedicatedConnection::default(),
+            reader: DedicatedConnection::default(),
+            last_sweep: AtomicI64::new(0),
+        }
+    }
+
+    /// Runs the statement that `query` builds and passes its rows to `decode`. `query` and `decode`
+    /// receive the current timestamp. Retries if the database file is locked or was replaced.
+    pub(crate) async fn read<T>(
+        &self,
+        timeout: Duration,
+        query: impl Fn(i64) -> BoundQuery,
+        decode: fn(&[SqliteRow], i64) -> sqlx::Result<T>,
+    ) -> Result<T> {
+        let mut conn = self.reader.acquire(&self.db, timeout).await?;
+        loop {
+            let now = self.db.boot.now().timestamp;
+            match conn.rows(query(now)).await.and_then(|rows| decode(&rows, now)) {
+                Ok(_) if !conn.is_current().await? => conn.refresh().await?,
+                Ok(value) => return Ok(value),
+                Err(error) => conn.prepare_retry(error).await?,
+            }
+        }
+    }
+
+    /// Like [`read`](Self::read), for a write. Returns whether it affected any row.
+    pub(crate) async fn write(
+        &self,
+        timeout: Duration,
+        query: impl Fn(i64) -> BoundQuery,
+    ) -> Result<bool> {
+        let mut conn = self.writer.acquire(&self.db, timeout).await?;
+        loop {
+            match conn.execute(query(self.db.boot.now().timestamp)).await {
+                Ok(_) if !conn.is_current().await? => conn.refresh().await?,
+                Ok(done) => return Ok(done.rows_affected() > 0),
+                Err(error) => conn.prepare_retry(error).await?,
+            }
+        }
+    }
+
+    /// Reads the claims of `key`, for the `table` strategy.
+    pub(crate) async fn read_claims(&self, key: &Key, timeout: Duration) -> Result<KeySnapshot> {
+        let (read, boot) = (&self.db.statements.read, &self.db.boot.id[..]);
+        let query =
+            |now| sqlx::query(read.sql()).bind(key.as_str().as_bytes()).bind(boot).bind(now);
+        self.read(timeout, query, decode_claims).await
+    }
+
+    /// Reads the row of `key`, for the `version` strategy.
+    pub(crate) async fn read_version(
+        &self,
+        key: &Key,
+        timeout: Duration,
+    ) -> Result<Option<VersionRow>> {
+        let query = |now| self.version_query(&self.db.versions.read, key, &[]).bind(now);
+        self.read(timeout, query, decode_version).await
+    }
+
+    /// Binds the key (`?1`), the claim token (`?2`) and the boot ID (`?3`) to a statement of the
+    /// `version` strategy.
+    pub(crate) fn version_query(
+        &self,
+        statement: &Statement,
+        key: &Key,
+        token: &[u8],
+    ) -> BoundQuery {
+        let boot = &self.db.boot.id[..];
+        sqlx::query(statement.sql()).bind(key.as_str().as_bytes()).bind(token).bind(boot)
+    }
+
+    /// Deletes the expired claims of all keys, at most once per [`SWEEP_INTERVAL`]. Without this, a
+    /// killed process's row would remain until its key is acquired again, which may never happen.
+    /// Errors are ignored.
+    pub(crate) async fn sweep(&self, conn: &mut ConnectionGuard<'_>) {
+        let now = self.db.boot.now().timestamp;
+        let last = self.last_sweep.load(Ordering::Relaxed);
+        let interval = i64::try_from(SWEEP_INTERVAL.as_nanos()).unwrap_or(i64::MAX);
+        if last != 0 && now.saturating_sub(last) < interval {
+            return;
+        }
+        self.last_sweep.store(now, Ordering::Relaxed);
+        let query =
+            sqlx::query(self.db.statements.sweep.sql()).bind(&self.db.boot.id[..]).bind(now);
+        let _ = conn.execute(query).await;
+    }
+
+    pub(crate) async fn close(&self) {
+        self.writer.close().await;
+        self.renewer.close().await;
+        self.reader.close().await;
+    }
+}

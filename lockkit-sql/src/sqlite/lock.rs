@@ -1,0 +1,235 @@
+//! The public client for SQLite.
+
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use lockkit_core::url::ConnectUrl;
+use lockkit_core::{
+    Bare, Capabilities, Claim, Consistency, Contender, Core, Cursor, DistributedLock, Error,
+    Failover, Fencing, Holder, Key, LeaseKind, Page, Result, Server, Settings, Which,
+};
+use sqlx::ConnectOptions;
+use sqlx::sqlite::{SqliteConnectOptions, SqlitePool};
+
+use crate::common::strategy::Strategy;
+use crate::sqlite::admin::Baseline;
+use crate::sqlite::client::Client;
+use crate::sqlite::client::database::Database;
+use crate::sqlite::config;
+use crate::sqlite::config::SqliteOptions;
+use crate::sqlite::error::unsupported_strategy;
+use crate::sqlite::notify::{Notifier, SUPPORTS_NOTIFICATIONS};
+use crate::sqlite::strategy::table::TableContender;
+use crate::sqlite::strategy::version::VersionContender;
+
+/// Locks in a SQLite file, for the processes of one machine. This is the default backend.
+///
+/// Clones share the same connections.
+///
+/// - The file must be on a local file system. Network file systems are rejected.
+/// - Containers can share it by mounting its directory. SQLite names its log after the path, so a
+///   file that has a hard link or is itself a mount point is rejected. Symbolic links are fine.
+///   Containers with their own boot ID (LXC, systemd-nspawn) are also rejected.
+/// - The application may keep its own tables in the same file.
+/// - Deleting a row frees the key, and the holder detects the loss within TTL/3. If you delete the
+///   file, also delete its `-wal` and `-shm` files.
+/// - Each write briefly locks the whole file. A process that is paused (`SIGSTOP`, a debugger, a
+///   frozen container) during a write keeps it locked until it resumes or is killed. Until then, no
+///   key can be acquired, renewed or released, and holders lose their locks at their deadlines.
+/// - The file uses write-ahead logging, except that [`from_pool`](Self::from_pool) keeps the
+///   application's journal mode.
+#[derive(Clone)]
+pub struct SqliteLock {
+    core: Core,
+    client: Arc<Client>,
+    notifier: Arc<Notifier>,
+    baseline: Baseline,
+}
+
+impl SqliteLock {
+    /// Creates a client for `sqlite:path`, `sqlite://path` or `sqlite:///absolute/path`. The path
+    /// is percent-decoded. The parameters are [`Settings::PARAMETERS`] and those of
+    /// [`SqliteOptions`]. The file is opened on first use.
+    ///
+    /// # Errors
+    /// [`Error::Configuration`] for an invalid path or parameter.
+    pub fn from_url(url: &ConnectUrl) -> Result<Self> {
+        let config = config::parse_url(url)?;
+        Self::new(Database::new(config.path, None, config.options)?, config.settings)
+    }
+
+    /// Creates a client for the file at `path`, with default options. The file is opened on first
+    /// use.
+    ///
+    /// # Errors
+    /// [`Error::Configuration`] for an invalid path.
+    pub fn open(path: impl AsRef<Path>, settings: Settings) -> Result<Self> {
+        Self::open_with(path, settings, SqliteOptions::default())
+    }
+
+    /// Creates a client for the file at `path`, which is opened on first use.
+    ///
+    /// # Errors
+    /// [`Error::Configuration`] for an invalid path or table name.
+    pub fn open_with(
+        path: impl AsRef<Path>,
+        settings: Settings,
+        options: SqliteOptions,
+    ) -> Result<Self> {
+        Self::new(Database::new(config::absolute(path.as_ref())?, None, options)?, settings)
+    }
+
+    /// Creates a client for the file of `pool`, which is opened on first use.
+    ///
+    /// The client copies the pool's connect options (file, VFS, keys, pragmas, extensions) and
+    /// opens its own connections. An exhausted pool could otherwise delay a renewal and lose the
+    /// lock, and lockkit needs a short busy timeout. The journal mode and durability are unchanged.
+    /// The locking mode must be `NORMAL`, or the first use fails.
+    ///
+    /// # Errors
+    /// [`Error::Configuration`] if the pool's database is in memory or read-only, or if the table
+    /// name is invalid.
+    pub fn from_pool(
+        pool: &SqlitePool,
+        settings: Settings,
+        options: SqliteOptions,
+    ) -> Result<Self> {
+        let connect = pool.connect_options();
+        refuse_unusable(&connect)?;
+        let path = config::absolute(connect.get_filename())?;
+        Self::new(Database::new(path, Some((*connect).clone()), options)?, settings)
+    }
+
+    fn new(db: Database, settings: Settings) -> Result<Self> {
+        let strategy = db.options.strategy;
+        let reason = match strategy {
+            Strategy::Table | Strategy::Version => None,
+            Strategy::ForUpdate => Some(
+                "SQLite has no row locks, so one holder would lock the whole file; use `table` or \
+                 `version`",
+            ),
+            Strategy::Advisory => Some("SQLite has no named locks; use `table` or `version`"),
+        };
+        if let Some(reason) = reason {
+            return Err(unsupported_strategy(strategy, reason));
+        }
+        let core = Core::new(capabilities(strategy), settings);
+        let baseline = Baseline::new(strategy, &db.table);
+        let client = Arc::new(Client::new(db));
+        Ok(Self { core, notifier: Arc::new(Notifier::new(Arc::clone(&client))), client, baseline })
+    }
+}
+
+fn capabilities(strategy: Strategy) -> Capabilities {
+    let mut capabilities = Capabilities::new("sqlite", CONSISTENCY, LeaseKind::Expires);
+    capabilities.smallest_ttl = Duration::from_millis(100);
+    capabilities.fencing = Fencing::Strict;
+    capabilities.failover = Failover::Safe;
+    capabilities.shared = strategy == Strategy::Table;
+    capabilities.permits = strategy == Strategy::Table;
+    capabilities.inspection = true;
+    capabilities.forced_release = true;
+    capabilities.push = SUPPORTS_NOTIFICATIONS;
+    capabilities
+}
+
+#[cfg(target_os = "linux")]
+const CONSISTENCY: Consistency = Consistency::Cp(
+    "never two holders as long as all processes run on one machine and the file is on a local \
+     disk; a deleted file or row is noticed by its holder within TTL/3",
+);
+
+#[cfg(not(target_os = "linux"))]
+const CONSISTENCY: Consistency = Consistency::Cp(
+    "never two holders as long as all processes run on one machine, the file is on a local \
+     disk, and the machine's clock does not step; a deleted file or row is noticed by its holder \
+     within TTL/3",
+);
+
+/// Rejects an in-memory or read-only database. sqlx exposes these options only through its URL.
+/// Building the URL panics for some paths, so the path is replaced first.
+fn refuse_unusable(connect: &SqliteConnectOptions) -> Result<()> {
+    let url = connect.clone().filename("x").to_url_lossy();
+    let has = |field| url.query().unwrap_or_default().split('&').any(|pair| pair == field);
+    if has("mode=memory") {
+        return Err(Error::configuration(
+            "the pool's database is in memory, so other processes cannot share it; for locks \
+             within this process, use lockkit's in-memory backend (URL `memory:`)",
+        ));
+    }
+    if has("mode=ro") || has("immutable=true") {
+        return Err(Error::configuration(
+            "the pool's database is read-only, but locks need write access",
+        ));
+    }
+    Ok(())
+}
+
+impl fmt::Debug for SqliteLock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SqliteLock")
+            .field("path", &self.client.db.path)
+            .field("table", &self.client.db.table.as_str())
+            .finish_non_exhaustive()
+    }
+}
+
+#[async_trait]
+impl DistributedLock for SqliteLock {
+    fn core(&self) -> &Core {
+        &self.core
+    }
+
+    fn contend(&self, claim: Claim) -> Box<dyn Contender> {
+        let (client, notifier) = (Arc::clone(&self.client), Arc::clone(&self.notifier));
+        if client.db.uses_versions() {
+            return Box::new(VersionContender::new(client, notifier, claim));
+        }
+        Box::new(TableContender::new(client, notifier, claim))
+    }
+
+    async fn ping(&self) -> Result<()> {
+        let (client, timeout) = (Arc::clone(&self.client), self.core.op_timeout());
+        self.core.run(async move { client.ping(timeout).await }).await
+    }
+
+    async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
+        let (client, key, timeout) =
+            (Arc::clone(&self.client), key.clone(), self.core.op_timeout());
+        self.core.run(async move { client.inspect(&key, timeout).await }).await
+    }
+
+    async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
+        let (client, timeout) = (Arc::clone(&self.client), self.core.op_timeout());
+        let (prefix, from) = (prefix.to_owned(), from.cloned());
+        self.core.run(async move { client.list(&prefix, from.as_ref(), timeout).await }).await
+    }
+
+    async fn servers(&self) -> Result<Vec<Server>> {
+        Ok(Vec::new())
+    }
+
+    fn bare(&self, key: Key) -> Bare {
+        let (client, timeout) = (Arc::clone(&self.client), self.core.op_timeout());
+        let baseline = self.baseline.clone();
+        Bare::new(&self.core, async move { baseline.write(&client, &key, timeout).await })
+    }
+
+    async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
+        let (client, key, timeout) =
+            (Arc::clone(&self.client), key.clone(), self.core.op_timeout());
+        self.core.run(async move { client.force_release(&key, which, timeout).await }).await
+    }
+
+    async fn disconnect(&self) {
+        let (client, timeout) = (Arc::clone(&self.client), self.core.op_timeout());
+        let close = async move {
+            let _ = tokio::time::timeout(timeout, client.close()).await;
+            Ok(())
+        };
+        let _ = self.core.run(close).await;
+    }
+}

@@ -1,0 +1,150 @@
+//! PostgreSQL and MariaDB fixtures, and helpers for their clients.
+
+use std::time::{Duration, Instant};
+
+use conformance_tests::servers::{MariaDb, Postgres, Process, WallClock};
+use lockkit_core::url::ConnectUrl;
+use lockkit_core::{DistributedLock, Guard, LockExt, Request};
+use lockkit_sql::SqlLock;
+
+pub(crate) const KEY: &str = "order:lock:1001";
+
+/// The time limit for an operation that should complete without waiting.
+pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A running database server.
+pub(crate) enum Db {
+    Postgres(Postgres),
+    MariaDb(MariaDb),
+}
+
+/// The strategies that store leases in rows, with their default tables.
+pub(crate) const LEASE_STRATEGIES: [(&str, &str); 2] =
+    [("table", "lockkit_claims"), ("version", "lockkit_versions")];
+
+impl Db {
+    /// Starts PostgreSQL and MariaDB with default settings.
+    pub(crate) fn start_both() -> [Self; 2] {
+        [Self::Postgres(Postgres::start().unwrap()), Self::MariaDb(MariaDb::start().unwrap())]
+    }
+
+    pub(crate) fn url(&self) -> String {
+        match self {
+            Self::Postgres(server) => server.url(),
+            Self::MariaDb(server) => server.url(),
+        }
+    }
+
+    pub(crate) fn process(&self) -> &Process {
+        match self {
+            Self::Postgres(server) => server.process(),
+            Self::MariaDb(server) => server.process(),
+        }
+    }
+
+    /// Returns the adjustable clock of a server that was built with `own_clock`.
+    pub(crate) fn clock(&self) -> &WallClock {
+        match self {
+            Self::Postgres(server) => server.clock(),
+            Self::MariaDb(server) => server.clock(),
+        }
+        .unwrap()
+    }
+
+    /// Creates a client with the URL query `params`.
+    pub(crate) fn client(&self, params: &str) -> SqlLock {
+        client(&format!("{}?{params}", self.url()))
+    }
+
+    /// Runs statements in the database that contains the lock tables.
+    pub(crate) fn sql(&self, text: &str) -> Vec<String> {
+        match self {
+            Self::Postgres(server) => server.sql(text).unwrap(),
+            Self::MariaDb(server) => server.sql(&format!("USE test; {text}")).unwrap(),
+        }
+    }
+
+    /// Kills all other client connections and returns their number.
+    pub(crate) fn kill_all_connections(&self) -> usize {
+        match self {
+            Self::Postgres(_) => self
+                .sql(
+                    "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+                     WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()",
+                )
+                .len(),
+            Self::MariaDb(_) => {
+                let ids = self.sql(
+                    "SELECT id FROM information_schema.processlist \
+                     WHERE id <> connection_id() AND command <> 'Daemon'",
+                );
+                let kill = |id: &String| {
+                    if let Self::MariaDb(server) = self {
+                        // The connection may have closed already.
+                        let _ = server.sql(&format!("KILL {id}"));
+                    }
+                };
+                ids.iter().for_each(kill);
+                ids.len()
+            }
+        }
+    }
+
+    /// Counts open transactions. On PostgreSQL, only idle ones count.
+    pub(crate) fn open_transactions(&self) -> String {
+        self.sql(match self {
+            Self::Postgres(_) => {
+                "SELECT count(*) FROM pg_stat_activity WHERE state LIKE 'idle in transaction%'"
+            }
+            Self::MariaDb(_) => "SELECT count(*) FROM information_schema.innodb_trx",
+        })
+        .join("")
+    }
+}
+
+pub(crate) fn client(url: &str) -> SqlLock {
+    SqlLock::from_url(&ConnectUrl::parse(url).unwrap()).unwrap()
+}
+
+/// Builds a request with timeouts long enough for a loaded machine.
+pub(crate) fn generous_request(key: &str) -> Request {
+    Request::new(key).timeout(Duration::from_secs(20)).op_timeout(Duration::from_secs(2))
+}
+
+/// Like [`generous_request`], with a longer `op_timeout` for many concurrent requests.
+pub(crate) fn contended_request(key: &str) -> Request {
+    generous_request(key).op_timeout(Duration::from_secs(10))
+}
+
+/// Acquires `key` with the default `op_timeout`, for tests that depend on renewal timing.
+pub(crate) async fn hold(lock: &SqlLock, key: &str) -> Guard {
+    lock.acquire(Request::new(key).timeout(Duration::from_secs(20))).await.unwrap()
+}
+
+/// Acquires `key` with a [`generous_request`].
+pub(crate) async fn grant(lock: &SqlLock, key: &str) -> Guard {
+    lock.acquire(generous_request(key)).await.unwrap()
+}
+
+/// Checks that connecting to `url` fails, and returns the error message.
+pub(crate) async fn connect_error(url: &str) -> String {
+    client(url).ping().await.unwrap_err().to_string()
+}
+
+/// Polls until `done` returns `true`. Panics after `limit`.
+pub(crate) async fn eventually(limit: Duration, what: &str, done: impl Fn() -> bool) {
+    let start = Instant::now();
+    while !done() {
+        assert!(start.elapsed() < limit, "timed out after {limit:?} waiting until: {what}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Every value of `strategy=`.
+pub(crate) const STRATEGIES: [&str; 4] = ["table", "version", "for-update", "advisory"];
+
+/// Connects, and returns the client's warnings, one per line.
+pub(crate) async fn connect_warnings(lock: &SqlLock) -> String {
+    lock.ping().await.unwrap();
+    lock.core().warnings().join("\n")
+}

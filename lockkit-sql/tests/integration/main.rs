@@ -1,0 +1,14 @@
+//! Integration tests of the SQL backends, on real files and servers.
+
+#![cfg(test)] // Lets clippy treat helper functions as test code.
+
+mod claims;
+mod clients;
+mod common;
+mod files;
+mod pinned;
+mod processes;
+mod servers;
+mod sqlite_fencing;
+#[cfg(target_os = "linux")]
+mod sqlite_syscalls;

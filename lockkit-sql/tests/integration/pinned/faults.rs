@@ -1,0 +1,143 @@
+//! Connection and server failures while a lock is held or awaited.
+
+use conformance_tests::servers::{Data, Postgres};
+use lockkit_core::{Error, LockExt};
+use sqlx::{Connection, PgConnection};
+
+use super::helpers::{PINNED_STRATEGIES, TTL, request};
+use crate::common::server::{Db, KEY};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_killed_connection_reports_a_loss_and_frees_the_key() {
+    for server in Db::start_both() {
+        for strategy in PINNED_STRATEGIES {
+            let parameters = format!("strategy={strategy}");
+            let (holder, rival) = (server.client(&parameters), server.client(&parameters));
+            let guard = holder.acquire(request()).await.unwrap();
+            assert!(server.kill_lock_connections() > 0);
+            let next = rival.acquire(request()).await.unwrap();
+            assert!(next.fence() > guard.fence(), "the fencing token did not increase");
+            tokio::time::timeout(TTL, guard.lost()).await.expect("no loss reported within the TTL");
+            assert!(matches!(guard.release().await, Err(Error::Lost(_))));
+            assert!(next.is_held());
+            next.release().await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_release_on_a_dead_connection_reports_a_loss() {
+    for server in Db::start_both() {
+        let client = server.client("strategy=for-update");
+        let guard = client.acquire(request()).await.unwrap();
+        server.kill_lock_connections();
+        let released = guard.release().await;
+        assert!(matches!(released, Err(Error::Lost(_))), "{released:?}");
+        client.acquire(request()).await.unwrap().release().await.unwrap();
+    }
+}
+
+/// Idle timeouts and server restarts close pooled connections in normal operation.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dead_idle_connection_is_replaced() {
+    for server in Db::start_both() {
+        for strategy in PINNED_STRATEGIES {
+            let client = server.client(&format!("strategy={strategy}"));
+            client.acquire(request()).await.unwrap().release().await.unwrap();
+            assert!(server.kill_idle() > 0);
+            let guard = client.try_acquire(request()).await.unwrap().expect(strategy);
+            guard.release().await.unwrap();
+        }
+    }
+}
+
+/// `for-update` gets its fencing token on a second connection. If the lock is lost before that, the
+/// token could exceed the next holder's.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_lost_before_its_fencing_token_is_issued_is_not_granted() {
+    let server = Db::Postgres(Postgres::start().unwrap());
+    let (client, rival) =
+        (server.client("strategy=for-update"), server.client("strategy=for-update"));
+    for client in [&client, &rival] {
+        client.acquire(request()).await.unwrap().release().await.unwrap();
+    }
+    let mut other = PgConnection::connect(&server.url()).await.unwrap();
+    let mut blocker = other.begin().await.unwrap();
+    let lock_counter_row = "SELECT 1 FROM lockkit_rows WHERE part = 0 FOR UPDATE";
+    sqlx::query(lock_counter_row).execute(&mut *blocker).await.unwrap();
+    let acquiring = tokio::spawn(client.acquire(request()));
+    server.kill_holder_during_token_update();
+    blocker.rollback().await.unwrap();
+    let guard = acquiring.await.unwrap().unwrap();
+    assert!(rival.try_acquire(request()).await.unwrap().is_none(), "two holders");
+    assert!(guard.is_held());
+    guard.release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiter_survives_a_killed_connection() {
+    for server in Db::start_both() {
+        for strategy in PINNED_STRATEGIES {
+            let parameters = format!("strategy={strategy}");
+            let (holder, waiter) = (server.client(&parameters), server.client(&parameters));
+            let guard = holder.acquire(request().renew(false).ttl(TTL * 20)).await.unwrap();
+            let waiting = tokio::spawn(waiter.acquire(request()));
+            server.kill_waiter();
+            assert!(guard.is_held());
+            drop(guard);
+            waiting.await.unwrap().unwrap().release().await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_survives_a_short_server_pause() {
+    for server in Db::start_both() {
+        for strategy in PINNED_STRATEGIES {
+            let client = server.client(&format!("strategy={strategy}"));
+            let guard = client.acquire(request()).await.unwrap();
+            server.process().stop().unwrap();
+            // Long enough to cover a renewal and to exceed the request timeout.
+            tokio::time::sleep(TTL / 2).await;
+            server.process().resume().unwrap();
+            tokio::time::sleep(TTL).await;
+            assert!(guard.is_held(), "{strategy}: {:?}", guard.loss());
+            guard.release().await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_long_server_pause_ends_the_lock_at_its_deadline() {
+    for server in Db::start_both() {
+        let client = server.client("strategy=for-update");
+        let guard = client.acquire(request()).await.unwrap();
+        server.process().stop().unwrap();
+        tokio::time::timeout(TTL, guard.lost()).await.expect("no loss reported within the TTL");
+        assert!(!guard.is_held());
+        server.process().resume().unwrap();
+        client.acquire(request()).await.unwrap().release().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_crash_ends_locks_but_fencing_tokens_keep_increasing() {
+    for server in Db::start_both() {
+        for strategy in PINNED_STRATEGIES {
+            let client = server.client(&format!("strategy={strategy}"));
+            let mut last = None;
+            for _ in 0..3 {
+                let guard = client.acquire(request()).await.unwrap();
+                assert!(guard.fence() > last, "{strategy}: {:?} after {last:?}", guard.fence());
+                last = guard.fence();
+                server.process().restart(Data::Kept).unwrap();
+                tokio::time::timeout(TTL, guard.lost())
+                    .await
+                    .expect("no loss reported within the TTL");
+            }
+            let guard = client.acquire(KEY).await.unwrap();
+            assert!(guard.fence() > last);
+            guard.release().await.unwrap();
+        }
+    }
+}

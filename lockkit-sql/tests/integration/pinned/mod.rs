@@ -1,0 +1,13 @@
+//! Tests of the `for-update` and `advisory` strategies, where a lock pins a connection, and of
+//! locks in the application's transactions.
+
+#![cfg(feature = "server")]
+
+mod faults;
+mod helpers;
+mod late_grants;
+mod permits;
+mod poolers;
+mod pools;
+mod settings;
+mod transactions;

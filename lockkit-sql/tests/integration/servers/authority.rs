@@ -1,0 +1,221 @@
+//! A primary that was replaced but still responds must neither renew nor grant a lock.
+
+use std::time::Duration;
+
+use conformance_tests::servers::{Framing, MariaDb, PgBouncer, Postgres, Proxy};
+use futures_util::future::join_all;
+use lockkit_core::{Error, Guard, LockExt, Request};
+use lockkit_sql::SqlLock;
+
+use crate::common::server::*;
+
+const TTL: Duration = Duration::from_secs(4);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+
+struct Holder {
+    /// The client's URL, which also serves as the lock key.
+    url: String,
+    lock: SqlLock,
+    guard: Guard,
+    /// A connected client whose pool is not exhausted.
+    spare: SqlLock,
+}
+
+async fn holders(url: &str, strategies: &[&str]) -> Vec<Holder> {
+    let mut holders = Vec::new();
+    for strategy in strategies {
+        // The held lock exhausts the pool, which must not prevent its renewal.
+        let url = format!("{url}?strategy={strategy}&pool=1");
+        let lock = client(&url);
+        let guard = lock.acquire(generous_request(&url).ttl(TTL)).await.unwrap();
+        let spare = client(&url);
+        grant(&spare, KEY).await.release().await.unwrap();
+        holders.push(Holder { url, lock, guard, spare });
+    }
+    holders
+}
+
+/// The URLs of the holders that do not lose their lock within `limit`.
+async fn still_held(holders: &[Holder], limit: Duration) -> Vec<&str> {
+    let _ = tokio::time::timeout(limit, join_all(holders.iter().map(|h| h.guard.lost()))).await;
+    holders.iter().filter(|h| h.guard.is_held()).map(|h| h.url.as_str()).collect()
+}
+
+async fn assert_renewed(holders: &[Holder]) {
+    let held = still_held(holders, TTL).await;
+    assert_eq!(held.len(), holders.len(), "only these were renewed: {held:?}");
+}
+
+async fn assert_deposed(holders: &[Holder]) {
+    let held = still_held(holders, WAIT_TIMEOUT).await;
+    assert!(held.is_empty(), "renewed on the old primary: {held:?}");
+    join_all(holders.iter().map(|Holder { url, spare, .. }| async move {
+        let request = Request::new(format!("{url} again")).op_timeout(SHORT_TIMEOUT / 2);
+        let result = spare.try_acquire(request).await;
+        assert!(!matches!(result, Ok(Some(_))), "granted on the old primary: {url}");
+        assert!(matches!(result, Err(Error::Unavailable(_))), "{url}: {result:?}");
+    }))
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn promoting_a_synchronous_standby_ends_locks_on_the_old_primary() {
+    let primary = Postgres::start().unwrap();
+    let standby = primary.standby().unwrap();
+    primary.make_synchronous(&standby).unwrap();
+    let pooler = PgBouncer::start(&primary, "").unwrap();
+    // The proxy acts like a DNS name: after the failover, only new connections reach the new
+    // primary.
+    let proxy = Proxy::start_framed(primary.address(), Framing::Raw).unwrap();
+    let url = format!("postgres://postgres@{}/postgres", proxy.address());
+    let redirected = holders(&url, &["for-update"]).await;
+    let mut all = holders(&primary.url(), &STRATEGIES).await;
+    all.extend(holders(&pooler.url(), &["table", "version", "for-update"]).await);
+    assert_renewed(&all).await;
+
+    standby.promote().unwrap();
+    proxy.set_server(standby.address());
+    assert_deposed(&all).await;
+    assert!(still_held(&redirected, WAIT_TIMEOUT).await.is_empty(), "renewed by another server");
+    grant(&redirected[0].lock, KEY).await.release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn promoting_a_semi_synchronous_replica_ends_locks_on_the_old_primary() {
+    let primary = MariaDb::builder().binary_log().start().unwrap();
+    let replica = primary.replica().unwrap();
+    let all = holders(&primary.url(), &STRATEGIES).await;
+    // Open connections must notice the change.
+    primary.make_semi_synchronous(&replica).unwrap();
+    assert_renewed(&all).await;
+    replica.promote().unwrap();
+    assert_deposed(&all).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn making_postgres_read_only_ends_its_locks() {
+    let server = Postgres::start().unwrap();
+    let all = holders(&server.url(), &STRATEGIES).await;
+    server.reconfigure("default_transaction_read_only", "on").unwrap();
+    assert_deposed(&all).await;
+}
+
+/// `read_only` does not stop the writes of `root`.
+async fn privileged_clients_follow_a_switchover(binlog_format: &str, pinned: &[&str]) {
+    let old = MariaDb::builder().binary_log().set("binlog-format", binlog_format).start().unwrap();
+    let new = old.replica().unwrap();
+    let url = format!("mysql://root@{},{}/test", old.address(), new.address());
+    let mut idle = Vec::new();
+    for strategy in [&["table", "version"], pinned].concat() {
+        let lock = client(&format!("{url}?strategy={strategy}&ttl=60s"));
+        grant(&lock, KEY).await.release().await.unwrap();
+        idle.push((strategy, lock));
+    }
+    let rows = holders(&url, &["table", "version"]).await;
+    let pinned = holders(&url, pinned).await;
+
+    // In this order one server is always writable, so a slow switchover cannot expire a lock.
+    old.wait_until_replicated(&new).unwrap();
+    new.sql("SET GLOBAL read_only = 0").unwrap();
+    old.sql("SET GLOBAL read_only = 1").unwrap();
+    new.promote().unwrap();
+
+    let rival = |strategy| client(&format!("{}?strategy={strategy}", new.url()));
+    assert_renewed(&rows).await;
+    for (holder, strategy) in rows.iter().zip(STRATEGIES) {
+        let second = rival(strategy).try_acquire(generous_request(&holder.url)).await.unwrap();
+        assert!(second.is_none(), "{strategy}: renewed on the old primary");
+    }
+    assert_eq!(still_held(&pinned, WAIT_TIMEOUT).await, [""; 0]);
+    for (strategy, lock) in idle {
+        let guard = grant(&lock, KEY).await;
+        let second = rival(strategy).try_acquire(generous_request(KEY)).await.unwrap();
+        assert!(second.is_none(), "{strategy}: granted on the old primary");
+        guard.release().await.unwrap();
+    }
+    let log = old.process().output();
+    assert!(
+        !log.contains("uses a system variable"),
+        "a `read_only` check reached the binary log: {log}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn switchover_with_mixed_replication() {
+    privileged_clients_follow_a_switchover("MIXED", &["for-update", "advisory"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn switchover_with_statement_replication() {
+    // The server refuses `for-update` with this format.
+    privileged_clients_follow_a_switchover("STATEMENT", &["advisory"]).await;
+}
+
+/// `for-update` locks on one connection and commits on another. Here only the committing connection
+/// moves to the new server.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_commit_on_another_server_does_not_confirm_a_row_lock() {
+    let address = |db: &Db| match db {
+        Db::Postgres(server) => server.address(),
+        Db::MariaDb(server) => server.address(),
+    };
+    for (old, new) in Db::start_both().into_iter().zip(Db::start_both()) {
+        let proxy = Proxy::start_framed(address(&old), Framing::Raw).unwrap();
+        let url = old.url().replace(&address(&old).to_string(), &proxy.address().to_string());
+        let lock = client(&format!("{url}?strategy=for-update&ttl=60s"));
+        let rival = new.client("strategy=for-update");
+        grant(&rival, KEY).await.release().await.unwrap();
+
+        let guard = grant(&lock, KEY).await;
+        proxy.set_server(address(&new));
+        match &old {
+            Db::Postgres(server) => server.kill_connections("state <> 'idle in transaction'"),
+            Db::MariaDb(server) => server.kill_connections(
+                "id NOT IN (SELECT trx_mysql_thread_id FROM information_schema.innodb_trx)",
+            ),
+        }
+        .unwrap();
+        guard.release().await.unwrap();
+
+        // For a shared lock, MySQL does not compare the last fencing token.
+        let guard = lock.acquire(generous_request(KEY).shared()).await.unwrap();
+        assert!(
+            rival.try_acquire(generous_request(KEY)).await.unwrap().is_none(),
+            "two holders: {url}"
+        );
+        guard.release().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_binary_log_alone_does_not_make_renewals_write() {
+    let server = MariaDb::builder().binary_log().start().unwrap();
+    let all = holders(&server.url(), &["for-update", "advisory"]).await;
+    let checksum = || server.sql("CHECKSUM TABLE test.lockkit_rows").unwrap();
+    let before = checksum();
+    assert_renewed(&all).await;
+    assert_eq!(checksum(), before, "a renewal wrote to the table");
+}
+
+/// Returns a lock granted by `new`, whose client still has a renewal connection to `old`.
+async fn holder_after_failover(old: &Postgres, new: &Postgres, strategy: &str) -> (Proxy, Holder) {
+    let proxy = Proxy::start_framed(old.address(), Framing::Raw).unwrap();
+    let url = format!("postgres://postgres@{}/postgres", proxy.address());
+    let holder = holders(&url, &[strategy]).await.remove(0);
+    holder.guard.release().await.unwrap();
+    proxy.set_server(new.address());
+    // Closes only the connection that sent the release.
+    let latest = "SELECT max(query_start) FROM pg_stat_activity \
+                  WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()";
+    old.kill_connections(&format!("query_start = ({latest})")).unwrap();
+    let guard = holder.lock.acquire(generous_request(KEY).ttl(TTL)).await.unwrap();
+    (proxy, Holder { guard, ..holder })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_connection_to_the_old_primary_does_not_end_a_new_lock() {
+    let (old, new) = (Postgres::start().unwrap(), Postgres::start().unwrap());
+    let (_first, table) = holder_after_failover(&old, &new, "table").await;
+    let (_second, version) = holder_after_failover(&old, &new, "version").await;
+    assert_renewed(&[table, version]).await;
+}

@@ -1,0 +1,16 @@
+//! Tests against PostgreSQL and MariaDB, mainly of the `table` and `version` strategies.
+
+#![cfg(feature = "server")]
+
+mod authority;
+mod clocks;
+mod cost;
+mod errors;
+mod failover_risks;
+mod faults;
+mod fencing;
+mod rows;
+mod schemas;
+mod sessions;
+mod tls;
+mod wakeups;

@@ -1,0 +1,32 @@
+//! Operations that do not belong to a claim: inspection, forced release and diagnostics.
+
+pub(crate) mod baseline;
+mod inspect;
+mod list;
+mod members;
+mod preflight;
+mod servers;
+
+use lockkit_core::Result;
+
+use crate::client::{retry_delay, with_timeout};
+use crate::error::{RequestResult, can_retry_now};
+use crate::store::Store;
+
+impl Store {
+    /// Runs `request` within `op_timeout`, and repeats it if the connection or session is lost.
+    async fn with_retries<T, F>(&self, request: impl Fn() -> F) -> Result<T>
+    where
+        F: Future<Output = RequestResult<T>>,
+    {
+        with_timeout(self.core.op_timeout(), async {
+            loop {
+                match request().await {
+                    Err(error) if can_retry_now(&error) => retry_delay().await,
+                    result => return Ok(result?),
+                }
+            }
+        })
+        .await
+    }
+}

@@ -1,0 +1,93 @@
+//! Reads each server's version, role and request count.
+
+use std::time::Duration;
+
+use lockkit_core::{Error, Result, Server, Work};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::client::SessionSource;
+use crate::store::Store;
+
+/// The only four-letter command that is enabled by default. It is sent to the client port and needs
+/// no session.
+const STATUS_COMMAND: &[u8] = b"srvr";
+
+const MAX_RESPONSE_LEN: u64 = 16 * 1024;
+
+impl Store {
+    pub(crate) async fn servers(&self) -> Result<Vec<Server>> {
+        let SessionSource::Servers(connector) = &self.sessions.source else {
+            let name = self.core.capabilities().name;
+            return Err(Error::unsupported(name, "server information with `ZkLock::from_client`"));
+        };
+        // The status command is only sent over plain TCP.
+        if connector.uses_tls() {
+            return Ok(Vec::new());
+        }
+        let mut servers = Vec::new();
+        for address in connector.servers.split(',') {
+            // Skip unresponsive servers. Availability is checked by `ping`.
+            if let Some(response) = fetch_status(address, self.core.op_timeout()).await {
+                servers.push(parse_status(address, &response));
+            }
+        }
+        Ok(servers)
+    }
+}
+
+async fn fetch_status(address: &str, op_timeout: Duration) -> Option<String> {
+    let request = async {
+        let mut stream = TcpStream::connect(address).await?;
+        stream.write_all(STATUS_COMMAND).await?;
+        let mut response = Vec::new();
+        stream.take(MAX_RESPONSE_LEN).read_to_end(&mut response).await?;
+        std::io::Result::Ok(String::from_utf8_lossy(&response).into_owned())
+    };
+    timeout(op_timeout, request).await.ok()?.ok()
+}
+
+fn parse_status(address: &str, response: &str) -> Server {
+    let field =
+        |name: &str| response.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
+    let mut server = Server::new(address);
+    // For example `3.8.0-5a02a05eddb59aee6ac762f7ea82e92a68eb9c0f, built on …`.
+    let version = field("Zookeeper version:").and_then(|value| value.split(['-', ',']).next());
+    server.version = version.map(|version| version.escape_debug().to_string());
+    server.work = field("Received:")
+        .and_then(|received| received.parse().ok())
+        .map(|done| Work { done, what: "requests" });
+    if let Some(mode) = field("Mode:") {
+        server.facts.push(("role", mode.escape_debug().to_string()));
+    }
+    if response.contains("not currently serving") {
+        let text = "is not serving requests: it has no leader or is still starting";
+        server.dangers.push(("role", text.to_owned()));
+    }
+    server
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_a_status_response() {
+        let response = "Zookeeper version: 3.8.0-${mvngit.commit.id}, built on 2023-02-18\n\
+                    Latency min/avg/max: 0/0.0/0\nReceived: 17\nSent: 16\nMode: follower\n";
+        let server = parse_status("a:1", response);
+        assert_eq!(server.version.as_deref(), Some("3.8.0"));
+        assert_eq!(server.work, Some(Work { done: 17, what: "requests" }));
+        assert_eq!(server.facts, [("role", "follower".to_owned())]);
+        assert_eq!(server.dangers, []);
+    }
+
+    #[test]
+    fn parses_responses_without_statistics() {
+        let forbidden = "srvr is not executed because it is not in the whitelist.\n";
+        assert_eq!(parse_status("a:1", forbidden), Server::new("a:1"));
+        let down = "This ZooKeeper instance is not currently serving requests\n";
+        assert_eq!(parse_status("a:1", down).dangers.len(), 1);
+    }
+}

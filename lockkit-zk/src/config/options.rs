@@ -1,0 +1,37 @@
+//! Public options of the ZooKeeper backend.
+
+use lockkit_core::Prefix;
+use zookeeper_client::{Acl, Acls};
+
+/// ZooKeeper-specific options. Each field has a URL parameter of the same name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ZkOptions {
+    /// The prefix of every key, at most 128 bytes. Each slash adds a level of parent nodes. Leave
+    /// it empty to share locks with other libraries. Default: `lockkit:`.
+    pub prefix: String,
+    /// The naming scheme of claim nodes. Default: [`Layout::Lock`].
+    pub layout: Layout,
+    /// The ACL of the nodes that this client creates. Default: `world:anyone:cdrwa`.
+    pub acl: Vec<Acl>,
+}
+
+impl Default for ZkOptions {
+    fn default() -> Self {
+        let acl = Acls::anyone_all().to_vec();
+        Self { prefix: Prefix::DEFAULT.to_owned(), layout: Layout::default(), acl }
+    }
+}
+
+/// The naming scheme of claim nodes. lockkit recognizes both schemes, so the choice matters only
+/// when locks are shared with another library.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum Layout {
+    /// Compatible with Curator's `InterProcessMutex`, and with kazoo's `Lock` if that is given
+    /// `extra_lock_patterns=["-lock-"]`.
+    #[default]
+    Lock,
+    /// Compatible with Curator's `InterProcessReadWriteLock`.
+    ReadWrite,
+}

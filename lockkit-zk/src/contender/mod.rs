@@ -1,0 +1,124 @@
+//! The lock recipe: the operations of one claim, which is one acquisition of a key.
+
+mod acquire;
+mod release;
+mod renew;
+mod wait;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use lockkit_core::{Attempt, Claim, Contender, Holder, Released, Renewal, Result, Stage, Wake};
+use zookeeper_client::Stat;
+
+use crate::client::with_timeout;
+use crate::format::names::ClaimPaths;
+use crate::format::queue::Predecessor;
+use crate::notify::PredecessorWatch;
+use crate::session::path_quota::Reservation;
+use crate::session::{Registration, Session};
+use crate::store::Store;
+
+/// The state of one claim, which is stored as an ephemeral sequential child of the lock node.
+#[derive(Debug)]
+pub(crate) struct ZkContender {
+    store: Arc<Store>,
+    claim: Claim,
+    paths: ClaimPaths,
+    /// The claim's node, once the server has confirmed it.
+    node: Option<Node>,
+    /// The session of a create request whose outcome is unknown.
+    in_doubt: Option<Arc<Session>>,
+    /// Set when no node was found for an in-doubt create, which a paused server may still apply.
+    late_create_possible: bool,
+    /// Keeps the periodic cleanup in `session::orphans` from deleting the claim's nodes.
+    registration: Option<Registration>,
+    /// The node's share of the session's path quota.
+    reservation: Option<Reservation>,
+    /// The `czxid` of the lock node, if this claim created it.
+    lock_czxid: Option<i64>,
+    /// The predecessor and the path of the queue's head, saved by [`Stage::First`] so that the next
+    /// attempt can set a watch without listing the queue again.
+    predecessor: Option<(Predecessor, String)>,
+    watch: Option<PredecessorWatch>,
+    /// Whether the claim has had to wait for a predecessor.
+    waited: bool,
+    /// The name of the queue's head if its mode is incompatible, and when it was first seen there.
+    incompatible_head: Option<(String, Instant)>,
+}
+
+/// A claim's ephemeral node. It expires with its session, so no other session may adopt it.
+#[derive(Debug, Clone)]
+struct Node {
+    session: Arc<Session>,
+    name: String,
+    czxid: i64,
+    /// The id of the session that created it, according to the server.
+    owner: i64,
+    /// The node's sequence number, if it was the only node in the queue when the lock was granted.
+    uncontended_sequence: Option<i32>,
+}
+
+impl Node {
+    fn new(session: &Arc<Session>, name: String, stat: &Stat) -> Self {
+        let (czxid, owner) = (stat.czxid, stat.ephemeral_owner);
+        Self { session: Arc::clone(session), name, czxid, owner, uncontended_sequence: None }
+    }
+}
+
+impl ZkContender {
+    pub(crate) fn new(store: Arc<Store>, claim: Claim) -> Self {
+        let paths = store.namespace.claim_paths(&claim);
+        Self {
+            store,
+            claim,
+            paths,
+            node: None,
+            in_doubt: None,
+            late_create_possible: false,
+            registration: None,
+            reservation: None,
+            lock_czxid: None,
+            predecessor: None,
+            watch: None,
+            waited: false,
+            incompatible_head: None,
+        }
+    }
+
+    /// Returns the live session that owns, or may own, a node of this claim.
+    fn session(&mut self) -> Option<Arc<Session>> {
+        // The server deletes the nodes of a terminated session.
+        self.node.take_if(|node| node.session.is_terminated());
+        self.in_doubt.take_if(|session| session.is_terminated());
+        self.node.as_ref().map(|node| &node.session).or(self.in_doubt.as_ref()).map(Arc::clone)
+    }
+}
+
+#[async_trait]
+impl Contender for ZkContender {
+    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
+        with_timeout(timeout, self.attempt_with_retries(stage)).await
+    }
+
+    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
+        with_timeout(timeout, self.renew_with_retries()).await
+    }
+
+    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+        with_timeout(timeout, self.release_with_retries()).await
+    }
+
+    /// Zero, because `lockkit-core` need not repeat its cleanup: a session's requests take effect
+    /// in order, and `Drop` and `session::orphans` delete leftover nodes while the session lives.
+    fn late_effects(&self) -> Duration {
+        Duration::ZERO
+    }
+}
+
+/// The result for a busy lock. `wake` notifies the waiter when to retry. The time until the lock
+/// expires (`free_in`) is unknown.
+fn busy(wake: Wake, holder: Option<Holder>) -> Attempt {
+    Attempt::Busy { wake, holder, free_in: None }
+}

@@ -1,0 +1,139 @@
+//! Watches and polls the predecessor of a waiting claim.
+
+use lockkit_core::{Attempt, Mode};
+use zookeeper_client::Error as ZkError;
+
+use super::{ZkContender, busy};
+use crate::error::{RequestResult, classify};
+use crate::format::queue::{self, Predecessor};
+use crate::format::{decode_holder, encode_label};
+use crate::notify::PredecessorWatch;
+use crate::session::Session;
+use crate::store::nodes;
+
+impl ZkContender {
+    /// Ends the wait after a grant. A permit claim that waited also rewrites its node's data, which
+    /// notifies its successor: that waiter must now watch for the release of any permit.
+    pub(super) fn finish_waiting(&mut self, session: &Session) {
+        self.watch = None;
+        self.predecessor = None;
+        if let (Some(node), true, Mode::Permit { .. }) = (&self.node, self.waited, self.claim.mode)
+        {
+            let label = encode_label(self.claim.label.as_deref());
+            // The driver sends the request without being polled. If it fails, the successor's next
+            // poll detects the change.
+            drop(session.zk.set_data(&self.paths.path(&node.name), label, None));
+        }
+        self.waited = false;
+    }
+
+    /// Watches `predecessor` and reads the holder from the node at `head`. Returns `None` if the
+    /// predecessor has changed.
+    pub(super) async fn watch_predecessor(
+        &mut self,
+        session: &Session,
+        predecessor: Predecessor,
+        head: String,
+    ) -> RequestResult<Option<Attempt>> {
+        self.waited = true;
+        let zk = &session.zk;
+        let (watcher, node, holder) = match predecessor {
+            Predecessor::None => return Ok(None),
+            Predecessor::Node(name) => {
+                let path = self.paths.path(&name);
+                let read_head = path != head;
+                let holder = async {
+                    if read_head { nodes::read_holder(session, &head).await } else { Ok(None) }
+                };
+                let quota = session.reserve_watch(&path);
+                let watched = async {
+                    if quota.is_none() {
+                        return zk.get_data(&path).await.map(|(data, stat)| (data, stat, None));
+                    }
+                    let watched = zk.get_and_watch_data(&path).await;
+                    watched.map(|(data, stat, watcher)| (data, stat, Some(watcher)))
+                };
+                let (watched, holder) = tokio::join!(watched, holder);
+                let (data, stat, watcher) = match watched {
+                    Ok(watched) => watched,
+                    Err(ZkError::NoNode) => return Ok(None),
+                    Err(error) => return Err(classify(&path, error)),
+                };
+                let holder = if read_head { holder? } else { decode_holder(&path, &data, &stat) };
+                (watcher.zip(quota), Some(path), holder)
+            }
+            Predecessor::AnyHolder => {
+                let lock = &self.paths.lock;
+                let quota = session.reserve_watch(lock);
+                let listed = if quota.is_none() {
+                    zk.list_children(lock).await.map(|children| (children, None))
+                } else {
+                    let watched = zk.list_and_watch_children(lock).await;
+                    watched.map(|(children, watcher)| (children, Some(watcher)))
+                };
+                let (children, watcher) = listed.map_err(|error| classify(lock, error))?;
+                let queue = nodes::sort_queue(session, lock, queue::parse_claims(children)).await?;
+                let index = self.node.as_ref().and_then(|node| queue.position(&node.name));
+                if index.is_none_or(|index| queue.predecessor(index) != Predecessor::AnyHolder) {
+                    return Ok(None);
+                }
+                (watcher.zip(quota), None, nodes::read_holder(session, &head).await?)
+            }
+        };
+        let watch =
+            PredecessorWatch::new(watcher, node, holder.clone().map(|holder| (head, holder)));
+        let wake = watch.subscribe();
+        self.watch = Some(watch);
+        Ok(Some(busy(wake, holder)))
+    }
+
+    /// Confirms that the claim must keep waiting, or returns `None` if the queue must be listed.
+    ///
+    /// Checks that both the claim's node and its predecessor still exist: the former may have been
+    /// deleted externally, and a notification about the latter may have been lost.
+    pub(super) async fn poll_predecessor(
+        &mut self,
+        session: &Session,
+    ) -> RequestResult<Option<Attempt>> {
+        if let Some((predecessor, head)) = self.predecessor.take() {
+            return self.watch_predecessor(session, predecessor, head).await;
+        }
+        if let Mode::Permit { .. } = self.claim.mode {
+            // The predecessor may have acquired a permit before the watch was set, or failed to
+            // rewrite its node. Only the full queue shows that.
+            return Ok(None);
+        }
+        let (Some(node), Some(watch)) = (&self.node, &mut self.watch) else {
+            return Ok(None);
+        };
+        // Subscribe before reading, so that a concurrent notification is not lost.
+        let wake = watch.subscribe();
+        let Some(watched) = watch.node.as_ref().filter(|_| !watch.has_fired()) else {
+            return Ok(None);
+        };
+        // If the watch quota was exhausted but now has room, list the queue again to set a watch.
+        if !watch.is_set() && session.reserve_watch(watched).is_some() {
+            return Ok(None);
+        }
+        let own = self.paths.path(&node.name);
+        let holder_path =
+            watch.holder.as_ref().map(|(path, _)| path).filter(|path| *path != watched);
+        let exists = async |path: &str| nodes::stat(session, path).await.map(|stat| stat.is_some());
+        let held = async {
+            match holder_path {
+                Some(path) => exists(path).await,
+                None => Ok(true),
+            }
+        };
+        let (own, watched, held) = tokio::join!(exists(&own), exists(watched), held);
+        if !(own? && watched?) {
+            return Ok(None);
+        }
+        if !held? {
+            // The holder has changed. Identifying the new one would cost every waiter a request.
+            watch.holder = None;
+        }
+        let holder = watch.holder.as_ref().map(|(_, holder)| holder.clone());
+        Ok(Some(busy(wake, holder)))
+    }
+}

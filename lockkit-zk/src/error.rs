@@ -1,0 +1,88 @@
+//! Classifies driver errors by their cause and by whether the request may have taken effect.
+
+use lockkit_core::support::ErrorClass::{Configuration, Permission, Unavailable};
+use lockkit_core::support::{BackendError, Outcome};
+use zookeeper_client::{Error as ZkError, SessionState};
+
+pub(crate) type RequestError = BackendError<Code>;
+pub(crate) type RequestResult<T> = Result<T, RequestError>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Code {
+    /// The session has terminated. The request is not in doubt, because any claim node that it
+    /// created expires with the session.
+    SessionEnded,
+}
+
+const AUTH_FAILED: &str = "ZooKeeper authentication failed; check the user name and password";
+const REQUEST_FAILED: &str = "ZooKeeper request failed";
+
+/// Whether the request can be repeated immediately, on a new connection or session.
+pub(crate) fn can_retry_now(error: &RequestError) -> bool {
+    error.is_retryable() && (error.is_in_doubt() || error.code == Some(Code::SessionEnded))
+}
+
+/// Converts the error of a request for `path`.
+pub(crate) fn classify(path: &str, error: ZkError) -> RequestError {
+    let denied = |message: &str| RequestError::new(Permission, Outcome::Rejected, message);
+    let classified = match error {
+        ZkError::SessionExpired | ZkError::ClientClosed => {
+            RequestError::rejected(REQUEST_FAILED).with_code(Code::SessionEnded)
+        }
+        ZkError::AuthFailed => denied(AUTH_FAILED).with_code(Code::SessionEnded),
+        ZkError::NoAuth => denied(&format!(
+            "ZooKeeper denied access to `{path}`; grant read, create and delete permissions"
+        )),
+        ZkError::NotReadOnly => {
+            RequestError::rejected("the ZooKeeper server is read-only because it has no quorum")
+        }
+        ZkError::QuotaExceeded => {
+            RequestError::rejected(format!("writing `{path}` would exceed a ZooKeeper quota"))
+        }
+        ZkError::Throttled => RequestError::rejected("ZooKeeper is overloaded"),
+        ZkError::NoChildrenForEphemerals => RequestError::configuration(format!(
+            "cannot lock `{path}`: an ephemeral node cannot have children; use another path"
+        )),
+        ZkError::InvalidAcl => RequestError::configuration(
+            "ZooKeeper rejected the `acl` option (`creator` requires credentials)",
+        ),
+        ZkError::Unimplemented => RequestError::configuration(
+            "the server does not support a required operation; use ZooKeeper 3.5 or later",
+        ),
+        ZkError::BadArguments(_) | ZkError::MarshallingError => {
+            RequestError::configuration(format!("invalid ZooKeeper request for `{path}`"))
+        }
+        // Usually the connection was lost, or the session moved to another server.
+        _ => RequestError::unknown(REQUEST_FAILED),
+    };
+    classified.with_source(error)
+}
+
+/// Converts the error of an attempt to open a session.
+pub(crate) fn connect_failed(servers: &str, tls: bool, error: ZkError) -> RequestError {
+    let (class, message) = match error {
+        ZkError::AuthFailed => (Permission, AUTH_FAILED.to_owned()),
+        ZkError::BadArguments(_) => (Configuration, "invalid connection settings".to_owned()),
+        _ => {
+            let tls_hint = if tls { " and that the TLS certificates are trusted" } else { "" };
+            let hint = format!("check that a majority of servers are running{tls_hint}");
+            (Unavailable, format!("cannot connect to ZooKeeper at {servers}; {hint}"))
+        }
+    };
+    RequestError::new(class, Outcome::NotSent, message).with_source(error)
+}
+
+/// The error for a request that was not sent because its session terminated in `state`.
+pub(crate) fn session_ended(state: SessionState) -> RequestError {
+    let class = if state == SessionState::AuthFailed { Permission } else { Unavailable };
+    RequestError::new(class, Outcome::NotSent, termination_reason(state))
+        .with_code(Code::SessionEnded)
+}
+
+pub(crate) fn termination_reason(state: SessionState) -> &'static str {
+    match state {
+        SessionState::Expired => "the ZooKeeper session expired",
+        SessionState::AuthFailed => AUTH_FAILED,
+        _ => "the ZooKeeper session was closed",
+    }
+}

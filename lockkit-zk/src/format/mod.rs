@@ -1,0 +1,31 @@
+//! The stored format: node names, node data and queue order. Released versions depend on it.
+
+pub(crate) mod names;
+pub(crate) mod queue;
+
+use lockkit_core::Holder;
+use zookeeper_client::Stat;
+
+/// Longer labels are truncated, because the server closes the connection on a 1 MiB request.
+const MAX_LABEL_LEN: usize = 16 * 1024;
+
+/// Returns the data of a claim's node: its label, or nothing.
+pub(crate) fn encode_label(label: Option<&str>) -> &[u8] {
+    let label = label.unwrap_or_default();
+    &label.as_bytes()[..label.floor_char_boundary(MAX_LABEL_LEN)]
+}
+
+/// Describes a claim from its node's name, data and metadata.
+pub(crate) fn decode_holder(path: &str, data: &[u8], stat: &Stat) -> Option<Holder> {
+    let parsed = names::parse(path.rsplit_once('/').map_or(path, |(_, name)| name))?;
+    let mut holder = Holder::new(parsed.mode);
+    holder.fence = u64::try_from(stat.czxid).ok();
+    holder.token = parsed.token;
+    let label = std::str::from_utf8(data).ok().filter(|label| !label.is_empty());
+    holder.label = label.map(str::to_owned);
+    // `ctime` comes from the server's clock.
+    if let Ok(created_at) = u64::try_from(stat.ctime) {
+        holder.claimed_at(created_at);
+    }
+    Some(holder)
+}

@@ -1,0 +1,173 @@
+//! ZooKeeper sessions, which own the claims' nodes: pooling, liveness, limits and cleanup.
+
+mod id;
+mod orphans;
+pub(crate) mod path_quota;
+pub(crate) mod pool;
+pub(crate) mod quorum;
+pub(crate) mod uncontended;
+
+use std::collections::HashSet;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use lockkit_core::support::Mutex;
+use lockkit_core::{BootInstant, Lease, SharedLease, Token};
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use zookeeper_client::{Client, SessionState};
+
+use self::path_quota::{PathQuota, Reservation};
+use self::quorum::QuorumWrites;
+use self::uncontended::UncontendedCache;
+use crate::error::{RequestError, RequestResult, session_ended, termination_reason};
+
+/// A session shared by claims. It closes when the pool and the last claim have dropped it.
+#[derive(Debug)]
+pub(crate) struct Session {
+    pub(crate) zk: Client,
+    lease: SharedLease,
+    attempts: Semaphore,
+    runtime: Handle,
+    /// The claim tokens of registered claims. A node with any other token is an orphan: its claim
+    /// has ended.
+    claims: Mutex<HashSet<Token>>,
+    pub(crate) uncontended: UncontendedCache,
+    pub(crate) writes: QuorumWrites,
+    path_quota: PathQuota,
+    /// The remaining bytes of [`MAX_WATCHED_BYTES`].
+    watch_quota: Arc<Semaphore>,
+}
+
+/// One waiter's share of the session's watch quota.
+pub(crate) type WatchPermit = OwnedSemaphorePermit;
+
+/// While this value exists, the periodic cleanup in `orphans` does not delete the claim's nodes.
+#[derive(Debug)]
+pub(crate) struct Registration {
+    session: Weak<Session>,
+    token: Token,
+}
+
+impl Registration {
+    pub(crate) fn belongs_to(&self, session: &Arc<Session>) -> bool {
+        std::ptr::eq(self.session.as_ptr(), Arc::as_ptr(session))
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        if let Some(session) = self.session.upgrade() {
+            session.claims.lock().remove(&self.token);
+        }
+    }
+}
+
+/// Limits concurrent acquire attempts. A session's requests are processed in order, so too many
+/// attempts would delay renewals.
+const MAX_CONCURRENT_ATTEMPTS: usize = 64;
+
+/// The limit on the total length of the paths that waiters watch.
+///
+/// The driver restores all watches on reconnect. Above 128 KiB it splits the request, treats the
+/// second response as an error, and reconnects until the session expires. The remaining 32 KiB are
+/// reserved for [`UncontendedCache`].
+const MAX_WATCHED_BYTES: usize = 96 * 1024;
+
+impl Session {
+    /// Must be called on the background runtime, which never shuts down. `id` is the session id of
+    /// the current connection, if known.
+    pub(crate) fn new(zk: Client, id: Option<i64>, path_quota: PathQuota) -> Self {
+        let (lease, runtime) = (SharedLease::new(), Handle::current());
+        let (attempts, claims) = (Semaphore::new(MAX_CONCURRENT_ATTEMPTS), Mutex::default());
+        let uncontended = UncontendedCache::default();
+        let watch_quota = Arc::new(Semaphore::new(MAX_WATCHED_BYTES));
+        let writes = QuorumWrites::new(zk.clone(), id);
+        Self { zk, lease, attempts, runtime, claims, uncontended, writes, path_quota, watch_quota }
+    }
+
+    /// Reserves space for a claim's node at `path`, unless the session is full.
+    pub(crate) fn reserve(&self, path: &str) -> Option<Reservation> {
+        self.path_quota.reserve(self.zk.path(), path)
+    }
+
+    /// Registers a claim. Call this before creating the claim's node.
+    pub(crate) fn register(self: &Arc<Self>, token: Token) -> Registration {
+        self.claims.lock().insert(token);
+        Registration { session: Arc::downgrade(self), token }
+    }
+
+    pub(crate) fn is_registered(&self, token: Token) -> bool {
+        self.claims.lock().contains(&token)
+    }
+
+    pub(crate) fn is_terminated(&self) -> bool {
+        self.lease.has_ended() || self.zk.state().is_terminated()
+    }
+
+    /// Waits until the session is connected. The driver queues requests while disconnected, and
+    /// sends them later even if the caller has cancelled them.
+    pub(crate) async fn ready(&self) -> RequestResult<()> {
+        if self.zk.state() == SessionState::SyncConnected {
+            return Ok(());
+        }
+        let mut states = self.zk.state_watcher();
+        loop {
+            match states.state() {
+                SessionState::SyncConnected => return Ok(()),
+                state if state.is_terminated() => return Err(session_ended(state)),
+                _ => states.changed().await,
+            };
+        }
+    }
+
+    /// Reserves a watch on `path`. Returns `None` if the quota is exhausted.
+    pub(crate) fn reserve_watch(&self, path: &str) -> Option<WatchPermit> {
+        let bytes = u32::try_from(path.len()).ok()?;
+        Arc::clone(&self.watch_quota).try_acquire_many_owned(bytes).ok()
+    }
+
+    /// The session timeout that the server granted.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.zk.session_timeout()
+    }
+
+    /// Waits until fewer than [`MAX_CONCURRENT_ATTEMPTS`] acquire attempts are in flight.
+    pub(crate) async fn attempt_permit(&self) -> RequestResult<SemaphorePermit<'_>> {
+        let permit = self.attempts.acquire().await;
+        permit.map_err(|_| RequestError::not_sent("the ZooKeeper session was closed"))
+    }
+
+    /// The lease of a claim whose node existed after a quorum write sent at `sent`.
+    ///
+    /// It is valid for only two thirds of the timeout. Followers report session activity to the
+    /// leader periodically, so the leader may count the timeout from before `sent`.
+    pub(crate) fn lease(&self, sent: BootInstant) -> Lease {
+        let timeout = self.timeout();
+        Lease::new(sent, timeout).believed_for(timeout * 2 / 3).on(self.lease.clone())
+    }
+
+    /// Resolves to the session's final state. The future does not keep the session open.
+    pub(crate) fn terminated(&self) -> impl Future<Output = SessionState> + Send + use<> {
+        let mut states = self.zk.state_watcher();
+        async move {
+            let mut state = states.state();
+            while !state.is_terminated() {
+                state = states.changed().await;
+            }
+            state
+        }
+    }
+
+    /// Waits for the session to terminate, and then marks its claims as lost. The future does not
+    /// keep the session open.
+    pub(crate) fn report_termination(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (terminated, lease) = (self.terminated(), self.lease.clone());
+        async move { lease.end(termination_reason(terminated.await)) }
+    }
+
+    /// Spawns a detached task on the background runtime.
+    pub(crate) fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
+        self.runtime.spawn(future);
+    }
+}

@@ -1,0 +1,80 @@
+//! A client's shared state, and the node operations that `contender` and `admin` both use.
+
+mod containers;
+pub(crate) mod nodes;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lockkit_core::{Core, Prefix, Result};
+use zookeeper_client::{Acls, CreateMode, CreateOptions, Error as ZkError};
+
+use self::containers::Containers;
+use crate::config::ZkOptions;
+use crate::error::{RequestResult, classify};
+use crate::format::names::Namespace;
+use crate::session::Session;
+use crate::session::pool::SessionPool;
+use crate::session::quorum::SharedWrite;
+
+/// The state shared by all claims and administrative requests of one `ZkLock`.
+#[derive(Debug)]
+pub(crate) struct Store {
+    pub(crate) core: Core,
+    pub(crate) sessions: Arc<SessionPool>,
+    pub(crate) namespace: Namespace,
+    /// A separate session for the benchmark baseline, opened on first use.
+    pub(crate) baseline_session: tokio::sync::Mutex<Option<zookeeper_client::Client>>,
+    pub(crate) containers: Containers,
+    options: ZkOptions,
+}
+
+impl Store {
+    pub(crate) fn new(
+        core: Core,
+        sessions: Arc<SessionPool>,
+        root: &str,
+        options: ZkOptions,
+    ) -> Result<Self> {
+        let namespace = Namespace::new(root, &Prefix::new(&options.prefix)?, options.layout)?;
+        let (baseline_session, containers) = Default::default();
+        Ok(Self { core, sessions, namespace, baseline_session, containers, options })
+    }
+
+    /// Returns the session for the default TTL, once it is connected.
+    pub(crate) async fn default_session(&self) -> RequestResult<Arc<Session>> {
+        let session = self.sessions.for_ttl(self.core.settings().ttl).await?;
+        session.ready().await?;
+        Ok(session)
+    }
+
+    pub(crate) fn create_options(&self, mode: CreateMode) -> CreateOptions<'_> {
+        mode.with_acls(Acls::new(&self.options.acl))
+    }
+
+    /// Creates a lock node and its missing ancestors as containers, which the server eventually
+    /// deletes when they are empty. Returns the lock node's `czxid` if this call created it.
+    pub(crate) async fn create_lock_node(
+        &self,
+        zk: &zookeeper_client::Client,
+        lock: &str,
+    ) -> RequestResult<Option<i64>> {
+        let options = self.create_options(CreateMode::Container);
+        let parent = self.namespace.parent();
+        let mut created = zk.create(lock, &[], &options).await;
+        if matches!(created, Err(ZkError::NoNode)) && !parent.is_empty() {
+            zk.mkdir(parent, &options).await.map_err(|error| classify(lock, error))?;
+            created = zk.create(lock, &[], &options).await;
+        }
+        match created {
+            Ok((stat, _)) => Ok(Some(stat.czxid)),
+            Err(ZkError::NodeExists) => Ok(None),
+            Err(error) => Err(classify(lock, error)),
+        }
+    }
+
+    /// A quorum write on `session` that was sent less than `max_age` ago, or is sent by this call.
+    pub(crate) fn quorum_write(&self, session: &Session, max_age: Duration) -> SharedWrite {
+        session.writes.recent(max_age, self.namespace.parent(), &self.options.acl)
+    }
+}

@@ -1,0 +1,120 @@
+//! A lease needs proof that the server has a quorum and that the session owns the claim's node.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use conformance_tests::servers::{Cut, Framing, Proxy, Zookeeper, ZookeeperEnsemble};
+use lockkit_core::{Attempt, BootInstant, Contender, Renewal, Stage};
+use lockkit_zk::ZkLock;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::fixture::*;
+
+/// A waiter whose predecessor has released `key`, and which has not noticed yet.
+async fn next_in_queue(lock: &ZkLock, key: &str) -> Box<dyn Contender> {
+    let predecessor = must_acquire(lock, key).await;
+    let mut waiter = contender(lock, key);
+    for stage in [Stage::First, Stage::Wait] {
+        assert!(matches!(waiter.attempt(stage, TIMEOUT).await.unwrap(), Attempt::Busy { .. }));
+    }
+    predecessor.release().await.unwrap();
+    waiter
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deposed_leader_neither_renews_nor_grants() {
+    // The old leader serves reads for the whole test.
+    let member = Zookeeper::builder().set("syncLimit", 120);
+    let ensemble = ZookeeperEnsemble::builder().member(member).start().unwrap();
+    let leader = ensemble.leader().unwrap();
+    let mut others: Vec<_> = ensemble.members().iter().map(Zookeeper::address).collect();
+    let old = [others.remove(leader)];
+    let params = "ttl=3s&op_timeout=2s&connect_timeout=1800ms";
+    let locks = [client(&old, params), client(&old, params)];
+    let mut waiter = next_in_queue(&locks[1], "awaited").await;
+    let guard = must_acquire(&locks[0], "held").await;
+    assert!(guard.is_held());
+
+    ensemble.depose(leader);
+    let rival = client(&others, "");
+    let _held = must_acquire(&rival, "held").await;
+    let renewed = guard.is_held();
+    let _awaited = must_acquire(&rival, "awaited").await;
+    let attempt = waiter.attempt(Stage::Wait, Duration::from_millis(500)).await;
+    let granted = matches!(attempt, Ok(Attempt::Granted { .. }));
+    assert!(!renewed && !granted, "two holders: renewed={renewed}, granted={granted}");
+    assert!(ensemble.members()[leader].word("srvr").unwrap().contains("Mode: leader"));
+}
+
+fn last_zxid(server: &Zookeeper) -> u64 {
+    let status = server.word("srvr").unwrap();
+    let zxid = status.lines().find_map(|line| line.strip_prefix("Zxid: 0x")).unwrap();
+    u64::from_str_radix(zxid, 16).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn renewals_share_one_write_that_needs_no_write_permission() {
+    let server = Zookeeper::builder().set("maxSessionTimeout", 600_000).start().unwrap();
+    let params = "ttl=600s&acl=world:anyone:cdr&connect_timeout=20s";
+    let lock = open(&format!("zk://{}/app?{params}", server.address()));
+    let mut holders = Vec::new();
+    for n in 0..10 {
+        holders.push(holding(&lock, &format!("key-{n}")).await);
+    }
+    let mut waiter = contender(&lock, "key-0");
+    waiter.attempt(Stage::Wait, TIMEOUT).await.unwrap();
+
+    let before = last_zxid(&server);
+    let mut first_reply = None;
+    for holder in &mut holders {
+        let Renewal::Extended(lease) = holder.renew(TIMEOUT).await.unwrap() else {
+            panic!("the lock was lost")
+        };
+        let first_reply = *first_reply.get_or_insert_with(BootInstant::now);
+        assert!(lease.sent < first_reply, "the lease must start when the write was sent");
+    }
+    assert_eq!(last_zxid(&server) - before, 1);
+    assert_eq!(server.metric("zk_watch_count").unwrap(), 1, "the write triggered a watch");
+}
+
+/// A relay to the shared server that turns each reconnect into a request for a new session.
+async fn session_replacing_relay() -> SocketAddr {
+    let upstream = server().address();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                // Length, protocol version, last zxid, timeout, session id.
+                let mut header = [0; 4 + 4 + 8 + 4 + 8];
+                client.read_exact(&mut header).await?;
+                header[20..].fill(0);
+                let mut server = TcpStream::connect(upstream).await?;
+                server.write_all(&header).await?;
+                copy_bidirectional(&mut client, &mut server).await
+            });
+        }
+    });
+    address
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_session_id_invalidates_the_nodes_of_the_old_session() {
+    let proxy = Proxy::start_framed(session_replacing_relay().await, Framing::Raw).unwrap();
+    let lock = client(&[proxy.address()], "ttl=10s&connect_timeout=5s");
+    let mut holder = holding(&lock, "replaced-held").await;
+    let mut waiter = next_in_queue(&lock, "replaced-awaited").await;
+    let old_nodes = queue(server(), "replaced-awaited");
+
+    proxy.cut(Cut::Reset);
+    let renewed = matches!(holder.renew(TIMEOUT).await.unwrap(), Renewal::Extended(_));
+    let attempt = waiter.attempt(Stage::Wait, TIMEOUT).await.unwrap();
+    assert!(matches!(attempt, Attempt::Granted { .. }), "{attempt:?}");
+    let granted = queue(server(), "replaced-awaited") == old_nodes;
+    assert!(
+        !renewed && !granted,
+        "used the old session's node: renewed={renewed}, granted={granted}"
+    );
+    assert!(matches!(waiter.renew(TIMEOUT).await.unwrap(), Renewal::Extended(_)));
+}

@@ -1,0 +1,160 @@
+//! Many waiters on one key, checked against the server's counters.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use conformance_tests::servers::{Cut, Framing, Proxy, Zookeeper};
+use lockkit_core::{LockExt, Request};
+use tokio::task::JoinSet;
+
+use super::fixture::*;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_release_wakes_only_one_of_200_waiters() {
+    const WAITERS: u64 = 200;
+    let server = Zookeeper::start().unwrap();
+    let clients = [(); 4].map(|()| client(&[server.address()], RARE_POLLS));
+    let mut guard = must_acquire(&clients[0], "queue").await;
+    let mut waiters = JoinSet::new();
+    for n in 0..WAITERS {
+        let acquire = clients[n as usize % 4].acquire(Request::new("queue").wait_forever());
+        waiters.spawn(acquire);
+    }
+    server.wait_until_watches(WAITERS, TIMEOUT).unwrap();
+    wait_until_idle(&server).await;
+    for remaining in (WAITERS - 5..WAITERS).rev() {
+        let (packets, start) = (server.packets().unwrap(), Instant::now());
+        guard.release().await.unwrap();
+        let next = within(TIMEOUT, "the next waiter acquires", waiters.join_next()).await;
+        guard = next.unwrap().unwrap().unwrap();
+        assert_eq!(server.metric("zk_watch_count").unwrap(), remaining, "several waiters woke");
+        // Three packets for the hand-over (delete, quorum write, list), and an allowance for the
+        // test's own queries and the pings of four sessions.
+        let sent = server.packets().unwrap() - packets;
+        let pings = 4 * (start.elapsed().as_millis() as u64 / 200 + 1);
+        assert!(sent <= 3 + 4 + pings, "{sent} packets for one hand-over with {remaining} waiters");
+    }
+    // Cancelled waiters must remove their watches.
+    waiters.shutdown().await;
+    guard.release().await.unwrap();
+    server.wait_until_watches(0, TIMEOUT).unwrap();
+    wait_for_queue_len(&server, "queue", 0).await;
+}
+
+/// Waits until the server receives nothing but pings.
+async fn wait_until_idle(server: &Zookeeper) {
+    let mut last = server.packets().unwrap();
+    loop {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        let now = server.packets().unwrap();
+        if now <= last + 3 {
+            return;
+        }
+        last = now;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn releasing_any_permit_notifies_the_next_waiter() {
+    let lock = client(&[server().address()], RARE_POLLS);
+    let permit =
+        || Request::new("queue-permits").wait_forever().permit(NonZeroU32::new(3).unwrap());
+    let mut held = Vec::new();
+    for _ in 0..3 {
+        held.push(lock.acquire(permit()).await.unwrap());
+    }
+    let mut waiters = std::collections::VecDeque::new();
+    for n in 4..10 {
+        waiters.push_back(tokio::spawn(lock.acquire(permit())));
+        wait_for_queue_len(server(), "queue-permits", n).await;
+    }
+    // Release the newest permit first, so that the release order differs from the queue order.
+    while let Some(next) = waiters.pop_front() {
+        held.pop().unwrap().release().await.unwrap();
+        let next = within(Duration::from_secs(3), "the next permit", next).await;
+        held.insert(0, next.unwrap().unwrap());
+        assert!(waiters.iter().all(|waiter| !waiter.is_finished()));
+    }
+    for guard in held {
+        guard.release().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_try_acquires_have_one_winner_and_leave_no_extra_nodes() {
+    let clients = [(); 10].map(|()| client(&[server().address()], ""));
+    for lock in &clients {
+        must_acquire(lock, "queue-warm").await.release().await.unwrap();
+    }
+    for _ in 0..30 {
+        let mut tries = JoinSet::new();
+        for lock in &clients {
+            tries.spawn(lock.try_acquire("queue-try"));
+        }
+        let grants: Vec<_> =
+            tries.join_all().await.into_iter().filter_map(Result::unwrap).collect();
+        assert_eq!(grants.len(), 1);
+        assert_eq!(queue(server(), "queue-try").len(), 1);
+        grants[0].release().await.unwrap();
+    }
+}
+
+/// A waiter that times out must not leave a node that blocks later waiters.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn timed_out_waiters_do_not_block_the_queue() {
+    const TASKS: usize = 20;
+    const MIN_GRANTS: usize = 10;
+    let clients = [(); 4].map(|()| client(&[server().address()], ""));
+    for lock in &clients {
+        must_acquire(lock, "queue-warm").await.release().await.unwrap();
+    }
+    let grants = Arc::new(AtomicUsize::new(0));
+    // A generous deadline: on a loaded machine, few attempts complete within 50 ms.
+    let deadline = Instant::now() + Duration::from_secs(40);
+    let mut tasks = JoinSet::new();
+    for n in 0..TASKS {
+        let (lock, grants) = (clients[n % 4].clone(), Arc::clone(&grants));
+        tasks.spawn(async move {
+            while grants.load(Ordering::Relaxed) < MIN_GRANTS && Instant::now() < deadline {
+                let wait = Request::new("queue-short").timeout(Duration::from_millis(50));
+                if let Ok(guard) = lock.acquire(wait).await {
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                    guard.release().await.unwrap();
+                    grants.fetch_add(1, Ordering::Relaxed);
+                }
+            }
+        });
+    }
+    tasks.join_all().await;
+    let grants = grants.load(Ordering::Relaxed);
+    assert!(grants >= MIN_GRANTS, "only {grants} grants of 100 ms each in 40 s");
+    wait_for_queue_len(server(), "queue-short", 0).await;
+}
+
+/// On reconnect the driver restores all watches, which fails if their paths exceed 128 KiB.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_with_many_waiters_survives_a_reconnect() {
+    const WAITERS: u64 = 600;
+    // Each path takes about 260 bytes of the 96 KiB watch quota.
+    const MIN_WATCHES: u64 = 300;
+    let server = Zookeeper::start().unwrap();
+    let proxy = Proxy::start_framed(server.address(), Framing::Raw).unwrap();
+    let lock = client(&[proxy.address()], "ttl=9s&poll_min=3s&poll_max=3s");
+    let key = format!("queue-{}", "x".repeat(200));
+    let guard = must_acquire(&lock, &*key).await;
+    let mut waiters = JoinSet::new();
+    for _ in 0..WAITERS {
+        waiters.spawn(lock.acquire(Request::new(&key).wait_forever()));
+    }
+    wait_for_queue_len(&server, &key, WAITERS as usize + 1).await;
+    // Waiters beyond the quota must poll instead.
+    let watches = || server.metric("zk_watch_count").unwrap();
+    eventually("waiters within the quota set watches", || watches() >= MIN_WATCHES).await;
+    assert!(watches() < WAITERS - 100, "{}", watches());
+    proxy.cut(Cut::Reset);
+    within(TIMEOUT, "the release completes", guard.release()).await.unwrap();
+    let next = within(TIMEOUT, "the next waiter acquires", waiters.join_next()).await;
+    next.unwrap().unwrap().unwrap().release().await.unwrap();
+}

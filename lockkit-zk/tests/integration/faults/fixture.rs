@@ -1,0 +1,94 @@
+//! Shared test helpers: a server, clients, and inspection of stored nodes.
+
+use std::net::SocketAddr;
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
+
+use conformance_tests::servers::Zookeeper;
+use lockkit_core::url::ConnectUrl;
+use lockkit_core::{
+    Attempt, Claim, Contender, DistributedLock, Guard, Key, LockExt, Mode, Request, Stage,
+};
+use lockkit_zk::ZkLock;
+
+/// The timeout for anything that is expected to happen.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Makes polls so rare that a prompt grant must have come from a notification.
+pub(crate) const RARE_POLLS: &str = "ttl=9s&poll_min=60s&poll_max=60s";
+
+/// The server shared by all tests that neither stop it nor read its counters.
+pub(crate) fn server() -> &'static Zookeeper {
+    static SERVER: OnceLock<Zookeeper> = OnceLock::new();
+    SERVER.get_or_init(|| Zookeeper::start().unwrap())
+}
+
+/// A client that stores each lock at `/KEY`.
+pub(crate) fn client(servers: &[SocketAddr], params: &str) -> ZkLock {
+    let servers: Vec<_> = servers.iter().map(ToString::to_string).collect();
+    open(&format!("zk://{}?prefix=&{params}", servers.join(",")))
+}
+
+pub(crate) fn open(url: &str) -> ZkLock {
+    ZkLock::from_url(&ConnectUrl::parse(url).unwrap()).unwrap()
+}
+
+pub(crate) fn waiting_request(key: &str) -> Request {
+    Request::new(key).timeout(TIMEOUT)
+}
+
+/// Acquires a lock, and panics if that takes longer than [`TIMEOUT`].
+pub(crate) async fn must_acquire(lock: &ZkLock, request: impl Into<Request>) -> Guard {
+    lock.acquire(request.into().timeout(TIMEOUT)).await.unwrap()
+}
+
+/// An exclusive claim that sends only the requests that the test triggers.
+pub(crate) fn contender(lock: &ZkLock, key: &str) -> Box<dyn Contender> {
+    lock.contend(Claim::new(Key::new(key).unwrap(), Mode::Exclusive, lock.core().settings().ttl))
+}
+
+/// A [`contender`] that holds `key`.
+pub(crate) async fn holding(lock: &ZkLock, key: &str) -> Box<dyn Contender> {
+    let mut holder = contender(lock, key);
+    let attempt = holder.attempt(Stage::First, TIMEOUT).await.unwrap();
+    assert!(matches!(attempt, Attempt::Granted { .. }), "{attempt:?}");
+    holder
+}
+
+/// The paths of the claim nodes of `key`, in queue order.
+pub(crate) fn queue(server: &Zookeeper, key: &str) -> Vec<String> {
+    let mut nodes = server.nodes(&format!("/{key}")).unwrap_or_default();
+    nodes.sort_unstable_by_key(|node| node[node.len() - 10..].to_owned());
+    nodes
+}
+
+/// The id of the session that owns the ephemeral node at `path`.
+pub(crate) fn session_of(server: &Zookeeper, path: &str) -> i64 {
+    let sessions = server.ephemerals().unwrap();
+    sessions.into_iter().find(|(_, paths)| paths.iter().any(|p| p == path)).unwrap().0
+}
+
+/// Polls until `done` returns true.
+pub(crate) async fn eventually(expected: &str, done: impl Fn() -> bool) {
+    let start = Instant::now();
+    while !done() {
+        assert!(start.elapsed() < TIMEOUT, "timed out after {TIMEOUT:?}; expected: {expected}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Waits until `key` has `count` holders and waiters in total.
+pub(crate) async fn wait_for_queue_len(server: &Zookeeper, key: &str, count: usize) {
+    eventually(&format!("{count} queued nodes"), || queue(server, key).len() == count).await;
+}
+
+pub(crate) async fn within<T>(
+    limit: Duration,
+    expected: &str,
+    future: impl Future<Output = T>,
+) -> T {
+    match tokio::time::timeout(limit, future).await {
+        Ok(value) => value,
+        Err(_) => panic!("timed out after {limit:?}; expected: {expected}"),
+    }
+}

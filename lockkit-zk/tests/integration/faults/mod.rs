@@ -1,0 +1,15 @@
+//! Behaviour under contention, server and network faults, and external changes to nodes.
+
+mod authority;
+mod contention;
+mod disconnects;
+mod ensemble;
+mod external_changes;
+mod fixture;
+mod limits;
+mod logging;
+mod permissions;
+mod sequence_overflow;
+mod sessions;
+mod tls;
+mod uncontended;

@@ -1,0 +1,88 @@
+//! Authentication, ACLs and quotas.
+
+use conformance_tests::servers::{Cut, Framing, Proxy, Zookeeper};
+use lockkit_core::{DistributedLock, Error, LockExt, Renewal};
+
+use super::fixture::*;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn denied_access_is_a_permission_error() {
+    let server = Zookeeper::builder().user("app", "secret", "/app").start().unwrap();
+    let address = server.address();
+    let authorized = open(&format!("zk://app:secret@{address}/app?acl=creator"));
+    authorized.ping().await.unwrap();
+    let guard = must_acquire(&authorized, "a").await;
+    for url in [
+        format!("zk://{address}/app"),
+        format!("zk://app:wrong@{address}/app"),
+        format!("zk://app:secret@{address}"),
+    ] {
+        let lock = open(&url);
+        let pinged = lock.ping().await.unwrap_err();
+        let acquired = lock.acquire("a").await.unwrap_err();
+        for error in [pinged, acquired] {
+            assert!(matches!(error, Error::Permission(_)), "{url}: {error:?}");
+            assert!(!format!("{error} {error:?}").contains("secret"), "{error:?}");
+        }
+    }
+    guard.release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_exhausted_quota_fails_acquires_but_not_renewals() {
+    let server = Zookeeper::builder().set("enforceQuota", "true").start().unwrap();
+    let lock = open(&format!("zk://{}/full?prefix=", server.address()));
+    let limits = "count=-1,bytes=-1;byteHardLimit=-1;countHardLimit=3";
+    for (node, data) in [
+        ("/full", ""),
+        ("/zookeeper/quota/full", ""),
+        ("/zookeeper/quota/full/zookeeper_limits", limits),
+        ("/zookeeper/quota/full/zookeeper_stats", "count=1,bytes=0"),
+    ] {
+        assert!(server.create(node, data).unwrap());
+    }
+    // The parent, the lock node and the claim's node fill the quota of three.
+    let guard = must_acquire(&lock, "a").await;
+    let error = lock.try_acquire("b").await.unwrap_err();
+    assert!(matches!(error, Error::Unavailable(_)), "{error:?}");
+    assert!(error.to_string().contains("quota"), "{error}");
+    guard.release().await.unwrap();
+
+    // After a reconnect, the quota leaves no room for the node that identifies the session.
+    let proxy = Proxy::start_framed(server.address(), Framing::Raw).unwrap();
+    let lock = open(&format!("zk://{}/full?prefix=", proxy.address()));
+    let mut holder = holding(&lock, "a").await;
+    proxy.cut(Cut::Reset);
+    assert!(matches!(holder.renew(TIMEOUT).await.unwrap(), Renewal::Extended(_)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mutual_tls_requires_a_client_certificate() {
+    let server = Zookeeper::builder().tls().start().unwrap();
+    let files = server.certificates().unwrap();
+    let (certificate, key) = files.client();
+    let ca = format!("zks://{}?tls_ca={}", server.address(), files.authority().display());
+    let with_identity =
+        format!("{ca}&tls_cert={}&tls_key={}", certificate.display(), key.display());
+    let lock = open(&with_identity);
+    lock.ping().await.unwrap();
+    must_acquire(&lock, "a").await.release().await.unwrap();
+    let error = open(&ca).ping().await.unwrap_err();
+    assert!(matches!(error, Error::Unavailable(_)), "{error:?}");
+    assert!(error.to_string().contains("certificates"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sasl_requires_the_correct_password() {
+    let server = Zookeeper::builder().sasl("app", "secret").start().unwrap();
+    let address = server.address();
+    // The first login to a new server is slow.
+    let timeouts = "connect_timeout=9s&op_timeout=9s";
+    let lock = open(&format!("zk://app:secret@{address}?auth=sasl&acl=creator&{timeouts}"));
+    lock.ping().await.unwrap();
+    must_acquire(&lock, "a").await.release().await.unwrap();
+    for url in [format!("zk://app:wrong@{address}?auth=sasl"), format!("zk://{address}")] {
+        let error = open(&url).acquire("a").await.unwrap_err();
+        assert!(matches!(error, Error::Permission(_)), "{url}: {error:?}");
+    }
+}

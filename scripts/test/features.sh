@@ -1,0 +1,33 @@
+#!/usr/bin/env bash
+# Checks the features of the facade, alone and in combination. The arguments go to clippy.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+. scripts/lib.sh
+
+backends=(etcd mysql postgres redis sqlite zk)
+others=(blocking cli config metrics sqlite tower tracing)
+
+# subsets SIZE PREFIX FEATURE...: prints every subset of at most SIZE features, one per line.
+subsets() {
+    local size=$1 prefix=$2 feature
+    shift 2
+    echo "$prefix"
+    while ((size > 0 && $# > 0)); do
+        feature=$1
+        shift
+        subsets $((size - 1)) "${prefix:+$prefix,}$feature" "$@"
+    done
+}
+
+tree=$(cargo tree --locked -p lockkit --no-default-features --edges normal --prefix none)
+if grep -E '^(sqlx|libsqlite3|redis|rustls|etcd|tonic|zookeeper)' <<<"$tree"; then
+    fail "the facade without features depends on a database driver"
+fi
+
+{ subsets 2 "" "${backends[@]}" && subsets 3 "" "${others[@]}"; } | sort -u | while read -r features; do
+    say "features: ${features:-none}"
+    cargo clippy --quiet --locked -p lockkit --no-default-features --features "$features" -- "$@"
+done
+
+say "plain \`cargo test\`, without protoc"
+PROTOC=/nonexistent cargo test --locked --no-fail-fast

@@ -1,0 +1,121 @@
+#!/usr/bin/env bash
+# Runs one part of the tests: `part.sh standard|full PART`. Called by scripts/test.sh.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+. scripts/lib.sh
+. scripts/test/setup.sh
+
+tier=$1
+target=${CARGO_TARGET_DIR:-target}
+# All parts select the same packages and features, so that they share one build.
+workspace=(--locked --workspace --all-features)
+# A deprecation in a newer dependency is shown, but does not fail the scheduled run.
+lints=(-D warnings --force-warn deprecated)
+# Scripts that predate the shell and Python lints.
+unlinted=(
+    benches/peers/src/driver.py
+    examples/ci/compare.sh
+    lockkit-redis/tests/integration/interop/peer.py
+    lockkit-zk/tests/integration/interop/kazoo.py
+    scripts/{check-alerts,lib}.sh
+    scripts/planted-bugs.py
+)
+
+run_tests() { cargo test "${workspace[@]}" --no-fail-fast "$@"; }
+
+run_suite() {
+    [ "$tier" = standard ] || set -- --include-ignored "$@"
+    run_tests --test backends -- "$@"
+}
+
+linted_files() { git ls-files --cached --others --exclude-standard -- "$@" "${unlinted[@]/#/:!}"; }
+
+lint_python() {
+    [ -n "$(linted_files '*.py')" ] || return 0
+    install_venv
+    python3 -m venv "$target/python-linters"
+    local bin=$target/python-linters/bin
+    "$bin/pip" install --quiet ruff mypy
+    linted_files '*.py' | xargs "$bin/ruff" check --no-cache
+    linted_files '*.py' ':!*tests/*' | xargs --no-run-if-empty "$bin/mypy" --strict --cache-dir "$target/mypy"
+}
+
+part_lint() {
+    cargo fmt --all --check
+    linted_files '*.sh' | xargs shellcheck --external-sources
+    lint_python
+    python3 scripts/planted-bugs.py --check
+    cargo clippy --quiet "${workspace[@]}" --all-targets -- "${lints[@]}"
+    RUSTDOCFLAGS="-D warnings" cargo doc --quiet "${workspace[@]}" --no-deps
+}
+
+part_build() { run_tests --tests --no-run; }
+
+# Every test target except the shared suite, then the doctests.
+part_tests() {
+    local names targets=(--lib --bins) status=0
+    names=$(cargo metadata --locked --no-deps --format-version 1 |
+        grep -oP '"kind":\["test"\][^{}]*?"name":"\K[^"]+' | sort -u | grep -vx backends)
+    for name in $names; do targets+=(--test "$name"); done
+    run_tests "${targets[@]}" || status=$?
+    run_tests --doc
+    return "$status"
+}
+
+part_conformance() { run_suite --skip ::torture; }
+
+part_chaos() { run_suite ::torture; }
+
+part_examples() {
+    cargo build --quiet "${workspace[@]}" --bins --examples
+    for program in examples/released_before_commit examples/late_writer pitfalls; do
+        "$target/debug/$program"
+    done
+    scripts/check-alerts.sh
+    cargo run --quiet --locked --release -p oversell -- --json
+}
+
+part_features() { scripts/test/features.sh "${lints[@]}"; }
+
+part_interop() { run_tests --test integration -- --ignored interop::; }
+
+# Debian packages only MariaDB.
+part_mysql() {
+    if [ -z "${LOCKKIT_MYSQLD:-}" ]; then
+        command -v micromamba >/dev/null || fail "set LOCKKIT_MYSQLD, or install micromamba to fetch MySQL"
+        scratch=$(mktemp -d)
+        trap 'rm -rf "$scratch"' EXIT
+        # The server may run as another user.
+        chmod a+rx "$scratch"
+        micromamba create --yes --quiet --prefix "$scratch/mysql" --channel conda-forge \
+            mysql-server=8.4 mysql-client=8.4
+        export LOCKKIT_MYSQLD=$scratch/mysql/bin/mysqld
+    fi
+    run_suite mariadb
+}
+
+part_disk() {
+    install_missing strace strace
+    run_tests --test integration -- --ignored full_disk:: sqlite_syscalls::
+    local namespace=(--mount)
+    [ "$(id -u)" = 0 ] || namespace+=(--user --map-root-user)
+    unshare "${namespace[@]}" cargo test "${workspace[@]}" --test integration -- --ignored files::a_mount
+}
+
+part_portable_clock() {
+    RUSTFLAGS="--cfg lockkit_portable_clock" cargo test --locked -p lockkit-core --target-dir "$target/portable-clock"
+}
+
+part_external_backend() {
+    local manifest=(--manifest-path examples/lockfile/Cargo.toml)
+    cargo fmt "${manifest[@]}" --check
+    cargo clippy --quiet --locked "${manifest[@]}" --all-targets -- "${lints[@]}"
+    cargo test --locked "${manifest[@]}"
+}
+
+part_planted_bugs() { python3 scripts/planted-bugs.py; }
+
+case $2 in
+    semver | compatibility | targets | install) "scripts/release/$2.sh" ;;
+    *) "part_${2//-/_}" ;;
+esac

@@ -1,0 +1,48 @@
+# shellcheck shell=bash
+# Installs the prerequisites of the tests. Source it after scripts/lib.sh.
+
+install_build_tools() {
+    command -v cargo >/dev/null 2>&1 || fail "cargo is missing; install it with rustup (rustup.rs)"
+    install_missing cc build-essential
+    install_missing python3 python3
+    # The etcd client is generated with protoc and its bundled .proto files.
+    [ -n "${PROTOC:-}" ] || install_missing protoc protobuf-compiler
+    has_proto_files || install_package libprotobuf-dev "the include directory of \`protoc\`"
+}
+
+install_linters() {
+    install_component fmt rustfmt
+    install_component clippy clippy
+    install_missing shellcheck shellcheck
+}
+
+# Tests start their own servers on free loopback ports, and never use a package's system service.
+install_servers() {
+    install_missing redis-server redis-server
+    install_missing redis-cli redis-tools
+    install_missing etcd etcd-server
+    install_missing etcdctl etcd-client
+    install_missing java default-jre-headless
+    [ -e /usr/share/java/zookeeper.jar ] || install_package libzookeeper-java ZooKeeper
+    # Debian installs these servers outside the PATH of ordinary users.
+    [ -x /usr/sbin/mariadbd ] || install_missing mariadbd mariadb-server
+    [ -x /usr/sbin/pgbouncer ] || install_missing pgbouncer pgbouncer
+    compgen -G "/usr/lib/postgresql/*/bin/postgres" >/dev/null || install_package postgresql PostgreSQL
+    install_missing mariadb mariadb-client
+    install_missing openssl openssl
+    install_missing setpriv util-linux
+    install_missing faketime faketime
+    # Provides a terminal for the CLI tests.
+    install_missing script bsdutils
+}
+
+install_venv() {
+    python3 -m ensurepip --version >/dev/null 2>&1 || install_package python3-venv "Python's venv module"
+}
+
+install_foreign_clients() {
+    [ -e /usr/share/java/curator-recipes.jar ] || install_package libcurator-recipes-java Curator
+    install_missing javac default-jdk-headless
+    # The tests install redis-py and kazoo into temporary environments.
+    install_venv
+}

@@ -1,0 +1,125 @@
+//! Defines and parses the command line.
+
+use std::borrow::Cow;
+
+use clap::error::{ContextKind, ErrorKind};
+use clap::{CommandFactory, Parser, Subcommand};
+use lockkit_core::url::shown;
+
+use crate::commands::compare::args::CompareArgs;
+use crate::commands::doctor::args::DoctorArgs;
+use crate::commands::generate::args::{CompletionsArgs, ManArgs, SchemaArgs};
+use crate::commands::inspect::args::InspectArgs;
+use crate::commands::list::args::ListArgs;
+use crate::commands::release::args::ReleaseArgs;
+use crate::commands::run::args::RunArgs;
+use crate::commands::watch::args::WatchArgs;
+use crate::output::exit::{self, Exit};
+use crate::process::exec_shim;
+
+/// Distributed locks on the command line.
+#[derive(Debug, Parser)]
+#[command(name = "lockkit", version, disable_help_subcommand = true)]
+struct Cli {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    Run(RunArgs),
+    Inspect(InspectArgs),
+    List(ListArgs),
+    Watch(WatchArgs),
+    Release(ReleaseArgs),
+    Doctor(DoctorArgs),
+    Compare(CompareArgs),
+    Schema(SchemaArgs),
+    Completions(CompletionsArgs),
+    Man(ManArgs),
+}
+
+/// The command-line definition, from which completions and manual pages are generated.
+pub(crate) fn definition() -> clap::Command {
+    Cli::command()
+}
+
+/// Parses the command line, and prints the help or version if requested.
+pub(crate) fn parse() -> Result<Command, Exit> {
+    match Cli::try_parse() {
+        Ok(cli) => Ok(cli.command),
+        Err(error) if !error.use_stderr() => {
+            let _ = error.print();
+            Err(Exit::silent(0))
+        }
+        Err(error) if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            let _ = error.print();
+            Err(Exit::silent(exit::USAGE))
+        }
+        Err(mut error) => {
+            // clap suggests passing an unknown flag as a value, but it is more likely a typo than a
+            // key.
+            error.remove(ContextKind::Suggested);
+            let text = redact(&error.render().to_string(), lossy_args());
+            let mut text = text.trim_end().trim_start_matches("error: ").to_owned();
+            if lacks_separator(lossy_args().skip(1)) {
+                text.push_str("\n\nWrite `--` between the key and the command.");
+            }
+            Err(Exit::usage(text))
+        }
+    }
+}
+
+/// The process arguments, with invalid UTF-8 replaced.
+fn lossy_args() -> impl Iterator<Item = String> {
+    std::env::args_os().map(|arg| arg.to_string_lossy().into_owned())
+}
+
+/// Whether the arguments look like `run KEY CMD` without the `--` separator.
+fn lacks_separator(args: impl Iterator<Item = String>) -> bool {
+    let args: Vec<_> = args.collect();
+    args.len() > 2 && args[0] == "run" && !args.iter().any(|arg| arg == "--")
+}
+
+/// Redacts misplaced URLs and `NAME=value` arguments in an error, as they may contain passwords.
+fn redact(text: &str, args: impl Iterator<Item = String>) -> String {
+    args.fold(text.to_owned(), |text, arg| {
+        if let Some(name) = exec_shim::assigned_variable(&arg) {
+            return text.replace(&arg, &format!("{name}=…"));
+        }
+        let arg = arg
+            .split_once('=')
+            .filter(|(flag, _)| flag.starts_with('-'))
+            .map_or(arg.as_str(), |(_, value)| value);
+        // clap splits lists at commas and quotes a single element.
+        std::iter::once(arg).chain(arg.split(',')).fold(text, |text, part| match shown(part) {
+            Cow::Owned(safe) => text.replace(part, &safe),
+            Cow::Borrowed(_) => text,
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_definition_is_valid() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn misplaced_secrets_are_redacted() {
+        let args = ["lockkit", "--ulr=redis://:s3cret@h", "redis://u:s3cret@h"];
+        let text = redact(
+            "what is 'redis://u:s3cret@h' or '--ulr=redis://:s3cret@h'?",
+            args.iter().map(ToString::to_string),
+        );
+        assert_eq!(text, "what is 'redis:…' or '--ulr=redis:…'?");
+        let args = ["--workload", "redlock://u:s3cret@a,b,c"].map(str::to_owned);
+        let text = redact("what is 'redlock://u:s3cret@a'?", args.into_iter());
+        assert_eq!(text, "what is 'redlock:…'?");
+        let text = redact("what is 'PW=s3cret'?", ["PW=s3cret".to_owned()].into_iter());
+        assert_eq!(text, "what is 'PW=…'?");
+    }
+}

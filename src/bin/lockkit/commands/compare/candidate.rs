@@ -1,0 +1,101 @@
+//! Names and connects the lock services to compare.
+
+use std::time::Duration;
+
+use lockkit::Capabilities;
+use lockkit::backend::url::ConnectUrl;
+
+use super::args::CompareArgs;
+use crate::output::exit::Exit;
+use crate::store::selection::SelectedStore;
+use crate::store::{self, LockClient};
+
+/// The URL parameters that affect results, and are therefore part of a default name.
+const NAME_PARAMS: [&str; 5] = ["strategy", "durability", "fair", "fences", "wait_replicas"];
+
+/// How long to retry connecting, in case the service is still starting.
+const CONNECT_RETRY_TIME: Duration = Duration::from_secs(5);
+
+/// A lock service under test.
+pub(crate) struct Candidate {
+    pub(crate) name: String,
+    pub(crate) url: String,
+    /// One client per task, each with its own connections.
+    pub(crate) clients: Vec<LockClient>,
+}
+
+impl Candidate {
+    pub(crate) fn capabilities(&self) -> &Capabilities {
+        self.clients[0].core().capabilities()
+    }
+}
+
+pub(crate) async fn connect_all(args: &CompareArgs) -> Result<Vec<Candidate>, Exit> {
+    let mut candidates: Vec<Candidate> = Vec::new();
+    for arg in &args.urls {
+        let (name, url) = split_name(arg.trim());
+        let (name, count) = match name {
+            Some(name) => (name.to_owned(), 1),
+            None => (
+                default_name(url),
+                candidates.iter().filter(|c| same_default_name(&c.url, url)).count() + 1,
+            ),
+        };
+        let name = if count > 1 { format!("{name} #{count}") } else { name };
+        if candidates.iter().any(|candidate| candidate.name == name) {
+            return Err(Exit::usage(format!("two lock services have the name `{name}`")));
+        }
+        candidates.push(connect(name, url.trim(), args).await?);
+    }
+    Ok(candidates)
+}
+
+async fn connect(name: String, url: &str, args: &CompareArgs) -> Result<Candidate, Exit> {
+    let selection = SelectedStore::from_url(url, &args.requirements);
+    let mut clients = Vec::new();
+    for _ in 0..args.tasks {
+        let client = store::connect(&selection, CONNECT_RETRY_TIME).await;
+        clients.push(client.map_err(|exit| exit.context(&name))?);
+    }
+    Ok(Candidate { name, url: url.to_owned(), clients })
+}
+
+/// Splits `NAME=URL`. The name is optional.
+fn split_name(arg: &str) -> (Option<&str>, &str) {
+    match arg.split_once('=') {
+        Some((name, url)) if !name.is_empty() && !name.contains([':', '/', '?']) => {
+            (Some(name), url)
+        }
+        _ => (None, arg),
+    }
+}
+
+/// Returns the scheme and the [`NAME_PARAMS`]. The address and credentials are omitted, because
+/// reports are published and a baseline must still match after a port changes.
+fn default_name(url: &str) -> String {
+    let Ok(url) = ConnectUrl::parse(url) else { return "?".to_owned() };
+    let scheme = url.scheme().to_owned();
+    let mut params = url.into_params();
+    let pairs: Vec<_> = NAME_PARAMS
+        .into_iter()
+        .filter_map(|name| params.text_or_empty(name).map(|value| format!("{name}={value}")))
+        .collect();
+    if pairs.is_empty() { scheme } else { format!("{scheme}?{}", pairs.join("&")) }
+}
+
+fn same_default_name(url: &str, other: &str) -> bool {
+    default_name(url) == default_name(other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_explicit_or_derived_without_secrets() {
+        assert_eq!(split_name("fast=redis://h?fair=true"), (Some("fast"), "redis://h?fair=true"));
+        assert_eq!(split_name("redis://h?fair=true"), (None, "redis://h?fair=true"));
+        assert_eq!(default_name("redis://u:s3cret@h:1/0?fair=true&ttl=5s"), "redis?fair=true");
+        assert_eq!(default_name("sqlite:/tmp/x.db"), "sqlite");
+    }
+}

@@ -1,0 +1,52 @@
+//! The arguments of `lockkit schema`, `completions` and `man`.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+use clap_complete::Shell;
+
+/// Print the SQL that creates the lock tables.
+///
+/// By default, lockkit creates its tables on first use. Use this command if you manage the schema
+/// yourself and set `migrate=false` in the URL.
+#[derive(Debug, Args)]
+pub(crate) struct SchemaArgs {
+    /// The SQL dialect.
+    pub(crate) database: Database,
+
+    /// The locking strategy, as in the URL's `strategy` parameter.
+    #[arg(long, value_name = "STRATEGY", default_value = "table")]
+    #[arg(value_parser = ["table", "version", "for-update", "advisory"])]
+    pub(crate) strategy: String,
+
+    /// Override the default table name.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) table: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Database {
+    /// PostgreSQL.
+    Postgres,
+    /// MySQL and MariaDB.
+    Mysql,
+    /// SQLite.
+    Sqlite,
+}
+
+/// Print a shell completion script.
+///
+/// For example: lockkit completions bash > ~/.local/share/bash-completion/completions/lockkit
+#[derive(Debug, Args)]
+pub(crate) struct CompletionsArgs {
+    /// The shell to generate the script for.
+    pub(crate) shell: Shell,
+}
+
+/// Write manual pages: lockkit.1, lockkit-run.1 and so on.
+#[derive(Debug, Args)]
+pub(crate) struct ManArgs {
+    /// The output directory, for example ~/.local/share/man/man1. It is created if necessary.
+    #[arg(value_name = "DIR")]
+    pub(crate) directory: PathBuf,
+}

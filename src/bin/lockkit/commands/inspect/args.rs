@@ -1,0 +1,40 @@
+//! The arguments of `lockkit inspect`.
+
+use clap::Args;
+
+use crate::commands::COMMON_EXIT_CODES;
+use crate::store::args::StoreArgs;
+
+const JSON_HELP: &str = "\
+With --json, prints one object on one line. Unavailable values are null.
+  key, backend  the key and the name of the backend
+  at            the time of the query, such as 2026-01-31T12:00:00.000Z
+  state         \"held\" or \"free\"
+  holder        null if the key is free, otherwise:
+    mode            \"exclusive\", \"shared\" or \"permit\"
+    limit           the number of permits
+    label           the description that the holder supplied
+    fence, token    the fencing token and claim token of the oldest holder
+    held_for_ms     the time since its grant (not on etcd and ZooKeeper)
+    claimed_ago_ms  the time since its request, including any wait
+    expires_in_ms   the maximum time until the key is free, unless renewed
+    holders         the number of holders (several in shared and permit mode)
+    waiting         the number of waiters, if the lock service keeps a queue";
+
+/// Show the holder of a key and when its lease expires.
+#[derive(Debug, Args)]
+#[command(override_usage = "lockkit inspect [OPTIONS] <KEY>")]
+#[command(after_help = format!(
+    "{JSON_HELP}\n\nExit codes:\n    0  the key is held\n    1  the key is free\n{COMMON_EXIT_CODES}"
+))]
+pub(crate) struct InspectArgs {
+    #[command(flatten)]
+    pub(crate) store: StoreArgs,
+
+    /// Print JSON.
+    #[arg(long)]
+    pub(crate) json: bool,
+
+    /// The key, as passed to `lockkit run` or to the library.
+    pub(crate) key: String,
+}

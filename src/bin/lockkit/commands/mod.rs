@@ -1,0 +1,18 @@
+//! The subcommands. In each folder, `args.rs` defines the flags and `mod.rs` runs the command.
+
+pub(crate) mod compare;
+pub(crate) mod doctor;
+pub(crate) mod generate;
+pub(crate) mod inspect;
+pub(crate) mod list;
+mod parsers;
+pub(crate) mod release;
+pub(crate) mod run;
+pub(crate) mod watch;
+
+/// The exit codes in the help of `inspect`, `list`, `release` and `watch`.
+// A line continuation after the opening quote would strip the indentation.
+const COMMON_EXIT_CODES: &str = "   64  usage or configuration error, or unsupported operation
+   69  the lock service is unavailable
+   70  internal or operating system error
+   77  permission denied by the lock service or the file system";

@@ -1,0 +1,238 @@
+//! The arguments of `lockkit run`.
+
+use std::ffi::{OsStr, OsString};
+use std::num::NonZeroU32;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use clap::{Args, ValueEnum};
+use lockkit::Key;
+
+use crate::commands::parsers;
+use crate::output::exit::{self, Exit};
+use crate::store::args::StoreArgs;
+use crate::store::key_template::{self, TemplateContext};
+
+const EXIT_CODES: &str = "\
+Exit codes:
+  the command's exit code, 128+n if signal n terminated it, or:
+   64  usage or configuration error
+   69  the lock service is unavailable (connecting is retried for up to 5 s)
+   70  internal or operating system error
+   75  not acquired: the key is held (see --conflict-exit-code)
+   76  the lock was lost while the command ran
+   77  permission denied by the lock service or the file system
+  126  the command is not executable
+  127  the command was not found
+  128+n  interrupted by signal n before the command started";
+
+const DETAILS: &str = "\
+The command:
+  The command runs in its own process group. Its environment contains
+  LOCKKIT_KEY, LOCKKIT_BACKEND and, if the backend supports it, LOCKKIT_FENCE:
+  a fencing token that increases with each grant of the key. A resource that
+  checks the token can reject writes from a stale holder.
+  SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1 and SIGUSR2 are forwarded to the
+  group. SIGTSTP (Ctrl-Z) is ignored while the command runs, because a suspended
+  lockkit cannot renew the lock. The command can read from the terminal.
+
+The lock:
+  lockkit renews the lock every TTL/3 and releases it when the command exits.
+  Background processes that outlive the command continue without the lock.
+  After a forwarded SIGTERM, however, they are killed unless they exit within
+  --grace.
+  If renewal fails, the group receives SIGTERM, then SIGKILL after --grace, both
+  before the lease expires. If lockkit detects a forced release, it sends
+  SIGKILL immediately.
+  If lockkit is killed, the group is killed too. If lockkit is suspended, the
+  group is killed before the lease expires. These signals do not reach processes
+  that leave the group (daemons) or switch to another user, so write
+  `sudo lockkit run`, not `lockkit run ... sudo`.
+
+Durations are numbers with units: 500ms, 30s, 5m, 1h 30m.";
+
+/// The action to take if the key is already held.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum OnBusy {
+    /// Wait for the lock (the default).
+    Wait,
+    /// Exit with 75, like --no-wait.
+    Fail,
+    /// Exit with 0 without running the command. Prints a message only on a terminal.
+    Skip,
+}
+
+/// Run a command while holding a lock.
+#[derive(Debug, Args)]
+#[command(override_usage = "lockkit run [OPTIONS] <KEY> -- <CMD>...\n       \
+                            lockkit run [OPTIONS] --key <TEMPLATE> -- <CMD>...")]
+#[command(after_help = EXIT_CODES, after_long_help = format!("{DETAILS}\n\n{EXIT_CODES}"))]
+pub(crate) struct RunArgs {
+    #[command(flatten)]
+    pub(crate) store: StoreArgs,
+
+    /// The time after which a crashed holder's lock expires [default: 30s, or the URL's `ttl`].
+    ///
+    /// This does not limit the command's run time, because the lock is renewed while it runs.
+    #[arg(long, value_name = "DURATION", value_parser = parsers::nonzero_duration)]
+    pub(crate) ttl: Option<Duration>,
+
+    /// How long to wait for the key [default: no limit, or the URL's `timeout`].
+    #[arg(long, value_name = "DURATION", value_parser = parsers::duration, conflicts_with = "no_wait")]
+    pub(crate) wait: Option<Duration>,
+
+    /// Exit with 75 immediately if the key is already held.
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+
+    /// The action to take if the key is already held.
+    ///
+    /// `fail` and `skip` apply immediately, or after the timeout if --wait is given.
+    #[arg(long, value_name = "ACTION", value_enum, conflicts_with = "no_wait")]
+    pub(crate) on_busy: Option<OnBusy>,
+
+    /// While waiting, print the current holder on stderr at this interval [default: once after 1s,
+    /// and only on a terminal].
+    #[arg(long, value_name = "DURATION", value_parser = parsers::nonzero_duration)]
+    pub(crate) heartbeat: Option<Duration>,
+
+    /// Acquire a shared (read) lock, which other --shared holders can hold at the same time.
+    #[arg(long, conflicts_with = "permits")]
+    pub(crate) shared: bool,
+
+    /// Acquire one of N semaphore permits. All users of the key must specify the same N.
+    #[arg(long, value_name = "N", value_parser = parsers::positive_integer)]
+    pub(crate) permits: Option<NonZeroU32>,
+
+    /// Keep the lock for at least this long, even if the command exits earlier [default: 0s].
+    ///
+    /// With --on-busy skip, this keeps a short job from running twice when several machines start
+    /// it at about the same time. The lock service keeps the lock after lockkit exits. If the lock
+    /// is tied to a session or connection, lockkit keeps running instead.
+    #[arg(long, value_name = "DURATION", value_parser = parsers::duration)]
+    pub(crate) min_hold: Option<Duration>,
+
+    /// The time between SIGTERM and SIGKILL when the lease is about to expire
+    /// [default: TTL/6, at most TTL/3].
+    #[arg(long, value_name = "DURATION", value_parser = parsers::duration)]
+    pub(crate) grace: Option<Duration>,
+
+    /// The exit code to use if the key is already held.
+    #[arg(long, value_name = "N", default_value_t = exit::BUSY)]
+    pub(crate) conflict_exit_code: u8,
+
+    /// Build the key from a template, for example `backup:{host}:{date}`.
+    ///
+    /// Placeholders: {host} is the host name, {date} and {hour} the date and hour in UTC, {command}
+    /// the command's file name, {user} the user ID, and {env:NAME} an environment variable. Write
+    /// {{ and }} for literal braces.
+    #[arg(long = "key", value_name = "TEMPLATE", conflicts_with = "key")]
+    pub(crate) template: Option<String>,
+
+    /// The key to lock: 1 to 512 bytes of UTF-8, by convention `domain:lock:id`.
+    #[arg(required_unless_present = "template")]
+    pub(crate) key: Option<String>,
+
+    /// The command and its arguments, after `--`.
+    #[arg(last = true, required = true, num_args = 1.., value_name = "CMD")]
+    pub(crate) command: Vec<OsString>,
+}
+
+impl RunArgs {
+    /// Returns the literal key, or the expanded `--key` template.
+    pub(crate) fn key(&self) -> Result<Key, Exit> {
+        let name = match (&self.template, &self.key) {
+            (Some(template), _) => {
+                let command = Path::new(self.command.first().map_or(OsStr::new(""), |arg| arg));
+                key_template::expand(
+                    template,
+                    &TemplateContext { command, now: SystemTime::now() },
+                )?
+            }
+            (None, name) => name.clone().unwrap_or_default(),
+        };
+        Key::new(name).map_err(Exit::from)
+    }
+
+    /// The wait timeout, or `None` if no flag sets one.
+    pub(crate) fn wait_timeout(&self) -> Option<Duration> {
+        let immediate = self.no_wait || matches!(self.on_busy, Some(OnBusy::Fail | OnBusy::Skip));
+        self.wait.or(immediate.then_some(Duration::ZERO))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lockkit::Capability;
+    use std::time::Duration;
+
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    enum Cli {
+        Run(RunArgs),
+    }
+
+    fn run(args: &str) -> Result<RunArgs, clap::Error> {
+        let args = std::iter::once("lockkit").chain(args.split_whitespace());
+        Cli::try_parse_from(args).map(|Cli::Run(run)| run)
+    }
+
+    #[test]
+    fn everything_after_the_dashes_is_the_command() {
+        let run = run("run --ttl 10s k -- cmd --ttl 5s -- x").unwrap();
+        assert_eq!(run.ttl, Some(Duration::from_secs(10)));
+        assert_eq!(run.command, ["cmd", "--ttl", "5s", "--", "x"]);
+    }
+
+    #[test]
+    fn on_busy_determines_the_wait_timeout() {
+        let wait_timeout =
+            |flags: &str| run(&format!("run {flags} k -- cmd")).unwrap().wait_timeout();
+        assert_eq!(wait_timeout(""), None);
+        assert_eq!(wait_timeout("--on-busy wait"), None);
+        for flags in ["--no-wait", "--on-busy fail", "--on-busy skip"] {
+            assert_eq!(wait_timeout(flags), Some(Duration::ZERO), "{flags}");
+        }
+        assert_eq!(wait_timeout("--on-busy skip --wait 3s"), Some(Duration::from_secs(3)));
+    }
+
+    #[test]
+    fn only_the_key_flag_expands_placeholders() {
+        let key = |args: &str| run(args).unwrap().key().unwrap().to_string();
+        assert_eq!(key("run {command} -- a/cmd"), "{command}");
+        assert_eq!(key("run --key {command} -- a/cmd"), "cmd");
+    }
+
+    #[test]
+    fn requirements_accumulate() {
+        let run = run("run --require cp,strictly-fenced --require fair k -- cmd").unwrap();
+        let expected = [Capability::Cp, Capability::StrictlyFenced, Capability::Fair];
+        assert_eq!(run.store.requirements.require, expected);
+    }
+
+    #[test]
+    fn invalid_and_conflicting_arguments_are_rejected() {
+        for args in [
+            "run k",
+            "run k --",
+            "run -- cmd",
+            "run k cmd",
+            "run --wait 5s --no-wait k -- cmd",
+            "run --on-busy skip --no-wait k -- cmd",
+            "run --on-busy dance k -- cmd",
+            "run --require cp,nice k -- cmd",
+            "run --key x k -- cmd",
+            "run --key x",
+            "run --shared --permits 2 k -- cmd",
+            "run --permits 0 k -- cmd",
+            "run --ttl 0s k -- cmd",
+            "run --ttl 5 k -- cmd",
+            "run --conflict-exit-code 256 k -- cmd",
+        ] {
+            assert!(run(args).is_err(), "{args}");
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! Prints text and JSON on standard output.
+
+use std::fmt::Display;
+use std::io::{ErrorKind, Write};
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::Signal;
+use serde::Serialize;
+
+use super::exit::{self, Exit};
+
+/// Prints `value` and a newline. If the pipe is closed (`| head`), fails silently with the exit
+/// code of SIGPIPE.
+pub(crate) fn print(value: impl Display) -> Result<(), Exit> {
+    let mut out = std::io::stdout().lock();
+    writeln!(out, "{value}").and_then(|()| out.flush()).map_err(|error| match error.kind() {
+        ErrorKind::BrokenPipe => broken_pipe(),
+        _ => Exit::new(exit::INTERNAL, format!("cannot write to stdout: {error}")),
+    })
+}
+
+/// Detects a closed pipe without writing, so that `watch` exits even if it has nothing to print.
+pub(crate) fn check_reader() -> Result<(), Exit> {
+    let out = std::io::stdout();
+    let mut pipe = [PollFd::new(&out, PollFlags::empty())];
+    match poll(&mut pipe, Some(&Timespec::default())) {
+        Ok(1) if pipe[0].revents().contains(PollFlags::ERR) => Err(broken_pipe()),
+        _ => Ok(()),
+    }
+}
+
+fn broken_pipe() -> Exit {
+    Exit::silent(exit::signal_code(Signal::PIPE.as_raw()))
+}
+
+/// Prints one line of JSON.
+pub(crate) fn print_json(value: &impl Serialize) -> Result<(), Exit> {
+    print(json(value)?)
+}
+
+/// Serializes `value` as one line of JSON.
+pub(crate) fn json(value: &impl Serialize) -> Result<String, Exit> {
+    serde_json::to_string(value)
+        .map_err(|error| Exit::new(exit::INTERNAL, format!("cannot write JSON: {error}")))
+}

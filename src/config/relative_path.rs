@@ -1,0 +1,17 @@
+//! Detects URLs that name a different store in each working directory.
+
+use std::path::Path;
+
+use lockkit_core::url::{ConnectUrl, decode};
+
+/// Returns whether `url` is a `sqlite:` URL with a relative path. Processes that share such a URL
+/// respect each other's locks only if they have the same working directory.
+///
+/// [`NamedLock::open`](super::NamedLock::open) warns about these URLs. Use this function to check
+/// URLs from other configuration sources. It returns `false` for a malformed URL.
+pub fn depends_on_working_directory(url: &str) -> bool {
+    let Ok(url) = ConnectUrl::parse(url) else { return false };
+    let path = url.rest().strip_prefix("//").unwrap_or(url.rest());
+    url.scheme() == "sqlite"
+        && decode("the path", path).is_ok_and(|path| Path::new(&path).is_relative())
+}

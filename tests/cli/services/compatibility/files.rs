@@ -1,0 +1,78 @@
+//! The current CLI reads the files and tables of the released one.
+
+use conformance_tests::servers::{MariaDb, Postgres};
+use serde_json::Value;
+
+use super::fixture::Version::{Current, Released};
+use super::fixture::{BUSY, Fixture};
+
+/// The released CLI leaves a claim behind. The current one respects, reads and removes it.
+fn check_stored_claim(fixture: &Fixture, args: &str) {
+    let run = format!("run --min-hold 10m {args} -- printenv LOCKKIT_FENCE");
+    let token: u64 = fixture.expect(0, Released, &run).trim().parse().unwrap();
+    fixture.expect(BUSY, Current, &format!("run --no-wait {args} -- true"));
+
+    let state = fixture.expect(0, Current, &format!("inspect --json {args}"));
+    let state: Value = serde_json::from_str(&state).unwrap();
+    assert_eq!(state["holder"]["fence"], token);
+
+    fixture.expect(0, Current, &format!("release --fence {token} {args}"));
+    assert!(fixture.hold(Current, args).release() > Some(token));
+}
+
+#[test]
+#[ignore = "full tier: compatibility"]
+fn sqlite_files() {
+    for url in [None, Some("sqlite:locks.db"), Some("sqlite:locks.db?strategy=version")] {
+        check_stored_claim(&Fixture::new(url), "key");
+    }
+}
+
+#[test]
+#[ignore = "full tier: compatibility"]
+fn sql_tables_without_migration() {
+    let (postgres, mariadb) = (Postgres::start().unwrap(), MariaDb::start().unwrap());
+    for strategy in ["table", "version", "for-update", "advisory"] {
+        let schema = |database| {
+            let args = format!("schema {database} --strategy {strategy}");
+            Fixture::new(None).expect(0, Released, &args)
+        };
+        postgres.sql(&schema("postgres")).unwrap();
+        mariadb.sql(&format!("USE test; {}", schema("mysql"))).unwrap();
+        for server in [postgres.url(), mariadb.url()] {
+            let url = format!("{server}?migrate=false&strategy={strategy}");
+            let fixture = Fixture::new(Some(&url));
+            fixture.hold(Current, "key").release();
+            // The claims of the other strategies end with their connection.
+            if matches!(strategy, "table" | "version") {
+                check_stored_claim(&fixture, "key");
+            }
+        }
+    }
+}
+
+#[test]
+#[ignore = "full tier: compatibility"]
+fn config_file() {
+    let fixture = Fixture::new(None);
+    let config = r#"
+        [lock.payments]
+        url = "sqlite:payments.db?table=payments&ttl=1m"
+        require = ["cp", "fenced"]
+    "#;
+    fixture.sandbox.write("lockkit.toml", config);
+    check_stored_claim(&fixture, "--lock payments key");
+    assert!(fixture.sandbox.exists("payments.db"));
+}
+
+#[test]
+#[ignore = "full tier: compatibility"]
+fn compare_baseline() {
+    let fixture = Fixture::new(None);
+    let compare = "compare --duration 200ms --tasks 2 --workload uncontended,contended,handover";
+    fixture.expect(0, Released, &format!("{compare} --json old.json sqlite:locks.db"));
+    // Only the format is under test, not the speed.
+    let args = format!("{compare} --baseline old.json --max-regression 1000000% sqlite:locks.db");
+    let report = fixture.expect(0, Current, &args);
+    assert!(report.contains("Against the baseline"), "{report}");
+}

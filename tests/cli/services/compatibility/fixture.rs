@@ -1,0 +1,113 @@
+//! Runs either version of the CLI in a shared directory.
+
+use std::ffi::OsString;
+use std::io::Write;
+use std::process::{Command, Stdio};
+
+use crate::sandbox::{Job, Output, Sandbox, eventually};
+
+/// The exit code for a lock that is held by another process.
+pub(super) const BUSY: i32 = 75;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Version {
+    Released,
+    Current,
+}
+
+impl Version {
+    #[allow(clippy::expect_used)]
+    fn program(self) -> OsString {
+        match self {
+            Self::Released => std::env::var_os("LOCKKIT_RELEASED_CLI")
+                .expect("LOCKKIT_RELEASED_CLI is not set; run scripts/release/compatibility.sh"),
+            Self::Current => env!("CARGO_BIN_EXE_lockkit").into(),
+        }
+    }
+}
+
+/// A store, and a directory that is both the working and the home directory of the CLI.
+pub(super) struct Fixture {
+    pub(super) sandbox: Sandbox,
+    url: Option<String>,
+}
+
+impl Fixture {
+    /// Without a URL, the CLI uses its default store.
+    pub(super) fn new(url: Option<&str>) -> Self {
+        Self { sandbox: Sandbox::new(), url: url.map(str::to_owned) }
+    }
+
+    fn command(&self, version: Version, args: &str) -> Command {
+        let mut command = Command::new(version.program());
+        command
+            .args(args.split_whitespace())
+            .current_dir(self.sandbox.path(""))
+            .stdin(Stdio::piped())
+            .env_clear()
+            .env("PATH", std::env::var_os("PATH").unwrap())
+            .env("HOME", self.sandbox.path(""))
+            .envs(self.url.iter().map(|url| ("LOCKKIT_URL", url)));
+        command
+    }
+
+    /// Runs the CLI to completion. `args` is split at whitespace.
+    pub(super) fn run(&self, version: Version, args: &str) -> Output {
+        self.sandbox.start(&mut self.command(version, args)).wait()
+    }
+
+    /// Runs the CLI, checks its exit code and returns its standard output.
+    #[track_caller]
+    pub(super) fn expect(&self, code: i32, version: Version, args: &str) -> String {
+        let output = self.run(version, args);
+        assert_eq!(output.code, Some(code), "{version:?} `{args}` on {:?}: {output:?}", self.url);
+        output.stdout
+    }
+
+    /// Starts `lockkit run ARGS` with a command that runs until [`Client::release`].
+    pub(super) fn request(&self, version: Version, args: &str) -> Client {
+        let mut command = self.command(version, &format!("run {args} -- sh -c"));
+        Client(self.sandbox.start(command.arg("echo $LOCKKIT_FENCE; read line")))
+    }
+
+    /// Acquires a lock that must be available.
+    #[track_caller]
+    pub(super) fn hold(&self, version: Version, args: &str) -> Client {
+        let mut client = self.request(version, &format!("--no-wait {args}"));
+        client.wait_until_held();
+        client
+    }
+}
+
+/// A `lockkit run` process that holds a lock or waits for it.
+pub(super) struct Client(Job);
+
+impl Client {
+    fn has_acquired(&self) -> bool {
+        self.0.stdout().ends_with('\n')
+    }
+
+    #[track_caller]
+    pub(super) fn wait_until_held(&mut self) {
+        eventually("the lock is acquired", || self.has_acquired() || self.0.has_exited());
+        assert!(self.has_acquired(), "the lock was not acquired: {}", self.0.stderr());
+    }
+
+    /// Requires `--heartbeat`.
+    #[track_caller]
+    pub(super) fn wait_until_blocked(&self) {
+        eventually("the client waits", || {
+            self.has_acquired() || self.0.stderr().contains("waiting for")
+        });
+        assert!(!self.has_acquired(), "the client acquired a held lock");
+    }
+
+    /// Releases the lock and returns its fencing token, if it had one.
+    #[track_caller]
+    pub(super) fn release(mut self) -> Option<u64> {
+        writeln!(self.0.stdin()).unwrap();
+        let output = self.0.wait();
+        assert_eq!(output.code, Some(0), "{}", output.stderr);
+        output.stdout.split_whitespace().next().map(|token| token.parse().unwrap())
+    }
+}

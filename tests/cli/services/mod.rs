@@ -1,0 +1,46 @@
+//! Tests that start real servers.
+
+mod backends;
+mod baseline;
+mod compatibility;
+mod doctor;
+mod failover;
+mod outages;
+mod schema;
+mod warnings;
+
+use crate::sandbox::{Job, Output, Sandbox, eventually};
+
+/// Runs the CLI in a sandbox, with `LOCKKIT_URL` set to `url`.
+struct Cli<'a> {
+    sandbox: Sandbox,
+    url: &'a str,
+}
+
+impl<'a> Cli<'a> {
+    fn new(url: &'a str) -> Self {
+        Self { sandbox: Sandbox::new(), url }
+    }
+
+    fn start(&self, args: &[&str]) -> Job {
+        self.sandbox.start(self.sandbox.lockkit(args).env("LOCKKIT_URL", self.url))
+    }
+
+    #[track_caller]
+    fn expect(&self, code: i32, args: &[&str]) -> Output {
+        let output = self.start(args).wait();
+        let context = || format!("{args:?} on {}: {}{}", self.url, output.stdout, output.stderr);
+        assert_eq!(output.code, Some(code), "{}", context());
+        output
+    }
+
+    /// Starts a process that holds `key`. Also returns its fencing token, or 0 if it has none.
+    fn hold(&self, key: &str) -> (Job, u64) {
+        let script = "echo ${LOCKKIT_FENCE:-0} > new; mv new held; exec sleep 600";
+        let job = self.start(&["run", "--ttl", "3s", key, "--", "sh", "-c", script]);
+        eventually("the key is held", || self.sandbox.exists("held"));
+        let fence = self.sandbox.read_number("held");
+        std::fs::remove_file(self.sandbox.path("held")).unwrap();
+        (job, fence)
+    }
+}

@@ -1,0 +1,56 @@
+//! A backend's warnings reach the user once.
+
+use conformance_tests::servers::Redis;
+use serde_json::Value;
+
+use super::Cli;
+use crate::sandbox::eventually;
+
+#[test]
+fn every_command_prints_a_warning_once() {
+    let server = Redis::builder().max_memory(100_000_000, "allkeys-lru").start().unwrap();
+    let url = format!("redis://{}", server.address());
+    let cli = Cli::new(&url);
+    for (code, args) in [
+        (0, &["run", "key", "--", "true"][..]),
+        (1, &["inspect", "--json", "key"]),
+        (0, &["list", "--json"]),
+        (1, &["release", "--json", "--force", "--yes", "key"]),
+        (0, &["compare", "--workload", "handover", "--duration", "100ms", "--tasks", "2", &url]),
+    ] {
+        let output = cli.expect(code, args);
+        assert_eq!(
+            output.warnings_with("allkeys-lru"),
+            1,
+            "expected one warning: {args:?}: {output:?}"
+        );
+        assert!(!output.stdout.contains("allkeys-lru"), "{output:?}");
+    }
+    let watch = cli.start(&["watch", "key"]);
+    eventually("watch prints the warning", || watch.stderr().contains("allkeys-lru"));
+
+    let output = cli.expect(1, &["doctor", "--json"]);
+    serde_json::from_str::<Value>(&output.stdout).unwrap();
+    assert_eq!(
+        (output.stdout.matches("may evict").count(), &*output.stderr),
+        (1, ""),
+        "{output:?}"
+    );
+}
+
+/// The client subscribes only when it has to wait.
+#[test]
+fn a_warning_raised_after_connecting_is_printed_immediately() {
+    let server = Redis::start().unwrap();
+    server.command(&["ACL", "SETUSER", "default", "-subscribe"]).unwrap();
+    let url = format!("redis://{}", server.address());
+    let cli = Cli::new(&url);
+    let holder = cli.start(&["run", "key", "--", "sh", "-c", "touch held; exec sleep 600"]);
+    cli.sandbox.wait_for("held");
+    assert_eq!(holder.stderr(), "");
+    let waiter = cli.start(&["run", "key", "--", "true"]);
+    eventually("the waiter prints the warning", || waiter.stderr().contains("subscribing"));
+
+    let output = cli.expect(1, &["doctor"]);
+    assert_eq!(output.stdout.matches("subscribing").count(), 1, "{output:?}");
+}

@@ -1,0 +1,121 @@
+//! Checks the capability tables in `docs/capabilities.md` against the code.
+//! `UPDATE_TABLES=1 cargo test --all-features --test integration capabilities::` regenerates them.
+
+#![cfg(all(
+    feature = "sqlite",
+    feature = "redis",
+    feature = "etcd",
+    feature = "zk",
+    feature = "postgres",
+    feature = "mysql"
+))]
+
+use std::fmt::Write as _;
+use std::path::Path;
+
+use lockkit::{Capabilities, Consistency, Failover, Fencing, LeaseKind, open};
+
+/// Returns each table row's label and capabilities. `open` does not connect, so the hosts need not
+/// exist.
+fn backends() -> Vec<(&'static str, Capabilities)> {
+    let all = [
+        ("memory:", "memory:"),
+        ("memory:?fair=true", "memory:?fair=true"),
+        ("sqlite:", "sqlite:locks.db"),
+        ("sqlite:?strategy=version", "sqlite:locks.db?strategy=version"),
+        ("redis:", "redis://h"),
+        ("redis:?fair=true", "redis://h?fair=true"),
+        ("redis+sentinel:", "redis+sentinel://h/name"),
+        ("redis+cluster:", "redis+cluster://h"),
+        ("redlock:", "redlock://a,b,c"),
+        ("etcd:", "etcd://h"),
+        ("zk:", "zk://h"),
+        ("postgres:", "postgres://h"),
+        ("postgres:?durability=relaxed", "postgres://h?durability=relaxed"),
+        ("postgres:?strategy=version", "postgres://h?strategy=version"),
+        ("postgres:?strategy=for-update", "postgres://h?strategy=for-update"),
+        ("postgres:?strategy=advisory", "postgres://h?strategy=advisory"),
+        ("mysql:", "mysql://h/db"),
+        ("mysql:?strategy=version", "mysql://h/db?strategy=version"),
+        ("mysql:?strategy=for-update", "mysql://h/db?strategy=for-update"),
+        ("mysql:?strategy=advisory", "mysql://h/db?strategy=advisory"),
+    ];
+    let capabilities = |url| open(url).unwrap().core().capabilities().clone();
+    all.map(|(label, url)| (label, capabilities(url))).into()
+}
+
+fn table(backends: &[(&str, Capabilities)]) -> String {
+    let mut out = String::from(
+        "| URL | consistency | failover-safe | lease | minimum TTL | fencing token | fair | shared | permits | \
+         re-entry across processes | inspection | forced release | release notifications |\n\
+         | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |\n",
+    );
+    let yes = |b: bool| if b { "yes" } else { "no" };
+    for (url, c) in backends {
+        let consistency = match c.consistency {
+            Consistency::Ap(_) => "AP",
+            _ => "CP",
+        };
+        let failover = match c.failover {
+            Failover::Safe => "yes",
+            Failover::IfSynchronous => "if synchronous",
+            _ => "no",
+        };
+        let lease = match c.lease {
+            LeaseKind::Session => "session",
+            LeaseKind::Connection => "connection",
+            _ => "TTL",
+        };
+        let fence = match c.fencing {
+            Fencing::Strict => "strict",
+            Fencing::UnlessServerCrashes => "unless the server crashes",
+            Fencing::UnlessClockStepsBack => "unless a clock steps back",
+            _ => "none",
+        };
+        writeln!(
+            out,
+            "| `{url}` | {consistency} | {failover} | {lease} | {} ms | {fence} | {} | {} | {} | {} | {} | {} | {} |",
+            c.smallest_ttl.as_millis(),
+            yes(c.fair),
+            yes(c.shared),
+            yes(c.permits),
+            yes(c.stored_reentrancy),
+            yes(c.inspection),
+            yes(c.forced_release),
+            yes(c.push),
+        )
+        .unwrap();
+    }
+    out
+}
+
+fn page(backends: &[(&str, Capabilities)]) -> String {
+    let mut out = format!(
+        "# Capabilities\n\nGenerated from the code and checked by \
+         `tests/integration/capabilities.rs`.\n\n{}\n## When two holders are possible\n\n",
+        table(backends)
+    );
+    for (url, c) in backends {
+        let (kind, description) = match c.consistency {
+            Consistency::Ap(description) => ("AP", description),
+            Consistency::Cp(description) => ("CP", description),
+            _ => panic!("unhandled `Consistency` variant"),
+        };
+        writeln!(out, "- `{url}` ({kind}): {description}").unwrap();
+        if let Some(version) = c.least_version {
+            writeln!(out, "  Minimum server version: {version}.").unwrap();
+        }
+    }
+    out
+}
+
+#[test]
+fn documented_capabilities_match_the_code() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/capabilities.md");
+    let page = page(&backends());
+    if std::env::var_os("UPDATE_TABLES").is_some() {
+        return std::fs::write(&path, &page).unwrap();
+    }
+    let hint = "the table is out of date; rerun with UPDATE_TABLES=1 and review the diff";
+    assert_eq!(std::fs::read_to_string(&path).unwrap_or_default(), page, "{hint}");
+}

@@ -1,0 +1,13 @@
+//! Integration tests of the `lockkit` facade.
+
+#![cfg(test)] // Lets clippy treat helper functions as test code.
+
+mod any_executor;
+mod capabilities;
+#[cfg(feature = "config")]
+mod config;
+mod connect;
+mod full_disk;
+mod layering;
+#[cfg(all(feature = "tracing", feature = "blocking"))]
+mod traces;
