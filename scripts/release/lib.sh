@@ -34,10 +34,9 @@ export_release() {
     mkdir -p "$1"
     git archive "$RELEASED_REVISION" | tar -x -C "$1"
     if [ ! -f "$1/Cargo.lock" ]; then
-        # The release predates Cargo.lock. The first one committed matches its manifests.
-        local first
-        first=$(git rev-list "$RELEASED_REVISION..HEAD" -- Cargo.lock | tail -n 1)
-        git show "$first:Cargo.lock" >"$1/Cargo.lock"
+        # The release predates Cargo.lock. Use the current versions, and resolve only what differs.
+        cp Cargo.lock "$1"
+        cargo update --quiet --workspace --manifest-path "$1/Cargo.toml"
     fi
 }
 
