@@ -1,7 +1,8 @@
 //! Building blocks that backends share. Applications do not need them.
 
 pub use crate::backend::{
-    BackendError, Disconnect, ErrorClass, Outcome, Reconnect, keep_connected,
+    BackendError, Disconnect, ErrorClass, Outcome, Reconnect, RenewBatch, RenewalBatcher,
+    keep_connected,
 };
 pub use crate::runtime::{CallerRuntime, unless_stalled};
 pub use crate::util::{Backoff, Mutex, jitter};

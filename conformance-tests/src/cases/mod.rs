@@ -13,6 +13,7 @@ mod contender;
 mod events;
 mod exclusion;
 mod expiry;
+mod fairness;
 mod faults;
 mod fence;
 mod forced;
@@ -54,6 +55,7 @@ pub fn all() -> Vec<Case> {
         events::cases(),
         exclusion::cases(),
         expiry::cases(),
+        fairness::cases(),
         faults::cases(),
         fence::cases(),
         forced::cases(),

@@ -64,7 +64,8 @@ pub trait Contender: Debug + Send + 'static {
 
     /// Extends the lease and verifies that the store still has the claim.
     ///
-    /// Must return [`Renewal::Gone`] for a missing claim instead of recreating it.
+    /// Must return [`Renewal::Gone`] for a missing claim instead of recreating it. To combine the
+    /// renewals of many claims, use a [`RenewalBatcher`](crate::support::RenewalBatcher).
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal>;
 
     /// Deletes the claim, its queue entry and any related data from the store.

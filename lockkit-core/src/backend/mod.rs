@@ -1,5 +1,6 @@
 //! The interface that backends implement, and the parts that they share.
 
+mod batch;
 mod contender;
 mod error;
 mod reconnect;
@@ -8,6 +9,7 @@ mod shared_lease;
 pub mod url;
 mod wake;
 
+pub use self::batch::{RenewBatch, RenewalBatcher};
 pub use self::contender::{Attempt, Claim, Contender, Lease, Renewal};
 pub use self::error::{BackendError, ErrorClass, Outcome};
 pub use self::reconnect::{Disconnect, Reconnect, keep_connected};

@@ -18,6 +18,8 @@ pub struct Settings {
     pub op_timeout: Option<Duration>,
     /// The minimum and maximum interval at which a waiter polls the store, in addition to any
     /// release notifications. Intervals are randomized and grow over time. Default: 100 to 500 ms.
+    ///
+    /// A waiter that other clients overtake temporarily polls up to 20 times as often.
     pub poll: (Duration, Duration),
 }
 

@@ -24,6 +24,7 @@ impl LiveClaim {
                 Ok(None) => self.update(|state, now| {
                     state.span = self.client.events.caller_span();
                     state.machine.handle(now, self.first_input(state.machine.options()));
+                    self.yield_if_due(state, now, false);
                     self.start_inline(state, now)
                 }),
                 Err(error) => {

@@ -5,8 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::Notify;
 
+use super::backlog::RenewalBacklog;
 use super::owners::Owners;
 use super::queue::LocalQueue;
+use super::slices::TimeSlices;
 use crate::events::Emitter;
 use crate::runtime::PendingWork;
 use crate::types::{BootInstant, Clock, EventKind};
@@ -20,6 +22,8 @@ pub(crate) struct Client {
     pub(crate) cleanups: PendingWork,
     pub(crate) queue: LocalQueue,
     pub(super) owners: Owners,
+    pub(super) slices: TimeSlices,
+    pub(super) renewals: RenewalBacklog,
     /// Notified when the client is closed.
     pub(super) closing: Notify,
     closed: AtomicBool,
@@ -40,6 +44,8 @@ impl Client {
             cleanups: PendingWork::default(),
             queue: LocalQueue::default(),
             owners: Owners::default(),
+            slices: TimeSlices::default(),
+            renewals: RenewalBacklog::default(),
             closing: Notify::new(),
             closed: AtomicBool::new(false),
             backend,

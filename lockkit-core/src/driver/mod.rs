@@ -7,6 +7,7 @@
 //! Every state change goes through [`LiveClaim::update`]. Backend code never runs under its mutex.
 
 mod acquire;
+mod backlog;
 mod claim;
 mod client;
 mod handle;
@@ -15,6 +16,7 @@ mod owners;
 mod queue;
 mod release;
 mod request;
+mod slices;
 mod task;
 mod update;
 

@@ -30,9 +30,15 @@ impl LiveClaim {
         state: &mut State,
         now: BootInstant,
     ) -> Option<PendingRequest> {
+        if self.client.renewals.is_overloaded() {
+            state.machine.handle(now, Input::Overloaded);
+        }
         let operation = state.machine.take_request(now)?;
         let timeout = match operation {
-            Operation::Renew { timeout } => timeout,
+            Operation::Renew { timeout } => {
+                self.client.renewals.begin();
+                timeout
+            }
             _ => state.machine.options().op_timeout,
         };
         let live = Arc::clone(self);
@@ -54,6 +60,9 @@ impl LiveClaim {
     ) -> R {
         self.track_availability(&result);
         self.update(|state, now| {
+            if let Operation::Renew { .. } = operation {
+                self.client.renewals.finish(result.is_ok() && state.machine.is_renewal_late(now));
+            }
             let input = match (result, operation) {
                 (Ok(response), _) => state.unpack(response),
                 (Err(error), Operation::Attempt(_)) => Input::Attempted(Err(error)),

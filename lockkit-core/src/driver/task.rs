@@ -75,8 +75,13 @@ impl LiveClaim {
         let entry = state.queue_entry.as_ref().map(|guard| Arc::clone(guard.entry()));
         let turn = entry.as_ref().map(|entry| Input::Turn(entry.has_turn()));
         let closed = self.client.is_closed().then_some(Input::ClientClosed);
+        let notified = matches!(input, Some(Input::Notified { direct: false }));
+        let is_direct = matches!(input, Some(Input::Notified { direct: true }));
         for input in [input, turn, closed].into_iter().flatten() {
             state.machine.handle(now, input);
+        }
+        if !is_direct {
+            self.yield_if_due(state, now, notified);
         }
         let handed_off = state.parked.take_if(|_| state.handoff_at.is_none());
         let new_receiver = state.notifications.take();

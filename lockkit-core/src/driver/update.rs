@@ -38,14 +38,14 @@ impl LiveClaim {
         self.sync_session(&mut state, now);
         let deadline_shrank = self.publish_deadline(&state);
         self.sync_queue(&mut state);
-        let deferred = self.apply_ordered_effects(&mut state);
+        let deferred = self.apply_ordered_effects(&mut state, now);
         let needs_task = self.sync_background(&mut state, now);
 
         // The rest can run application or backend code, so it happens after unlocking.
         let State { machine, caller, reentry, cleanup, handoff_at, .. } = &mut *state;
         let status = machine.status();
-        let caller_waits =
-            !machine.can_collect() && (status == Status::Waiting || handoff_at.is_some());
+        let is_acquiring = matches!(status, Status::Attempting | Status::Waiting);
+        let caller_waits = !machine.can_collect() && (is_acquiring || handoff_at.is_some());
         let caller = caller.take_if(|_| !caller_waits);
         let reentry = reentry.take_if(|_| !machine.has_reentry());
         let cleanup = cleanup.take_if(|_| !delays_close(status));
@@ -103,7 +103,7 @@ impl LiveClaim {
 
     /// Applies the effects that must happen under the mutex to stay in order with later updates.
     /// Returns the remaining effects.
-    fn apply_ordered_effects(&self, state: &mut State) -> Vec<Effect> {
+    fn apply_ordered_effects(&self, state: &mut State, now: BootInstant) -> Vec<Effect> {
         use EventKind::{Acquired, Waiting};
         let apply = |effect| {
             match effect {
@@ -115,6 +115,7 @@ impl LiveClaim {
                 Effect::Stalled(stalled) => {
                     state.queue_entry.iter().for_each(|guard| guard.entry().set_stalled(stalled));
                 }
+                Effect::Used(usage) => self.client.slices.record(&self.claim.key, now, usage),
             }
             None
         };
@@ -130,7 +131,7 @@ impl LiveClaim {
                 self.emit(event);
             }
             Effect::NotifyQueue => self.client.queue.notify(&self.claim.key),
-            Effect::Stalled(_) => {}
+            Effect::Stalled(_) | Effect::Used(_) => {}
         }
     }
 

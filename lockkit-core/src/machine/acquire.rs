@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::history::AttemptHistory;
+use super::poll::{PollSchedule, STARVING_AFTER};
 use super::{Acquired, AttemptOutcome, Effect, Machine, NEVER, Operation, Options, Phase, timing};
 use crate::types::{BootInstant, Error, EventKind, Holder, Mode, Result, Stage, Wait};
 use crate::util::Backoff;
@@ -26,12 +27,16 @@ pub(super) struct Acquiring {
     in_turn_at: BootInstant,
     /// When the next attempt is due if it is not this waiter's turn.
     out_of_turn_at: BootInstant,
+    /// No attempt is sent before this time, except after a direct notification.
+    not_before: BootInstant,
+    /// Whether a notification has arrived since the last busy response.
+    notified: bool,
     /// When the attempt in flight is next reported as stalled.
     pub(super) stalled_at: BootInstant,
     /// Whether the next attempt repeats the first one in order to subscribe to notifications. It
     /// does not count towards the attempt limit.
     subscribing: bool,
-    poll_backoff: Backoff,
+    poll: PollSchedule,
     error_backoff: Backoff,
 }
 
@@ -50,15 +55,17 @@ impl Acquiring {
             has_turn: !options.queues_locally(),
             in_turn_at: now,
             out_of_turn_at: now,
+            not_before: now,
+            notified: false,
             stalled_at: NEVER,
             subscribing: false,
-            poll_backoff: Backoff::between(min, max),
+            poll: PollSchedule::new(min, max),
             error_backoff: Backoff::between(min.min(FIRST_RETRY), max),
         }
     }
 
     pub(super) fn next_attempt_at(&self) -> BootInstant {
-        if self.has_turn { self.in_turn_at } else { self.out_of_turn_at }
+        self.not_before.max(if self.has_turn { self.in_turn_at } else { self.out_of_turn_at })
     }
 
     pub(super) fn attempt(
@@ -164,11 +171,34 @@ impl Machine {
 
     pub(super) fn on_notification(&mut self, now: BootInstant, direct: bool) {
         let Phase::Acquiring(acquiring) = &mut self.phase else { return };
+        acquiring.notified = true;
         if direct {
             // The store may have granted the key to this claim, which blocks the waiters ahead of it.
             (acquiring.in_turn_at, acquiring.out_of_turn_at) = (now, now);
+            acquiring.not_before = now;
         } else if now < acquiring.in_turn_at {
             self.schedule_attempt(now);
+        }
+    }
+
+    /// A caller with a short timeout yields for at most half of it.
+    pub(super) fn yield_until(&mut self, now: BootInstant, until: BootInstant) {
+        let Phase::Acquiring(acquiring) = &mut self.phase else { return };
+        if self.options.is_try() {
+            return;
+        }
+        let started = now - self.history.elapsed(now);
+        let limit = started + self.acquire_deadline.since(started) / 2;
+        acquiring.not_before = acquiring.not_before.max(until.min(limit));
+    }
+
+    /// Treats a due first attempt as failed without sending it. Later attempts are still sent,
+    /// because the claim may already block a queue in the store.
+    pub(super) fn postpone_first_attempt(&mut self, now: BootInstant) {
+        if self.history.attempts == 0 && now >= self.next_request_at() {
+            let message = "the store cannot keep up with renewing the locks that this client \
+                           holds, so new acquires are postponed; hold fewer locks or raise the TTL";
+            self.on_error(now, Error::unavailable(message));
         }
     }
 
@@ -181,7 +211,7 @@ impl Machine {
             at
         } else if self.options.reentrant_in_store {
             // The owner may hold the lock through another client, so waiting for a turn could deadlock.
-            let delay = acquiring.poll_backoff.next_delay_with(self.rng.f64());
+            let delay = acquiring.poll.backoff.next_delay_with(self.rng.f64());
             at + delay.min(self.acquire_deadline.since(at) / 2).max(Duration::from_millis(5))
         } else {
             NEVER
@@ -189,7 +219,7 @@ impl Machine {
     }
 
     pub(super) fn on_attempt_result(&mut self, now: BootInstant, result: Result<AttemptOutcome>) {
-        let Some((Operation::Attempt(stage), _)) = self.in_flight.take() else { return };
+        let Some((Operation::Attempt(stage), sent)) = self.in_flight.take() else { return };
         self.in_doubt.record_attempt(now, &result);
         // A `try_acquire` on a busy key leaves nothing in the store.
         let left_nothing = stage == Stage::Try && matches!(result, Ok(AttemptOutcome::Busy { .. }));
@@ -203,6 +233,7 @@ impl Machine {
                 );
             }
             Ok(AttemptOutcome::Granted(grant)) => {
+                self.history.granted = (sent, now.since(sent));
                 // If the claim never had to wait, accept the grant even after the acquire timeout.
                 let limit = if self.history.has_waited { self.acquire_deadline } else { NEVER };
                 self.phase =
@@ -230,11 +261,26 @@ impl Machine {
         if has_readers && self.options.mode == Mode::Exclusive && self.options.queues_locally() {
             free_in = Some(free_in.unwrap_or(WRITER_POLL).min(WRITER_POLL));
         }
-        self.history.record_busy(holder);
+        // Faster polling would use up a limited number of attempts.
+        let overtaken = self.history.record_busy(holder)
+            && self.options.queues_locally()
+            && self.options.attempts.is_none();
+        let waited = self.history.elapsed(now);
+        let starving = overtaken && waited >= STARVING_AFTER;
+        // A waiter that was overtaken without a notification depends on polling.
+        if starving || (overtaken && !acquiring.notified) {
+            acquiring.poll.speed_up(waited);
+        }
         acquiring.error_backoff.reset();
         acquiring.subscribing = stage == Stage::First;
-        let poll = timing::poll_delay(&mut acquiring.poll_backoff, free_in, self.rng.f64());
+        acquiring.notified = acquiring.subscribing;
+        let poll = acquiring.poll.next_delay(free_in, self.rng.f64());
         let at = if acquiring.subscribing { now } else { now + poll };
+        if starving && self.rng.bool() {
+            // A client with a higher latency loses every race that starts with a notification. A
+            // poll at a random time can arrive between two holders, whatever its latency.
+            acquiring.not_before = at;
+        }
         self.retry(now, at);
     }
 
@@ -248,7 +294,7 @@ impl Machine {
         // attempts are limited, use the poll interval instead, so that a short outage does not use
         // up all of them.
         let backoff = match self.options.attempts {
-            Some(_) => &mut acquiring.poll_backoff,
+            Some(_) => &mut acquiring.poll.backoff,
             None => &mut acquiring.error_backoff,
         };
         let delay = backoff.next_delay_with(self.rng.f64());

@@ -16,6 +16,8 @@ pub(super) struct AttemptHistory {
     pub(super) seen_busy: bool,
     /// Set if the most recent attempt failed.
     pub(super) last_error: Option<Arc<Error>>,
+    /// The send time and the duration of the successful attempt.
+    pub(super) granted: (BootInstant, Duration),
     holder: Option<Holder>,
 }
 
@@ -27,6 +29,7 @@ impl AttemptHistory {
             has_waited: false,
             seen_busy: false,
             last_error: None,
+            granted: (started, Duration::ZERO),
             holder: None,
         }
     }
@@ -35,10 +38,14 @@ impl AttemptHistory {
         now.since(self.started)
     }
 
-    pub(super) fn record_busy(&mut self, holder: Option<Holder>) {
+    /// Returns whether the waiter was *overtaken*: the holder has changed since the last attempt.
+    /// An attempt that lost a race may not know the holder, which also counts as a change.
+    pub(super) fn record_busy(&mut self, holder: Option<Holder>) -> bool {
+        let [old, new] = [&self.holder, &holder].map(|holder| holder.as_ref()?.token);
         self.holder = holder;
         self.seen_busy = true;
         self.last_error = None;
+        self.attempts > 1 && old != new
     }
 
     /// Records that the caller did not poll its future in time to receive a granted lock. This

@@ -56,6 +56,11 @@ impl Machine {
         self.phase = Phase::Held(held);
     }
 
+    /// Whether the next renewal has been due for long enough to suggest an overloaded store.
+    pub(crate) fn is_renewal_late(&self, now: BootInstant) -> bool {
+        matches!(&self.phase, Phase::Held(held) if now.since(held.renew_at) > held.lease.ttl / 20)
+    }
+
     pub(super) fn on_renewal_result(
         &mut self,
         now: BootInstant,

@@ -4,6 +4,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::Usage;
 use crate::types::{
     BootInstant, Error, EventKind, Holder, Key, Mode, Released, Result, Stage, Wait,
 };
@@ -40,6 +41,12 @@ impl Options {
     pub(crate) fn queues_locally(&self) -> bool {
         !self.store_has_queue && !self.is_try()
     }
+
+    /// Whether the claim is subject to its client's [time slice](super::TimeSlice). Readers are
+    /// not, because a waiting writer blocks new readers.
+    pub(crate) fn takes_turns(&self) -> bool {
+        !self.store_has_queue && self.mode != Mode::Shared
+    }
 }
 
 /// The states of a claim.
@@ -47,7 +54,7 @@ impl Options {
 pub(crate) enum Status {
     /// The acquire future has not been polled.
     New,
-    /// The first attempt is in flight.
+    /// The first attempt is in flight, or briefly delayed to yield to other clients.
     Attempting,
     /// The key is busy, or the store is slow or failing.
     Waiting,
@@ -84,6 +91,12 @@ pub(crate) enum Input {
     Notified {
         direct: bool,
     },
+    /// The client has used up its time slice of the key, so the next attempt should wait.
+    Yield {
+        until: BootInstant,
+    },
+    /// The store cannot keep up with the client's renewals, which have priority over new claims.
+    Overloaded,
     /// The claim's owner holds the key through another claim, whose deadline is `until`.
     OwnerHolds {
         until: BootInstant,
@@ -128,6 +141,8 @@ pub(crate) enum Effect {
     Stalled(bool),
     /// The release has ended, so the first local waiter should try now.
     NotifyQueue,
+    /// The release has begun. The usage counts towards the client's time slice of the key.
+    Used(Usage),
 }
 
 /// The store's response to an acquire attempt. [`Attempt`](crate::Attempt) describes the fields.

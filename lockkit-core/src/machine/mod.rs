@@ -20,9 +20,11 @@ mod history;
 mod hold;
 mod in_doubt;
 mod interface;
+mod poll;
 mod release;
 #[cfg(test)]
 mod simulation;
+mod time_slice;
 pub(crate) mod timing;
 
 use self::acquire::{Acquiring, Uncollected};
@@ -33,6 +35,7 @@ pub(crate) use self::interface::{
     Acquired, AttemptOutcome, Effect, Grant, Input, LeaseTimes, Operation, Options, Status,
 };
 use self::release::{Failure, Releasing, Sweeping};
+pub(crate) use self::time_slice::{TimeSlice, Usage};
 use crate::types::{BootInstant, EventKind, LossReason, Lost};
 
 const NEVER: BootInstant = BootInstant::FAR_FUTURE;
@@ -95,6 +98,8 @@ impl Machine {
             Input::HandedOff => self.start_waiting(now),
             Input::Turn(has_turn) => self.set_turn(has_turn),
             Input::Notified { direct } => self.on_notification(now, direct),
+            Input::Yield { until } => self.yield_until(now, until),
+            Input::Overloaded => self.postpone_first_attempt(now),
             Input::OwnerHolds { until } => self.reenter(now, until),
             Input::Reject(error) => self.reject(now, error),
             Input::Cancel => self.cancel(now),

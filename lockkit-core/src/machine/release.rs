@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::hold::Held;
-use super::{Effect, Machine, NEVER, Operation, Options, Phase};
-use crate::types::{BootInstant, Error, EventKind, LossReason, Released, Result};
+use super::{Effect, Machine, NEVER, Operation, Options, Phase, Usage};
+use crate::types::{BootInstant, Error, EventKind, LossReason, Mode, Released, Result};
 use crate::util::Backoff;
 
 /// The schedule of release requests.
@@ -94,7 +94,17 @@ impl Machine {
         if !used {
             held.min_hold_end = now;
         }
+        if self.options.takes_turns() {
+            self.effects.push(Effect::Used(self.usage(now.since(held.since))));
+        }
         self.start_release(now, Some(held));
+    }
+
+    fn usage(&self, held: Duration) -> Usage {
+        let (attempted_at, round_trip) = self.history.granted;
+        let holders = if let Mode::Permit { limit } = self.options.mode { limit.get() } else { 1 };
+        let occupied = (held + round_trip) / holders;
+        Usage { attempted_at, round_trip, occupied, was_busy: self.history.seen_busy }
     }
 
     pub(super) fn start_release(&mut self, send_at: BootInstant, held: Option<Held>) {

@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use super::LeaseTimes;
 use crate::types::BootInstant;
-use crate::util::Backoff;
 
 /// The resolution of the stores' clocks, and the shortest delay.
 pub(super) const TICK: Duration = Duration::from_millis(1);
 
-/// The interval over which waiters spread their attempts after a holder's lease expires.
-const EXPIRY_JITTER: Duration = Duration::from_millis(8);
+/// Renewals are aligned to this many points in time per renewal interval.
+const RENEWAL_SLOTS: u32 = 32;
 
 /// How long before the end of a lease its holder considers it lost: 1 % of the TTL for clock drift,
 /// plus 2 ms for clock resolution.
@@ -25,8 +24,12 @@ impl LeaseTimes {
         self.sent + self.ttl.saturating_sub(margin(self.ttl)).min(self.validity)
     }
 
+    /// A third of the TTL after `sent`, rounded down to a slot. Claims that share a slot are renewed
+    /// together, which saves thread wakeups and lets the backend batch them.
     pub(super) fn renew_at(&self) -> BootInstant {
-        self.sent + self.ttl / 3
+        let interval = self.ttl / 3;
+        let slot = u64::try_from((interval / RENEWAL_SLOTS).as_nanos()).unwrap_or(u64::MAX).max(1);
+        BootInstant::from_nanos((self.sent + interval).as_nanos() / slot * slot)
     }
 
     /// Caps a large `op_timeout`, so that a failed renewal can be retried before the deadline.
@@ -39,19 +42,6 @@ impl LeaseTimes {
 
 pub(super) fn renewal_retry_delay(ttl: Duration, random: f64) -> Duration {
     (ttl / 30).clamp(Duration::from_millis(5), Duration::from_secs(1)).mul_f64(0.5 + random)
-}
-
-/// The next poll interval. It is shortened if the holder's lease expires sooner, in `free_in`.
-pub(super) fn poll_delay(
-    backoff: &mut Backoff,
-    free_in: Option<Duration>,
-    random: f64,
-) -> Duration {
-    let interval = backoff.next_delay_with(random);
-    match free_in {
-        Some(free_in) if free_in < interval => free_in + TICK + EXPIRY_JITTER.mul_f64(random),
-        _ => interval,
-    }
 }
 
 /// Long enough for a slow response, and short enough for several retries within a TTL.
@@ -89,13 +79,12 @@ mod tests {
             let cycle = default_op_timeout(lease.ttl) + renewal_retry_delay(lease.ttl, random);
             prop_assert!(lease.renew_at() + cycle * 2 < lease.deadline());
         }
+    }
 
-        #[test]
-        fn a_waiter_polls_soon_after_an_expiry(free_in in 0_u64..100, random in 0.0_f64..1.0) {
-            let mut backoff = Backoff::between(MS(100), MS(500));
-            let delay = poll_delay(&mut backoff, Some(MS(free_in)), random);
-            prop_assert!(delay > MS(free_in) && delay <= MS(free_in + 9));
-        }
+    #[test]
+    fn claims_acquired_at_about_the_same_time_renew_together() {
+        let renew_at = |millis: u64| lease(millis * 1_000_000, MS(9600)).renew_at().as_nanos();
+        assert_eq!([1, 99, 101].map(renew_at), [3_200_000_000, 3_200_000_000, 3_300_000_000]);
     }
 
     #[test]

@@ -102,6 +102,11 @@ impl Client {
         if published && world.rng.bool() {
             let direct = world.rng.bool();
             self.input(world, Input::Notified { direct });
+            match world.rng.u8(..8) {
+                0 => self.input(world, Input::Yield { until: world.now + MS(3) }),
+                1 => self.input(world, Input::Overloaded),
+                _ => {}
+            }
         }
     }
 
