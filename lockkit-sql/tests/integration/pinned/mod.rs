@@ -9,5 +9,7 @@ mod late_grants;
 mod permits;
 mod poolers;
 mod pools;
+mod server_log;
+mod server_pool;
 mod settings;
 mod transactions;

@@ -21,7 +21,9 @@ impl SessionStrategy {
         for _ in 0..MAX_ROUNDS {
             session.configure(&sql.settings(claim)).await?;
             let response = match wait {
-                LockTimeout::Slice(slice) => session.send(sql.wait(claim, slice)).await,
+                LockTimeout::Slice { length, quiet } => {
+                    session.send(sql.wait(claim, length, quiet)).await
+                }
                 LockTimeout::NoWait if session.statement_replication() => {
                     session.send(sql.acquire(claim)).await
                 }

@@ -38,7 +38,7 @@ enum State {
     None,
     /// An acquire request was sent, and its response has not been processed.
     Acquiring(Session),
-    /// A task is waiting in the database's lock queue.
+    /// A task is waiting for the lock.
     Waiting(WaitTask),
     Held(Session),
     Releasing(Session),

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use lockkit_core::{Claim, Error, Mode, Result};
 
 use super::connection::{Session, SessionResponse};
+use super::pooled::relocked;
 use super::statements::LockTimeout;
 use super::statements::batch::{StatementBatch, SuccessCondition};
 use super::statements::for_update::{ForUpdateSql, LockFailure, permit_limit};
@@ -35,20 +36,23 @@ impl SessionStrategy {
         let mut trust_held = claim.mode == Mode::Exclusive || wait != LockTimeout::NoWait;
         while rounds < MAX_ROUNDS {
             rounds += 1;
-            let failure = match self.send_lock_query(sql, session, claim, wait).await? {
-                Ok(response) if response.succeeded => {
-                    let mark = sql.mark(claim, wait, &response.result);
-                    let server = response.result.rows.first().map_or(Ok(0), |row| row.int(1));
-                    let server = server.map_err(malformed)?;
-                    return Ok(Some(AcquiredLock {
-                        sent: response.sent,
-                        fence: None,
-                        mark,
-                        server,
-                    }));
+            let mut response = self.send_lock_query(sql, session, claim, wait).await?;
+            if let Ok(locked @ SessionResponse { succeeded: true, .. }) = &response {
+                let mark = sql.mark(claim, wait, &locked.result);
+                let server = locked.result.rows.first().map_or(Ok(0), |row| row.int(1));
+                let server = server.map_err(malformed)?;
+                let acquired = AcquiredLock { sent: locked.sent, fence: None, mark, server };
+                if !session.is_pooled() {
+                    return Ok(Some(acquired));
                 }
+                response = self.commit_and_relock(sql, session, (claim, &acquired)).await?;
+            }
+            let failure = match response {
+                Ok(response) if response.succeeded => return relocked(&response).map(Some),
                 Err(error) if error.code == Some(Code::MissingTable) => {
                     session.send(StatementBatch::new("ROLLBACK", SuccessCondition::Always)).await?;
+                    // Creates the table, or the sequence if only that is missing.
+                    self.probe(AUXILIARY_TIMEOUT).await?;
                     LockFailure::MissingGate
                 }
                 Err(error) if !error.is_transient() => return Err(error.into()),

@@ -11,12 +11,13 @@ mod authority;
 mod connection;
 mod contender;
 mod for_update;
+mod pooled;
 mod statements;
 mod sweep;
 mod wait;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -81,6 +82,8 @@ pub(crate) struct SessionStrategy {
     sql: LockStatements,
     statements: SessionStatements,
     warmed_up: AtomicBool,
+    /// Whether waits can catch their timeouts; see [`statements::quiet`].
+    waits_quietly: OnceLock<bool>,
 }
 
 impl SessionStrategy {
@@ -93,7 +96,8 @@ impl SessionStrategy {
         let sessions = Pool::new(Arc::clone(&client.connector), pool_size);
         let sql = LockStatements::new(client.dialect, strategy, table.clone());
         let statements = SessionStatements::new(client.dialect, strategy, table);
-        Self { client, sessions, strategy, sql, statements, warmed_up: AtomicBool::new(false) }
+        let (warmed_up, waits_quietly) = Default::default();
+        Self { client, sessions, strategy, sql, statements, warmed_up, waits_quietly }
     }
 
     /// Checks out a session that holds no locks.

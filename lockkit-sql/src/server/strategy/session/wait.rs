@@ -1,4 +1,5 @@
-//! Waits in the database's lock queue, in time slices of one statement each.
+//! Waits in the database's lock queue, in time slices of one request each. Behind a pooler, a slice
+//! consists of polls instead.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,8 +11,10 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::connection::Session;
-use super::statements::LockTimeout;
+use super::pooled::Poller;
+use super::statements::{LockTimeout, quiet};
 use super::{AcquiredLock, SessionStrategy};
+use crate::server::format::dialect::Dialect;
 
 /// A killed waiter stays in the queue until its slice ends, because the server does not detect a
 /// closed connection while a statement waits.
@@ -104,10 +107,16 @@ async fn wait(
     slice: Duration,
     stopped: &AtomicBool,
 ) -> Result<Option<LockedSession>> {
+    let mut poller = session.is_pooled().then(Poller::new);
     while !stopped.load(Ordering::Acquire) {
         let start = Instant::now();
+        let acquire = async {
+            match &mut poller {
+                Some(poller) => poller.poll(strategy, &mut session, claim, slice, stopped).await,
+                None => acquire(strategy, &mut session, claim, slice).await,
+            }
+        };
         // A server that dies during the slice never responds.
-        let acquire = acquire(strategy, &mut session, claim, slice);
         let timed_out =
             |_| Err(Error::unavailable("the server stopped responding during a lock wait"));
         match timeout(slice + RESPONSE_GRACE, acquire).await.unwrap_or_else(timed_out) {
@@ -136,11 +145,23 @@ async fn acquire(
     claim: &Claim,
     slice: Duration,
 ) -> Result<Option<AcquiredLock>> {
+    let quiet = waits_quietly(strategy, session).await?;
+    let wait = |length| LockTimeout::Slice { length, quiet };
     if !matches!(claim.mode, Mode::Permit { .. }) {
-        return strategy.acquire(session, claim, LockTimeout::Slice(slice)).await;
+        return strategy.acquire(session, claim, wait(slice)).await;
     }
     match strategy.acquire(session, claim, LockTimeout::NoWait).await? {
-        None => strategy.acquire(session, claim, LockTimeout::Slice(slice.min(SLOT_WAIT))).await,
+        None => strategy.acquire(session, claim, wait(slice.min(SLOT_WAIT))).await,
         acquired => Ok(acquired),
     }
+}
+
+/// Whether waits can keep their timeouts out of the server's log. Checked once per client.
+async fn waits_quietly(strategy: &SessionStrategy, session: &mut Session) -> Result<bool> {
+    if let Some(known) = strategy.waits_quietly.get() {
+        return Ok(*known);
+    }
+    let permitted = strategy.client.dialect == Dialect::Postgres
+        && session.send(quiet::is_permitted()).await?.succeeded;
+    Ok(*strategy.waits_quietly.get_or_init(|| permitted))
 }

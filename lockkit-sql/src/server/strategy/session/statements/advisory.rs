@@ -7,7 +7,8 @@ use std::time::Duration;
 use lockkit_core::{Claim, Mode};
 
 use super::batch::{StatementBatch, SuccessCondition};
-use super::{check_held, millis, mysql_idle_timeout};
+use super::quiet::catch_timeout;
+use super::{CLAIM, check_held, millis, mysql_idle_timeout};
 use crate::common::table::TableName;
 use crate::server::client::connection::SessionSettings;
 use crate::server::format::advisory_key;
@@ -46,16 +47,29 @@ impl AdvisorySql {
     }
 
     /// Waits at most `slice` for the lock.
-    pub(crate) fn wait(&self, claim: &Claim, slice: Duration) -> StatementBatch {
+    pub(crate) fn wait(&self, claim: &Claim, slice: Duration, quiet: bool) -> StatementBatch {
         let text = match self.dialect {
-            Dialect::Postgres => format!(
-                "SET LOCAL lock_timeout = {}; SELECT (pg_advisory_lock{}({}) IS NOT NULL)::int::bigint, \
-                 set_config('idle_session_timeout', '{}', false)",
-                slice.as_millis().max(1),
-                shared(claim),
-                self.number(claim),
-                millis(claim.ttl)
-            ),
+            Dialect::Postgres => {
+                let mut lock = format!(
+                    "SELECT (pg_advisory_lock{}({}) IS NOT NULL)::int::bigint, \
+                     set_config('idle_session_timeout', '{}', false)",
+                    shared(claim),
+                    self.number(claim),
+                    millis(claim.ttl)
+                );
+                if quiet {
+                    // A timeout rolls back both settings, but not a lock that was just granted.
+                    let token = claim.token;
+                    let wait = format!(
+                        "PERFORM set_config('{CLAIM}', '{token}', true), wait.* FROM ({lock}) AS wait"
+                    );
+                    lock = format!(
+                        "{}; SELECT count(*) WHERE current_setting('{CLAIM}', true) = '{token}'",
+                        catch_timeout(&wait, "PERFORM pg_advisory_unlock_all()")
+                    );
+                }
+                format!("SET LOCAL lock_timeout = {}; {lock}", slice.as_millis().max(1))
+            }
             // MySQL's `GET_LOCK` counts whole seconds, so the optimizer hint limits the wait.
             // MariaDB accepts fractions and ignores the hint.
             Dialect::MySql => format!(

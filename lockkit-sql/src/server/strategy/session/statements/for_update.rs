@@ -8,12 +8,12 @@
 //!   limit can only change while the gate is unlocked, which keeps incompatible modes apart.
 //! - `part >= 2` are the *slots*, one per permit. Each permit holder locks one exclusively.
 
-use std::fmt::Write as _;
-
 use lockkit_core::{Claim, Error, Key, Mode, Result};
 
 use super::batch::{StatementBatch, SuccessCondition};
-use super::{LockTimeout, check_held, millis, mysql_idle_timeout};
+use super::pooled::local_settings;
+use super::quiet::catch_timeout;
+use super::{CLAIM, LockTimeout, check_held, millis, mysql_idle_timeout, with_timeout};
 use crate::common::table::{TableName, decode_mode, encode_mode};
 use crate::server::client::connection::{QueryResult, SessionSettings};
 use crate::server::error::malformed;
@@ -22,10 +22,6 @@ use crate::server::format::hex::push_hex;
 
 /// The highest permit limit. Each holder needs a connection, and few servers accept more.
 const MAX_PERMITS: u32 = 1000;
-
-/// A transaction-local setting with the claim token. Behind a pooler, it identifies the
-/// transaction.
-const CLAIM: &str = "lockkit.claim";
 
 /// Selects PostgreSQL 17's `transaction_timeout` if it is set. That timeout must be disabled,
 /// because it would abort the transaction and free the lock despite renewals.
@@ -97,34 +93,33 @@ impl ForUpdateSql {
         pooled: bool,
     ) -> Result<StatementBatch> {
         let permit_limit = permit_limit(claim.mode)?;
-        let mut text = match self.dialect {
-            Dialect::Postgres if pooled => format!(
-                // `DO` keeps the last statement from adding a row to the result.
-                "BEGIN; SET LOCAL idle_in_transaction_session_timeout = {}; SET LOCAL {CLAIM} = '{}'; \
-                 DO $$BEGIN PERFORM set_config(name, '0', true) {TRANSACTION_TIMEOUT}; END$$; ",
-                millis(claim.ttl),
-                claim.token
-            ),
-            Dialect::Postgres => "BEGIN; ".to_owned(),
-            Dialect::MySql => String::new(),
+        // No statement can wait for any one of several rows, so a waiter picks one slot at random.
+        let slot = (permit_limit != 0 && wait != LockTimeout::NoWait)
+            .then(|| fastrand::i64(2..=permit_limit + 1));
+        let query = |wait| match permit_limit {
+            0 => self.lock_gate(claim, wait),
+            _ => self.lock_gate_and_slot(claim, permit_limit, slot, wait),
         };
-        if Self::is_prepared(claim, wait) && !pooled && self.dialect == Dialect::Postgres {
-            let _ = write!(text, "EXECUTE lockkit_gate({})", self.name(&claim.key));
-            return Ok(StatementBatch::new(text, SuccessCondition::RowCount(1)));
-        }
-        let (before, after) = self.wait_timeout(wait);
-        text.push_str(&before);
-        if permit_limit == 0 {
-            let (select, gate) = (self.select(wait), self.gate(&claim.key));
-            let _ = write!(text, "{select} {} {gate} AND fence = {permit_limit}", self.columns());
-            if claim.mode == Mode::Shared {
-                text.push_str(&self.unless_a_writer_waits(&claim.key));
+        let mut text = match (self.dialect, wait) {
+            (Dialect::MySql, _) => query(wait),
+            _ if Self::is_prepared(claim, wait) && !pooled => {
+                format!("BEGIN; EXECUTE lockkit_gate({})", self.name(&claim.key))
             }
-            let _ = write!(text, " {}{}", self.locking(claim.mode), skip(wait));
-        } else {
-            text.push_str(&self.lock_gate_and_slot(claim, permit_limit, wait));
+            (_, LockTimeout::NoWait) => format!("BEGIN; {}", query(wait)),
+            (_, LockTimeout::Slice { length, quiet: false }) => {
+                format!("BEGIN; {}", with_timeout(&query(wait), length))
+            }
+            // A `DO` block returns nothing, so a query that does not wait reports the outcome. It
+            // does not skip the rows that its own transaction has locked.
+            (_, LockTimeout::Slice { length, quiet: true }) => {
+                let block =
+                    catch_timeout(&format!("PERFORM FROM ({}) AS wait", query(wait)), "NULL");
+                format!("BEGIN; {}; {}", with_timeout(&block, length), query(LockTimeout::NoWait))
+            }
+        };
+        if pooled {
+            text = format!("{text}; {}", local_settings(claim));
         }
-        text.push_str(after);
         let both = permit_limit != 0 && self.dialect == Dialect::MySql;
         Ok(StatementBatch::new(text, SuccessCondition::RowCount(if both { 2 } else { 1 })))
     }
@@ -142,21 +137,35 @@ impl ForUpdateSql {
         }
     }
 
-    /// Locks the gate and any free slot. A waiter picks one slot at random, because no statement
-    /// can wait for any one of several rows.
+    /// Locks the gate for a reader or writer.
+    fn lock_gate(&self, claim: &Claim, wait: LockTimeout) -> String {
+        let (select, columns, gate) = (self.select(wait), self.columns(), self.gate(&claim.key));
+        let intent = match claim.mode {
+            Mode::Shared => self.unless_a_writer_waits(&claim.key),
+            _ => String::new(),
+        };
+        let (locking, skip) = (self.locking(claim.mode), skip(wait));
+        format!("{select} {columns} {gate} AND fence = 0{intent} {locking}{skip}")
+    }
+
+    /// Locks the gate and `slot`, or any free slot.
     ///
     /// PostgreSQL rewrites the list of a row's shared lockers whenever a locker is added, so its
     /// statement locks the gate only after getting a slot.
-    fn lock_gate_and_slot(&self, claim: &Claim, limit: i64, wait: LockTimeout) -> String {
+    fn lock_gate_and_slot(
+        &self,
+        claim: &Claim,
+        limit: i64,
+        slot: Option<i64>,
+        wait: LockTimeout,
+    ) -> String {
         let (columns, from, name) = (self.columns(), self.from(), self.name(&claim.key));
         let (locking, share) = (self.locking(Mode::Exclusive), self.locking(Mode::Shared));
-        let (which, skip) = match wait {
-            LockTimeout::NoWait => {
-                (format!("BETWEEN 2 AND {} LIMIT 1", limit + 1), skip(LockTimeout::NoWait))
-            }
-            LockTimeout::Slice(_) => (format!("= {}", fastrand::i64(2..=limit + 1)), ""),
+        let which = match slot {
+            Some(slot) => format!("= {slot}"),
+            None => format!("BETWEEN 2 AND {} LIMIT 1", limit + 1),
         };
-        let select = self.select(wait);
+        let (select, skip) = (self.select(wait), skip(wait));
         let slot = format!("{from} WHERE name = {name} AND part {which} {locking}{skip}");
         match self.dialect {
             // Table names are lower case, so `Slot` cannot shadow the lock table.
@@ -258,26 +267,11 @@ impl ForUpdateSql {
         StatementBatch::new("ROLLBACK", SuccessCondition::Always)
     }
 
-    /// PostgreSQL statements to run before and after a wait. They set a timeout and then remove it,
-    /// so that it cannot abort the transaction during a renewal. `lock_timeout` would not work: it
-    /// restarts for each reader that a writer waits for.
-    fn wait_timeout(&self, wait: LockTimeout) -> (String, &'static str) {
-        match (self.dialect, wait) {
-            (Dialect::Postgres, LockTimeout::Slice(slice)) => {
-                let slice = slice.as_millis().max(1);
-                let limit =
-                    format!("SET LOCAL lock_timeout = 0; SET LOCAL statement_timeout = {slice}; ");
-                (limit, "; SET LOCAL statement_timeout = 0")
-            }
-            _ => (String::new(), ""),
-        }
-    }
-
     /// `SELECT`, with a statement timeout for MySQL and MariaDB. Each treats the other's syntax as
     /// a comment.
     fn select(&self, wait: LockTimeout) -> String {
         match (self.dialect, wait) {
-            (Dialect::MySql, LockTimeout::Slice(slice)) => format!(
+            (Dialect::MySql, LockTimeout::Slice { length: slice, .. }) => format!(
                 "/*M! SET STATEMENT max_statement_time = {:.3} FOR */ \
                  SELECT /*+ MAX_EXECUTION_TIME({}) */",
                 slice.as_secs_f64(),
@@ -314,7 +308,7 @@ impl ForUpdateSql {
         format!("{} WHERE name = {} AND part = 1", self.from(), self.name(key))
     }
 
-    fn from(&self) -> String {
+    pub(super) fn from(&self) -> String {
         let table = self.table.as_str();
         match self.dialect {
             Dialect::Postgres => format!("FROM \"{table}\""),
@@ -331,7 +325,7 @@ impl ForUpdateSql {
         format!("{mark}, {}", server_id(self.dialect))
     }
 
-    fn name(&self, key: &Key) -> String {
+    pub(super) fn name(&self, key: &Key) -> String {
         let mut hex = String::new();
         push_hex(&mut hex, key.as_str().as_bytes());
         match self.dialect {
@@ -344,6 +338,6 @@ impl ForUpdateSql {
 fn skip(wait: LockTimeout) -> &'static str {
     match wait {
         LockTimeout::NoWait => " SKIP LOCKED",
-        LockTimeout::Slice(_) => "",
+        LockTimeout::Slice { .. } => "",
     }
 }

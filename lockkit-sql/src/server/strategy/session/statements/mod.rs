@@ -3,6 +3,8 @@
 pub(crate) mod advisory;
 pub(crate) mod batch;
 pub(crate) mod for_update;
+mod pooled;
+pub(crate) mod quiet;
 
 use std::time::Duration;
 
@@ -16,11 +18,19 @@ use crate::common::table::TableName;
 use crate::server::client::connection::SessionSettings;
 use crate::server::format::dialect::{Dialect, IS_PRIMARY};
 
+/// A transaction-local PostgreSQL setting with the claim token. It identifies the transaction
+/// behind a pooler, and shows that the wait for an advisory lock succeeded.
+const CLAIM: &str = "lockkit.claim";
+
 /// How long a statement waits for the lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LockTimeout {
     NoWait,
-    Slice(Duration),
+    Slice {
+        length: Duration,
+        /// Whether to catch the timeout in the server; see [`quiet`].
+        quiet: bool,
+    },
 }
 
 /// The SQL builder of either strategy.
@@ -69,6 +79,17 @@ pub(crate) fn check_held(dialect: Dialect, held: &str) -> StatementBatch {
         Dialect::MySql => format!("SELECT IF({held} AND {IS_PRIMARY}, {NEEDS_COMMIT}, 0)"),
     };
     StatementBatch::new(text, SuccessCondition::Positive)
+}
+
+/// Limits a PostgreSQL statement to `timeout`, and then removes the limit so that it cannot abort
+/// the transaction during a renewal. `lock_timeout` would not work: it restarts for each reader
+/// that a writer waits for.
+fn with_timeout(statement: &str, timeout: Duration) -> String {
+    format!(
+        "SET LOCAL lock_timeout = 0; SET LOCAL statement_timeout = {}; {statement}; \
+         SET LOCAL statement_timeout = 0",
+        millis(timeout)
+    )
 }
 
 /// Converts a TTL to a PostgreSQL timeout: milliseconds, up to about 24 days.
