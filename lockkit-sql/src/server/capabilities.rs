@@ -21,15 +21,16 @@ pub(crate) fn capabilities(dialect: Dialect, strategy: Strategy, relaxed: bool) 
         Strategy::Table => {
             capabilities.shared = true;
             capabilities.permits = true;
+            capabilities.push = true;
             match dialect {
-                Dialect::Postgres => {
-                    capabilities.fencing = Fencing::Strict;
-                    capabilities.push = true;
-                }
+                Dialect::Postgres => capabilities.fencing = Fencing::Strict,
                 Dialect::MySql => capabilities.fencing = Fencing::UnlessClockStepsBack,
             }
         }
-        Strategy::Version => capabilities.fencing = Fencing::Strict,
+        Strategy::Version => {
+            capabilities.fencing = Fencing::Strict;
+            capabilities.push = dialect == Dialect::MySql;
+        }
         Strategy::ForUpdate | Strategy::Advisory => {
             capabilities.lease = LeaseKind::Connection;
             capabilities.consistency = Consistency::Cp(CONNECTION);

@@ -8,7 +8,7 @@
 //! | `admin`, `baseline`, `capabilities` | key listing and server information; benchmarks; guarantees |
 //! | `transactions` | locks and fencing checks in the application's transactions |
 //! | `strategy` | acquire, renew and release, for each strategy |
-//! | `notify` | PostgreSQL's release notifications |
+//! | `notify`, `long_poll` | release notifications in PostgreSQL; in MySQL |
 //! | `client` | connections, pools, retries and failover |
 //! | `config`, `error` | URL and options; classification of driver errors |
 //! | `format` | frozen schemas and statements |
@@ -21,6 +21,7 @@ mod config;
 mod error;
 mod format;
 mod lock;
+mod long_poll;
 mod notify;
 mod strategy;
 pub mod transactions;

@@ -102,6 +102,9 @@ impl DriverConnection {
     /// Binds the request's values, producing a request that owns its data.
     pub(crate) fn bind(&self, request: Request<'_>) -> BoundRequest {
         match (self, request) {
+            (_, Request::Statement(statement, _)) if !statement.is_reusable => {
+                self.text(statement.sql().0.to_string())
+            }
             (Self::Postgres { pooled: true, .. }, Request::Statement(statement, args)) => {
                 self.text(statement.with_literals(args).0)
             }

@@ -1,7 +1,5 @@
 //! Hex encoding of labels and keys, which makes them independent of character sets.
 
-use std::fmt::Write as _;
-
 /// Encodes a label. `None` is stored as an empty string, and an empty label as `0`.
 pub(crate) fn encode_label(label: Option<&str>) -> String {
     let mut text = String::new();
@@ -26,9 +24,19 @@ pub(crate) fn decode_hex(label: &str) -> Option<String> {
 
 /// Appends the bytes as lower-case hexadecimal digits.
 pub(crate) fn push_hex(text: &mut String, bytes: &[u8]) {
-    for byte in bytes {
-        let _ = write!(text, "{byte:02x}");
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    text.extend(digits.filter_map(|digit| char::from_digit(digit.into(), 16)));
+}
+
+/// Formats `values` as a comma-separated list of MySQL's binary literals.
+pub(crate) fn mysql_list(values: impl Iterator<Item = impl AsRef<str>>) -> String {
+    let mut text = String::new();
+    for value in values {
+        text.push_str(if text.is_empty() { "x'" } else { ",x'" });
+        push_hex(&mut text, value.as_ref().as_bytes());
+        text.push('\'');
     }
+    text
 }
 
 #[cfg(test)]

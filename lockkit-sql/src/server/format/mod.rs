@@ -3,8 +3,10 @@
 //! Their meaning is FROZEN, because clients of different lockkit versions share one table.
 
 pub(crate) mod advisory_key;
+pub(crate) mod batch;
 pub(crate) mod dialect;
 pub(crate) mod hex;
+pub(crate) mod long_poll;
 pub(crate) mod schema;
 pub(crate) mod sequence;
 pub(crate) mod session;

@@ -21,7 +21,7 @@ pub(crate) enum Value<'a> {
 /// Values by placeholder name.
 pub(crate) type Bindings<'a> = &'a [(&'static str, Value<'a>)];
 
-/// A reusable statement.
+/// A statement and its placeholders.
 #[derive(Debug, Clone)]
 pub(crate) struct Statement {
     /// The SQL with the dialect's placeholders, `$1` or `?`.
@@ -31,6 +31,8 @@ pub(crate) struct Statement {
     /// Each SQL fragment and the placeholder that follows it.
     parts: Vec<(String, Option<&'static str>)>,
     unguarded: Option<Box<Self>>,
+    /// Whether the server should prepare and cache the statement.
+    pub(crate) is_reusable: bool,
 }
 
 impl Statement {
@@ -62,7 +64,17 @@ impl Statement {
         let unguarded = text
             .contains(GUARD)
             .then(|| Box::new(Self::new(dialect, &text.replace(GUARD, "1"), names)));
-        Self { prepared: prepared.into(), order, parts, unguarded }
+        Self { prepared: prepared.into(), order, parts, unguarded, is_reusable: true }
+    }
+
+    /// A statement without placeholders that is sent only once. Values in `text` must be encoded as
+    /// digits, in decimal or hex.
+    pub(crate) fn unprepared(dialect: Dialect, text: &str) -> Self {
+        let mut statement = Self { is_reusable: false, ..Self::new(dialect, text, &[]) };
+        if let Some(unguarded) = &mut statement.unguarded {
+            unguarded.is_reusable = false;
+        }
+        statement
     }
 
     /// This statement without its [`GUARD`], if it has one.

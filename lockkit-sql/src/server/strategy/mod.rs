@@ -1,6 +1,7 @@
 //! The locking strategies: how a claim is acquired, renewed and released.
 
 mod outcome;
+mod renewal;
 pub(crate) mod session;
 pub(crate) mod table;
 pub(crate) mod version;

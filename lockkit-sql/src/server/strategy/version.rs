@@ -4,32 +4,54 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use lockkit_core::support::RenewalBatcher;
 use lockkit_core::{
     Attempt, Claim, Contender, Holder, Key, Lease, Released, Renewal, Result, Stage, Wake, Which,
 };
 
 use super::LockStrategy;
 use super::outcome::OutcomeTracker;
+use super::renewal::BatchRenewer;
 use crate::common::snapshot::is_selected;
+use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
 use crate::common::version::{Decision, VersionRow, granted_or_busy};
 use crate::server::client::connection::{QueryResult, Row};
 use crate::server::client::pool::Pool;
 use crate::server::client::{Client, RequestOrder, Response};
 use crate::server::error::malformed;
+use crate::server::format::dialect::Dialect;
 use crate::server::format::hex::{decode_hex, encode_label};
+use crate::server::format::long_poll::{VERSION_STATE, version_state};
 use crate::server::format::statement::{Statement, Value};
 use crate::server::format::version::VersionStatements;
+use crate::server::long_poll::LongPoll;
 
 #[derive(Debug)]
 pub(crate) struct VersionStrategy {
     client: Arc<Client>,
     statements: VersionStatements,
+    renewals: RenewalBatcher<BatchRenewer>,
+    long_poll: LongPoll,
 }
 
 impl VersionStrategy {
     pub(crate) fn new(client: Arc<Client>, table: &TableName) -> Self {
-        Self { statements: VersionStatements::new(client.dialect, table), client }
+        let renewer = BatchRenewer::new(Arc::clone(&client), Strategy::Version, table);
+        Self {
+            statements: VersionStatements::new(client.dialect, table),
+            renewals: RenewalBatcher::new(renewer),
+            long_poll: LongPoll::new(Arc::clone(&client.connector), table, VERSION_STATE),
+            client,
+        }
+    }
+
+    /// Subscribes a MySQL waiter to the next change of a row that had this `state`.
+    fn subscribe(&self, stage: Stage, key: &Key, state: i64) -> Wake {
+        match (stage, self.client.dialect) {
+            (Stage::Wait, Dialect::MySql) => self.long_poll.subscribe(key, state),
+            _ => Wake::never(),
+        }
     }
 
     async fn read(&self, key: &Key, timeout: Duration) -> Result<Option<VersionRow>> {
@@ -84,6 +106,10 @@ impl LockStrategy for VersionStrategy {
             .execute(&client.requests, &self.statements.force_release, &args, timeout)
             .await?;
         Ok(response.result.affected > 0)
+    }
+
+    fn close(&self) {
+        self.long_poll.close();
     }
 }
 
@@ -160,7 +186,7 @@ impl VersionContender {
 
 #[async_trait]
 impl Contender for VersionContender {
-    async fn attempt(&mut self, _: Stage, timeout: Duration) -> Result<Attempt> {
+    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
         let deadline = Instant::now() + timeout;
         let remaining = || deadline.saturating_duration_since(Instant::now());
         let strategy = Arc::clone(&self.strategy);
@@ -168,7 +194,9 @@ impl Contender for VersionContender {
         let ttl = self.claim.ttl;
         strategy.client.renewals.warm_up();
         let read = self.send(requests, &statements.read, (0, ttl), remaining()).await?;
-        let grant = match Decision::new(decode_row(&read.result)?, self.claim.token) {
+        let row = decode_row(&read.result)?;
+        let state = row.as_ref().map_or(0, |row| version_state(row.version, row.is_held));
+        let grant = match Decision::new(row, self.claim.token) {
             Decision::Insert => match self.try_grant(&statements.insert, 0, remaining()).await? {
                 Some(inserted) => {
                     // The first version comes from the server's clock, so it must be read back.
@@ -186,15 +214,26 @@ impl Contender for VersionContender {
                 let lease = self.update_expiry(&statements.renew, ttl, remaining()).await?;
                 lease.map(|lease| (version, lease))
             }
-            Decision::Busy(row) => return Ok(row.into_busy(Wake::never())),
+            Decision::Busy(row) => {
+                return Ok(row.into_busy(strategy.subscribe(stage, &self.claim.key, state)));
+            }
         };
-        Ok(granted_or_busy(grant, Wake::never()))
+        let wake = match grant {
+            Some(_) => Wake::never(),
+            // The winner of the race has changed the row, so this waiter reads it again at once.
+            None => strategy.subscribe(stage, &self.claim.key, state),
+        };
+        Ok(granted_or_busy(grant, wake))
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        let lease =
-            self.update_expiry(&self.strategy.statements.renew, self.claim.ttl, timeout).await?;
-        Ok(lease.map_or(Renewal::Gone, Renewal::Extended))
+        let (this, ttl) = (&*self, self.claim.ttl);
+        let individually = |timeout| async move {
+            let lease = this.update_expiry(&this.strategy.statements.renew, ttl, timeout).await?;
+            Ok(lease.map_or(Renewal::Gone, Renewal::Extended))
+        };
+        let id = (self.claim.key.clone(), self.claim.token);
+        self.strategy.renewals.renew(id, ttl, timeout, individually).await
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {

@@ -6,6 +6,7 @@ use conformance_tests::servers::{MariaDb, Postgres, Process, WallClock};
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, Guard, LockExt, Request};
 use lockkit_sql::SqlLock;
+use sqlx::{AssertSqlSafe, Connection as _, MySqlConnection, PgConnection};
 
 pub(crate) const KEY: &str = "order:lock:1001";
 
@@ -61,6 +62,23 @@ impl Db {
         match self {
             Self::Postgres(server) => server.sql(text).unwrap(),
             Self::MariaDb(server) => server.sql(&format!("USE test; {text}")).unwrap(),
+        }
+    }
+
+    /// Runs `text` in a transaction that stays open until the result is dropped.
+    pub(crate) async fn begin(&self, text: &str) -> Box<dyn Send> {
+        let query = sqlx::raw_sql(AssertSqlSafe(format!("BEGIN; {text}")));
+        match self {
+            Self::Postgres(server) => {
+                let mut conn = PgConnection::connect(&server.url()).await.unwrap();
+                query.execute(&mut conn).await.unwrap();
+                Box::new(conn)
+            }
+            Self::MariaDb(server) => {
+                let mut conn = MySqlConnection::connect(&server.url()).await.unwrap();
+                query.execute(&mut conn).await.unwrap();
+                Box::new(conn)
+            }
         }
     }
 

@@ -6,7 +6,7 @@
 //! is free, regardless of its records.
 
 pub(crate) mod mysql;
-mod postgres;
+pub(crate) mod postgres;
 
 use lockkit_core::Mode;
 
@@ -36,7 +36,8 @@ pub(crate) struct Templates {
     /// Stores the intent marker of a writer that waits for readers.
     pub(crate) set_intent: String,
     pub(crate) clear_intent: String,
-    /// Returns `mode`, `claims`, `ends`, `closed`, `waited` and the server's time.
+    /// Returns `mode`, `claims`, `ends`, `closed`, `waited` and the server's time, and in MySQL
+    /// the row's [state](super::long_poll).
     pub(crate) read: String,
     /// Like `read`, and requests release notifications for `ttl`.
     pub(crate) watch: String,

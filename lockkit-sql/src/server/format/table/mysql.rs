@@ -7,9 +7,10 @@
 
 use super::Templates;
 use crate::server::format::dialect::GUARD;
+use crate::server::format::long_poll::TABLE_STATE;
 
 /// The server's clock in microseconds, independent of the session's time zone.
-const NOW: &str = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))";
+pub(crate) const NOW: &str = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))";
 
 /// The `claims` column without this claim's record.
 const OTHERS: &str = "IF(LOCATE({token}, claims) = 0, claims, INSERT(claims, \
@@ -104,9 +105,10 @@ pub(crate) fn templates() -> Templates {
              WHERE {GUARD} AND name = {{key}} AND closer = {{token}} AND closed > 0"
         ),
         read: format!(
-            "SELECT mode, claims, ends, closed, 0, {NOW} FROM `{{t}}` WHERE name = {{key}}"
+            "SELECT mode, claims, ends, closed, 0, {NOW}, {TABLE_STATE} \
+             FROM `{{t}}` WHERE name = {{key}}"
         ),
-        // MySQL has no notifications.
+        // The long poll needs no mark in the row.
         watch: String::new(),
         rewrite: format!(
             "UPDATE `{{t}}` SET claims = {{claims}}, ends = {{ends}} \

@@ -11,7 +11,7 @@ use crate::server::format::sequence::next_token;
 const NOW: &str = "(extract(epoch FROM clock_timestamp()) * 1000000)::bigint";
 
 /// A subquery that reads the clock once, as `n.now`.
-const CLOCK: &str =
+pub(crate) const CLOCK: &str =
     "(SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint AS now) AS n";
 
 /// Sends a notification if a waiter has requested one.

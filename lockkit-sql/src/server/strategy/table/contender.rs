@@ -113,7 +113,7 @@ impl TableContender {
         let mut rounds = 0;
         loop {
             if stage == Stage::Wait && wake.is_none() {
-                wake = Some(table.subscribe(&self.claim.key));
+                wake = table.listen(&self.claim.key);
             }
             let row = match stage {
                 Stage::Wait => table.watch(&self.claim.key, remaining()).await?,
@@ -128,6 +128,9 @@ impl TableContender {
                         && snapshot.has_readers()
                     {
                         self.set_intent(row, remaining()).await;
+                    }
+                    if let (Stage::Wait, Some(state)) = (stage, row.state) {
+                        wake = Some(table.long_poll.subscribe(&self.claim.key, state));
                     }
                     return Ok(Attempt::Busy {
                         wake: wake.unwrap_or_else(Wake::never),
@@ -189,12 +192,15 @@ impl Contender for TableContender {
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        let response =
-            self.update_expiry(&self.table.statements.renew, self.claim.ttl, timeout).await?;
-        Ok(match response {
-            Some(response) => Renewal::Extended(Lease::new(response.sent, self.claim.ttl)),
-            None => Renewal::Gone,
-        })
+        let (this, ttl) = (&*self, self.claim.ttl);
+        let individually = |timeout| async move {
+            Ok(match this.update_expiry(&this.table.statements.renew, ttl, timeout).await? {
+                Some(response) => Renewal::Extended(Lease::new(response.sent, ttl)),
+                None => Renewal::Gone,
+            })
+        };
+        let id = (self.claim.key.clone(), self.claim.token);
+        self.table.renewals.renew(id, ttl, timeout, individually).await
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {

@@ -12,21 +12,26 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use lockkit_core::support::RenewalBatcher;
 use lockkit_core::{Claim, Contender, Holder, Key, Result, Wake, Which};
 
 use self::contender::TableContender;
 use self::recent::RecentKeys;
 use self::row::{KeyRow, RowUpdate};
 use super::LockStrategy;
+use super::renewal::BatchRenewer;
 use crate::common::snapshot::is_selected;
+use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
 use crate::server::client::Client;
 use crate::server::client::connection::Request;
 use crate::server::error::malformed;
 use crate::server::format::dialect::Dialect;
+use crate::server::format::long_poll::TABLE_STATE;
 use crate::server::format::statement::{Statement, Value};
 use crate::server::format::table::TableStatements;
 use crate::server::format::table::mysql::delete_expired;
+use crate::server::long_poll::LongPoll;
 use crate::server::notify::Notifier;
 
 /// How long a row is kept after its last grant.
@@ -42,14 +47,19 @@ pub(crate) struct TableStrategy {
     client: Arc<Client>,
     name: String,
     statements: TableStatements,
+    renewals: RenewalBatcher<BatchRenewer>,
     notifier: Arc<Notifier>,
+    long_poll: LongPoll,
     recent: RecentKeys,
 }
 
 impl TableStrategy {
     pub(crate) fn new(client: Arc<Client>, table: &TableName) -> Self {
+        let renewer = BatchRenewer::new(Arc::clone(&client), Strategy::Table, table);
         Self {
             statements: TableStatements::new(client.dialect, table),
+            renewals: RenewalBatcher::new(renewer),
+            long_poll: LongPoll::new(Arc::clone(&client.connector), table, TABLE_STATE),
             client,
             name: table.as_str().to_owned(),
             notifier: Arc::new(Notifier::new(table.as_str())),
@@ -107,12 +117,10 @@ impl TableStrategy {
         Ok(response.result.affected > 0)
     }
 
-    /// Subscribes to releases of `key`. MySQL has no notifications.
-    fn subscribe(&self, key: &Key) -> Wake {
-        match self.client.dialect {
-            Dialect::Postgres => self.notifier.subscribe(&self.client, key),
-            Dialect::MySql => Wake::never(),
-        }
+    /// Subscribes to releases of `key` in PostgreSQL. A MySQL waiter subscribes after its read.
+    fn listen(&self, key: &Key) -> Option<Wake> {
+        (self.client.dialect == Dialect::Postgres)
+            .then(|| self.notifier.subscribe(&self.client, key))
     }
 
     /// Deletes unused rows in the background, ignoring errors.
@@ -176,5 +184,9 @@ impl LockStrategy for TableStrategy {
                 return Ok(found);
             }
         }
+    }
+
+    fn close(&self) {
+        self.long_poll.close();
     }
 }

@@ -34,6 +34,8 @@ pub(super) struct KeyRow {
     /// Until when releases send notifications.
     pub(super) waited: i64,
     pub(super) now: i64,
+    /// The state that a long poll compares. Only MySQL returns it.
+    pub(super) state: Option<i64>,
 }
 
 /// New values for a row's columns.
@@ -52,6 +54,7 @@ impl KeyRow {
             closed: row.int(3)?,
             waited: row.int(4)?,
             now: row.int(5)?,
+            state: row.int(6).ok(),
         })
     }
 
@@ -155,7 +158,7 @@ mod tests {
     const B: &str = "00000000000000000000000000000002";
 
     fn row(mode: i64, claims: &str, ends: i64, closed: i64) -> KeyRow {
-        KeyRow { mode, claims: claims.to_owned(), ends, closed, waited: 0, now: 1000 }
+        KeyRow { mode, claims: claims.to_owned(), ends, closed, waited: 0, now: 1000, state: None }
     }
 
     /// FROZEN: the statements depend on the offset of each field.

@@ -1,0 +1,220 @@
+//! Release notifications for MySQL and MariaDB, which have no `LISTEN`.
+//!
+//! While a client has waiters, one task keeps a *long poll* running on a dedicated connection: a
+//! request that returns as soon as an awaited row differs from what its waiter last read. Holders
+//! need not cooperate, and a change cannot be missed while the task reconnects.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use lockkit_core::support::{Backoff, Disconnect, Mutex, Reconnect, keep_connected};
+use lockkit_core::{Bell, Key, Wake};
+use tokio::sync::Notify;
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::common::table::TableName;
+use crate::server::client::connection::Connection;
+use crate::server::client::connector::Connector;
+use crate::server::format::long_poll::wait_for_change;
+
+/// The duration of a request in which no row changes. A request cannot be interrupted, so this is
+/// also how long a newly awaited key can go unwatched.
+const REQUEST_DURATION: Duration = Duration::from_millis(250);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The bounds of the interval at which the server reads the rows.
+const MIN_INTERVAL: Duration = Duration::from_millis(2);
+const MAX_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The interval is at least this fraction of the time for which no row has changed, so that a
+/// standby that waits for hours costs the server little.
+const INTERVALS_PER_WAIT: u32 = 256;
+const INTERVAL_PER_KEY: Duration = Duration::from_micros(125);
+
+/// The maximum number of keys in one request. The waiters of further keys only poll.
+const MAX_KEYS: usize = 128;
+
+/// How long the connection stays open without waiters.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// If a waiter reads the same state after this many notifications, the long poll is probably
+/// connected to another server, such as a former primary.
+const MAX_FALSE_NOTIFICATIONS: u32 = 2;
+
+const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(50);
+const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(10);
+
+/// Notifies the waiters of one client when the rows of their keys change.
+#[derive(Debug)]
+pub(crate) struct LongPoll(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    connector: Arc<Connector>,
+    table: TableName,
+    /// The SQL expression for the state of a row.
+    state: &'static str,
+    subscriptions: Mutex<HashMap<Key, Subscription>>,
+    subscribed: Notify,
+    task: Mutex<Option<AbortHandle>>,
+}
+
+#[derive(Debug)]
+struct Subscription {
+    bell: Bell,
+    /// The state that a waiter last read, and when it was first read.
+    state: i64,
+    since: Instant,
+    /// Cleared by a notification, until a waiter has read the row again.
+    is_armed: bool,
+    /// The number of notifications since `state` was first read.
+    notifications: u32,
+}
+
+impl LongPoll {
+    pub(crate) fn new(connector: Arc<Connector>, table: &TableName, state: &'static str) -> Self {
+        let (subscriptions, subscribed, task) = Default::default();
+        let table = table.clone();
+        Self(Arc::new(Shared { connector, table, state, subscriptions, subscribed, task }))
+    }
+
+    /// Notifies the caller once, when the row of `key` is missing or no longer has this `state`.
+    pub(crate) fn subscribe(&self, key: &Key, state: i64) -> Wake {
+        let new = || Subscription {
+            bell: Bell::new(),
+            state,
+            since: Instant::now(),
+            is_armed: true,
+            notifications: 0,
+        };
+        let wake = {
+            let mut subscriptions = self.0.subscriptions.lock();
+            let subscription = subscriptions.entry(key.clone()).or_insert_with(new);
+            if subscription.state != state {
+                // Dropping the old notifier wakes the waiters that read the old state.
+                *subscription = new();
+            }
+            subscription.is_armed = true;
+            subscription.bell.listen()
+        };
+        self.0.subscribed.notify_one();
+        let mut task = self.0.task.lock();
+        if task.as_ref().is_none_or(AbortHandle::is_finished) {
+            let poller = Poller(Arc::clone(&self.0));
+            let backoff = Backoff::exponential(MIN_RECONNECT_DELAY, MAX_RECONNECT_DELAY);
+            // Requests are polled in the background runtime's context, so the task runs there.
+            *task = Some(tokio::spawn(keep_connected(poller, backoff)).abort_handle());
+        }
+        wake
+    }
+
+    /// Closes the connection. A later subscription opens a new one.
+    pub(crate) fn close(&self) {
+        if let Some(task) = self.0.task.lock().take() {
+            task.abort();
+        }
+    }
+}
+
+impl Drop for LongPoll {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+impl Shared {
+    /// Removes the keys that have no waiters. Returns the keys to watch with their states, and the
+    /// interval at which to read them.
+    fn awaited(&self) -> Option<(Vec<(Key, i64)>, Duration)> {
+        let mut subscriptions = self.subscriptions.lock();
+        subscriptions.retain(|_, subscription| subscription.bell.listeners() > 0);
+        let armed = || subscriptions.iter().filter(|(_, s)| s.is_armed).take(MAX_KEYS);
+        let unchanged_for = armed().map(|(_, s)| s.since).max()?.elapsed();
+        let rows: Vec<_> = armed().map(|(key, s)| (key.clone(), s.state)).collect();
+        let for_keys = INTERVAL_PER_KEY * u32::try_from(rows.len()).unwrap_or(0);
+        let interval = (unchanged_for / INTERVALS_PER_WAIT).max(for_keys);
+        Some((rows, interval.clamp(MIN_INTERVAL, MAX_INTERVAL)))
+    }
+
+    /// Wakes the waiters that read these states. Returns whether the notifications are plausible.
+    fn notify(&self, changed: &[(Key, i64)]) -> bool {
+        let mut subscriptions = self.subscriptions.lock();
+        let mut is_plausible = true;
+        for (key, state) in changed {
+            if let Some(subscription) = subscriptions.get_mut(key).filter(|s| s.state == *state) {
+                is_plausible &= subscription.notifications < MAX_FALSE_NOTIFICATIONS;
+                subscription.notifications = subscription.notifications.saturating_add(1);
+                subscription.is_armed = false;
+                subscription.bell.ring();
+            }
+        }
+        is_plausible
+    }
+
+    /// Ends the task unless a key is awaited.
+    fn finish_if_idle(&self) -> bool {
+        // Under this mutex, a new subscriber is either counted here or starts a new task.
+        let mut task = self.task.lock();
+        let is_idle = self.awaited().is_none();
+        if is_idle {
+            *task = None;
+        }
+        is_idle
+    }
+
+    /// Sends one request. Returns the rows with a committed change, and whether the wait ended
+    /// early, or `None` if the request failed.
+    async fn poll(
+        &self,
+        conn: &mut Connection,
+        mut rows: Vec<(Key, i64)>,
+        interval: Duration,
+    ) -> Option<(Vec<(Key, i64)>, bool)> {
+        let text = wait_for_change(&self.table, self.state, &rows, interval, REQUEST_DURATION);
+        let result = timeout(RESPONSE_TIMEOUT, conn.driver.run_text(text)).await.ok()?.ok()?;
+        let unchanged: HashSet<_> =
+            result.rows.iter().map(|row| row.ascii(0).ok()).collect::<Option<_>>()?;
+        rows.retain(|(key, _)| !unchanged.contains(key.as_str()));
+        Some((rows, unchanged.contains("")))
+    }
+}
+
+struct Poller(Arc<Shared>);
+
+impl Reconnect for Poller {
+    async fn connect_and_serve(&mut self) -> Disconnect {
+        let shared = &self.0;
+        if shared.finish_if_idle() {
+            return Disconnect::Finished;
+        }
+        let Ok(mut conn) = shared.connector.open().await else { return Disconnect::Failed };
+        let mut on_error = Disconnect::Failed;
+        let mut uncommitted_since = None;
+        loop {
+            let Some((rows, interval)) = shared.awaited() else {
+                uncommitted_since = None;
+                let timed_out = timeout(IDLE_TIMEOUT, shared.subscribed.notified()).await.is_err();
+                if timed_out && shared.finish_if_idle() {
+                    return Disconnect::Finished;
+                }
+                continue;
+            };
+            let Some((changed, ended_early)) = shared.poll(&mut conn, rows, interval).await else {
+                return on_error;
+            };
+            if !shared.notify(&changed) {
+                return Disconnect::Failed;
+            }
+            on_error = Disconnect::Interrupted;
+            if changed.is_empty() && ended_early {
+                // Until the change is committed, every request returns at once.
+                let waited = uncommitted_since.get_or_insert_with(Instant::now).elapsed();
+                sleep((waited / 4).min(REQUEST_DURATION)).await;
+            } else {
+                uncommitted_since = None;
+            }
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Renews many claims of the `table` or `version` strategy with few statements.
+//!
+//! A statement can update a row only once, so a batch is split into *groups* of distinct keys. A
+//! claim that is alone in its group, or whose row is locked, is left to the individual renewal.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use lockkit_core::support::{Outcome, RenewBatch};
+use lockkit_core::{Lease, Result};
+use tokio::time::{Instant, timeout_at};
+
+use crate::common::strategy::Strategy;
+use crate::common::table::TableName;
+use crate::server::client::{Client, RequestOrder, Response};
+use crate::server::error::{SqlError, response_timeout};
+use crate::server::format::batch::{BatchStatements, ClaimId};
+use crate::server::format::dialect::Dialect;
+use crate::server::format::statement::Statement;
+
+/// The indexes of a batch's claims, by group.
+type Groups = BTreeMap<usize, Vec<usize>>;
+
+#[derive(Debug)]
+pub(super) struct BatchRenewer {
+    client: Arc<Client>,
+    statements: BatchStatements,
+}
+
+impl BatchRenewer {
+    pub(super) fn new(client: Arc<Client>, strategy: Strategy, table: &TableName) -> Self {
+        Self { client, statements: BatchStatements::new(strategy, table) }
+    }
+
+    async fn send(&self, statement: &Statement, deadline: Instant) -> Result<Response, SqlError> {
+        let (client, limit) = (&self.client, deadline.saturating_duration_since(Instant::now()));
+        // Like an individual renewal, an ordered request frees its connection at the deadline.
+        let order = RequestOrder::new();
+        let request =
+            client.execute_in_order(&client.renewals, statement, &[], limit, Some(&order));
+        let timed_out = |_| Err(response_timeout(client.connector.address(), limit));
+        timeout_at(deadline, request).await.unwrap_or_else(timed_out)
+    }
+
+    /// Groups the claims by the offset of their claim token in the row.
+    ///
+    /// MySQL has no `UPDATE ... RETURNING`, so the update confirms claims only if it matches all of
+    /// them. This read excludes those that it would not match, or would have to wait for.
+    async fn group_by_offset(
+        &self,
+        claims: &[ClaimId],
+        deadline: Instant,
+    ) -> Result<Groups, SqlError> {
+        let found = self.send(&self.statements.mysql_find(claims), deadline).await?.result;
+        let rows = found.rows.iter().filter_map(|row| row.ascii(0).ok().zip(row.ascii(1).ok()));
+        let rows: HashMap<_, _> = rows.collect();
+        let mut groups = Groups::new();
+        for (index, (key, token)) in claims.iter().enumerate() {
+            if let Some(offset) = rows.get(key.as_str()).and_then(|r| r.find(&token.to_string())) {
+                groups.entry(offset).or_default().push(index);
+            }
+        }
+        Ok(groups)
+    }
+
+    /// Stores the lease of each confirmed claim in `leases`.
+    async fn renew_groups(
+        &self,
+        claims: &[ClaimId],
+        ttl: Duration,
+        timeout: Duration,
+        leases: &mut [Option<Lease>],
+    ) -> Result<(), SqlError> {
+        let (start, dialect) = (Instant::now(), self.client.dialect);
+        let deadline = start + timeout;
+        let micros = i64::try_from(ttl.as_micros()).unwrap_or(i64::MAX);
+        let groups = match dialect {
+            Dialect::Postgres => group_by_occurrence(claims),
+            Dialect::MySql => self.group_by_offset(claims, deadline).await?,
+        };
+        for (number, mut indexes) in groups.into_iter().filter(|(_, group)| group.len() > 1) {
+            let group: Vec<_> = indexes.iter().map(|index| &claims[*index]).collect();
+            let statement = match dialect {
+                Dialect::Postgres => self.statements.postgres_renew(&group, micros),
+                Dialect::MySql => self.statements.mysql_renew(&group, number, micros),
+            };
+            let Response { result, sent } = self.send(&statement, deadline).await?;
+            match dialect {
+                Dialect::Postgres => {
+                    let places = result.rows.iter().filter_map(|row| row.int(0).ok());
+                    let index = |place| indexes.get(usize::try_from(place).ok()?).copied();
+                    indexes = places.filter_map(index).collect();
+                }
+                Dialect::MySql if usize::try_from(result.affected) == Ok(indexes.len()) => {}
+                Dialect::MySql => indexes.clear(),
+            }
+            for index in indexes {
+                leases[index] = Some(Lease::new(sent, ttl));
+            }
+            // The confirmed claims are waiting, and the others need time to renew individually.
+            if start.elapsed() > timeout / 2 {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Puts the `n`th claim of each key into group `n`.
+fn group_by_occurrence(claims: &[ClaimId]) -> Groups {
+    let (mut groups, mut counts) = (Groups::new(), HashMap::with_capacity(claims.len()));
+    for (index, (key, _)) in claims.iter().enumerate() {
+        let count = counts.entry(key).or_insert(0);
+        groups.entry(*count).or_default().push(index);
+        *count += 1;
+    }
+    groups
+}
+
+#[async_trait]
+impl RenewBatch for BatchRenewer {
+    type Item = ClaimId;
+
+    async fn renew_batch(
+        &self,
+        claims: &[ClaimId],
+        ttl: Duration,
+        timeout: Duration,
+    ) -> Result<Vec<Option<Lease>>> {
+        let mut leases = vec![None; claims.len()];
+        match self.renew_groups(claims, ttl, timeout, &mut leases).await {
+            // A server or proxy that rejects these statements may still accept individual renewals.
+            Err(error)
+                if error.outcome != Outcome::Rejected && leases.iter().all(Option::is_none) =>
+            {
+                Err(error.into())
+            }
+            _ => Ok(leases),
+        }
+    }
+}
