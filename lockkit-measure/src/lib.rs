@@ -2,17 +2,19 @@
 //!
 //! Throughput varies with machine load, so a single measurement is unreliable. To compare backends,
 //! run a [`Workload`] on each in short, alternating [`Round`]s and compare the [`Median`]s. A
-//! *cycle* is one acquire followed by its release.
+//! *cycle* is one acquire followed by its release. [`HotKey`] measures whether clients starve.
 //!
 //! Workloads also check safety: a [`Witness`] counts overlapping holders and fencing tokens that
 //! fail to increase.
 
+mod hot_key;
 mod median;
 mod round;
 mod witness;
 mod workload;
 
 pub use hdrhistogram::Histogram;
+pub use hot_key::{Contention, HotKey};
 pub use median::{Median, fairness};
 pub use round::{Round, Tally};
 pub use witness::{Faults, Witness, Witnesses};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lockkit_core::{DistributedLock, Error, LockExt, Request, Result};
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 
 use crate::round::{Round, Tally};
 use crate::witness::{Faults, Witness, Witnesses};
@@ -104,10 +104,7 @@ impl Workload {
         }
         let mut tallies = vec![Tally::new()?; self.tasks()];
         while let Some(ended) = tasks.join_next().await {
-            let join_error = |error| {
-                Error::unavailable("a benchmark task panicked or was cancelled").with_source(error)
-            };
-            let (task, tally) = ended.map_err(join_error)?;
+            let (task, tally) = ended.map_err(task_failed)?;
             tallies[task] = tally?;
         }
         Round::new(&tallies, start.elapsed(), Faults::default())
@@ -134,6 +131,10 @@ impl Workload {
         }
         Ok(tally)
     }
+}
+
+pub(crate) fn task_failed(error: JoinError) -> Error {
+    Error::unavailable("a benchmark task panicked or was cancelled").with_source(error)
 }
 
 #[cfg(test)]

@@ -40,6 +40,7 @@ fn everything_is_measured_and_reported() {
             assert!(after.as_u64() > Some(1000) && after.as_u64() < Some(5000), "{crash}");
         }
         assert!(workloads["uncontended"]["cost"]["ratio"].as_f64() > Some(0.0));
+        assert!(workloads["hot_key"]["count"].as_u64() > Some(0));
         assert!(workloads["handover"]["count"].as_u64() > Some(5));
     }
     let (markdown, html) = (sandbox.read("r.md"), sandbox.read("r.html"));
@@ -50,6 +51,9 @@ fn everything_is_measured_and_reported() {
             "When two holders are possible",
             "Contended",
             "fairness",
+            "Hot key: 3 clients, 5 ms hold",
+            "longest wait",
+            "timeouts",
             "sqlite?strategy=version",
             "Capabilities",
         ] {
@@ -60,6 +64,22 @@ fn everything_is_measured_and_reported() {
     for external_reference in ["http", "src=", "@import", "url("] {
         assert!(!html.contains(external_reference), "{external_reference}");
     }
+}
+
+#[test]
+fn the_hot_key_workload_runs_on_its_own() {
+    let sandbox = Sandbox::new();
+    let output =
+        compare(&sandbox, &["--workload", "hot-key", "--json", "r.json", "sqlite:locks.db"]);
+    assert_eq!(output.code, Some(0), "{}", output.stderr);
+    let workloads = &report(&sandbox, "r.json")["services"][0]["workloads"];
+    assert!(workloads["contended"].is_null(), "{workloads}");
+    let number = |field: &str| workloads["hot_key"][field].as_f64().unwrap();
+    assert_eq!((number("hold_ms"), number("timeout_ms")), (5.0, 1000.0));
+    assert!(number("count") + number("timeouts") >= 3.0, "{workloads}");
+    assert!(number("per_second") <= 200.0, "the key was not held for 5 ms: {workloads}");
+    assert!(number("longest_wait_us") > 0.0, "{workloads}");
+    assert!((0.33..=1.0).contains(&number("fairness")), "{workloads}");
 }
 
 /// Copies a report, multiplying its uncontended costs by `factor`.

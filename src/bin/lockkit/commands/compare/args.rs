@@ -43,7 +43,7 @@ pub(crate) struct CompareArgs {
         value_name = "WORKLOAD",
         value_enum,
         value_delimiter = ',',
-        default_value = "uncontended,contended,handover,crash"
+        default_value = "uncontended,contended,hot-key,handover,crash"
     )]
     pub(crate) workload: Vec<WorkloadKind>,
 
@@ -92,6 +92,8 @@ pub(crate) enum WorkloadKind {
     Uncontended,
     /// Acquire and release one key, with a separate client for each task.
     Contended,
+    /// Like `contended`, but each client holds the key for 5 ms. Shows whether clients starve.
+    HotKey,
     /// The time from a release until a waiter acquires the lock.
     Handover,
     /// The time from killing a holder until a waiter acquires the lock.

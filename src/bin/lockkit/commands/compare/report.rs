@@ -42,6 +42,9 @@ pub(super) struct Service {
 pub(super) struct Workloads {
     pub(super) uncontended: Option<Cycles>,
     pub(super) contended: Option<Cycles>,
+    /// Missing if the workload was not selected, and in older reports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) hot_key: Option<HotKeyResults>,
     pub(super) handover: Option<Handovers>,
     pub(super) crash: Option<Crashes>,
 }
@@ -55,6 +58,19 @@ pub(super) struct Cycles {
     pub(super) release_us: Percentiles,
     pub(super) fairness: f64,
     pub(super) cost: Cost,
+    pub(super) faults: Violations,
+}
+
+/// The results of the `hot-key` workload.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct HotKeyResults {
+    pub(super) hold_ms: u64,
+    pub(super) timeout_ms: u64,
+    pub(super) count: u64,
+    pub(super) per_second: f64,
+    pub(super) longest_wait_us: u64,
+    pub(super) timeouts: u64,
+    pub(super) fairness: f64,
     pub(super) faults: Violations,
 }
 
@@ -134,8 +150,9 @@ impl Report {
 impl Service {
     /// The measured grants that were checked for a second holder while other clients competed.
     pub(super) fn contended_grants(&self) -> u64 {
-        let Workloads { contended, crash, .. } = &self.workloads;
+        let Workloads { contended, hot_key, crash, .. } = &self.workloads;
         contended.as_ref().map_or(0, |cycles| cycles.count)
+            + hot_key.as_ref().map_or(0, |results| results.count)
             + crash.as_ref().map_or(0, |crashes| crashes.free_after_ms.len() as u64)
     }
 
@@ -149,11 +166,12 @@ impl Service {
 
     /// The safety violations of all workloads.
     pub(super) fn violations(&self) -> Violations {
-        let Workloads { uncontended, contended, handover, crash } = &self.workloads;
+        let Workloads { uncontended, contended, hot_key, handover, crash } = &self.workloads;
         let mut total = Violations::default();
         for faults in [
             uncontended.as_ref().map(|cycles| cycles.faults),
             contended.as_ref().map(|cycles| cycles.faults),
+            hot_key.as_ref().map(|results| results.faults),
             handover.as_ref().map(|handovers| handovers.faults),
             crash.as_ref().map(|crashes| crashes.faults),
         ] {

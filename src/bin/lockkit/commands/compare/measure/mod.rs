@@ -1,10 +1,11 @@
-//! Runs the workloads in short rounds. The lock services take turns, so that background load
-//! affects them equally.
+//! Runs the workloads, most of them in short rounds. The lock services take turns, so that
+//! background load affects them equally.
 
 mod cpu_time;
 mod crash;
 pub(crate) mod handover;
 pub(crate) mod holder;
+mod hot_key;
 mod server_work;
 
 use std::time::{Duration, Instant};
@@ -16,7 +17,9 @@ use lockkit_measure::{Median, Round, Tally, Witnesses, Workload};
 use self::cpu_time::CpuTime;
 use super::args::{CompareArgs, WorkloadKind};
 use super::candidate::Candidate;
-use super::report::{Cost, Cycles, Percentiles, Report, Service, Violations, Workloads};
+use super::report::{
+    Cost, Cycles, HotKeyResults, Percentiles, Report, Service, Violations, Workloads,
+};
 use crate::output::exit::Exit;
 use crate::output::stderr;
 
@@ -31,6 +34,7 @@ const MIN_ROUNDS: u32 = 7;
 struct Measurements {
     uncontended: Series,
     contended: Series,
+    hot_key: Option<HotKeyResults>,
     handovers: handover::Series,
 }
 
@@ -79,9 +83,15 @@ pub(super) async fn run(args: &CompareArgs, candidates: &[Candidate]) -> Result<
     let time = args.duration / rounds;
     let mut records: Vec<Measurements> =
         candidates.iter().map(|_| Measurements::default()).collect();
-    let repeated = args.workload.iter().any(|kind| *kind != WorkloadKind::Crash);
+    let repeated = args
+        .workload
+        .iter()
+        .any(|kind| !matches!(kind, WorkloadKind::HotKey | WorkloadKind::Crash));
     let last_round = if repeated { rounds } else { 0 };
-    let progress = progress_bar((u64::from(last_round) + 1) * candidates.len() as u64);
+    // `hot-key` takes about a quarter of the time of the other workloads' rounds.
+    let hot_key_steps = if selected(WorkloadKind::HotKey) { u64::from(rounds / 4) } else { 0 };
+    let steps = u64::from(last_round) + 1 + hot_key_steps;
+    let progress = progress_bar(steps * candidates.len() as u64);
     // Round 0 is a warm-up, which opens connections and fills caches.
     for round in 0..=last_round {
         for turn in 0..candidates.len() {
@@ -95,6 +105,15 @@ pub(super) async fn run(args: &CompareArgs, candidates: &[Candidate]) -> Result<
             records.iter_mut().for_each(Measurements::reset_timings);
         }
     }
+    if selected(WorkloadKind::HotKey) {
+        for (candidate, record) in candidates.iter().zip(&mut records) {
+            progress.set_message(candidate.name.clone());
+            let results = hot_key::run(&candidate.clients, args.duration).await;
+            record.hot_key =
+                Some(results.map_err(|error| Exit::from(error).context(&candidate.name))?);
+            progress.inc(hot_key_steps);
+        }
+    }
     progress.set_message("measuring crash recovery");
     let crashes =
         if selected(WorkloadKind::Crash) { crash::run(candidates).await? } else { Vec::new() };
@@ -106,6 +125,7 @@ pub(super) async fn run(args: &CompareArgs, candidates: &[Candidate]) -> Result<
         workloads: Workloads {
             uncontended: summarize(record.uncontended),
             contended: summarize(record.contended),
+            hot_key: record.hot_key,
             handover: record.handovers.report(),
             crash: crashes.next(),
         },
@@ -158,7 +178,7 @@ async fn run_round(
             WorkloadKind::Handover => {
                 record.handovers.round_with_operation_counts(clients, time).await?;
             }
-            WorkloadKind::Crash => {}
+            WorkloadKind::HotKey | WorkloadKind::Crash => {}
         }
     }
     Ok(())

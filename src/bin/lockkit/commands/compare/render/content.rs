@@ -13,6 +13,8 @@ type Note = (&'static str, &'static str);
 
 const THROUGHPUT: Note = ("cycles/s", "acquire-and-release cycles per second, over all tasks");
 const PERCENTILES: Note = ("p50, p99, p99.9", "latency percentiles; a dash means too few samples");
+const FAIRNESS: Note =
+    ("fairness", "Jain's index: 1 if n clients share the grants equally, 1/n if one gets all");
 const COST: Note = (
     "cost",
     "the duration of a cycle divided by that of the same store's raw lock and unlock commands, \
@@ -32,6 +34,7 @@ pub(in crate::commands::compare) fn sections(
         Some(two_holder_conditions(report)),
         uncontended(report),
         contended(report),
+        hot_key(report),
         handover(report),
         crash_recovery(report),
         capabilities("Capabilities: guarantees", &GUARANTEES, report),
@@ -127,7 +130,7 @@ fn safety(report: &Report) -> Option<Section> {
     let notes = [
         (
             "two holders",
-            "grants of a key that was still held, in the contended and crash workloads",
+            "grants of a key that was still held, in the contended, hot-key and crash workloads",
         ),
         ("tokens out of order", "grants whose fencing token did not increase, in all workloads"),
     ];
@@ -177,7 +180,7 @@ fn contended(report: &Report) -> Option<Section> {
         ("wait, release", "the latency of acquire, including the time waiting, and of release"),
         PERCENTILES,
         COST,
-        ("fairness", "Jain's index: 1 if n clients share the grants equally, 1/n if one gets all"),
+        FAIRNESS,
     ];
     let section = table(&title, &columns, &notes, report, |service| {
         let cycles = service.workloads.contended.as_ref()?;
@@ -186,6 +189,31 @@ fn contended(report: &Report) -> Option<Section> {
         Some(cells)
     })?;
     Some(Section { charts: Some(WorkloadKind::Contended), ..section })
+}
+
+fn hot_key(report: &Report) -> Option<Section> {
+    let settings = report.services.iter().find_map(|service| service.workloads.hot_key.as_ref())?;
+    let title = format!(
+        "Hot key: {} clients, {} ms hold, {} timeout",
+        report.tasks,
+        settings.hold_ms,
+        format_millis(settings.timeout_ms),
+    );
+    let notes = [
+        THROUGHPUT,
+        ("longest wait", "the duration of the slowest acquire, including those that timed out"),
+        ("timeouts", "acquires that did not get the key within the timeout"),
+        FAIRNESS,
+    ];
+    table(&title, &notes.map(|(column, _)| column), &notes, report, |service| {
+        let results = service.workloads.hot_key.as_ref()?;
+        Some(vec![
+            format!("{:.0}", results.per_second).into(),
+            format_micros(results.longest_wait_us as f64).into(),
+            results.timeouts.to_string().into(),
+            format!("{:.2}", results.fairness).into(),
+        ])
+    })
 }
 
 fn handover(report: &Report) -> Option<Section> {

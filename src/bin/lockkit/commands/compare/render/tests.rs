@@ -2,10 +2,26 @@
 
 use super::{html, markdown, sections, text};
 use crate::commands::compare::baseline::{Comparison, compare_reports};
-use crate::commands::compare::report::{GOLDEN, Report};
+use crate::commands::compare::report::{GOLDEN, HotKeyResults, Report, Violations};
 
 fn golden() -> Report {
     serde_json::from_str(GOLDEN).unwrap()
+}
+
+/// The golden report, extended with the results of a lock that starves some clients.
+fn with_hot_key(faults: Violations) -> Report {
+    let mut report = golden();
+    report.services[0].workloads.hot_key = Some(HotKeyResults {
+        hold_ms: 5,
+        timeout_ms: 1500,
+        count: 500,
+        per_second: 167.0,
+        longest_wait_us: 1_400_000,
+        timeouts: 12,
+        fairness: 0.63,
+        faults,
+    });
+    report
 }
 
 fn pages(report: &Report, comparisons: &[Comparison]) -> [String; 3] {
@@ -50,7 +66,7 @@ fn a_check_that_did_not_run_is_not_reported_as_passed() {
     service.capabilities.fence = "none".to_owned();
     let pages = pages(&report, &[]);
     assert_in_order(&pages, &["not tested", "no fencing tokens"]);
-    for absent in ["0 in ", "Contended:", "Crash recovery", "baseline"] {
+    for absent in ["0 in ", "Contended:", "Hot key:", "Crash recovery", "baseline"] {
         assert!(pages.iter().all(|page| !page.contains(absent)), "{absent}");
     }
 }
@@ -67,6 +83,19 @@ fn a_violation_is_summarized_and_highlighted() {
 }
 
 #[test]
+fn starvation_is_reported_but_is_not_a_violation() {
+    let title = "Hot key: 2 clients, 5 ms hold, 1.5 s timeout";
+    let parts = ["No safety violation", "0 in 1585 grants", title, "167", "1.4 s", "12", "0.63"];
+    assert_in_order(&pages(&with_hot_key(Violations::default()), &[]), &parts);
+}
+
+#[test]
+fn two_holders_of_the_hot_key_are_a_violation() {
+    let report = with_hot_key(Violations { two_holders: 1, fences_out_of_order: 0 });
+    assert_in_order(&pages(&report, &[]), &["SAFETY VIOLATION on sqlite", "1 in 1585 grants"]);
+}
+
+#[test]
 fn the_summary_includes_the_baseline_result() {
     for (factor, result) in [(1.0, "No regression"), (10.0, "SLOWER than the baseline: sqlite")] {
         let mut report = golden();
@@ -78,7 +107,7 @@ fn the_summary_includes_the_baseline_result() {
 
 #[test]
 fn every_column_is_explained() {
-    let report = golden();
+    let report = with_hot_key(Violations::default());
     let comparisons = compare_reports(&report, &report).unwrap();
     for section in sections(&report, &comparisons, 0.25) {
         let mut explained = vec!["service", "workload"];
