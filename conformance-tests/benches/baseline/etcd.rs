@@ -49,6 +49,10 @@ impl Fixture {
         Self { host: endpoint.address.to_string(), _local: Some((endpoint, server)) }
     }
 
+    pub(crate) fn url(&self) -> String {
+        format!("etcd://{}", self.host)
+    }
+
     pub(crate) fn lock(&self) -> Arc<dyn DistributedLock> {
         let url = ConnectUrl::parse(&format!("etcd://{}?prefix=baseline:", self.host));
         Arc::new(EtcdLock::from_url(&url.expect("invalid URL")).expect("invalid URL"))

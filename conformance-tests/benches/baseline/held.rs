@@ -5,62 +5,102 @@ use std::time::{Duration, Instant};
 
 use conformance_tests::measure::Usage;
 use lockkit_core::testing::{lock_thread_tasks, watchdog_entries};
-use lockkit_core::{DistributedLock, Guard, LockExt, Memory, Request, Settings};
-use lockkit_sql::SqliteLock;
+use lockkit_core::{DistributedLock, Error, Guard, LeaseKind, LockExt, Request};
+use tokio::task::JoinSet;
 
-use crate::sqlite::Fixture;
+use crate::store::{self, Options, Store};
+use crate::target;
+
+/// The first argument of the child process that runs [`hold`].
+pub(crate) const CHILD: &str = "--hold-locks";
+
+/// Passes the store's URL to the child. Arguments would expose a password in the process list.
+const URL_VARIABLE: &str = "LOCKKIT_HELD_URL";
 
 /// Each lock is renewed every TTL/3.
-const TTL: Duration = Duration::from_secs(30);
+const TTL: Duration = Duration::from_secs(9);
 
-/// Increasing lock counts for SQLite. The run stops at the first count that loses a lock.
-const LOCK_COUNTS: [usize; 7] = [500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000];
+/// Longer than the TTL, so that only renewed locks survive.
+const MIN_DURATION: Duration = Duration::from_secs(12);
 
-pub(crate) async fn run(time: Duration, dir: Option<&str>) {
-    println!("held at a TTL of {TTL:?}, measured over {time:?}");
-    let memory: Arc<dyn DistributedLock> = Arc::new(Memory::new());
-    hold("memory", &memory, 10_000, time).await;
-    for locks in LOCK_COUNTS {
-        let fixture = Fixture::new(dir);
-        let lock = SqliteLock::open(fixture.file(), Settings::default()).expect("invalid path");
-        let lock: Arc<dyn DistributedLock> = Arc::new(lock);
-        // Hold for longer than the TTL, so that only renewed locks survive.
-        if hold("sqlite", &lock, locks, time.max(TTL * 4 / 3)).await > 0 {
-            println!("sqlite cannot renew {locks} locks in time at this TTL");
-            break;
-        }
+/// The lock count that the CPU target refers to.
+const CPU_TARGET_LOCKS: usize = 10_000;
+
+const DEFAULT_LOCKS: [usize; 2] = [CPU_TARGET_LOCKS, 50_000];
+
+const CONCURRENT_ACQUIRES: usize = 64;
+
+pub(crate) async fn run(options: &Options) {
+    let time = options.duration.unwrap_or_default().max(MIN_DURATION);
+    println!("One client holds its locks for {time:?} at a TTL of {TTL:?}");
+    for &locks in options.locks.as_ref().map_or(&DEFAULT_LOCKS[..], std::slice::from_ref) {
+        options.for_each_store(async |store| run_child(store, locks, time).await).await;
     }
 }
 
-/// Holds `locks` locks for `time`, prints the resource usage and returns the number lost.
-async fn hold(name: &str, lock: &Arc<dyn DistributedLock>, locks: usize, time: Duration) -> usize {
-    let before = Usage::now().expect("failed to read /proc");
-    let start = Instant::now();
-    let guards = acquire(lock, locks).await;
-    let acquired = start.elapsed();
-    let (after_acquire, start) = (Usage::now().expect("failed to read /proc"), Instant::now());
+/// Measures in a new process, because this one would reuse memory that earlier measurements freed.
+async fn run_child(store: &Store, locks: usize, time: Duration) {
+    println!("\n{}: {locks} locks", store.name);
+    let program = std::env::current_exe().expect("failed to locate this executable");
+    let mut command = tokio::process::Command::new(program);
+    command.args([CHILD, "--locks", &locks.to_string(), "--seconds", &time.as_secs().to_string()]);
+    let status = command.env(URL_VARIABLE, &store.url).status().await;
+    assert!(status.is_ok_and(|status| status.success()), "the measurement failed");
+}
+
+/// Holds the locks, and prints the resource usage of this process.
+pub(crate) async fn hold(options: &Options) {
+    let (locks, time) = options.locks.zip(options.duration).expect("missing arguments");
+    let url = std::env::var(URL_VARIABLE).expect("missing URL");
+    let client = store::clients(&url, 1).remove(0);
+    if client.core().capabilities().lease == LeaseKind::Connection {
+        println!("  not applicable: each held lock needs its own connection");
+        return;
+    }
+    let usage = || (Usage::now().expect("failed to read /proc"), Instant::now());
+    let (before, start) = usage();
+    let (guards, error) = acquire(&client, locks).await;
+    let (acquired, acquired_at) = usage();
     let (tasks, entries) = (lock_thread_tasks(), watchdog_entries());
     tokio::time::sleep(time).await;
-    let after = Usage::now().expect("failed to read /proc");
-    let cpu_share =
-        (after.processor - after_acquire.processor).as_secs_f64() / start.elapsed().as_secs_f64();
-    let per_lock = after.resident.saturating_sub(before.resident) / locks as u64;
+    let (after, end) = usage();
+
     let lost = guards.iter().filter(|guard| !guard.is_held()).count();
-    println!(
-        "{name:<7} {locks:>6} locks: acquired in {acquired:.1?}, {per_lock} bytes each, {:.2} % of \
-         one CPU, {tasks} background tasks, {entries} watchdog entries, {lost} lost",
-        cpu_share * 100.0
-    );
+    let cpu_time = after.processor.saturating_sub(acquired.processor);
+    let cpu = cpu_time.div_duration_f64(end - acquired_at) * 100.0;
+    let kilobytes = after.resident.saturating_sub(before.resident) as f64 / 1e3;
+    let per_lock = kilobytes / guards.len().max(1) as f64;
+    let cpu_target = (locks <= CPU_TARGET_LOCKS).then_some(("under 10 % of a core", cpu < 10.0));
+    target::print("acquired", &guards.len().to_string(), Some(("all", guards.len() == locks)));
+    target::print("lost", &lost.to_string(), Some(("none", lost == 0)));
+    target::print("CPU", &format!("{cpu:.1} %"), cpu_target);
+    target::print("kB per lock", &format!("{per_lock:.1}"), Some(("at most 5", per_lock <= 5.0)));
+    target::print("time to acquire", &format!("{:.1?}", acquired_at - start), None);
+    target::print("background tasks", &tasks.to_string(), None);
+    target::print("watchdog entries", &entries.to_string(), None);
+    if let Some(error) = error {
+        println!("  an acquire failed: {error}");
+    }
     drop(guards);
-    lock.close(Duration::from_secs(60)).await;
-    lost
+    client.close(TTL).await;
 }
 
-async fn acquire(lock: &Arc<dyn DistributedLock>, locks: usize) -> Vec<Guard> {
-    let mut guards = Vec::with_capacity(locks);
-    for n in 0..locks {
-        let request = Request::new(format!("order:lock:{n}")).ttl(TTL);
-        guards.push(lock.acquire(request).await.expect("acquire failed"));
+/// Acquires up to `locks` keys. Each task stops at its first error, one of which is returned.
+async fn acquire(client: &Arc<dyn DistributedLock>, locks: usize) -> (Vec<Guard>, Option<Error>) {
+    let mut tasks = JoinSet::new();
+    for first in 0..CONCURRENT_ACQUIRES {
+        let client = Arc::clone(client);
+        tasks.spawn(async move {
+            let mut guards = Vec::new();
+            for n in (first..locks).step_by(CONCURRENT_ACQUIRES) {
+                match client.acquire(Request::new(format!("order:lock:{n}")).ttl(TTL)).await {
+                    Ok(guard) => guards.push(guard),
+                    Err(error) => return (guards, Some(error)),
+                }
+            }
+            (guards, None)
+        });
     }
-    guards
+    let (guards, errors): (Vec<_>, Vec<_>) = tasks.join_all().await.into_iter().unzip();
+    (guards.into_iter().flatten().collect(), errors.into_iter().flatten().next())
 }

@@ -11,7 +11,12 @@
 //! | `etcd` | The backend against the baseline and against etcd's lock service |
 //! | `zookeeper` | The backend against the baseline and against the driver's lock recipe |
 //! | `postgres [STRATEGY]...`, `mysql [STRATEGY]...` | Each strategy against its own baseline |
-//! | `held [--seconds N] [--dir DIR]` | The memory and CPU cost of holding many locks |
+//! | `hot-key [BACKEND]... [STRATEGY]...` | Starvation among 8 clients that compete for one key |
+//! | `held [BACKEND]... [STRATEGY]... [--locks N]` | Losses, CPU and memory with many held locks |
+//!
+//! `hot-key` and `held` print each result beside its target. By default they measure every backend
+//! and strategy. They also accept `--seconds N`, `--dir DIR` for SQLite, `--in-memory`, and
+//! `--params QUERY` to add URL parameters such as `fair=true`.
 //!
 //! Options for the network backends:
 //! - `--round-trip MICROS` routes all traffic through a proxy that adds this much latency.
@@ -19,8 +24,8 @@
 //!   overhead.
 //!
 //! A network backend should reach 0.75 of the baseline's uncontended throughput on loopback, and
-//! 0.9 with `--round-trip 500`. The ratios depend on machine load, so they do not affect the exit
-//! code.
+//! 0.9 with `--round-trip 500`. All results depend on machine load, so missed targets do not affect
+//! the exit code.
 #![allow(
     clippy::print_stdout,
     clippy::expect_used,
@@ -30,12 +35,15 @@
 
 mod etcd;
 mod held;
+mod hot_key;
 mod memory;
 mod network;
 mod redis;
 mod sql;
 mod sql_statements;
 mod sqlite;
+mod store;
+mod target;
 mod zookeeper;
 
 use std::process::ExitCode;
@@ -67,7 +75,7 @@ const UNCONTENDED: [Workload; 2] =
 
 const NETWORK_BACKENDS: [&str; 5] = ["redis", "etcd", "zookeeper", "postgres", "mysql"];
 
-const BENCHMARKS: &str = "memory, sqlite, redis, etcd, zookeeper, postgres, mysql, held";
+const BENCHMARKS: &str = "memory, sqlite, redis, etcd, zookeeper, postgres, mysql, hot-key, held";
 
 const EXIT_USAGE: u8 = 64;
 
@@ -224,9 +232,16 @@ async fn run(benchmark: Option<&str>, args: &[String], round_trip: Option<Durati
                     .await;
             }
         }
-        Some("held") => {
-            let seconds = option("--seconds").and_then(|text| text.parse().ok()).unwrap_or(20);
-            held::run(Duration::from_secs(seconds), option("--dir").as_deref()).await;
+        Some(name @ ("hot-key" | "held" | held::CHILD)) => {
+            match store::Options::parse(&args[1..]) {
+                Ok(options) if name == "hot-key" => hot_key::run(&options).await,
+                Ok(options) if name == "held" => held::run(&options).await,
+                Ok(options) => held::hold(&options).await,
+                Err(message) => {
+                    println!("{message}");
+                    return ExitCode::from(EXIT_USAGE);
+                }
+            }
         }
         // Plain `cargo bench` passes no arguments and must succeed.
         None => println!("specify a benchmark: {BENCHMARKS}"),

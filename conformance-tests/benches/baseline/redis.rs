@@ -36,6 +36,10 @@ impl Fixture {
         Self { url: format!("redis://{}", endpoint.address), _local: Some((endpoint, server)) }
     }
 
+    pub(crate) fn url(&self) -> String {
+        self.url.clone()
+    }
+
     /// Creates a lockkit client with the given URL query.
     pub(crate) fn lock(&self, parameters: &str) -> Arc<dyn DistributedLock> {
         let url = ConnectUrl::parse(&format!("{}?{parameters}", self.url)).expect("invalid URL");

@@ -60,6 +60,10 @@ impl Fixture {
         Self { url, _endpoint: endpoint, server }
     }
 
+    pub(crate) fn url(&self) -> String {
+        self.url.clone()
+    }
+
     pub(crate) fn lock(&self, strategy: &str) -> Arc<dyn DistributedLock> {
         let url = ConnectUrl::parse(&format!("{}?pool=32&strategy={strategy}", self.url));
         Arc::new(SqlLock::from_url(&url.expect("invalid URL")).expect("invalid URL"))

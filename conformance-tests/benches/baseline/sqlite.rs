@@ -38,6 +38,10 @@ impl Fixture {
         Self(dir.expect("failed to create a temporary directory"))
     }
 
+    pub(crate) fn url(&self) -> String {
+        format!("sqlite:{}", self.file().display())
+    }
+
     pub(crate) fn file(&self) -> PathBuf {
         self.0.path().join("locks.db")
     }

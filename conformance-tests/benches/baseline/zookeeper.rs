@@ -33,6 +33,10 @@ impl Fixture {
         Self { host: endpoint.address.to_string(), _local: Some((endpoint, server)) }
     }
 
+    pub(crate) fn url(&self) -> String {
+        format!("zk://{}", self.host)
+    }
+
     pub(crate) fn lock(&self) -> Arc<dyn DistributedLock> {
         let url = ConnectUrl::parse(&format!("zk://{}?ttl=10s&prefix=baseline:", self.host));
         Arc::new(ZkLock::from_url(&url.expect("invalid URL")).expect("invalid URL"))
