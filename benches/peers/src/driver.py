@@ -32,7 +32,7 @@ def tell(what):
 
 class Turn:
     def __init__(self, work):
-        self.work, self.inside, self.waits = work, {}, []
+        self.work, self.inside, self.waits, self.shares = work, {}, [], []
         self.cycles = self.failed = self.lost = self.overlaps = 0
         # Who had a key last, and until when: for keys that go from hand to hand.
         self.holder = self.left = None
@@ -76,19 +76,26 @@ class Turn:
             except Exception:
                 self.lost += 1
             since = time.perf_counter()
+        self.shares.append(cycles)
 
 
 def main():
     kind, address, ttl = sys.argv[1:]
-    version, lock = {"redis-py": redis_py, "kazoo": kazoo}[kind](address, int(ttl))
+    connect = {"redis-py": redis_py, "kazoo": kazoo}[kind]
+    version, lock = connect(address, int(ttl))
+    clients = [lock]
     print(version, flush=True)
     locks = {}
     for line in sys.stdin:
         work = json.loads(line)
+        while work["separate_clients"] and len(clients) < work["tasks"]:
+            clients.append(connect(address, int(ttl))[1])
         turn, threads, start = Turn(work), [], time.perf_counter()
         for task in range(work["tasks"]):
             place = "common" if work["contended"] else f"own:{work['first'] + task}"
-            mine = locks.get((task, place)) or locks.setdefault((task, place), lock(place))
+            lock = clients[task if work["separate_clients"] else 0]
+            index = (lock, task, place)
+            mine = locks.get(index) or locks.setdefault(index, lock(place))
             args = (mine, task, place, start + work["seconds"])
             threads.append(threading.Thread(target=turn.run, args=args))
         for thread in threads:
@@ -97,7 +104,7 @@ def main():
             thread.join()
         tell({"cycles": turn.cycles, "failed": turn.failed, "lost": turn.lost,
               "seconds": time.perf_counter() - start, "waits": turn.waits,
-              "overlaps": turn.overlaps, "disorders": 0})
+              "overlaps": turn.overlaps, "disorders": 0, "shares": turn.shares})
 
 
 main()

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lockkit_measure::{Faults, Witness};
 
-use crate::process::Peer;
+use crate::process::{Peer, Process};
 use crate::work::{LockEvent, Sample, Work};
 
 /// The TTL of every peer (lock implementation) in these trials.
@@ -29,9 +29,14 @@ pub struct Trial {
     pub faults: Faults,
 }
 
-/// Runs a holder and a waiter in separate processes. Returns `None` if either fails to start.
-pub async fn trial(peer: Peer, key: usize, kill: bool) -> Option<Trial> {
-    let (mut holder, mut waiter) = (peer.start(TTL).await?, peer.start(TTL).await?);
+/// Starts the holder and the waiter of a [`trial`].
+pub async fn start_workers(peer: Peer) -> (Process, Process) {
+    let workers = tokio::try_join!(peer.start(TTL), peer.start(TTL));
+    workers.unwrap_or_else(|error| panic!("failed to start {}: {error}", peer.name))
+}
+
+/// Lets `waiter` wait for a key while `holder` is killed or holds it past its TTL.
+pub async fn trial(mut holder: Process, mut waiter: Process, key: usize, kill: bool) -> Trial {
     holder.send(&Work::claim(key, HOLD)).await;
     let first: LockEvent = holder.receive().await;
     waiter.send(&Work::claim(key, 0.0)).await;
@@ -55,11 +60,11 @@ pub async fn trial(peer: Peer, key: usize, kill: bool) -> Option<Trial> {
     if let Some(second) = &second {
         witness.enter(second.fence);
     }
-    Some(Trial {
+    Trial {
         overlap_after: overlapping.map(|second| second.at - first.at),
         after: second.as_ref().map(|second| second.at - end.at),
         loss_reported,
         fenced: first.fence.is_some(),
         faults: witness.faults(),
-    })
+    }
 }

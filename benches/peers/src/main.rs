@@ -3,143 +3,149 @@
 mod faults;
 mod peers;
 mod process;
+mod stores;
 mod table;
+mod toolchain;
 mod work;
 mod worker;
 
+use std::process::ExitCode;
 use std::time::Duration;
 
-use conformance_tests::servers::{Etcd, Postgres, Redis, Zookeeper};
 use tokio::task::JoinSet;
 
 use faults::Trial;
 use peers::lockkit::version;
-use process::Peer;
+use process::{Peer, Process};
+use stores::STORES;
 use table::Record;
-use work::Work;
-
-/// The number of measured rounds per peer and workload.
-const ROUNDS: usize = 9;
+use toolchain::Language;
+use work::{ROUNDS, WORKLOAD_NAMES, WORKLOADS, Work};
 
 /// The TTL in the workloads without faults.
 const TTL: Duration = Duration::from_secs(30);
 
+const EXIT_USAGE: u8 = 64;
+
 /// The peers that use one server. The first is the baseline: a minimal lock that the other peers
 /// are compared with.
 struct Group {
-    server: String,
+    title: String,
     candidates: Vec<Candidate>,
+    /// Stops the server when dropped.
+    _server: Box<dyn Send>,
 }
 
 struct Candidate {
     peer: Peer,
-    /// One record for each workload in [`Work::ALL`].
-    records: [Record; Work::ALL.len()],
+    /// One record for each of the [`WORKLOADS`].
+    records: [Record; WORKLOADS.len()],
     trials: Vec<Trial>,
+    /// Why the peer's worker could not be started.
+    error: Option<String>,
 }
 
 impl Group {
     /// `url` is the server's lockkit URL. Each entry of `peers` is a name, a kind and an address.
-    async fn new(server: &str, url: &str, peers: &[(&'static str, &'static str, &str)]) -> Self {
+    async fn new(
+        name: &str,
+        server: impl Send + 'static,
+        url: &str,
+        peers: &[(&'static str, &'static str, &str)],
+    ) -> Self {
         let candidates = peers.iter().map(|&(name, kind, address)| Candidate {
             peer: Peer { name, kind, address: address.to_owned() },
             records: Default::default(),
             trials: Vec::new(),
+            error: None,
         });
-        let server = format!("{server} {}", version(url).await);
-        Self { server, candidates: candidates.collect() }
+        let title = format!("{name} {}", version(url).await);
+        Self { title, candidates: candidates.collect(), _server: Box::new(server) }
     }
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
-async fn main() {
+async fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    if let [kind, address, ttl] = &args[..]
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    if let [kind, address, ttl] = args[..]
         && let Ok(ttl) = ttl.parse()
-        && let Some(locker) = peers::open(kind, address, Duration::from_secs(ttl)).await
     {
-        return worker::serve(locker).await;
+        worker::serve(async || peers::open(kind, address, Duration::from_secs(ttl)).await).await;
+        return ExitCode::SUCCESS;
     }
-    let wants = |name: &str| args.is_empty() || args.iter().any(|arg| arg == name);
-    let (mut groups, mut servers) = (Vec::new(), Vec::<Box<dyn Send>>::new());
-    if wants("redis") {
-        let server = Redis::start().expect("failed to start Redis");
-        let url = &format!("redis://{}", server.address());
-        let peers = [
-            ("baseline", "redis", &url[..]),
-            ("lockkit", "lockkit", &format!("{url}?prefix=lockkit:")),
-            ("lockkit, guards dropped", "lockkit-dropped", &format!("{url}?prefix=dropped:")),
-            ("lockkit, fences=false", "lockkit", &format!("{url}?prefix=nf:&fences=false")),
-            ("rslock", "rslock", url),
-            ("rslock, `using`", "using", url),
-            ("distributed-lock", "distributed-lock", url),
-            ("redis-py", "redis-py", url),
-        ];
-        groups.push(Group::new("Redis", url, &peers).await);
-        servers.push(Box::new(server));
+    let known = [&STORES[..], &WORKLOAD_NAMES].concat();
+    if let Some(unknown) = args.iter().find(|arg| !known.contains(arg)) {
+        eprintln!("unknown store or workload `{unknown}`; expected any of: {}", known.join(", "));
+        return ExitCode::from(EXIT_USAGE);
     }
-    if wants("etcd") {
-        let server = Etcd::start().expect("failed to start etcd");
-        let address = &server.address().to_string();
-        let url = &format!("etcd://{address}");
-        let peers = [
-            ("baseline", "etcd", &address[..]),
-            ("lockkit", "lockkit", url),
-            ("etcd's lock RPC", "lock-rpc", address),
-        ];
-        groups.push(Group::new("etcd", url, &peers).await);
-        servers.push(Box::new(server));
+    let mut groups = Vec::new();
+    for store in select(&STORES, &args) {
+        groups.push(stores::start(store).await);
     }
-    if wants("zookeeper") {
-        let server = Zookeeper::start().expect("failed to start ZooKeeper");
-        let address = &server.address().to_string();
-        let url = &format!("zk://{address}");
-        let peers = [
-            ("baseline", "zookeeper", &address[..]),
-            ("lockkit", "lockkit", url),
-            ("zookeeper-client's recipe", "recipe", address),
-            ("kazoo", "kazoo", address),
-        ];
-        groups.push(Group::new("ZooKeeper", url, &peers).await);
-        servers.push(Box::new(server));
+    let workloads = select(&WORKLOAD_NAMES, &args);
+    let processes = start_workers(&mut groups).await;
+    run_rounds(processes, &workloads).await;
+    print!("{}{}", table::one_client(&groups), table::separate_clients(&groups));
+    if workloads.contains(&"faults") {
+        run_fault_trials(&mut groups).await;
     }
-    if wants("postgres") {
-        let server = Postgres::start().expect("failed to start PostgreSQL");
-        let url = &server.url();
-        let advisory = &format!("{url}?strategy=advisory&pool=16");
-        let peers = [
-            ("baseline", "postgres", &url[..]),
-            ("lockkit", "lockkit", url),
-            ("lockkit, strategy=advisory", "lockkit", advisory),
-            ("sqlx's advisory lock", "sqlx", url),
-        ];
-        groups.push(Group::new("PostgreSQL", url, &peers).await);
-        servers.push(Box::new(server));
+    print!("{}", table::faults(&groups));
+    let mut exit = ExitCode::SUCCESS;
+    for Candidate { peer, error, .. } in groups.iter().flat_map(|group| &group.candidates) {
+        if let Some(error) = error {
+            println!("- **{} was not measured:** {error}", peer.name);
+            exit = ExitCode::FAILURE;
+        }
     }
-    run_rounds(&mut groups).await;
-    println!("{}", table::throughput(&groups));
-    run_fault_trials(&mut groups).await;
-    print!("{}", table::handover_and_faults(&groups));
-    drop(servers);
+    exit
+}
+
+/// Returns the `names` that occur in `args`, or all of them if none does.
+fn select(names: &[&'static str], args: &[&str]) -> Vec<&'static str> {
+    let selected: Vec<_> = names.iter().copied().filter(|name| args.contains(name)).collect();
+    if selected.is_empty() { names.to_vec() } else { selected }
+}
+
+/// Starts one worker per peer, and records the error of each peer that fails to start.
+async fn start_workers(groups: &mut [Group]) -> Vec<(&mut Candidate, Process)> {
+    let mut processes = Vec::new();
+    for candidate in groups.iter_mut().flat_map(|group| &mut group.candidates) {
+        match candidate.peer.start(TTL).await {
+            Ok(process) => processes.push((candidate, process)),
+            Err(error) => {
+                eprintln!("skipping {}: {error}; see README.md", candidate.peer.name);
+                candidate.error = Some(error);
+            }
+        }
+    }
+    processes
 }
 
 /// Runs a warm-up round and the measured rounds. The peers run in random order, because a peer's
 /// results depend on which CPUs the threads were scheduled on during the previous peer's run.
-async fn run_rounds(groups: &mut [Group]) {
-    let mut processes = Vec::new();
-    for candidate in groups.iter_mut().flat_map(|group| &mut group.candidates) {
-        match candidate.peer.start(TTL).await {
-            Some(process) => processes.push((candidate, process)),
-            None => eprintln!("skipping {}: failed to start; see README.md", candidate.peer.name),
+async fn run_rounds(mut processes: Vec<(&mut Candidate, Process)>, names: &[&str]) {
+    let workloads = WORKLOADS.iter().enumerate();
+    let workloads: Vec<_> = workloads.filter(|(_, each)| names.contains(&each.name)).collect();
+    if workloads.is_empty() {
+        return;
+    }
+    for (candidate, process) in &mut processes {
+        if candidate.peer.language() == Language::Java {
+            eprintln!("warming up the JVM of {}", candidate.peer.name);
+            for work in Work::JVM_WARM_UP {
+                process.send(&work).await;
+                candidate.records[0].add(process.receive().await, false);
+            }
         }
     }
     for round in 0..=ROUNDS {
         eprint!("\rround {round} of {ROUNDS}");
-        for (index, work) in Work::ALL.iter().enumerate() {
+        for (index, workload) in workloads.iter().filter(|(_, each)| each.rounds.contains(&round)) {
             fastrand::shuffle(&mut processes);
             for (candidate, process) in &mut processes {
-                process.send(work).await;
-                candidate.records[index].add(process.receive().await, round > 0);
+                process.send(&workload.work).await;
+                candidate.records[*index].add(process.receive().await, round > 0);
             }
         }
     }
@@ -149,17 +155,23 @@ async fn run_rounds(groups: &mut [Group]) {
 /// Runs the long-hold trial and then the crash trials. All peers run concurrently, because these
 /// trials mostly wait for locks to expire.
 async fn run_fault_trials(groups: &mut [Group]) {
+    let candidates = groups.iter_mut().flat_map(|group| &mut group.candidates);
+    let mut candidates: Vec<_> = candidates.filter(|each| each.error.is_none()).collect();
     for key in 0..=faults::CRASH_TRIALS {
         eprint!("\rfault trial {key} of {}", faults::CRASH_TRIALS);
-        let mut trials = JoinSet::new();
-        for (index, candidate) in groups.iter().flat_map(|group| &group.candidates).enumerate() {
-            let trial = faults::trial(candidate.peer.clone(), key, key > 0);
-            trials.spawn(async move { (index, trial.await) });
+        // Start all workers first, because starting a JVM would delay the other peers' trials.
+        let mut starts = JoinSet::new();
+        for (index, candidate) in candidates.iter().enumerate() {
+            let workers = faults::start_workers(candidate.peer.clone());
+            starts.spawn(async move { (index, workers.await) });
         }
-        let mut results = trials.join_all().await;
-        results.sort_by_key(|(index, _)| *index);
-        let candidates = groups.iter_mut().flat_map(|group| &mut group.candidates);
-        candidates.zip(results).for_each(|(candidate, (_, trial))| candidate.trials.extend(trial));
+        let mut trials = JoinSet::new();
+        for (index, (holder, waiter)) in starts.join_all().await {
+            trials.spawn(async move { (index, faults::trial(holder, waiter, key, key > 0).await) });
+        }
+        for (index, trial) in trials.join_all().await {
+            candidates[index].trials.push(trial);
+        }
     }
     eprintln!();
 }

@@ -1,6 +1,5 @@
 //! Starts and controls the worker processes.
 
-use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -9,15 +8,14 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
-/// The worker for the Python libraries.
-const DRIVER: &str = include_str!("driver.py");
+use crate::toolchain::Language;
 
 /// A lock implementation to benchmark.
 #[derive(Debug, Clone)]
 pub struct Peer {
     /// The label in the result tables.
     pub name: &'static str,
-    /// Selects the implementation in [`open`](crate::peers::open) or the Python driver.
+    /// Selects the implementation in [`open`](crate::peers::open) or another language's worker.
     pub kind: &'static str,
     pub address: String,
 }
@@ -30,28 +28,30 @@ pub struct Process {
 }
 
 impl Peer {
-    fn is_python(&self) -> bool {
-        matches!(self.kind, "redis-py" | "kazoo")
+    pub fn language(&self) -> Language {
+        match self.kind {
+            "redis-py" | "kazoo" => Language::Python,
+            "redsync" | "etcd-go" => Language::Go,
+            "redisson" | "curator" => Language::Java,
+            _ => Language::Rust,
+        }
     }
 
-    /// Starts a worker and waits until it has connected. Returns `None` if it fails to start, for
-    /// example because its library is not installed.
-    pub async fn start(&self, ttl: Duration) -> Option<Process> {
-        let mut command = if self.is_python() {
-            let python = std::env::var_os("PYTHON").map_or_else(|| "python3".into(), PathBuf::from);
-            let mut command = Command::new(python);
-            command.args(["-c", DRIVER]);
-            command
-        } else {
-            Command::new(std::env::current_exe().expect("failed to locate this executable"))
-        };
+    /// Starts a worker and waits until it has connected. Fails if, for example, its toolchain or
+    /// library is not installed.
+    pub async fn start(&self, ttl: Duration) -> Result<Process, String> {
+        let mut command = Command::from(self.language().command()?);
         command.args([self.kind, &self.address, &ttl.as_secs().to_string()]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-        let mut child = command.spawn().ok()?;
-        let stdin = child.stdin.take()?;
-        let mut stdout = BufReader::new(child.stdout.take()?).lines();
-        stdout.next_line().await.ok()??;
-        Some(Process { child, stdin, stdout })
+        let mut child = command.spawn().map_err(|error| {
+            format!("failed to run `{}`: {error}", command.as_std().get_program().display())
+        })?;
+        let stdin = child.stdin.take().expect("stdin is piped");
+        let mut stdout = BufReader::new(child.stdout.take().expect("stdout is piped")).lines();
+        match stdout.next_line().await {
+            Ok(Some(_)) => Ok(Process { child, stdin, stdout }),
+            _ => Err("its worker exited at start-up, with the error shown on stderr".to_owned()),
+        }
     }
 }
 

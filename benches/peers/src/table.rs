@@ -2,24 +2,40 @@
 
 use std::fmt::Write;
 
-use lockkit_measure::{Faults, Histogram, Median};
+use lockkit_measure::{Faults, Histogram, Median, fairness};
 
 use crate::work::Sample;
 use crate::{Candidate, Group};
 
+/// A longer wait counts as a timeout. The acquire is not aborted, because not every library can
+/// cancel one.
+const TIMEOUT_MICROS: u64 = 1_000_000;
+
+/// A value, or `None` if it was not measured or does not apply.
+type Cell = Option<String>;
+
 /// The accumulated results of one peer (lock implementation) in one workload.
 pub struct Record {
     rates: Vec<f64>,
+    /// Jain's index of each round.
+    fairness: Vec<f64>,
     /// In microseconds.
     waits: Histogram<u64>,
+    timeouts: usize,
     failed: usize,
     faults: Faults,
 }
 
 impl Default for Record {
     fn default() -> Self {
-        let waits = Histogram::new_with_max(60_000_000, 3).expect("invalid histogram bounds");
-        Self { rates: Vec::new(), waits, failed: 0, faults: Faults::default() }
+        Self {
+            rates: Vec::new(),
+            fairness: Vec::new(),
+            waits: Histogram::new_with_max(60_000_000, 3).expect("invalid histogram bounds"),
+            timeouts: 0,
+            failed: 0,
+            faults: Faults::default(),
+        }
     }
 }
 
@@ -29,24 +45,33 @@ impl Record {
         self.faults += Faults { overlaps: sample.overlaps, disorders: sample.disorders };
         if measured {
             self.rates.push(sample.cycles as f64 / sample.seconds);
+            self.fairness.extend(fairness(&sample.shares));
+            self.timeouts += sample.waits.iter().filter(|wait| **wait > TIMEOUT_MICROS).count();
             self.failed += sample.failed + sample.lost;
             sample.waits.into_iter().for_each(|wait| self.waits.saturating_record(wait));
         }
     }
 
-    fn rate(&self) -> f64 {
-        Median::of(self.rates.iter().copied()).map_or(f64::NAN, |median| median.value)
+    fn rate(&self) -> Cell {
+        median(&self.rates).map(|rate| format!("{rate:.0}"))
     }
 
-    fn wait(&self, quantile: f64) -> String {
-        format!("{:.1} ms", self.waits.value_at_quantile(quantile) as f64 / 1e3)
+    fn wait(&self, quantile: f64) -> Cell {
+        self.if_measured(format!("{:.1} ms", self.waits.value_at_quantile(quantile) as f64 / 1e3))
+    }
+
+    fn if_measured(&self, value: impl ToString) -> Cell {
+        (!self.rates.is_empty()).then(|| value.to_string())
     }
 }
 
-/// Formats the throughput and wait time table.
-pub fn throughput(groups: &[Group]) -> String {
+fn median(numbers: &[f64]) -> Option<f64> {
+    Median::of(numbers.iter().copied()).map(|median| median.value)
+}
+
+/// Formats the table of the workloads whose tasks share one client.
+pub fn one_client(groups: &[Group]) -> String {
     let header = [
-        "",
         "1 task: cycles/s",
         "ratio",
         "in `main`",
@@ -57,33 +82,56 @@ pub fn throughput(groups: &[Group]) -> String {
         "p99",
         "failed",
     ];
-    render(groups, header, |candidate, baseline| {
-        let [one, _, many, contended, _] = &candidate.records;
-        let rate = |record: &Record| format!("{:.0}", record.rate());
+    render(groups, "One client", header, |candidate, baseline| {
+        let [one, _, many, contended, ..] = &candidate.records;
         let ratio = |index: usize| {
-            format!("{:.2}", candidate.records[index].rate() / baseline.records[index].rate())
+            let rate = |candidate: &Candidate| median(&candidate.records[index].rates);
+            Some(format!("{:.2}", rate(candidate)? / rate(baseline)?))
         };
         [
-            candidate.peer.name.to_owned(),
-            rate(one),
+            one.rate(),
             ratio(0),
             ratio(1),
-            rate(many),
+            many.rate(),
             ratio(2),
-            rate(contended),
+            contended.rate(),
             contended.wait(0.5),
             contended.wait(0.99),
-            contended.failed.to_string(),
+            contended.if_measured(contended.failed),
         ]
     })
 }
 
-/// Formats the hand-over, crash recovery and safety table.
-pub fn handover_and_faults(groups: &[Group]) -> String {
+/// Formats the table of the workloads in which each task has its own client.
+pub fn separate_clients(groups: &[Group]) -> String {
     let header = [
-        "",
+        "hot key: cycles/s",
+        "wait p50",
+        "p99",
+        "longest",
+        "timeouts (1 s)",
+        "Jain's index",
         "hand-over p50",
         "p99",
+    ];
+    render(groups, "Separate clients", header, |candidate, _| {
+        let [.., handover, hot_key] = &candidate.records;
+        [
+            hot_key.rate(),
+            hot_key.wait(0.5),
+            hot_key.wait(0.99),
+            hot_key.wait(1.0),
+            hot_key.if_measured(hot_key.timeouts),
+            median(&hot_key.fairness).map(|index| format!("{index:.2}")),
+            handover.wait(0.5),
+            handover.wait(0.99),
+        ]
+    })
+}
+
+/// Formats the crash recovery and safety table.
+pub fn faults(groups: &[Group]) -> String {
+    let header = [
         "holder killed: free after",
         "longest",
         "held past TTL: rival acquired",
@@ -91,61 +139,69 @@ pub fn handover_and_faults(groups: &[Group]) -> String {
         "overlaps observed",
         "fencing tokens",
     ];
-    render(groups, header, |candidate, _| {
-        let [.., handover] = &candidate.records;
-        let (long, killed) = candidate.trials.split_first().expect("no fault trial ran");
+    render(groups, "Faults and safety", header, |candidate, _| {
+        let (long, killed) = (candidate.trials.first(), candidate.trials.iter().skip(1));
         let seconds = |seconds: f64| format!("{seconds:.1} s");
-        let after: Option<Vec<f64>> = killed.iter().map(|trial| trial.after).collect();
+        let after: Option<Vec<f64>> = killed.clone().map(|trial| trial.after).collect();
         let after = after.unwrap_or_default();
-        let longest = after.iter().copied().reduce(f64::max);
-        let loss_reported =
-            long.overlap_after.map(|_| if long.loss_reported { "on release" } else { "no" });
-        let mut faults = Faults { overlaps: 0, ..long.faults };
+        let rival = long.map(|long| match long.overlap_after {
+            Some(after) => format!("after {}", seconds(after)),
+            None => "no".to_owned(),
+        });
+        let loss_reported = long
+            .filter(|long| long.overlap_after.is_some())
+            .map(|long| if long.loss_reported { "on release" } else { "no" });
+        let mut faults =
+            Faults { overlaps: 0, disorders: long.map_or(0, |long| long.faults.disorders) };
         candidate.records.iter().for_each(|record| faults += record.faults);
-        killed.iter().for_each(|trial| faults += trial.faults);
+        killed.for_each(|trial| faults += trial.faults);
         let fences = match faults.disorders {
-            _ if !long.fenced => "-".to_owned(),
-            0 => "increasing".to_owned(),
-            count => format!("{count} out of order"),
+            0 => long.is_some_and(|long| long.fenced).then(|| "increasing".to_owned()),
+            count => Some(format!("{count} out of order")),
         };
-        let or = |cell: Option<String>, none: &str| cell.unwrap_or_else(|| none.to_owned());
         [
-            candidate.peer.name.to_owned(),
-            handover.wait(0.5),
-            handover.wait(0.99),
-            or(Median::of(after).map(|median| seconds(median.value)), "-"),
-            or(longest.map(seconds), "-"),
-            or(long.overlap_after.map(|after| format!("after {}", seconds(after))), "no"),
-            or(loss_reported.map(str::to_owned), "-"),
-            faults.overlaps.to_string(),
+            median(&after).map(seconds),
+            after.iter().copied().reduce(f64::max).map(seconds),
+            rival,
+            loss_reported.map(str::to_owned),
+            Some(faults.overlaps.to_string()),
             fences,
         ]
     })
 }
 
 /// Formats one row per peer that ran. `row` receives the peer and the baseline of its group.
+/// Columns without any value are omitted, and so is a table without columns.
 fn render<const N: usize>(
     groups: &[Group],
+    title: &str,
     header: [&str; N],
-    row: impl Fn(&Candidate, &Candidate) -> [String; N],
+    row: impl Fn(&Candidate, &Candidate) -> [Cell; N],
 ) -> String {
-    let mut rows = vec![header.map(str::to_owned), header.map(|_| "---".to_owned())];
+    let line = |name: &str, cells: [String; N]| [&[name.to_owned()], &cells[..]].concat();
+    let mut rows = vec![line(title, header.map(str::to_owned)), vec!["---".to_owned(); N + 1]];
+    let mut has_value = [false; N];
     for group in groups {
-        let mut title = header.map(|_| String::new());
-        title[0] = format!("**{}**", group.server);
-        rows.push(title);
-        let measured =
-            group.candidates.iter().filter(|candidate| !candidate.records[0].rates.is_empty());
-        rows.extend(measured.map(|candidate| row(candidate, &group.candidates[0])));
+        rows.push(line(&format!("**{}**", group.title), header.map(|_| String::new())));
+        for candidate in group.candidates.iter().filter(|candidate| candidate.error.is_none()) {
+            let cells = row(candidate, &group.candidates[0]);
+            has_value.iter_mut().zip(&cells).for_each(|(any, cell)| *any |= cell.is_some());
+            let cells = cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()));
+            rows.push(line(candidate.peer.name, cells));
+        }
+    }
+    if !has_value.contains(&true) {
+        return String::new();
     }
     let width = |index: usize| rows.iter().map(|row| row[index].chars().count()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..N).map(width).collect();
+    let columns = (0..=N).filter(|index| *index == 0 || has_value[index - 1]);
+    let columns: Vec<_> = columns.map(|index| (index, width(index))).collect();
     let mut text = String::new();
     for row in &rows {
-        for (cell, width) in row.iter().zip(&widths) {
-            let _ = write!(text, "| {cell:<width$} ");
+        for &(index, width) in &columns {
+            let _ = write!(text, "| {:<width$} ", row[index]);
         }
         text.push_str("|\n");
     }
-    text
+    text + "\n"
 }

@@ -1,21 +1,54 @@
-//! The messages exchanged with worker processes. `driver.py` uses the same field names.
+//! The workloads, and the messages exchanged with worker processes. The Python, Go and Java workers
+//! use the same field names.
+
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
 pub const MAX_TASKS: usize = 16;
 
-/// A workload: a number of tasks that acquire and release in a loop.
+/// The number of measured rounds. Round 0 is an additional warm-up round.
+pub const ROUNDS: usize = 7;
+
+/// The names that select workloads on the command line.
+pub const WORKLOAD_NAMES: [&str; 5] = ["uncontended", "contended", "handover", "hot-key", "faults"];
+
+/// The workloads without faults. Those that take long with a polling lock run in fewer rounds.
+pub const WORKLOADS: [Workload; 6] = [
+    Workload { name: "uncontended", work: Work::uncontended(1), rounds: 0..=ROUNDS },
+    Workload {
+        name: "uncontended",
+        work: Work { main: true, ..Work::uncontended(1) },
+        rounds: 0..=ROUNDS,
+    },
+    Workload { name: "uncontended", work: Work::uncontended(MAX_TASKS), rounds: 0..=ROUNDS },
+    Workload { name: "contended", work: Work::contended(8), rounds: 0..=3 },
+    Workload { name: "handover", work: Work::HANDOVER, rounds: 0..=3 },
+    Workload { name: "hot-key", work: Work::HOT_KEY, rounds: ROUNDS..=ROUNDS },
+];
+
+/// A [`Work`] and the rounds in which it runs.
+pub struct Workload {
+    /// One of [`WORKLOAD_NAMES`].
+    pub name: &'static str,
+    pub work: Work,
+    pub rounds: RangeInclusive<usize>,
+}
+
+/// A number of tasks that acquire and release in a loop.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Work {
     pub tasks: usize,
     /// Whether all tasks share one key instead of using one each.
     pub contended: bool,
+    /// Whether each task has its own client, with its own connections, instead of sharing one.
+    pub separate_clients: bool,
     /// The index of the first task's key, unless `contended` is set.
     pub first: usize,
-    /// The duration of the round. Used only if `cycles` is 0.
+    /// The duration of the round. Used only if `cycles` is 0. An acquire that has started always
+    /// completes, so that the wait of a starving task is recorded.
     pub seconds: f64,
-    /// Cycles per task. Contended workloads use a count, because a fixed duration would reward a
-    /// lock that lets one task starve the others and would omit their waits.
+    /// Cycles per task.
     pub cycles: usize,
     /// The hold time in seconds. Up to 1 ms of jitter is added unless it is zero.
     pub hold: f64,
@@ -28,33 +61,42 @@ pub struct Work {
 }
 
 impl Work {
-    /// The workloads of each round.
-    pub const ALL: [Self; 5] = [
-        Self::uncontended(1),
-        Self { main: true, ..Self::uncontended(1) },
-        Self::uncontended(MAX_TASKS),
-        Self::contended(8),
-        Self::HANDOVER,
+    /// Two clients alternate on one key. The waiter has waited about 10 ms at each release.
+    const HANDOVER: Self = Self {
+        separate_clients: true,
+        cycles: 7,
+        hold: 0.01,
+        handover: true,
+        ..Self::contended(2)
+    };
+
+    /// Eight clients compete for one key, for long enough that a client can starve.
+    const HOT_KEY: Self =
+        Self { separate_clients: true, cycles: 0, seconds: 3.0, hold: 0.005, ..Self::contended(8) };
+
+    /// Lets the JIT compiler optimize both the uncontended and the waiting code paths.
+    pub const JVM_WARM_UP: [Self; 3] = [
+        Self { seconds: 6.0, hold: 0.0, ..Self::HOT_KEY },
+        Self { seconds: 11.0, ..Self::uncontended(MAX_TASKS) },
+        Self { seconds: 3.0, ..Self::uncontended(1) },
     ];
 
-    /// Two tasks alternate on one key. The waiter has waited about 10 ms at each release.
-    const HANDOVER: Self = Self { cycles: 7, hold: 0.01, handover: true, ..Self::contended(2) };
-
     const fn uncontended(tasks: usize) -> Self {
-        let (contended, main, handover, report_events) = (false, false, false, false);
         Self {
             tasks,
-            contended,
-            main,
+            contended: false,
+            separate_clients: false,
+            main: false,
             first: 0,
             seconds: 0.15,
             cycles: 0,
             hold: 0.0,
-            handover,
-            report_events,
+            handover: false,
+            report_events: false,
         }
     }
 
+    /// Uses a fixed count, because a short fixed duration would reward a lock that starves tasks.
     const fn contended(tasks: usize) -> Self {
         Self { contended: true, cycles: 6, hold: 0.001, ..Self::uncontended(tasks) }
     }
@@ -75,6 +117,8 @@ impl Work {
 pub struct Sample {
     /// The number of grants.
     pub cycles: usize,
+    /// The number of grants to each task, in any order.
+    pub shares: Vec<u64>,
     /// The number of failed acquires.
     pub failed: usize,
     /// The number of releases that failed or reported a lost lock.

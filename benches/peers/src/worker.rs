@@ -82,27 +82,33 @@ impl Cycle {
                 let _ = handover.wait_for(|handover| handover.holder != Some(self.task)).await;
             }
             let before = self.sample.cycles;
-            let done = locker.cycle(&mut self).await;
-            if self.sample.cycles == before {
+            let mut done = locker.cycle(&mut self).await;
+            while self.sample.cycles == before {
                 // Keep `since`, so that the failed attempt counts as waiting time.
                 self.sample.failed += 1;
                 pause().await;
-            } else {
-                self.sample.lost += usize::from(!done);
-                self.since = Instant::now();
+                done = locker.cycle(&mut self).await;
             }
+            self.sample.lost += usize::from(!done);
+            self.since = Instant::now();
         }
         self.sample
     }
 }
 
-async fn run_workload(locker: &Arc<dyn Locker>, work: Work, witnesses: &mut Witnesses) -> Sample {
+/// Assigns `lockers` to the tasks round-robin.
+async fn run_workload(
+    lockers: &[Arc<dyn Locker>],
+    work: Work,
+    witnesses: &mut Witnesses,
+) -> Sample {
     let (handover, since) = (Arc::default(), Instant::now());
     let cycles = (0..work.tasks).map(|task| {
         let key_index = work.key_index(task);
         let (witness, handover) = (witnesses.beside(key_index), Arc::clone(&handover));
         let (key, sample) = (format!("key:{key_index}"), Sample::default());
-        Cycle { task, key, work, witness, handover, since, sample }.run(Arc::clone(locker))
+        let locker = Arc::clone(&lockers[task % lockers.len()]);
+        Cycle { task, key, work, witness, handover, since, sample }.run(locker)
     });
     let mut samples = Vec::new();
     if work.main {
@@ -118,6 +124,7 @@ async fn run_workload(locker: &Arc<dyn Locker>, work: Work, witnesses: &mut Witn
     let mut all = Sample::default();
     for sample in samples {
         all.cycles += sample.cycles;
+        all.shares.push(sample.cycles as u64);
         all.failed += sample.failed;
         all.lost += sample.lost;
         all.waits.extend(sample.waits);
@@ -129,12 +136,17 @@ async fn run_workload(locker: &Arc<dyn Locker>, work: Work, witnesses: &mut Witn
 }
 
 /// Prints an empty line to signal readiness, then runs workloads until stdin closes.
-pub async fn serve(locker: Arc<dyn Locker>) {
+pub async fn serve(connect: impl AsyncFn() -> Arc<dyn Locker>) {
+    let mut lockers = vec![connect().await];
     println!();
     let mut witnesses = Witnesses::default();
     for line in std::io::stdin().lines().map_while(Result::ok) {
-        let work = serde_json::from_str(&line).expect("invalid workload JSON");
-        emit(&run_workload(&locker, work, &mut witnesses).await);
+        let work: Work = serde_json::from_str(&line).expect("invalid workload JSON");
+        let clients = if work.separate_clients { work.tasks } else { 1 };
+        while lockers.len() < clients {
+            lockers.push(connect().await);
+        }
+        emit(&run_workload(&lockers[..clients], work, &mut witnesses).await);
     }
 }
 

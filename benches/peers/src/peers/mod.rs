@@ -1,5 +1,4 @@
-//! Adapters for the benchmarked locks. Each library is used as its documentation recommends, with
-//! one client for all tasks.
+//! Adapters for the benchmarked locks. Each library is used as its documentation recommends.
 
 mod etcd;
 pub mod lockkit;
@@ -12,9 +11,9 @@ use std::time::Duration;
 
 use crate::worker::Locker;
 
-/// Connects the implementation named `kind`, or returns `None` if the name is unknown.
-pub async fn open(kind: &str, address: &str, ttl: Duration) -> Option<Arc<dyn Locker>> {
-    Some(match kind {
+/// Connects a new client of the implementation named `kind`.
+pub async fn open(kind: &str, address: &str, ttl: Duration) -> Arc<dyn Locker> {
+    match kind {
         "lockkit" => Arc::new(lockkit::Lockkit::new(address, ttl, true).await),
         "lockkit-dropped" => Arc::new(lockkit::Lockkit::new(address, ttl, false).await),
         "redis" => Arc::new(redis::Baseline::new(address, ttl).await),
@@ -27,6 +26,6 @@ pub async fn open(kind: &str, address: &str, ttl: Duration) -> Option<Arc<dyn Lo
         "recipe" => Arc::new(zookeeper::Recipe::new(address, ttl).await),
         "postgres" => Arc::new(postgres::Baseline::new(address).await),
         "sqlx" => Arc::new(postgres::Advisory::new(address).await),
-        _ => return None,
-    })
+        _ => panic!("unknown implementation `{kind}`"),
+    }
 }
