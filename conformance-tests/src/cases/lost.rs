@@ -13,7 +13,7 @@ use crate::fixture::timing::check_elapsed;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "lost";
-    reported_before_a_rival_acquires [Expires];
+    reported_before_a_rival_acquires [Expires] safety;
     final_and_detected_locally [Expires] engine;
     reported_to_every_listener [Expires] engine;
     pending_after_a_release engine;

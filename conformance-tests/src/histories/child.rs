@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lockkit_core::url::ConnectUrl;
-use lockkit_core::{BootInstant, DistributedLock, Error, LockExt, Mode, Request};
+use lockkit_core::{
+    BootInstant, DistributedLock, Error, Event, LockExt, Mode, Request, Subscriber,
+};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::holder::Holder;
@@ -124,6 +126,9 @@ async fn run_workers(lock: Arc<dyn DistributedLock>, config: ChildConfig) {
     std::thread::spawn(move || watch_stalls(process));
     println!("ready");
     let stop = Arc::new(AtomicBool::new(false));
+    if process == 1 {
+        lock.core().subscribe(BlockedSubscriber { stop: Arc::clone(&stop) });
+    }
     let capabilities = lock.core().capabilities().clone();
     let workers = (0..).zip(workloads(&config, &capabilities)).map(|(n, workload)| {
         let rng = fastrand::Rng::with_seed(config.seed ^ n << 8);
@@ -141,6 +146,20 @@ async fn run_workers(lock: Arc<dyn DistributedLock>, config: ChildConfig) {
     }
     assert!(lock.close(CLOSE_TIMEOUT).await, "closing the client timed out");
     println!("done");
+}
+
+/// Blocks for the whole run, like a logger whose pipe is full.
+#[derive(Debug)]
+struct BlockedSubscriber {
+    stop: Arc<AtomicBool>,
+}
+
+impl Subscriber for BlockedSubscriber {
+    fn on_event(&self, _: &Event) {
+        while !self.stop.load(Ordering::Relaxed) {
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
 }
 
 /// Reports every interval in which this process does not run. Never returns.

@@ -20,10 +20,6 @@ use crate::util::{parse_url, runtime};
 
 pub(crate) const SUBCOMMAND: &str = "torture";
 
-/// The arguments of the suite's chaos test. The short TTL limits how long a paused holder blocks
-/// the others.
-const SHORT_RUN_ARGS: [&str; 4] = ["--for", "5s", "--ttl", "2s"];
-
 /// Runs a chaos test: several processes acquire keys while servers, connections and clients fail.
 /// Exits with an error if their combined history violates a guarantee.
 #[derive(Debug, Parser)]
@@ -31,7 +27,7 @@ const SHORT_RUN_ARGS: [&str; 4] = ["--for", "5s", "--ttl", "2s"];
 struct ChaosArgs {
     /// The name of the backend to test
     backend: String,
-    /// The duration of the test
+    /// The duration of the test, or `0s` to run until every fault has been injected
     #[arg(long = "for", value_name = "TIME", default_value = "3m", value_parser = parse_duration)]
     duration: Duration,
     /// Continue beyond the duration until this many acquires were granted
@@ -61,8 +57,11 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
     Params::parse_duration("", text).map_err(|_| "expected a duration such as `30s`".to_owned())
 }
 
-/// Returns the short chaos test for `subject`, which is ignored unless `planned`.
-pub(crate) fn trial(subject: &'static dyn Subject, planned: bool) -> Trial {
+/// Returns the suite's chaos test for `subject`, which is ignored unless `planned`. It injects
+/// `every_fault`, or as many as fit into five seconds.
+pub(crate) fn trial(subject: &'static dyn Subject, planned: bool, every_fault: bool) -> Trial {
+    // The short TTL limits how long a paused holder blocks the others.
+    let args = ["--for", if every_fault { "0s" } else { "5s" }, "--ttl", "2s"];
     let name = format!("{}::{SUBCOMMAND}", subject.name());
     Trial::ignorable_test(name, move || {
         if !planned {
@@ -70,7 +69,7 @@ pub(crate) fn trial(subject: &'static dyn Subject, planned: bool) -> Trial {
         }
         let program = std::env::current_exe()?;
         let mut command = Command::new(program);
-        let output = command.args([SUBCOMMAND, subject.name()]).args(SHORT_RUN_ARGS).output()?;
+        let output = command.args([SUBCOMMAND, subject.name()]).args(args).output()?;
         if output.status.success() {
             return Ok(Completion::Completed);
         }

@@ -146,8 +146,9 @@ fn run_suite(subjects: &[&'static dyn Subject], plan: Plan<'_>) -> ExitCode {
 /// starve of CPU time.
 fn run_chaos_tests(subjects: &[&'static dyn Subject], plan: Plan<'_>, args: &Arguments) -> bool {
     let chaos_tests = subjects.iter().filter(|subject| subject.has_storm());
-    let chaos_tests =
-        chaos_tests.map(|subject| chaos::trial(*subject, plan.chaos.contains(&subject.name())));
+    let chaos_tests = chaos_tests.map(|subject| {
+        chaos::trial(*subject, plan.chaos.contains(&subject.name()), args.include_ignored)
+    });
     let chaos_tests: Vec<_> = chaos_tests.filter(|trial| !args.is_filtered_out(trial)).collect();
     let args = Arguments {
         test_threads: Some(args.test_threads.unwrap_or(CONCURRENT_CHAOS_TESTS)),
