@@ -11,7 +11,7 @@ use crate::store::LockClient;
 
 const KEY: &str = "measure:handover";
 
-/// The time for the waiter to make its first acquire attempt and go to sleep.
+/// The time for the waiter to subscribe and go to sleep after it has found the key busy.
 const RELEASE_DELAY: Duration = Duration::from_millis(10);
 
 /// The hand-over measurements for one store.
@@ -34,6 +34,12 @@ impl Series {
         self.checker.enter(guard.fence());
         for next in clients.iter().take(2).rev().cycle() {
             let waiter = tokio::spawn(wait(next.clone()));
+            // On a slow network, an earlier release would let the first attempt succeed, and no
+            // notification would be tested. A fair store queues the waiter with that attempt.
+            let core = next.core();
+            while !core.capabilities().fair && core.waiting() == 0 && !waiter.is_finished() {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
             tokio::time::sleep(RELEASE_DELAY).await;
             self.checker.leave();
             let start = Instant::now();
