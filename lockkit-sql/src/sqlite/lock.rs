@@ -22,6 +22,7 @@ use crate::sqlite::config;
 use crate::sqlite::config::SqliteOptions;
 use crate::sqlite::error::unsupported_strategy;
 use crate::sqlite::notify::{Notifier, SUPPORTS_NOTIFICATIONS};
+use crate::sqlite::strategy::renewal::{BatchRenewer, Renewals};
 use crate::sqlite::strategy::table::TableContender;
 use crate::sqlite::strategy::version::VersionContender;
 
@@ -46,6 +47,7 @@ pub struct SqliteLock {
     core: Core,
     client: Arc<Client>,
     notifier: Arc<Notifier>,
+    renewals: Renewals,
     baseline: Baseline,
 }
 
@@ -119,7 +121,9 @@ impl SqliteLock {
         let core = Core::new(capabilities(strategy), settings);
         let baseline = Baseline::new(strategy, &db.table);
         let client = Arc::new(Client::new(db));
-        Ok(Self { core, notifier: Arc::new(Notifier::new(Arc::clone(&client))), client, baseline })
+        let notifier = Arc::new(Notifier::new(Arc::clone(&client)));
+        let renewals = BatchRenewer::batcher(Arc::clone(&client));
+        Ok(Self { core, client, notifier, renewals, baseline })
     }
 }
 
@@ -185,10 +189,11 @@ impl DistributedLock for SqliteLock {
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
         let (client, notifier) = (Arc::clone(&self.client), Arc::clone(&self.notifier));
+        let renewals = Arc::clone(&self.renewals);
         if client.db.uses_versions() {
-            return Box::new(VersionContender::new(client, notifier, claim));
+            return Box::new(VersionContender::new(client, notifier, renewals, claim));
         }
-        Box::new(TableContender::new(client, notifier, claim))
+        Box::new(TableContender::new(client, notifier, renewals, claim))
     }
 
     async fn ping(&self) -> Result<()> {

@@ -9,6 +9,7 @@ mod files;
 mod pinned;
 mod processes;
 mod servers;
+mod sqlite_batches;
 mod sqlite_fencing;
 #[cfg(target_os = "linux")]
 mod sqlite_syscalls;

@@ -16,8 +16,10 @@ use std::time::Duration;
 use lockkit_core::{Key, Result};
 use sqlx::sqlite::SqliteRow;
 
+use self::boot::ClockSample;
 use self::database::Database;
 use self::dedicated::{BoundQuery, ConnectionGuard, DedicatedConnection};
+use self::file::FileId;
 use crate::common::snapshot::KeySnapshot;
 use crate::common::version::VersionRow;
 use crate::sqlite::format::Statement;
@@ -80,6 +82,33 @@ impl Client {
             match conn.execute(query(self.db.boot.now().timestamp)).await {
                 Ok(_) if !conn.is_current().await? => conn.refresh().await?,
                 Ok(done) => return Ok(done.rows_affected() > 0),
+                Err(error) => conn.prepare_retry(error).await?,
+            }
+        }
+    }
+
+    /// Runs a statement that changes the expiry of `claims` claims that were granted in `file`.
+    /// Returns the time that `query` received, or `None` if any of the claims is no longer held.
+    pub(crate) async fn update_expiry(
+        &self,
+        file: Option<FileId>,
+        claims: usize,
+        timeout: Duration,
+        query: impl Fn(ClockSample) -> BoundQuery,
+    ) -> Result<Option<ClockSample>> {
+        if file != self.db.file().await? {
+            return Ok(None);
+        }
+        let mut conn = self.renewer.acquire(&self.db, timeout).await?;
+        conn.refresh().await?;
+        loop {
+            let now = self.db.boot.now();
+            match conn.execute(query(now)).await {
+                Ok(done) if done.rows_affected() < claims as u64 => return Ok(None),
+                // The file was deleted or replaced during the update, so other clients cannot see
+                // the claims.
+                Ok(_) if file != self.db.file().await? => return Ok(None),
+                Ok(_) => return Ok(Some(now)),
                 Err(error) => conn.prepare_retry(error).await?,
             }
         }

@@ -1,6 +1,7 @@
 //! The locking strategies: how a claim is acquired, renewed and released.
 
 mod intent;
+pub(crate) mod renewal;
 pub(crate) mod table;
 pub(crate) mod version;
 

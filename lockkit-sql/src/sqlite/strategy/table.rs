@@ -15,6 +15,7 @@ use sqlx::sqlite::SqliteRow;
 
 use super::LATE_EFFECTS;
 use super::intent::Intent;
+use super::renewal::{HeldClaim, Renewals};
 use crate::common::snapshot::KeySnapshot;
 use crate::common::table::{INTENT, INTENT_TTL, encode_mode};
 use crate::sqlite::client::Client;
@@ -22,6 +23,7 @@ use crate::sqlite::client::boot::ClockSample;
 use crate::sqlite::client::dedicated::{BoundQuery, ConnectionGuard};
 use crate::sqlite::client::file::FileId;
 use crate::sqlite::error::{FailureKind, classify};
+use crate::sqlite::format::batch::ClaimRow;
 use crate::sqlite::format::{Statement, fencing};
 use crate::sqlite::notify::Notifier;
 
@@ -33,12 +35,15 @@ const MAX_ROUNDS: u32 = 3;
 pub(crate) struct TableContender {
     client: Arc<Client>,
     notifier: Arc<Notifier>,
+    renewals: Renewals,
     claim: Claim,
     intent: Intent,
     /// Whether the claim may have a row: it was granted, or a request's outcome is unknown.
     may_be_held: bool,
     /// The file that the claim was granted in.
     file: Option<FileId>,
+    /// The ID of the granted row.
+    row_id: Option<i64>,
 }
 
 struct Grant {
@@ -47,8 +52,22 @@ struct Grant {
 }
 
 impl TableContender {
-    pub(crate) fn new(client: Arc<Client>, notifier: Arc<Notifier>, claim: Claim) -> Self {
-        Self { client, notifier, claim, intent: Intent::default(), may_be_held: false, file: None }
+    pub(crate) fn new(
+        client: Arc<Client>,
+        notifier: Arc<Notifier>,
+        renewals: Renewals,
+        claim: Claim,
+    ) -> Self {
+        Self {
+            client,
+            notifier,
+            renewals,
+            claim,
+            intent: Intent::default(),
+            may_be_held: false,
+            file: None,
+            row_id: None,
+        }
     }
 
     /// Binds this claim's key as `?1` and its claim token as `?2`.
@@ -134,6 +153,12 @@ impl TableContender {
         Ok(Some(Grant { fence: row.try_get(0)?, lease: self.lease(now) }))
     }
 
+    async fn renew_individually(&self, timeout: Duration) -> Result<Renewal> {
+        let query = |now| self.query_until(&self.client.db.statements.renew, now, self.claim.ttl);
+        let now = self.client.update_expiry(self.file, 1, timeout, query).await?;
+        Ok(now.map_or(Renewal::Gone, |now| Renewal::Extended(self.lease(now))))
+    }
+
     async fn busy(
         &mut self,
         stage: Stage,
@@ -198,6 +223,7 @@ impl Contender for TableContender {
         let mut read_first = stage == Stage::Wait && !self.may_be_held;
         loop {
             if !read_first && let Some(grant) = self.try_grant(mode, remaining()).await? {
+                self.row_id = Some(grant.fence);
                 let fence = u64::try_from(grant.fence).ok();
                 return Ok(Attempt::Granted { fence, lease: grant.lease });
             }
@@ -215,24 +241,11 @@ impl Contender for TableContender {
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        let client = Arc::clone(&self.client);
-        if self.file != client.db.file().await? {
-            return Ok(Renewal::Gone);
-        }
-        let mut conn = client.renewer.acquire(&client.db, timeout).await?;
-        conn.refresh().await?;
-        loop {
-            let now = client.db.boot.now();
-            let query = self.query_until(&client.db.statements.renew, now, self.claim.ttl);
-            match conn.execute(query).await {
-                Ok(done) if done.rows_affected() == 0 => return Ok(Renewal::Gone),
-                // The file was deleted or replaced during the update, so other clients cannot see
-                // this claim.
-                Ok(_) if self.file != client.db.file().await? => return Ok(Renewal::Gone),
-                Ok(_) => return Ok(Renewal::Extended(self.lease(now))),
-                Err(error) => conn.prepare_retry(error).await?,
-            }
-        }
+        let row =
+            ClaimRow { key: self.claim.key.clone(), token: self.claim.token, id: self.row_id };
+        let claim = HeldClaim { row, file: self.file };
+        let individually = |timeout| self.renew_individually(timeout);
+        self.renewals.renew(claim, self.claim.ttl, timeout, individually).await
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {

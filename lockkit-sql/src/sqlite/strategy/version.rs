@@ -8,11 +8,13 @@ use lockkit_core::{Attempt, Claim, Contender, Lease, Released, Renewal, Result, 
 use sqlx::Row;
 
 use super::LATE_EFFECTS;
+use super::renewal::{HeldClaim, Renewals};
 use crate::common::version::{Decision, granted_or_busy};
 use crate::sqlite::client::Client;
 use crate::sqlite::client::boot::ClockSample;
 use crate::sqlite::client::dedicated::{BoundQuery, ConnectionGuard};
 use crate::sqlite::client::file::FileId;
+use crate::sqlite::format::batch::ClaimRow;
 use crate::sqlite::format::{Statement, fencing};
 use crate::sqlite::notify::Notifier;
 
@@ -20,6 +22,7 @@ use crate::sqlite::notify::Notifier;
 pub(crate) struct VersionContender {
     client: Arc<Client>,
     notifier: Arc<Notifier>,
+    renewals: Renewals,
     claim: Claim,
     /// Whether the claim was granted, or a request's outcome is unknown.
     may_be_held: bool,
@@ -28,8 +31,13 @@ pub(crate) struct VersionContender {
 }
 
 impl VersionContender {
-    pub(crate) fn new(client: Arc<Client>, notifier: Arc<Notifier>, claim: Claim) -> Self {
-        Self { client, notifier, claim, may_be_held: false, file: None }
+    pub(crate) fn new(
+        client: Arc<Client>,
+        notifier: Arc<Notifier>,
+        renewals: Renewals,
+        claim: Claim,
+    ) -> Self {
+        Self { client, notifier, renewals, claim, may_be_held: false, file: None }
     }
 
     fn query(&self, statement: &Statement, now: ClockSample, ttl: Duration) -> BoundQuery {
@@ -75,24 +83,15 @@ impl VersionContender {
         time: Duration,
         timeout: Duration,
     ) -> Result<Option<Lease>> {
-        let client = Arc::clone(&self.client);
-        if self.file != client.db.file().await? {
-            return Ok(None);
-        }
-        let mut conn = client.renewer.acquire(&client.db, timeout).await?;
-        conn.refresh().await?;
-        loop {
-            let now = client.db.boot.now();
-            match conn.execute(self.query(statement, now, time)).await {
-                // The file was deleted or replaced during the update, so other clients cannot see
-                // this claim.
-                Ok(_) if self.file != client.db.file().await? => return Ok(None),
-                Ok(done) => {
-                    return Ok((done.rows_affected() > 0).then(|| Lease::new(now.sent, time)));
-                }
-                Err(error) => conn.prepare_retry(error).await?,
-            }
-        }
+        let query = |now| self.query(statement, now, time);
+        let now = self.client.update_expiry(self.file, 1, timeout, query).await?;
+        Ok(now.map(|now| Lease::new(now.sent, time)))
+    }
+
+    async fn renew_individually(&self, timeout: Duration) -> Result<Renewal> {
+        let renew = &self.client.db.versions.renew;
+        let lease = self.update_expiry(renew, self.claim.ttl, timeout).await?;
+        Ok(lease.map_or(Renewal::Gone, Renewal::Extended))
     }
 }
 
@@ -136,9 +135,10 @@ impl Contender for VersionContender {
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        let renew = &self.client.db.versions.renew;
-        let lease = self.update_expiry(renew, self.claim.ttl, timeout).await?;
-        Ok(lease.map_or(Renewal::Gone, Renewal::Extended))
+        let row = ClaimRow { key: self.claim.key.clone(), token: self.claim.token, id: None };
+        let claim = HeldClaim { row, file: self.file };
+        let individually = |timeout| self.renew_individually(timeout);
+        self.renewals.renew(claim, self.claim.ttl, timeout, individually).await
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {
