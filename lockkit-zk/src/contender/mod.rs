@@ -103,7 +103,7 @@ impl Contender for ZkContender {
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        with_timeout(timeout, self.renew_with_retries()).await
+        with_timeout(timeout, self.renew_in_batch(timeout)).await
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {

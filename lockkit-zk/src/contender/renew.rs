@@ -1,10 +1,16 @@
 //! Renews a lease by proving that the session is alive and still owns the claim's node.
 
+use std::time::Duration;
+
 use lockkit_core::{BootInstant, Renewal, Result};
 
 use super::{Node, ZkContender};
 use crate::client::{pipelined, retry_delay};
 use crate::error::{RequestResult, can_retry_now, classify};
+use crate::format::encode_label;
+use crate::session::Session;
+use crate::session::quorum::SharedWrite;
+use crate::session::renewal::{MAX_BATCHED_LABEL_LEN, NodeCheck};
 
 /// A renewal reuses a quorum write younger than the session timeout divided by this value, which is
 /// half a renewal period. Claims that share a write are next renewed at the same time, so they
@@ -12,7 +18,29 @@ use crate::error::{RequestResult, can_retry_now, classify};
 const RENEWAL_REUSE_DIVISOR: u32 = 6;
 
 impl ZkContender {
-    pub(super) async fn renew_with_retries(&mut self) -> Result<Renewal> {
+    /// Renews together with the session's other claims where possible.
+    pub(super) async fn renew_in_batch(&mut self, timeout: Duration) -> Result<Renewal> {
+        let Some(session) = self.session() else { return Ok(Renewal::Gone) };
+        let Some(node) = &self.node else { return Ok(Renewal::Gone) };
+        let has_long_label =
+            encode_label(self.claim.label.as_deref()).len() > MAX_BATCHED_LABEL_LEN;
+        if has_long_label || session.ready().await.is_err() || session.version.is_before_3_6() {
+            // Boxed to keep the futures of batched renewals small.
+            return Box::pin(self.renew_individually()).await;
+        }
+        let check = NodeCheck {
+            write: self.renewal_write(&session),
+            path: self.paths.path(&node.name),
+            czxid: node.czxid,
+            owner: node.owner,
+        };
+        session
+            .renewals
+            .renew(check, session.timeout(), timeout, |_| self.renew_individually())
+            .await
+    }
+
+    async fn renew_individually(&mut self) -> Result<Renewal> {
         loop {
             let Some(session) = self.session() else { return Ok(Renewal::Gone) };
             let Some(node) = &self.node else { return Ok(Renewal::Gone) };
@@ -32,11 +60,15 @@ impl ZkContender {
     async fn verify(&self, node: &Node) -> RequestResult<Option<BootInstant>> {
         let (session, path) = (&node.session, self.paths.path(&node.name));
         session.ready().await?;
-        let write = self.store.quorum_write(session, session.timeout() / RENEWAL_REUSE_DIVISOR);
+        let write = self.renewal_write(session);
         let (proof, stat) = pipelined(write, session.zk.check_stat(&path)).await;
         let proof = proof.map_err(|error| classify(&path, error))?;
         let stat = stat.map_err(|error| classify(&path, error))?;
         let exists = stat.is_some_and(|stat| stat.czxid == node.czxid);
         Ok((exists && proof.covers(node.owner)).then_some(proof.sent))
+    }
+
+    fn renewal_write(&self, session: &Session) -> SharedWrite {
+        self.store.quorum_write(session, session.timeout() / RENEWAL_REUSE_DIVISOR)
     }
 }

@@ -5,13 +5,15 @@ mod orphans;
 pub(crate) mod path_quota;
 pub(crate) mod pool;
 pub(crate) mod quorum;
+pub(crate) mod renewal;
 pub(crate) mod uncontended;
+mod version;
 
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use lockkit_core::support::Mutex;
+use lockkit_core::support::{Mutex, RenewalBatcher};
 use lockkit_core::{BootInstant, Lease, SharedLease, Token};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
@@ -19,7 +21,9 @@ use zookeeper_client::{Client, SessionState};
 
 use self::path_quota::{PathQuota, Reservation};
 use self::quorum::QuorumWrites;
+use self::renewal::BatchRenewer;
 use self::uncontended::UncontendedCache;
+use self::version::ServerVersion;
 use crate::error::{RequestError, RequestResult, session_ended, termination_reason};
 
 /// A session shared by claims. It closes when the pool and the last claim have dropped it.
@@ -34,6 +38,8 @@ pub(crate) struct Session {
     claims: Mutex<HashSet<Token>>,
     pub(crate) uncontended: UncontendedCache,
     pub(crate) writes: QuorumWrites,
+    pub(crate) renewals: RenewalBatcher<BatchRenewer>,
+    pub(crate) version: ServerVersion,
     path_quota: PathQuota,
     /// The remaining bytes of [`MAX_WATCHED_BYTES`].
     watch_quota: Arc<Semaphore>,
@@ -83,7 +89,23 @@ impl Session {
         let uncontended = UncontendedCache::default();
         let watch_quota = Arc::new(Semaphore::new(MAX_WATCHED_BYTES));
         let writes = QuorumWrites::new(zk.clone(), id);
-        Self { zk, lease, attempts, runtime, claims, uncontended, writes, path_quota, watch_quota }
+        let version = ServerVersion::default();
+        let renewer =
+            BatchRenewer { zk: zk.clone(), lease: lease.clone(), version: version.clone() };
+        let renewals = RenewalBatcher::new(renewer);
+        Self {
+            zk,
+            lease,
+            attempts,
+            runtime,
+            claims,
+            uncontended,
+            writes,
+            renewals,
+            version,
+            path_quota,
+            watch_quota,
+        }
     }
 
     /// Reserves space for a claim's node at `path`, unless the session is full.
@@ -139,12 +161,8 @@ impl Session {
     }
 
     /// The lease of a claim whose node existed after a quorum write sent at `sent`.
-    ///
-    /// It is valid for only two thirds of the timeout. Followers report session activity to the
-    /// leader periodically, so the leader may count the timeout from before `sent`.
     pub(crate) fn lease(&self, sent: BootInstant) -> Lease {
-        let timeout = self.timeout();
-        Lease::new(sent, timeout).believed_for(timeout * 2 / 3).on(self.lease.clone())
+        renewal::lease(&self.zk, &self.lease, sent)
     }
 
     /// Resolves to the session's final state. The future does not keep the session open.

@@ -58,12 +58,13 @@ pub(crate) fn sweep_periodically(
 /// session's ephemeral nodes.
 async fn sweep(session: &Weak<Session>) {
     // Clone only the driver handle: the pool detects idle sessions by their reference count.
-    let Some(zk) = session.upgrade().map(|session| session.zk.clone()) else { return };
-    if zk.state() != SessionState::SyncConnected {
+    let handles = session.upgrade().map(|session| (session.zk.clone(), session.version.clone()));
+    let Some((zk, version)) = handles else { return };
+    if zk.state() != SessionState::SyncConnected || version.is_before_3_6() {
         return;
     }
     let (_, listed) = pipelined(zk.sync("/"), zk.list_ephemerals("/")).await;
-    for path in listed.unwrap_or_default() {
+    for path in listed.inspect_err(|error| version.observe(error)).unwrap_or_default() {
         let Some(session) = session.upgrade() else { return };
         let token = path.rsplit_once('/').and_then(|(_, name)| names::parse(name)?.token);
         // Claims register before they create a node, so an unregistered claim has ended.

@@ -118,3 +118,14 @@ async fn a_new_session_id_invalidates_the_nodes_of_the_old_session() {
     );
     assert!(matches!(waiter.renew(TIMEOUT).await.unwrap(), Renewal::Extended(_)));
 }
+
+#[tokio::test]
+async fn a_batch_does_not_renew_the_nodes_of_an_old_session() {
+    let proxy = Proxy::start_framed(session_replacing_relay().await, Framing::Raw).unwrap();
+    let lock = client(&[proxy.address()], "ttl=10s&connect_timeout=5s");
+    let mut holders = holding_many(&lock, "replaced-batch", 2).await;
+    proxy.cut(Cut::Reset);
+    // Completes after the reconnect, so that the batch is not lost with the old connection.
+    holders.push(holding(&lock, "replaced-batch-new").await);
+    assert_eq!(renew_all(&mut holders).await, [false, false, true]);
+}

@@ -5,9 +5,10 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use conformance_tests::servers::Zookeeper;
+use futures_util::future::join_all;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
-    Attempt, Claim, Contender, DistributedLock, Guard, Key, LockExt, Mode, Request, Stage,
+    Attempt, Claim, Contender, DistributedLock, Guard, Key, LockExt, Mode, Renewal, Request, Stage,
 };
 use lockkit_zk::ZkLock;
 
@@ -53,6 +54,21 @@ pub(crate) async fn holding(lock: &ZkLock, key: &str) -> Box<dyn Contender> {
     let attempt = holder.attempt(Stage::First, TIMEOUT).await.unwrap();
     assert!(matches!(attempt, Attempt::Granted { .. }), "{attempt:?}");
     holder
+}
+
+/// Holds the keys `PREFIX-0`, `PREFIX-1` and so on.
+pub(crate) async fn holding_many(
+    lock: &ZkLock,
+    prefix: &str,
+    count: usize,
+) -> Vec<Box<dyn Contender>> {
+    join_all((0..count).map(async |n| holding(lock, &format!("{prefix}-{n}")).await)).await
+}
+
+/// Renews all claims concurrently, and returns whether each was extended.
+pub(crate) async fn renew_all(holders: &mut [Box<dyn Contender>]) -> Vec<bool> {
+    let renewals = join_all(holders.iter_mut().map(|holder| holder.renew(TIMEOUT))).await;
+    renewals.into_iter().map(|renewal| matches!(renewal.unwrap(), Renewal::Extended(_))).collect()
 }
 
 /// The paths of the claim nodes of `key`, in queue order.

@@ -1,6 +1,7 @@
 //! Behaviour under contention, server and network faults, and external changes to nodes.
 
 mod authority;
+mod batches;
 mod contention;
 mod disconnects;
 mod ensemble;
