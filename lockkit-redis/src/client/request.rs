@@ -114,7 +114,9 @@ impl Request {
             Self::Set { .. } => true,
             Self::ReleasePlain { .. } | Self::Delete { .. } => false,
             Self::Script { script, .. } => {
-                script.sha == scripts::ACQUIRE.sha || script.sha == scripts::RENEW.sha
+                [&scripts::ACQUIRE, &scripts::RENEW, &scripts::RENEW_BATCH]
+                    .iter()
+                    .any(|other| script.sha == other.sha)
             }
             Self::Replicated { request, .. } => request.starts_lease(),
         }

@@ -97,6 +97,12 @@ pub(crate) fn applied(value: &Value) -> Result<bool> {
     Ok(number(Some(value))? > 0)
 }
 
+/// Like [`applied`], for each of the `count` claims of a batch.
+pub(crate) fn each_applied(value: &Value, count: usize) -> Result<Vec<bool>> {
+    let replies = value.as_sequence().filter(|replies| replies.len() == count);
+    replies.ok_or_else(malformed)?.iter().map(applied).collect()
+}
+
 pub(crate) fn number(value: Option<&Value>) -> Result<i64> {
     match value {
         Some(Value::Int(number)) => Ok(*number),

@@ -6,7 +6,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use lockkit_core::support::Outcome;
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Lease, Released, Renewal, Result, Stage, Token, Wake,
+    Attempt, BootInstant, Claim, Contender, Lease, Mode, Released, Renewal, Result, Stage, Token,
+    Wake,
 };
 
 use super::RedlockBackend;
@@ -181,6 +182,30 @@ impl RedlockContender {
         subscription.ready(timeout).await
     }
 
+    async fn renew_individually(&self, timeout: Duration) -> Result<Renewal> {
+        let ttl = millis(self.claim.ttl).to_string().into_bytes();
+        let args = vec![self.state.token.to_string().into_bytes(), ttl, Vec::new()];
+        let sent = BootInstant::now();
+        let results = FanOut::new(&self.backend.instances, |index, instance| {
+            let state = Arc::clone(&self.state);
+            let request = Request::script(&scripts::RENEW, &state.keys, args.clone());
+            async move {
+                if !state.is_vote_valid(index) {
+                    return Ok(false);
+                }
+                let exists =
+                    instance.update_expiry(ConnectionRole::Renewal, &request, timeout).await?;
+                // An attempt from a failed round may have completed and triggered a release.
+                Ok(exists && state.is_vote_valid(index))
+            }
+        });
+        Ok(if self.exists_on_majority(results).await? {
+            Renewal::Extended(Lease::new(sent, self.claim.ttl))
+        } else {
+            Renewal::Gone
+        })
+    }
+
     /// Whether the claim exists on a majority. Fails if errors leave that undecided.
     async fn exists_on_majority(&self, mut results: FanOut<bool>) -> Result<bool> {
         let (total, majority) = (self.backend.instances.len(), self.backend.majority());
@@ -246,27 +271,13 @@ impl Contender for RedlockContender {
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        let ttl = millis(self.claim.ttl).to_string().into_bytes();
-        let args = vec![self.state.token.to_string().into_bytes(), ttl, Vec::new()];
-        let sent = BootInstant::now();
-        let results = FanOut::new(&self.backend.instances, |index, instance| {
-            let state = Arc::clone(&self.state);
-            let request = Request::script(&scripts::RENEW, &state.keys, args.clone());
-            async move {
-                if !state.is_vote_valid(index) {
-                    return Ok(false);
-                }
-                let exists =
-                    instance.update_expiry(ConnectionRole::Renewal, &request, timeout).await?;
-                // An attempt from a failed round may have completed and triggered a release.
-                Ok(exists && state.is_vote_valid(index))
-            }
-        });
-        Ok(if self.exists_on_majority(results).await? {
-            Renewal::Extended(Lease::new(sent, self.claim.ttl))
-        } else {
-            Renewal::Gone
-        })
+        let individually = |timeout| self.renew_individually(timeout);
+        if self.claim.mode != Mode::Exclusive {
+            // Boxed to keep the futures of batched renewals small.
+            return Box::pin(individually(timeout)).await;
+        }
+        let state = Arc::clone(&self.state);
+        self.backend.renewals.renew(state, self.claim.ttl, timeout, individually).await
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {

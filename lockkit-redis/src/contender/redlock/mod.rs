@@ -13,17 +13,19 @@ pub(crate) mod contender;
 pub(crate) mod fan_out;
 pub(crate) mod instance;
 mod pending_releases;
+mod renewal;
 mod state;
 pub(crate) mod votes;
 
 use std::sync::Arc;
 
-use lockkit_core::support::{ErrorClass, Outcome};
+use lockkit_core::support::{ErrorClass, Outcome, RenewalBatcher};
 use lockkit_core::url::Address;
 use lockkit_core::{Core, Error, Key, Prefix};
 
 use self::fan_out::majority;
 use self::instance::{Instance, RunIds};
+use self::renewal::BatchRenewer;
 use crate::client::connector::Connector;
 use crate::error::{BackendError, BackendErrorExt};
 use crate::format::keys::Keys;
@@ -36,6 +38,7 @@ pub(crate) struct RedlockBackend {
     pub(crate) core: Core,
     pub(crate) instances: Vec<Arc<Instance>>,
     notifier: Notifier,
+    renewals: RenewalBatcher<BatchRenewer>,
     pub(crate) prefix: Prefix,
 }
 
@@ -55,7 +58,8 @@ impl RedlockBackend {
             |instance: &Arc<Instance>| Source::new(&instance.client, Arc::clone(connector));
         let sources = instances.iter().map(source).collect();
         let notifier = Notifier::new(core.clone(), sources, majority(addresses.len()));
-        Self { core, instances, notifier, prefix }
+        let renewals = RenewalBatcher::new(BatchRenewer { instances: instances.clone() });
+        Self { core, instances, notifier, renewals, prefix }
     }
 
     pub(crate) fn keys(&self, key: &Key) -> Keys {
@@ -66,22 +70,9 @@ impl RedlockBackend {
         majority(self.instances.len())
     }
 
-    /// The error for an operation that succeeded on fewer than `required` instances. It is
-    /// retryable unless all `failed` instances report the same non-retryable class.
+    /// See [`quorum_error`].
     pub(crate) fn quorum_error(&self, failed: &[(usize, BackendError)], required: usize) -> Error {
-        let describe = |(index, error): &(usize, BackendError)| {
-            error.clone().with_address(self.instances[*index].address()).to_string()
-        };
-        let causes = failed.iter().map(describe).collect::<Vec<_>>().join("; ");
-        let message = format!(
-            "{} of {} servers failed, but {required} must succeed: {causes}",
-            failed.len(),
-            self.instances.len()
-        );
-        let mut classes = failed.iter().map(|(_, error)| error.class);
-        let common = classes.next().filter(|first| classes.all(|class| class == *first));
-        BackendError::new(common.unwrap_or(ErrorClass::Unavailable), Outcome::Unknown, message)
-            .into()
+        quorum_error(&self.instances, failed, required)
     }
 
     pub(crate) fn close(&self) {
@@ -90,4 +81,25 @@ impl RedlockBackend {
             instance.pending_releases.notify();
         }
     }
+}
+
+/// The error for an operation that succeeded on fewer than `required` instances. It is
+/// retryable unless all `failed` instances report the same non-retryable class.
+fn quorum_error(
+    instances: &[Arc<Instance>],
+    failed: &[(usize, BackendError)],
+    required: usize,
+) -> Error {
+    let describe = |(index, error): &(usize, BackendError)| {
+        error.clone().with_address(instances[*index].address()).to_string()
+    };
+    let causes = failed.iter().map(describe).collect::<Vec<_>>().join("; ");
+    let message = format!(
+        "{} of {} servers failed, but {required} must succeed: {causes}",
+        failed.len(),
+        instances.len()
+    );
+    let mut classes = failed.iter().map(|(_, error)| error.class);
+    let common = classes.next().filter(|first| classes.all(|class| class == *first));
+    BackendError::new(common.unwrap_or(ErrorClass::Unavailable), Outcome::Unknown, message).into()
 }

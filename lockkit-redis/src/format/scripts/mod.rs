@@ -41,6 +41,8 @@ scripts! {
     ACQUIRE = "common.lua" "acquire.lua";
     /// Extends the lease of a claim.
     RENEW = "common.lua" "renew.lua";
+    /// Extends the leases of many exclusive claims on one server.
+    RENEW_BATCH = "renew_batch.lua";
     /// Releases a claim that is stored as a string and has no helper keys.
     RELEASE_PLAIN = "release_plain.lua";
     /// Releases any claim, including its queue entry and writer-intent marker.

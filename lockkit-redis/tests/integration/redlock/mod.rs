@@ -1,5 +1,6 @@
 //! Redlock with instances that crash, pause, respond late or lose their data.
 
+mod batches;
 mod contention;
 mod failures;
 mod in_doubt;

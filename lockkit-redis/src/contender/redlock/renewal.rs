@@ -1,0 +1,85 @@
+//! Renews many exclusive claims with one script call per instance.
+
+use std::iter::once;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use lockkit_core::support::{Outcome, RenewBatch};
+use lockkit_core::{BootInstant, Lease, Result};
+use tokio::time::{Instant, timeout_at};
+
+use super::fan_out::{FanOut, majority};
+use super::instance::Instance;
+use super::quorum_error;
+use super::state::QuorumState;
+use crate::client::node::ConnectionRole;
+use crate::client::request::Request;
+use crate::error::BackendError;
+use crate::format::value::millis;
+use crate::format::{reply, scripts};
+
+/// Once a majority has responded, a batch with unconfirmed claims waits for the other instances for
+/// its timeout divided by this value. One lost claim must not make the rest of the batch time out.
+const MINORITY_WAIT_DIVISOR: u32 = 8;
+
+pub(super) struct BatchRenewer {
+    pub(super) instances: Vec<Arc<Instance>>,
+}
+
+#[async_trait]
+impl RenewBatch for BatchRenewer {
+    type Item = Arc<QuorumState>;
+
+    async fn renew_batch(
+        &self,
+        claims: &[Arc<QuorumState>],
+        ttl: Duration,
+        timeout: Duration,
+    ) -> Result<Vec<Option<Lease>>> {
+        let (sent, majority) = (BootInstant::now(), majority(self.instances.len()));
+        let mut results = FanOut::new(&self.instances, |_, instance| {
+            extend(instance, claims.to_vec(), ttl, timeout)
+        });
+        let (mut votes, mut responses, mut failed) = (vec![0; claims.len()], 0, Vec::new());
+        while responses < majority {
+            match results.next().await {
+                Some((_, Ok(extended))) => {
+                    responses += 1;
+                    extended.into_iter().for_each(|claim| votes[claim] += 1);
+                }
+                Some((index, Err(error))) => failed.push((index, error)),
+                None => return Err(quorum_error(&self.instances, &failed, majority)),
+            }
+        }
+        let deadline = Instant::now() + timeout / MINORITY_WAIT_DIVISOR;
+        while votes.iter().any(|&votes| votes < majority)
+            && let Ok(Some((_, extended))) = timeout_at(deadline, results.next()).await
+        {
+            extended.into_iter().flatten().for_each(|claim| votes[claim] += 1);
+        }
+        let lease = |votes| (votes >= majority).then(|| Lease::new(sent, ttl));
+        Ok(votes.into_iter().map(lease).collect())
+    }
+}
+
+/// Extends `claims` on one instance, and returns the indexes of those that it votes for.
+async fn extend(
+    instance: Arc<Instance>,
+    claims: Vec<Arc<QuorumState>>,
+    ttl: Duration,
+    timeout: Duration,
+) -> Result<Vec<usize>, BackendError> {
+    let is_valid = |claim: &usize| claims[*claim].is_vote_valid(instance.index);
+    let listed: Vec<_> = (0..claims.len()).filter(is_valid).collect();
+    let keys = listed.iter().map(|&claim| claims[claim].keys.base().to_vec()).collect();
+    let tokens = listed.iter().map(|&claim| claims[claim].token.digits().to_vec());
+    let args = once(millis(ttl).to_string().into_bytes()).chain(tokens).collect();
+    let request = Request::Script { script: &scripts::RENEW_BATCH, keys, args };
+    let response = instance.send(ConnectionRole::Renewal, &request, timeout).await?;
+    let applied = reply::each_applied(&response.first(), listed.len())
+        .map_err(|error| BackendError::from_error(&error, Outcome::Unknown))?;
+    let extended = listed.into_iter().zip(applied).filter_map(|(claim, ok)| ok.then_some(claim));
+    // An attempt from a failed round may have completed and triggered a release.
+    Ok(extended.filter(is_valid).collect())
+}

@@ -1,0 +1,87 @@
+//! Concurrent renewals share a script call, and each claim still needs its own majority.
+
+use lockkit_core::{Attempt, Claim, Contender, Key, Mode, Renewal, Stage};
+use tokio::task::JoinSet;
+
+use super::*;
+
+/// Holds the keys `0`, `1` and so on, on all instances.
+async fn hold(nodes: &Nodes, count: usize) -> (RedisLock, Vec<Box<dyn Contender>>) {
+    let (client, mut holders) = (redlock(nodes, ""), Vec::new());
+    for n in 0..count {
+        let key = Key::new(n.to_string()).unwrap();
+        let mut holder = client.contend(Claim::new(key, Mode::Exclusive, LONG_TTL * 10));
+        let attempt = holder.attempt(Stage::Try, TEST_TIMEOUT).await.unwrap();
+        assert!(matches!(attempt, Attempt::Granted { .. }), "{attempt:?}");
+        holders.push(holder);
+    }
+    let keys = |node: &Redis| node.command(&["DBSIZE"]).unwrap().number();
+    let is_stored = || nodes.iter().all(|node| keys(node) == count.try_into().ok());
+    eventually(TEST_TIMEOUT, "all instances store the claims", is_stored).await;
+    (client, holders)
+}
+
+/// Renews all claims concurrently. Returns whether each was extended, or `None` after an error.
+async fn renew_all(holders: Vec<Box<dyn Contender>>, timeout: Duration) -> Vec<Option<bool>> {
+    let mut tasks = JoinSet::new();
+    for (index, mut holder) in holders.into_iter().enumerate() {
+        tasks.spawn(async move {
+            let renewal = holder.renew(timeout).await.ok();
+            (index, renewal.map(|renewal| matches!(renewal, Renewal::Extended(_))))
+        });
+    }
+    let mut results = tasks.join_all().await;
+    results.sort_unstable();
+    results.into_iter().map(|(_, extended)| extended).collect()
+}
+
+fn remaining_ttl(node: &Redis, key: &str) -> Duration {
+    let millis = node.command(&["PTTL", &format!("lockkit:{key}")]).unwrap().number().unwrap();
+    Duration::from_millis(millis.try_into().unwrap())
+}
+
+#[tokio::test]
+async fn concurrent_renewals_share_a_script_call() {
+    const CLAIMS: usize = 100;
+    let nodes = Nodes::start(3).unwrap();
+    let (_client, holders) = hold(&nodes, CLAIMS).await;
+    for node in nodes.iter() {
+        node.command(&["PEXPIRE", "lockkit:7", "60000"]).unwrap();
+        node.command(&["CONFIG", "RESETSTAT"]).unwrap();
+    }
+    assert_eq!(renew_all(holders, TEST_TIMEOUT).await, [Some(true); CLAIMS]);
+    let extended = nodes.iter().filter(|node| remaining_ttl(node, "7") > LONG_TTL * 2).count();
+    assert!(extended >= 2, "extended on {extended} instances");
+    for node in nodes.iter() {
+        let stats = node.info("cmdstat_evalsha").unwrap().unwrap_or_default();
+        let calls: usize = stats.split(['=', ',']).nth(1).map_or(0, |n| n.parse().unwrap());
+        assert!(calls <= 20, "{calls} script calls for {CLAIMS} renewals");
+    }
+}
+
+#[tokio::test]
+async fn each_claim_of_a_batch_needs_its_own_majority() {
+    let nodes = Nodes::start(3).unwrap();
+    let (_client, holders) = hold(&nodes, 5).await;
+    delete_lock(&nodes[0], "1");
+    let rival = format!("{}:f:1:", "a".repeat(32));
+    for node in &nodes[1..] {
+        delete_lock(node, "2");
+        node.command(&["SET", "lockkit:3", &rival, "PX", "60000"]).unwrap();
+        delete_lock(node, "4");
+        node.command(&["RPUSH", "lockkit:4", "not a lock"]).unwrap();
+    }
+    let extended = renew_all(holders, TEST_TIMEOUT).await;
+    assert_eq!(extended, [true, true, false, false, false].map(Some));
+    assert_eq!((count_with_key(&nodes[..1], "1"), count_with_key(&nodes[1..], "2")), (0, 0));
+    assert!(remaining_ttl(&nodes[1], "3") <= LONG_TTL * 2, "extended the rival's claim");
+}
+
+#[tokio::test]
+async fn an_undecided_claim_does_not_fail_its_batch() {
+    let nodes = Nodes::start(3).unwrap();
+    let (_client, holders) = hold(&nodes, 3).await;
+    delete_lock(&nodes[0], "1");
+    nodes[2].process().stop().unwrap();
+    assert_eq!(renew_all(holders, Duration::from_secs(3)).await, [Some(true), None, Some(true)]);
+}
