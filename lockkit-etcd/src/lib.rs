@@ -23,7 +23,7 @@
 // contender/   acquire, renew and release one claim
 // shared       the state that all claims of a client share
 // notify/      release notifications, through watches
-// session/     leases, keep-alives and reusable key suffixes
+// session/     leases, keep-alives, batched renewals and reusable key suffixes
 // client/      connections and failover
 // format/      stored keys and values (frozen)
 // config       URL and options

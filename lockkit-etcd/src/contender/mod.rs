@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use crate::client::{CallError, Response};
 use crate::format::value;
 use crate::notify::WatchHandle;
-use crate::session::{Acknowledgement, KeySuffix, LeaseRef, ServerLease};
+use crate::session::{Acknowledgement, HeldKey, KeySuffix, LeaseRef, ServerLease};
 use crate::shared::Shared;
 use txn::{ClaimTxns, QueueView, StoredKey};
 
@@ -140,6 +140,38 @@ impl EtcdContender {
         }
     }
 
+    /// The claim's key and the TTL of its lease, unless the key has to move or may have moved.
+    fn batchable_key(&self) -> Option<(HeldKey, Duration)> {
+        let stored = self.stored.filter(|_| self.lease_refs.len() == 1)?;
+        let lease = Arc::clone(self.lease(stored.lease).filter(|lease| !lease.is_retired())?);
+        let (key, ttl) = (self.txns.own_key.clone(), lease.ttl());
+        Some((HeldKey { key, created: stored.created, lease }, ttl))
+    }
+
+    /// Extends the lease and concurrently verifies that the key still exists.
+    async fn renew_individually(&mut self, timeout: Duration) -> Result<Renewal> {
+        let deadline = Instant::now() + timeout;
+        let Some(stored) = self.stored else { return Ok(Renewal::Gone) };
+        let since = BootInstant::now();
+        let lease = self.lease(stored.lease).map(Arc::clone);
+        let extend = async {
+            if let Some(lease) = lease.filter(|lease| lease.is_extendable()) {
+                // The second `extend` below reports any failure.
+                let _ = lease.extend(since, remaining(deadline)).await;
+            }
+        };
+        let (current, ()) = tokio::join!(self.read_own_key(remaining(deadline)), extend);
+        let Some(current) = current?.filter(|key| key.created == stored.created) else {
+            self.forget_key();
+            return Ok(Renewal::Gone);
+        };
+        let Some(lease) = self.ensure_lease(current, deadline).await? else {
+            return Ok(Renewal::Gone);
+        };
+        lease.extend(since, remaining(deadline)).await?;
+        Ok(Renewal::Extended(lease.validity()))
+    }
+
     async fn delete_key(&mut self, timeout: Duration) -> Result<Released> {
         // Set before the request, in case this future is dropped.
         let was_tainted = std::mem::replace(&mut self.suffix_tainted, true);
@@ -178,29 +210,14 @@ impl Contender for EtcdContender {
         }
     }
 
-    /// Extends the lease and concurrently verifies that the key still exists.
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
         self.check_cancelled_create();
-        let deadline = Instant::now() + timeout;
-        let Some(stored) = self.stored else { return Ok(Renewal::Gone) };
-        let since = BootInstant::now();
-        let lease = self.lease(stored.lease).map(Arc::clone);
-        let extend = async {
-            if let Some(lease) = lease.filter(|lease| lease.is_extendable()) {
-                // The second `extend` below reports any failure.
-                let _ = lease.extend(since, remaining(deadline)).await;
-            }
+        let Some((key, ttl)) = self.batchable_key() else {
+            // Boxed, because all claims of a lease allocate this future at the same time.
+            return Box::pin(self.renew_individually(timeout)).await;
         };
-        let (current, ()) = tokio::join!(self.read_own_key(remaining(deadline)), extend);
-        let Some(current) = current?.filter(|key| key.created == stored.created) else {
-            self.forget_key();
-            return Ok(Renewal::Gone);
-        };
-        let Some(lease) = self.ensure_lease(current, deadline).await? else {
-            return Ok(Renewal::Gone);
-        };
-        lease.extend(since, remaining(deadline)).await?;
-        Ok(Renewal::Extended(lease.validity()))
+        let shared = Arc::clone(&self.shared);
+        shared.leases.renewals.renew(key, ttl, timeout, |rest| self.renew_individually(rest)).await
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {

@@ -1,5 +1,6 @@
 //! Resources that the claims of one client share: leases and key suffixes.
 
+mod batch;
 mod keep_alive;
 mod lease;
 mod quorum;
@@ -10,12 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::LeaseGrantResponse;
-use lockkit_core::support::Mutex;
+use lockkit_core::support::{Mutex, RenewalBatcher};
 use lockkit_core::{BootInstant, Error, Result};
 use tokio::time;
 
 use crate::client::{CallError, Endpoints, Response};
 use crate::error::missing_field;
+use batch::BatchRenewer;
+pub(crate) use batch::HeldKey;
 pub(crate) use lease::{LeaseRef, ServerLease};
 pub(crate) use quorum::Acknowledgement;
 use quorum::LastQuorum;
@@ -28,6 +31,7 @@ const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 pub(crate) struct Leases {
     endpoints: Arc<Endpoints>,
     pub(crate) quorum: Arc<LastQuorum>,
+    pub(crate) renewals: RenewalBatcher<BatchRenewer>,
     /// Keyed by the requested TTL in seconds.
     groups: Mutex<HashMap<i64, Arc<TtlGroup>>>,
 }
@@ -42,7 +46,10 @@ struct TtlGroup {
 
 impl Leases {
     pub(crate) fn new(endpoints: Arc<Endpoints>) -> Self {
-        Self { endpoints, quorum: Arc::default(), groups: Mutex::default() }
+        let quorum = Arc::default();
+        let renewer =
+            BatchRenewer { endpoints: Arc::clone(&endpoints), quorum: Arc::clone(&quorum) };
+        Self { endpoints, quorum, renewals: RenewalBatcher::new(renewer), groups: Mutex::default() }
     }
 
     /// Adds a claim to the open lease with this TTL, requesting a new lease if there is none.

@@ -1,25 +1,36 @@
 //! A leader that was replaced without noticing still acknowledges keep-alives.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use conformance_tests::servers::{Etcd, EtcdCluster};
-use lockkit_core::{Attempt, Claim, DistributedLock, Key, Mode, Renewal, Stage};
+use lockkit_core::DistributedLock;
 
+use crate::batches::{LIMIT, hold, renew_all};
 use crate::clients::*;
-
-const LIMIT: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_keep_alive_from_a_deposed_leader_does_not_count() {
+    renew_after_the_leader_is_deposed(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_keep_alive_from_a_deposed_leader_does_not_count_for_a_batch() {
+    renew_after_the_leader_is_deposed(8).await;
+}
+
+async fn renew_after_the_leader_is_deposed(claims: usize) {
     let cluster = EtcdCluster::start().unwrap();
     let (members, old) = (cluster.members(), cluster.leader().unwrap());
     let mut addresses: Vec<_> = members.iter().map(Etcd::address).collect();
     addresses.rotate_left(old);
     let lock = client(&addresses, "");
-    let mut holder = lock.contend(Claim::new(Key::new("k").unwrap(), Mode::Exclusive, LIMIT * 6));
-    assert!(matches!(holder.attempt(Stage::Try, LIMIT).await, Ok(Attempt::Granted { .. })));
+    let mut holders = hold(&lock, claims, LIMIT * 6).await;
     // Opens the keep-alive stream to the leader.
-    holder.renew(LIMIT).await.unwrap();
+    holders[0].renew(LIMIT).await.unwrap();
+    // A batch accepts a keep-alive that is up to TTL/30 old, and this test needs a new one.
+    if claims > 1 {
+        tokio::time::sleep(LIMIT * 6 / 30).await;
+    }
 
     // While it is paused, the leader cannot notice that it has lost its followers.
     members[old].process().stop().unwrap();
@@ -32,7 +43,7 @@ async fn a_keep_alive_from_a_deposed_leader_does_not_count() {
     }
     members[old].process().resume().unwrap();
 
-    assert!(matches!(holder.renew(LIMIT).await.unwrap(), Renewal::Extended(_)));
+    assert!(renew_all(&mut holders).await.is_empty(), "a claim was reported as gone");
     let majority = [1, 2].map(|next| &members[(old + next) % 3]);
     let renewals =
         majority.map(|member| member.metric("etcd_debugging_lease_renewed_total", &[]).unwrap());

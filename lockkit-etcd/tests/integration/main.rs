@@ -2,6 +2,7 @@
 
 #![cfg(test)] // Lets clippy treat helper functions as test code.
 
+mod batches;
 mod cases;
 mod clients;
 mod deposed;
