@@ -143,7 +143,9 @@ impl EtcdContender {
         let Some(lease) = self.ensure_lease(stored, deadline).await? else { return Ok(None) };
         match view.position {
             Position::Unblocked => {
-                self.watch = None;
+                if let Some(watch) = self.watch.take() {
+                    self.shared.notifier.recycle(watch);
+                }
                 // The grant is valid even with less than a full TTL left, so wait only briefly for
                 // a keep-alive, which may be stalled.
                 lease.wait_until_fresh(remaining(deadline) / 4).await;
@@ -174,10 +176,9 @@ impl EtcdContender {
         // After a failed watch, wait for the next poll. A server that rejects every watch would
         // otherwise cause a busy loop.
         let refused = self.watch.as_ref().is_some_and(WatchHandle::is_broken);
-        let watch = self.shared.notifier.watch(target, from);
-        let wake = if refused { Wake::never() } else { watch.subscribe() };
+        let (watch, wake) = self.shared.notifier.watch(target, from);
         self.watch = Some(watch);
-        wake
+        if refused { Wake::never() } else { wake }
     }
 
     fn holder(&self, oldest: Option<&KeyValue>) -> Option<Holder> {

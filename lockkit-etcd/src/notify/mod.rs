@@ -1,22 +1,27 @@
 //! Release notifications. All waiters of a client share one watch stream, opened on demand.
 
+mod handle;
+mod idle;
 mod watch;
 mod watcher;
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 
+use lockkit_core::Wake;
 use lockkit_core::support::Mutex;
-use lockkit_core::{Bell, Wake};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::client::Endpoints;
+use handle::WatchCounts;
+pub(crate) use handle::WatchHandle;
+use idle::IdleWatches;
 use watch::Watch;
 use watcher::Watcher;
 
 /// The deletions that unblock a waiter.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum WatchTarget {
     /// The deletion of this key.
     Key(Vec<u8>),
@@ -30,6 +35,8 @@ pub(crate) struct Notifier {
     channel: Arc<CommandChannel>,
     endpoints: Arc<Endpoints>,
     next_id: AtomicI64,
+    idle: IdleWatches,
+    counts: Arc<WatchCounts>,
 }
 
 /// The channel to the watcher task. Empty while the task is not running.
@@ -44,16 +51,22 @@ pub(crate) enum Command {
 
 impl Notifier {
     pub(crate) fn new(endpoints: Arc<Endpoints>) -> Self {
-        Self { channel: Arc::default(), endpoints, next_id: AtomicI64::new(1) }
+        let (channel, idle, counts) = Default::default();
+        Self { channel, endpoints, next_id: AtomicI64::new(1), idle, counts }
     }
 
     /// Watches for deletions of `target` at or after revision `from`. If the server starts the
     /// watch later than that, the waiter is notified once so that it reads the queue again.
-    pub(crate) fn watch(&self, target: WatchTarget, from: i64) -> WatchHandle {
+    pub(crate) fn watch(&self, target: WatchTarget, from: i64) -> (WatchHandle, Wake) {
+        if let Some(handle) = self.idle.take(&target) {
+            let wake = handle.subscribe_from(from);
+            return (handle, wake);
+        }
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let bell = Arc::new(Bell::new());
-        let broken = Arc::new(AtomicBool::new(false));
-        let watch = Watch::new(id, target.clone(), from, Arc::clone(&bell), Arc::clone(&broken));
+        let (status, channel) = (Arc::default(), Arc::clone(&self.channel));
+        let watch = Watch::new(id, target.clone(), from, Arc::clone(&status));
+        let handle = WatchHandle::new(id, target, status, channel, Arc::clone(&self.counts));
+        let wake = handle.subscribe();
         let start = |commands| {
             let watcher =
                 Watcher::new(Arc::downgrade(&self.channel), Arc::clone(&self.endpoints), commands);
@@ -61,7 +74,14 @@ impl Notifier {
             tokio::spawn(watcher.run());
         };
         self.channel.send(Command::Add(watch), start);
-        WatchHandle { id, target, bell, broken, channel: Arc::clone(&self.channel) }
+        (handle, wake)
+    }
+
+    /// Offers the watch of a finished wait to the next waiter.
+    pub(crate) fn recycle(&self, watch: WatchHandle) {
+        if watch.is_worth_keeping() {
+            self.idle.insert(watch);
+        }
     }
 }
 
@@ -92,40 +112,5 @@ impl CommandChannel {
             return true;
         }
         false
-    }
-}
-
-/// The waiter's end of a watch. Dropping it cancels the watch.
-#[derive(Debug)]
-pub(crate) struct WatchHandle {
-    id: i64,
-    target: WatchTarget,
-    bell: Arc<Bell>,
-    broken: Arc<AtomicBool>,
-    channel: Arc<CommandChannel>,
-}
-
-impl WatchHandle {
-    pub(crate) fn subscribe(&self) -> Wake {
-        self.bell.listen()
-    }
-
-    /// Whether the server rejected or cancelled the watch.
-    pub(crate) fn is_broken(&self) -> bool {
-        self.broken.load(Ordering::Acquire)
-    }
-
-    /// Whether the watch is active and covers `target`.
-    pub(crate) fn is_for(&self, target: &WatchTarget) -> bool {
-        self.target == *target && !self.is_broken()
-    }
-}
-
-impl Drop for WatchHandle {
-    fn drop(&mut self) {
-        if let Some(tx) = &*self.channel.0.lock() {
-            // If the task has ended, there is no watch to cancel.
-            let _ = tx.send(Command::Cancel(self.id));
-        }
     }
 }

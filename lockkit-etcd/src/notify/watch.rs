@@ -1,12 +1,12 @@
 //! The state of one watch, which decides when to notify its waiter.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use etcd_client::{Event, EventType, KeyValue, WatchFilterType, WatchOptions};
-use lockkit_core::Bell;
 
 use super::WatchTarget;
+use super::handle::WatchStatus;
 
 #[derive(Debug)]
 pub(crate) struct Watch {
@@ -18,23 +18,16 @@ pub(crate) struct Watch {
     started: bool,
     /// How many more deletions the waiter needs.
     remaining: usize,
-    bell: Arc<Bell>,
-    broken: Arc<AtomicBool>,
+    status: Arc<WatchStatus>,
 }
 
 impl Watch {
-    pub(super) fn new(
-        id: i64,
-        target: WatchTarget,
-        from: i64,
-        bell: Arc<Bell>,
-        broken: Arc<AtomicBool>,
-    ) -> Self {
+    pub(super) fn new(id: i64, target: WatchTarget, from: i64, status: Arc<WatchStatus>) -> Self {
         let remaining = match &target {
             WatchTarget::Key(_) => 1,
             WatchTarget::Older { count, .. } => *count,
         };
-        Self { id, target, next_revision: from, started: false, remaining, bell, broken }
+        Self { id, target, next_revision: from, started: false, remaining, status }
     }
 
     /// Builds the watch request. A new watch starts at the server's current revision, because etcd
@@ -56,11 +49,14 @@ impl Watch {
 
     /// Handles the server's confirmation, which reports its current `revision`.
     pub(super) fn on_started(&mut self, revision: i64) {
-        let first = !std::mem::replace(&mut self.started, true);
-        if first && revision >= self.next_revision {
+        if std::mem::replace(&mut self.started, true) {
+            return;
+        }
+        self.status.changed_at.fetch_max(revision, Ordering::AcqRel);
+        if revision >= self.next_revision {
             // The deletion may have happened between the waiter's read and the start of the watch.
             self.next_revision = revision + 1;
-            self.bell.ring();
+            self.status.bell.ring();
         }
     }
 
@@ -79,6 +75,7 @@ impl Watch {
             // Already processed before a reconnect.
             return;
         }
+        self.status.changed_at.fetch_max(revision, Ordering::AcqRel);
         let counts = match &self.target {
             WatchTarget::Key(_) => true,
             WatchTarget::Older { created_before, .. } => {
@@ -89,7 +86,7 @@ impl Watch {
             self.remaining = self.remaining.saturating_sub(1);
         }
         if self.remaining == 0 {
-            self.bell.ring();
+            self.status.bell.ring();
         }
     }
 
@@ -100,8 +97,8 @@ impl Watch {
 
     /// Marks the watch as broken, and notifies the waiter so that it reads the queue again.
     pub(super) fn fail(self) {
-        self.broken.store(true, Ordering::Release);
-        self.bell.ring();
+        self.status.broken.store(true, Ordering::Release);
+        self.status.bell.ring();
     }
 }
 
@@ -110,6 +107,7 @@ mod tests {
     use std::task::{Context, Poll, Waker};
 
     use super::*;
+    use crate::notify::WatchHandle;
     use lockkit_core::Wake;
 
     fn is_notified(wake: &mut Wake) -> bool {
@@ -118,9 +116,14 @@ mod tests {
     }
 
     fn watch(target: WatchTarget) -> (Watch, Wake) {
-        let bell = Arc::new(Bell::new());
-        let wake = bell.listen();
-        (Watch::new(1, target, 10, bell, Arc::default()), wake)
+        let status = Arc::<WatchStatus>::default();
+        let wake = status.bell.listen();
+        (Watch::new(1, target, 10, status), wake)
+    }
+
+    fn handle(watch: &Watch) -> WatchHandle {
+        let (target, status) = (watch.target.clone(), Arc::clone(&watch.status));
+        WatchHandle::new(watch.id, target, status, Arc::default(), Arc::default())
     }
 
     #[test]
@@ -164,8 +167,22 @@ mod tests {
     #[test]
     fn failure_notifies_the_waiter() {
         let (watch, mut wake) = watch(WatchTarget::Key(b"a".to_vec()));
-        let broken = Arc::clone(&watch.broken);
+        let handle = handle(&watch);
         watch.fail();
-        assert!(is_notified(&mut wake) && broken.load(Ordering::Acquire));
+        assert!(is_notified(&mut wake) && handle.is_broken());
+    }
+
+    #[test]
+    fn reused_watch_misses_no_deletion() {
+        let (mut watch, _) = watch(WatchTarget::Key(b"a".to_vec()));
+        let handle = handle(&watch);
+        watch.on_started(9);
+        assert!(is_notified(&mut handle.subscribe_from(9)), "the watch started too late");
+        watch.on_delete(12, None);
+        assert!(is_notified(&mut handle.subscribe_from(12)), "the deletion preceded the reuse");
+        let mut wake = handle.subscribe_from(13);
+        assert!(!is_notified(&mut wake), "the waiter has seen that deletion");
+        watch.on_delete(15, None);
+        assert!(is_notified(&mut wake));
     }
 }

@@ -70,6 +70,14 @@ async fn a_hand_over_costs_the_same_with_8_and_with_64_contenders() {
     }
 }
 
+/// Without reuse, every hand-over creates one watch and cancels one. A new watch can lag by 100 ms.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiters_reuse_watches() {
+    const COUNT: u64 = 100;
+    let cost = measure_tasks(4, COUNT as usize).await;
+    assert!(cost.watches <= COUNT * 9 / 5, "too few watches were reused: {cost:?}");
+}
+
 /// Measures the hand-overs between `count` waiters in child processes, which each acquire once.
 async fn measure_processes(processes: usize, count: usize) -> Counters {
     let server = Etcd::start().unwrap();
