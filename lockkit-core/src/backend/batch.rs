@@ -177,10 +177,12 @@ mod tests {
 
     const TTL: Duration = Duration::from_secs(9);
 
+    type Respond = fn(&[u64], Duration) -> Result<Vec<Option<Lease>>>;
+
     /// Records the size of each batch.
     struct Store {
         batches: Mutex<Vec<usize>>,
-        respond: fn(&[u64], Duration) -> Result<Vec<Option<Lease>>>,
+        respond: Respond,
     }
 
     #[async_trait]
@@ -206,10 +208,7 @@ mod tests {
 
     /// Renews item `n` with `ttls[n]`. Returns one letter per item (confirmed by a `b`atch, renewed
     /// `i`ndividually, or an `e`rror) and the batch sizes.
-    async fn renew(
-        ttls: &[Duration],
-        respond: fn(&[u64], Duration) -> Result<Vec<Option<Lease>>>,
-    ) -> (String, Vec<usize>) {
+    async fn renew(ttls: &[Duration], respond: Respond) -> (String, Vec<usize>) {
         let batcher = Arc::new(RenewalBatcher::new(Store { batches: Mutex::default(), respond }));
         let mut tasks = JoinSet::new();
         for (n, ttl) in (0..).zip(ttls.iter().copied()) {

@@ -19,6 +19,9 @@ const FIRST_RETRY: Duration = Duration::from_millis(100);
 /// attempt refreshes an intent marker that blocks new readers for two seconds.
 const WRITER_POLL: Duration = Duration::from_millis(600);
 
+/// The longest time for which a starving waiter prefers its next poll to a notification.
+const MAX_IGNORE_NOTIFICATIONS: Duration = Duration::from_millis(10);
+
 /// The schedule of attempts.
 #[derive(Debug)]
 pub(super) struct Acquiring {
@@ -181,15 +184,16 @@ impl Machine {
         }
     }
 
-    /// A caller with a short timeout yields for at most half of it.
+    /// A pending delay is not extended, so frequent notifications cannot postpone an attempt
+    /// indefinitely. No attempt is delayed beyond half of the caller's timeout.
     pub(super) fn yield_until(&mut self, now: BootInstant, until: BootInstant) {
         let Phase::Acquiring(acquiring) = &mut self.phase else { return };
-        if self.options.is_try() {
+        if self.options.is_try() || now < acquiring.not_before {
             return;
         }
         let started = now - self.history.elapsed(now);
         let limit = started + self.acquire_deadline.since(started) / 2;
-        acquiring.not_before = acquiring.not_before.max(until.min(limit));
+        acquiring.not_before = until.min(limit);
     }
 
     /// Treats a due first attempt as failed without sending it. Later attempts are still sent,
@@ -279,7 +283,7 @@ impl Machine {
         if starving && self.rng.bool() {
             // A client with a higher latency loses every race that starts with a notification. A
             // poll at a random time can arrive between two holders, whatever its latency.
-            acquiring.not_before = at;
+            self.yield_until(now, at.min(now + MAX_IGNORE_NOTIFICATIONS));
         }
         self.retry(now, at);
     }

@@ -24,6 +24,8 @@ mod poll;
 mod release;
 #[cfg(test)]
 mod simulation;
+#[cfg(test)]
+mod tests;
 mod time_slice;
 pub(crate) mod timing;
 

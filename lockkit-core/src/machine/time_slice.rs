@@ -115,9 +115,10 @@ impl TimeSlice {
         MIN_YIELD_PERIOD.max(self.used.min(MAX_SLICE) * 16)
     }
 
-    /// The earliest time for an attempt after this client's own release, if it must yield.
+    /// The earliest time for an attempt after this client's own release, if it must yield. Later
+    /// releases of permits do not move it, or the client would wait for the semaphore to drain.
     pub(crate) fn yield_after_release(&self) -> Option<BootInstant> {
-        self.used_up_at.map(|_| self.released_at + self.pause + RELEASER_EXTRA)
+        self.used_up_at.map(|at| at + self.pause + RELEASER_EXTRA)
     }
 
     /// The earliest time for an attempt after a notification at `now`, if the client must yield.
@@ -216,11 +217,14 @@ mod tests {
     }
 
     #[test]
-    fn releasing_an_older_permit_does_not_start_a_new_slice() {
+    fn releases_of_older_permits_neither_end_nor_prolong_the_pause() {
         let mut client = Client::new();
         let granted_at = client.now;
         client.use_slice(false);
-        client.slice.record(client.now, usage(granted_at, MS(1), false));
-        assert!(client.slice.yield_after_release().is_some());
+        let until = client.slice.yield_after_release();
+        for step in 1..10 {
+            client.slice.record(client.now + MS(2 * step), usage(granted_at, MS(5), false));
+            assert_eq!(client.slice.yield_after_release(), until);
+        }
     }
 }

@@ -171,8 +171,9 @@ impl Shared {
         conn: &mut Connection,
         mut rows: Vec<(Key, i64)>,
         interval: Duration,
+        duration: Duration,
     ) -> Option<(Vec<(Key, i64)>, bool)> {
-        let text = wait_for_change(&self.table, self.state, &rows, interval, REQUEST_DURATION);
+        let text = wait_for_change(&self.table, self.state, &rows, interval, duration);
         let result = timeout(RESPONSE_TIMEOUT, conn.driver.run_text(text)).await.ok()?.ok()?;
         let unchanged: HashSet<_> =
             result.rows.iter().map(|row| row.ascii(0).ok()).collect::<Option<_>>()?;
@@ -192,6 +193,7 @@ impl Reconnect for Poller {
         let Ok(mut conn) = shared.connector.open().await else { return Disconnect::Failed };
         let mut on_error = Disconnect::Failed;
         let mut uncommitted_since = None;
+        let (mut notified, mut notified_at) = (Vec::<(Key, i64)>::new(), Instant::now());
         loop {
             let Some((rows, interval)) = shared.awaited() else {
                 uncommitted_since = None;
@@ -201,7 +203,16 @@ impl Reconnect for Poller {
                 }
                 continue;
             };
-            let Some((changed, ended_early)) = shared.poll(&mut conn, rows, interval).await else {
+            // A notified waiter that loses the race subscribes again. Keep requests short until then.
+            notified.retain(|(key, _)| rows.iter().all(|(awaited, _)| awaited != key));
+            let duration = if notified.is_empty() {
+                REQUEST_DURATION
+            } else {
+                (notified_at.elapsed() / 2).clamp(interval, REQUEST_DURATION)
+            };
+            let Some((changed, ended_early)) =
+                shared.poll(&mut conn, rows, interval, duration).await
+            else {
                 return on_error;
             };
             if !shared.notify(&changed) {
@@ -214,6 +225,9 @@ impl Reconnect for Poller {
                 sleep((waited / 4).min(REQUEST_DURATION)).await;
             } else {
                 uncommitted_since = None;
+            }
+            if !changed.is_empty() {
+                (notified, notified_at) = (changed, Instant::now());
             }
         }
     }
