@@ -29,7 +29,7 @@ const CHECK_INCOMPLETE: &str = "the check of the server's configuration did not 
                                 warnings may be missing; run `lockkit doctor`";
 
 const POOLED_RENEWALS: &str = "with synchronous standbys, a `for-update` renewal needs a second \
-                               connection: locks are lost if holders and waiters use up the \
+                               connection: locks are lost if holders use up the \
                                pooler's server pool; enlarge it, or use the strategy `table`";
 
 /// The maximum number of concurrent optional checks. Further connections skip the check: its cost

@@ -1,7 +1,7 @@
 //! Stops writes on a MySQL or MariaDB server that is no longer the primary.
 //!
 //! `read_only` does not apply to privileged users, who could keep granting and renewing locks on a
-//! demoted primary. Statements therefore contain [`GUARD`], which makes them fail there for every
+//! demoted primary. Statements therefore contain [`WRITABLE`], which makes them fail there for every
 //! user. The client then reconnects and finds the new primary.
 
 use std::fmt;
@@ -11,7 +11,7 @@ use sqlx::mysql::MySqlDatabaseError;
 
 use super::connection::{BoundRequest, Connection, QueryResult, Request};
 use crate::server::error::{SqlError, classify, read_only};
-use crate::server::format::dialect::GUARD;
+use crate::server::format::dialect::WRITABLE;
 
 /// `ER_DATA_OUT_OF_RANGE`. Its message quotes the expression; MySQL omits the variable's name.
 const OVERFLOW: u16 = 1690;
@@ -44,7 +44,7 @@ impl GuardedRequest {
     pub(crate) async fn send(self, conn: &mut Connection) -> Result<QueryResult, sqlx::Error> {
         let result = conn.driver.send(self.bound).await?;
         if self.separate_guard {
-            let checked = Box::pin(conn.driver.run_text(format!("SELECT {GUARD}"))).await;
+            let checked = Box::pin(conn.driver.run_text(format!("SELECT {WRITABLE}"))).await;
             // The write has happened. An I/O error reports its outcome as unknown.
             checked.map_err(|error| std::io::Error::other(Unconfirmed(error)))?;
         }

@@ -24,7 +24,8 @@ pub struct SqlOptions {
     /// [`postgres_schema`](crate::postgres_schema) and [`mysql_schema`](crate::mysql_schema).
     pub migrate: bool,
     /// The maximum number of connections for acquire attempts and releases (`pool=`), from 1 to
-    /// 1000. Renewals use two additional connections, and notifications use one. Default: 8.
+    /// 1000. Default: 8. Renewals and release notifications use additional connections. With
+    /// `for-update` and `advisory`, it also limits the number of held locks.
     pub pool: usize,
     /// PostgreSQL only: commit without waiting for the disk (`durability=relaxed`). This is faster,
     /// but a server crash can lose the last grants, so two clients can hold the same key. Default:

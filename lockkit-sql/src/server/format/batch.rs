@@ -4,7 +4,7 @@
 
 use lockkit_core::{Key, Token};
 
-use super::dialect::{Dialect, GUARD};
+use super::dialect::{Dialect, WRITABLE};
 use super::hex::{mysql_list, push_hex};
 use super::statement::Statement;
 use super::table::{mysql::NOW, postgres::CLOCK};
@@ -102,7 +102,7 @@ WHERE t.name = decode(b.name, 'hex') AND {is_held} RETURNING b.place - 1"#
         let text = format!(
             "UPDATE `{}` FORCE INDEX (PRIMARY) \
              SET ends = GREATEST(ends + 1, {NOW} + {ttl}){set_record} \
-             WHERE {GUARD} AND name IN ({keys}) AND CONCAT({token}, name) IN ({pairs}) \
+             WHERE {WRITABLE} AND name IN ({keys}) AND CONCAT({token}, name) IN ({pairs}) \
              AND {is_held}",
             self.table.as_str()
         );

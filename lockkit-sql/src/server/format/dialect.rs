@@ -3,7 +3,8 @@
 /// A MySQL expression that evaluates to 1 on a writable server and fails with an overflow
 /// otherwise. An expression cannot raise an error with `SIGNAL`, and a false condition would look
 /// like a busy key or a lost claim. MariaDB 12 uses `OFF` for 0.
-pub(crate) const GUARD: &str = "((CAST(@@global.read_only AS CHAR) NOT IN ('0', 'OFF')) + ~0 > 0)";
+pub(crate) const WRITABLE: &str =
+    "((CAST(@@global.read_only AS CHAR) NOT IN ('0', 'OFF')) + ~0 > 0)";
 
 /// A MySQL condition: the server accepts writes. MariaDB 12 uses `OFF` for 0.
 pub(crate) const IS_PRIMARY: &str = "(CAST(@@global.read_only AS CHAR) IN ('0', 'OFF'))";

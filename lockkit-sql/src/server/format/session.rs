@@ -3,7 +3,7 @@
 //! A key's row with `part = 0` stores its last fencing token. `for-update` locks the *gate* row,
 //! `part = 1`, whose `fence` column stores the key's permit limit (0 for readers and writers).
 
-use super::dialect::{Dialect, GUARD, server_id};
+use super::dialect::{Dialect, WRITABLE, server_id};
 use super::sequence::next_token;
 use super::statement::Statement;
 use crate::common::strategy::Strategy;
@@ -77,7 +77,7 @@ impl SessionStatements {
                 .replace("{same_server}", same_server)
                 .replace("{server_id}", server_id(dialect))
                 .replace("{next_token}", &next_token)
-                .replace("{guard}", GUARD);
+                .replace("{guard}", WRITABLE);
             Statement::new(
                 dialect,
                 &text.replace("{t}", table.as_str()),

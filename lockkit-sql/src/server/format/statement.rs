@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use sqlx::AssertSqlSafe;
 
-use super::dialect::{Dialect, GUARD};
+use super::dialect::{Dialect, WRITABLE};
 use super::hex::push_hex;
 
 /// A parameter value. Only integers, bytes and ASCII are used, so character sets and collations
@@ -62,8 +62,8 @@ impl Statement {
         prepared.push_str(rest);
         parts.push((rest.to_owned(), None));
         let unguarded = text
-            .contains(GUARD)
-            .then(|| Box::new(Self::new(dialect, &text.replace(GUARD, "1"), names)));
+            .contains(WRITABLE)
+            .then(|| Box::new(Self::new(dialect, &text.replace(WRITABLE, "1"), names)));
         Self { prepared: prepared.into(), order, parts, unguarded, is_reusable: true }
     }
 
@@ -77,7 +77,7 @@ impl Statement {
         statement
     }
 
-    /// This statement without its [`GUARD`], if it has one.
+    /// This statement without its [`WRITABLE`], if it has one.
     pub(crate) fn unguarded(&self) -> Option<&Self> {
         self.unguarded.as_deref()
     }

@@ -2,7 +2,7 @@
 //!
 //! Their meaning is FROZEN: clients of different lockkit versions share one table.
 
-use super::dialect::{Dialect, GUARD};
+use super::dialect::{Dialect, WRITABLE};
 use super::statement::Statement;
 use crate::common::table::TableName;
 
@@ -62,7 +62,7 @@ fn fragments(dialect: Dialect) -> Fragments {
             quote: "`",
             insert: "INSERT IGNORE",
             on_conflict: "",
-            guard: GUARD,
+            guard: WRITABLE,
             returning: ("LAST_INSERT_ID", ""),
         },
     }

@@ -4,9 +4,11 @@
 //! Assignments take effect from left to right. The clock is fixed at the start of a statement, even
 //! if it waits for a row lock. That is safe: a claim only expires slightly earlier, or is seen as
 //! free slightly later.
+//!
+//! The columns `closer` and `closed` are the claim token and the expiry of the intent marker.
 
 use super::Templates;
-use crate::server::format::dialect::GUARD;
+use crate::server::format::dialect::WRITABLE;
 use crate::server::format::long_poll::TABLE_STATE;
 
 /// The server's clock in microseconds, independent of the session's time zone.
@@ -31,7 +33,7 @@ fn acquire(free: &str, claims: &str, ends: &str) -> String {
     let has_record = format!("LOCATE({TOKEN}, claims) > 0");
     format!(
         "INSERT INTO `{{t}}` (name, mode, closer, since, ends, fence, claims) \
-         VALUES ({{key}}, {{mode}}, {{token}}, {NOW}, since + {{ttl}} * {GUARD}, LAST_INSERT_ID(since), \
+         VALUES ({{key}}, {{mode}}, {{token}}, {NOW}, since + {{ttl}} * {WRITABLE}, LAST_INSERT_ID(since), \
          CONCAT(closer, ' ', LPAD(ends, 16, '0'), ' ', LPAD(since, 16, '0'), ' ', \
          LPAD(since, 19, '0'), ' ', {{label}}, ';')) \
          ON DUPLICATE KEY UPDATE \
@@ -49,7 +51,7 @@ fn update_expiry(end: &str, ends: &str) -> String {
     format!(
         "UPDATE `{{t}}` SET ends = {ends}, \
          claims = INSERT(claims, LOCATE({{token}}, claims) + 33, 16, {end}) \
-         WHERE {GUARD} AND name = {{key}} AND ends > 0 AND LOCATE({{token}}, claims) > 0 \
+         WHERE {WRITABLE} AND name = {{key}} AND ends > 0 AND LOCATE({{token}}, claims) > 0 \
          AND SUBSTRING(claims, LOCATE({{token}}, claims) + 33, 16) > LPAD({NOW}, 16, '0')"
     )
 }
@@ -60,7 +62,8 @@ pub(crate) fn templates() -> Templates {
     let others = OTHERS.replace("{token}", TOKEN);
     let own = "INSERT(VALUES(claims), 68, 19, LPAD(fence, 19, '0'))";
     let joined = format!("CONCAT(IF(ends <= {SINCE}, '', {others}), {own})");
-    // An update that changes nothing does not wait for a semi-synchronous replica.
+    // `ends + 1` forces a change, because an update that changes nothing does not
+    // wait for a semi-synchronous replica.
     let later = format!("GREATEST(ends + 1, {NOW} + {{ttl}})");
     let count = format!("LENGTH({others}) - LENGTH(REPLACE({others}, ';', ''))");
     let new_end = format!("LPAD({NOW} + {{ttl}}, 16, '0')");
@@ -81,28 +84,28 @@ pub(crate) fn templates() -> Templates {
             "UPDATE `{{t}}` SET since = {NOW}, fence = LAST_INSERT_ID(GREATEST(fence + 1, since)), \
              ends = since + {{ttl}}, mode = 0, claims = CONCAT({{token}}, ' ', LPAD(ends, 16, '0'), ' ', \
              LPAD(since, 16, '0'), ' ', LPAD(fence, 19, '0'), ' ', {{label}}, ';') \
-             WHERE {GUARD} AND name = {{key}} AND ends <= {NOW}"
+             WHERE {WRITABLE} AND name = {{key}} AND ends <= {NOW}"
         ),
         renew: update_expiry(&format!("GREATEST({old_end}, {new_end})"), &later),
         linger: update_expiry(&new_end, &format!("IF(mode = 0, {NOW} + {{ttl}}, {later})")),
         release: format!(
             "UPDATE `{{t}}` SET ends = IF({OTHERS} = '', 0, ends), claims = {OTHERS}, \
-             closed = IF(closer = {{token}}, 0, closed) WHERE {GUARD} AND name = {{key}} AND {has_record}"
+             closed = IF(closer = {{token}}, 0, closed) WHERE {WRITABLE} AND name = {{key}} AND {has_record}"
         ),
         // Changes only `ends`, because each changed column is logged twice and the commit waits for
         // the log. The claim's record remains but is ignored while `ends` is 0. `LEFT` then returns
         // an empty string, which matches no claim token and so saves a second condition.
         release_exclusive: format!(
             "UPDATE `{{t}}` SET ends = 0 \
-             WHERE {GUARD} AND name = {{key}} AND LEFT(claims, LEAST(ends, 32)) = {{token}}"
+             WHERE {WRITABLE} AND name = {{key}} AND LEFT(claims, LEAST(ends, 32)) = {{token}}"
         ),
         set_intent: format!(
             "UPDATE `{{t}}` SET closed = {NOW} + {{ttl}}, closer = {{token}} \
-             WHERE {GUARD} AND name = {{key}} AND mode = -1 AND ends > {NOW}"
+             WHERE {WRITABLE} AND name = {{key}} AND mode = -1 AND ends > {NOW}"
         ),
         clear_intent: format!(
             "UPDATE `{{t}}` SET closed = 0 \
-             WHERE {GUARD} AND name = {{key}} AND closer = {{token}} AND closed > 0"
+             WHERE {WRITABLE} AND name = {{key}} AND closer = {{token}} AND closed > 0"
         ),
         read: format!(
             "SELECT mode, claims, ends, closed, 0, {NOW}, {TABLE_STATE} \
@@ -112,14 +115,14 @@ pub(crate) fn templates() -> Templates {
         watch: String::new(),
         rewrite: format!(
             "UPDATE `{{t}}` SET claims = {{claims}}, ends = {{ends}} \
-             WHERE {GUARD} AND name = {{key}} AND claims = {{old}} AND ends > 0"
+             WHERE {WRITABLE} AND name = {{key}} AND claims = {{old}} AND ends > 0"
         ),
         // A `DELETE` locks every row that it scans, so the names are selected first.
         sweep: format!(
             "SELECT HEX(name) FROM `{{t}}` \
-             WHERE {GUARD} AND ends <= {NOW} AND since <= {NOW} - {{ttl}} LIMIT 1000"
+             WHERE {WRITABLE} AND ends <= {NOW} AND since <= {NOW} - {{ttl}} LIMIT 1000"
         ),
-        probe: format!("UPDATE `{{t}}` SET mode = 0 WHERE {GUARD} AND name = ''"),
+        probe: format!("UPDATE `{{t}}` SET mode = 0 WHERE {WRITABLE} AND name = ''"),
     }
 }
 

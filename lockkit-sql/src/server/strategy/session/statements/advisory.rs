@@ -12,7 +12,7 @@ use super::{CLAIM, check_held, millis, mysql_idle_timeout};
 use crate::common::table::TableName;
 use crate::server::client::connection::SessionSettings;
 use crate::server::format::advisory_key;
-use crate::server::format::dialect::{Dialect, GUARD};
+use crate::server::format::dialect::{Dialect, WRITABLE};
 use crate::server::format::hex::push_hex;
 use crate::server::format::session::mysql_fence;
 
@@ -41,7 +41,7 @@ impl AdvisorySql {
         let fence = mysql_fence("@lockkit = 1", "0");
         let fence = fence.replace("{t}", table).replace("{key}", &format!("X'{hex}'"));
         StatementBatch::new(
-            format!("SET @lockkit = {GUARD} AND GET_LOCK('{name}', 0); {fence}"),
+            format!("SET @lockkit = {WRITABLE} AND GET_LOCK('{name}', 0); {fence}"),
             SuccessCondition::Written,
         )
     }

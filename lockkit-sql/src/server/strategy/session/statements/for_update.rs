@@ -17,7 +17,7 @@ use super::{CLAIM, LockTimeout, check_held, millis, mysql_idle_timeout, with_tim
 use crate::common::table::{TableName, decode_mode, encode_mode};
 use crate::server::client::connection::{QueryResult, SessionSettings};
 use crate::server::error::malformed;
-use crate::server::format::dialect::{Dialect, GUARD, server_id};
+use crate::server::format::dialect::{Dialect, WRITABLE, server_id};
 use crate::server::format::hex::push_hex;
 
 /// The highest permit limit. Each holder needs a connection, and few servers accept more.
@@ -320,7 +320,7 @@ impl ForUpdateSql {
     fn columns(&self) -> String {
         let mark = match self.dialect {
             Dialect::Postgres => "txid_current()",
-            Dialect::MySql => GUARD,
+            Dialect::MySql => WRITABLE,
         };
         format!("{mark}, {}", server_id(self.dialect))
     }
