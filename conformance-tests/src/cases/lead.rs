@@ -154,6 +154,18 @@ async fn observer_sees_each_leader(t: Test) {
     assert!(leaders.next().await.expect("request failed").is_none());
     for name in ["one", "two"] {
         let term = must_acquire(&*a, t.request(&key).label(name)).await;
+        let stored = async {
+            while a
+                .inspect(term.key())
+                .await
+                .expect("request failed")
+                .is_none_or(|h| h.fence != term.fence())
+            {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        // Redis stores the fencing token shortly after the grant.
+        within(WAIT_LIMIT, "the store has the fencing token", stored).await;
         let leader = within(
             MAX_POLL_INTERVAL + SLACK,
             "the observer reports the new leader",

@@ -168,8 +168,10 @@ async fn expiring_resolves_before_the_loss(t: Test) {
 
 async fn expiring_is_pending_while_renewed(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
-    let guard = must_acquire(&*client, t.short_request(&key)).await;
-    let expiring = tokio::time::timeout(t.short_ttl() * 4, guard.expiring(t.short_ttl() / 4)).await;
+    // On ZooKeeper, only a third of the TTL remains when a renewal is sent.
+    let ttl = t.short_ttl() * 2;
+    let guard = must_acquire(&*client, t.short_request(&key).ttl(ttl)).await;
+    let expiring = tokio::time::timeout(ttl * 2, guard.expiring(ttl / 16)).await;
     assert!(expiring.is_err(), "expiring() resolved although the claim was renewed");
     release(&guard).await;
 }

@@ -3,8 +3,8 @@
 //! Without a queue, a released key goes to whichever attempt arrives first, which is usually that
 //! of the same one or two clients. Each client therefore limits itself to a *time slice* of a key.
 //! Once the slice is used up, the client *yields*: it delays its attempts by a short *pause*, so
-//! that any other waiter is first. This needs no request and no stored data, so it also benefits
-//! waiters of other versions and libraries.
+//! that another client can acquire the key first. This needs no request and no stored data, so it
+//! also benefits waiters of other versions and libraries.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ pub(crate) struct TimeSlice {
     /// The length of the slice in pauses, before it is capped at [`MAX_SLICE`].
     pauses: u32,
     used: Duration,
-    /// When `used` reached the length. A claim that is granted later starts a new slice.
+    /// When `used` reached the slice's length. A claim that is granted later starts a new one.
     used_up_at: Option<BootInstant>,
     /// The shortest round trip so far.
     round_trip: Duration,
@@ -78,7 +78,8 @@ impl TimeSlice {
             *self = Self { is_reused: true, ..Self::new(now, usage) };
             return;
         }
-        // A waiter behind this client's own claim would have been granted the key sooner.
+        // A claim that waited only for this client is granted within one pause of `free_at`. A later
+        // grant suggests that another client held the key.
         let free_at = self.yield_after_release().unwrap_or(self.released_at);
         let had_rival = usage.was_busy && usage.attempted_at > free_at + self.pause;
         if self.used_up_at.take_if(|at| usage.attempted_at >= *at).is_some() {
@@ -116,7 +117,7 @@ impl TimeSlice {
     }
 
     /// The earliest time for an attempt after this client's own release, if it must yield. Later
-    /// releases of permits do not move it, or the client would wait for the semaphore to drain.
+    /// releases of permits do not postpone it; otherwise the semaphore would drain.
     pub(crate) fn yield_after_release(&self) -> Option<BootInstant> {
         self.used_up_at.map(|at| at + self.pause + RELEASER_EXTRA)
     }
@@ -124,7 +125,7 @@ impl TimeSlice {
     /// The earliest time for an attempt after a notification at `now`, if the client must yield.
     ///
     /// If all waiters yield, the one that has waited longest tends to have the shortest delay.
-    /// `random`, in `0.0..1.0`, breaks ties that notification order would always decide alike.
+    /// `random`, in `0.0..1.0`, breaks ties, which the first notified client would otherwise win.
     pub(crate) fn yield_after_notification(
         &self,
         now: BootInstant,

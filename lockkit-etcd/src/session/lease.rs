@@ -73,6 +73,9 @@ pub(crate) enum Action {
     Stop,
 }
 
+/// Retiring a lease costs one write per claim, and those writes must finish within a TTL.
+const MAX_CLAIMS: usize = 1000;
+
 /// Renewals within this interval share one keep-alive.
 const MIN_KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -150,8 +153,8 @@ impl ServerLease {
         if state.status != Status::Open {
             return None;
         }
-        if now >= self.join_deadline(&state) {
-            // The lease might expire before the claim's key is created.
+        // After the deadline, the lease might expire before the claim's key is created.
+        if now >= self.join_deadline(&state) || state.claims >= MAX_CLAIMS {
             state.status = Status::Closed;
             drop(state);
             self.changed.notify_one();

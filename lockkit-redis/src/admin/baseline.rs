@@ -4,7 +4,7 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use lockkit_core::{Bare, Error, Key, Result, Token};
 use redis::{RedisError, ServerErrorKind, Value};
 use tokio::runtime::Handle;
@@ -46,8 +46,9 @@ impl RedlockBackend {
             .instances
             .iter()
             .map(|instance| cycle(Arc::clone(&instance.client), keys.clone(), runtime.clone()));
-        let cycles = try_join_all(cycles.collect::<Vec<_>>());
-        Bare::new(&self.core, async move { cycles.await.map(drop) })
+        // An error on one instance must not cancel the others between their `SET` and `DEL`.
+        let cycles = join_all(cycles.collect::<Vec<_>>());
+        Bare::new(&self.core, async move { cycles.await.into_iter().collect() })
     }
 }
 

@@ -145,7 +145,7 @@ async fn waiters_keep_their_order_across_a_restart() {
 /// Covers ETC-19. The deadlines must pass two TTLs, which requires renewing every claim. The
 /// caller's runtime and the background runtime have one connection each.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn thousands_of_claims_need_one_lease_and_two_connections() {
+async fn thousands_of_claims_share_leases_and_two_connections() {
     const CLAIMS: usize = 2_000;
     let ttl = Duration::from_secs(20);
     let (server, proxy) = proxied_server();
@@ -157,7 +157,8 @@ async fn thousands_of_claims_need_one_lease_and_two_connections() {
     for claim in claims {
         guards.push(claim.await.unwrap().unwrap());
     }
-    assert_eq!(server.leases().unwrap().len(), 1);
+    // Retiring a lease rewrites all its claims, so their number is limited.
+    assert_eq!(server.leases().unwrap().len(), 2, "one lease per 1,000 claims");
     assert_eq!(proxy.total(), 2, "connections");
     let end = BootInstant::now() + ttl * 2;
     let renewed = || guards.iter().all(|guard| guard.deadline().is_some_and(|at| at > end));

@@ -162,9 +162,9 @@ async fn schema_exists(db: &Database, conn: &mut SqliteConnection) -> Result<boo
             objects.iter().find(|(known, _)| *known == name).map(|(_, sql)| normalize(sql));
         if expected != sql.map(|sql| normalize(&sql)) {
             return Err(OpenError::Fatal(Error::configuration(format!(
-                "`{}` has a `{name}` that is not lockkit's, or is from another version; choose \
-                 another name with `table=`, or compare it with the output of `lockkit schema \
-                 sqlite`",
+                "`{}` contains a schema object `{name}` that is not lockkit's, or is from another \
+                 version; choose another name with `table=`, or compare it with the output of \
+                 `lockkit schema sqlite`",
                 db.path.display()
             ))));
         }
