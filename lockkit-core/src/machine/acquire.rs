@@ -244,6 +244,7 @@ impl Machine {
                     Phase::Granted { grant, collect_by: grant.lease.deadline().min(limit) };
             }
             Ok(AttemptOutcome::Busy { holder, free_in }) => {
+                self.history.refused_at = Some(sent);
                 self.on_busy(now, stage, holder, free_in);
             }
             Err(error) => self.on_error(now, error),

@@ -18,6 +18,8 @@ pub(super) struct AttemptHistory {
     pub(super) last_error: Option<Arc<Error>>,
     /// The send time and the duration of the successful attempt.
     pub(super) granted: (BootInstant, Duration),
+    /// The send time of the last attempt that found the key busy.
+    pub(super) refused_at: Option<BootInstant>,
     holder: Option<Holder>,
 }
 
@@ -30,6 +32,7 @@ impl AttemptHistory {
             seen_busy: false,
             last_error: None,
             granted: (started, Duration::ZERO),
+            refused_at: None,
             holder: None,
         }
     }

@@ -104,7 +104,7 @@ impl Machine {
         let (attempted_at, round_trip) = self.history.granted;
         let holders = if let Mode::Permit { limit } = self.options.mode { limit.get() } else { 1 };
         let occupied = (held + round_trip) / holders;
-        Usage { attempted_at, round_trip, occupied, was_busy: self.history.seen_busy }
+        Usage { attempted_at, round_trip, occupied, refused_at: self.history.refused_at }
     }
 
     pub(super) fn start_release(&mut self, send_at: BootInstant, held: Option<Held>) {

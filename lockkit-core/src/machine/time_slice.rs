@@ -36,8 +36,8 @@ pub(crate) struct Usage {
     pub(super) round_trip: Duration,
     /// The time from that attempt to the release. For a permit, it is divided by the limit.
     pub(super) occupied: Duration,
-    /// Whether the claim found the key held or awaited, possibly by the same client.
-    pub(super) was_busy: bool,
+    /// The send time of the last attempt that found the key held, possibly by the same client.
+    pub(super) refused_at: Option<BootInstant>,
 }
 
 /// One client's recent use of one key.
@@ -68,7 +68,7 @@ impl TimeSlice {
             released_at: now,
             is_reused: false,
         };
-        slice.add(now, usage, usage.was_busy);
+        slice.add(now, usage, usage.refused_at.is_some());
         slice
     }
 
@@ -78,10 +78,11 @@ impl TimeSlice {
             *self = Self { is_reused: true, ..Self::new(now, usage) };
             return;
         }
-        // A claim that waited only for this client is granted within one pause of `free_at`. A later
-        // grant suggests that another client held the key.
+        // Another client held the key if an attempt failed after this client's release, and the grant
+        // came too late for that to be a race with the release itself.
         let free_at = self.yield_after_release().unwrap_or(self.released_at);
-        let had_rival = usage.was_busy && usage.attempted_at > free_at + self.pause;
+        let had_rival =
+            usage.refused_at >= Some(self.released_at) && usage.attempted_at > free_at + self.pause;
         if self.used_up_at.take_if(|at| usage.attempted_at >= *at).is_some() {
             self.pauses = self.pauses.saturating_mul(2);
             self.used = Duration::ZERO;
@@ -151,7 +152,8 @@ mod tests {
     }
 
     fn usage(attempted_at: BootInstant, held: Duration, was_busy: bool) -> Usage {
-        Usage { attempted_at, round_trip: Duration::ZERO, occupied: held, was_busy }
+        let refused_at = was_busy.then_some(attempted_at);
+        Usage { attempted_at, round_trip: Duration::ZERO, occupied: held, refused_at }
     }
 
     impl Client {
@@ -183,6 +185,16 @@ mod tests {
             let mut client = Client::new();
             assert_eq!([(); 3].map(|()| client.use_slice(was_busy)), [50; 3]);
         }
+    }
+
+    #[test]
+    fn a_late_grant_after_waiting_for_the_same_client_is_no_sign_of_a_rival() {
+        let mut client = Client::new();
+        let refused_at = Some(client.now);
+        client.hold(MS(5), false);
+        let late = Usage { refused_at, ..usage(client.now + MS(20), MS(20), false) };
+        client.slice.record(client.now + MS(40), late);
+        assert_eq!(client.slice.yield_after_release(), None);
     }
 
     #[test]
