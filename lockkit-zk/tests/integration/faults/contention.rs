@@ -111,14 +111,16 @@ async fn timed_out_waiters_do_not_block_the_queue() {
         must_acquire(lock, "queue-warm").await.release().await.unwrap();
     }
     let grants = Arc::new(AtomicUsize::new(0));
-    // A generous deadline: on a loaded machine, few attempts complete within 50 ms.
     let deadline = Instant::now() + Duration::from_secs(40);
     let mut tasks = JoinSet::new();
     for n in 0..TASKS {
         let (lock, grants) = (clients[n % 4].clone(), Arc::clone(&grants));
+        // Some waiters are patient. With equal timeouts, the head of a FIFO queue always has the
+        // least time left, and on a slow machine it times out before it can complete its grant.
+        let timeout = Duration::from_millis(if n % 10 == 0 { 10_000 } else { 50 });
         tasks.spawn(async move {
             while grants.load(Ordering::Relaxed) < MIN_GRANTS && Instant::now() < deadline {
-                let wait = Request::new("queue-short").timeout(Duration::from_millis(50));
+                let wait = Request::new("queue-short").timeout(timeout);
                 if let Ok(guard) = lock.acquire(wait).await {
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     guard.release().await.unwrap();
