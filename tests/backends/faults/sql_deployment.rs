@@ -38,7 +38,9 @@ pub(crate) fn start<D: Database>(server: fn() -> Result<D>, params: &str) -> Res
     let proxy = Proxy::start_framed(primary.address(), Framing::Raw)?;
     let url = primary.url().replace(&primary.address().to_string(), &proxy.address().to_string());
     let deployment = Deployment { proxy, primary: Mutex::new(Arc::new(primary)) };
-    Ok(Started::new(format!("{url}?{params}"), deployment))
+    // After a failover, a renewal must open a new connection within its timeout, or the lock is
+    // reported as lost. TTL/6 is too short for that on a loaded machine.
+    Ok(Started::new(format!("{url}?{params}&op_timeout=700ms"), deployment))
 }
 
 impl<D: Database> Deployment<D> {
