@@ -107,6 +107,10 @@ async fn an_unreplicated_claim_is_reported_lost_and_not_recreated() {
     group.begin_failover().unwrap();
     let switched = || group.primary().is_ok_and(|primary| primary.port() == new.port());
     eventually(TEST_TIMEOUT, "another primary", switched).await;
+    // Before a slow promotion, the old primary can replicate the key again.
+    if stored_value(new, "k").is_some() {
+        delete_from_replica(new, "k");
+    }
     let start = Instant::now();
     let lost = within(TEST_TIMEOUT, "the loss is reported", guard.lost()).await;
     assert!(matches!(lost.reason, LossReason::Gone), "{lost}");
