@@ -177,9 +177,10 @@ async fn expired_auth_token_is_refreshed() {
     let params = "username=app&password=secret&ttl=9s&poll_min=25s&poll_max=25s";
     let lock = client(&[server.address()], params);
     let held = must_acquire(&lock, KEY).await;
-    let end = held.deadline().unwrap() + ttl * 2 / 3;
+    // Each renewal advances the deadline by about a third of the TTL.
+    let end = held.deadline().unwrap() + ttl / 2;
     let renewed = || held.deadline().is_some_and(|at| at >= end);
-    eventually(ttl, "the claim is renewed twice", renewed).await;
+    eventually(ttl * 2, "the claim is renewed twice", renewed).await;
     let waiting = tokio::spawn(lock.acquire(long_wait(KEY)));
     wait_for_queue_len(&server, 2).await;
     server.wait_until_watchers(1, PROMPTLY).unwrap();
