@@ -45,13 +45,13 @@ impl EtcdContender {
                 (joined, _) => joined?,
             };
             let lease = Arc::clone(lease_ref.lease());
-            // The new lease must last until the deadline that the holder already has.
+            let extended = self.extend_to_current_deadline(&lease, deadline).await;
             if let Some(old) = &old
-                && (lease.extend(old.validity().sent, remaining(deadline)).await.is_err()
-                    || remaining(deadline) < latency)
+                && (extended.is_err() || remaining(deadline) < latency)
             {
                 return Ok(Some(Arc::clone(old)));
             }
+            extended?;
             self.lease_refs.push(lease_ref);
             let moved =
                 self.txn(self.txns.move_to_lease(stored, lease.id()), remaining(deadline)).await;
@@ -89,6 +89,14 @@ impl EtcdContender {
                     return Ok(None);
                 }
             }
+        }
+    }
+
+    /// Makes `new` last as long as every lease on which the holder's deadline may be based.
+    async fn extend_to_current_deadline(&self, new: &ServerLease, deadline: Instant) -> Result<()> {
+        match self.lease_refs.iter().map(|old| old.lease().validity().sent).max() {
+            Some(since) => new.extend(since, remaining(deadline)).await,
+            None => Ok(()),
         }
     }
 }

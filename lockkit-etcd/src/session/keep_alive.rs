@@ -10,7 +10,7 @@ use tokio::time;
 
 use super::lease::{Action, ServerLease};
 use super::quorum::Acknowledgement;
-use crate::client::Endpoints;
+use crate::client::{Endpoints, Response};
 use crate::error::{BackendError, Code, from_driver, lease_not_found, response_timeout};
 
 /// Runs until `lease` has expired or been revoked.
@@ -64,17 +64,43 @@ impl KeepAliveTask {
     }
 
     async fn extend(&mut self) {
-        match self.keep_alive().await {
+        let result = match self.keep_alive().await {
+            Err(error) if error.code == Some(Code::LeaseNotFound) => {
+                match self.confirm_loss().await {
+                    Ok(()) => return self.lease.mark_lost(),
+                    unconfirmed => unconfirmed,
+                }
+            }
+            result => result,
+        };
+        match result {
             Ok(()) => {
                 self.backoff.reset();
                 self.retry_at = None;
             }
-            Err(error) if error.code == Some(Code::LeaseNotFound) => self.lease.mark_lost(),
             Err(error) => {
                 self.lease.record_error(error.to_string());
                 self.retry_at = Some(BootInstant::now() + self.backoff.next_delay());
             }
         }
+    }
+
+    /// Succeeds if the current leader does not have the lease. A keep-alive cannot establish that:
+    /// a deposed leader lacks the leases that its successor granted, and the driver hides the Raft
+    /// term of that response.
+    async fn confirm_loss(&self) -> Result<(), BackendError> {
+        let (id, (_, epoch)) = (self.lease.id(), self.endpoints.preferred());
+        let look_up = |client: Arc<etcd_client::Client>| async move {
+            client.lease_client().time_to_live(id, None).await
+        };
+        let response = self.endpoints.call(self.timeout(), look_up).await;
+        let Response { value, sent, .. } = response.map_err(|call| call.error)?;
+        if self.lease.is_from_deposed_leader(Acknowledgement::new(sent, value.header())) {
+            self.endpoints.fail_over(epoch);
+        } else if value.granted_ttl() == 0 {
+            return Ok(());
+        }
+        Err(BackendError::unknown("the keep-alive reached a member with outdated leases"))
     }
 
     /// Sends one keep-alive. The stream is kept only if that succeeds.

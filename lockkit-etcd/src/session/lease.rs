@@ -244,9 +244,14 @@ impl ServerLease {
         self.state().status >= Status::Retired
     }
 
+    /// Whether the client has already heard from a later leader than the one that sent `response`.
+    pub(crate) fn is_from_deposed_leader(&self, response: Acknowledgement) -> bool {
+        self.quorum.get().is_some_and(|quorum| response.is_superseded_by(quorum))
+    }
+
     /// Records a keep-alive. Returns `false` if it is known to come from a deposed leader.
     pub(crate) fn record_keep_alive(&self, keep_alive: Acknowledgement) -> bool {
-        if self.quorum.get().is_some_and(|quorum| keep_alive.is_superseded_by(quorum)) {
+        if self.is_from_deposed_leader(keep_alive) {
             return false;
         }
         let mut state = self.state();

@@ -94,6 +94,7 @@ impl Leases {
             group.leases.lock().iter().for_each(|lease| lease.restart_grace_period());
         }
         let granted = result?;
+        self.quorum.record(Acknowledgement::new(granted.sent, granted.value.header()));
         let ttl = u64::try_from(granted.value.ttl()).unwrap_or_default();
         if ttl == 0 {
             return Err(missing_field("the TTL of a lease").into());

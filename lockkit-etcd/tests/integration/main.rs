@@ -11,5 +11,6 @@ mod handover;
 mod in_doubt;
 mod interop;
 mod latency;
+mod moves;
 mod outage;
 mod tls;

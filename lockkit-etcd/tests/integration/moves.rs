@@ -1,0 +1,47 @@
+//! A claim that moves to another lease keeps its deadline.
+
+use std::time::Duration;
+
+use conformance_tests::servers::{Action, Cut, Rule};
+use lockkit_core::{Attempt, Claim, DistributedLock, Key, Mode, Stage};
+
+use crate::batches::{LIMIT, hold};
+use crate::clients::*;
+
+const TTL: Duration = Duration::from_secs(9);
+
+/// The gRPC frame of a keep-alive request for `lease`, without its length prefix.
+fn keep_alive_request(lease: i64) -> Vec<u8> {
+    // Protobuf field 1, as a varint.
+    let (mut bytes, mut rest) = (vec![0x08], lease.cast_unsigned());
+    while rest >= 0x80 {
+        bytes.push(rest.to_le_bytes()[0] | 0x80);
+        rest >>= 7;
+    }
+    bytes.push(rest.to_le_bytes()[0]);
+    bytes
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_claim_does_not_move_to_a_lease_that_expires_before_its_deadline() {
+    let (server, proxy) = proxied_server();
+    let lock = client(&[proxy.address()], "");
+    let lease_of = |key: &str| server.keys(format!("{PREFIX}{key}/")).unwrap()[0].lease;
+    let mut holders = hold(&lock, 2, TTL).await;
+    // A lease accepts no claims after two thirds of its TTL, so the next claim gets a new one.
+    tokio::time::sleep(TTL * 2 / 3).await;
+    let mut later = lock.contend(Claim::new(Key::new("later").unwrap(), Mode::Exclusive, TTL));
+    assert!(matches!(later.attempt(Stage::Try, LIMIT).await, Ok(Attempt::Granted { .. })));
+    let (old, new) = (lease_of("k0"), lease_of("later"));
+    assert_ne!(old, new);
+
+    // The old lease now outlasts the new one, which cannot be extended.
+    tokio::time::sleep(TTL / 30).await;
+    holders[0].renew(LIMIT).await.unwrap();
+    let refused = proxy.rule(Rule::requests(keep_alive_request(new)).act(Action::Cut(Cut::Reset)));
+    // Dropping a claim without a release abandons its lease.
+    holders.truncate(1);
+    holders[0].renew(Duration::from_secs(1)).await.unwrap_err();
+    refused.wait(1, LIMIT).unwrap();
+    assert_eq!(lease_of("k0"), old, "the key moved to a lease that expires earlier");
+}
