@@ -321,10 +321,21 @@ impl MariaDb {
             "SELECT CONCAT('KILL ', id, ';') FROM information_schema.processlist \
              WHERE id <> CONNECTION_ID() AND command <> 'Daemon' AND ({condition})"
         ))?;
-        if !kills.is_empty() {
-            self.sql(&kills.concat())?;
+        // A listed connection may have closed since, which aborts the rest of the batch.
+        if !kills.is_empty() && !self.kill_if_open(&kills.concat())? {
+            for kill in &kills {
+                self.kill_if_open(kill)?;
+            }
         }
         Ok(kills.len())
+    }
+
+    /// Runs `KILL` statements. Returns `false` if one of the connections had already closed.
+    fn kill_if_open(&self, statements: &str) -> Result<bool> {
+        match self.sql(statements) {
+            Err(error) if error.to_string().contains("Unknown thread id") => Ok(false),
+            result => result.map(|_| true),
+        }
     }
 
     /// Returns a counter from `SHOW GLOBAL STATUS`, such as `Questions` or `Com_select`.

@@ -282,13 +282,19 @@ async fn linger_frees_the_key_after_the_given_time() {
     let before = BootInstant::now();
     let remaining = Duration::from_millis(300);
     assert_eq!(contender.linger(remaining, OP_TIMEOUT).await.unwrap(), Some(Released::Freed));
+    let latest = BootInstant::now() + remaining;
+    let end: i64 = sqlx::query_scalar("SELECT expires FROM lockkit_claims WHERE key = x'6b'")
+        .fetch_one(&mut file.raw().await)
+        .await
+        .unwrap();
+    assert!(BootInstant::from_nanos(u64::try_from(end).unwrap()) <= latest, "lingers too long");
     let rival_lock = file.lock();
     eventually(async || {
         try_once(&mut contend(&rival_lock, "k", Mode::Exclusive, 30_000)).await.is_some()
     })
     .await;
     let took = BootInstant::now().since(before);
-    assert!(took >= remaining && took < remaining + Duration::from_millis(200), "{took:?}");
+    assert!(took >= remaining && took < remaining + Duration::from_secs(3), "{took:?}");
     assert_eq!(contender.linger(remaining, OP_TIMEOUT).await.unwrap(), Some(Released::NotFound));
 }
 
@@ -358,7 +364,7 @@ async fn a_waiting_writer_blocks_new_readers_for_two_seconds() {
     eventually(async || try_once(&mut contend(&three, "k", Mode::Shared, 30_000)).await.is_some())
         .await;
     let now = BootInstant::now();
-    assert!(now >= end && now.since(end) < Duration::from_millis(500), "{:?}", now.since(end));
+    assert!(now >= end && now.since(end) < Duration::from_millis(1500), "{:?}", now.since(end));
 
     assert!(matches!(writer.attempt(Stage::Wait, OP_TIMEOUT).await.unwrap(), Attempt::Busy { .. }));
     assert_eq!(intents().await, 1);

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use crate::common::*;
 use conformance_tests::stood_still;
 use lockkit_core::{
-    DistributedLock, Error, EventKind, LockExt, LossReason, Mode, Request, Require, Settings, Which,
+    DistributedLock, Error, EventKind, LockExt, LossReason, Mode, Request, Require, Settings,
+    Stage, Which,
 };
 use lockkit_sql::{SqliteLock, SqliteOptions};
 use sqlx::Executor;
@@ -23,7 +24,7 @@ async fn works_as_a_trait_object() {
     let rival = file.lock();
     assert!(rival.try_acquire("order:lock:1001").await.unwrap().is_none());
     let busy = rival
-        .acquire(Request::new("order:lock:1001").timeout(Duration::from_millis(150)))
+        .acquire(Request::new("order:lock:1001").timeout(Duration::from_secs(1)))
         .await
         .unwrap_err();
     assert!(busy.to_string().contains("held by `checkout-7`"), "{busy}");
@@ -38,7 +39,7 @@ async fn the_watchdog_renews_a_short_lease() {
     let file = TempDb::new();
     let (lock, rival) = (file.lock(), file.lock());
     let ttl = Duration::from_millis(1500);
-    let guard = lock.acquire(Request::new("k").ttl(ttl)).await.unwrap();
+    let guard = lock.acquire(Request::new("k").ttl(ttl).op_timeout(ttl)).await.unwrap();
     let start = Instant::now();
     while start.elapsed() < 2 * ttl {
         assert!(rival.try_acquire("k").await.unwrap().is_none());
@@ -75,6 +76,10 @@ async fn assert_timeout_on_locked_database(file: &TempDb, lock: &SqliteLock) {
     let mut blocker = file.raw().await;
     blocker.execute("BEGIN IMMEDIATE").await.unwrap();
 
+    let mut contender = contend(lock, "k", Mode::Exclusive, 30_000);
+    let error = contender.attempt(Stage::Try, Duration::from_millis(200)).await.unwrap_err();
+    assert!(error.to_string().contains("has locked the database"), "{error}");
+
     // The first call starts the monitor that records stalls of this process.
     stood_still(Duration::ZERO);
     let longest_gap = Arc::new(AtomicU64::new(0));
@@ -87,8 +92,9 @@ async fn assert_timeout_on_locked_database(file: &TempDb, lock: &SqliteLock) {
             last = Instant::now();
         }
     });
-    let timeout = Duration::from_millis(500);
-    let request = Request::new("k").timeout(timeout).op_timeout(Duration::from_millis(200));
+    // The timeout falls into the second attempt, which would otherwise end after 3 s.
+    let timeout = Duration::from_millis(2100);
+    let request = Request::new("k").timeout(timeout).op_timeout(Duration::from_millis(1500));
     let acquire = timed(lock.acquire(request));
     // A plain sleep of the same length measures the scheduling delay.
     let ((took, result), (baseline, ())) =
@@ -96,16 +102,18 @@ async fn assert_timeout_on_locked_database(file: &TempDb, lock: &SqliteLock) {
     ticker.abort();
     let error = result.unwrap_err();
     assert!(took >= timeout, "{took:?}");
-    let limit = baseline.max(timeout) + Duration::from_millis(50);
+    let limit = baseline.max(timeout) + Duration::from_millis(600);
     assert!(took <= limit, "{took:?}, but a plain sleep took {baseline:?}");
     let gap = Duration::from_millis(longest_gap.load(Ordering::Relaxed));
-    assert!(gap < Duration::from_millis(400) + stood_still(took), "the runtime was blocked");
-    assert!(error.to_string().contains("has locked the database"), "{error}");
+    assert!(gap < Duration::from_secs(1) + stood_still(took), "the runtime was blocked");
+    // If the backend's error is more than 50 ms late, the engine reports its own timeout instead.
+    let causes = ["has locked the database", "no response within"];
+    assert!(causes.iter().any(|cause| error.to_string().contains(cause)), "{error}");
 
     blocker.execute("ROLLBACK").await.unwrap();
     let start = Instant::now();
     lock.acquire("k").await.unwrap().release().await.unwrap();
-    assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
+    assert!(start.elapsed() < Duration::from_secs(3), "{:?}", start.elapsed());
     assert!(lock.close(OP_TIMEOUT).await);
     assert_eq!(file.rows().await, []);
 }

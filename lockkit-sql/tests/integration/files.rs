@@ -20,7 +20,8 @@ fn from_url(url: &str) -> SqliteLock {
 async fn immediate_error(lock: &SqliteLock) -> Error {
     let start = Instant::now();
     let error = lock.acquire("k").await.unwrap_err();
-    assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
+    // An acquire that retried would take the default timeout of 5 s.
+    assert!(start.elapsed() < Duration::from_secs(4), "{:?}", start.elapsed());
     let ping = lock.ping().await.unwrap_err();
     assert_eq!(ping.to_string(), error.to_string());
     error

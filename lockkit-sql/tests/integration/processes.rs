@@ -57,7 +57,7 @@ async fn child() {
             println!("{grants} grants");
         }
         "hold-short-ttl" | "hold-long-ttl" => {
-            let ttl = if role == "hold-short-ttl" { 1 } else { 30 };
+            let ttl = if role == "hold-short-ttl" { 2 } else { 30 };
             let request = Request::new("a").ttl(Duration::from_secs(ttl));
             let guard = lock.acquire(request).await.unwrap();
             println!("held");
@@ -126,9 +126,10 @@ async fn a_killed_process_frees_its_key_within_its_ttl() {
     assert!(lock.try_acquire("a").await.unwrap().is_none());
     holder.kill().unwrap();
     let killed = Instant::now();
-    lock.acquire("a").await.unwrap().release().await.unwrap();
+    let guard = lock.acquire("a").await.unwrap();
     let took = killed.elapsed();
-    assert!(took < Duration::from_millis(1600), "{took:?}");
+    assert!(took < Duration::from_millis(3200), "{took:?}");
+    guard.release().await.unwrap();
     holder.wait().unwrap();
 }
 

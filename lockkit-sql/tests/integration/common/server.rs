@@ -13,6 +13,11 @@ pub(crate) const KEY: &str = "order:lock:1001";
 /// The time limit for an operation that should complete without waiting.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Lists the open MySQL transactions. The table is a cache that is refreshed only if it has not
+/// been read for 100 ms, so faster polling would see the first result forever.
+pub(crate) const INNODB_TRANSACTIONS: &str =
+    "DO SLEEP(0.15); SELECT trx_id FROM information_schema.innodb_trx";
+
 /// A running database server.
 pub(crate) enum Db {
     Postgres(Postgres),
@@ -109,14 +114,14 @@ impl Db {
     }
 
     /// Counts open transactions. On PostgreSQL, only idle ones count.
-    pub(crate) fn open_transactions(&self) -> String {
+    pub(crate) fn open_transactions(&self) -> usize {
         self.sql(match self {
             Self::Postgres(_) => {
-                "SELECT count(*) FROM pg_stat_activity WHERE state LIKE 'idle in transaction%'"
+                "SELECT pid FROM pg_stat_activity WHERE state LIKE 'idle in transaction%'"
             }
-            Self::MariaDb(_) => "SELECT count(*) FROM information_schema.innodb_trx",
+            Self::MariaDb(_) => INNODB_TRANSACTIONS,
         })
-        .join("")
+        .len()
     }
 }
 
@@ -129,9 +134,9 @@ pub(crate) fn generous_request(key: &str) -> Request {
     Request::new(key).timeout(Duration::from_secs(20)).op_timeout(Duration::from_secs(2))
 }
 
-/// Like [`generous_request`], with a longer `op_timeout` for many concurrent requests.
+/// Like [`generous_request`], with longer timeouts for many concurrent requests.
 pub(crate) fn contended_request(key: &str) -> Request {
-    generous_request(key).op_timeout(Duration::from_secs(10))
+    Request::new(key).timeout(Duration::from_secs(60)).op_timeout(Duration::from_secs(10))
 }
 
 /// Acquires `key` with the default `op_timeout`, for tests that depend on renewal timing.
@@ -142,6 +147,14 @@ pub(crate) async fn hold(lock: &SqlLock, key: &str) -> Guard {
 /// Acquires `key` with a [`generous_request`].
 pub(crate) async fn grant(lock: &SqlLock, key: &str) -> Guard {
     lock.acquire(generous_request(key)).await.unwrap()
+}
+
+/// Checks that `guard` stops being held within `ttl`, and that the loss is then reported.
+pub(crate) async fn assert_lost_within(guard: &Guard, ttl: Duration) {
+    // The deadline can be only 1 % of the TTL earlier, so the report may arrive after this timeout.
+    let _ = tokio::time::timeout(ttl, guard.lost()).await;
+    assert!(!guard.is_held(), "still held after the TTL");
+    tokio::time::timeout(SHORT_TIMEOUT, guard.lost()).await.expect("the loss was not reported");
 }
 
 /// Checks that connecting to `url` fails, and returns the error message.

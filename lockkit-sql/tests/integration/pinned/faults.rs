@@ -5,7 +5,7 @@ use lockkit_core::{Error, LockExt};
 use sqlx::{Connection, PgConnection};
 
 use super::helpers::{PINNED_STRATEGIES, TTL, request};
-use crate::common::server::{Db, KEY};
+use crate::common::server::{Db, KEY, assert_lost_within};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_connection_reports_a_loss_and_frees_the_key() {
@@ -95,7 +95,7 @@ async fn a_lock_survives_a_short_server_pause() {
     for server in Db::start_both() {
         for strategy in PINNED_STRATEGIES {
             let client = server.client(&format!("strategy={strategy}"));
-            let guard = client.acquire(request()).await.unwrap();
+            let guard = client.acquire(request().op_timeout(TTL / 6)).await.unwrap();
             server.process().stop().unwrap();
             // Long enough to cover a renewal and to exceed the request timeout.
             tokio::time::sleep(TTL / 2).await;
@@ -113,8 +113,7 @@ async fn a_long_server_pause_ends_the_lock_at_its_deadline() {
         let client = server.client("strategy=for-update");
         let guard = client.acquire(request()).await.unwrap();
         server.process().stop().unwrap();
-        tokio::time::timeout(TTL, guard.lost()).await.expect("no loss reported within the TTL");
-        assert!(!guard.is_held());
+        assert_lost_within(&guard, TTL).await;
         server.process().resume().unwrap();
         client.acquire(request()).await.unwrap().release().await.unwrap();
     }

@@ -6,7 +6,7 @@ use conformance_tests::servers::until;
 use lockkit_core::Request;
 use lockkit_sql::SqlLock;
 
-use crate::common::server::{Db, KEY, client};
+use crate::common::server::{Db, INNODB_TRANSACTIONS, KEY, client, generous_request};
 
 pub(crate) const TTL: Duration = Duration::from_secs(3);
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -90,9 +90,7 @@ impl Db {
                     "SELECT 1 FROM pg_stat_activity WHERE state LIKE 'idle in transaction%' \
                      UNION ALL SELECT 1 FROM pg_locks WHERE locktype = 'advisory'",
                 ),
-                Self::MariaDb(server) => {
-                    server.sql("SELECT trx_id FROM information_schema.innodb_trx")
-                }
+                Self::MariaDb(server) => server.sql(INNODB_TRANSACTIONS),
             };
             Ok(open?.is_empty())
         })
@@ -105,5 +103,5 @@ pub(crate) fn connect(url: &str, parameters: &str) -> SqlLock {
 }
 
 pub(crate) fn request() -> Request {
-    Request::new(KEY).ttl(TTL).timeout(WAIT_TIMEOUT)
+    generous_request(KEY).ttl(TTL)
 }

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use lockkit_core::{Error, LockExt, Request};
 
 use super::helpers::request;
-use crate::common::server::Db;
+use crate::common::server::{Db, contended_request};
 
 const STRATEGY: &str = "strategy=for-update";
 
@@ -40,7 +40,7 @@ async fn concurrent_first_users_all_get_a_permit() {
         for round in 0..10 {
             let limit = NonZeroU32::new(TASKS).unwrap();
             let acquires = (0..TASKS).map(|n| {
-                let request = Request::new(format!("new:{round}")).permit(limit);
+                let request = contended_request(&format!("new:{round}")).permit(limit);
                 tokio::spawn(clients[n as usize % 2].try_acquire(request))
             });
             let mut guards = Vec::new();

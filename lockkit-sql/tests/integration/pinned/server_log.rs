@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use lockkit_core::{Error, LockExt, Mode, Request};
 
 use super::helpers::{PINNED_STRATEGIES, WAIT_TIMEOUT, connect};
-use crate::common::server::{generous_request, grant};
+use crate::common::server::{contended_request, grant};
 
 /// Longer than one slice of a wait.
 const WAIT: Duration = Duration::from_millis(1500);
@@ -26,7 +26,7 @@ fn logged_errors(server: &Postgres) -> Vec<String> {
 /// Lets one acquire time out on a held key, and a second one wait until it is released.
 async fn wait_and_take_over(url: &str, strategy: &str, (held, wanted): (Mode, Mode)) {
     let key = format!("{url} {strategy} {held:?} {wanted:?}");
-    let request = |mode| -> Request { generous_request(&key).mode(mode) };
+    let request = |mode| -> Request { contended_request(&key).mode(mode) };
     let [holder, waiter] = [(); 2].map(|()| connect(url, &format!("strategy={strategy}")));
     let first = holder.acquire(request(held)).await.unwrap();
     assert!(waiter.try_acquire(request(wanted)).await.unwrap().is_none(), "{key}");

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use lockkit_core::{LockExt, Request};
+use lockkit_core::LockExt;
 
 use super::helpers::{PINNED_STRATEGIES, request};
-use crate::common::server::{Db, KEY};
+use crate::common::server::{Db, KEY, contended_request};
 
 /// An idle timeout of the role or server must not close a connection that holds a lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -50,7 +50,7 @@ async fn new_keys_can_be_acquired_concurrently() {
     for server in Db::start_both() {
         let clients = [0; 2].map(|_| server.client("strategy=for-update&pool=32"));
         let tasks = (0..32).map(|n| {
-            let request = Request::new(format!("name:{}", n / 2)).timeout(Duration::from_secs(20));
+            let request = contended_request(&format!("name:{}", n / 2));
             let acquire = clients[n % 2].acquire(request);
             tokio::spawn(async move { acquire.await.unwrap().release().await.unwrap() })
         });

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use conformance_tests::servers::{MariaDb, Postgres};
-use lockkit_core::{LockExt, Request};
+use lockkit_core::{DistributedLock, LockExt, Request};
 
 use crate::common::server::*;
 
@@ -17,7 +17,7 @@ fn servers_with_adjustable_clocks() -> [Db; 2] {
 }
 
 fn open(db: &Db, strategy: &str) -> lockkit_sql::SqlLock {
-    db.client(&format!("strategy={strategy}&ttl=6s"))
+    db.client(&format!("strategy={strategy}&ttl=6s&op_timeout=2s"))
 }
 
 /// A documented exception to mutual exclusion: two holders overlap until the older one next renews.
@@ -56,7 +56,9 @@ async fn a_backward_step_preserves_locks_and_fencing_token_order() {
             // Outlasting the TTL proves that a renewal succeeded after the step.
             let lost = tokio::time::timeout(Duration::from_secs(7), held.lost()).await;
             assert!(lost.is_err(), "{strategy}: {lost:?}");
-            let busy = other.acquire(Request::new(KEY).timeout(Duration::from_millis(300))).await;
+            // Connect first, so that the acquire gets a response before it times out.
+            other.ping().await.unwrap();
+            let busy = other.acquire(Request::new(KEY).timeout(SHORT_TIMEOUT)).await;
             assert_eq!(busy.unwrap_err().reason(), "timeout", "{strategy}");
             held.release().await.unwrap();
             let next = hold(&other, KEY).await;
@@ -84,7 +86,7 @@ async fn locks_survive_clock_drift() {
         }
         held.release().await.unwrap();
         let next =
-            tokio::time::timeout(SHORT_TIMEOUT, waiting).await.expect("the key should be free");
+            tokio::time::timeout(SHORT_TIMEOUT * 3, waiting).await.expect("the key should be free");
         next.unwrap().unwrap().release().await.unwrap();
     }
 }

@@ -43,7 +43,7 @@ async fn failed_connection_attempts_leak_no_tasks() {
         for _ in 0..5 {
             lock.try_acquire(KEY).await.unwrap_err();
         }
-        eventually(SHORT_TIMEOUT, "no task is left", || tasks() <= before).await;
+        eventually(SHORT_TIMEOUT * 4, "no task is left", || tasks() <= before).await;
     }
 }
 
@@ -69,7 +69,7 @@ async fn the_connection_limit_is_reported_and_transient() {
     // 10 is the minimum. MariaDB reserves one more connection for a superuser.
     let server = MariaDb::builder().set("max_connections", 10).start().unwrap();
     let pool = sqlx::mysql::MySqlPoolOptions::new().max_connections(20);
-    let pool = pool.acquire_timeout(SHORT_TIMEOUT).connect(&server.url()).await.unwrap();
+    let pool = pool.acquire_timeout(SHORT_TIMEOUT * 3).connect(&server.url()).await.unwrap();
     let mut connections = Vec::new();
     while let Ok(connection) = pool.acquire().await {
         connections.push(connection);

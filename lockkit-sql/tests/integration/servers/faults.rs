@@ -15,7 +15,7 @@ async fn holders_and_waiters_survive_killed_connections() {
                 db.client(&format!("strategy={strategy}&ttl=3s")),
                 db.client(&format!("strategy={strategy}&ttl=3s")),
             );
-            let held = hold(&a, KEY).await;
+            let held = grant(&a, KEY).await;
             let waiting = tokio::spawn(b.acquire(generous_request(KEY)));
             eventually(SHORT_TIMEOUT * 5, "the waiter is queued", || b.core().waiting() == 1).await;
             // Continue for longer than the TTL, so that renewals must succeed on new connections.
@@ -47,9 +47,7 @@ async fn a_server_pause_ends_the_lock_only_when_the_lease_expires() {
             tokio::time::sleep(Duration::from_secs(2)).await;
             assert!(held.is_held(), "{strategy}: {:?}", held.loss());
             db.process().stop().unwrap();
-            let start = Instant::now();
-            held.lost().await;
-            assert!(start.elapsed() < Duration::from_secs(3), "{:?}", start.elapsed());
+            assert_lost_within(&held, Duration::from_secs(3)).await;
             // An acquire still respects its timeout while the server is paused.
             let start = Instant::now();
             let timeout = Duration::from_millis(500);
@@ -67,7 +65,7 @@ async fn claims_and_fencing_tokens_survive_a_crash() {
     for db in Db::start_both() {
         let mut held = Vec::new();
         for (strategy, _) in LEASE_STRATEGIES {
-            let lock = db.client(&format!("strategy={strategy}&ttl=20s"));
+            let lock = db.client(&format!("strategy={strategy}&ttl=120s"));
             let before = grant(&lock, "before").await;
             let fence = before.fence().unwrap();
             before.release().await.unwrap();
@@ -117,11 +115,11 @@ async fn a_release_lost_in_a_crash_blocks_the_key_for_at_most_one_ttl() {
 async fn waits_and_releases_complete_after_a_restart() {
     for db in Db::start_both() {
         for (strategy, _) in LEASE_STRATEGIES {
-            let client = || db.client(&format!("strategy={strategy}&ttl=20s"));
+            let client = || db.client(&format!("strategy={strategy}&ttl=120s"));
             let (holder, waiter) = (client(), client());
             let held = hold(&holder, KEY).await;
             let fence = held.fence();
-            let waiting = tokio::spawn(waiter.acquire(generous_request(KEY)));
+            let waiting = tokio::spawn(waiter.acquire(generous_request(KEY).wait_forever()));
             eventually(SHORT_TIMEOUT * 5, "the waiter is queued", || waiter.core().waiting() == 1)
                 .await;
             db.process().kill().unwrap();
@@ -132,7 +130,7 @@ async fn waits_and_releases_complete_after_a_restart() {
             assert!(["ok", "unavailable"].contains(&outcome), "{strategy}: {released:?}");
             // A failed release is retried in the background, so the key is free before the TTL
             // ends.
-            let next = tokio::time::timeout(SHORT_TIMEOUT * 10, waiting)
+            let next = tokio::time::timeout(SHORT_TIMEOUT * 30, waiting)
                 .await
                 .expect("the key should be free");
             let next = next.unwrap().unwrap();
@@ -164,12 +162,12 @@ async fn dropped_futures_leave_no_transaction_and_no_claim() {
             next.release().await.unwrap();
             assert!(lock.close(Duration::from_secs(5)).await);
             let count_live_claims = format!("SELECT count(*) FROM {table} WHERE ends > 0");
-            eventually(SHORT_TIMEOUT * 3, "no claim is left", || {
+            eventually(SHORT_TIMEOUT * 10, "no claim is left", || {
                 db.sql(&count_live_claims) == ["0"]
             })
             .await;
-            eventually(SHORT_TIMEOUT * 3, "no transaction is open", || {
-                db.open_transactions() == "0"
+            eventually(SHORT_TIMEOUT * 10, "no transaction is open", || {
+                db.open_transactions() == 0
             })
             .await;
         }

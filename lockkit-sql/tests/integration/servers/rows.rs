@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use lockkit_core::{DistributedLock, Key, LockExt, LossReason, Request};
+use lockkit_core::{DistributedLock, Key, LockExt, LossReason};
 
 use crate::common::server::*;
 
@@ -152,8 +152,7 @@ async fn adjacent_keys_cause_no_deadlock_errors() {
                 db.sql(&format!("DELETE FROM {table}"));
                 let mut tasks = tokio::task::JoinSet::new();
                 for n in 0..32 {
-                    let request = Request::new(format!("job:{}", n % 16));
-                    let request = request.timeout(Duration::from_secs(10));
+                    let request = contended_request(&format!("job:{}", n % 16));
                     tasks.spawn(lock.acquire(request));
                 }
                 while let Some(granted) = tasks.join_next().await {

@@ -111,6 +111,7 @@ async fn locks_survive_an_exhausted_application_pool() {
         for strategy in [Strategy::Table, Strategy::Version] {
             let mut settings = Settings::default();
             settings.ttl = Duration::from_secs(3);
+            settings.op_timeout = Some(Duration::from_secs(2));
             let mut options = SqlOptions::default();
             options.strategy = strategy;
             let [lock, twin] = match &db {

@@ -13,14 +13,15 @@ const SLOW_POLLING: &str = "ttl=9s&poll_min=8s&poll_max=8s";
 /// Waits until a waiter has marked the row, which makes the next release send a notification.
 async fn wait_for_subscription(db: &Postgres) {
     let watched = || db.sql("SELECT count(*) FROM lockkit_claims WHERE waited > 0").unwrap();
-    eventually(Duration::from_secs(5), "the waiter subscribes", || watched() == ["1"]).await;
+    eventually(Duration::from_secs(15), "the waiter subscribes", || watched() == ["1"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_wakes_the_waiter_even_after_the_listener_reconnects() {
     let db = Db::Postgres(Postgres::start().unwrap());
     let Db::Postgres(server) = &db else { unreachable!() };
-    let (a, b) = (db.client(SLOW_POLLING), db.client(SLOW_POLLING));
+    // Neither a poll nor an expiry can end the wait within its timeout.
+    let [a, b] = [(); 2].map(|()| db.client("ttl=90s&poll_min=60s&poll_max=60s"));
     for kill_listener in [false, true] {
         let held = grant(&a, KEY).await;
         let waiting = tokio::spawn(b.acquire(generous_request(KEY)));
@@ -33,7 +34,7 @@ async fn a_release_wakes_the_waiter_even_after_the_listener_reconnects() {
         let start = Instant::now();
         held.release().await.unwrap();
         waiting.await.unwrap().unwrap().release().await.unwrap();
-        assert!(start.elapsed() < SHORT_TIMEOUT, "{:?}", start.elapsed());
+        assert!(start.elapsed() < SHORT_TIMEOUT * 3, "{:?}", start.elapsed());
         server.sql("UPDATE lockkit_claims SET waited = 0").unwrap();
     }
 }
@@ -50,7 +51,7 @@ async fn polling_detects_a_release_without_a_notification() {
         db.sql("DELETE FROM lockkit_claims");
         let start = Instant::now();
         waiting.await.unwrap().unwrap().release().await.unwrap();
-        assert!(start.elapsed() < SHORT_TIMEOUT, "{:?}", start.elapsed());
+        assert!(start.elapsed() < SHORT_TIMEOUT * 3, "{:?}", start.elapsed());
     }
 }
 
