@@ -142,13 +142,16 @@ mod tests {
     use super::*;
     use lockkit_core::Memory;
 
+    /// Long enough for every task to start on a busy machine.
+    const TIME: Duration = Duration::from_millis(600);
+
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn correct_lock_has_no_violations_and_starves_no_task() {
         let store: Arc<dyn DistributedLock> = Arc::new(Memory::new());
         let workloads = [Workload::Uncontended { tasks: 3 }, Workload::Contended { tasks: 3 }];
         for workload in workloads {
-            let (store, time) = ([Arc::clone(&store)], Duration::from_millis(300));
-            let round = workload.on_lock(&store, time, &mut Witnesses::default()).await;
+            let store = [Arc::clone(&store)];
+            let round = workload.on_lock(&store, TIME, &mut Witnesses::default()).await;
             let round = round.unwrap();
             assert_eq!(round.faults, Faults::default());
             assert_eq!(round.shares.iter().sum::<u64>(), round.cycles.len());
@@ -162,8 +165,8 @@ mod tests {
         let stores: [Arc<dyn DistributedLock>; 2] =
             [Arc::new(Memory::new()), Arc::new(Memory::new())];
         let workload = Workload::Contended { tasks: 4 };
-        let (time, mut witnesses) = (Duration::from_millis(100), Witnesses::default());
-        let round = workload.on_lock(&stores, time, &mut witnesses).await.unwrap();
+        let mut witnesses = Witnesses::default();
+        let round = workload.on_lock(&stores, TIME, &mut witnesses).await.unwrap();
         assert!(round.faults.overlaps > 0 && round.faults.disorders > 0, "{:?}", round.faults);
     }
 
@@ -173,8 +176,7 @@ mod tests {
         let (workload, mut witnesses) = (Workload::Contended { tasks: 1 }, Witnesses::default());
         for expected in [false, true] {
             let store: Arc<dyn DistributedLock> = Arc::new(Memory::new());
-            let time = Duration::from_millis(200);
-            let round = workload.on_lock(&[store], time, &mut witnesses).await.unwrap();
+            let round = workload.on_lock(&[store], TIME, &mut witnesses).await.unwrap();
             assert_eq!(round.faults.disorders > 0, expected, "{:?}", round.faults);
         }
     }

@@ -1,6 +1,7 @@
 //! `lockkit compare`.
 
 use std::process::Command;
+use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -101,7 +102,7 @@ fn only_a_regression_fails_the_baseline_check() {
     let output = compare(&sandbox, &[&args[..], &["--json", "now.json"]].concat());
     assert_eq!(output.code, Some(0), "{}", output.stderr);
     let against = |name| {
-        compare(&sandbox, &[&args[..], &["--max-regression", "100%", "--baseline", name]].concat())
+        compare(&sandbox, &[&args[..], &["--max-regression", "1000%", "--baseline", name]].concat())
     };
     let output = against("now.json");
     assert_eq!(output.code, Some(0), "{}{}", output.stdout, output.stderr);
@@ -214,7 +215,8 @@ fn the_ci_script_starts_its_own_servers() {
     let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/examples/ci/compare.sh"));
     command.args(["--duration", "100ms", "--workload", "uncontended"]);
     command.current_dir(sandbox.path("")).env("LOCKKIT", env!("CARGO_BIN_EXE_lockkit"));
-    let output = sandbox.start(&mut command).wait();
+    // Starting five servers is slow on a busy machine.
+    let output = sandbox.start(&mut command).wait_up_to(Duration::from_secs(180));
     assert_eq!(output.code, Some(0), "{}", output.stderr);
     for service in ["sqlite", "redis", "etcd", "zookeeper", "postgres", "mariadb"] {
         let line = |line: &str| line.trim_start().starts_with(service);

@@ -32,7 +32,7 @@ fn a_busy_key_exits_with_the_conflict_code() {
     let first = holder(&sandbox, &[]);
     for (flags, code, min_millis) in [
         (&["--no-wait"][..], 75, 0),
-        (&["--wait", "300ms"], 75, 300),
+        (&["--wait", "800ms"], 75, 800),
         (&["--no-wait", "--conflict-exit-code", "0"], 0, 0),
         (&["--wait", "0s", "--conflict-exit-code", "99"], 99, 0),
     ] {
@@ -63,7 +63,7 @@ fn a_busy_key_exits_with_the_conflict_code() {
 fn a_timeout_error_names_the_holder() {
     let sandbox = Sandbox::new();
     let first = holder(&sandbox, &[]);
-    let output = sandbox.run(&["--wait", "200ms"], "true").wait();
+    let output = sandbox.run(&["--wait", "800ms"], "true").wait();
     let pid = format!("process {} ", first.pid().as_raw_nonzero());
     assert!(output.stderr.contains(&pid), "{pid}: {}", output.stderr);
 }
@@ -72,7 +72,7 @@ fn a_timeout_error_names_the_holder() {
 fn on_busy_skip_exits_silently() {
     let sandbox = Sandbox::new();
     let first = holder(&sandbox, &[]);
-    for flags in [&["--on-busy", "skip"][..], &["--on-busy", "skip", "--wait", "100ms"]] {
+    for flags in [&["--on-busy", "skip"][..], &["--on-busy", "skip", "--wait", "800ms"]] {
         let output = sandbox.run(flags, "touch started").wait();
         assert_eq!(
             (output.code, output.stdout, output.stderr),

@@ -120,8 +120,8 @@ fn a_busy_store_is_retried_within_the_wait_timeout() {
     let sandbox = Sandbox::new();
     assert_eq!(sandbox.run(&[], "true").wait().code, Some(0));
     let (waiting, no_wait) = sandbox.with_store_blocked(|| {
-        let waiting = sandbox.run(&["--ttl", "1s"], "true");
-        let no_wait = sandbox.run(&["--ttl", "1s", "--no-wait"], "touch started").wait();
+        let waiting = sandbox.run(&["--ttl", "3s"], "true");
+        let no_wait = sandbox.run(&["--ttl", "3s", "--no-wait"], "touch started").wait();
         (waiting, no_wait)
     });
     assert_eq!(no_wait.code, Some(69), "{}", no_wait.stderr);

@@ -51,7 +51,8 @@ const PULSE: &str = "while :; do date +%s%N > beat; mv beat pulse; sleep 0.01; d
 #[test]
 fn the_supervisor_kills_the_command_if_lockkit_is_suspended() {
     let sandbox = Sandbox::new();
-    let job = sandbox.run(&FLAGS, &format!("sleep 600 & echo $! > inner; {PULSE}"));
+    // The time between the supervisor's SIGKILL and the expiry is proportional to the TTL.
+    let job = sandbox.run(&["--ttl", "5s"], &format!("sleep 600 & echo $! > inner; {PULSE}"));
     let inner = sandbox.read_pid("inner");
     sandbox.wait_for("pulse");
     job.signal(Signal::STOP);
@@ -96,15 +97,15 @@ fn a_holder_that_cannot_renew_is_killed_before_the_next_one_starts() {
     let sandbox = Sandbox::new();
     sandbox.write("pulse", "");
     let script = format!("echo $$ > pid; trap 'date +%s%N > sigterm' TERM; {PULSE}");
-    let job = sandbox.run(&["--ttl", "3s", "--grace", "700ms"], &script);
+    let job = sandbox.run(&["--ttl", "3s", "--grace", "1s"], &script);
     let pid = sandbox.read_pid("pid");
     let mut waiter = sandbox.run(&[], "date +%s%N > begun");
     sandbox.wait_until_blocked(&mut waiter);
-    let outage_start = nanos(SystemTime::now());
-    let output = sandbox.with_store_blocked(|| {
+    let (outage_start, output) = sandbox.with_store_blocked(|| {
+        let outage_start = nanos(SystemTime::now());
         let output = job.wait();
         assert!(!is_running(pid));
-        output
+        (outage_start, output)
     });
     assert_eq!((output.code, output.stdout.as_str()), (Some(76), ""), "{}", output.stderr);
     assert_eq!(waiter.wait().code, Some(0));
@@ -144,8 +145,9 @@ fn a_command_that_exits_within_the_grace_period_is_not_killed() {
 #[test]
 fn the_lock_survives_a_short_outage() {
     let sandbox = Sandbox::new();
-    let job =
-        sandbox.run(&["--ttl", "3s"], "touch held; while ! [ -e go ]; do sleep 0.01; done; exit 4");
+    // A short grace period leaves more of the lease for the renewal after the outage.
+    let flags = ["--ttl", "3s", "--grace", "200ms"];
+    let job = sandbox.run(&flags, "touch held; while ! [ -e go ]; do sleep 0.01; done; exit 4");
     sandbox.wait_for("held");
     // The outage is longer than the renewal interval, but shorter than the remaining lease.
     sandbox.with_store_blocked(|| std::thread::sleep(Duration::from_millis(1300)));

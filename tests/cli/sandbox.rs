@@ -13,7 +13,7 @@ use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{Connection, Row, SqliteConnection};
 use tempfile::TempDir;
 
-/// The timeout for every wait. Only a failing test reaches it.
+/// The default timeout for every wait. Only a failing test reaches it.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 const WARNING: &str = "lockkit: warning: ";
@@ -249,21 +249,25 @@ impl Job {
     }
 
     /// Waits for the process to exit.
-    pub(crate) fn wait(mut self) -> Output {
-        let status = self.status();
+    pub(crate) fn wait(self) -> Output {
+        self.wait_up_to(TIMEOUT)
+    }
+
+    pub(crate) fn wait_up_to(mut self, timeout: Duration) -> Output {
+        let status = self.status(timeout);
         let [stdout, stderr] =
             self.paths.clone().map(|path| std::fs::read_to_string(path).unwrap());
         Output { code: status.code(), signal: status.signal(), stdout, stderr }
     }
 
-    fn status(&mut self) -> ExitStatus {
+    fn status(&mut self, timeout: Duration) -> ExitStatus {
         let start = Instant::now();
         loop {
             if let Some(status) = self.process.try_wait().unwrap() {
                 return status;
             }
             assert!(
-                start.elapsed() < TIMEOUT,
+                start.elapsed() < timeout,
                 "the process did not exit; stderr: {}",
                 self.stderr()
             );

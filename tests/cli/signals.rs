@@ -124,10 +124,10 @@ fn ignored_signals_stay_ignored() {
     assert_eq!(output.code, Some(3), "{}", output.stderr);
 }
 
-fn waiter(sandbox: &Sandbox) -> (Job, Job) {
+fn waiter(sandbox: &Sandbox, flags: &[&str]) -> (Job, Job) {
     let holder = sandbox.run(&[], "touch held; exec sleep 60");
     sandbox.wait_for("held");
-    let mut waiter = sandbox.run(&[], "touch started");
+    let mut waiter = sandbox.run(flags, "touch started");
     sandbox.wait_until_blocked(&mut waiter);
     (holder, waiter)
 }
@@ -137,7 +137,8 @@ fn waiter(sandbox: &Sandbox) -> (Job, Job) {
 fn a_signal_interrupts_the_wait_and_leaves_no_claim() {
     for (signal, name) in FORWARDED {
         let sandbox = Sandbox::new();
-        let (holder, waiter) = waiter(&sandbox);
+        let (holder, waiter) = waiter(&sandbox, &["--heartbeat", "100ms"]);
+        eventually("the waiter has connected", || waiter.stderr().contains("waiting for `key`"));
         let start = Instant::now();
         waiter.signal(signal);
         let output = waiter.wait();
@@ -157,7 +158,7 @@ fn a_signal_interrupts_the_wait_and_leaves_no_claim() {
 #[test]
 fn a_signal_during_a_request_leaves_no_claim() {
     let sandbox = Sandbox::new();
-    let (holder, waiter) = waiter(&sandbox);
+    let (holder, waiter) = waiter(&sandbox, &[]);
     let waiter = sandbox.with_store_blocked(|| {
         // The waiter's next attempt now blocks, and the key is about to be released.
         std::thread::sleep(Duration::from_millis(600));
@@ -199,11 +200,14 @@ fn a_signal_at_any_moment_leaves_no_claim() {
 fn interrupting_doctor_leaves_no_claim() {
     let sandbox = Sandbox::new();
     let doctor = || sandbox.start(&mut sandbox.lockkit(&["doctor", &sandbox.url()]));
+    let start = Instant::now();
     assert_eq!(doctor().wait().code, Some(0));
+    let duration = start.elapsed();
     let mut interrupted = 0;
-    for step in 0..20 {
+    for step in 0..20_u32 {
         let job = doctor();
-        std::thread::sleep(Duration::from_millis(3 * step));
+        // The delays span one run at any machine load, and are densest early, when keys are held.
+        std::thread::sleep(duration * step * step / 400);
         job.signal(Signal::TERM);
         let output = job.wait();
         interrupted += u32::from(output.code == Some(143));

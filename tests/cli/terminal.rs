@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use crate::sandbox::Sandbox;
+use crate::sandbox::{Sandbox, eventually};
 
 /// Runs a shell command on a new terminal, and types `keys` once the file `ready` exists. Returns
 /// the exit code and the terminal output.
@@ -46,7 +46,7 @@ fn ctrl_z_does_not_suspend_a_holder() {
     let (code, screen) = std::thread::scope(|scope| {
         let run = scope.spawn(|| run_on_terminal(sandbox, line, "\u{1a}"));
         sandbox.wait_for("ready");
-        std::thread::sleep(std::time::Duration::from_millis(500));
+        eventually("lockkit handles Ctrl-Z", || sandbox.read("0.out").contains("not suspended"));
         sandbox.write("go", "");
         run.join().unwrap()
     });

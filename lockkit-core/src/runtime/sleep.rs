@@ -83,7 +83,8 @@ mod tests {
 
     #[tokio::test]
     async fn sleeps_complete_in_order_and_never_early() {
-        let start = BootInstant::now();
+        // All three sleeps must be scheduled before one is due, even if this thread is paused.
+        let start = BootInstant::now() + Duration::from_millis(500);
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
         for ms in [60_u64, 20, 40] {
             let sender = sender.clone();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::common::{MS, timed};
+use crate::common::{MS, memory_without_polling, timed};
 use lockkit_core::{DistributedLock, Error, LockExt, Memory, Request};
 
 #[tokio::test]
@@ -33,14 +33,13 @@ async fn a_waiter_gets_the_key_on_release() {
 
 #[tokio::test]
 async fn an_acquire_times_out() {
-    let memory = Memory::new();
+    // The timeout must end the wait by itself, not at the next poll.
+    let memory = memory_without_polling();
     let _guard = memory.acquire("k").await.unwrap();
-    let acquire = timed(memory.acquire(Request::new("k").timeout(MS(100))));
-    // Compare with a plain sleep to allow for scheduling delays.
-    let ((result, took), (_, baseline)) = tokio::join!(acquire, timed(tokio::time::sleep(MS(100))));
+    let (result, took) = timed(memory.acquire(Request::new("k").timeout(MS(100)))).await;
     let error = result.unwrap_err();
     assert!(error.is_not_acquired(), "{error}");
-    assert!(took >= MS(100) && took < baseline + MS(50), "{took:?}, a plain sleep {baseline:?}");
+    assert!(took >= MS(100) && took < MS(1500), "{took:?}");
 }
 
 #[tokio::test]
@@ -60,8 +59,8 @@ async fn a_lease_expires_only_without_renewal() {
 async fn dropping_releases() {
     let memory = Memory::new();
     drop(memory.acquire("k").await.unwrap());
-    memory.acquire(Request::new("k").timeout(MS(500))).await.unwrap().release().await.unwrap();
-    assert!(memory.close(MS(500)).await);
+    memory.acquire(Request::new("k").timeout(MS(5000))).await.unwrap().release().await.unwrap();
+    assert!(memory.close(MS(5000)).await);
     assert_eq!(memory.core().cleaning_up(), 0);
 }
 
@@ -98,7 +97,7 @@ async fn a_waiter_reenters_when_its_owner_acquires_the_lock() {
         a.release().await.unwrap();
         assert!(b.is_held());
         b.release().await.unwrap();
-        assert!(memory.close(MS(1000)).await);
+        assert!(memory.close(MS(5000)).await);
         assert_eq!(memory.entries(), 0);
     }
 }

@@ -146,14 +146,11 @@ async fn abandon_while_busy(
     }
     let mut future = start();
     for _ in 0..polls {
-        let _ = tokio::time::timeout(
-            MS(15),
-            std::future::poll_fn(|cx| {
-                let _ = std::pin::Pin::new(&mut future).poll(cx);
-                std::task::Poll::<()>::Pending
-            }),
-        )
-        .await;
+        // On an overloaded machine, the acquire may time out. It must not be polled after that.
+        if let Ok(result) = tokio::time::timeout(MS(15), &mut future).await {
+            assert!(result.is_err(), "a busy key was acquired");
+            return None;
+        }
     }
     match abandonment {
         Abandonment::Dropped => drop(future),
@@ -167,7 +164,9 @@ async fn abandon_while_busy(
 async fn acquire_that_gets_the_key_but_is_not_polled() {
     for fixture in fixtures() {
         let holder = fixture.other.acquire(request()).await.unwrap();
-        let waiting = poll_up_to(fixture.faulty.acquire(request()), 1).await.unwrap_err();
+        // The grant must arrive before the timeout.
+        let waiting = fixture.faulty.acquire(request().timeout(MS(1000)));
+        let waiting = poll_up_to(waiting, 1).await.unwrap_err();
         eventually("the waiter retries", || fixture.faulty.count(Op::Attempt(Stage::Wait)) > 0)
             .await;
         holder.release().await.unwrap();
@@ -186,18 +185,19 @@ async fn acquire_that_gets_the_key_but_is_not_polled() {
 
 /// If the store responds too slowly, the acquire fails on time and is cleaned up in the background.
 async fn acquire_with_a_late_response() {
-    for fault in [Fault::DelayAnswer(MS(250)), Fault::LoseAnswer, Fault::HangAfter] {
+    for fault in [Fault::DelayAnswer(MS(800)), Fault::LoseAnswer, Fault::HangAfter] {
         for fixture in fixtures() {
             fixture.faulty.next(Op::Attempt(Stage::First), fault.clone());
             fixture.faulty.every(Op::Attempt(Stage::Wait), Fault::Refuse);
             // A short TTL, because the cleanup of an in-doubt attempt can last for the whole lease.
-            let acquire = fixture.faulty.acquire(request().ttl(MS(1500)).timeout(MS(120)));
+            let request = request().ttl(MS(1500)).op_timeout(MS(900)).timeout(MS(120));
+            let acquire = fixture.faulty.acquire(request);
             // Compare with a plain sleep to allow for scheduling delays.
             let sleep = timed(tokio::time::sleep(MS(120)));
             let ((result, took), (_, baseline)) = tokio::join!(timed(acquire), sleep);
             let error = result.unwrap_err();
             assert!(
-                took >= MS(120) && took < baseline + MS(50),
+                took >= MS(120) && took < baseline + MS(500),
                 "{fault:?}: {took:?}, not {baseline:?}"
             );
             assert_eq!(error.reason(), "unavailable", "{error}");

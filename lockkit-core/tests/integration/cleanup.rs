@@ -60,7 +60,7 @@ async fn close_does_not_wait_for_a_deleted_claim() {
     let guard = memory.acquire(Request::new("k").ttl(MS(3000))).await.unwrap();
     memory.force_release(guard.key(), Which::Whoever).await.unwrap();
     guard.lost().await;
-    assert!(memory.close(MS(500)).await);
+    assert!(memory.close(MS(1500)).await);
 }
 
 /// Records whether it was dropped inside a runtime, as a contender with connections must be.

@@ -36,12 +36,12 @@ async fn gauges_return_to_zero() {
     let fixture = fixture();
     let lock = &fixture.faulty;
     let mut events = lock.core().events();
-    let request = || Request::new("k").ttl(MS(120)).timeout(MS(60));
-    let take = async || lock.acquire(request().timeout(MS(2000))).await.unwrap();
+    let request = || Request::new("k").ttl(MS(600)).timeout(MS(5000));
+    let take = async || lock.acquire(request()).await.unwrap();
 
     let minute = Duration::from_secs(60);
-    let held = lock.acquire(request().ttl(minute).timeout(MS(2000))).await.unwrap();
-    assert!(lock.acquire(request()).await.is_err());
+    let held = lock.acquire(request().ttl(minute)).await.unwrap();
+    assert!(lock.acquire(request().timeout(MS(60))).await.is_err());
     assert!(lock.try_acquire(request()).await.unwrap().is_none());
     drop(poll_up_to(lock.acquire(request()), 1).await.unwrap_err());
     assert!(poll_up_to(lock.acquire(request()), 0).await.is_err());
@@ -53,20 +53,20 @@ async fn gauges_return_to_zero() {
     let forced = take().await;
     lock.force_release(forced.key(), lockkit_core::Which::Whoever).await.unwrap();
     assert!(forced.release().await.unwrap_err().is_lost());
-    let unacknowledged = lock.acquire(request().ttl(minute).timeout(MS(2000))).await.unwrap();
+    let unacknowledged = lock.acquire(request().ttl(minute)).await.unwrap();
     lock.next(Op::Release, Fault::LoseAnswer);
     assert!(unacknowledged.release().await.is_err());
     unacknowledged.release().await.unwrap();
     let never = take().await;
     lock.every(Op::Release, Fault::Refuse);
     assert!(never.release().await.is_err());
-    let denied = lock.acquire(request().timeout(MS(2000))).await;
+    let denied = lock.acquire(request()).await;
     lock.every(Op::Release, Fault::Deny);
     assert!(denied.unwrap().release().await.is_err());
     lock.every(Op::Release, Fault::None);
 
     // Re-entry, an acquire that fails immediately, and a holder that panics.
-    let owned = || request().owner("me").timeout(MS(2000));
+    let owned = || request().owner("me");
     let first = lock.acquire(owned()).await.unwrap();
     drop(lock.acquire(owned()).await.unwrap());
     drop(first);

@@ -31,7 +31,7 @@ async fn a_request_completes_when_its_caller_stops_polling() {
     let ended =
         |e: &lockkit_core::testing::Exchanged| e.outcome != lockkit_core::testing::Outcome::Open;
     let end = fixture.faulty.logged(|log| log.iter().any(ended));
-    tokio::time::timeout(MS(1000), end).await.expect("the request should complete");
+    tokio::time::timeout(MS(5000), end).await.expect("the request should complete");
     acquire.await.unwrap().release().await.unwrap();
 }
 

@@ -27,13 +27,13 @@ async fn a_lost_response_does_not_shorten_min_hold() {
 async fn an_in_doubt_attempt_does_not_shorten_min_hold() {
     let fixture = fixture();
     fixture.faulty.set_late_effects(Duration::MAX);
-    let request = Request::new("k").ttl(MS(300)).min_hold(MS(1500));
+    let request = Request::new("k").ttl(MS(1200)).min_hold(MS(1500));
     fixture.faulty.next(Op::Attempt(Stage::First), Fault::Refuse);
-    let guard = fixture.faulty.acquire(request).await.unwrap();
     let start = std::time::Instant::now();
+    let guard = fixture.faulty.acquire(request).await.unwrap();
     guard.release().await.unwrap();
     let next = fixture.other.acquire(Request::new("k").timeout(MS(5000))).await.unwrap();
-    assert!(start.elapsed() >= MS(1400), "free after {:?}", start.elapsed());
+    assert!(start.elapsed() >= MS(1500), "free after {:?}", start.elapsed());
     next.release().await.unwrap();
 }
 

@@ -10,6 +10,7 @@ use lockkit_core::{
     Attempt, Bell, BootInstant, Contender, Core, DistributedLock, Lease, LockExt, Memory, Released,
     Renewal, Request, Result, Settings, Stage,
 };
+use tokio::sync::Notify;
 
 use crate::common::{MS, eventually, fixture, poll_up_to};
 
@@ -39,7 +40,7 @@ async fn a_hung_attempt_does_not_block_the_next_waiter() {
 #[tokio::test]
 async fn an_in_doubt_waiter_retries_out_of_turn() {
     let fixture = fixture();
-    let request = || Request::new("k").op_timeout(MS(200)).timeout(MS(8000));
+    let request = || Request::new("k").op_timeout(MS(800)).timeout(MS(8000));
     fixture.faulty.next(Op::Attempt(Stage::First), Fault::HangAfter);
     let granted = poll_up_to(fixture.faulty.acquire(request()), 1).await.unwrap_err();
     fixture.faulty.next(Op::Attempt(Stage::First), Fault::Refuse);
@@ -61,7 +62,7 @@ async fn a_cancelled_or_timed_out_waiter_leaves_the_queue_immediately() {
         let fixture = fixture();
         let holder = fixture.other.acquire("k").await.unwrap();
         fixture.faulty.next(Op::Attempt(Stage::Wait), Fault::Hang);
-        let waiting = fixture.faulty.acquire(Request::new("k").timeout(MS(200)));
+        let waiting = fixture.faulty.acquire(Request::new("k").timeout(MS(1000)));
         let waiting = poll_up_to(waiting, 1).await.unwrap_err();
         fixture.faulty.logged(|log| log.iter().any(|e| e.op == Op::Attempt(Stage::Wait))).await;
         if dropped {
@@ -80,7 +81,8 @@ async fn a_cancelled_or_timed_out_waiter_leaves_the_queue_immediately() {
 /// queue.
 #[derive(Debug)]
 struct QueuedContender {
-    slow: bool,
+    /// Withholds the first response in the `Wait` stage until it is notified.
+    gate: Option<Arc<Notify>>,
     attempted: Arc<AtomicBool>,
     notifier: Arc<Bell>,
     granted: Arc<AtomicBool>,
@@ -95,8 +97,8 @@ impl Contender for QueuedContender {
         }
         let wake = self.notifier.listen().for_one_claim();
         if stage == Stage::Wait {
-            if std::mem::take(&mut self.slow) {
-                tokio::time::sleep(MS(300)).await;
+            if let Some(gate) = self.gate.take() {
+                gate.notified().await;
             }
             self.attempted.store(true, Ordering::Release);
         }
@@ -122,26 +124,28 @@ async fn a_directly_notified_waiter_acquires_out_of_turn() {
         let mut settings = Settings::default();
         settings.poll = (poll, poll);
         let core = Core::new(Memory::new().core().capabilities().clone(), settings);
-        let wait = |slow| {
+        let wait = |gate: Option<Arc<Notify>>| {
             let (attempted, granted) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
             let notifier = Arc::new(Bell::new());
             let contender = QueuedContender {
-                slow,
+                gate,
                 attempted: Arc::clone(&attempted),
                 notifier: Arc::clone(&notifier),
                 granted: Arc::clone(&granted),
             };
-            let request = Request::new("k").op_timeout(MS(400)).wait_forever();
+            let request = Request::new("k").op_timeout(MS(2000)).wait_forever();
             let waiting = tokio::spawn(core.acquire(request, |_| Box::new(contender)));
             (waiting, attempted, notifier, granted)
         };
-        let (first, first_attempted, ..) = wait(true);
+        let gate = Arc::new(Notify::new());
+        let (first, first_attempted, ..) = wait(Some(Arc::clone(&gate)));
         eventually("the first waiter is queued", || core.waiting() == 1).await;
-        let (second, second_attempted, notifier, granted) = wait(false);
+        let (second, second_attempted, notifier, granted) = wait(None);
         eventually("the second waiter's attempt completes", || {
             second_attempted.load(Ordering::Acquire)
         })
         .await;
+        gate.notify_one();
         eventually("the slow attempt completes", || first_attempted.load(Ordering::Acquire)).await;
         tokio::time::sleep(MS(50)).await;
         granted.store(true, Ordering::Release);

@@ -11,7 +11,7 @@ use crate::common::{MS, eventually, fixture, poll_up_to};
 #[tokio::test]
 async fn an_uncollected_reentry_is_released() {
     let memory = Memory::new();
-    let request = || Request::new("k").owner("o").ttl(MS(150)).wait_forever();
+    let request = || Request::new("k").owner("o").ttl(MS(900)).wait_forever();
     let rival = memory.acquire("k").await.unwrap();
     let entering = poll_up_to(memory.acquire(request()), 1).await.unwrap_err();
     let kept = poll_up_to(memory.acquire(request()), 1).await.unwrap_err();
@@ -20,7 +20,7 @@ async fn an_uncollected_reentry_is_released() {
     guard.release().await.unwrap();
     // `kept` was offered either a re-entry or the lock itself, and never collects it.
     let other = memory.another_client();
-    let next = other.acquire(Request::new("k").timeout(Duration::from_secs(3))).await;
+    let next = other.acquire(Request::new("k").timeout(Duration::from_secs(10))).await;
     next.expect("the uncollected guard should be released").release().await.unwrap();
     drop(kept);
 }

@@ -7,7 +7,7 @@ use lockkit_core::testing::{Fault, Faulty, Op};
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, LockExt, Memory, Request, Stage};
 
-use crate::common::{MS, eventually, fixture};
+use crate::common::{MS, eventually, fixture, memory_without_polling};
 
 #[tokio::test]
 async fn a_failed_request_is_retried_before_the_next_poll() {
@@ -31,7 +31,8 @@ async fn failed_attempts_count_towards_the_limit() {
 
 #[tokio::test]
 async fn the_second_attempt_is_delayed() {
-    let memory = Memory::new();
+    // A poll before the release would use up the second attempt.
+    let memory = memory_without_polling();
     let holder = memory.acquire("k").await.unwrap();
     let request = Request::new("k").attempts(NonZeroU32::new(2).unwrap());
     let waiter = memory.another_client();
@@ -42,19 +43,15 @@ async fn the_second_attempt_is_delayed() {
     guard.release().await.unwrap();
 }
 
-/// Responses are delayed so that the timeout can expire while an attempt is in flight.
+/// The timeout expires while the second attempt is in flight, but not yet overdue.
 #[tokio::test]
 async fn a_busy_key_on_a_slow_store_is_reported_as_busy() {
     let fixture = fixture();
     let _holder = fixture.other.acquire("k").await.unwrap();
-    for stage in [Stage::First, Stage::Wait] {
-        fixture.faulty.every(Op::Attempt(stage), Fault::DelayAnswer(MS(80)));
-    }
-    for timeout in [300, 320, 340, 360, 380] {
-        let request = Request::new("k").timeout(MS(timeout)).op_timeout(MS(1000));
-        let error = fixture.faulty.acquire(request).await.unwrap_err();
-        assert_eq!(error.reason(), "timeout", "{error}");
-    }
+    fixture.faulty.every(Op::Attempt(Stage::Wait), Fault::DelayAnswer(MS(3000)));
+    let request = Request::new("k").timeout(MS(500)).op_timeout(MS(10_000));
+    let error = fixture.faulty.acquire(request).await.unwrap_err();
+    assert_eq!(error.reason(), "timeout", "{error}");
 }
 
 #[tokio::test]

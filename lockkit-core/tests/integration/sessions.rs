@@ -144,7 +144,7 @@ async fn the_client_enforces_min_hold_if_the_store_cannot() {
 #[tokio::test]
 async fn min_hold_counts_when_the_guard_is_dropped() {
     let lock = Sessions::new();
-    drop(lock.acquire(Request::new("a").min_hold(MS(150))).await.unwrap());
+    drop(lock.acquire(Request::new("a").min_hold(MS(800))).await.unwrap());
     assert!(lock.try_acquire("a").await.unwrap().is_none());
     eventually("the key is free", || lock.memory.entries() == 0).await;
 }

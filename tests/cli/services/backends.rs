@@ -136,7 +136,8 @@ fn release(cli: &Cli, service: &Service) {
         return;
     }
     cli.expect(1, &["release", "--force", "release"]);
-    let (job, fence) = cli.hold("release");
+    // The holder detects the release at its next renewal.
+    let (job, fence) = cli.hold_with_ttl("release", "3s");
     if service.fenced {
         cli.expect(1, &["release", "--fence", &(fence + 1).to_string(), "release"]);
         cli.expect(0, &["release", "--fence", &fence.to_string(), "release"]);

@@ -36,8 +36,12 @@ impl<'a> Cli<'a> {
 
     /// Starts a process that holds `key`. Also returns its fencing token, or 0 if it has none.
     fn hold(&self, key: &str) -> (Job, u64) {
+        self.hold_with_ttl(key, "30s")
+    }
+
+    fn hold_with_ttl(&self, key: &str, ttl: &str) -> (Job, u64) {
         let script = "echo ${LOCKKIT_FENCE:-0} > new; mv new held; exec sleep 600";
-        let job = self.start(&["run", "--ttl", "3s", key, "--", "sh", "-c", script]);
+        let job = self.start(&["run", "--ttl", ttl, key, "--", "sh", "-c", script]);
         eventually("the key is held", || self.sandbox.exists("held"));
         let fence = self.sandbox.read_number("held");
         std::fs::remove_file(self.sandbox.path("held")).unwrap();

@@ -8,7 +8,7 @@ use crate::sandbox::eventually;
 #[test]
 fn watch_continues_after_an_outage() {
     let server = Redis::start().unwrap();
-    let url = format!("redis://{}?op_timeout=200ms", server.address());
+    let url = format!("redis://{}?op_timeout=1s", server.address());
     let cli = Cli::new(&url);
     let watch = cli.start(&["watch", "--every", "20ms", "key"]);
     let wait_for_line = |count: usize, expected: &str| {

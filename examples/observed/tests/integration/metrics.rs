@@ -75,7 +75,6 @@ async fn every_metric_has_the_expected_value() {
     let server: Redis = RedisBuilder::default().start().unwrap();
     let lock = connect(&format!("redis://{}", server.address())).await.unwrap();
     lock.subscribe(Metrics::new());
-    let mut events = lock.core().events();
     let scrape = async || {
         assert!(lock.core().flush_events(Duration::from_secs(30)).await);
         Scraped::from(address).await
@@ -83,6 +82,8 @@ async fn every_metric_has_the_expected_value() {
 
     // A hot key with one holder, one waiter that times out and one that is cancelled.
     let holder = lock.acquire("hot").await.unwrap();
+    // Subscribe only now, because a slow first acquire also emits `Waiting`.
+    let mut events = lock.core().events();
     let waiter = tokio::spawn(lock.acquire(Request::new("hot").timeout(Duration::from_secs(1))));
     wait_for_event(&mut events, |kind| matches!(kind, EventKind::Waiting)).await;
     let scraped = scrape().await;
@@ -112,7 +113,8 @@ async fn every_metric_has_the_expected_value() {
     assert_eq!(scraped.value("lockkit_waiting", "redis"), 0.0);
 
     // A claim that expires.
-    let short = Request::new("short").ttl(Duration::from_millis(150)).renew(false);
+    let ttl = Duration::from_millis(600);
+    let short = Request::new("short").ttl(ttl).op_timeout(ttl).renew(false);
     lock.acquire(short).await.unwrap().lost().await;
     wait_for_event(&mut events, |kind| matches!(kind, EventKind::Lost { .. })).await;
     // A claim that is renewed and then released.

@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use lockkit_core::testing::{Faulty, lock_thread_tasks};
-use lockkit_core::{DistributedLock, LockExt, Memory, Request};
+use lockkit_core::{Clock, DistributedLock, LockExt, Memory, Request, Settings};
 
 pub const MS: fn(u64) -> Duration = Duration::from_millis;
 
@@ -27,6 +27,13 @@ pub fn fair_fixture() -> Fixture {
     fixture_on(Memory::fair())
 }
 
+/// A client whose waiters do not poll within the duration of a test.
+pub fn memory_without_polling() -> Memory {
+    let mut settings = Settings::default();
+    settings.poll = (Duration::from_secs(60), Duration::from_secs(60));
+    Memory::with(settings, Clock::default())
+}
+
 fn fixture_on(memory: Memory) -> Fixture {
     let other = memory.another_client();
     Fixture { faulty: Faulty::new(Arc::new(memory)), other }
@@ -40,9 +47,9 @@ impl Fixture {
         assert_eq!(self.other.entries(), 0, "an entry remains in the store");
     }
 
-    /// Asserts that another client can acquire `key` within 2 s, long before a lease would expire.
+    /// Asserts that another client can acquire `key` within 10 s, long before a lease would expire.
     pub async fn assert_free(&self, key: &str) {
-        let request = Request::new(key).timeout(Duration::from_secs(2));
+        let request = Request::new(key).timeout(Duration::from_secs(10));
         let guard = self.other.acquire(request).await.expect("the key should be free");
         guard.release().await.expect("the release should succeed");
     }
