@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::Range;
 
 use lockkit_core::support::Mutex;
+use rustix::net::{Shutdown, shutdown};
 
 use super::{Fault, Result};
 
@@ -36,13 +37,19 @@ pub fn free_port() -> Result<u16> {
         let port = fastrand::u16(RANGE);
         let mut allocated = ALLOCATED.lock();
         let allocated = allocated.get_or_insert_default();
-        let free = |port| TcpListener::bind(loopback(port)).is_ok();
-        if !allocated.contains(&port) && free(port) && free(port + 10_000) {
+        if !allocated.contains(&port) && is_free(port) && is_free(port + 10_000) {
             allocated.insert(port);
             return Ok(port);
         }
     }
     Err(Fault::new("no free loopback port"))
+}
+
+fn is_free(port: u16) -> bool {
+    let Ok(listener) = TcpListener::bind(loopback(port)) else { return false };
+    // Dropping the socket is not enough: a concurrently forked child shares it until `exec`.
+    let _ = shutdown(&listener, Shutdown::Both);
+    true
 }
 
 /// Calls `start` with a free port, and retries with another if the address is in use.

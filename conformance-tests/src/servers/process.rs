@@ -9,7 +9,10 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use super::{Fault, Launch, Result, children, until};
 
-const START_STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// Guards only against a hang. A dozen JVMs can be starting on two cores at the same time.
+const START_TIMEOUT: Duration = Duration::from_secs(180);
+
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What happens to a server's data directory on restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +38,7 @@ impl Process {
     /// distinguish this server from another one on the same port.
     ///
     /// # Errors
-    /// If the program is missing, exits, or is not ready within 60 s. The error includes its
+    /// If the program is missing, exits, or is not ready within 180 s. The error includes its
     /// output.
     pub fn start(
         launch: Launch,
@@ -126,7 +129,7 @@ impl Process {
         self.signal(Signal::TERM)?;
         // The process may have exited already.
         let _ = self.resume();
-        self.wait(START_STOP_TIMEOUT)
+        self.wait(STOP_TIMEOUT)
     }
 
     /// Simulates a crash: sends SIGKILL to the server and its children, and waits for them to exit.
@@ -198,7 +201,7 @@ impl Process {
     /// Polls the readiness probe. An error includes the output from byte offset `from`.
     fn wait_until_ready(&self, from: u64) -> Result<()> {
         let mut probe_error = None;
-        let result = until("startup", START_STOP_TIMEOUT, || {
+        let result = until("startup", START_TIMEOUT, || {
             // Check for an exit first, so that the probe cannot succeed against another server on
             // the port.
             if let Some(status) = self.child.lock().try_wait()? {

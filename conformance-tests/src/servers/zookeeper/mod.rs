@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use super::certificates::Certificates;
 use super::{Fault, Launch, Process, Result, WallClock, on_free_port, ports};
+use client::Client;
 
 pub use ensemble::{ZookeeperEnsemble, ZookeeperEnsembleBuilder};
 pub use store::ephemerals;
@@ -101,6 +102,9 @@ impl ZookeeperBuilder {
     /// output.
     pub fn start(&self) -> Result<Zookeeper> {
         let server = on_free_port(|port| self.start_at(port, None))?;
+        // The first session loads classes and creates the transaction log, which can outlast the
+        // timeouts of the client under test. A server that requires SASL rejects this session.
+        let _ = Client::connect(server.admin_address).and_then(Client::close);
         server.add_users()?;
         Ok(server)
     }
