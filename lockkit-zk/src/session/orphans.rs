@@ -92,8 +92,10 @@ mod tests {
     #[tokio::test]
     async fn the_periodic_sweep_deletes_only_orphans() {
         let server = Zookeeper::start().unwrap();
-        let ttl = Duration::from_secs(2);
-        let url = format!("zk://{}?ttl=2s&prefix=", server.address());
+        // The setup must finish before the first sweep, which runs after one TTL.
+        let ttl = Duration::from_secs(4);
+        let url =
+            format!("zk://{}?ttl=4s&op_timeout=3s&connect_timeout=2s&prefix=", server.address());
         let lock = ZkLock::from_url(&ConnectUrl::parse(&url).unwrap()).unwrap();
         let held = lock.acquire("held").await.unwrap();
         let released = lock.acquire("orphan").await.unwrap();

@@ -14,8 +14,10 @@ use super::fixture::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_wakes_only_one_of_200_waiters() {
     const WAITERS: u64 = 200;
-    let server = Zookeeper::start().unwrap();
-    let clients = [(); 4].map(|()| client(&[server.address()], RARE_POLLS));
+    let server = Zookeeper::builder().set("maxSessionTimeout", 600_000).start().unwrap();
+    // No poll, renewal or orphan sweep adds to the packet counts.
+    let params = format!("ttl=600s&poll_min=300s&poll_max=300s&{LONG_TIMEOUTS}");
+    let clients = [(); 4].map(|()| client(&[server.address()], &params));
     let mut guard = must_acquire(&clients[0], "queue").await;
     let mut waiters = JoinSet::new();
     for n in 0..WAITERS {
@@ -84,7 +86,7 @@ async fn releasing_any_permit_notifies_the_next_waiter() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_try_acquires_have_one_winner_and_leave_no_extra_nodes() {
-    let clients = [(); 10].map(|()| client(&[server().address()], ""));
+    let clients = [(); 10].map(|()| client(&[server().address()], LONG_TIMEOUTS));
     for lock in &clients {
         must_acquire(lock, "queue-warm").await.release().await.unwrap();
     }
@@ -141,9 +143,11 @@ async fn a_session_with_many_waiters_survives_a_reconnect() {
     const WAITERS: u64 = 600;
     // Each path takes about 260 bytes of the 96 KiB watch quota.
     const MIN_WATCHES: u64 = 300;
-    let server = Zookeeper::start().unwrap();
+    let server = Zookeeper::builder().set("maxSessionTimeout", 60_000).start().unwrap();
     let proxy = Proxy::start_framed(server.address(), Framing::Raw).unwrap();
-    let lock = client(&[proxy.address()], "ttl=9s&poll_min=3s&poll_max=3s");
+    // A renewal or release can queue behind hundreds of large listings.
+    let params = "ttl=60s&op_timeout=20s&connect_timeout=10s&poll_min=3s&poll_max=3s";
+    let lock = client(&[proxy.address()], params);
     let key = format!("queue-{}", "x".repeat(200));
     let guard = must_acquire(&lock, &*key).await;
     let mut waiters = JoinSet::new();

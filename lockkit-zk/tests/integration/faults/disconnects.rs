@@ -69,7 +69,8 @@ async fn abandoned_nodes_are_deleted_after_a_reconnect() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reconnects_preserve_locks_and_queue_order() {
-    let (proxy, lock) = through_proxy("ttl=3s");
+    // The lease is valid for 4 s, so the holder must renew it between the disconnects.
+    let (proxy, lock) = through_proxy(&format!("ttl=6s&{LONG_TIMEOUTS}"));
     let guard = must_acquire(&lock, "net-short").await;
     let mut waiters = Vec::new();
     for n in 2..=4 {
@@ -93,8 +94,8 @@ async fn reconnects_preserve_locks_and_queue_order() {
 /// The network drops all traffic, so only the holder's local deadline can reveal the loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partitioned_holder_detects_the_loss_before_a_rival_acquires() {
-    let (proxy, lock) = through_proxy("ttl=2s");
-    let other = client(&[server().address()], "ttl=2s");
+    let (proxy, lock) = through_proxy("ttl=3s&op_timeout=2s");
+    let other = client(&[server().address()], LONG_TIMEOUTS);
     let guard = must_acquire(&lock, "net-off").await;
     let deadline = guard.deadline().unwrap();
     proxy.swallow(Toward::Server);

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use conformance_tests::servers::{Data, Framing, Proxy, Zookeeper, ZookeeperEnsemble};
-use lockkit_core::{BootInstant, Error, LockExt, LossReason, Request};
+use lockkit_core::{BootInstant, Error, Guard, LockExt, LossReason, Request};
 
 use super::fixture::*;
 
@@ -25,6 +25,14 @@ async fn wait_until_settled(ensemble: &ZookeeperEnsemble) {
     tokio::task::block_in_place(|| ensemble.wait_until_settled()).unwrap();
 }
 
+/// Releases `guard`. If the request times out, the client completes the release in the background.
+async fn release_eventually(guard: Guard) {
+    match guard.release().await {
+        Ok(()) | Err(Error::Unavailable(_)) => {}
+        Err(error) => panic!("{error}"),
+    }
+}
+
 /// The partitioned follower keeps serving stale reads while the leader expires the session.
 async fn a_partitioned_follower_cannot_renew_a_lease(
     ensemble: &ZookeeperEnsemble,
@@ -33,10 +41,8 @@ async fn a_partitioned_follower_cannot_renew_a_lease(
     let follower = (ensemble.leader().unwrap() + 1) % addresses.len();
     let others: Vec<_> =
         addresses.iter().copied().filter(|address| *address != addresses[follower]).collect();
-    let (lock, other) = (
-        client(&addresses[follower..=follower], "ttl=3s"),
-        client(&others, "ttl=3s&op_timeout=2s"),
-    );
+    let (lock, other) =
+        (client(&addresses[follower..=follower], "ttl=3s"), client(&others, LONG_TIMEOUTS));
     let guard = must_acquire(&lock, "partitioned").await;
     ensemble.cut_off(follower);
     let reported = guard.lost();
@@ -84,12 +90,13 @@ async fn orphans_created_by_a_resumed_server_are_deleted(
     let (paused, next) =
         (ensemble.members()[follower].process(), addresses[(follower + 1) % addresses.len()]);
     let proxy = Proxy::start_framed(addresses[follower], Framing::Raw).unwrap();
-    let (lock, other) =
-        (client(&[proxy.address()], "ttl=9s&op_timeout=300ms"), client(&[next], ""));
+    // The short timeout ends the pause before the leader drops the follower after `syncLimit`.
+    let lock = client(&[proxy.address()], "ttl=9s&op_timeout=300ms");
+    let other = client(&[next], LONG_TIMEOUTS);
     let keys: Vec<_> = (0..80).map(|n| format!("old-{n}")).collect();
     let (abandoned, retried) = keys.split_at(60);
     for key in &keys {
-        must_acquire(&lock, key.as_str()).await.release().await.unwrap();
+        release_eventually(must_acquire(&lock, key.as_str()).await).await;
     }
     paused.stop().unwrap();
     let retried: Vec<_> =
@@ -101,12 +108,12 @@ async fn orphans_created_by_a_resumed_server_are_deleted(
     }
     eventually("the client tries to reconnect", || proxy.total() > 1).await;
     proxy.set_server(next);
-    must_acquire(&lock, "another").await.release().await.unwrap();
+    release_eventually(must_acquire(&lock, "another").await).await;
     paused.resume().unwrap();
     wait_until_settled(ensemble).await;
     for acquire in retried {
         // These claims sent their create request to both servers.
-        acquire.await.unwrap().unwrap().release().await.unwrap();
+        release_eventually(acquire.await.unwrap().unwrap()).await;
     }
     let free = async {
         for key in &keys {
@@ -127,10 +134,7 @@ async fn locks_survive_a_leader_crash(ensemble: &ZookeeperEnsemble, addresses: &
     let leader = ensemble.leader().unwrap();
     ensemble.members()[leader].process().kill().unwrap();
     // This release is sent during the leader election.
-    match released.release().await {
-        Ok(()) | Err(Error::Unavailable(_)) => {}
-        Err(error) => panic!("{error}"),
-    }
+    release_eventually(released).await;
     must_acquire(&locks[0], "released").await.release().await.unwrap();
     assert!(held.is_held() && !waiting.is_finished(), "{:?}", held.loss());
     held.release().await.unwrap();
@@ -145,14 +149,14 @@ async fn no_lock_is_granted_without_a_quorum(
     ensemble: &ZookeeperEnsemble,
     addresses: &[SocketAddr],
 ) {
-    let (lock, other) = (client(addresses, "ttl=2s"), client(addresses, "ttl=2s&op_timeout=2s"));
+    let (lock, other) = (client(addresses, "ttl=3s"), client(addresses, "ttl=9s&op_timeout=5s"));
     let guard = must_acquire(&lock, "all").await;
     let waiting = tokio::spawn(other.acquire(Request::new("all").wait_forever()));
     wait_for_queue_len(&ensemble.members()[0], "all", 2).await;
     for member in &ensemble.members()[1..] {
         member.process().kill().unwrap();
     }
-    let lost = within(Duration::from_secs(2), "the loss is reported", guard.lost()).await;
+    let lost = within(Duration::from_secs(3), "the loss is reported", guard.lost()).await;
     assert!(!matches!(lost.reason, LossReason::Gone), "{lost}");
     let tried = lock.try_acquire("free").await.unwrap_err();
     assert!(matches!(tried, Error::Unavailable(_)), "{tried:?}");

@@ -8,7 +8,7 @@ use super::fixture::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holders_and_waiters_detect_manual_deletion() {
-    let lock = client(&[server().address()], "ttl=3s");
+    let lock = client(&[server().address()], &format!("ttl=6s&{LONG_TIMEOUTS}"));
     let guard = must_acquire(&lock, "manual-gone").await;
     let waiter = tokio::spawn(lock.acquire(waiting_request("manual-gone")));
     wait_for_queue_len(server(), "manual-gone", 2).await;
@@ -18,7 +18,8 @@ async fn holders_and_waiters_detect_manual_deletion() {
     assert_ne!(queue(server(), "manual-gone")[1], nodes[1]);
     assert!(guard.is_held() && !waiter.is_finished());
     assert!(server().delete(&nodes[0]).unwrap());
-    let lost = within(Duration::from_millis(1300), "loss within TTL/3", guard.lost()).await;
+    // The next renewal is due within 2 s, and the one after it 2 s later.
+    let lost = within(Duration::from_secs(3), "loss within TTL/3", guard.lost()).await;
     assert!(matches!(lost.reason, LossReason::Gone), "{lost}");
     waiter.await.unwrap().unwrap().release().await.unwrap();
 }

@@ -18,6 +18,9 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 /// Makes polls so rare that a prompt grant must have come from a notification.
 pub(crate) const RARE_POLLS: &str = "ttl=9s&poll_min=60s&poll_max=60s";
 
+/// Timeouts that a busy machine does not exceed, for tests whose subject is not timing.
+pub(crate) const LONG_TIMEOUTS: &str = "op_timeout=9s&connect_timeout=5s";
+
 /// The server shared by all tests that neither stop it nor read its counters.
 pub(crate) fn server() -> &'static Zookeeper {
     static SERVER: OnceLock<Zookeeper> = OnceLock::new();

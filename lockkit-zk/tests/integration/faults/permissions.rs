@@ -9,7 +9,7 @@ use super::fixture::*;
 async fn denied_access_is_a_permission_error() {
     let server = Zookeeper::builder().user("app", "secret", "/app").start().unwrap();
     let address = server.address();
-    let authorized = open(&format!("zk://app:secret@{address}/app?acl=creator"));
+    let authorized = open(&format!("zk://app:secret@{address}/app?acl=creator&{LONG_TIMEOUTS}"));
     authorized.ping().await.unwrap();
     let guard = must_acquire(&authorized, "a").await;
     for url in [
@@ -31,7 +31,7 @@ async fn denied_access_is_a_permission_error() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_exhausted_quota_fails_acquires_but_not_renewals() {
     let server = Zookeeper::builder().set("enforceQuota", "true").start().unwrap();
-    let lock = open(&format!("zk://{}/full?prefix=", server.address()));
+    let lock = open(&format!("zk://{}/full?prefix=&{LONG_TIMEOUTS}", server.address()));
     let limits = "count=-1,bytes=-1;byteHardLimit=-1;countHardLimit=3";
     for (node, data) in [
         ("/full", ""),
@@ -61,7 +61,8 @@ async fn mutual_tls_requires_a_client_certificate() {
     let server = Zookeeper::builder().tls().start().unwrap();
     let files = server.certificates().unwrap();
     let (certificate, key) = files.client();
-    let ca = format!("zks://{}?tls_ca={}", server.address(), files.authority().display());
+    let (address, authority) = (server.address(), files.authority());
+    let ca = format!("zks://{address}?{LONG_TIMEOUTS}&tls_ca={}", authority.display());
     let with_identity =
         format!("{ca}&tls_cert={}&tls_key={}", certificate.display(), key.display());
     let lock = open(&with_identity);

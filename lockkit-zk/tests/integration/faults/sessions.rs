@@ -63,7 +63,8 @@ async fn an_external_session_is_used_and_left_open() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locks_survive_server_clock_steps() {
     let server = Zookeeper::builder().own_clock().start().unwrap();
-    let (lock, other) = (client(&[server.address()], "ttl=3s"), client(&[server.address()], ""));
+    let lock = client(&[server.address()], &format!("ttl=3s&{LONG_TIMEOUTS}"));
+    let other = client(&[server.address()], LONG_TIMEOUTS);
     let guard = must_acquire(&lock, "clock").await;
     for offset in [3600, -3600] {
         server.clock().unwrap().set(offset).unwrap();
@@ -129,7 +130,7 @@ async fn a_process_paused_beyond_its_session_timeout_loses_the_lock() {
         |expected: &str| output.by_ref().any(|line| line.unwrap().ends_with(expected));
     assert!(tokio::task::block_in_place(|| wait_for_line("held")));
     holder.signal(Signal::STOP);
-    let other = client(&[server().address()], "ttl=3s");
+    let other = client(&[server().address()], LONG_TIMEOUTS);
     let rival = must_acquire(&other, "stopped").await;
     holder.signal(Signal::CONT);
     assert!(tokio::task::block_in_place(|| wait_for_line("lost at once")));

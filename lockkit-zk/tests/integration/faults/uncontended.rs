@@ -11,7 +11,7 @@ use super::fixture::*;
 /// Starts a server, and cycles `KEY` until the client uses the fast path.
 async fn warm_up_fast_path() -> (Zookeeper, ZkLock) {
     let server = Zookeeper::start().unwrap();
-    let lock = client(&[server.address()], "ttl=9s");
+    let lock = client(&[server.address()], LONG_TIMEOUTS);
     for _ in 0..3 {
         must_acquire(&lock, KEY).await.release().await.unwrap();
     }
@@ -39,7 +39,7 @@ async fn an_uncontended_cycle_sends_two_requests() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_fast_path_detects_a_rival() {
     let (server, lock) = warm_up_fast_path().await;
-    let rival = client(&[server.address()], "ttl=9s");
+    let rival = client(&[server.address()], LONG_TIMEOUTS);
     for _ in 0..3 {
         let guard = must_acquire(&rival, KEY).await;
         assert!(lock.try_acquire(KEY).await.unwrap().is_none());
@@ -56,7 +56,7 @@ async fn the_fast_path_detects_a_rival() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_fast_path_detects_a_recreated_lock_node() {
     let (server, lock) = warm_up_fast_path().await;
-    let rival = client(&[server.address()], "ttl=9s");
+    let rival = client(&[server.address()], LONG_TIMEOUTS);
     let guard = must_acquire(&lock, KEY).await;
     let last = holder_sequence(&server);
     guard.release().await.unwrap();
