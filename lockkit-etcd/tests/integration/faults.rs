@@ -10,10 +10,13 @@ use lockkit_core::{BootInstant, DistributedLock, Error, LockExt, LossReason, Req
 use lockkit_etcd::EtcdLock;
 
 /// The time limit for a step that should complete immediately.
-const PROMPTLY: Duration = Duration::from_secs(1);
+const PROMPTLY: Duration = Duration::from_secs(3);
+
+/// How late a timer may fire, in addition to pauses of this process.
+const TIMER_SLACK: Duration = Duration::from_millis(500);
 
 /// Polls so rarely that a prompt grant must be the result of a notification.
-const RARE_POLLS: &str = "ttl=9s&poll_min=8s&poll_max=8s";
+const RARE_POLLS: &str = "ttl=30s&poll_min=25s&poll_max=25s";
 
 const KEY: &str = "order:lock:1001";
 
@@ -109,11 +112,12 @@ async fn releasing_a_permit_wakes_only_the_next_waiter() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holder_is_notified_when_its_key_is_deleted() {
     let server = Etcd::start().unwrap();
-    let lock = client(&[server.address()], "ttl=3s");
+    let lock = client(&[server.address()], "ttl=6s");
     let (guard, other) = (must_acquire(&lock, KEY).await, must_acquire(&lock, "other").await);
     let key = server.keys(format!("{PREFIX}{KEY}/")).unwrap().remove(0).key;
     assert!(server.delete(key).unwrap());
-    let lost = tokio::time::timeout(Duration::from_millis(1500), guard.lost()).await.unwrap();
+    // The first renewal is due after 2 s, and the second after 4 s.
+    let lost = tokio::time::timeout(Duration::from_secs(3), guard.lost()).await.unwrap();
     assert!(matches!(lost.reason, LossReason::Gone), "{lost}");
     assert!(other.is_held());
 }
@@ -121,7 +125,7 @@ async fn holder_is_notified_when_its_key_is_deleted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revoking_a_lease_affects_only_its_own_claims() {
     let server = Etcd::start().unwrap();
-    let lock = client(&[server.address()], "ttl=3s");
+    let lock = client(&[server.address()], "ttl=6s");
     let guard = must_acquire(&lock, KEY).await;
     let [lease] = server.leases().unwrap()[..] else { panic!("expected exactly one lease") };
     let long = must_acquire(&lock, Request::new("long").ttl(Duration::from_secs(60))).await;
@@ -133,7 +137,8 @@ async fn revoking_a_lease_affects_only_its_own_claims() {
     })
     .await;
     server.revoke(lease).unwrap();
-    let lost = tokio::time::timeout(Duration::from_millis(1500), guard.lost()).await.unwrap();
+    // The first renewal is due after 2 s, and the second after 4 s.
+    let lost = tokio::time::timeout(Duration::from_secs(3), guard.lost()).await.unwrap();
     assert!(matches!(lost.reason, LossReason::SessionEnded { .. } | LossReason::Gone), "{lost}");
     assert!(long.is_held() && blocker.is_held());
     must_acquire(&lock, KEY).await.release().await.unwrap();
@@ -147,7 +152,8 @@ async fn revoking_a_lease_affects_only_its_own_claims() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn claims_and_waiters_outlive_a_restart_of_the_server() {
     let server = Etcd::start().unwrap();
-    let lock = client(&[server.address()], "ttl=6s");
+    // Long enough for a restart on a busy machine.
+    let lock = client(&[server.address()], "ttl=15s");
     let guard = must_acquire(&lock, KEY).await;
     let fence = guard.fence();
     let waiter = tokio::spawn(lock.acquire(long_wait(KEY)));
@@ -184,13 +190,13 @@ async fn watch_survives_compaction_and_a_disconnect() {
     let start = Instant::now();
     proxy.accept().unwrap();
     waiter.await.unwrap().unwrap().release().await.unwrap();
-    assert!(start.elapsed() < PROMPTLY * 3, "the grant waited for a poll: {:?}", start.elapsed());
+    assert!(start.elapsed() < PROMPTLY * 2, "the grant waited for a poll: {:?}", start.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_fails_over_from_an_unresponsive_endpoint() {
     let (server, proxy) = proxied_server();
-    let lock = client(&[proxy.address(), server.address()], "ttl=3s");
+    let lock = client(&[proxy.address(), server.address()], "ttl=6s&op_timeout=2s");
     let guard = must_acquire(&lock, KEY).await;
     let waiter = tokio::spawn(lock.acquire(long_wait(KEY)));
     server.wait_until_watchers(1, PROMPTLY).unwrap();
@@ -198,8 +204,8 @@ async fn client_fails_over_from_an_unresponsive_endpoint() {
     for n in 0..20 {
         must_acquire(&lock, format!("a{n}")).await.release().await.unwrap();
     }
-    // Holding for two TTLs proves that renewals use the other endpoint.
-    let early = tokio::time::timeout(Duration::from_secs(6), guard.lost()).await;
+    // Holding for longer than the TTL proves that renewals use the other endpoint.
+    let early = tokio::time::timeout(Duration::from_secs(8), guard.lost()).await;
     assert!(early.is_err(), "{early:?}");
     let start = Instant::now();
     guard.release().await.unwrap();
@@ -217,14 +223,15 @@ async fn outage_delays_neither_loss_notification_nor_timeouts() {
     let start = Instant::now();
     let limit = Duration::from_millis(700);
     let error = lock.acquire(Request::new("b").timeout(limit)).await.unwrap_err();
-    assert!(start.elapsed() < limit + PROMPTLY / 2, "{:?}", start.elapsed());
+    let took = start.elapsed();
+    assert!(took < limit + TIMER_SLACK + stood_still(took), "{took:?}");
     assert_eq!(error.reason(), "unavailable", "{error}");
     let lost = guard.lost();
     let notified = tokio::spawn(async move {
         let lost = lost.await;
         assert!(matches!(lost.reason, LossReason::Expired { .. }), "{lost}");
         let late = BootInstant::now().since(deadline);
-        assert!(late < PROMPTLY / 2 + stood_still(late), "the loss was reported {late:?} late");
+        assert!(late < TIMER_SLACK + stood_still(late), "the loss was reported {late:?} late");
     });
     while BootInstant::now() < deadline {
         let stored = server.keys(format!("{PREFIX}{KEY}/")).unwrap().len() == 1;

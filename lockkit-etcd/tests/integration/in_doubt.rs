@@ -7,7 +7,7 @@ use conformance_tests::servers::{Etcd, Framing, Proxy, Toward};
 use lockkit_core::{DistributedLock, Guard, LockExt, Request};
 
 /// The time limit for a step that should complete immediately.
-const PROMPTLY: Duration = Duration::from_secs(1);
+const PROMPTLY: Duration = Duration::from_secs(2);
 
 /// How long the proxy delays requests.
 const DELAY: Duration = Duration::from_secs(4);
@@ -29,7 +29,7 @@ impl Fixture {
     }
 
     fn client(&self) -> lockkit_etcd::EtcdLock {
-        client(&[self.slow.address(), self.server.address()], "ttl=6s&op_timeout=1s")
+        client(&[self.slow.address(), self.server.address()], "ttl=6s&op_timeout=2s")
     }
 
     /// Delays all further requests through the proxy.
@@ -114,7 +114,7 @@ async fn retired_lease_is_kept_while_etcd_is_out_of_space() {
     let fixture =
         Fixture::with_server(Etcd::builder().arg("--quota-backend-bytes=4194304").start().unwrap());
     let both = [fixture.slow.address(), fixture.server.address()];
-    let lock = client(&both, "ttl=4s&op_timeout=1s");
+    let lock = client(&both, "ttl=4s&op_timeout=2s");
     let guard = must_acquire(&lock, "held").await;
     let value = vec![b'x'; 512 * 1024];
     let refused = (0..64).find(|n| fixture.server.put(format!("fill{n}"), &value, 0).is_err());

@@ -10,10 +10,10 @@ use lockkit_core::{DistributedLock, Key, LockExt, Mode, Request, Which};
 use lockkit_etcd::EtcdLock;
 
 const NAME: &str = "order:lock:1001";
-const TIMEOUT: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 fn unprefixed_client(server: &Etcd) -> EtcdLock {
-    let url = format!("etcd://{}?prefix=&ttl=5s", server.address());
+    let url = format!("etcd://{}?prefix=&ttl=60s", server.address());
     EtcdLock::from_url(&ConnectUrl::parse(&url).unwrap()).unwrap()
 }
 

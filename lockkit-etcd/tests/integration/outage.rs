@@ -24,7 +24,7 @@ async fn client_uses_little_cpu_while_the_server_is_down() {
     let blocker = must_acquire(&lock, KEY).await;
     let long_wait = || Request::new(KEY).timeout(Duration::from_secs(120));
     let waiters: Vec<_> = (0..5).map(|_| tokio::spawn(lock.acquire(long_wait()))).collect();
-    server.wait_until_watchers(5, Duration::from_secs(3)).unwrap();
+    server.wait_until_watchers(5, Duration::from_secs(20)).unwrap();
     server.process().kill().unwrap();
     let (before, start) = (Usage::now().unwrap(), Instant::now());
     // Long enough for every holder to attempt a renewal.

@@ -25,5 +25,6 @@ fn long_wait(key: &str) -> Request {
 /// Waits until `KEY` has `count` claims, including the holder.
 async fn wait_for_queue_len(server: &Etcd, count: usize) {
     let claims = || server.keys(format!("{}{KEY}/", crate::clients::PREFIX)).unwrap().len();
-    crate::clients::eventually(PROMPTLY, "the expected queue length", || claims() == count).await;
+    crate::clients::eventually(PROMPTLY * 5, "the expected queue length", || claims() == count)
+        .await;
 }

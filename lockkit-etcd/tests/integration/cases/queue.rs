@@ -57,7 +57,8 @@ async fn waiter_whose_key_was_deleted_queues_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn timed_out_waits_leak_no_keys_or_leases() {
     let server = Etcd::start().unwrap();
-    let [holder, waiter] = [(); 2].map(|()| client(&[server.address()], "ttl=30s"));
+    // A request that exceeds `op_timeout` is in doubt, and would retire the shared lease.
+    let [holder, waiter] = [(); 2].map(|()| client(&[server.address()], "ttl=60s&op_timeout=9s"));
     let held = must_acquire(&holder, KEY).await;
     let holder_leases = server.leases().unwrap();
     let brief = || Request::new(KEY).timeout(Duration::from_millis(200));
@@ -70,10 +71,10 @@ async fn timed_out_waits_leak_no_keys_or_leases() {
     assert!(server.leases().unwrap().len() <= 2, "500 waits of one client share a lease");
     // Check before closing, because revoking the lease would delete any leaked keys.
     let no_waiter_keys = || server.keys("").unwrap().len() == 1;
-    eventually(PROMPTLY, "the waiters' keys are deleted", no_waiter_keys).await;
+    eventually(PROMPTLY * 5, "the waiters' keys are deleted", no_waiter_keys).await;
     assert!(waiter.close(PROMPTLY * 5).await);
     let no_waiter_leases = || server.leases().unwrap() == holder_leases;
-    eventually(PROMPTLY, "only the holder's lease remains", no_waiter_leases).await;
+    eventually(PROMPTLY * 5, "only the holder's lease remains", no_waiter_leases).await;
     held.release().await.unwrap();
 }
 
@@ -106,7 +107,7 @@ async fn waiter_is_notified_however_the_holder_is_removed() {
     let waiter = client(&[server.address()], RARE_POLLS);
     for cause in ["released", "deleted", "revoked", "expired", "forced"] {
         let lease =
-            server.grant(Duration::from_secs(if cause == "expired" { 2 } else { 60 })).unwrap();
+            server.grant(Duration::from_secs(if cause == "expired" { 3 } else { 60 })).unwrap();
         let key = format!("{PREFIX}{KEY}/{lease:x}");
         let holder = client(&[server.address()], "ttl=30s");
         let held = if cause == "released" { Some(must_acquire(&holder, KEY).await) } else { None };

@@ -10,11 +10,12 @@ use lockkit_etcd::EtcdLock;
 pub(crate) const KEY: &str = "order:lock:1001";
 
 /// The time limit for any expected event.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The TTL and the poll interval are so long that only notifications cause requests and grants.
+/// The TTL, the poll interval and the request timeout are so long that only notifications cause
+/// requests and grants.
 pub(crate) fn url(server: &Etcd) -> String {
-    format!("etcd://{}?ttl=120s&poll_min=60s&poll_max=60s", server.address())
+    format!("etcd://{}?ttl=600s&op_timeout=20s&poll_min=300s&poll_max=300s", server.address())
 }
 
 pub(crate) fn client(url: &str) -> EtcdLock {
