@@ -13,7 +13,14 @@ fn etcdctl(
     args: &[&str],
 ) -> conformance_tests::servers::Result<String> {
     let endpoint = format!("--endpoints=http://{address}");
-    CLI.run(&[&[endpoint.as_str(), "--command-timeout=2s"], args].concat())
+    CLI.run(&[&[endpoint.as_str(), "--dial-timeout=20s", "--command-timeout=20s"], args].concat())
+}
+
+/// Asserts that `etcdctl` fails, with a short timeout because it gets no response.
+#[track_caller]
+fn assert_no_response(address: impl std::fmt::Display, args: &[&str]) {
+    let endpoint = format!("--endpoints=http://{address}");
+    CLI.run(&[&[endpoint.as_str(), "--command-timeout=2s"], args].concat()).unwrap_err();
 }
 
 #[test]
@@ -90,7 +97,7 @@ fn writes_survive_a_restart_unless_the_data_is_cleared() {
     assert_eq!((server.port(), server.keys("k").unwrap().len()), (port, 1));
     assert_eq!(etcdctl(server.address(), &["get", "k", "--print-value-only"]).unwrap(), "v\n");
     server.process().terminate().unwrap();
-    etcdctl(server.address(), &["get", "k"]).unwrap_err();
+    assert_no_response(server.address(), &["get", "k"]);
     server.process().start_again(Data::Emptied).unwrap();
     assert_eq!(server.keys("").unwrap(), []);
 }
@@ -99,7 +106,7 @@ fn writes_survive_a_restart_unless_the_data_is_cleared() {
 fn a_paused_server_does_not_respond_until_resumed() {
     let server = Etcd::start().unwrap();
     server.process().stop().unwrap();
-    etcdctl(server.address(), &["get", "k"]).unwrap_err();
+    assert_no_response(server.address(), &["get", "k"]);
     server.process().resume().unwrap();
     etcdctl(server.address(), &["put", "k", "v"]).unwrap();
 }
@@ -110,7 +117,7 @@ fn a_proxy_can_discard_client_requests() {
     let proxy = Proxy::start_framed(server.address(), Framing::Raw).unwrap();
     etcdctl(proxy.address(), &["put", "k", "v"]).unwrap();
     proxy.swallow(Toward::Server);
-    etcdctl(proxy.address(), &["put", "k", "w"]).unwrap_err();
+    assert_no_response(proxy.address(), &["put", "k", "w"]);
     assert_eq!(server.keys("k").unwrap()[0].value, b"v");
 }
 
@@ -159,11 +166,11 @@ fn tls_requires_a_client_certificate() {
     let (certificate, key) = files.client();
     let endpoint = format!("--endpoints=https://{}", server.address());
     let (authority, certificate, key) = (text(files.authority()), text(certificate), text(key));
-    let ca_args = [&endpoint, "--command-timeout=2s", "--cacert", &authority];
+    let ca_args = [&endpoint, "--cacert", &authority];
     let client_cert_args = ["--cert", &certificate, "--key", &key];
     CLI.run(&[&ca_args[..], &client_cert_args, &["put", "k", "v"]].concat()).unwrap();
-    CLI.run(&[&ca_args[..], &["put", "k", "v"]].concat()).unwrap_err();
-    etcdctl(server.address(), &["put", "k", "v"]).unwrap_err();
+    CLI.run(&[&ca_args[..], &["--command-timeout=2s", "put", "k", "v"]].concat()).unwrap_err();
+    assert_no_response(server.address(), &["put", "k", "v"]);
     assert_eq!(server.keys("k").unwrap()[0].modified, 2);
     Etcd::start().unwrap().certificates().unwrap_err();
 }

@@ -9,8 +9,18 @@ const CLI: Program = Program { name: "etcdctl", package: "etcd-client" };
 
 /// Writes `key` through the client port of `member`.
 fn put(member: &Etcd, key: &str) -> Result<String> {
+    put_within(member, key, TIMEOUT)
+}
+
+/// Like [`put`], with a short timeout because the member may have no quorum.
+fn try_put(member: &Etcd, key: &str) -> Result<String> {
+    put_within(member, key, Duration::from_secs(2))
+}
+
+fn put_within(member: &Etcd, key: &str, limit: Duration) -> Result<String> {
     let endpoint = format!("--endpoints=http://{}", member.address());
-    CLI.run(&[&endpoint, "--command-timeout=2s", "put", key, "v"])
+    let timeout = format!("--command-timeout={}s", limit.as_secs());
+    CLI.run(&[&endpoint, &timeout, "put", key, "v"])
 }
 
 fn wait_for(member: &Etcd, key: &str) {
@@ -48,10 +58,10 @@ fn a_paused_leader_is_replaced_and_a_minority_cannot_write() {
     let last = others(old).into_iter().find(|member| *member != new).unwrap();
     put(&members[last], "a").unwrap();
     members[last].process().kill().unwrap();
-    put(&members[new], "b").unwrap_err();
+    try_put(&members[new], "b").unwrap_err();
     cluster.leader().unwrap_err();
     members[old].process().resume().unwrap();
-    until("a majority", TIMEOUT, || Ok(put(&members[new], "c").is_ok())).unwrap();
+    until("a majority", TIMEOUT, || Ok(try_put(&members[new], "c").is_ok())).unwrap();
 }
 
 #[test]
@@ -75,7 +85,7 @@ fn a_partitioned_leader_is_replaced_but_stays_reachable() {
     put(&members[new], "after").unwrap();
     // The old leader responds, but cannot commit writes.
     assert!(members[old].metric("etcd_server_has_leader", &[]).is_ok());
-    put(&members[old], "minority").unwrap_err();
+    try_put(&members[old], "minority").unwrap_err();
     // The other two members form a majority, and both accept writes.
     for other in others(old) {
         put(&members[other], "majority").unwrap();
@@ -96,7 +106,7 @@ fn a_partitioned_follower_does_not_affect_the_majority() {
         Ok(members[isolated].metric("etcd_server_has_leader", &[])? == 0)
     })
     .unwrap();
-    put(&members[isolated], "k").unwrap_err();
+    try_put(&members[isolated], "k").unwrap_err();
     // The isolated member starts elections, but no traffic crosses the partition.
     let from = format!("From=\"{}\"", members[isolated].id().unwrap());
     let received = "etcd_network_peer_received_bytes_total";

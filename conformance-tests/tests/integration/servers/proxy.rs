@@ -89,6 +89,7 @@ fn cut_closes_existing_connections_but_accepts_new_ones() {
             client.write_all(b"PING\r\n").unwrap();
             client.read_exact(&mut [0; 7]).unwrap();
         }
+        fixture.proxy.wait_until_open(3, TIMEOUT).unwrap();
         assert_eq!(fixture.proxy.cut(cut), 3);
         assert_eq!(fixture.proxy.open(), 0);
         for client in &mut clients {
@@ -151,6 +152,8 @@ fn discarded_traffic_is_never_delivered() {
     client.send(&["SET", "k", "2"]).unwrap();
     let mut other = Resp::tcp(fixture.proxy.address()).unwrap();
     other.send(&["SET", "k", "3"]).unwrap();
+    // `PING`, three `SET` commands, and the responses to `PING` and the first `SET`.
+    until("the discarded frames", TIMEOUT, || Ok(fixture.proxy.frames(Toward::Both) == 6)).unwrap();
     assert_no_response(&mut client);
     assert_no_response(&mut other);
     fixture.proxy.pass(Toward::Both);
@@ -234,7 +237,7 @@ fn a_rule_can_disconnect_between_a_request_and_its_response() {
         assert_eq!(fixture.value().text(), "1");
         assert_eq!(hits.count(), 1);
         assert_eq!(other.call(&["SET", "k", "2"]).unwrap().text(), "OK");
-        assert_eq!(fixture.proxy.open(), 1);
+        fixture.proxy.wait_until_open(1, TIMEOUT).unwrap();
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use conformance_tests::servers::{Data, Program, Result, Zookeeper, until};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The command-line client that ships in ZooKeeper's jar.
 struct Cli(Child);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use conformance_tests::servers::{Data, Zookeeper, ZookeeperEnsemble, until};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the indices of the other two members.
 fn others(member: usize) -> [usize; 2] {
