@@ -63,10 +63,7 @@ async fn wait_for_switch(client: &RedisLock, server: &Redis) {
         if let Err(error) = released {
             assert!(error.is_lost(), "{error}");
         }
-        assert!(
-            start.elapsed() < Duration::from_millis(1500),
-            "the client still uses the old primary"
-        );
+        assert!(start.elapsed() < Duration::from_secs(3), "the client still uses the old primary");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -95,7 +92,7 @@ async fn a_claim_survives_a_failover_and_fencing_tokens_increase() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unreplicated_claim_is_reported_lost_and_not_recreated() {
     let group = Sentinels::start().unwrap();
-    let (_, new) = servers(&group);
+    let (old, new) = servers(&group);
     let (lock, rival) = (client(&group), client(&group));
     let ttl = Duration::from_secs(6);
     let guard = lock.acquire(Request::new("k").ttl(ttl)).await.unwrap();
@@ -103,12 +100,16 @@ async fn an_unreplicated_claim_is_reported_lost_and_not_recreated() {
     // replica.
     let fence_stored = || stored_value(new, "k").is_some_and(|value| value.contains(":f:"));
     eventually(TEST_TIMEOUT, "the fencing token is replicated", fence_stored).await;
+    let full_syncs = || old.info("sync_full").unwrap();
+    let initial_syncs = full_syncs();
     delete_from_replica(new, "k");
     group.begin_failover().unwrap();
     let switched = || group.primary().is_ok_and(|primary| primary.port() == new.port());
     eventually(TEST_TIMEOUT, "another primary", switched).await;
-    // Before a slow promotion, the old primary can replicate the key again.
+    // If the leading sentinel stalls, the others undo the promotion. The replica then copies all
+    // keys again before the next failover. Renewals replicate only an expiry, which creates no key.
     if stored_value(new, "k").is_some() {
+        assert_ne!(full_syncs(), initial_syncs, "the client recreated the claim");
         delete_from_replica(new, "k");
     }
     let start = Instant::now();
@@ -220,7 +221,7 @@ async fn holder_and_waiter_survive_a_killed_primary() {
 async fn late_writes_on_a_paused_primary_have_no_effect() {
     let group = Sentinels::start().unwrap();
     let (old, new) = servers(&group);
-    let lock = client_at(&url(&group, "op_timeout=400ms&ttl=24s"));
+    let lock = client_at(&url(&group, "op_timeout=1s&ttl=24s"));
     let rival = client(&group);
     let guard = lock.acquire("held").await.unwrap();
     eventually(TEST_TIMEOUT, "the replica has the claim", || stores_claim(new, &guard)).await;
@@ -308,21 +309,23 @@ async fn discovery_needs_one_sentinel_and_a_known_primary_needs_none() {
     first.process().stop().unwrap();
     second.process().kill().unwrap();
     let lock = client(&group);
+    // Waiting for a paused sentinel would take the full request timeout of two seconds.
+    let limit = Duration::from_millis(1500);
     let start = Instant::now();
     lock.acquire("k").await.unwrap().release().await.unwrap();
-    assert!(start.elapsed() < Duration::from_millis(500), "{:?}", start.elapsed());
+    assert!(start.elapsed() < limit, "{:?}", start.elapsed());
     third.process().stop().unwrap();
     lock.acquire("k").await.unwrap().release().await.unwrap();
     // No sentinel is reachable, so the client must reconnect to the last known primary.
     lock.disconnect().await;
     let start = Instant::now();
     lock.acquire("k").await.unwrap().release().await.unwrap();
-    assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
+    assert!(start.elapsed() < limit, "{:?}", start.elapsed());
     let fresh_acquire =
         client(&group).acquire(Request::new("k").timeout(Duration::from_millis(300)));
     let (error, took) = timed(fresh_acquire).await;
     assert!(matches!(error, Err(Error::NotAcquired(_) | Error::Unavailable(_))));
-    assert!(took < Duration::from_millis(450) + stood_still(took), "{took:?}");
+    assert!(took < PROMPTLY + stood_still(took), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

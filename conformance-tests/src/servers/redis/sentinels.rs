@@ -16,14 +16,20 @@ const BASE_FAILOVER_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Shorter periods, in milliseconds. By default, Sentinel polls `INFO` every 10 s, publishes every
 /// 2 s, and pings and queries its peers every second.
+///
+/// During a failover, the leading Sentinel polls the replicas' `INFO` once a second, whatever these
+/// periods are. Three limits must exceed that second:
+/// - After four publish periods, the other Sentinels undo a promotion that was not announced.
+/// - A replica is not eligible if its `INFO` is older than three info periods, or than five ping
+///   periods once the primary is down.
 const SHORT_PERIODS: [&str; 8] =
-    ["info-period", "200", "publish-period", "200", "ping-period", "100", "ask-period", "100"];
+    ["info-period", "400", "publish-period", "400", "ping-period", "300", "ask-period", "100"];
 
 /// By default, a 2 s stall puts a Sentinel into TILT mode, in which it takes no action for 30 s.
 /// Loaded test machines cause such stalls.
 const RELAXED_TILT: [&str; 4] = ["tilt-trigger", "60000", "tilt-period", "1000"];
 
-/// Configures [`Sentinels`]. The default is one replica, a `down_after` of 500 ms and shortened
+/// Configures [`Sentinels`]. The default is one replica, a `down_after` of 2 s and shortened
 /// Sentinel polling periods.
 #[derive(Debug, Clone)]
 #[must_use]
@@ -56,7 +62,7 @@ impl SentinelsBuilder {
     }
 
     /// Uses Sentinel's default polling periods. The old primary then accepts writes for about ten
-    /// seconds after a failover, as in production, instead of about one.
+    /// seconds after a failover, as in production, instead of about two.
     #[doc(alias = "default_periods")]
     pub fn unhurried(mut self) -> Self {
         self.short_periods = false;
@@ -135,7 +141,7 @@ impl Sentinels {
 
     /// Returns a builder for custom settings.
     pub fn builder() -> SentinelsBuilder {
-        let down_after = Duration::from_millis(500);
+        let down_after = Duration::from_secs(2);
         SentinelsBuilder { server: Redis::builder(), replicas: 1, down_after, short_periods: true }
     }
 
@@ -178,8 +184,8 @@ impl Sentinels {
     }
 
     /// Forces a failover, and waits only until all Sentinels report the new primary. The old
-    /// primary still accepts writes, which will be lost, for about a second (ten with the [default
-    /// periods](SentinelsBuilder::unhurried)).
+    /// primary still accepts writes, which will be lost, for about two seconds (ten with the
+    /// [default periods](SentinelsBuilder::unhurried)).
     ///
     /// # Errors
     /// If the failover takes longer than 40 s plus [`down_after`](SentinelsBuilder::down_after).
