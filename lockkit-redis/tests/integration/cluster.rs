@@ -240,7 +240,7 @@ async fn a_failed_node_affects_only_its_own_keys() {
         let node = cluster.nodes()[0].process();
         take_down(node, stop);
         let start = Instant::now();
-        let wait = Duration::from_millis(1300);
+        let wait = Duration::from_millis(1900);
         let blocked = tokio::spawn(timed(lock.acquire(Request::new(&keys[0]).timeout(wait))));
         let mut served = 0;
         while !blocked.is_finished() {

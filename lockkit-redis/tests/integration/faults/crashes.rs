@@ -7,20 +7,21 @@ use super::*;
 
 const KEY: &str = "order:lock:1001";
 
+/// Starts a server whose data survives a kill. That needs no `fsync`, which is slow on a busy disk.
 fn durable_server() -> Redis {
-    Redis::builder().append_only().start().unwrap()
+    Redis::builder().append_only().set("appendfsync", "no").start().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_claim_lost_in_a_restart_is_reported_and_not_recreated() {
     let server = Redis::start().unwrap();
     let (holder, other) = (client(&server, ""), client(&server, ""));
-    let guard = must_acquire(&holder, long_lived(KEY).ttl(ms(3_000))).await;
+    let guard = must_acquire(&holder, long_lived(KEY).ttl(ms(6_000))).await;
     let fence = guard.fence().unwrap();
     server.process().restart(Data::Emptied).unwrap();
     assert!(is_free(&server, KEY), "the claim survived an empty restart");
-    // The lease is renewed every second.
-    let lost = within(ms(2_000), "the next renewal reports the loss", guard.lost()).await;
+    // The lease is renewed every two seconds.
+    let lost = within(ms(3_500), "the next renewal reports the loss", guard.lost()).await;
     assert!(matches!(lost.reason, LossReason::Gone), "{lost}");
     assert!(!guard.is_held());
     wait_until_idle(&holder).await;
@@ -36,7 +37,7 @@ async fn a_claim_survives_a_restart_with_persistence() {
     let server = durable_server();
     let (holder, other) = (client(&server, ""), client(&server, ""));
     let mut events = holder.core().events();
-    let guard = must_acquire(&holder, long_lived(KEY).ttl(ms(3_000))).await;
+    let guard = must_acquire(&holder, long_lived(KEY).ttl(ms(6_000))).await;
     let fence = guard.fence().unwrap();
     server.process().kill().unwrap();
     drain_events(&mut events, |_| true);
@@ -68,12 +69,12 @@ async fn a_release_interrupted_by_a_crash_fails_and_completes_later() {
         let releasing = tokio::spawn(async move { releasing.release().await });
         sent.wait(1, PROMPTLY).unwrap();
         process.kill().unwrap();
-        let result = within(ms(1_800), "the release returns", releasing).await.unwrap();
+        let result = within(ms(1_500) + PROMPTLY, "the release returns", releasing).await.unwrap();
         let error = result.expect_err("the outcome of the release is unknown");
         assert!(is_unavailable(&error), "{error}");
         assert!(!guard.is_held());
         process.start_again(data).unwrap();
-        eventually(ms(4_000), "the claim is released", || is_free(&proxied.server, KEY)).await;
+        eventually(TEST_TIMEOUT, "the claim is released", || is_free(&proxied.server, KEY)).await;
         wait_until_idle(&lock).await;
         guard
             .release()

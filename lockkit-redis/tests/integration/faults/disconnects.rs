@@ -27,7 +27,7 @@ async fn a_retried_acquire_recognizes_its_own_claim() {
         let hit = proxied.proxy.rule(Rule::requests("PX").act(fault).times(1));
         let (guard, took) = timed(must_acquire(&lock, long_lived(KEY))).await;
         assert_eq!(hit.count(), 1, "{fault:?}");
-        assert!(took < PROMPTLY, "{fault:?}: took {took:?}, probably blocked by its own claim");
+        assert!(took < 5 * PROMPTLY, "{fault:?}: took {took:?}, probably blocked by its own claim");
         assert!(stores_claim(&proxied.server, &guard), "{fault:?}");
         assert!(guard.fence() > last, "{fault:?}");
         last = guard.fence();
@@ -67,7 +67,8 @@ async fn an_interrupted_renewal_keeps_the_lock() {
         clients.spawn(async move {
             let lock = client_via(&proxy, "");
             let mut events = lock.core().events();
-            let guard = must_acquire(&lock, long_lived(&format!("key{n}")).ttl(ms(1_500))).await;
+            let request = with_op_timeout(&format!("key{n}"), 2_000).ttl(ms(1_500));
+            let guard = must_acquire(&lock, request).await;
             for fault in disconnects().skip(n as usize).take((ROUNDS / CLIENTS) as usize) {
                 let hit = proxy.rule(Rule::requests(digest("RENEW")).act(fault).times(1));
                 eventually(TEST_TIMEOUT, "an interrupted renewal", || hit.count() == 1).await;

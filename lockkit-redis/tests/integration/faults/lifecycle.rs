@@ -51,7 +51,8 @@ async fn every_key_always_has_a_ttl() {
             let lock = lock.clone();
             tasks.spawn(async move {
                 let mut granted = 0_u32;
-                while Instant::now() < deadline {
+                while Instant::now() < deadline || granted == 0 {
+                    assert!(deadline.elapsed() < TEST_TIMEOUT, "{kind}: never granted");
                     let request = long_lived(kind).ttl(ms(450)).timeout(ms(200));
                     if let Ok(guard) = lock.acquire(configure(request, two)).await {
                         granted += 1;
@@ -59,7 +60,6 @@ async fn every_key_always_has_a_ttl() {
                         let _ = guard.release().await;
                     }
                 }
-                assert!(granted > 0, "{kind}");
             });
         }
     }
@@ -148,7 +148,8 @@ async fn no_renewal_follows_a_release() {
     assert_eq!(keys(&server), Vec::<String>::new());
     run_command(&server, &["ECHO", "end marker"]);
     let (renewals, released) = reader.join().unwrap();
-    assert!(released.len() + 20 >= TASKS * ROUNDS, "{} releases seen", released.len());
+    // A stall makes all tasks retry, and a retried claim is released with another script.
+    assert!(released.len() >= TASKS * ROUNDS * 9 / 10, "{} releases seen", released.len());
     assert!(!renewals.is_empty(), "no lock was held long enough to be renewed");
 }
 
@@ -166,7 +167,7 @@ async fn a_force_released_claim_is_not_recreated() {
             continue;
         }
         let next = must_try_acquire(&other, long_lived("key"), "after the forced release").await;
-        within(ms(200) + SLACK, "the loss is reported", guard.lost()).await;
+        within(PROMPTLY, "the loss is reported", guard.lost()).await;
         assert!(next.is_held() && stores_claim(&server, &next));
         next.release().await.unwrap();
         wait_until_idle(&lock).await;

@@ -35,7 +35,7 @@ async fn try_acquire_does_not_depend_on_subscriptions() {
         while let Some(tried) = tries.join_next().await {
             let (result, took) = tried.unwrap();
             assert!(result.unwrap().is_none(), "{phase}");
-            assert!(took < ms(300) + stood_still(took), "{phase}: took {took:?}");
+            assert!(took < PROMPTLY + stood_still(took), "{phase}: took {took:?}");
         }
         assert_eq!(subscribing.count(), before, "{phase}");
         assert_eq!(connections(&proxied.server, "pubsub"), 0, "{phase}");
@@ -53,11 +53,14 @@ async fn polling_recovers_from_a_lost_notification() {
     let proxied = Proxied::start();
     let (holder, lock) = (client(&proxied.server, ""), proxied.client(""));
     let guard = must_acquire(&holder, long_lived(KEY)).await;
+    // The release of a claim that still has its initial value publishes nothing.
+    let fence_stored = || stored_value(&proxied.server, KEY).contains(":f:");
+    eventually(TEST_TIMEOUT, "the fencing token is stored", fence_stored).await;
     let lost = proxied.proxy.rule(Rule::answers("message").act(Action::Lose));
     let waiting = spawn_waiter(&lock, long_lived(KEY));
     wait_for_channels(&proxied.server, 1).await;
     guard.release().await.unwrap();
-    drop(within(MAX_POLL + SLACK, "the waiter acquires by polling", waiting).await.unwrap());
+    drop(within(MAX_POLL + PROMPTLY, "the waiter acquires by polling", waiting).await.unwrap());
     lost.wait(1, PROMPTLY).unwrap();
 }
 
@@ -88,6 +91,10 @@ async fn a_holder_without_fencing_tokens_notifies_waiters() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiters_that_time_out_while_subscribing_leak_nothing() {
     const WAITERS: usize = 200;
+    // This load would delay other tests on the shared background runtime.
+    if conformance_tests::passed_in_own_process() {
+        return;
+    }
     let proxied = Proxied::start();
     let (holder, lock) = (client(&proxied.server, ""), proxied.client(""));
     let mut guards = Vec::new();
@@ -158,6 +165,10 @@ async fn a_disconnected_subscriber_resubscribes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn five_hundred_waiters_are_notified_after_two_reconnects() {
     const WAITERS: usize = 500;
+    // This load would delay other tests on the shared background runtime.
+    if conformance_tests::passed_in_own_process() {
+        return;
+    }
     let server = Redis::start().unwrap();
     let (holder, lock) = (client(&server, ""), client(&server, SLOW_POLLS));
     let mut holders = JoinSet::new();
@@ -215,9 +226,7 @@ async fn a_message_flood_causes_bounded_memory_use_and_retries() {
     }
     assert!(!waiting.is_finished());
     guard.release().await.unwrap();
-    drop(
-        within(MAX_POLL + PROMPTLY, "the waiter acquires after the flood", waiting).await.unwrap(),
-    );
+    drop(within(NOTIFY_TIMEOUT, "the waiter acquires after the flood", waiting).await.unwrap());
     let grown = peak.max(resident_bytes()).saturating_sub(memory);
     assert!(grown < 64 << 20, "memory grew by {grown} bytes");
     let stats = run_command(&server, &["INFO", "commandstats"]).text();

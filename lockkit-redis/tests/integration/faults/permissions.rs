@@ -29,7 +29,8 @@ async fn a_user_restricted_to_the_prefix_can_use_every_operation() {
         for (kind, configure) in kinds {
             let kind = &*format!("{kind}:{}", params.len());
             let mut events = lock.core().events();
-            let guard = must_acquire(&lock, configure(long_lived(kind).ttl(ms(1_500)))).await;
+            let request = with_op_timeout(kind, 2_000).ttl(ms(1_500));
+            let guard = must_acquire(&lock, configure(request)).await;
             let _second = match kind {
                 kind if kind.starts_with("permit") => {
                     Some(must_acquire(&other, configure(long_lived(kind))).await)

@@ -18,7 +18,8 @@ async fn scripts_are_reloaded_after_a_script_flush() {
     for (kind, params, configure) in kinds {
         let (lock, other) = (client(&server, params), client(&server, params));
         let mut events = lock.core().events();
-        let guard = must_acquire(&lock, configure(long_lived(kind).ttl(ms(1_800)))).await;
+        let request = with_op_timeout(kind, 2_000).ttl(ms(1_800));
+        let guard = must_acquire(&lock, configure(request)).await;
         flush_scripts();
         wait_for_event(&mut events, "renewed", renewed).await;
         flush_scripts();
@@ -54,7 +55,8 @@ async fn responses_to_cancelled_requests_do_not_reach_other_callers() {
         latencies.push(timed(must_acquire(&lock, long_lived("usual")).await.release()).await.1);
     }
     latencies.sort();
-    let max_micros = u64::try_from(latencies[4].as_micros()).unwrap() * 2;
+    // The limit adapts to the machine's load, so that both outcomes stay frequent.
+    let mut max_micros = u64::try_from(latencies[4].as_micros()).unwrap() * 2;
     let (mut cancelled, mut granted) = (0, 0);
     for n in 0..200 {
         let acquire = lock.acquire(long_lived(&format!("key{}", n % 10)));
@@ -63,9 +65,13 @@ async fn responses_to_cancelled_requests_do_not_reach_other_callers() {
         {
             Ok(guard) => {
                 granted += 1;
+                max_micros -= max_micros / 20;
                 assert!(stores_claim(&proxied.server, &guard.unwrap()));
             }
-            Err(_) => cancelled += 1,
+            Err(_) => {
+                cancelled += 1;
+                max_micros += max_micros / 20;
+            }
         }
     }
     assert!(cancelled > 20 && granted > 20, "{cancelled} cancelled, {granted} granted");

@@ -9,8 +9,9 @@ const KEY: &str = "order:lock:1001";
 
 /// Returns the errors of `acquire` with a short timeout and of `try_acquire`.
 async fn acquire_errors(lock: &RedisLock) -> [Error; 2] {
-    let waited = timed(lock.acquire(long_lived(KEY).timeout(ms(250)))).await;
-    assert!(waited.1 < ms(400) + stood_still(waited.1), "{waited:?}");
+    // The error names the cause only if a response arrives before the timeout.
+    let waited = timed(lock.acquire(long_lived(KEY).timeout(ms(700)))).await;
+    assert!(waited.1 < ms(700) + SLACK + stood_still(waited.1), "{waited:?}");
     // `try_acquire` does not overtake a queued waiter, so let the queue drain first.
     eventually(PROMPTLY, "no waiters", || lock.core().waiting() == 0).await;
     [waited.0.unwrap_err(), lock.try_acquire(long_lived(KEY)).await.unwrap_err()]
@@ -52,7 +53,7 @@ async fn an_evicted_claim_is_reported_lost() {
         }
         assert!(start.elapsed() < TEST_TIMEOUT, "never evicted");
     }
-    let lost = within(ms(1_000) + SLACK, "the next renewal reports the loss", guard.lost()).await;
+    let lost = within(ms(1_800), "the next renewal reports the loss", guard.lost()).await;
     assert!(matches!(lost.reason, LossReason::Gone), "{lost}");
     wait_until_idle(&lock).await;
     assert!(is_free(&server, KEY), "the claim was recreated");

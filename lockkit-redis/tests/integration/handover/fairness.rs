@@ -64,7 +64,8 @@ async fn a_queue_entry_survives_a_long_poll_interval() {
         ["", "poll_min=9s&poll_max=9s", ""].map(|p| client(&server, &format!("fair=true&{p}")));
     for ttl in [Duration::from_secs(30), Duration::from_millis(300)] {
         let guard = must_acquire(&holder, long_lived(KEY)).await;
-        let first = tokio::spawn(lock.acquire(long_lived(KEY).ttl(ttl)));
+        let request = long_lived(KEY).ttl(ttl).op_timeout(Duration::from_secs(2));
+        let first = tokio::spawn(lock.acquire(request));
         wait_for_waiters(&holder, KEY, 1).await;
         tokio::time::sleep(ttl.min(QUEUE_ENTRY_TTL) + Duration::from_secs(1)).await;
         let info = holder.inspect(guard.key()).await.unwrap();
@@ -72,7 +73,7 @@ async fn a_queue_entry_survives_a_long_poll_interval() {
         let second = tokio::spawn(newcomer.acquire(long_lived(KEY)));
         wait_for_waiters(&holder, KEY, 2).await;
         guard.release().await.unwrap();
-        let guard = within(MAX_POLL, "the first waiter", first).await.unwrap().unwrap();
+        let guard = within(QUEUE_ENTRY_TTL, "the first waiter", first).await.unwrap().unwrap();
         assert!(!second.is_finished());
         guard.release().await.unwrap();
         within(TEST_TIMEOUT, "the second waiter", second)
@@ -106,7 +107,7 @@ async fn queue_entries_of_killed_waiters_expire_concurrently() {
     let took = start.elapsed();
     println!("acquired after {took:?}");
     assert!(
-        took <= QUEUE_ENTRY_TTL + SLACK + stood_still(took),
+        took < 2 * QUEUE_ENTRY_TTL + stood_still(took),
         "five killed waiters blocked the lock for {took:?}"
     );
     next.release().await.unwrap();

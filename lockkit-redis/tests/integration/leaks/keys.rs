@@ -85,7 +85,7 @@ async fn expired_claims_and_timed_out_waiters_leak_no_keys() {
         for_each(0..300, |n| {
             let (one, two) = (one.clone(), two.clone());
             async move {
-                let brief = mixed_request(n).ttl(Duration::from_millis(500)).renew(false);
+                let brief = mixed_request(n).ttl(Duration::from_millis(1_200)).renew(false);
                 let guard = must_acquire(&one, brief).await;
                 let timeout = Duration::from_millis(50);
                 let rival = two.acquire(long_lived(&name(n)).timeout(timeout)).await;

@@ -61,8 +61,10 @@ async fn two_of_five_paused_instances_cause_no_delay() {
 async fn renewal_does_not_recreate_a_claim_on_an_emptied_instance() {
     let nodes = Nodes::start(5).unwrap();
     let (client, rival) = (redlock(&nodes, ""), redlock(&nodes, ""));
+    warm_up(&client).await;
     let mut events = client.core().events();
-    let guard = client.acquire(Request::new("k").ttl(LONG_TTL / 15)).await.unwrap();
+    let request = Request::new("k").ttl(LONG_TTL / 15).op_timeout(PROMPTLY);
+    let guard = client.acquire(request).await.unwrap();
     eventually(TEST_TIMEOUT, "all votes", || votes(nodes.iter(), &guard) == 5).await;
     nodes[0].process().restart(Data::Emptied).unwrap();
     for _ in 0..3 {

@@ -29,6 +29,7 @@ async fn try_acquire_rolls_back_a_vote_whose_response_was_lost() {
     let attempts = proxies[2].rule(Rule::requests(digest("ACQUIRE")).act(lost).times(1));
     let busy = client.try_acquire(Request::new("k").ttl(LONG_TTL)).await.unwrap();
     assert!(busy.is_none());
+    attempts.wait(1, TEST_TIMEOUT).unwrap();
     assert_eq!(attempts.count(), 1);
     eventually(PROMPTLY * 2, "the vote is rolled back", || count_with_key(&nodes[2..], "k") == 0)
         .await;
@@ -66,6 +67,10 @@ async fn a_duplicate_request_that_arrives_after_the_release_is_rolled_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewal_confirmed_after_the_deadline_does_not_count() {
+    // Other tests could delay the shared background runtime by more than the tolerance.
+    if conformance_tests::passed_in_own_process() {
+        return;
+    }
     let proxied = Proxied::start(5);
     let (client, rival) = (proxied.client(""), redlock(&proxied.nodes, ""));
     warm_up(&client).await;

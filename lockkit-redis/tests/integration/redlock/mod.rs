@@ -54,6 +54,9 @@ impl Proxied {
 async fn warm_up(client: &RedisLock) {
     client.ping().await.unwrap();
     client.acquire("warm").await.unwrap().release().await.unwrap();
+    // The release returns after a majority, but a ping waits for every instance. Otherwise a
+    // straggling request could trigger a proxy rule that is meant for a later one.
+    client.ping().await.unwrap();
 }
 
 /// Counts the instances that store any value for `key`.

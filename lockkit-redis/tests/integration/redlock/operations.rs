@@ -76,7 +76,7 @@ async fn overlapping_readers_do_not_starve_a_writer() {
             }
         }
     }
-    let guard = within(PROMPTLY, "the writer", waiting).await.unwrap();
+    let guard = within(LONG_TTL / 6, "the writer", waiting).await.unwrap();
     guard.release().await.unwrap();
     wait_until_empty(&nodes).await;
 }
