@@ -203,7 +203,7 @@ async fn paused_worker_detects_its_loss(t: Test) {
     child.send(Instruction::Work { id: "a".into(), request: t.child_request(&key) }).await;
     child.wait_for("a", "working", WAIT_LIMIT).await;
     child.pause().await;
-    let next = must_acquire(&*client, t.short_request(&key)).await;
+    let next = must_acquire(&*client, t.request(&key)).await;
     child.resume();
     child.wait_for("a", "stopped", SLACK * 2).await;
     assert_eq!(child.wait_for("a", "ended", WAIT_LIMIT).await.detail, "lost");

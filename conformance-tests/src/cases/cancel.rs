@@ -274,7 +274,7 @@ async fn random_cancellations_then_a_normal_acquire(t: Test) {
 
 async fn drop_of_the_client_while_waiting(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let guard = must_acquire(&*a, t.short_request(&key)).await;
+    let guard = must_acquire(&*a, t.request(&key)).await;
     let waiting = tokio::spawn(b.acquire(t.short_request(&key)));
     tokio::time::sleep(Duration::from_millis(50)).await;
     drop(b);

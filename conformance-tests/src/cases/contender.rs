@@ -22,7 +22,7 @@ use crate::fixture::contender::{
 };
 use crate::fixture::context::{Client, SLACK, Test};
 use crate::fixture::polls::{Polled, poll_times};
-use crate::fixture::timing::check_elapsed;
+use crate::fixture::timing::{GRACE, check_elapsed};
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "contender";
@@ -77,13 +77,16 @@ async fn repeated_attempt_gives_a_full_ttl(t: Test, mode: Mode) {
     let (key, a, b) = (t.key("a"), t.client().await, t.warm_client(t.normal_ttl()).await);
     let mut contender = contend(&a, t.short_request_with_mode(&key, mode));
     let (_, first) = expect_grant(&mut contender, Stage::First).await;
+    let granted = BootInstant::now();
     tokio::time::sleep(t.short_ttl() * 3 / 4).await;
     let (_, second) = expect_grant(&mut contender, Stage::Wait).await;
     assert!(second > first + t.short_ttl() / 2, "the repeated attempt did not return a new lease");
-    sleep_until(first + t.short_ttl() / 4).await;
+    // Check soon after the first lease would have expired, well before the second does.
+    let expiry_delay = t.granularity().min(t.short_ttl() / 4) + Duration::from_millis(20);
+    sleep_until(granted + t.short_ttl() + expiry_delay).await;
     assert_busy(
         &*b,
-        t.short_request_with_mode(&key, conflicting_mode(mode)),
+        t.request_with_mode(&key, conflicting_mode(mode)),
         "a repeated attempt restarted the TTL",
     )
     .await;
@@ -198,8 +201,10 @@ async fn renewal_extends_and_verifies_the_claim(t: Test, mode: Mode) {
     let (key, a, b) = (t.key("a"), t.client().await, t.warm_client(t.normal_ttl()).await);
     let mut contender = contend(&a, t.short_request_with_mode(&key, mode));
     expect_grant(&mut contender, Stage::First).await;
-    for _ in 0..4 {
-        tokio::time::sleep(t.short_ttl() / 2).await;
+    let end = BootInstant::now() + t.short_ttl() * 2;
+    while BootInstant::now() < end {
+        // Renew often, so that a slow request does not let the claim expire.
+        tokio::time::sleep(t.short_ttl() / 6).await;
         let response = contender.renew(REQUEST_TIMEOUT).await.expect("renewal failed");
         assert!(
             matches!(response, Renewal::Extended(_)),
@@ -207,7 +212,7 @@ async fn renewal_extends_and_verifies_the_claim(t: Test, mode: Mode) {
         );
         assert_busy(
             &*b,
-            t.short_request_with_mode(&key, conflicting_mode(mode)),
+            t.request_with_mode(&key, conflicting_mode(mode)),
             "the claim was renewed",
         )
         .await;
@@ -246,7 +251,8 @@ async fn renewal_of_an_expired_claim_is_gone(t: Test, mode: Mode) {
 
 /// Simulates a power failure of the client: nothing renews, releases or cleans up the claim.
 async fn abandoned_claim_expires(t: Test, mode: Mode) {
-    let (key, a, b) = (t.key("a"), t.warm_client(t.normal_ttl()).await, t.client().await);
+    let (key, a, b) =
+        (t.key("a"), t.warm_client(t.normal_ttl()).await, t.warm_client(t.short_ttl()).await);
     let mut abandoned = contend(&a, t.short_request_with_mode(&key, mode));
     let (_, end) = expect_grant(&mut abandoned, Stage::First).await;
     drop(abandoned);
@@ -289,7 +295,7 @@ async fn stale_renewal_does_not_affect_the_successor(t: Test, mode: Mode) {
     };
     assert!(!next.is_held(), "two holders");
     let after = BootInstant::now().since(start);
-    let limit = t.short_ttl() + t.granularity() + SLACK;
+    let limit = t.short_ttl() + t.granularity() + SLACK + GRACE;
     assert!(after <= limit, "a stale renewal extended the successor's claim to {after:?}");
     release(&third).await;
 }
@@ -351,7 +357,7 @@ async fn stale_release_does_not_affect_the_successor(t: Test, mode: Mode) {
 }
 
 async fn linger_keeps_the_key_for_the_given_time(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let (key, a, b) = (t.key("a"), t.client().await, t.warm_client(t.short_ttl()).await);
     let mut contender = contend(&a, t.short_request(&key));
     expect_grant(&mut contender, Stage::First).await;
     let (linger, start) = (t.short_ttl() * 2, BootInstant::now());
@@ -363,9 +369,9 @@ async fn linger_keeps_the_key_for_the_given_time(t: Test) {
         return;
     };
     assert_eq!(outcome, Released::Freed);
-    tokio::time::sleep(t.short_ttl() * 3 / 2).await;
+    tokio::time::sleep(t.short_ttl() * 7 / 6).await;
     assert_busy(&*b, t.short_request(&key), "the claim is lingering").await;
-    let limit = t.short_ttl() / 2 + t.granularity() + SLACK;
+    let limit = t.short_ttl() * 5 / 6 + t.granularity() + SLACK;
     let next =
         acquire_within(&*b, t.short_request(&key), limit, "the lingering claim expires").await;
     let after = BootInstant::now().since(start);

@@ -1,7 +1,7 @@
 //! The event stream reports each occurrence exactly once.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lockkit_core::testing::{Fault, Op};
 use lockkit_core::{DistributedLock, Event, EventKind, Events, LockExt, Which};
@@ -10,7 +10,7 @@ use crate::cases::case::case_group;
 use crate::fixture::check::{
     eventually, expect_not_acquired, must_acquire, release, sleep_until, timed,
 };
-use crate::fixture::context::{Test, close};
+use crate::fixture::context::{Test, WAIT_LIMIT, close};
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "events";
@@ -120,7 +120,7 @@ async fn refusal_is_one_event(t: Test) {
 
 async fn wait_begins_once_and_ends_once(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
-    let guard = must_acquire(&*a, t.short_request(&key)).await;
+    let guard = must_acquire(&*a, t.request(&key)).await;
     let mut events = b.core().events();
     let waiting = b.acquire(t.short_request(&key).ttl(t.long_ttl()));
     let hold = async {
@@ -189,11 +189,18 @@ async fn reentry_has_its_own_event(t: Test) {
 async fn renewals_are_reported(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
     let mut events = client.core().events();
+    let start = Instant::now();
     let guard = must_acquire(&*client, t.short_request(&key)).await;
     tokio::time::sleep(t.short_ttl() * 3).await;
     release(&guard).await;
     let renewed = drain_and_count(&mut events, &key)["renewed"];
-    assert!((5..=9).contains(&renewed), "{renewed} renewals in 3 TTLs, expected one every TTL/3");
+    // Aligning a renewal to its slot makes it up to TTL/96 early.
+    let took = start.elapsed();
+    let most = took.as_micros() / (t.short_ttl() / 3 - t.short_ttl() / 96).as_micros();
+    assert!(
+        (5..=most).contains(&(renewed as u128)),
+        "{renewed} renewals in {took:?}, expected one every TTL/3"
+    );
 }
 
 async fn failed_renewals_are_reported(t: Test) {
@@ -202,7 +209,7 @@ async fn failed_renewals_are_reported(t: Test) {
     let guard = must_acquire(&*client, t.request(&key)).await;
     client.every(Op::Renew, Fault::Refuse);
     guard.lost().await;
-    assert!(client.close(t.short_ttl()).await);
+    assert!(client.close(WAIT_LIMIT).await);
     let counts = drain_and_count(&mut events, &key);
     let failed = counts.get("renewal failed").copied().unwrap_or(0);
     assert!(failed >= 2 && counts.get("lost") == Some(&1), "{counts:?}");
@@ -240,7 +247,7 @@ async fn gauges_return_to_zero(t: Test) {
     release(&must_acquire(&*client, t.short_request(&key)).await).await;
     drop(must_acquire(&*client, t.short_request(&key)).await);
     must_acquire(&*client, t.short_request(&key).renew(false)).await.lost().await;
-    let guard = must_acquire(&*other, t.short_request(&key)).await;
+    let guard = must_acquire(&*other, t.request(&key)).await;
     let wait =
         |millis| client.acquire(t.short_request(&key).timeout(Duration::from_millis(millis)));
     let result = wait(60).await;

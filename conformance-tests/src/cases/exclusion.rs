@@ -32,13 +32,12 @@ case_group! { "exclusion";
 async fn free_key_is_granted(t: Test, mode: Mode) {
     let (key, client) = (t.key("a"), t.client().await);
     let guard =
-        must_try_acquire(&*client, t.short_request_with_mode(&key, mode), "the key was never held")
-            .await;
+        must_try_acquire(&*client, t.request_with_mode(&key, mode), "the key was never held").await;
     assert!(guard.is_held() && guard.ensure_held().is_ok());
     assert_eq!((guard.key().as_str(), guard.mode()), (key.as_str(), mode));
-    assert!(guard.remaining() <= t.short_ttl(), "remaining() is more than the TTL");
+    assert!(guard.remaining() <= t.normal_ttl(), "remaining() is more than the TTL");
     assert!(
-        guard.remaining() > t.short_ttl() / 2,
+        guard.remaining() > t.normal_ttl() / 2,
         "remaining() of a new claim: {:?}",
         guard.remaining()
     );

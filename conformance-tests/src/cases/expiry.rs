@@ -11,7 +11,7 @@ use crate::fixture::check::{
     timed, within,
 };
 use crate::fixture::child::{ChildRequest, Instruction};
-use crate::fixture::context::{SLACK, Test, WAIT_LIMIT};
+use crate::fixture::context::{OP_TIMEOUT, SLACK, Test, WAIT_LIMIT};
 use crate::fixture::timing::check_elapsed;
 use crate::util::parse_url;
 
@@ -41,7 +41,7 @@ async fn unrenewed_claim_expires_after_its_ttl(t: Test, mode: Mode) {
 }
 
 async fn no_takeover_before_the_deadline(t: Test) {
-    let (a, b) = (t.client().await, t.client().await);
+    let (a, b) = (t.warm_client(t.short_ttl()).await, t.warm_client(t.short_ttl()).await);
     for round in 0..3 {
         let key = t.key("a");
         let guard = must_acquire(&*a, t.short_request(&key).renew(false)).await;
@@ -65,23 +65,21 @@ async fn no_takeover_before_the_deadline(t: Test) {
 }
 
 async fn killed_holder_frees_the_key(t: Test, mode: Mode) {
-    let (key, b, mut child) = (t.key("a"), t.client().await, t.child().await);
+    let (key, b, mut child) = (t.key("a"), t.warm_client(t.short_ttl()).await, t.child().await);
     let mut request = t.child_request(&key);
     request.mode = mode;
+    let requested = BootInstant::now();
     child.acquire("a", request).await;
     child.kill().await;
     let killed = BootInstant::now();
-    // A database notices a closed connection immediately and frees its locks.
-    if t.capabilities().lease != LeaseKind::Connection {
-        assert_busy(
-            &*b,
-            t.short_request_with_mode(&key, conflicting_mode(mode)),
-            "the killed holder's lease has not expired",
-        )
-        .await;
-    }
     let rival = must_acquire(&*b, t.short_request_with_mode(&key, conflicting_mode(mode))).await;
     let after = BootInstant::now().since(killed);
+    // A database notices a closed connection immediately and frees its locks.
+    if t.capabilities().lease != LeaseKind::Connection {
+        let held = BootInstant::now().since(requested);
+        let minimum = t.lease_validity(t.short_ttl()) * 9 / 10;
+        assert!(held >= minimum, "the killed holder's lease ended after only {held:?}");
+    }
     let limit = t.short_ttl() + t.granularity() + SLACK;
     check_elapsed(after, limit, "the claim of a killed holder expires");
     release(&rival).await;
@@ -139,7 +137,7 @@ async fn killed_in_any_phase(t: Test) {
 
 async fn killed_waiter_loses_its_queue_position(t: Test) {
     let (key, a, b, mut child) = (t.key("a"), t.client().await, t.client().await, t.child().await);
-    let guard = must_acquire(&*a, t.short_request(&key)).await;
+    let guard = must_acquire(&*a, t.request(&key)).await;
     child.send(Instruction::Acquire { id: "w".into(), request: t.child_request(&key) }).await;
     // The child does not report that it is waiting. Allow time for its first request.
     tokio::time::sleep(Duration::from_millis(200)).await;
@@ -186,7 +184,7 @@ async fn ttl_from_url_or_request_is_renewed(t: Test) {
     let (by_url, by_request) = (t.key("url"), t.key("request"));
     let other = t.client().await;
     let client = t.client_with(&format!("ttl={}ms", t.short_ttl().as_millis())).await;
-    let first = must_acquire(&*client, Request::new(&by_url)).await;
+    let first = must_acquire(&*client, Request::new(&by_url).op_timeout(OP_TIMEOUT)).await;
     assert!(first.remaining() <= t.short_ttl(), "`ttl=` in the URL was ignored");
     let second = must_acquire(&*other, t.short_request(&by_request)).await;
     tokio::time::sleep(t.short_ttl() * 5).await;

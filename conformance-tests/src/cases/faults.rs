@@ -7,8 +7,8 @@ use lockkit_core::{BootInstant, DistributedLock, Error, Guard, LockExt, LossReas
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    assert_excludes, eventually, expect_error, expect_lost, in_time, must_acquire, release, timed,
-    within,
+    assert_excludes, eventually, expect_error, expect_lost, in_time, must_acquire, release,
+    sleep_until, timed, within,
 };
 use crate::fixture::context::{SLACK, Test, WAIT_LIMIT};
 use crate::fixture::timing::check_elapsed;
@@ -61,8 +61,8 @@ async fn claim_survives_one_failed_renewal(t: Test) {
 
 async fn expect_loss_at_the_deadline(t: &Test, fault: Fault) -> LossReason {
     let (key, client, rival) = (t.key("a"), t.faulty().await, t.client().await);
-    let guard = must_acquire(&*client, t.short_request_with_default_op_timeout(&key)).await;
     client.every(Op::Renew, fault);
+    let guard = must_acquire(&*client, t.short_request_with_default_op_timeout(&key)).await;
     let deadline = guard.deadline().expect("the claim is not held");
     let waiting = tokio::spawn(rival.acquire(t.short_request(&key)));
     let lost =
@@ -92,13 +92,17 @@ async fn hanging_renewals_cause_loss_at_the_deadline(t: Test) {
 /// The store extends the claim each time, but the client must not count an unacknowledged renewal.
 async fn lost_renewal_responses_cause_loss_at_the_deadline(t: Test) {
     let (key, client) = (t.key("a"), t.faulty().await);
-    let guard = must_acquire(&*client, t.short_request(&key)).await;
     client.every(Op::Renew, Fault::LoseAnswer);
+    let guard = must_acquire(&*client, t.short_request(&key)).await;
     let deadline = guard.deadline().expect("the claim is not held");
-    within(t.short_ttl() + SLACK, "the loss is reported at the deadline", guard.lost()).await;
-    assert!(
-        BootInstant::now().since(deadline) < SLACK,
-        "an unacknowledged renewal moved the deadline"
+    let has_ended = || {
+        let current = guard.deadline();
+        assert!(current <= Some(deadline), "an unacknowledged renewal moved the deadline");
+        current.is_none()
+    };
+    tokio::join!(
+        within(t.short_ttl() + SLACK, "the loss is reported at the deadline", guard.lost()),
+        eventually(WAIT_LIMIT, "the claim ends", has_ended),
     );
 }
 
@@ -121,9 +125,8 @@ const RESPONSE_DELAY: Duration = Duration::from_millis(250);
 async fn deadline_counts_from_acquire_send_time(t: Test) {
     let (key, client) = (t.key("a"), t.faulty().await);
     client.next(Op::Attempt(Stage::First), Fault::DelayAnswer(RESPONSE_DELAY));
-    let request = t.short_request(&key).ttl(t.short_ttl() * 2).op_timeout(t.short_ttl());
-    let guard = must_acquire(&*client, request).await;
-    let latest = BootInstant::now() + t.short_ttl() * 2 - RESPONSE_DELAY;
+    let guard = must_acquire(&*client, t.request(&key)).await;
+    let latest = BootInstant::now() + t.normal_ttl() - RESPONSE_DELAY;
     let deadline = guard.deadline().expect("the claim is not held");
     assert!(
         deadline <= latest,
@@ -135,19 +138,15 @@ async fn deadline_counts_from_acquire_send_time(t: Test) {
 
 async fn deadline_counts_from_renewal_send_time(t: Test) {
     let (key, client) = (t.key("a"), t.faulty().await);
-    let ttl = t.short_ttl() * 2;
-    let guard =
-        must_acquire(&*client, t.short_request(&key).ttl(ttl).op_timeout(t.short_ttl())).await;
+    // A renewal times out after half of the remaining lease, which must far exceed the delay.
+    let ttl = t.short_ttl() * 4;
     client.every(Op::Renew, Fault::DelayAnswer(RESPONSE_DELAY));
-    for _ in 0..2 {
-        let before = guard.deadline().expect("the claim is not held");
-        let moved = || guard.deadline().is_some_and(|deadline| deadline > before);
-        eventually(ttl, "a renewal moves the deadline", moved).await;
-        let latest = BootInstant::now() + ttl - RESPONSE_DELAY;
-        let deadline = guard.deadline().expect("the claim is not held");
-        let late = deadline.since(latest);
-        assert!(late.is_zero(), "the deadline counts from the response: {late:?} late");
-    }
+    let guard = must_acquire(&*client, t.request(&key).ttl(ttl)).await;
+    let before = guard.deadline().expect("the claim is not held");
+    eventually(ttl, "a renewal moves the deadline", || guard.deadline() > Some(before)).await;
+    let deadline = guard.deadline().expect("the claim is not held");
+    let late = deadline.since(BootInstant::now() + ttl - RESPONSE_DELAY);
+    assert!(late.is_zero(), "the deadline counts from the response: {late:?} late");
     client.every(Op::Renew, Fault::None);
     release(&guard).await;
 }
@@ -219,7 +218,7 @@ async fn nothing_is_sent_for_a_lost_claim(t: Test) {
     let (key, client, rival) = (t.key("a"), t.faulty().await, t.client().await);
     let guard = must_acquire(&*client, t.short_request(&key).renew(false)).await;
     guard.lost().await;
-    let next = must_acquire(&*rival, t.short_request(&key)).await;
+    let next = must_acquire(&*rival, t.request(&key)).await;
     // After a loss, the client sends a cleanup request for the claim. Wait for that request first.
     let core = client.core();
     eventually(WAIT_LIMIT, "cleanup after the loss finishes", || core.cleaning_up() == 0).await;
@@ -265,13 +264,14 @@ async fn permanent_error_is_returned_immediately(t: Test) {
 
 async fn refused_renewal_is_retried_until_the_deadline(t: Test) {
     let (key, client) = (t.key("a"), t.faulty().await);
-    let ttl = t.short_ttl() * 2;
-    let guard = must_acquire(&*client, t.short_request(&key).ttl(ttl)).await;
+    let ttl = t.short_ttl() * 4;
     client.every(Op::Renew, Fault::Refuse);
-    tokio::time::sleep(t.lease_validity(ttl) * 3 / 4).await;
+    let guard = must_acquire(&*client, t.short_request(&key).ttl(ttl)).await;
+    let deadline = guard.deadline().expect("the claim is not held");
+    sleep_until(deadline - t.lease_validity(ttl) / 4).await;
     assert!(guard.is_held(), "lost before the deadline");
     client.every(Op::Renew, Fault::None);
-    tokio::time::sleep(ttl).await;
+    eventually(ttl, "the claim is renewed or lost", || guard.deadline() != Some(deadline)).await;
     assert!(guard.is_held(), "the renewal was not retried until the deadline: {:?}", guard.loss());
     release(&guard).await;
 }
@@ -279,7 +279,7 @@ async fn refused_renewal_is_retried_until_the_deadline(t: Test) {
 async fn transient_error_is_returned_at_the_timeout(t: Test) {
     let (key, client) = (t.key("a"), t.faulty().await);
     client.all(&Fault::Refuse);
-    let wait = Duration::from_millis(400);
+    let wait = Duration::from_millis(700);
     let (took, result) = in_time(wait, client.acquire(t.short_request(&key).timeout(wait))).await;
     let refusal = expect_error(result, "acquire on an unavailable store");
     assert!(took >= wait, "stopped retrying after {took:?}, before the timeout");
@@ -308,6 +308,6 @@ async fn acquire_recovers_from_transient_errors(t: Test) {
     )
     .await;
     let queue_is_empty = || client.core().waiting() == 0;
-    eventually(SLACK, "the waiter leaves the queue", queue_is_empty).await;
+    eventually(WAIT_LIMIT, "the waiter leaves the queue", queue_is_empty).await;
     release(&guard).await;
 }

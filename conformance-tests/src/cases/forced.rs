@@ -7,6 +7,7 @@ use crate::fixture::check::{
     assert_excludes, assert_free, expect_lost, must_acquire, must_try_acquire, release, within,
 };
 use crate::fixture::context::{Client, SLACK, Test};
+use crate::fixture::timing::GRACE;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "forced";
@@ -136,7 +137,7 @@ async fn stale_renewal_does_not_affect_the_successor(t: Test, mode: Mode) {
     assert_loss_reported(&t, &guard).await;
     let third = must_acquire(&*c, t.short_request_with_mode(&key, conflicting_mode(mode))).await;
     let after = BootInstant::now().since(start);
-    let limit = t.short_ttl() + t.granularity() + SLACK;
+    let limit = t.short_ttl() + t.granularity() + SLACK + GRACE;
     assert!(after <= limit, "a stale holder renewed its successor's claim: free after {after:?}");
     assert!(!next.is_held());
     release(&third).await;

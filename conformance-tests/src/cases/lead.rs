@@ -113,7 +113,7 @@ async fn paused_leader_stops_its_work_and_campaigns_again(t: Test) {
     child.send(Instruction::Lead { id: "a".into(), request: t.child_request(&key) }).await;
     let first = child.wait_for("a", "leading", WAIT_LIMIT).await;
     child.pause().await;
-    let next = must_acquire(&*client, t.short_request(&key)).await;
+    let next = must_acquire(&*client, t.request(&key)).await;
     child.resume();
     child.wait_for("a", "stopped", SLACK * 2).await;
     assert_excludes([&next], &*client, t.short_request(&key), "the successor still holds the key")

@@ -78,7 +78,7 @@ async fn special_characters_round_trip(t: Test) {
 }
 
 async fn expired_claim_is_not_listed(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let (key, client) = (t.key("a"), t.warm_client(t.short_ttl()).await);
     let _guard = must_acquire(&*client, t.short_request(&key).renew(false)).await;
     assert_eq!(list_keys(&client, &key).await, [key.as_str()]);
     t.wait_for_expiry().await;

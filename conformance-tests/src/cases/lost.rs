@@ -30,6 +30,7 @@ case_group! { "lost";
 
 async fn reported_before_a_rival_acquires(t: Test) {
     let (a, b) = (t.client().await, t.client().await);
+    let mut least_late = Duration::MAX;
     for round in 0..4 {
         let key = t.key("a");
         let guard = must_acquire(&*a, t.short_request(&key).renew(false)).await;
@@ -46,9 +47,12 @@ async fn reported_before_a_rival_acquires(t: Test) {
         // The scheduler may delay a woken task, but only briefly.
         let late = woken.await.unwrap().since(acquired);
         assert!(late < SLACK / 2, "round {round}: lost() woke its task {late:?} after the rival");
-        check_elapsed(late, Duration::ZERO, "a task that awaits lost() runs before the rival");
+        least_late = least_late.min(late);
         release(&rival).await;
     }
+    // The deadline is only a few milliseconds before the expiry, so the scheduler can reverse the
+    // order in one round. A late notification reverses it in all of them.
+    check_elapsed(least_late, Duration::ZERO, "a task that awaits lost() runs before the rival");
 }
 
 async fn final_and_detected_locally(t: Test) {
@@ -154,10 +158,10 @@ async fn run_leaves_the_key_held_when_cancelled(t: Test) {
 }
 
 async fn expiring_resolves_before_the_loss(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let (key, client) = (t.key("a"), t.warm_client(t.short_ttl()).await);
     let guard = must_acquire(&*client, t.short_request(&key).renew(false)).await;
     let (lead_time, deadline) =
-        (t.short_ttl() / 2, guard.deadline().expect("the claim is not held"));
+        (t.short_ttl() * 3 / 4, guard.deadline().expect("the claim is not held"));
     within(t.short_ttl(), "expiring() resolves", guard.expiring(lead_time)).await;
     let early = (deadline - lead_time).since(BootInstant::now());
     assert!(early.is_zero(), "expiring() resolved {early:?} early");

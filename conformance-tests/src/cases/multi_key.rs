@@ -66,7 +66,7 @@ async fn none_is_held_when_one_is_busy(t: Test) {
     let (free, busy) = (t.key("a"), t.key("b"));
     let (a, b) = (t.client().await, t.client().await);
     let guard = must_acquire(&*b, t.request(&busy)).await;
-    for timeout in [Duration::ZERO, Duration::from_millis(200)] {
+    for timeout in [Duration::ZERO, Duration::from_millis(600)] {
         let request = |key| t.request(key).ttl(t.long_ttl()).timeout(timeout);
         let refusal = a.all([request(&free), request(&busy)]).await;
         let Error::NotAcquired(refusal) = expect_error(refusal, "acquiring a free and a busy key")

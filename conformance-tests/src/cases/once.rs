@@ -27,6 +27,21 @@ fn half_period(t: &Test) -> Duration {
     t.short_ttl() + t.granularity() + SLACK
 }
 
+/// Extra time for a waiter that must outlast a short-lived claim. A store's expiry granularity is
+/// an upper bound, so it already provides some.
+fn takeover_slack(t: &Test) -> Duration {
+    SLACK.saturating_sub(t.granularity())
+}
+
+/// Connects `n` instances in advance, so that opening a connection does not make one of them late.
+async fn warm_clients(t: &Test, n: usize) -> Vec<Client> {
+    let mut clients = Vec::new();
+    for _ in 0..n {
+        clients.push(t.warm_client(NORMAL_TTL).await);
+    }
+    clients
+}
+
 /// Returns the `Request` for a job. `once` derives the options not set here from the period.
 fn job_request(key: &str) -> Request {
     Request::new(key).ttl(NORMAL_TTL).op_timeout(OP_TIMEOUT)
@@ -34,7 +49,7 @@ fn job_request(key: &str) -> Request {
 
 async fn one_instance_runs_it(t: Test) {
     let (key, half_period) = (t.key("a"), half_period(&t));
-    let instances = t.clients(5).await.into_iter().zip(0..).map(|(client, index)| {
+    let instances = warm_clients(&t, 5).await.into_iter().zip(0..).map(|(client, index)| {
         let request = job_request(&key);
         tokio::spawn(async move {
             tokio::time::sleep(Duration::from_millis(10) * index).await;
@@ -50,20 +65,26 @@ async fn one_instance_runs_it(t: Test) {
 }
 
 async fn clocks_may_differ_by_less_than_half_a_period(t: Test) {
-    let (key, half_period, clients) = (t.key("a"), half_period(&t), t.clients(3).await);
+    let (key, half_period, clients) = (t.key("a"), half_period(&t), warm_clients(&t, 3).await);
     let run =
         |index: usize| clients[index].once(job_request(&key), half_period * 2, |_guard| async {});
-    let start = BootInstant::now();
+    let mut start = BootInstant::now();
     assert!(run(0).await.expect("once() failed").is_some());
     assert!(
         run(1).await.expect("once() failed").is_none(),
         "a slightly late instance repeated the job"
     );
     sleep_until(start + half_period * 3 / 4).await;
-    assert!(
-        run(1).await.expect("once() failed").is_none(),
-        "an instance late by 3/8 of the period repeated the job"
-    );
+    if run(1).await.expect("once() failed").is_some() {
+        // This is correct only if a delay made the instance late by half of the period. Stores
+        // round expiries to milliseconds.
+        let late = BootInstant::now().since(start);
+        assert!(
+            late + Duration::from_millis(2) >= half_period,
+            "an instance late by only {late:?} repeated the job"
+        );
+        start = BootInstant::now();
+    }
     sleep_until(start + half_period * 2 - t.short_ttl() / 2).await;
     assert!(
         run(2).await.expect("once() failed").is_some(),
@@ -93,7 +114,7 @@ async fn waiter_does_not_repeat_the_job(t: Test) {
 
 async fn waiter_takes_over_from_a_killed_instance(t: Test) {
     let (key, half_period, client, mut child) =
-        (t.key("a"), half_period(&t), t.client().await, t.child().await);
+        (t.key("a"), half_period(&t) + takeover_slack(&t), t.client().await, t.child().await);
     let mut request = t.child_request(&key);
     request.min_hold = half_period;
     child.acquire("a", request).await;
@@ -126,7 +147,7 @@ async fn assert_period_is_used(t: &Test, key: &str, start: BootInstant, others: 
 }
 
 async fn cancelled_job_counts_for_its_period(t: Test) {
-    let (key, half_period, clients) = (t.key("a"), half_period(&t), t.clients(3).await);
+    let (key, half_period, clients) = (t.key("a"), half_period(&t), warm_clients(&t, 3).await);
     let (sender, started) = tokio::sync::oneshot::channel();
     let start = BootInstant::now();
     tokio::select! {
@@ -140,7 +161,7 @@ async fn cancelled_job_counts_for_its_period(t: Test) {
 }
 
 async fn panicked_job_counts_for_its_period(t: Test) {
-    let (key, half_period, clients) = (t.key("a"), half_period(&t), t.clients(3).await);
+    let (key, half_period, clients) = (t.key("a"), half_period(&t), warm_clients(&t, 3).await);
     let (client, request) = (Client::clone(&clients[0]), job_request(&key));
     let start = BootInstant::now();
     let job = tokio::spawn(async move {
@@ -155,7 +176,7 @@ async fn panicked_job_counts_for_its_period(t: Test) {
 
 async fn paused_instance_stops_its_job(t: Test) {
     let (key, half_period, client, mut child) =
-        (t.key("a"), half_period(&t), t.client().await, t.child().await);
+        (t.key("a"), half_period(&t) + takeover_slack(&t), t.client().await, t.child().await);
     let period = half_period * 4;
     child.send(Instruction::Once { id: "a".into(), period, request: t.child_request(&key) }).await;
     child.wait_for("a", "running", WAIT_LIMIT).await;

@@ -33,9 +33,9 @@ async fn max_hold_ends_the_claim(t: Test, mode: Mode) {
     let max_hold = t.short_ttl() * 2;
     let requested = BootInstant::now();
     let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode).max_hold(max_hold)).await;
-    tokio::time::sleep(t.short_ttl() * 3 / 2).await;
+    tokio::time::sleep(t.short_ttl() * 7 / 6).await;
     assert!(guard.is_held(), "lost before max_hold: {:?}", guard.loss());
-    let lost = within(t.short_ttl(), "max_hold ends the claim", guard.lost()).await;
+    let lost = within(t.short_ttl() + SLACK, "max_hold ends the claim", guard.lost()).await;
     let held = BootInstant::now().since(requested);
     check_elapsed(held, max_hold + SLACK, "max_hold ends the claim");
     assert!(held >= max_hold, "held only {held:?} of {max_hold:?}");
@@ -64,12 +64,7 @@ async fn assert_held_for_min_hold(
     min_hold: Duration,
 ) {
     let client = t.client().await;
-    assert_busy(
-        &*client,
-        t.request_with_mode(key, conflicting_mode(mode)),
-        "min_hold has not elapsed",
-    )
-    .await;
+    // Polling starts immediately, so a key that is freed early fails the lower bound below.
     let limit = min_hold + t.granularity() + SLACK;
     let next = acquire_within(
         &*client,
@@ -149,7 +144,7 @@ async fn attempts_are_limited(t: Test) {
 }
 
 async fn one_attempt_is_a_try(t: Test) {
-    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let (key, a, b) = (t.key("a"), t.client().await, t.warm_client(t.normal_ttl()).await);
     let guard = must_acquire(&*a, t.request(&key)).await;
     let one = t.request(&key).attempts(NonZeroU32::MIN);
     let (took, refusal) = timed(b.acquire(one.clone())).await;

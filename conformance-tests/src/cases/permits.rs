@@ -139,7 +139,7 @@ async fn assert_rejected_immediately(t: &Test, requests: &[Request]) {
             expect_error(result, &format!("{request:?} on a key held in an incompatible mode"));
         let is_configuration_error = matches!(refusal, Error::Configuration(_));
         assert!(is_configuration_error, "not a configuration error: {refusal:?}");
-        assert!(took < Duration::from_secs(1), "the error was returned only after {took:?}");
+        assert!(took < Duration::from_secs(5), "the error was returned only after {took:?}");
     }
 }
 

@@ -107,7 +107,7 @@ fn ensure_counter_file(t: &Test) -> std::path::PathBuf {
 async fn client_clock_skew_has_no_effect(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
     let (mut child, _clock) = t.child_with_clock(HOUR).await;
-    let guard = must_acquire(&*client, t.short_request(&key)).await;
+    let guard = must_acquire(&*client, t.request(&key)).await;
     let mut request = t.child_request(&key);
     request.timeout = Duration::from_millis(200);
     child.send(Instruction::Acquire { id: "early".into(), request }).await;
@@ -225,7 +225,7 @@ async fn paused_holder_is_fenced_off(t: Test) {
 
 async fn paused_waiter_does_not_block_others(t: Test) {
     let (key, a, b, mut child) = (t.key("a"), t.client().await, t.client().await, t.child().await);
-    let guard = must_acquire(&*a, t.short_request(&key)).await;
+    let guard = must_acquire(&*a, t.request(&key)).await;
     child.send(Instruction::Acquire { id: "w".into(), request: t.child_request(&key) }).await;
     tokio::time::sleep(Duration::from_millis(200)).await;
     child.pause().await;

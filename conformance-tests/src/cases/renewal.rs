@@ -6,7 +6,7 @@ use lockkit_core::{BootInstant, LockExt, LossReason, Mode};
 
 use crate::cases::case::{case_group, conflicting_mode};
 use crate::fixture::check::{
-    assert_excludes, expect_lost, must_acquire, release, sleep_until, within,
+    assert_excludes, check_remaining, expect_lost, must_acquire, release, sleep_until, within,
 };
 use crate::fixture::context::{SLACK, Test};
 use crate::fixture::timing::check_elapsed;
@@ -104,6 +104,6 @@ async fn waiter_and_holder_in_one_client(t: Test) {
     };
     let (waited, ()) = tokio::join!(waiter, hold);
     let next = waited.expect("the waiter failed to acquire");
-    assert!(next.remaining() > t.short_ttl() / 2, "not a full TTL: {:?}", next.remaining());
+    check_remaining(&next, t.short_ttl(), t.short_ttl() / 2);
     release(&next).await;
 }

@@ -93,10 +93,15 @@ async fn readers_wait_for_the_writer(t: Test) {
 
 /// Keeps the key read-locked: each reader releases only after the next has acquired or timed out.
 /// Returns the number of rounds.
-async fn relay(client: Client, t: Test, key: String, stop: Arc<AtomicBool>) -> u32 {
+async fn relay(
+    client: Client,
+    mut reader: Guard,
+    t: Test,
+    key: String,
+    stop: Arc<AtomicBool>,
+) -> u32 {
     let mut rounds = 0;
     let request = || t.request(&key).shared();
-    let mut reader = must_acquire(&*client, request()).await;
     while !stop.load(Ordering::SeqCst) {
         rounds += 1;
         tokio::time::sleep(Duration::from_millis(15)).await;
@@ -117,7 +122,8 @@ async fn stream_of_readers_does_not_starve_a_writer(t: Test) {
     let first = must_acquire(&*t.client().await, t.request(&key).shared()).await;
     let mut relays = Vec::new();
     for client in t.clients(2).await {
-        relays.push(tokio::spawn(relay(client, t.clone(), key.clone(), Arc::clone(&stop))));
+        let reader = must_acquire(&*client, t.request(&key).shared()).await;
+        relays.push(tokio::spawn(relay(client, reader, t.clone(), key.clone(), Arc::clone(&stop))));
     }
     tokio::time::sleep(Duration::from_millis(200)).await;
     let writer = t.client().await;
@@ -148,7 +154,7 @@ async fn cancelled_writer_unblocks_readers(t: Test) {
 
 async fn killed_writer_unblocks_readers(t: Test) {
     let (key, a, b, mut child) = (t.key("a"), t.client().await, t.client().await, t.child().await);
-    let reader = must_acquire(&*a, t.short_request(&key).shared()).await;
+    let reader = must_acquire(&*a, t.request(&key).shared()).await;
     child.send(Instruction::Acquire { id: "w".into(), request: t.child_request(&key) }).await;
     // The child does not report that it is waiting. Allow time for its first request.
     tokio::time::sleep(Duration::from_millis(200)).await;

@@ -7,7 +7,8 @@ use lockkit_core::{DistributedLock, Error, LockExt, Stage};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    eventually, expect_error, in_time, must_acquire, release, strictly_within, timed, within,
+    check_remaining, eventually, expect_error, in_time, must_acquire, release, strictly_within,
+    timed, within,
 };
 use crate::fixture::context::{SLACK, Test, WAIT_LIMIT};
 use crate::fixture::timing::check_elapsed;
@@ -112,12 +113,7 @@ async fn grant_received_after_its_deadline_is_discarded(t: Test) {
         Fault::DelayAnswer(t.short_ttl() - Duration::from_millis(3)),
     );
     let guard = must_acquire(&*client, t.short_request(&key).op_timeout(t.short_ttl() * 4)).await;
-    assert!(guard.is_held(), "acquire returned an expired guard");
-    assert!(
-        guard.remaining() > t.short_ttl() / 2,
-        "only {:?} of its TTL is left",
-        guard.remaining()
-    );
+    check_remaining(&guard, t.short_ttl(), t.short_ttl() / 2);
     assert!(logged_attempts(&client).len() >= 2, "the late response was accepted as a grant");
     release(&guard).await;
 }
@@ -140,9 +136,10 @@ async fn release_with_a_lost_response_frees_the_key(t: Test) {
 async fn hanging_release_is_reported_and_retried(t: Test) {
     for fault in [Fault::Hang, Fault::HangAfter] {
         let (key, client) = (t.key("a"), t.faulty().await);
+        // Connect first: an attempt that times out prolongs the cleanup by a TTL.
+        release(&must_acquire(&*client, t.request(&key).ttl(TTL)).await).await;
         let limit = Duration::from_millis(200);
-        let guard =
-            must_acquire(&*client, t.request(&key).ttl(t.long_ttl()).op_timeout(limit)).await;
+        let guard = must_acquire(&*client, t.request(&key).ttl(TTL).op_timeout(limit)).await;
         client.next(Op::Release, fault.clone());
         let (_, result) = in_time(limit, guard.release()).await;
         let error = expect_error(result, "a release that hangs");

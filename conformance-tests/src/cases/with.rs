@@ -18,6 +18,7 @@ use crate::fixture::check::{assert_busy, assert_free, expect_lost, release, time
 use crate::fixture::context::{SLACK, Test};
 use crate::fixture::critical_section::CriticalSection;
 use crate::fixture::polls::poll_times;
+use crate::util::stall::stood_still;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "with";
@@ -113,7 +114,8 @@ async fn work_stops_before_a_rival_acquires(t: Test) {
         } else {
             let (took, outcome) =
                 timed(within(t.short_ttl() + SLACK, "the work stops", working)).await;
-            assert!(took < t.short_ttl() + SLACK, "the loss did not wake the work for {took:?}");
+            let limit = t.short_ttl() + SLACK + stood_still(took);
+            assert!(took < limit, "the loss did not wake the work for {took:?}");
             (outcome, rival.await)
         };
         assert!(section.is_empty(), "the work was not dropped");
