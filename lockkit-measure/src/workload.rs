@@ -118,7 +118,8 @@ impl Workload {
         deadline: Instant,
     ) -> Result<Tally> {
         let mut tally = Tally::new()?;
-        while Instant::now() < deadline {
+        // Runs at least once, because an empty round would report a cost of zero.
+        loop {
             let start = Instant::now();
             let guard = lock.acquire(request.clone()).await?;
             let held = Instant::now();
@@ -128,8 +129,10 @@ impl Workload {
             let release = Instant::now();
             guard.release().await?;
             tally.record(start, held, release);
+            if Instant::now() >= deadline {
+                return Ok(tally);
+            }
         }
-        Ok(tally)
     }
 }
 
@@ -157,6 +160,15 @@ mod tests {
             assert_eq!(round.shares.iter().sum::<u64>(), round.cycles.len());
             assert!(round.shares.iter().all(|share| *share > 0), "{:?}", round.shares);
         }
+    }
+
+    /// A pause can make a task start after the deadline.
+    #[tokio::test]
+    async fn every_task_completes_a_cycle_even_after_the_deadline() {
+        let store: [Arc<dyn DistributedLock>; 1] = [Arc::new(Memory::new())];
+        let (workload, mut witnesses) = (Workload::Uncontended { tasks: 2 }, Witnesses::default());
+        let round = workload.on_lock(&store, Duration::ZERO, &mut witnesses).await.unwrap();
+        assert_eq!(round.shares, [1, 1]);
     }
 
     /// Two independent stores simulate a lock that provides no mutual exclusion.

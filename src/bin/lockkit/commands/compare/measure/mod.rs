@@ -197,12 +197,15 @@ async fn baseline_nanos(
         async move {
             let key = Key::new(format!("measure:bare:{task}"))?;
             let mut tally = Tally::new()?;
-            while Instant::now() < deadline {
+            // Runs at least once, because an empty round would report a cost of zero.
+            loop {
                 let start = Instant::now();
                 client.bare(key.clone()).await?;
                 tally.record(start, start, start);
+                if Instant::now() >= deadline {
+                    return Ok(tally);
+                }
             }
-            Ok(tally)
         }
     };
     let cycles = Workload::Uncontended { tasks }.run(time, cycles);
