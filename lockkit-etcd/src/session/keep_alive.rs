@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use etcd_client::{LeaseKeepAliveStream, LeaseKeeper};
 use lockkit_core::BootInstant;
-use lockkit_core::support::Backoff;
+use lockkit_core::support::{Backoff, Outcome};
 use tokio::time;
 
 use super::lease::{Action, ServerLease};
@@ -93,8 +93,13 @@ impl KeepAliveTask {
         let look_up = |client: Arc<etcd_client::Client>| async move {
             client.lease_client().time_to_live(id, None).await
         };
-        let response = self.endpoints.call(self.timeout(), look_up).await;
-        let Response { value, sent, .. } = response.map_err(|call| call.error)?;
+        let Response { value, sent, .. } = match self.endpoints.call(self.timeout(), look_up).await
+        {
+            Ok(response) => response,
+            // No retry can succeed, and reporting a loss is always safe.
+            Err(call) if call.error.outcome == Outcome::Rejected => return Ok(()),
+            Err(call) => return Err(call.error),
+        };
         if self.lease.is_from_deposed_leader(Acknowledgement::new(sent, value.header())) {
             self.endpoints.fail_over(epoch);
         } else if value.granted_ttl() == 0 {
