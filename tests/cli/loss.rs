@@ -113,7 +113,7 @@ fn a_holder_that_cannot_renew_is_killed_before_the_next_one_starts() {
         ["sigterm", "pulse", "begun"].map(|name| sandbox.read_number(name));
     assert!(sigterm < last_pulse, "the command was killed immediately after SIGTERM");
     assert!(
-        last_pulse - sigterm > 300_000_000,
+        last_pulse - sigterm > 500_000_000,
         "the grace period was only {} ns",
         last_pulse - sigterm
     );

@@ -203,6 +203,7 @@ async fn acquire_with_a_late_response() {
             assert_eq!(error.reason(), "unavailable", "{error}");
             fixture.assert_free("k").await;
             fixture.assert_clean().await;
+            assert!(fixture.faulty.count(Op::Release) > 0, "{fault:?}: the claim only expired");
         }
     }
     assert_no_tasks().await;

@@ -47,7 +47,7 @@ impl Fixture {
         assert_eq!(self.other.entries(), 0, "an entry remains in the store");
     }
 
-    /// Asserts that another client can acquire `key` within 10 s, long before a lease would expire.
+    /// Asserts that another client can acquire `key` within 10 s, well below the default TTL.
     pub async fn assert_free(&self, key: &str) {
         let request = Request::new(key).timeout(Duration::from_secs(10));
         let guard = self.other.acquire(request).await.expect("the key should be free");

@@ -226,7 +226,7 @@ async fn a_message_flood_causes_bounded_memory_use_and_retries() {
     }
     assert!(!waiting.is_finished());
     guard.release().await.unwrap();
-    drop(within(NOTIFY_TIMEOUT, "the waiter acquires after the flood", waiting).await.unwrap());
+    drop(within(TEST_TIMEOUT, "the waiter acquires after the flood", waiting).await.unwrap());
     let grown = peak.max(resident_bytes()).saturating_sub(memory);
     assert!(grown < 64 << 20, "memory grew by {grown} bytes");
     let stats = run_command(&server, &["INFO", "commandstats"]).text();

@@ -69,7 +69,7 @@ async fn abandoned_nodes_are_deleted_after_a_reconnect() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reconnects_preserve_locks_and_queue_order() {
-    // The lease is valid for 4 s, so the holder must renew it between the disconnects.
+    // The disconnects span more than the session timeout, so the holder must renew between them.
     let (proxy, lock) = through_proxy(&format!("ttl=6s&{LONG_TIMEOUTS}"));
     let guard = must_acquire(&lock, "net-short").await;
     let mut waiters = Vec::new();
@@ -78,7 +78,7 @@ async fn reconnects_preserve_locks_and_queue_order() {
         wait_for_queue_len(server(), "net-short", n).await;
     }
     let nodes = queue(server(), "net-short");
-    for cut in [Cut::Finish, Cut::Reset, Cut::Finish, Cut::Reset, Cut::Finish, Cut::Reset] {
+    for cut in [Cut::Finish, Cut::Reset].repeat(5) {
         proxy.cut(cut);
         tokio::time::sleep(Duration::from_millis(700)).await;
         assert!(guard.is_held(), "{:?}", guard.loss());

@@ -19,7 +19,7 @@ async fn holders_and_waiters_detect_manual_deletion() {
     assert!(guard.is_held() && !waiter.is_finished());
     assert!(server().delete(&nodes[0]).unwrap());
     // The next renewal is due within 2 s, and the one after it 2 s later.
-    let lost = within(Duration::from_secs(3), "loss within TTL/3", guard.lost()).await;
+    let lost = within(Duration::from_secs(3), "loss at the next renewal", guard.lost()).await;
     assert!(matches!(lost.reason, LossReason::Gone), "{lost}");
     waiter.await.unwrap().unwrap().release().await.unwrap();
 }
