@@ -21,6 +21,9 @@ use crate::leftovers::poll_leftovers;
 /// followers report session activity to the leader twice per tick.
 const GRANULARITY: Duration = Duration::from_millis(1000);
 
+/// A renewal has only a third of the session timeout to succeed, half as much as on other stores.
+const SHORT_TTL: Duration = Duration::from_millis(1500);
+
 pub(crate) struct ZookeeperBackend {
     name: &'static str,
     start: fn() -> Result<Started>,
@@ -106,6 +109,10 @@ impl Subject for ZookeeperBackend {
 
     async fn connect(&self, url: &ConnectUrl) -> lockkit_core::Result<Arc<dyn DistributedLock>> {
         Ok(Arc::new(ZkLock::from_url(url)?))
+    }
+
+    fn brief(&self) -> Duration {
+        SHORT_TTL
     }
 
     fn granularity(&self) -> Duration {

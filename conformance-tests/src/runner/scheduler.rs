@@ -6,9 +6,9 @@ use lockkit_core::support::Mutex;
 
 /// The number of light cases (those not tagged `heavy`) that run concurrently. Cases mostly sleep,
 /// so this exceeds the number of CPUs, but it is low enough to keep scheduling delays short.
-pub(crate) const TOTAL_SLOTS: usize = 16;
+pub(crate) const TOTAL_SLOTS: usize = 20;
 
-const HEAVY_SLOTS: usize = 5;
+const HEAVY_SLOTS: usize = 6;
 
 const HALF_SLOTS: usize = TOTAL_SLOTS / 2;
 

@@ -35,7 +35,7 @@ const fn with_defaults(
     name: &'static str,
     start: fn() -> servers::Result<Started>,
 ) -> RedisBackend {
-    let short_ttl = Duration::from_millis(600);
+    let short_ttl = Duration::from_millis(900);
     RedisBackend {
         name,
         start,
