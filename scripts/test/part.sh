@@ -91,7 +91,8 @@ part_mysql() {
             mysql-server=8.4 mysql-client=8.4
         export LOCKKIT_MYSQLD=$scratch/mysql/bin/mysqld
     fi
-    run_suite mariadb
+    # Each case creates tables, which takes MySQL far more CPU time than MariaDB.
+    run_suite --test-threads 8 mariadb
 }
 
 part_disk() {

@@ -127,7 +127,7 @@ async fn waiter_takes_over_from_a_killed_instance(t: Test) {
 }
 
 async fn hanging_job_ends_with_its_period(t: Test) {
-    let (key, client) = (t.key("a"), t.client().await);
+    let (key, client) = (t.key("a"), t.warm_client(NORMAL_TTL).await);
     let period = t.short_ttl() * 3 / 2;
     let job = client.once(job_request(&key), period, |_guard| std::future::pending::<()>());
     let (took, outcome) = timed(within(period + SLACK, "the hanging job is stopped", job)).await;

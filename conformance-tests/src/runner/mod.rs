@@ -150,10 +150,8 @@ fn run_chaos_tests(subjects: &[&'static dyn Subject], plan: Plan<'_>, args: &Arg
         chaos::trial(*subject, plan.chaos.contains(&subject.name()), args.include_ignored)
     });
     let chaos_tests: Vec<_> = chaos_tests.filter(|trial| !args.is_filtered_out(trial)).collect();
-    let args = Arguments {
-        test_threads: Some(args.test_threads.unwrap_or(CONCURRENT_CHAOS_TESTS)),
-        ..args.clone()
-    };
+    let threads = args.test_threads.unwrap_or(usize::MAX).min(CONCURRENT_CHAOS_TESTS);
+    let args = Arguments { test_threads: Some(threads), ..args.clone() };
     !chaos_tests.is_empty() && libtest_mimic::run(&args, chaos_tests).has_failed()
 }
 
