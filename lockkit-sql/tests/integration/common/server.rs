@@ -1,5 +1,6 @@
 //! PostgreSQL and MariaDB fixtures, and helpers for their clients.
 
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use conformance_tests::servers::{MariaDb, Postgres, Process, WallClock};
@@ -38,6 +39,13 @@ impl Db {
         match self {
             Self::Postgres(server) => server.url(),
             Self::MariaDb(server) => server.url(),
+        }
+    }
+
+    pub(crate) fn address(&self) -> SocketAddr {
+        match self {
+            Self::Postgres(server) => server.address(),
+            Self::MariaDb(server) => server.address(),
         }
     }
 

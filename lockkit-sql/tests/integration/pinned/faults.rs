@@ -1,10 +1,13 @@
 //! Connection and server failures while a lock is held or awaited.
 
-use conformance_tests::servers::{Data, Postgres};
-use lockkit_core::{Error, LockExt};
+use std::time::Duration;
+
+use conformance_tests::servers::{Data, Framing, Postgres, Proxy, Toward};
+use lockkit_core::{DistributedLock, Error, LockExt, Mode, Stage};
 use sqlx::{Connection, PgConnection};
 
-use super::helpers::{PINNED_STRATEGIES, TTL, request};
+use super::helpers::{PINNED_STRATEGIES, TTL, WAIT_TIMEOUT, connect, request};
+use crate::common::claim;
 use crate::common::server::{Db, KEY, assert_lost_within};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -34,6 +37,32 @@ async fn a_release_on_a_dead_connection_reports_a_loss() {
         let released = guard.release().await;
         assert!(matches!(released, Err(Error::Lost(_))), "{released:?}");
         client.acquire(request()).await.unwrap().release().await.unwrap();
+    }
+}
+
+/// The server has granted the lock, so the connection must not return to the pool as it is.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_attempt_cancelled_before_its_response_is_undone() {
+    for server in Db::start_both() {
+        for strategy in PINNED_STRATEGIES {
+            let parameters = format!("strategy={strategy}");
+            let proxy = Proxy::start_framed(server.address(), Framing::Raw).unwrap();
+            let url = server.url();
+            let url = url.replace(&server.address().to_string(), &proxy.address().to_string());
+            let (client, rival) = (connect(&url, &parameters), server.client(&parameters));
+            // Connects, and creates the key's rows.
+            let long_ttl = WAIT_TIMEOUT * 6;
+            client.acquire(request().ttl(long_ttl)).await.unwrap().release().await.unwrap();
+
+            proxy.hold(Toward::Client);
+            let mut contender = client.contend(claim(KEY, Mode::Exclusive, long_ttl));
+            let attempt = contender.attempt(Stage::First, WAIT_TIMEOUT);
+            assert!(tokio::time::timeout(Duration::from_millis(200), attempt).await.is_err());
+            proxy.pass(Toward::Client);
+            contender.release(WAIT_TIMEOUT).await.unwrap();
+            let next = rival.acquire(request().timeout(WAIT_TIMEOUT / 4)).await;
+            next.expect("the cancelled attempt kept the lock").release().await.unwrap();
+        }
     }
 }
 

@@ -155,19 +155,15 @@ async fn switchover_with_statement_replication() {
 /// moves to the new server.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_commit_on_another_server_does_not_confirm_a_row_lock() {
-    let address = |db: &Db| match db {
-        Db::Postgres(server) => server.address(),
-        Db::MariaDb(server) => server.address(),
-    };
     for (old, new) in Db::start_both().into_iter().zip(Db::start_both()) {
-        let proxy = Proxy::start_framed(address(&old), Framing::Raw).unwrap();
-        let url = old.url().replace(&address(&old).to_string(), &proxy.address().to_string());
+        let proxy = Proxy::start_framed(old.address(), Framing::Raw).unwrap();
+        let url = old.url().replace(&old.address().to_string(), &proxy.address().to_string());
         let lock = client(&format!("{url}?strategy=for-update&ttl=60s"));
         let rival = new.client("strategy=for-update");
         grant(&rival, KEY).await.release().await.unwrap();
 
         let guard = grant(&lock, KEY).await;
-        proxy.set_server(address(&new));
+        proxy.set_server(new.address());
         match &old {
             Db::Postgres(server) => server.kill_connections("state <> 'idle in transaction'"),
             Db::MariaDb(server) => server.kill_connections(
