@@ -79,13 +79,19 @@ async fn two_hundred_waiters_of_one_client(t: Test) {
         waiter.await.expect("a waiter panicked");
     }
     let sent = count_attempts(&client) - before;
-    // Allow two acquire attempts per hand-over: one by the waiter at the head of the queue and one
-    // by the notified waiter. Also allow for polling: all waiters poll a fair store, but only the
-    // client's first waiter polls other stores.
-    let contenders = if t.capabilities().fair { 200 } else { 1 };
-    let polls = start.elapsed().as_millis() / MIN_POLL_INTERVAL.as_millis() + 1;
-    let polls = usize::try_from(polls).expect("the poll count overflowed") * contenders;
-    assert!(sent <= 2 * 200 + polls, "{sent} attempts for 200 hand-overs and {polls} polls");
+    let limit = max_attempts(&t, 1, 200, start.elapsed());
+    assert!(sent <= limit, "{sent} attempts for 200 hand-overs, expected at most {limit}");
+}
+
+/// The most attempts that `waiters` of `clients` may need until each has acquired once.
+fn max_attempts(t: &Test, clients: usize, waiters: usize, elapsed: Duration) -> usize {
+    // A release notifies one waiter per client. Without a queue in the store, the next waiter of
+    // the releasing client can make two more attempts: when it reaches the head of the local queue,
+    // and when the release returns.
+    let (extra, pollers) = if t.capabilities().fair { (1, waiters) } else { (2, clients) };
+    let polls = elapsed.as_millis() / MIN_POLL_INTERVAL.as_millis() + 1;
+    let polls = usize::try_from(polls).expect("the poll count overflowed");
+    waiters * (clients + extra) + pollers * polls
 }
 
 async fn waiters_of_several_clients(t: Test) {
@@ -106,11 +112,8 @@ async fn waiters_of_several_clients(t: Test) {
         waiter.await.expect("a waiter panicked");
     }
     let sent = clients.iter().map(|client| count_attempts(client)).sum::<usize>() - before;
-    let contenders = if t.capabilities().fair { 60 } else { 4 };
-    let polls = start.elapsed().as_millis() / MIN_POLL_INTERVAL.as_millis() + 1;
-    let polls = usize::try_from(polls).expect("the poll count overflowed") * contenders;
-    let limit = 60 * 4 + 60 + polls;
-    assert!(sent <= limit, "{sent} attempts for 60 hand-overs between 4 clients, {polls} polls");
+    let limit = max_attempts(&t, 4, 60, start.elapsed());
+    assert!(sent <= limit, "{sent} attempts for 60 hand-overs, expected at most {limit}");
 }
 
 async fn waiter_polls_at_a_bounded_rate(t: Test) {
