@@ -64,25 +64,19 @@ impl KeepAliveTask {
     }
 
     async fn extend(&mut self) {
-        let result = match self.keep_alive().await {
-            Err(error) if error.code == Some(Code::LeaseNotFound) => {
-                match self.confirm_loss().await {
-                    Ok(()) => return self.lease.mark_lost(),
-                    unconfirmed => unconfirmed,
-                }
-            }
-            result => result,
+        let Err(mut error) = self.keep_alive().await else {
+            self.backoff.reset();
+            self.retry_at = None;
+            return;
         };
-        match result {
-            Ok(()) => {
-                self.backoff.reset();
-                self.retry_at = None;
-            }
-            Err(error) => {
-                self.lease.record_error(error.to_string());
-                self.retry_at = Some(BootInstant::now() + self.backoff.next_delay());
+        if error.code == Some(Code::LeaseNotFound) {
+            match self.confirm_loss().await {
+                Ok(()) => return self.lease.mark_lost(),
+                Err(unconfirmed) => error = unconfirmed,
             }
         }
+        self.lease.record_error(error.to_string());
+        self.retry_at = Some(BootInstant::now() + self.backoff.next_delay());
     }
 
     /// Succeeds if the current leader does not have the lease. A keep-alive cannot establish that:
