@@ -61,7 +61,8 @@ pub(super) async fn on_baseline(
         let (client, key) = (Arc::clone(&clients[task]), workload.key(task));
         async move {
             let (mut tally, mut client) = (Tally::new()?, client.lock().await);
-            while Instant::now() < deadline {
+            // Runs at least once, because an empty round would report a cost of zero.
+            loop {
                 let start = Instant::now();
                 while !client.acquire(&key).await {
                     tokio::time::sleep(POLL_INTERVAL).await;
@@ -71,8 +72,10 @@ pub(super) async fn on_baseline(
                 let release = Instant::now();
                 client.release(&key).await;
                 tally.record(start, held, release);
+                if Instant::now() >= deadline {
+                    return Ok(tally);
+                }
             }
-            Ok(tally)
         }
     };
     workload.run(time, work).await.expect("baseline round failed")
