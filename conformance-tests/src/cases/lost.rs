@@ -161,7 +161,7 @@ async fn expiring_resolves_before_the_loss(t: Test) {
     let (key, client) = (t.key("a"), t.warm_client(t.short_ttl()).await);
     let guard = must_acquire(&*client, t.short_request(&key).renew(false)).await;
     let (lead_time, deadline) =
-        (t.short_ttl() * 3 / 4, guard.deadline().expect("the claim is not held"));
+        (t.lease_validity(t.short_ttl()) * 3 / 4, guard.deadline().expect("the claim is not held"));
     within(t.short_ttl(), "expiring() resolves", guard.expiring(lead_time)).await;
     let early = (deadline - lead_time).since(BootInstant::now());
     assert!(early.is_zero(), "expiring() resolved {early:?} early");
