@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use conformance_tests::servers::{MariaDb, Postgres, Process, WallClock};
+use conformance_tests::servers::{Framing, MariaDb, Postgres, Process, Proxy, WallClock};
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, Guard, LockExt, Request};
 use lockkit_sql::SqlLock;
@@ -47,6 +47,13 @@ impl Db {
             Self::Postgres(server) => server.address(),
             Self::MariaDb(server) => server.address(),
         }
+    }
+
+    /// Starts a proxy in front of the server, and returns it with the URL that leads through it.
+    pub(crate) fn start_proxy(&self) -> (Proxy, String) {
+        let proxy = Proxy::start_framed(self.address(), Framing::Raw).unwrap();
+        let url = self.url().replace(&self.address().to_string(), &proxy.address().to_string());
+        (proxy, url)
     }
 
     pub(crate) fn process(&self) -> &Process {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use conformance_tests::servers::{Data, Framing, Postgres, Proxy, Toward};
+use conformance_tests::servers::{Data, Postgres, Toward};
 use lockkit_core::{DistributedLock, Error, LockExt, Mode, Stage};
 use sqlx::{Connection, PgConnection};
 
@@ -46,9 +46,7 @@ async fn an_attempt_cancelled_before_its_response_is_undone() {
     for server in Db::start_both() {
         for strategy in PINNED_STRATEGIES {
             let parameters = format!("strategy={strategy}");
-            let proxy = Proxy::start_framed(server.address(), Framing::Raw).unwrap();
-            let url = server.url();
-            let url = url.replace(&server.address().to_string(), &proxy.address().to_string());
+            let (proxy, url) = server.start_proxy();
             let (client, rival) = (connect(&url, &parameters), server.client(&parameters));
             // Connects, and creates the key's rows.
             let long_ttl = WAIT_TIMEOUT * 6;

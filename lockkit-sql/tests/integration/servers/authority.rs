@@ -156,8 +156,7 @@ async fn switchover_with_statement_replication() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_commit_on_another_server_does_not_confirm_a_row_lock() {
     for (old, new) in Db::start_both().into_iter().zip(Db::start_both()) {
-        let proxy = Proxy::start_framed(old.address(), Framing::Raw).unwrap();
-        let url = old.url().replace(&old.address().to_string(), &proxy.address().to_string());
+        let (proxy, url) = old.start_proxy();
         let lock = client(&format!("{url}?strategy=for-update&ttl=60s"));
         let rival = new.client("strategy=for-update");
         grant(&rival, KEY).await.release().await.unwrap();

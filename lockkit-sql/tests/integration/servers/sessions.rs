@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use conformance_tests::do_not_nest;
-use conformance_tests::servers::{Framing, MariaDb, Postgres, Proxy, Toward};
+use conformance_tests::servers::{MariaDb, Postgres, Toward};
 use lockkit_core::{LockExt, Request, Settings};
 use lockkit_sql::{SqlLock, SqlOptions, Strategy};
 
@@ -147,13 +147,12 @@ async fn locks_survive_an_exhausted_application_pool() {
 /// starting again. Case PG-13 in `conformance-tests/CASES.md`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_handshake_slower_than_the_timeout_eventually_completes() {
-    let server = Postgres::start().unwrap();
+    let server = Db::Postgres(Postgres::start().unwrap());
     // Create the table first, so that the slow client needs no round trips for it.
     grant(&client(&server.url()), KEY).await.release().await.unwrap();
-    let proxy = Proxy::start_framed(server.address(), Framing::Raw).unwrap();
+    let (proxy, url) = server.start_proxy();
     proxy.delay(Toward::Client, Duration::from_millis(80));
-    let (direct, slow) = (server.address().to_string(), proxy.address().to_string());
-    let lock = client(&server.url().replace(&direct, &slow));
+    let lock = client(&url);
     let mut failures = 0;
     let guard = loop {
         // The timeout covers one round trip, but not a whole handshake.
