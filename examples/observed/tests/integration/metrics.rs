@@ -1,7 +1,7 @@
 //! Triggers each kind of lock event and checks the scraped metrics.
 
 use std::collections::BTreeSet;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use conformance_tests::servers::{Redis, RedisBuilder};
@@ -63,15 +63,9 @@ async fn wait_for_event(events: &mut Events, mut wanted: impl FnMut(&EventKind) 
         .expect("timed out waiting for an event")
 }
 
-async fn exporter() -> SocketAddr {
-    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    observed::serve_metrics(address).await.unwrap();
-    address
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn every_metric_has_the_expected_value() {
-    let address = exporter().await;
+    let address = observed::serve_metrics(([127, 0, 0, 1], 0).into()).await.unwrap();
     let server: Redis = RedisBuilder::default().start().unwrap();
     let lock = connect(&format!("redis://{}", server.address())).await.unwrap();
     lock.subscribe(Metrics::new());

@@ -1,7 +1,7 @@
 //! Runs the example binary and scrapes its metrics endpoint.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -18,16 +18,16 @@ impl Drop for Shop {
 
 #[test]
 fn serves_metrics_until_interrupted() {
-    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let shop = Command::new(env!("CARGO_BIN_EXE_observed"))
-        .args(["memory:", "--listen", &address.to_string()])
+        .args(["memory:", "--listen", "127.0.0.1:0"])
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
     let mut shop = Shop(shop);
     let mut banner = String::new();
     BufReader::new(shop.0.stdout.take().unwrap()).read_line(&mut banner).unwrap();
-    assert!(banner.contains(&format!("http://{address}/metrics")), "{banner}");
+    let url = banner.split_once("/metrics").expect(&banner).0;
+    let address = url.strip_prefix("http://").expect(&banner);
     let start = Instant::now();
     loop {
         let mut stream = TcpStream::connect(address).unwrap();
