@@ -11,7 +11,8 @@ use async_trait::async_trait;
 use lockkit_core::url::{ConnectUrl, decode};
 use lockkit_core::{
     Attempt, BootInstant, Capabilities, Claim, Consistency, Contender, Core, DistributedLock,
-    Error, Fencing, Lease, LeaseKind, Released, Renewal, Result, Settings, Stage, Wake,
+    Error, Fencing, Holder, Lease, LeaseKind, Mode, Released, Renewal, Result, Settings, Stage,
+    Wake,
 };
 
 const CAPABILITIES: Capabilities = {
@@ -77,7 +78,9 @@ impl Contender for FileContender {
             let fence = match held {
                 Some(other) if other.token != token => {
                     let free_in = Some(other.expires.since(now));
-                    return Attempt::Busy { wake: Wake::never(), holder: None, free_in };
+                    let mut holder = Holder::new(Mode::Exclusive);
+                    holder.token = other.token.parse().ok();
+                    return Attempt::Busy { wake: Wake::never(), holder: Some(holder), free_in };
                 }
                 // An earlier attempt succeeded, but its response was lost.
                 Some(existing) => existing.fence,

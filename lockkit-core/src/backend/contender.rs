@@ -108,7 +108,8 @@ pub enum Attempt {
         /// Notifies the waiter when another attempt may succeed.
         wake: Wake,
         /// The current holder. Backends that support inspection report it to waiters. Otherwise,
-        /// set it only if that needs no extra round trip.
+        /// set it only if that needs no extra round trip. A waiter without notifications needs
+        /// [`Holder::token`] to detect that it is being overtaken, and can starve without it.
         holder: Option<Holder>,
         /// The maximum time until the key becomes free, unless its lease is renewed.
         free_in: Option<Duration>,
