@@ -1,6 +1,9 @@
 //! Inspection and forced release.
 
-use lockkit_core::{Error, Holder, Key, Result, Which};
+use std::collections::HashSet;
+use std::time::Duration;
+
+use lockkit_core::{BootInstant, Error, Holder, Key, Result, Which};
 use redis::Value;
 use tokio::time::sleep;
 
@@ -14,8 +17,12 @@ use crate::contender::single::pending_token_writes::FENCE_WRITE_DELAY;
 use crate::error::fencing_unsupported;
 use crate::format::{reply, scripts};
 
-/// How many times to retry while a new claim's fencing token has not been stored yet.
-const FENCE_RETRIES: u32 = 8;
+/// How long to wait for a new claim's fencing token to be stored. Its holder may have to open a
+/// connection first.
+const FENCE_WAIT: Duration = Duration::from_secs(1);
+
+/// How many successive holders `inspect` waits for. Very short claims never store a fencing token.
+const MAX_HOLDERS: usize = 8;
 
 /// The reply of `force_release.lua` if the holder's fencing token has not been stored yet.
 const FENCE_UNKNOWN: i64 = -3;
@@ -24,7 +31,8 @@ impl SinglePrimaryBackend {
     pub(crate) async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
         let (keys, timeout) = (self.keys(key), self.core.op_timeout());
         let request = Request::script(&scripts::INSPECT, &keys, Vec::new());
-        let mut retries = 0;
+        let deadline = BootInstant::now() + FENCE_WAIT.min(timeout);
+        let mut seen = HashSet::new();
         loop {
             let response = self
                 .client
@@ -39,12 +47,12 @@ impl SinglePrimaryBackend {
                 self.options.fences
                     && holder.fence.is_none()
                     && holder.token.is_some()
-                    && holder.held_for.is_some_and(|held| held < FENCE_WRITE_DELAY * 4)
+                    && holder.held_for.is_some_and(|held| held < FENCE_WAIT)
             });
-            if !fence_pending || retries == FENCE_RETRIES {
+            seen.extend(holder.as_ref().and_then(|holder| holder.token));
+            if !fence_pending || seen.len() > MAX_HOLDERS || BootInstant::now() >= deadline {
                 return Ok(holder);
             }
-            retries += 1;
             sleep(FENCE_WRITE_DELAY).await;
         }
     }
@@ -56,13 +64,15 @@ impl SinglePrimaryBackend {
         let (keys, timeout) = (self.keys(key), self.core.op_timeout());
         let args = scripts::force_release_args(&keys, which, self.options.layout);
         let request = Request::script(&scripts::FORCE_RELEASE, &keys, args);
-        for _ in 0..=FENCE_RETRIES {
+        let deadline = BootInstant::now() + FENCE_WAIT.min(timeout);
+        loop {
             let response = self
                 .client
                 .send(keys.slot(), ConnectionRole::Background, &request, timeout)
                 .await?;
             let sent_twice = response.sent_twice;
             match reply::number(Some(&response.first()))? {
+                FENCE_UNKNOWN if BootInstant::now() >= deadline => break,
                 FENCE_UNKNOWN => sleep(FENCE_WRITE_DELAY).await,
                 ..=0 if sent_twice => {
                     return Err(Error::unavailable(format!(

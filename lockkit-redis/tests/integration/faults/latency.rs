@@ -1,6 +1,7 @@
 //! Delayed responses.
 
-use conformance_tests::servers::{Hits, Rule};
+use conformance_tests::servers::{Action, Hits, Rule};
+use lockkit_core::Which;
 
 use super::*;
 
@@ -96,4 +97,27 @@ async fn locks_work_at_low_and_high_latency() {
         next.release().await.unwrap();
         eventually(TEST_TIMEOUT, "the claim is released", || is_free(&proxied.server, KEY)).await;
     }
+}
+
+/// The holder may have to open a connection before it can store its fencing token.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn inspection_and_forced_release_wait_for_a_delayed_fencing_token() {
+    let proxied = Proxied::start();
+    let (lock, admin) = (proxied.client(""), client(&proxied.server, ""));
+    warm_up(&lock).await;
+    admin.ping().await.unwrap();
+    let delay_next_write = || {
+        let write = Rule::requests(digest("RECORD_FENCE")).times(1);
+        proxied.proxy.rule(write.act(Action::Delay(ms(250))))
+    };
+
+    let delayed = delay_next_write();
+    let guard = must_acquire(&lock, long_lived("inspected")).await;
+    let holder = admin.inspect(guard.key()).await.unwrap().unwrap();
+    assert_eq!((holder.fence, delayed.count()), (guard.fence(), 1));
+
+    let delayed = delay_next_write();
+    let guard = must_acquire(&lock, long_lived("forced")).await;
+    let removed = admin.force_release(guard.key(), Which::Fence(guard.fence().unwrap())).await;
+    assert_eq!((removed.unwrap(), delayed.count()), (true, 1));
 }
