@@ -8,6 +8,7 @@ use lockkit_core::{Memory, blocking};
 
 use crate::fixture::check::{eventually, must_acquire, poll_until_free, release};
 use crate::fixture::context::{Client, Test, Tracked, close};
+use crate::servers::free_port;
 use crate::util::parse_url;
 
 /// How long cleanup may continue after a case: one `op_timeout` and a retry.
@@ -28,6 +29,8 @@ impl ResourceCounts {
         blocking::Lock::new(Arc::new(Memory::new()))
             .ping()
             .expect("the blocking API failed to start");
+        // The first allocation opens a socket that reserves this process's ports.
+        free_port().expect("failed to reserve ports");
         let key = test.key("warm-up");
         release(&must_acquire(&*client, test.request(&key)).await).await;
         assert!(close(&client).await, "the warm-up client did not close");

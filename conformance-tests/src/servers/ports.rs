@@ -1,8 +1,9 @@
 //! Allocates free loopback ports.
 
-use std::collections::HashSet;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::Range;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{self, UnixDatagram};
 
 use lockkit_core::support::Mutex;
 use rustix::net::{Shutdown, shutdown};
@@ -13,36 +14,63 @@ use super::{Fault, Result};
 /// that a test has killed and will restart.
 const RANGE: Range<u16> = 10_000..20_000;
 
-/// How many random ports [`free_port`] tries.
-const MAX_PROBES: usize = 200;
+/// How many ports a process reserves at a time.
+const BLOCK_SIZE: u16 = 50;
+
 /// How many ports [`on_free_port`] tries.
 const MAX_STARTS: usize = 5;
 
-/// Ports are never reused in a process, because their server may only be down temporarily.
-static ALLOCATED: Mutex<Option<HashSet<u16>>> = Mutex::new(None);
+static ALLOCATOR: Mutex<Allocator> = Mutex::new(Allocator::new());
+
+/// Returns each port only once, and none that another allocator has reserved, because the server on
+/// an unbound port may only be down temporarily.
+struct Allocator {
+    /// One abstract socket per reserved block. The kernel frees their names when the process exits.
+    reservations: Vec<UnixDatagram>,
+    unused: Range<u16>,
+}
+
+impl Allocator {
+    const fn new() -> Self {
+        Self { reservations: Vec::new(), unused: 0..0 }
+    }
+
+    fn allocate(&mut self) -> Option<u16> {
+        loop {
+            match self.unused.find(|port| is_free(*port) && is_free(port + 10_000)) {
+                Some(port) => return Some(port),
+                None => self.reserve_block()?,
+            }
+        }
+    }
+
+    fn reserve_block(&mut self) -> Option<()> {
+        let mut starts: Vec<_> = RANGE.step_by(BLOCK_SIZE.into()).collect();
+        fastrand::shuffle(&mut starts);
+        let (start, reservation) = starts.into_iter().find_map(|start| {
+            let name = format!("lockkit-ports-{start}");
+            let address = net::SocketAddr::from_abstract_name(name).ok()?;
+            Some((start, UnixDatagram::bind_addr(&address).ok()?))
+        })?;
+        self.reservations.push(reservation);
+        self.unused = start..start + BLOCK_SIZE;
+        Some(())
+    }
+}
 
 pub(super) fn loopback(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
 }
 
-/// Returns a free TCP port on 127.0.0.1 that this process has not allocated before. The port 10,000
-/// above it is also free, for servers that need two.
+/// Returns a free TCP port on 127.0.0.1 that no running test process has allocated before. The port
+/// 10,000 above it is also free, for servers that need two.
 ///
-/// Another process can still take the port before it is bound; see [`on_free_port`].
+/// An unrelated process can still take the port before it is bound; see [`on_free_port`].
 ///
 /// # Errors
 /// If no port is free.
 pub fn free_port() -> Result<u16> {
-    for _ in 0..MAX_PROBES {
-        let port = fastrand::u16(RANGE);
-        let mut allocated = ALLOCATED.lock();
-        let allocated = allocated.get_or_insert_default();
-        if !allocated.contains(&port) && is_free(port) && is_free(port + 10_000) {
-            allocated.insert(port);
-            return Ok(port);
-        }
-    }
-    Err(Fault::new("no free loopback port"))
+    ALLOCATOR.lock().allocate().ok_or_else(|| Fault::new("no free loopback port"))
 }
 
 fn is_free(port: u16) -> bool {
@@ -63,6 +91,24 @@ pub fn on_free_port<T>(mut start: impl FnMut(u16) -> Result<T>) -> Result<T> {
         match start(free_port()?) {
             Err(error) if error.is_address_in_use() && attempts < MAX_STARTS => {}
             outcome => return outcome,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+
+    #[test]
+    fn allocators_never_return_the_same_port() {
+        let mut allocators = [(); 30].map(|()| Allocator::new());
+        let mut ports = HashSet::new();
+        for _ in 0..=BLOCK_SIZE {
+            for allocator in &mut allocators {
+                assert!(ports.insert(allocator.allocate().unwrap()));
+            }
         }
     }
 }
