@@ -34,6 +34,7 @@ install_servers() {
     install_missing faketime faketime
     # Provides a terminal for the CLI tests.
     install_missing script bsdutils
+    install_missing ps procps
 }
 
 install_venv() {

@@ -1,8 +1,6 @@
 //! `lockkit run` with stdout and stderr on a full pipe that is never read.
 
-use std::fs::Permissions;
 use std::io::{PipeReader, Write};
-use std::os::unix::fs::PermissionsExt;
 
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::process::Signal;
@@ -49,8 +47,7 @@ fn a_waiter_with_a_heartbeat_acquires_and_releases() {
 #[test]
 fn a_command_that_fails_to_start_releases_the_lock() {
     let sandbox = Sandbox::new();
-    sandbox.write("script", "#!/no/such/interpreter\n");
-    std::fs::set_permissions(sandbox.path("script"), Permissions::from_mode(0o755)).unwrap();
+    sandbox.write_program("script", "#!/no/such/interpreter\n", 0o755);
     let (job, _pipe) = run_blocked(&sandbox, &["key", "--", "./script"]);
     assert_eq!(job.wait().code, Some(127));
     assert_eq!(sandbox.claims(), 0);

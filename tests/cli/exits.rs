@@ -1,8 +1,5 @@
 //! The exit codes (CLI-11), standard streams and environment of `lockkit run`.
 
-use std::fs::Permissions;
-use std::os::unix::fs::PermissionsExt;
-
 use crate::sandbox::Sandbox;
 
 #[track_caller]
@@ -62,11 +59,10 @@ fn a_variable_assignment_is_redacted() {
 #[test]
 fn a_non_executable_command_exits_with_126() {
     let sandbox = Sandbox::new();
-    // The interpreter is a directory.
-    sandbox.write("text", "#!/\n");
     // With mode 755, the early check passes and only `exec` fails.
     for mode in [0o644, 0o755] {
-        std::fs::set_permissions(sandbox.path("text"), Permissions::from_mode(mode)).unwrap();
+        // The interpreter is a directory.
+        sandbox.write_program("text", "#!/\n", mode);
         let args = ["run", "--url", &sandbox.url(), "key", "--", "./text"];
         let output = sandbox.start(&mut sandbox.lockkit(&args)).wait();
         assert_eq!((output.code, output.stdout.as_str()), (Some(126), ""));

@@ -50,6 +50,15 @@ impl Sandbox {
         std::fs::write(self.path(name), text).unwrap();
     }
 
+    /// Writes a file from a child process. If this process wrote it, a concurrently forked child
+    /// could keep it open, and executing it would fail with `ETXTBSY`.
+    pub(crate) fn write_program(&self, name: &str, text: &str, mode: u32) {
+        let script = r#"printf %s "$2" > "$1" && chmod "$3" "$1""#;
+        let mut command = Command::new("sh");
+        command.args(["-c", script, "sh", name, text, &format!("{mode:o}")]);
+        assert!(command.current_dir(self.dir.path()).status().unwrap().success());
+    }
+
     /// Parses the content of a file as a number.
     #[track_caller]
     pub(crate) fn read_number(&self, name: &str) -> u64 {

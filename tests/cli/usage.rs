@@ -95,9 +95,13 @@ fn key_templates_are_expanded() {
         let args = ["run", "--url", &url, "--key", template, "--", "sh", "-c", "echo $LOCKKIT_KEY"];
         sandbox.start(sandbox.lockkit(&args).env("SHARD", "7").env("EMPTY", "")).wait()
     };
-    let output = run("{command}:{env:SHARD}:{date}");
-    let today = humantime::format_rfc3339_seconds(std::time::SystemTime::now()).to_string();
-    assert_eq!((output.code, output.stdout), (Some(0), format!("sh:7:{}\n", &today[..10])));
+    let expected = || {
+        let now = humantime::format_rfc3339_seconds(std::time::SystemTime::now()).to_string();
+        format!("sh:7:{}\n", &now[..10])
+    };
+    let (before, output, after) = (expected(), run("{command}:{env:SHARD}:{date}"), expected());
+    assert_eq!(output.code, Some(0), "{output:?}");
+    assert!([before, after].contains(&output.stdout), "{output:?}");
     for (template, hint) in [
         ("{shard}", "{env:NAME}"),
         ("{env:NO_SUCH}", "environment variable `NO_SUCH`, which is not set"),

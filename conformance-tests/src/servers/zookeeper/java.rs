@@ -25,12 +25,14 @@ const JARS: [&str; 5] = [
 const PACKAGE: &str = "libzookeeper-java";
 
 /// Tuned for fast startup and low memory use, because test servers only live for seconds.
-const JVM_OPTIONS: [&str; 5] = [
+const JVM_OPTIONS: [&str; 6] = [
     "-Xmx256m",
     "-XX:+UseSerialGC",
     "-XX:TieredStopAtLevel=1",
     "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
     "-Dzookeeper.jmx.log4j.disable=true",
+    // Tests delete empty containers themselves, and the server's own sweep would race with them.
+    "-Dznode.container.checkIntervalMs=3600000",
 ];
 
 /// Syncing is slow on test machines, and unsynced writes still survive a killed process.
