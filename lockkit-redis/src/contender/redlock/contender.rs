@@ -41,6 +41,10 @@ const MAX_SPLIT_RETRIES: u32 = 6;
 /// doubles with each retry.
 const SPLIT_DELAY_MS: (u64, u64) = (1, 4);
 
+/// How many round trips a rollback may take: a late vote, its release, and a repeat of that release
+/// if the server has not cached the script.
+const ROLLBACK_ROUND_TRIPS: u32 = 3;
+
 const MINORITY_WAIT_BOUNDS: (Duration, Duration) =
     (Duration::from_millis(75), Duration::from_millis(500));
 
@@ -88,6 +92,17 @@ impl RedlockContender {
             )));
         }
         (sent, votes)
+    }
+
+    /// Waits for the requests of a failed round, because the next round skips instances that have
+    /// not acknowledged them. Leaves time for that round before `deadline`.
+    async fn wait_for_rollback(&self, round_trip: Duration, deadline: BootInstant) {
+        let spare = deadline.since(BootInstant::now() + self.minority_wait());
+        let limit = (round_trip * ROLLBACK_ROUND_TRIPS).min(spare);
+        let _ = self.state.wait_for(limit, |state| state.is_clean().then_some(())).await;
+        // On a fast network, scheduling delays can exceed a few round trips.
+        let finished = |state: &QuorumState| state.releases_finished().then_some(());
+        let _ = self.state.wait_for(self.minority_wait() / 4, finished).await;
     }
 
     fn send_attempt(&self, index: usize, round: u32, stage: Stage, timeout: Duration) {
@@ -256,6 +271,9 @@ impl Contender for RedlockContender {
             }
             let delay = fastrand::u64(SPLIT_DELAY_MS.0..=SPLIT_DELAY_MS.1 << splits);
             let delay = Duration::from_millis(delay);
+            // A round that has waited for a failed instance says nothing about the others' latency.
+            let round_trip =
+                if votes.has_failures() { Duration::ZERO } else { BootInstant::now().since(sent) };
             let has_time = BootInstant::now() + delay + self.minority_wait() < deadline;
             let give_up = !votes.are_split() || splits == MAX_SPLIT_RETRIES || !has_time;
             self.schedule_releases(self.state.fail_round(give_up && stage == Stage::Try), timeout);
@@ -264,9 +282,7 @@ impl Contender for RedlockContender {
             }
             splits += 1;
             tokio::time::sleep(delay).await;
-            // The next round skips instances that have not acknowledged the release.
-            let finished = |state: &QuorumState| state.releases_finished().then_some(());
-            let _ = self.state.wait_for(self.minority_wait() / 4, finished).await;
+            self.wait_for_rollback(round_trip, deadline).await;
         }
     }
 

@@ -60,6 +60,10 @@ impl Votes {
         self.count(|vote| !matches!(vote, Vote::Failed(_))) >= self.majority
     }
 
+    pub(super) fn has_failures(&self) -> bool {
+        self.count(|vote| matches!(vote, Vote::Failed(_))) > 0
+    }
+
     /// Records `error` for every instance that has not responded.
     pub(super) fn fail_missing(&mut self, error: &BackendError) {
         for vote in &mut self.all {

@@ -1,5 +1,9 @@
 //! Split votes and their rollback.
 
+use conformance_tests::servers::{Rule, Toward};
+use lockkit_core::Token;
+
+use super::latency::digest;
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -66,6 +70,28 @@ async fn without_a_quorum_every_vote_is_rolled_back() {
     guard.release().await.unwrap();
     eventually(PROMPTLY, "the votes are rolled back", || count_with_key(nodes.iter(), "k") == 2)
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_split_vote_is_retried_on_a_slow_network() {
+    let proxied = Proxied::start(3);
+    let (nodes, client) = (&proxied.nodes, proxied.client("op_timeout=10s"));
+    warm_up(&client).await;
+    // Two other clients have one vote each.
+    for node in &nodes[..2] {
+        node.command(&["SET", "lockkit:k", &format!("{}:t:60000:", Token::new())]).unwrap();
+    }
+    for proxy in &proxied.proxies {
+        proxy.delay(Toward::Client, Duration::from_millis(400));
+    }
+    let rounds = proxied.proxies[0].rule(Rule::requests(digest("ACQUIRE")));
+    let withdraw_one_vote = async {
+        eventually(TEST_TIMEOUT, "a second round", || rounds.count() >= 2).await;
+        delete_lock(&nodes[0], "k");
+    };
+    let request = Request::new("k").ttl(LONG_TTL * 4);
+    let (guard, ()) = tokio::join!(client.try_acquire(request), withdraw_one_vote);
+    assert!(guard.unwrap().is_some(), "the client gave up although no rival had a quorum");
 }
 
 /// A notification would make all contenders retry at once and split the vote again.
