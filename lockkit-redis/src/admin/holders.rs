@@ -43,13 +43,13 @@ impl SinglePrimaryBackend {
                 holder.waiting.get_or_insert(0);
             }
             // A claim created with `SET` receives its fencing token shortly after the grant.
-            let fence_pending = holder.as_ref().is_some_and(|holder| {
-                self.options.fences
-                    && holder.fence.is_none()
-                    && holder.token.is_some()
-                    && holder.held_for.is_some_and(|held| held < FENCE_WAIT)
-            });
-            seen.extend(holder.as_ref().and_then(|holder| holder.token));
+            let Some(Holder { fence: None, token: Some(token), held_for: Some(age), .. }) = holder
+            else {
+                return Ok(holder);
+            };
+            // The age is derived from the expiry, so it stays zero if `min_hold` exceeds the TTL.
+            let age_is_unknown = !seen.insert(token) && age.is_zero();
+            let fence_pending = self.options.fences && age < FENCE_WAIT && !age_is_unknown;
             if !fence_pending || seen.len() > MAX_HOLDERS || BootInstant::now() >= deadline {
                 return Ok(holder);
             }

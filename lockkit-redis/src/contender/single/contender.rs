@@ -396,7 +396,6 @@ impl Contender for SingleContender {
 
     /// Leaves the claim stored for the `remaining` part of `min_hold` instead of releasing it now.
     async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
-        self.backend.pending_token_writes.remove(self.claim.token);
         let args = vec![self.token(), millis(remaining).to_string().into_bytes()];
         let request = Request::script(&scripts::LINGER, &self.keys, args);
         let reply = self.send(Sender::Caller, &request, timeout).await?.first();

@@ -9,6 +9,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use lockkit_core::support::Mutex;
 use lockkit_core::{BootInstant, Token};
 
@@ -97,17 +98,16 @@ async fn run(writes: Weak<DeferredFenceWrites>) {
         tokio::time::sleep(FENCE_WRITE_DELAY).await;
         let Some(writes) = writes.upgrade() else { return };
         let Some(due) = writes.take_due() else { return };
-        for (token, write) in due {
-            // If this write fails, the first renewal stores the fencing token.
-            let request = Request::Script {
-                script: &scripts::RECORD_FENCE,
-                keys: vec![write.base.to_vec()],
-                args: vec![token.to_string().into(), write.fence.to_string().into()],
-            };
-            let _ = writes
-                .client
-                .send(write.slot, ConnectionRole::Background, &request, WRITE_TIMEOUT)
-                .await;
-        }
+        join_all(due.into_iter().map(|(token, write)| store(&writes.client, token, write))).await;
     }
+}
+
+async fn store(client: &Client, token: Token, write: FenceWrite) {
+    let request = Request::Script {
+        script: &scripts::RECORD_FENCE,
+        keys: vec![write.base.to_vec()],
+        args: vec![token.to_string().into(), write.fence.to_string().into()],
+    };
+    // If this write fails, the first renewal stores the fencing token.
+    let _ = client.send(write.slot, ConnectionRole::Background, &request, WRITE_TIMEOUT).await;
 }

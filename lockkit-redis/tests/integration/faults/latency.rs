@@ -1,7 +1,7 @@
 //! Delayed responses.
 
 use conformance_tests::servers::{Action, Hits, Rule};
-use lockkit_core::Which;
+use lockkit_core::{Key, Token, Which};
 
 use super::*;
 
@@ -120,4 +120,40 @@ async fn inspection_and_forced_release_wait_for_a_delayed_fencing_token() {
     let guard = must_acquire(&lock, long_lived("forced")).await;
     let removed = admin.force_release(guard.key(), Which::Fence(guard.fence().unwrap())).await;
     assert_eq!((removed.unwrap(), delayed.count()), (true, 1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_fencing_tokens_of_many_claims_are_stored_concurrently() {
+    let proxied = Proxied::start();
+    let (lock, admin) = (proxied.client(""), client(&proxied.server, ""));
+    let first = must_acquire(&lock, long_lived("loads the script")).await;
+    assert_eq!(admin.inspect(first.key()).await.unwrap().unwrap().fence, first.fence());
+    proxied.proxy.delay(Toward::Client, ms(150));
+    let acquires = (0..40).map(|n| must_acquire(&lock, long_lived(&format!("key{n}"))));
+    for guard in futures_util::future::join_all(acquires).await {
+        assert_eq!(admin.inspect(guard.key()).await.unwrap().unwrap().fence, guard.fence());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_claim_that_is_kept_for_min_hold_stores_its_fencing_token() {
+    let server = Redis::start().unwrap();
+    let lock = client(&server, "");
+    warm_up(&lock).await;
+    let guard = must_acquire(&lock, long_lived(KEY).min_hold(ms(3_600_000))).await;
+    guard.release().await.unwrap();
+    let fence = format!(":f:{}:", guard.fence().unwrap());
+    let is_stored = || stored_value(&server, KEY).contains(&fence);
+    eventually(TEST_TIMEOUT, "the fencing token is stored", is_stored).await;
+}
+
+/// The holder exited before it stored its fencing token, and `min_hold` exceeds its TTL.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn inspection_does_not_wait_for_a_claim_that_is_kept_beyond_its_ttl() {
+    let proxied = Proxied::start();
+    let value = format!("{}:t:30000:", Token::new());
+    run_command(&proxied.server, &["SET", "lockkit:job", &value, "PX", "3600000"]);
+    let requests = proxied.proxy.rule(Rule::requests(digest("INSPECT")));
+    let holder = proxied.client("").inspect(&Key::new("job").unwrap()).await.unwrap();
+    assert_eq!((holder.unwrap().fence, requests.count()), (None, 2));
 }
