@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use conformance_tests::servers::{
-    Cluster, EtcdCluster, MariaDb, PgBouncer, Postgres, Redis, Sentinels, Zookeeper,
+    Cluster, EtcdCluster, MariaDb, PgBouncer, Postgres, Proxy, Redis, Sentinels, Toward, Zookeeper,
     ZookeeperEnsemble,
 };
 
@@ -199,4 +199,13 @@ fn reports_each_sql_warning_once() {
         let lines: Vec<_> = output.stdout.lines().filter(|line| line.contains(cause)).collect();
         assert!(matches!(lines[..], [line] if line.starts_with("WARNING")), "{cause}: {output:?}");
     }
+}
+
+#[test]
+fn a_slow_network_is_not_reported_as_blocked_notifications() {
+    let server = Redis::start().unwrap();
+    let proxy = Proxy::start(server.address()).unwrap();
+    proxy.delay(Toward::Both, Duration::from_millis(50));
+    let output = Cli::new(&format!("redis://{}", proxy.address())).start(&["doctor"]).wait();
+    assert!(output.stdout.contains("ok       wake-up   not tested"), "{output:?}");
 }

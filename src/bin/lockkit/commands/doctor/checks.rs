@@ -19,6 +19,9 @@ const WARNING_DELAY: Duration = Duration::from_millis(100);
 /// The number of slow hand-overs after which notifications are considered broken.
 const MAX_HANDOVERS: usize = 5;
 
+/// The most round trips that a hand-over with a notification is expected to take.
+const HANDOVER_ROUND_TRIPS: u32 = 5;
+
 /// The name and error of a failed check. Later checks depend on it and are skipped.
 type FailedCheck = (&'static str, Error);
 
@@ -102,7 +105,11 @@ async fn check_notifications(
     clients[1].ping().await?;
     let poll_interval = lock.core().settings().poll.0;
     let (mut series, mut shortest) = (handover::Series::default(), Duration::MAX);
+    let mut round_trip = Duration::MAX;
     for _ in 0..MAX_HANDOVERS {
+        let start = Instant::now();
+        lock.ping().await?;
+        round_trip = round_trip.min(start.elapsed());
         // Retry, because the subscription may still be connecting or the machine may be busy.
         series.round(clients, Duration::ZERO).await?;
         shortest = series.shortest().unwrap_or(shortest);
@@ -110,19 +117,35 @@ async fn check_notifications(
             break;
         }
     }
-    let (severity, text) = if !lock.core().capabilities().push {
-        (Severity::Ok, format!("waiters poll; a hand-over took {shortest:.1?}"))
-    } else if shortest < poll_interval * 8 / 10 {
-        (Severity::Ok, format!("a waiter acquired the lock {shortest:.1?} after its release"))
-    } else {
-        let text = format!(
-            "a hand-over took {shortest:.1?}, so the waiter polled instead of being notified; \
-             check whether a pooler, proxy or missing permission blocks notifications"
-        );
-        (Severity::Warning, text)
+    let (severity, text) = match lock.core().capabilities().push {
+        true => judge_handover(shortest, round_trip, poll_interval),
+        false => (Severity::Ok, format!("waiters poll; a hand-over took {shortest:.1?}")),
     };
     add_finding(findings, "wake-up", severity, text);
     Ok(())
+}
+
+/// Decides from the duration of a hand-over whether the waiter was notified.
+fn judge_handover(
+    took: Duration,
+    round_trip: Duration,
+    poll_interval: Duration,
+) -> (Severity, String) {
+    if took < poll_interval * 8 / 10 {
+        (Severity::Ok, format!("a waiter acquired the lock {took:.1?} after its release"))
+    } else if took < round_trip.saturating_mul(HANDOVER_ROUND_TRIPS) {
+        let text = format!(
+            "not tested: with a round trip of {round_trip:.1?}, a hand-over of {took:.1?} does not \
+             show whether the waiter was notified; raise `poll_min` to test it"
+        );
+        (Severity::Ok, text)
+    } else {
+        let text = format!(
+            "a hand-over took {took:.1?}, so the waiter polled instead of being notified; check \
+             whether a pooler, proxy or missing permission blocks notifications"
+        );
+        (Severity::Warning, text)
+    }
 }
 
 /// Adds the warnings of both clients, except those that a check has already reported.
@@ -136,5 +159,20 @@ async fn collect_warnings(clients: &[LockClient; 2], findings: &mut Vec<Finding>
         if !findings.iter().any(is_duplicate) {
             add_finding(findings, "backend", Severity::Warning, message.to_string());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_hand_over_is_a_warning_unless_the_round_trip_explains_it() {
+        let ms = Duration::from_millis;
+        let severity = |took, round_trip| judge_handover(ms(took), ms(round_trip), ms(100)).0;
+        assert_eq!(severity(5, 1), Severity::Ok);
+        assert_eq!(severity(110, 1), Severity::Warning);
+        assert_eq!(severity(110, 50), Severity::Ok);
+        assert_eq!(severity(900, 50), Severity::Warning);
     }
 }
