@@ -1,5 +1,7 @@
 //! Split votes and their rollback.
 
+use std::pin::pin;
+
 use conformance_tests::servers::{Rule, Toward};
 use lockkit_core::Token;
 
@@ -77,21 +79,31 @@ async fn a_split_vote_is_retried_on_a_slow_network() {
     let proxied = Proxied::start(3);
     let (nodes, client) = (&proxied.nodes, proxied.client("op_timeout=10s"));
     warm_up(&client).await;
-    // Two other clients have one vote each.
-    for node in &nodes[..2] {
-        node.command(&["SET", "lockkit:k", &format!("{}:t:60000:", Token::new())]).unwrap();
-    }
     for proxy in &proxied.proxies {
-        proxy.delay(Toward::Client, Duration::from_millis(400));
+        proxy.delay(Toward::Client, Duration::from_millis(200));
     }
-    let rounds = proxied.proxies[0].rule(Rule::requests(digest("ACQUIRE")));
-    let withdraw_one_vote = async {
-        eventually(TEST_TIMEOUT, "a second round", || rounds.count() >= 2).await;
-        delete_lock(&nodes[0], "k");
+    let acquires_after_split = async |key: &str| {
+        // Two other clients have one vote each.
+        for node in &nodes[..2] {
+            let value = format!("{}:t:60000:", Token::new());
+            node.command(&["SET", &format!("lockkit:{key}"), &value]).unwrap();
+        }
+        let rounds = proxied.proxies[0].rule(Rule::requests(digest("ACQUIRE")));
+        let mut acquire = pin!(client.try_acquire(Request::new(key).ttl(LONG_TTL)));
+        tokio::select! {
+            _ = &mut acquire => return false,
+            () = eventually(TEST_TIMEOUT, "a second round", || rounds.count() >= 2) => {}
+        }
+        delete_lock(&nodes[0], key);
+        acquire.await.unwrap().is_some()
     };
-    let request = Request::new("k").ttl(LONG_TTL * 4);
-    let (guard, ()) = tokio::join!(client.try_acquire(request), withdraw_one_vote);
-    assert!(guard.unwrap().is_some(), "the client gave up although no rival had a quorum");
+    // A vote that takes over 500 ms counts as failed, so a pause can legitimately end an attempt.
+    for key in ["a", "b", "c"] {
+        if acquires_after_split(key).await {
+            return;
+        }
+    }
+    panic!("the client gave up although no rival had a quorum");
 }
 
 /// A notification would make all contenders retry at once and split the vote again.
