@@ -271,9 +271,10 @@ impl Contender for RedlockContender {
             }
             let delay = fastrand::u64(SPLIT_DELAY_MS.0..=SPLIT_DELAY_MS.1 << splits);
             let delay = Duration::from_millis(delay);
-            // A round that has waited for a failed instance says nothing about the others' latency.
-            let round_trip =
-                if votes.has_failures() { Duration::ZERO } else { BootInstant::now().since(sent) };
+            // A round that has waited for an unresponsive instance does not measure the latency.
+            let took = BootInstant::now().since(sent);
+            let timed_out = votes.has_failures() && took >= self.minority_wait();
+            let round_trip = if timed_out { Duration::ZERO } else { took };
             let has_time = BootInstant::now() + delay + self.minority_wait() < deadline;
             let give_up = !votes.are_split() || splits == MAX_SPLIT_RETRIES || !has_time;
             self.schedule_releases(self.state.fail_round(give_up && stage == Stage::Try), timeout);

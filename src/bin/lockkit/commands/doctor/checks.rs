@@ -118,7 +118,7 @@ async fn check_notifications(
         }
     }
     let (severity, text) = match lock.core().capabilities().push {
-        true => judge_handover(shortest, round_trip, poll_interval),
+        true => classify_handover(shortest, round_trip, poll_interval),
         false => (Severity::Ok, format!("waiters poll; a hand-over took {shortest:.1?}")),
     };
     add_finding(findings, "wake-up", severity, text);
@@ -126,7 +126,7 @@ async fn check_notifications(
 }
 
 /// Decides from the duration of a hand-over whether the waiter was notified.
-fn judge_handover(
+fn classify_handover(
     took: Duration,
     round_trip: Duration,
     poll_interval: Duration,
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn a_slow_hand_over_is_a_warning_unless_the_round_trip_explains_it() {
         let ms = Duration::from_millis;
-        let severity = |took, round_trip| judge_handover(ms(took), ms(round_trip), ms(100)).0;
+        let severity = |took, round_trip| classify_handover(ms(took), ms(round_trip), ms(100)).0;
         assert_eq!(severity(5, 1), Severity::Ok);
         assert_eq!(severity(110, 1), Severity::Warning);
         assert_eq!(severity(110, 50), Severity::Ok);
