@@ -396,6 +396,11 @@ impl Contender for SingleContender {
 
     /// Leaves the claim stored for the `remaining` part of `min_hold` instead of releasing it now.
     async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
+        // The claim may outlive this client, so its fencing token is stored now. Only inspection
+        // needs it, so a failure must not prevent the next request.
+        if let Some(write) = self.backend.pending_token_writes.remove(self.claim.token) {
+            let _ = self.send(Sender::Caller, &write.request(self.claim.token), timeout / 2).await;
+        }
         let args = vec![self.token(), millis(remaining).to_string().into_bytes()];
         let request = Request::script(&scripts::LINGER, &self.keys, args);
         let reply = self.send(Sender::Caller, &request, timeout).await?.first();

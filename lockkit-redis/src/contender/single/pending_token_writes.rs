@@ -60,6 +60,16 @@ pub(crate) struct FenceWrite {
     pub(crate) fence: u64,
 }
 
+impl FenceWrite {
+    pub(crate) fn request(&self, token: Token) -> Request {
+        Request::Script {
+            script: &scripts::RECORD_FENCE,
+            keys: vec![self.base.to_vec()],
+            args: vec![token.to_string().into(), self.fence.to_string().into()],
+        }
+    }
+}
+
 impl DeferredFenceWrites {
     pub(crate) fn new(client: Arc<Client>) -> Arc<Self> {
         Arc::new(Self { client, pending: Mutex::default() })
@@ -75,10 +85,9 @@ impl DeferredFenceWrites {
         }
     }
 
-    /// Cancels the write for a claim that is being released.
-    pub(crate) fn remove(&self, token: Token) {
-        let write = self.pending.lock().writes.remove(&token);
-        drop(write);
+    /// Cancels and returns the write for a claim that is being released.
+    pub(crate) fn remove(&self, token: Token) -> Option<FenceWrite> {
+        self.pending.lock().writes.remove(&token)
     }
 
     /// Removes and returns the writes that are due. Returns `None` if none is scheduled, and the
@@ -98,16 +107,13 @@ async fn run(writes: Weak<DeferredFenceWrites>) {
         tokio::time::sleep(FENCE_WRITE_DELAY).await;
         let Some(writes) = writes.upgrade() else { return };
         let Some(due) = writes.take_due() else { return };
-        join_all(due.into_iter().map(|(token, write)| store(&writes.client, token, write))).await;
+        let client = &writes.client;
+        let send = |(token, write): (Token, FenceWrite)| async move {
+            let request = write.request(token);
+            // If this write fails, the first renewal stores the fencing token.
+            let _ =
+                client.send(write.slot, ConnectionRole::Background, &request, WRITE_TIMEOUT).await;
+        };
+        join_all(due.into_iter().map(send)).await;
     }
-}
-
-async fn store(client: &Client, token: Token, write: FenceWrite) {
-    let request = Request::Script {
-        script: &scripts::RECORD_FENCE,
-        keys: vec![write.base.to_vec()],
-        args: vec![token.to_string().into(), write.fence.to_string().into()],
-    };
-    // If this write fails, the first renewal stores the fencing token.
-    let _ = client.send(write.slot, ConnectionRole::Background, &request, WRITE_TIMEOUT).await;
 }

@@ -143,11 +143,12 @@ async fn a_claim_that_is_kept_for_min_hold_stores_its_fencing_token() {
     let guard = must_acquire(&lock, long_lived(KEY).min_hold(ms(3_600_000))).await;
     guard.release().await.unwrap();
     let fence = format!(":f:{}:", guard.fence().unwrap());
+    drop((guard, lock));
     let is_stored = || stored_value(&server, KEY).contains(&fence);
     eventually(TEST_TIMEOUT, "the fencing token is stored", is_stored).await;
 }
 
-/// The holder exited before it stored its fencing token, and `min_hold` exceeds its TTL.
+/// A 0.1.0 client did not store its fencing token, and its `min_hold` exceeds its TTL.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inspection_does_not_wait_for_a_claim_that_is_kept_beyond_its_ttl() {
     let proxied = Proxied::start();
