@@ -16,7 +16,6 @@ const BUCKETS: [f64; 12] =
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Installs a Prometheus recorder and serves `http://ADDRESS/metrics` from a background task.
-/// Returns the bound address, which has the assigned port if `address` has port 0.
 ///
 /// Call this before creating lock clients: earlier events are not counted.
 ///
@@ -25,9 +24,8 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 ///
 /// # Cancel safety
 /// Cancel-safe: a cancelled call installs nothing.
-pub async fn serve_metrics(address: SocketAddr) -> Result<SocketAddr, Box<dyn Error>> {
+pub async fn serve_metrics(address: SocketAddr) -> Result<(), Box<dyn Error>> {
     let listener = TcpListener::bind(address).await?;
-    let address = listener.local_addr()?;
     let recorder = PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &BUCKETS)?
         .install_recorder()?;
@@ -42,5 +40,5 @@ pub async fn serve_metrics(address: SocketAddr) -> Result<SocketAddr, Box<dyn Er
     let scrape = move || async move { recorder.render() };
     let service = Router::new().route("/metrics", get(scrape));
     tokio::spawn(async move { axum::serve(listener, service).await });
-    Ok(address)
+    Ok(())
 }

@@ -36,12 +36,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("warn"));
     tracing_subscriber::fmt().with_env_filter(filter).init();
 
-    let address = serve_metrics(args.listen).await?;
+    serve_metrics(args.listen).await?;
     let lock = connect(&args.url).await?;
     lock.subscribe(Metrics::new());
     lock.subscribe(Traces::new());
 
-    println!("http://{address}/metrics; stop with Ctrl-C");
+    println!("http://{}/metrics; stop with Ctrl-C", args.listen);
     let mut customers: JoinSet<_> = (0..args.customers).map(|_| buy(Arc::clone(&lock))).collect();
     tokio::signal::ctrl_c().await?;
     // Stop the holders first: `close` waits for pending releases, but not for live guards.

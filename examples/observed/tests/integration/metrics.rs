@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use conformance_tests::servers::{Redis, RedisBuilder};
+use conformance_tests::servers::{Redis, RedisBuilder, free_port};
 use lockkit::{Error, Event, EventKind, Events, LockExt, Metrics, Request, Which, connect};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -63,9 +63,15 @@ async fn wait_for_event(events: &mut Events, mut wanted: impl FnMut(&EventKind) 
         .expect("timed out waiting for an event")
 }
 
+async fn exporter() -> SocketAddr {
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port().unwrap()));
+    observed::serve_metrics(address).await.unwrap();
+    address
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn every_metric_has_the_expected_value() {
-    let address = observed::serve_metrics(([127, 0, 0, 1], 0).into()).await.unwrap();
+    let address = exporter().await;
     let server: Redis = RedisBuilder::default().start().unwrap();
     let lock = connect(&format!("redis://{}", server.address())).await.unwrap();
     lock.subscribe(Metrics::new());

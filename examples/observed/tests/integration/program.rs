@@ -1,9 +1,11 @@
 //! Runs the example binary and scrapes its metrics endpoint.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+
+use conformance_tests::servers::free_port;
 
 /// Kills the process on drop, even if the test fails.
 struct Shop(Child);
@@ -18,16 +20,16 @@ impl Drop for Shop {
 
 #[test]
 fn serves_metrics_until_interrupted() {
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port().unwrap()));
     let shop = Command::new(env!("CARGO_BIN_EXE_observed"))
-        .args(["memory:", "--listen", "127.0.0.1:0"])
+        .args(["memory:", "--listen", &address.to_string()])
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
     let mut shop = Shop(shop);
     let mut banner = String::new();
     BufReader::new(shop.0.stdout.take().unwrap()).read_line(&mut banner).unwrap();
-    let url = banner.split_once("/metrics").expect(&banner).0;
-    let address = url.strip_prefix("http://").expect(&banner);
+    assert!(banner.contains(&format!("http://{address}/metrics")), "{banner}");
     let start = Instant::now();
     loop {
         let mut stream = TcpStream::connect(address).unwrap();
