@@ -20,7 +20,7 @@
 //   driver    runs each claim's state machine: requests, local queue, re-entrancy
 //   events    delivery to subscribers and streams
 //   runtime   background threads and timers
-//   backend   `Contender`, leases, notifications, URLs
+//   backend   `Contender`, leases, notifications, URLs, credentials
 //   machine   the claim life cycle as a pure state machine
 //   types     plain data
 //   util      mutex, backoff, redaction
@@ -47,7 +47,8 @@ pub use crate::api::{
     Acquire, Bare, Core, DistributedLock, Guard, Guards, Interrupted, Require, TryAcquire,
 };
 pub use crate::backend::{
-    Attempt, Bell, Claim, Contender, Lease, Renewal, Settings, SharedLease, Wake, url,
+    Attempt, Bell, Claim, Contender, Credentials, CredentialsError, CredentialsProvider, Lease,
+    Renewal, Settings, SharedLease, Wake, url,
 };
 pub use crate::events::{Events, Subscriber};
 pub use crate::ext::{AcquireAll, LockExt, Observer, all};

@@ -5,7 +5,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::{Acquire, resolve};
-use crate::backend::{Claim, Contender, Settings};
+use crate::backend::url::Login;
+use crate::backend::{
+    Claim, Contender, Credentials, CredentialsCache, CredentialsProvider, Settings,
+};
 use crate::driver::{Client, LiveClaim};
 use crate::events::{Events, Subscriber};
 use crate::machine::timing;
@@ -32,6 +35,8 @@ struct Inner {
     requires_failover_safety: AtomicBool,
     /// The first failover risk that the backend reported.
     failover_risk: OnceLock<Box<str>>,
+    connect_timeout: OnceLock<Duration>,
+    credentials: Mutex<Option<Arc<CredentialsCache>>>,
 }
 
 impl Core {
@@ -53,6 +58,8 @@ impl Core {
             warnings: Mutex::default(),
             requires_failover_safety: AtomicBool::new(false),
             failover_risk: OnceLock::new(),
+            connect_timeout: OnceLock::new(),
+            credentials: Mutex::default(),
         }))
     }
 
@@ -86,6 +93,57 @@ impl Core {
         let op_timeout =
             settings.op_timeout.unwrap_or_else(|| timing::default_op_timeout(settings.ttl));
         op_timeout.min(settings.ttl).min(resolve::MAX_LEASE)
+    }
+
+    /// Records the `connect_timeout` that the user configured, if any. Only the first value has an
+    /// effect.
+    ///
+    /// If it exceeds `op_timeout`, a `try_acquire` and [`run_with_retry`](Self::run_with_retry)
+    /// repeat requests that time out until a connection has had that long to open. The backend must
+    /// therefore keep opening a connection after the request that needed it has timed out.
+    pub fn set_connect_timeout(&self, timeout: Option<Duration>) {
+        if let Some(timeout) = timeout {
+            self.0.connect_timeout.get_or_init(|| timeout.min(resolve::MAX_LEASE));
+        }
+    }
+
+    fn connect_timeout(&self) -> Duration {
+        self.0.connect_timeout.get().copied().unwrap_or_default()
+    }
+
+    /// Makes every new connection authenticate with credentials from `provider`, instead of those
+    /// in the URL. Call it before the client's first request.
+    ///
+    /// It has no effect if lockkit does not open the connections: on the in-memory and SQLite
+    /// backends, and with an application's own etcd or ZooKeeper client.
+    pub fn set_credentials_provider(&self, provider: impl CredentialsProvider) {
+        let cache = CredentialsCache::new("the credentials provider", provider, None);
+        let previous = self.0.credentials.lock().replace(Arc::new(cache));
+        drop(previous);
+    }
+
+    /// Whether a [credentials provider](Self::set_credentials_provider) is set.
+    pub fn has_credentials_provider(&self) -> bool {
+        self.0.credentials.lock().is_some()
+    }
+
+    /// Returns the credentials for a new connection: those of the
+    /// [provider](Self::set_credentials_provider) if there is one, or else those of `login`.
+    /// Backends call it within a tokio runtime, each time they connect.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if the provider fails or exceeds `connect_timeout`, and has never
+    /// succeeded.
+    ///
+    /// # Cancel safety
+    /// Cancel-safe. The provider's call continues in the background.
+    pub async fn credentials(
+        &self,
+        login: &Login,
+        connect_timeout: Duration,
+    ) -> Result<Credentials> {
+        let provider = self.0.credentials.lock().clone();
+        login.resolve(provider.as_deref(), connect_timeout, |warning| self.warn(warning)).await
     }
 
     /// Validates the client's defaults. Call it at startup to detect settings that would make every
@@ -202,6 +260,37 @@ impl Core {
         })
     }
 
+    /// Like [`run`](Self::run), for a request that is safe to repeat. If it fails with
+    /// [`Error::Unavailable`], it is retried once, because its connection may have been stale. It
+    /// is also retried while a [slow connection](Self::set_connect_timeout) is being opened.
+    ///
+    /// # Errors
+    /// The error of the last attempt.
+    ///
+    /// # Cancel safety
+    /// If this call is cancelled, the current attempt continues in the background.
+    pub async fn run_with_retry<T, F>(&self, mut request: impl FnMut() -> F) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        let op_timeout = self.op_timeout();
+        let deadline = BootInstant::now() + timing::try_timeout(op_timeout, self.connect_timeout());
+        let mut attempts = 0_u32;
+        loop {
+            let sent = BootInstant::now();
+            let result = self.run(request()).await;
+            let now = BootInstant::now();
+            attempts = attempts.saturating_add(1);
+            let retries = matches!(result, Err(Error::Unavailable(_)))
+                && now < deadline
+                && timing::retries_at_once(attempts, now.since(sent), op_timeout);
+            if !retries {
+                return result;
+            }
+        }
+    }
+
     /// Acquires the lock that `request` describes, using the [`Contender`] that `contend` creates.
     ///
     /// The returned future sends nothing until polled, and borrows neither the backend nor the
@@ -218,7 +307,8 @@ impl Core {
         contend: impl FnOnce(Claim) -> Box<dyn Contender>,
     ) -> Acquire {
         let resolved = resolve::resolve(request, &self.0.settings, &self.0.capabilities);
-        Acquire::new(resolved.map(|(claim, options)| {
+        Acquire::new(resolved.map(|(claim, mut options)| {
+            options.connect_timeout = self.connect_timeout();
             let contender = contend(claim.clone());
             LiveClaim::new(Arc::clone(&self.0.client), claim, options, contender)
         }))

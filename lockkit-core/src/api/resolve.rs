@@ -65,6 +65,7 @@ pub(crate) fn resolve(
         wait: request.wait.unwrap_or(settings.wait),
         // A response that arrives after the lease has expired is useless.
         op_timeout: op_timeout.min(ttl),
+        connect_timeout: Duration::ZERO,
         attempts: request.attempts,
         renew: request.renew,
         min_hold: request.min_hold,

@@ -2,6 +2,7 @@
 
 mod batch;
 mod contender;
+mod credentials;
 mod error;
 mod reconnect;
 mod settings;
@@ -11,6 +12,8 @@ mod wake;
 
 pub use self::batch::{RenewBatch, RenewalBatcher};
 pub use self::contender::{Attempt, Claim, Contender, Lease, Renewal};
+pub(crate) use self::credentials::CredentialsCache;
+pub use self::credentials::{Credentials, CredentialsError, CredentialsProvider};
 pub use self::error::{BackendError, ErrorClass, Outcome};
 pub use self::reconnect::{Disconnect, Reconnect, keep_connected};
 pub use self::settings::Settings;

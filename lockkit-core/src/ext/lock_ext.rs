@@ -34,7 +34,10 @@ pub trait LockExt: DistributedLock {
         self.acquire_with(request.into())
     }
 
-    /// Tries to acquire a lock without waiting. Makes one attempt, limited by `op_timeout`.
+    /// Tries to acquire a lock without waiting.
+    ///
+    /// A request that fails is repeated with the same claim token, because its connection may have
+    /// been stale. The call takes at most `op_timeout`, plus `connect_timeout` if that is longer.
     ///
     /// Returns `None` if the key is held, or if another task of this client is waiting for it. On
     /// backends with re-entrancy across processes, a request with an owner may bypass those

@@ -39,6 +39,8 @@ pub(super) struct Acquiring {
     /// Whether the next attempt repeats the first one in order to subscribe to notifications. It
     /// does not count towards the attempt limit.
     subscribing: bool,
+    /// The error of a `try_acquire` whose retry has not been sent yet.
+    try_error: Option<Error>,
     poll: PollSchedule,
     error_backoff: Backoff,
 }
@@ -62,6 +64,7 @@ impl Acquiring {
             notified: false,
             stalled_at: NEVER,
             subscribing: false,
+            try_error: None,
             poll: PollSchedule::new(min, max),
             error_backoff: Backoff::between(min.min(FIRST_RETRY), max),
         }
@@ -80,11 +83,15 @@ impl Acquiring {
         if !std::mem::take(&mut self.subscribing) {
             history.attempts = history.attempts.saturating_add(1);
         }
+        self.try_error = None;
+        if options.is_try() {
+            return Operation::Attempt(Stage::Try);
+        }
         if history.has_waited {
             self.start_stall_timer(now, options);
             return Operation::Attempt(Stage::Wait);
         }
-        Operation::Attempt(if options.is_try() { Stage::Try } else { Stage::First })
+        Operation::Attempt(Stage::First)
     }
 
     fn start_stall_timer(&mut self, now: BootInstant, options: &Options) {
@@ -142,7 +149,9 @@ impl Machine {
         let Phase::New = self.phase else { return };
         self.acquire_deadline = self.acquire_deadline.min(match self.options.wait {
             Wait::Forever => NEVER,
-            Wait::Within(Duration::ZERO) => now + self.options.op_timeout,
+            Wait::Within(Duration::ZERO) => {
+                now + timing::try_timeout(self.options.op_timeout, self.options.connect_timeout)
+            }
             Wait::Within(timeout) => now + timeout,
         });
         self.history = AttemptHistory::new(now);
@@ -225,8 +234,11 @@ impl Machine {
     pub(super) fn on_attempt_result(&mut self, now: BootInstant, result: Result<AttemptOutcome>) {
         let Some((Operation::Attempt(stage), sent)) = self.in_flight.take() else { return };
         self.in_doubt.record_attempt(now, &result);
-        // A `try_acquire` on a busy key leaves nothing in the store.
-        let left_nothing = stage == Stage::Try && matches!(result, Ok(AttemptOutcome::Busy { .. }));
+        // A `try_acquire` on a busy key leaves nothing in the store, unless an earlier attempt is
+        // still on its way.
+        let left_nothing = stage == Stage::Try
+            && matches!(result, Ok(AttemptOutcome::Busy { .. }))
+            && self.in_doubt.unresolved_since(false).is_none();
         match result {
             // The caller has stopped waiting. The release that is now due undoes the attempt.
             _ if !matches!(self.phase, Phase::Acquiring(_)) => {}
@@ -247,6 +259,7 @@ impl Machine {
                 self.history.refused_at = Some(sent);
                 self.on_busy(now, stage, holder, free_in);
             }
+            Err(error) if stage == Stage::Try => self.on_try_error(now, sent, error),
             Err(error) => self.on_error(now, error),
         }
         if left_nothing {
@@ -287,6 +300,21 @@ impl Machine {
             self.yield_until(now, at.min(now + MAX_IGNORE_NOTIFICATIONS));
         }
         self.retry(now, at);
+    }
+
+    /// Repeats the attempt with the same claim token, unless the caller has limited the attempts.
+    fn on_try_error(&mut self, now: BootInstant, sent: BootInstant, error: Error) {
+        let Phase::Acquiring(acquiring) = &mut self.phase else { return };
+        let attempts = self.history.attempts;
+        let retries = error.is_retryable()
+            && now < self.acquire_deadline
+            && self.options.attempts.is_none_or(|max| attempts < max.get())
+            && timing::retries_at_once(attempts, now.since(sent), self.options.op_timeout);
+        if !retries {
+            return self.reject(now, error);
+        }
+        acquiring.try_error = Some(error);
+        self.schedule_attempt(now);
     }
 
     fn on_error(&mut self, now: BootInstant, error: Error) {
@@ -339,7 +367,12 @@ impl Machine {
             Some((Operation::Attempt(_), sent)) => Some(sent),
             _ => None,
         };
-        let error = self.history.timeout_error(now, attempt_sent, &self.options);
+        let try_error = match &mut self.phase {
+            Phase::Acquiring(acquiring) => acquiring.try_error.take(),
+            _ => None,
+        };
+        let error = try_error
+            .unwrap_or_else(|| self.history.timeout_error(now, attempt_sent, &self.options));
         self.withdraw(now, Some(Uncollected::Error(error)));
     }
 

@@ -17,6 +17,8 @@ pub(crate) struct Options {
     pub(crate) ttl: Duration,
     pub(crate) wait: Wait,
     pub(crate) op_timeout: Duration,
+    /// The client's `connect_timeout`, or zero if the user did not set one.
+    pub(crate) connect_timeout: Duration,
     pub(crate) attempts: Option<NonZeroU32>,
     pub(crate) renew: bool,
     pub(crate) min_hold: Duration,
@@ -32,7 +34,7 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// Whether the acquire ends after its first attempt.
+    /// Whether the acquire ends with the store's first decision, without waiting.
     pub(crate) fn is_try(&self) -> bool {
         self.wait == Wait::Within(Duration::ZERO) || self.attempts == NonZeroU32::new(1)
     }

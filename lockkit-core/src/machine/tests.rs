@@ -15,6 +15,7 @@ fn started(timeout: Duration, poll: Duration, seed: u64) -> Machine {
         ttl: MS(30_000),
         wait: Wait::Within(timeout),
         op_timeout: MS(2000),
+        connect_timeout: Duration::ZERO,
         attempts: None,
         renew: true,
         min_hold: Duration::ZERO,

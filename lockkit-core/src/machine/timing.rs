@@ -49,6 +49,19 @@ pub(crate) fn default_op_timeout(ttl: Duration) -> Duration {
     (ttl / 6).min(Duration::from_secs(2))
 }
 
+/// How long a call that does not wait for a key may take, including its retries. A
+/// `connect_timeout` above `op_timeout` leaves time to connect and then send one request.
+pub(crate) fn try_timeout(op_timeout: Duration, connect_timeout: Duration) -> Duration {
+    if connect_timeout > op_timeout { connect_timeout + op_timeout } else { op_timeout }
+}
+
+/// Whether a call that does not wait for a key repeats a request that failed after `took`. The
+/// first failure may be due to a stale connection, and a timeout to a connection that is still
+/// being opened.
+pub(crate) fn retries_at_once(attempts: u32, took: Duration, op_timeout: Duration) -> bool {
+    attempts == 1 || took >= op_timeout / 2
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

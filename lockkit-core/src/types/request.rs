@@ -42,8 +42,8 @@ impl<T: AsRef<str>> From<T> for Owner {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Wait {
-    /// A limit on the total duration of the acquire. Zero means a single attempt, which may take up
-    /// to `op_timeout`.
+    /// A limit on the total duration of the acquire. Zero waits only for the store's decision, like
+    /// [`try_acquire`](crate::LockExt::try_acquire).
     Within(Duration),
     /// Wait until the lock is granted or a non-retryable error occurs.
     Forever,

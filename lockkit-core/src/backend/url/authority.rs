@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use crate::backend::url::{ConnectUrl, Params, decode};
+use percent_encoding::percent_decode_str;
+
+use crate::backend::url::{ConnectUrl, Login, Params, decode};
 use crate::types::{Error, Result};
 
 /// The host and port of a server.
@@ -59,8 +61,8 @@ impl Authority {
     /// Parses the part of `url` after the scheme.
     ///
     /// # Errors
-    /// [`Error::Configuration`] if it does not start with `//`, if the user name or password
-    /// contains a character that must be percent-encoded, or if the path has more than one segment.
+    /// [`Error::Configuration`] if it does not start with `//`, if the password appears to contain
+    /// an unescaped `/`, or if the path has more than one segment.
     pub fn of(url: &ConnectUrl) -> Result<Self> {
         let this = Self::with_folders(url)?;
         match &this.path {
@@ -89,16 +91,10 @@ impl Authority {
             None => (None, authority),
         };
         let (username, password) = match user {
-            // An unescaped `@` or `:` in a password is indistinguishable from a delimiter.
-            Some(user) if user.contains('@') || user.matches(':').count() > 1 => {
-                return Err(Error::configuration(
-                    "the user name or password contains an unescaped `@` or `:`; write them \
-                     percent-encoded, as `%40` and `%3A`",
-                ));
-            }
+            // As in the drivers, the first `:` and the last `@` are the delimiters.
             Some(user) => {
                 let (name, password) = user.split_once(':').unwrap_or((user, ""));
-                (decode_part("the user", name)?, decode_part("the password", password)?)
+                (decode_user("the user", name)?, decode_user("the password", password)?)
             }
             None => (None, None),
         };
@@ -117,6 +113,12 @@ impl Authority {
         self.path.as_deref()
     }
 
+    /// Returns the comma-separated hosts as written, for forms that [`addresses`](Self::addresses)
+    /// rejects, such as an empty host or a percent-encoded socket path.
+    pub fn hosts(&self) -> &str {
+        &self.hosts
+    }
+
     /// Returns the addresses of the hosts, with `port` as the default port.
     ///
     /// # Errors
@@ -124,7 +126,7 @@ impl Authority {
     pub fn addresses(&self, port: u16) -> Result<Vec<Address>> {
         let mut all: Vec<Address> = Vec::new();
         for host in self.hosts.split(',') {
-            let address = Address::parse(host, port).ok_or_else(|| {
+            let address = Address::parse(host.trim(), port).ok_or_else(|| {
                 Error::configuration(format!(
                     "invalid host: `{}:` takes hosts as `name`, `name:port` or `[IPv6]:port`, \
                      separated by commas",
@@ -173,6 +175,16 @@ impl Authority {
         let password = either("password", self.password.clone(), params.text("password")?)?;
         Ok((username, password))
     }
+
+    /// Like [`user`](Self::user), but also takes `password_file`. Blocks while it reads that file.
+    ///
+    /// # Errors
+    /// Any error of [`user`](Self::user) or [`Login::with_password_file`].
+    pub fn login(&self, params: &mut Params) -> Result<Login> {
+        let (username, password) = self.user(params)?;
+        let path = params.text("password_file")?;
+        Login::new(username, password).with_password_file("password_file", path)
+    }
 }
 
 impl fmt::Debug for Authority {
@@ -184,4 +196,14 @@ impl fmt::Debug for Authority {
 
 fn decode_part(what: &str, encoded: &str) -> Result<Option<String>> {
     Ok(Some(decode(what, encoded)?).filter(|text| !text.is_empty()))
+}
+
+/// Like [`decode_part`], but keeps a `%` that does not start an escape, as the drivers do.
+fn decode_user(what: &str, encoded: &str) -> Result<Option<String>> {
+    let text = percent_decode_str(encoded).decode_utf8().map_err(|_| {
+        Error::configuration(format!(
+            "{what} is not UTF-8 after decoding; write a percent sign as `%25`"
+        ))
+    })?;
+    Ok(Some(text.into_owned()).filter(|text| !text.is_empty()))
 }

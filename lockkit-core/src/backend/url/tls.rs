@@ -59,6 +59,11 @@ impl TlsFiles {
         Ok(TlsPem { ca, client })
     }
 
+    /// The warning for a URL that turns certificate verification off.
+    pub const UNVERIFIED: &str = "the server's TLS certificate is not verified, so an attacker on \
+                                  the network can read the password and grant locks; set `tls_ca` \
+                                  to the server's certificate authority instead";
+
     /// The error message for files that a driver cannot parse. Use it instead of the driver's
     /// error, which may quote the private key.
     pub const MALFORMED: &str = "the TLS files are malformed: expected PEM certificates in \
