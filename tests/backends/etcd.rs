@@ -94,6 +94,10 @@ impl Subject for EtcdBackend {
         self.faults.is_some()
     }
 
+    fn has_connect_timeout(&self) -> bool {
+        true
+    }
+
     async fn connect(&self, url: &ConnectUrl) -> lockkit_core::Result<Arc<dyn DistributedLock>> {
         Ok(Arc::new(EtcdLock::from_url(url)?))
     }

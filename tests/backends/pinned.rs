@@ -83,6 +83,10 @@ impl Subject for PinnedBackend {
         (self.faults)(started, &table(url))
     }
 
+    fn has_connect_timeout(&self) -> bool {
+        true
+    }
+
     async fn connect(&self, url: &ConnectUrl) -> lockkit_core::Result<Arc<dyn DistributedLock>> {
         Ok(Arc::new(SqlLock::from_url(url)?))
     }

@@ -89,6 +89,10 @@ impl Subject for SqlBackend {
         6
     }
 
+    fn has_connect_timeout(&self) -> bool {
+        true
+    }
+
     async fn connect(&self, url: &ConnectUrl) -> lockkit_core::Result<Arc<dyn DistributedLock>> {
         Ok(Arc::new(SqlLock::from_url(url)?))
     }

@@ -107,6 +107,10 @@ impl Subject for ZookeeperBackend {
         self.faults.is_some()
     }
 
+    fn has_connect_timeout(&self) -> bool {
+        true
+    }
+
     async fn connect(&self, url: &ConnectUrl) -> lockkit_core::Result<Arc<dyn DistributedLock>> {
         Ok(Arc::new(ZkLock::from_url(url)?))
     }

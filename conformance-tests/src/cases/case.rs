@@ -44,6 +44,8 @@ pub enum Need {
     LocalReentrancy,
     /// Re-entrancy across clients and processes.
     StoredReentrancy,
+    /// The URL parameter `connect_timeout`.
+    ConnectTimeout,
 }
 
 impl Need {
@@ -78,6 +80,9 @@ impl Need {
                 let has_addresses =
                     subject.has_fixed_addresses() && network::addresses(url).is_some();
                 return (!has_addresses).then(|| "no fixed server addresses".to_owned());
+            }
+            Self::ConnectTimeout => {
+                return (!subject.has_connect_timeout()).then(|| "no `connect_timeout`".to_owned());
             }
             Self::Processes => return subject.processes().err().map(str::to_owned),
             Self::LocalReentrancy => {

@@ -9,6 +9,7 @@ mod blocking;
 mod cancel;
 pub(crate) mod case;
 mod close;
+mod connections;
 mod contender;
 mod events;
 mod exclusion;
@@ -68,6 +69,7 @@ pub fn all() -> Vec<Case> {
         multi_key::cases(),
         names::cases(),
         network::cases(),
+        connections::cases(),
         once::cases(),
         options::cases(),
         ownership::cases(),

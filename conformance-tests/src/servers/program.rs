@@ -16,14 +16,18 @@ pub struct Program {
 }
 
 impl Program {
-    /// Searches Debian's PostgreSQL directories, `PATH` and the `sbin` directories, in that order.
+    /// Searches `LOCKKIT_SERVER_PATH`, Debian's PostgreSQL directories, `PATH` and the `sbin`
+    /// directories, in that order. The first is a list like `PATH` that selects other server versions.
     ///
     /// # Errors
     /// If the program is not found. The error names its package.
     pub fn find(&self) -> Result<PathBuf> {
         let path = std::env::var_os("PATH").unwrap_or_default();
-        let directories = postgres_directories()
-            .into_iter()
+        let preferred = std::env::var_os("LOCKKIT_SERVER_PATH");
+        let directories = preferred
+            .iter()
+            .flat_map(std::env::split_paths)
+            .chain(postgres_directories())
             .chain(std::env::split_paths(&path))
             .chain(["/usr/sbin", "/usr/local/sbin", "/sbin"].map(PathBuf::from));
         let mut candidates = directories.map(|directory| directory.join(self.name));

@@ -101,6 +101,10 @@ impl Subject for RedisBackend {
         self.faults.is_some()
     }
 
+    fn has_connect_timeout(&self) -> bool {
+        true
+    }
+
     async fn connect(&self, url: &ConnectUrl) -> Result<Arc<dyn DistributedLock>> {
         Ok(Arc::new(RedisLock::from_url(url)?))
     }

@@ -14,7 +14,7 @@ use rustix::net::{Shutdown, shutdown};
 use super::frames::Framing;
 use super::link::{Item, Link, Policy};
 use super::rule::{Action, Hits, Rule};
-use super::{Cut, Toward};
+use super::{Cut, Stale, Toward};
 use crate::servers::Result;
 
 /// A control command from the test, which runs between I/O events.
@@ -49,6 +49,7 @@ pub(super) struct EventLoop {
     directions: [Direction; 2],
     rules: Vec<(Rule, Hits)>,
     links: Vec<Link>,
+    handshake_delay: Duration,
     total: u64,
     stopped: bool,
 }
@@ -77,6 +78,7 @@ impl EventLoop {
             directions: [Direction::new(), Direction::new()],
             rules: Vec::new(),
             links: Vec::new(),
+            handshake_delay: Duration::ZERO,
             total: 0,
             stopped: false,
         };
@@ -152,7 +154,7 @@ impl EventLoop {
         self.total += 1;
         let server = TcpStream::connect_timeout(&self.server, CONNECT_TIMEOUT);
         match server {
-            Ok(server) => self.links.extend(Link::new(client, server).ok()),
+            Ok(server) => self.links.extend(Link::new(client, server, self.handshake_delay).ok()),
             // Reset the client's connection, as an unreachable server would.
             Err(_) => drop(set_socket_linger(&client, Some(Duration::ZERO))),
         }
@@ -218,7 +220,11 @@ impl EventLoop {
 
     fn push(&mut self, link: usize, dir: usize, item: Item, latency: Duration) {
         let Direction { policy, delay, drip, .. } = self.directions[dir];
-        if policy == Policy::Discard {
+        let stale = self.links[link].stale;
+        if stale == Some(Stale::Reset) && dir == 0 {
+            return self.links[link].cut(Cut::Reset);
+        }
+        if policy == Policy::Discard || stale.is_some() {
             return;
         }
         match item {
@@ -246,6 +252,14 @@ impl EventLoop {
         let links = std::mem::take(&mut self.links);
         let open = links.into_iter().filter(|link| !link.is_closed());
         open.map(|mut link| link.cut(cut)).count()
+    }
+
+    pub(super) fn forget(&mut self, stale: Stale) {
+        self.links.iter_mut().for_each(|link| link.stale = Some(stale));
+    }
+
+    pub(super) fn set_handshake_delay(&mut self, delay: Duration) {
+        self.handshake_delay = delay;
     }
 
     pub(super) fn refuse(&mut self) {

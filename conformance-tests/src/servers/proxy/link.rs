@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rustix::net::sockopt::set_socket_linger;
 
-use super::Cut;
+use super::{Cut, Stale};
 
 /// How many bytes may be queued in one direction before the proxy stops reading.
 const BUFFER_SIZE: usize = 1 << 20;
@@ -66,16 +66,30 @@ pub(super) struct Link {
     /// The sequence number of the response at which to close the connection.
     pending_cut: Option<(u64, Cut)>,
     closed: bool,
+    /// Nothing is delivered before this time.
+    ready_at: Instant,
+    pub(super) stale: Option<Stale>,
 }
 
 impl Link {
-    pub(super) fn new(client: TcpStream, server: TcpStream) -> std::io::Result<Self> {
+    pub(super) fn new(
+        client: TcpStream,
+        server: TcpStream,
+        delay: Duration,
+    ) -> std::io::Result<Self> {
         let sockets = [client, server];
         for socket in &sockets {
             socket.set_nonblocking(true)?;
             socket.set_nodelay(true)?;
         }
-        Ok(Self { sockets, flows: [Flow::new(), Flow::new()], pending_cut: None, closed: false })
+        Ok(Self {
+            sockets,
+            flows: [Flow::new(), Flow::new()],
+            pending_cut: None,
+            closed: false,
+            ready_at: Instant::now() + delay,
+            stale: None,
+        })
     }
 
     pub(super) fn source(&self, dir: usize) -> &TcpStream {
@@ -152,7 +166,7 @@ impl Link {
     /// Queues `item` for delivery after `delay`, and at least `pause` after the previous item.
     pub(super) fn push(&mut self, dir: usize, item: Item, delay: Duration, pause: Duration) {
         let flow = &mut self.flows[dir];
-        let due = Instant::now() + delay;
+        let due = self.ready_at.max(Instant::now() + delay);
         let due = flow.queue.back().map_or(due, |(last, _)| due.max(*last + pause));
         if let Item::Bytes(bytes) = &item {
             flow.free_space = flow.free_space.saturating_sub(bytes.len());

@@ -50,6 +50,15 @@ pub enum Cut {
     Finish,
 }
 
+/// What happens to traffic on a connection that the proxy has [forgotten](Proxy::forget).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stale {
+    /// The client's next bytes are answered with a RST.
+    Reset,
+    /// All data is silently discarded.
+    Discard,
+}
+
 /// A fault-injecting proxy for one server, on a dedicated loopback port.
 ///
 /// The proxy has its own thread, so it works while a test's runtime is blocked. Each setting is in
@@ -109,6 +118,18 @@ impl Proxy {
     #[doc(alias = "disconnect")]
     pub fn cut(&self, cut: Cut) -> usize {
         self.execute(move |event_loop| event_loop.cut(cut))
+    }
+
+    /// Forgets the existing connections without notifying either side, as a NAT gateway does with
+    /// idle ones. New connections work.
+    pub fn forget(&self, stale: Stale) {
+        self.execute(move |event_loop| event_loop.forget(stale));
+    }
+
+    /// Holds back all traffic of each new connection until it has been open for `by`, as a
+    /// serverless database does while it wakes up.
+    pub fn delay_handshakes(&self, by: Duration) {
+        self.execute(move |event_loop| event_loop.set_handshake_delay(by));
     }
 
     /// Refuses new connections, as if the server were down. Existing connections stay open.
