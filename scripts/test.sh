@@ -6,8 +6,8 @@ cd "$(dirname "$0")/.."
 . scripts/test/setup.sh
 
 standard=(lint build tests conformance chaos)
-full=("${standard[@]}" examples features interop mysql disk portable-clock external-backend
-    planted-bugs semver compatibility targets install)
+full=("${standard[@]}" examples features interop mysql current-servers disk portable-clock
+    external-backend planted-bugs semver compatibility targets install)
 logs=${CARGO_TARGET_DIR:-target}/test-logs
 
 usage() {

@@ -28,6 +28,7 @@ jobs:
           - features
           - interop
           - mysql
+          - current-servers
           - disk
           - portable-clock
           - external-backend
@@ -41,8 +42,13 @@ jobs:
         with:
           fetch-depth: 0 # The released version is built from history.
       - uses: ./.github/actions/setup
-      - if: matrix.part == 'mysql'
+      - if: matrix.part == 'mysql' || matrix.part == 'current-servers'
         uses: mamba-org/setup-micromamba@v2
+      - if: matrix.part == 'current-servers'
+        uses: actions/setup-go@v5
+        with:
+          go-version: stable
+          cache: false
       - run: scripts/test.sh --full ${{ matrix.part }}
 
   latest-dependencies:

@@ -4,6 +4,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 . scripts/lib.sh
 . scripts/test/setup.sh
+. scripts/test/current-servers.sh
 
 tier=$1
 target=${CARGO_TARGET_DIR:-target}
@@ -79,17 +80,36 @@ part_features() { scripts/test/features.sh "${lints[@]}"; }
 
 part_interop() { run_tests --test integration -- --ignored interop::; }
 
+# Sets `downloads` to the directory for fetched servers. It is temporary unless LOCKKIT_DOWNLOADS is set.
+choose_downloads() {
+    downloads=${LOCKKIT_DOWNLOADS:-}
+    [ -z "$downloads" ] || return 0
+    downloads=$(mktemp -d)
+    trap 'rm -rf "$downloads"' EXIT
+    # A server may run as another user.
+    chmod a+rx "$downloads"
+}
+
+# The standard tier's cases, which include the safety cases on every configuration.
+part_current_servers() {
+    choose_downloads
+    fetch_current_servers "$downloads"
+    local store status=0 suite=(run_tests --test backends -- --skip ::torture)
+    export LOCKKIT_SERVER_PATH=$downloads/redis/bin:$downloads/postgres/bin:$downloads/etcd
+    for store in redis redlock etcd postgres; do "${suite[@]}" "$store" || status=$?; done
+    run_tests --test integration -- --ignored current_servers:: twemproxy:: || status=$?
+    LOCKKIT_SERVER_PATH=$downloads/valkey/bin
+    for store in redis redlock; do "${suite[@]}" "$store" || status=$?; done
+    run_tests --test integration -- --ignored valkey:: || status=$?
+    return "$status"
+}
+
 # Debian packages only MariaDB.
 part_mysql() {
     if [ -z "${LOCKKIT_MYSQLD:-}" ]; then
-        command -v micromamba >/dev/null || fail "set LOCKKIT_MYSQLD, or install micromamba to fetch MySQL"
-        scratch=$(mktemp -d)
-        trap 'rm -rf "$scratch"' EXIT
-        # The server may run as another user.
-        chmod a+rx "$scratch"
-        micromamba create --yes --quiet --prefix "$scratch/mysql" --channel conda-forge \
-            mysql-server=8.4 mysql-client=8.4
-        export LOCKKIT_MYSQLD=$scratch/mysql/bin/mysqld
+        choose_downloads
+        conda_install "$downloads/mysql" mysql-server=8.4 mysql-client=8.4
+        export LOCKKIT_MYSQLD=$downloads/mysql/bin/mysqld
     fi
     # Each case creates tables, which takes MySQL far more CPU time than MariaDB.
     run_suite --test-threads 8 mariadb

@@ -7,6 +7,7 @@ mod cancel;
 mod chaos;
 mod cleanup;
 mod common;
+mod credentials;
 mod events;
 mod failover;
 mod forked;

@@ -64,3 +64,54 @@ async fn an_unresponsive_store_is_reported_even_with_a_short_timeout() {
         assert_eq!(error.reason(), "unavailable", "{error}");
     }
 }
+
+#[tokio::test]
+async fn a_try_repeats_a_failed_attempt_with_the_same_token() {
+    for fault in [Fault::Refuse, Fault::LoseAnswer] {
+        let fixture = fixture();
+        fixture.faulty.next(Op::Attempt(Stage::Try), fault);
+        let guard = fixture.faulty.try_acquire("k").await.expect("the try was not repeated");
+        let guard = guard.expect("the try mistook its own claim for another");
+        let tokens: Vec<_> = fixture.faulty.log().iter().map(|request| request.token).collect();
+        assert_eq!(tokens, [guard.token(); 2]);
+        guard.release().await.unwrap();
+        fixture.assert_clean().await;
+    }
+}
+
+#[tokio::test]
+async fn a_try_is_repeated_only_once_and_only_if_that_can_help() {
+    let once = Request::new("k").attempts(NonZeroU32::MIN);
+    for (fault, request, attempts, reason) in [
+        (Fault::Refuse, Request::new("k"), 2, "unavailable"),
+        (Fault::Refuse, once, 1, "unavailable"),
+        (Fault::Deny, Request::new("k"), 1, "permission"),
+    ] {
+        let fixture = fixture();
+        fixture.faulty.every(Op::Attempt(Stage::Try), fault);
+        let error = fixture.faulty.try_acquire(request).await.unwrap_err();
+        assert_eq!(error.reason(), reason, "{error}");
+        assert_eq!(fixture.faulty.count(Op::Attempt(Stage::Try)), attempts);
+    }
+}
+
+/// The failed attempt may still reach the store after the other holder has left.
+#[tokio::test]
+async fn a_repeated_try_on_a_busy_key_cleans_up_its_first_attempt() {
+    let fixture = fixture();
+    let _held = fixture.other.acquire("k").await.unwrap();
+    fixture.faulty.next(Op::Attempt(Stage::Try), Fault::LoseAnswer);
+    assert!(fixture.faulty.try_acquire("k").await.unwrap().is_none());
+    eventually("the first attempt is undone", || fixture.faulty.count(Op::Release) > 0).await;
+}
+
+#[tokio::test]
+async fn a_try_outlasts_timeouts_only_for_a_longer_connect_timeout() {
+    for (connect_timeout, succeeds) in [(None, false), (Some(MS(20_000)), true)] {
+        let fixture = fixture();
+        fixture.faulty.core().set_connect_timeout(connect_timeout);
+        (0..3).for_each(|_| fixture.faulty.next(Op::Attempt(Stage::Try), Fault::Hang));
+        let result = fixture.faulty.try_acquire(Request::new("k").op_timeout(MS(100))).await;
+        assert_eq!(matches!(result, Ok(Some(_))), succeeds, "{result:?}");
+    }
+}

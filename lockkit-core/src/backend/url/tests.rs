@@ -94,6 +94,82 @@ fn debug_hides_values() {
     assert!(!format!("{:?}", url.into_params()).contains("s3cret"));
 }
 
+#[test]
+fn passwords_are_split_as_in_the_drivers() {
+    for (url, user, password) in [
+        ("a://u:a:b@h/db", "u", "a:b"),
+        ("a://u@srv:a@b@h/db", "u@srv", "a@b"),
+        ("a://u:a%z%40@h", "u", "a%z@"),
+        ("a://h:1?username=u@srv&password=a@b", "u@srv", "a@b"),
+        ("\u{feff}a://u:p@h\r\n", "u", "p"),
+    ] {
+        let url = ConnectUrl::parse(url).unwrap();
+        let authority = Authority::of(&url).unwrap();
+        assert_eq!(authority.addresses(1).unwrap(), [Address { host: "h".into(), port: 1 }]);
+        let read = authority.user(&mut url.into_params()).unwrap();
+        assert_eq!(read, (Some(user.into()), Some(password.into())));
+    }
+}
+
+#[test]
+fn the_insecure_fragment_is_a_redis_parameter() {
+    for url in ["rediss://h/#insecure", "VALKEYS://h?ttl=5s#insecure"] {
+        assert_eq!(params(url).flag("tls_insecure").unwrap(), Some(true));
+    }
+    assert!(ConnectUrl::parse("postgres://h/#insecure").is_err());
+}
+
+#[test]
+fn aliases_must_agree_and_ignored_parameters_are_suggested() {
+    let read = |url| {
+        let mut p = params(url);
+        p.alias("tls_ca", &["sslrootcert", "ssl-ca"])?;
+        p.ignore(&["pgbouncer"]);
+        p.refuse(&["sslcrl"], "revocation lists are not checked")?;
+        let ca = p.text("tls_ca")?;
+        p.finish("a").map(|()| ca)
+    };
+    for url in ["a:?ssl-ca=x&pgbouncer=true", "a:?tls_ca=x&sslrootcert=x", "a:?tls_ca=x&tls_ca=x"] {
+        assert_eq!(read(url).unwrap().as_deref(), Some("x"), "{url}");
+    }
+    for (url, hint) in [
+        ("a:?sslrootcert=x&ssl-ca=y", "also as `ssl-ca`"),
+        ("a:?sslcrl=x", "revocation lists"),
+        ("a:?pgbuoncer=1", "did you mean `pgbouncer`"),
+        ("a:?TLS_CA=x", "did you mean `tls_ca`"),
+        ("a:?colour=1", "`colour`; supported"),
+    ] {
+        let error = read(url).unwrap_err().to_string();
+        assert!(error.contains(hint), "{url}: {error}");
+    }
+}
+
+#[test]
+fn a_plus_is_a_space_only_for_drivers() {
+    let mut p = params("a:?options=-c+a%2B&prefix=a+b&options=-c+b&options[c]=1");
+    let values: Vec<_> =
+        p.take_for_driver(|name| name.starts_with("options")).into_iter().map(|p| p.1).collect();
+    assert_eq!(values, ["-c a+", "-c b", "1"]);
+    assert_eq!(p.text("prefix").unwrap().as_deref(), Some("a+b"));
+}
+
+#[test]
+fn connect_timeout_accepts_seconds() {
+    let read = |value| params(&format!("a:?connect_timeout={value}")).connect_timeout();
+    assert_eq!(read("10").unwrap(), Some(Duration::from_secs(10)));
+    assert_eq!(read("1500ms").unwrap(), Some(Duration::from_millis(1500)));
+    assert_eq!(read("0").unwrap(), None);
+    assert!(read("soon").is_err());
+    assert!(params("a:?ttl=30").duration("ttl").unwrap_err().to_string().contains("`ttl=30s`"));
+}
+
+#[test]
+fn only_the_unit_for_months_causes_a_warning() {
+    for (text, warns) in [("5M", true), ("1M 3d", true), ("5m", false), ("5months", false)] {
+        assert_eq!(months_warning("ttl", text).is_some(), warns, "{text}");
+    }
+}
+
 proptest! {
     #[test]
     fn parsing_never_panics(text in any::<String>()) {

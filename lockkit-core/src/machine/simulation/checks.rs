@@ -87,7 +87,10 @@ impl Client {
             );
             if let (Status::Waiting | Status::Granted, Wait::Within(wait)) = (status, options.wait)
             {
-                let limit = self.script.start_at + wait.max(options.op_timeout);
+                let connects_slowly =
+                    wait.is_zero() && options.connect_timeout > options.op_timeout;
+                let connecting = options.connect_timeout * u32::from(connects_slowly);
+                let limit = self.script.start_at + wait.max(options.op_timeout) + connecting;
                 assert!(now <= limit, "guarantee 2: a waiter or grant outlasts its timeout");
             }
         }
