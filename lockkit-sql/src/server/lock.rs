@@ -16,7 +16,8 @@ use crate::common::table::TableName;
 use crate::server::admin::Admin;
 use crate::server::baseline::Baseline;
 use crate::server::capabilities::capabilities;
-use crate::server::client::connector::{Candidate, Connector};
+use crate::server::client::candidate::Candidate;
+use crate::server::client::connector::Connector;
 use crate::server::client::{Client, RequestOrder};
 use crate::server::config;
 use crate::server::config::location::Location;
@@ -144,6 +145,7 @@ impl SqlLock {
         let schema = options.migrate.then(|| create_statements(dialect, strategy, &table));
         let location = Location::new(dialect, table.clone(), options.schema.as_deref())?;
         let core = Core::new(capabilities(dialect, strategy, options.relaxed), settings);
+        let candidates = candidates.into_iter().map(|one| one.enforce_tls(&core)).collect();
         let connector = Connector::new(
             dialect,
             candidates,

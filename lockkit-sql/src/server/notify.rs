@@ -165,7 +165,7 @@ async fn listen_until_broken(notifier: &Weak<Notifier>, client: &Weak<Client>) {
 }
 
 async fn open(notifier: &Notifier, client: &Client) -> Option<PgListener> {
-    let options = client.connector.listener_options()?;
+    let options = client.connector.listener_options().await?;
     let verifies = handshake::postgres_verifies(&options);
     let pool = PgPoolOptions::new()
         .max_connections(1)

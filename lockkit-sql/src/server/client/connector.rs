@@ -1,6 +1,5 @@
 //! Opens connections to the first configured server that accepts writes.
 
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -9,12 +8,13 @@ use lockkit_core::support::Outcome;
 use lockkit_core::{BootInstant, Core, LeaseKind, Result};
 use tokio::sync::Semaphore;
 
+use super::candidate::Candidate;
 use super::connection::{Connection, ServerProperties, SessionSettings};
 use super::deployment::Report;
 use super::deployment::probe::Queryable;
-use super::{deployment, mysql, postgres, tls};
+use super::{deployment, mysql, postgres};
+use crate::server::config::DriverOptions;
 use crate::server::config::location::Location;
-use crate::server::config::{Config, DriverOptions, Endpoint};
 use crate::server::error::{SqlError, SqlErrorExt};
 use crate::server::format::dialect::Dialect;
 
@@ -36,14 +36,6 @@ const POOLED_RENEWALS: &str = "with synchronous standbys, a `for-update` renewal
 /// grows with the number of sessions on the server, and it would only repeat the same warnings.
 const CONCURRENT_CHECKS: usize = 3;
 
-/// A server that may be the primary.
-#[derive(Clone)]
-pub(crate) struct Candidate {
-    /// The address, for messages.
-    name: Arc<str>,
-    options: DriverOptions,
-}
-
 #[derive(Debug)]
 pub(crate) struct Connector {
     pub(crate) dialect: Dialect,
@@ -62,51 +54,6 @@ pub(crate) struct Connector {
     core: Core,
 }
 
-impl Candidate {
-    /// The servers of a URL, in the order given.
-    pub(crate) fn all(config: &Config) -> Result<Vec<Self>> {
-        let candidate =
-            |name: String, host: Option<(&str, u16)>, socket: Option<&std::path::Path>| {
-                let connect = &config.connect;
-                let options = match config.dialect {
-                    Dialect::Postgres => {
-                        DriverOptions::Postgres(Box::new(postgres::options(connect, host, socket)?))
-                    }
-                    Dialect::MySql => {
-                        DriverOptions::MySql(Box::new(mysql::options(connect, host, socket)))
-                    }
-                };
-                Ok(Self { name: name.into(), options })
-            };
-        match &config.endpoint {
-            Endpoint::Hosts(all) => all
-                .iter()
-                .map(|a| candidate(a.to_string(), Some((&a.host, a.port)), None))
-                .collect(),
-            Endpoint::Socket(path, port) => {
-                let host = Some(("localhost", *port));
-                Ok(vec![candidate(path.display().to_string(), host, Some(path))?])
-            }
-        }
-    }
-
-    /// The server of an application's pool.
-    pub(crate) fn from_options(options: DriverOptions) -> Self {
-        let (host, port) = match &options {
-            DriverOptions::Postgres(options) => (options.get_host(), options.get_port()),
-            DriverOptions::MySql(options) => (options.get_host(), options.get_port()),
-        };
-        Self { name: format!("{host}:{port}").into(), options }
-    }
-}
-
-impl fmt::Debug for Candidate {
-    /// Omits the options, which contain the password.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Candidate").field(&self.name).finish()
-    }
-}
-
 impl Connector {
     /// `timeout` is divided evenly among the candidates.
     pub(crate) fn new(
@@ -118,13 +65,6 @@ impl Connector {
         core: Core,
     ) -> Self {
         let (first, pooled, next_check) = Default::default();
-        let candidates = candidates
-            .into_iter()
-            .map(|candidate| Candidate {
-                options: tls::enforce(candidate.options, &core),
-                ..candidate
-            })
-            .collect();
         let checks = Semaphore::new(CONCURRENT_CHECKS);
         Self {
             dialect,
@@ -178,11 +118,12 @@ impl Connector {
     }
 
     /// The options for a `LISTEN` connection, or `None` where notifications do not work.
-    pub(crate) fn listener_options(&self) -> Option<sqlx::postgres::PgConnectOptions> {
+    pub(crate) async fn listener_options(&self) -> Option<sqlx::postgres::PgConnectOptions> {
         if self.is_pooled() {
             return None;
         }
-        match &self.candidates.get(self.first.load(Ordering::Relaxed))?.options {
+        let candidate = self.candidates.get(self.first.load(Ordering::Relaxed))?;
+        match &candidate.options(&self.core, self.timeout).await.ok()? {
             DriverOptions::Postgres(options) => Some(postgres::base_options(options)),
             DriverOptions::MySql(_) => None,
         }
@@ -257,8 +198,9 @@ impl Connector {
         candidate: &Candidate,
         timeout: Duration,
     ) -> Result<Box<Connection>, SqlError> {
+        let options = candidate.options(&self.core, timeout).await?;
         let open = async {
-            match &candidate.options {
+            match &options {
                 DriverOptions::Postgres(options) => {
                     postgres::open(
                         &candidate.name,

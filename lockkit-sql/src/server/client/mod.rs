@@ -1,5 +1,6 @@
 //! Connections to the server, and the rules for sending and retrying statements.
 
+pub(crate) mod candidate;
 pub(crate) mod connection;
 pub(crate) mod connector;
 pub(crate) mod demotion;
