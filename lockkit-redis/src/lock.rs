@@ -50,16 +50,18 @@ impl RedisLock {
     /// Creates a client from a URL, without connecting.
     ///
     /// The URL is `redis://[user:password@]host[:port][/db]`, `rediss://…`,
-    /// `redis+sentinel://h1,h2,h3/name`, `redis+cluster://h1,h2` or `redlock://h1,h2,h3`.
+    /// `redis+unix:///path`, `redis+sentinel://h1,h2,h3/name`, `redis+cluster://h1,h2` or
+    /// `redlock://h1,h2,h3`. A scheme may start with `valkey` instead of `redis`.
     ///
     /// Its parameters are [`Settings::PARAMETERS`], the fields of [`RedisOptions`], `username`,
-    /// `password`, `db`, `connect_timeout`, `tls_ca`, `tls_cert` and `tls_key`. Sentinel, Cluster
-    /// and Redlock enable TLS with `tls=true`. Sentinel also accepts `sentinel_username` and
-    /// `sentinel_password`.
+    /// `password`, `password_file`, `db`, `connect_timeout`, `tls`, `tls_ca`, `tls_cert`, `tls_key`
+    /// and `tls_insecure`. Sentinel also accepts `sentinel_username`, `sentinel_password` and
+    /// `sentinel_password_file`. The parameters of the `redis` crate are accepted too, as are the
+    /// common ones of redis-py, Celery, go-redis, ioredis and Lettuce.
     ///
     /// # Errors
     /// [`Error::Configuration`](lockkit_core::Error::Configuration) if the hosts or parameters are
-    /// invalid, or if a TLS file cannot be read.
+    /// invalid, or if a TLS file or password file cannot be read.
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
         Self::new(config::parse_url(url)?)
     }
@@ -68,11 +70,11 @@ impl RedisLock {
     /// without connecting.
     ///
     /// The lock opens its own connections, because a renewal that is queued after the application's
-    /// commands could miss its deadline.
+    /// commands could miss its deadline. A [credentials provider](Core::set_credentials_provider)
+    /// replaces the credentials of `client`.
     ///
-    /// If `client` has its own certificates or disables verification, the `redis` crate needs the
-    /// process-wide rustls `CryptoProvider`. The first connection installs a provider if there is
-    /// none.
+    /// If `client` has its own certificates, the `redis` crate needs the process-wide rustls
+    /// `CryptoProvider`. The first connection installs a provider if there is none.
     ///
     /// # Errors
     /// [`Error::Configuration`](lockkit_core::Error::Configuration) if the prefix contains a brace
@@ -89,7 +91,11 @@ impl RedisLock {
         let Config { servers, connect, settings, options } = config;
         let prefix = config::parse_prefix(&options.prefix)?;
         let core = Core::new(capabilities(&servers, &options), settings);
-        let connector = Arc::new(Connector::new(connect, core.op_timeout())?);
+        core.set_connect_timeout(connect.connect_timeout);
+        for warning in &connect.warnings {
+            core.warn(*warning);
+        }
+        let connector = Arc::new(Connector::new(connect, &core)?);
         let topology = match servers {
             Servers::Single(address) => {
                 Topology::Single(Node::new(address, Arc::clone(&connector)))
@@ -137,57 +143,65 @@ impl DistributedLock for RedisLock {
     }
 
     async fn ping(&self) -> Result<()> {
-        let backend = self.backend.clone();
-        let ping = async move {
-            match &backend {
-                Backend::Single(single) => single.ping().await,
-                Backend::Redlock(redlock) => redlock.ping().await,
+        let ping = || {
+            let backend = self.backend.clone();
+            async move {
+                match &backend {
+                    Backend::Single(single) => single.ping().await,
+                    Backend::Redlock(redlock) => redlock.ping().await,
+                }
             }
         };
-        self.core().run(ping).await
+        self.core().run_with_retry(ping).await
     }
 
     async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        let (backend, key) = (self.backend.clone(), key.clone());
-        let inspect = async move {
-            match &backend {
-                Backend::Single(single) => single.inspect(&key).await,
-                Backend::Redlock(redlock) => redlock.inspect(&key).await,
+        let inspect = || {
+            let (backend, key) = (self.backend.clone(), key.clone());
+            async move {
+                match &backend {
+                    Backend::Single(single) => single.inspect(&key).await,
+                    Backend::Redlock(redlock) => redlock.inspect(&key).await,
+                }
             }
         };
-        self.core().run(inspect).await
+        self.core().run_with_retry(inspect).await
     }
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
-        let (backend, prefix, from) = (self.backend.clone(), prefix.to_owned(), from.cloned());
-        let list = async move {
-            match &backend {
-                Backend::Single(single) => single.list(&prefix, from.as_ref()).await,
-                Backend::Redlock(redlock) => redlock.list(&prefix, from.as_ref()).await,
+        let list = || {
+            let (backend, prefix, from) = (self.backend.clone(), prefix.to_owned(), from.cloned());
+            async move {
+                match &backend {
+                    Backend::Single(single) => single.list(&prefix, from.as_ref()).await,
+                    Backend::Redlock(redlock) => redlock.list(&prefix, from.as_ref()).await,
+                }
             }
         };
-        self.core().run(list).await
+        self.core().run_with_retry(list).await
     }
 
     async fn servers(&self) -> Result<Vec<Server>> {
-        let backend = self.backend.clone();
-        let query = async move {
-            match &backend {
-                Backend::Single(single) => single.servers().await,
-                Backend::Redlock(redlock) => redlock.servers().await,
+        let query = || {
+            let backend = self.backend.clone();
+            async move {
+                match &backend {
+                    Backend::Single(single) => single.servers().await,
+                    Backend::Redlock(redlock) => redlock.servers().await,
+                }
             }
         };
-        self.core().run(query).await
+        self.core().run_with_retry(query).await
     }
 
     async fn members(&self) -> Result<Vec<Member>> {
-        match self.backend.clone() {
-            Backend::Single(single) => {
-                self.core().run(async move { Ok(single.client.topology.members().await?) }).await
-            }
-            // Redlock instances are independent, so they have no membership to report.
-            Backend::Redlock(_) => Ok(Vec::new()),
-        }
+        // Redlock instances are independent, so they have no membership to report.
+        let Backend::Single(single) = &self.backend else { return Ok(Vec::new()) };
+        let query = || {
+            let single = Arc::clone(single);
+            async move { Ok(single.client.topology.members().await?) }
+        };
+        self.core().run_with_retry(query).await
     }
 
     fn bare(&self, key: Key) -> Bare {

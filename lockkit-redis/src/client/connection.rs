@@ -270,7 +270,7 @@ mod tests {
 
     fn connection(server: &Redis) -> Arc<ManagedConnection> {
         let address = Address { host: "127.0.0.1".to_owned(), port: server.port() };
-        let connector = Connector::new(Default::default(), TIMEOUT).unwrap();
+        let connector = Connector::for_tests(TIMEOUT);
         ManagedConnection::new(address, Arc::new(connector), Peer::Server, None)
     }
 

@@ -5,6 +5,7 @@
 #![cfg(test)] // Lets clippy treat helper functions as test code.
 
 mod cluster;
+mod credentials;
 mod faults;
 mod handover;
 mod helpers;
@@ -14,3 +15,4 @@ mod redlock;
 mod scripts;
 mod sentinel;
 mod tls;
+mod urls;

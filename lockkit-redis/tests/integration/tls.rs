@@ -1,17 +1,18 @@
-//! TLS: trusted roots, reloaded files, the crypto provider, and every topology.
+//! TLS: trusted roots, reloaded files, the crypto provider, every topology, and mismatches.
 
 use std::sync::Arc;
 
 use conformance_tests::passed_in_own_process;
 use conformance_tests::servers::{Certificates, Redis, RedisBuilder};
 use conformance_tests::tls_checks::{check_tls_files, private_system_roots};
-use lockkit_core::{DistributedLock, LockExt, Settings};
+use lockkit_core::url::TlsFiles;
+use lockkit_core::{DistributedLock, Error, LockExt, Settings};
 use lockkit_redis::{RedisLock, RedisOptions};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
 use crate::helpers::single_server::*;
 
-fn params(certificates: &Certificates) -> String {
+pub(crate) fn params(certificates: &Certificates) -> String {
     let (ca, (cert, key)) = (certificates.authority(), certificates.client());
     format!("tls_ca={}&tls_cert={}&tls_key={}", ca.display(), cert.display(), key.display())
 }
@@ -123,4 +124,57 @@ async fn a_key_that_is_deleted_after_start_up_stays_in_use() {
     let lock = client_at(&format!("rediss://{}?{}", server.address(), params(certificates)));
     std::fs::remove_file(certificates.client().1).unwrap();
     lock.ping().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_half_replaced_certificate_leaves_the_previous_one_in_use() {
+    let server = Redis::builder().tls().start().unwrap();
+    let certificates = server.certificates().unwrap();
+    let lock = client_at(&format!("rediss://{}?{}", server.address(), params(certificates)));
+    std::fs::copy(certificates.server().0, certificates.client().0).unwrap();
+    // A connection does not wait for a slow reload, so a later one may be the first to warn.
+    within(TEST_TIMEOUT, "a warning", async {
+        while !lock.core().warnings().concat().contains("previous certificates") {
+            run_command(&server, &["CLIENT", "KILL", "TYPE", "normal"]);
+            lock.ping().await.unwrap();
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn skipping_verification_is_explicit_and_warns() {
+    let server = Redis::builder().tls().set("tls-auth-clients", "no").start().unwrap();
+    let url = |rest: &str| format!("valkeys://{}{rest}", server.address());
+    let client = redis::Client::open(url("/#insecure")).unwrap();
+    let from_client = RedisLock::from_client(&client, Settings::default(), RedisOptions::default());
+    let spellings = ["/#insecure", "?tls_insecure=true", "?ssl_cert_reqs=none"];
+    for lock in
+        spellings.map(|rest| client_at(&url(rest))).into_iter().chain([from_client.unwrap()])
+    {
+        lock.ping().await.unwrap();
+        assert!(lock.core().warnings().contains(&TlsFiles::UNVERIFIED.into()));
+    }
+}
+
+#[tokio::test]
+async fn a_mismatch_with_the_server_names_the_remedy() {
+    let (plain, tls) = (Redis::start().unwrap(), Redis::builder().tls().start().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let unrelated = Certificates::make(dir.path()).unwrap();
+    let (plain, ca, tls) =
+        (plain.address(), tls.certificates().unwrap().authority(), tls.address());
+    for (url, hints) in [
+        (
+            format!("rediss://{tls}?{}", params(&unrelated)),
+            &["`tls_ca`", "`tls_insecure=true`"][..],
+        ),
+        (format!("rediss://{tls}?tls_ca={}", ca.display()), &["`tls_cert`"]),
+        (format!("redis://:pw@{tls}"), &["`rediss://`"]),
+        (format!("rediss://{plain}?{}", params(&unrelated)), &["`redis://`"]),
+    ] {
+        let error = client_at(&url).ping().await.unwrap_err();
+        assert!(matches!(error, Error::Unavailable(_)), "{url}: {error}");
+        assert!(hints.iter().all(|hint| error.to_string().contains(hint)), "{url}: {error}");
+    }
 }

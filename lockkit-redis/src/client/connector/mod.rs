@@ -1,0 +1,355 @@
+//! Opens connections: the socket, TLS, authentication and database selection.
+
+mod socket;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use lockkit_core::support::{ErrorClass, Outcome};
+use lockkit_core::url::Address;
+use lockkit_core::{Core, on_lock_thread};
+use redis::aio::{MultiplexedConnection, PubSub};
+use redis::{
+    AsyncConnectionConfig, ConnectionAddr, ErrorKind, RedisConnectionInfo, RedisError, RedisResult,
+    Value,
+};
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use self::socket::{Stream, connect_tcp, connect_unix, speaks_plain_text};
+use super::request::command;
+use super::role::is_replica;
+use super::task::AbortOnDrop;
+use super::tls::{self, Tls};
+use crate::config::{ConnectOptions, Transport};
+use crate::error::{BackendError, driver_error};
+
+/// Opens connections to any server with one client's settings.
+#[derive(Debug)]
+pub(crate) struct Connector {
+    core: Core,
+    options: ConnectOptions,
+    tls: Option<Tls>,
+    timeout: Duration,
+    /// Whether a connection has been opened. Later failures are then not blamed on the URL's TLS
+    /// settings.
+    has_connected: AtomicBool,
+}
+
+/// The kind of server to connect to, which determines the credentials and checks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Peer {
+    /// A server that stores locks.
+    Server,
+    /// A server that stores locks and must not report that it is a replica.
+    Primary,
+    Sentinel,
+}
+
+/// An established connection. It closes when its last clone is dropped.
+#[derive(Debug, Clone)]
+pub(crate) struct OpenConnection {
+    pub(crate) multiplexed: MultiplexedConnection,
+    /// The I/O task. `None` if the `redis` crate opened the socket and owns the task.
+    io_task: Option<Arc<AbortOnDrop>>,
+}
+
+impl OpenConnection {
+    async fn handshake(
+        login: &RedisConnectionInfo,
+        stream: Box<dyn Stream>,
+        config: AsyncConnectionConfig,
+    ) -> RedisResult<Self> {
+        let (multiplexed, io) =
+            MultiplexedConnection::new_with_config(login, stream, config).await?;
+        Ok(Self { multiplexed, io_task: Some(Arc::new(AbortOnDrop::spawn(io))) })
+    }
+
+    /// Whether the I/O task has ended, so that no new request can reach the server. `None` if that
+    /// is unknown.
+    pub(super) fn is_closed(&self) -> Option<bool> {
+        self.io_task.as_ref().map(|task| !task.is_running())
+    }
+}
+
+impl Connector {
+    /// Blocks while it reads the TLS files.
+    pub(crate) fn new(options: ConnectOptions, core: &Core) -> lockkit_core::Result<Self> {
+        let tls = match &options.transport {
+            Transport::Tls { files, verify } => Some(Tls::new(files.clone(), *verify)?),
+            _ => None,
+        };
+        Ok(Self {
+            core: core.clone(),
+            timeout: options.connect_timeout.unwrap_or_else(|| core.op_timeout()),
+            options,
+            tls,
+            has_connected: AtomicBool::new(false),
+        })
+    }
+
+    /// A connector for plain TCP without credentials.
+    #[cfg(test)]
+    pub(crate) fn for_tests(timeout: Duration) -> Self {
+        use crate::config::{Servers, capabilities::capabilities};
+
+        let capabilities = capabilities(&Servers::Cluster(Vec::new()), &Default::default());
+        let options = ConnectOptions { connect_timeout: Some(timeout), ..Default::default() };
+        Self::new(options, &Core::new(capabilities, Default::default())).unwrap()
+    }
+
+    /// The connect timeout.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Opens a connection that is driven by the current runtime.
+    pub(crate) async fn connect(
+        &self,
+        address: &Address,
+        peer: Peer,
+    ) -> Result<OpenConnection, BackendError> {
+        let deadline = Instant::now() + self.timeout;
+        let login = self.login(peer).await?;
+        let open = async {
+            let mut connection = self.open(address, peer, &login).await?;
+            if lacks_password(&login) {
+                self.check_default_user(address, peer, &mut connection).await?;
+            }
+            if peer == Peer::Primary {
+                check_role(address, &mut connection).await?;
+            }
+            Ok(connection)
+        };
+        self.with_deadline(address, deadline, open).await
+    }
+
+    async fn open(
+        &self,
+        address: &Address,
+        peer: Peer,
+        login: &RedisConnectionInfo,
+    ) -> Result<OpenConnection, BackendError> {
+        // Callers enforce their own deadlines, so a timer per request would only add overhead.
+        let config = AsyncConnectionConfig::new()
+            .set_response_timeout(None)
+            .set_connection_timeout(Some(self.timeout));
+        if let Some(client) = self.driver_client(address, login)? {
+            let open =
+                async move { client.get_multiplexed_async_connection_with_config(&config).await };
+            let opened = self.without_blocking_renewals(open).await;
+            let multiplexed = opened.map_err(|error| driver_error(address, error))?;
+            return Ok(OpenConnection { multiplexed, io_task: None });
+        }
+        let opened = OpenConnection::handshake(login, self.stream(address).await?, config).await;
+        opened.map_err(|error| self.login_error(address, peer, login, error))
+    }
+
+    /// Opens a pub/sub connection.
+    pub(crate) async fn subscriber(
+        &self,
+        address: &Address,
+        peer: Peer,
+    ) -> Result<PubSub, BackendError> {
+        let deadline = Instant::now() + self.timeout;
+        let login = self.login(peer).await?;
+        let open = async {
+            if let Some(client) = self.driver_client(address, &login)? {
+                let open = async move { client.get_async_pubsub().await };
+                let opened = self.without_blocking_renewals(open).await;
+                return opened.map_err(|error| driver_error(address, error));
+            }
+            let opened = PubSub::new(&login, self.stream(address).await?).await;
+            opened.map_err(|error| self.login_error(address, peer, &login, error))
+        };
+        self.with_deadline(address, deadline, open).await
+    }
+
+    async fn with_deadline<T>(
+        &self,
+        address: &Address,
+        deadline: Instant,
+        open: impl Future<Output = Result<T, BackendError>>,
+    ) -> Result<T, BackendError> {
+        let opened = timeout_at(deadline, open).await.map_err(|_| {
+            let text = format!("connection to {address} timed out after {:?}", self.timeout);
+            BackendError::not_sent(text)
+        })??;
+        self.has_connected.store(true, Ordering::Relaxed);
+        Ok(opened)
+    }
+
+    async fn stream(&self, address: &Address) -> Result<Box<dyn Stream>, BackendError> {
+        let convert = |error| driver_error(address, error);
+        if let Transport::Unix(path) = &self.options.transport {
+            let path = path.clone();
+            let open = async move { connect_unix(&path).await };
+            return self.without_blocking_renewals(open).await.map_err(convert);
+        }
+        let stream = connect_tcp(address).await.map_err(convert)?;
+        let Some(tls) = &self.tls else {
+            return Ok(Box::new(stream));
+        };
+        tokio::select! {
+            biased;
+            stream = tls.connect(address, stream, self.timeout, &self.core) => Ok(Box::new(stream?)),
+            true = self.lacks_tls(address) => Err(tls::not_supported(address)),
+        }
+    }
+
+    /// Probes a server whose TLS handshake is slow. A server without TLS never responds to the
+    /// handshake, so the request would otherwise time out without naming the cause.
+    async fn lacks_tls(&self, address: &Address) -> bool {
+        if self.has_connected.load(Ordering::Relaxed) {
+            return false;
+        }
+        sleep(self.timeout.min(self.core.op_timeout()) / 4).await;
+        speaks_plain_text(address).await
+    }
+
+    /// A copy of the application's client, if the `redis` crate has to open the connections.
+    fn driver_client(
+        &self,
+        address: &Address,
+        login: &RedisConnectionInfo,
+    ) -> Result<Option<redis::Client>, BackendError> {
+        let (Some(info), Transport::Driver) = (&self.options.client_info, &self.options.transport)
+        else {
+            return Ok(None);
+        };
+        if matches!(info.addr(), ConnectionAddr::TcpTls { .. }) {
+            tls::ensure_default_provider();
+        }
+        let client = redis::Client::open(info.clone().set_redis_settings(login.clone()));
+        client.map(Some).map_err(|error| driver_error(address, error))
+    }
+
+    /// Runs a connection attempt that may block, because it reads the system root certificates or
+    /// opens a Unix socket. On the background runtime, a blocking thread runs the attempt so that
+    /// renewals are not delayed. The current runtime still drives the connection.
+    async fn without_blocking_renewals<T: Send + 'static>(
+        &self,
+        open: impl Future<Output = RedisResult<T>> + Send + 'static,
+    ) -> RedisResult<T> {
+        if !on_lock_thread() {
+            return open.await;
+        }
+        let open = tokio::time::timeout(self.timeout, open);
+        let opened = tokio::task::spawn_blocking(|| Handle::current().block_on(open)).await;
+        opened.map_err(io::Error::from)?.map_err(io::Error::from)?
+    }
+
+    /// Returns the current credentials and the other settings of the Redis handshake.
+    async fn login(&self, peer: Peer) -> Result<RedisConnectionInfo, BackendError> {
+        let options = &self.options;
+        let (source, database) = match peer {
+            Peer::Server | Peer::Primary => (&options.login, options.database),
+            Peer::Sentinel => (&options.sentinel_login, 0),
+        };
+        let credentials = self.core.credentials(source, self.timeout).await;
+        let credentials =
+            credentials.map_err(|e| BackendError::from_error(&e, Outcome::NotSent))?;
+        let mut login = match &options.client_info {
+            Some(info) => info.redis_settings().clone(),
+            None => RedisConnectionInfo::default().set_lib_name("lockkit", VERSION),
+        };
+        if let Some(name) = credentials.username() {
+            login = login.set_username(name);
+        }
+        if let Some(password) = credentials.password() {
+            login = login.set_password(password);
+        }
+        Ok(login.set_db(database))
+    }
+
+    /// Converts an error of the Redis handshake, and names its likely cause.
+    fn login_error(
+        &self,
+        address: &Address,
+        peer: Peer,
+        login: &RedisConnectionInfo,
+        error: RedisError,
+    ) -> BackendError {
+        if login.password().is_none() && requires_password(&error) {
+            return missing_password(address, peer, lacks_password(login));
+        }
+        // A TLS server that rejects the client closes the connection, possibly after an alert.
+        let may_be_tls = matches!(error.kind(), ErrorKind::Io | ErrorKind::Parse)
+            && !self.has_connected.load(Ordering::Relaxed);
+        let hint = match &self.options.transport {
+            Transport::Tcp if may_be_tls => {
+                "if the server requires TLS, use `rediss://` or add `tls=true`"
+            }
+            Transport::Tls { .. } if may_be_tls => {
+                "if the server requires a client certificate, check `tls_cert` and `tls_key`"
+            }
+            _ => return driver_error(address, error),
+        };
+        BackendError::not_sent(format!("connection to {address} failed ({hint})"))
+            .with_source(error)
+    }
+
+    /// Like the `redis` crate, lockkit does not send a user name that has no password: in
+    /// `redis://secret@host` it is the password, which the server would record in its ACL log.
+    async fn check_default_user(
+        &self,
+        address: &Address,
+        peer: Peer,
+        connection: &mut OpenConnection,
+    ) -> Result<(), BackendError> {
+        let reply = connection.multiplexed.send_packed_command(&command(&[b"PING"])).await;
+        match reply.and_then(Value::extract_error) {
+            Err(error) if requires_password(&error) => Err(missing_password(address, peer, true)),
+            Err(error) if error.is_unrecoverable_error() => Err(driver_error(address, error)),
+            _ => {
+                self.core.warn(
+                    "a user name without a password is not sent to the server, so connections use \
+                     its default user; write `user:password@host`, or `:password@host` for a \
+                     password alone",
+                );
+                Ok(())
+            }
+        }
+    }
+}
+
+fn lacks_password(login: &RedisConnectionInfo) -> bool {
+    login.username().is_some() && login.password().is_none()
+}
+
+/// If `SELECT` fails, the `redis` crate keeps the server's text but not its error code.
+fn requires_password(error: &RedisError) -> bool {
+    error.code() == Some("NOAUTH") || error.to_string().contains("Authentication required")
+}
+
+fn missing_password(address: &Address, peer: Peer, has_user: bool) -> BackendError {
+    let (class, hint) = match (peer, has_user) {
+        (Peer::Sentinel, _) => (ErrorClass::Permission, "; set `sentinel_password`"),
+        (_, false) => (ErrorClass::Permission, ""),
+        (_, true) => (
+            ErrorClass::Configuration,
+            ", but the URL has only a user name; write `redis://:password@host` or \
+             `redis://user:password@host`",
+        ),
+    };
+    BackendError::new(class, Outcome::NotSent, format!("{address} requires a password{hint}"))
+}
+
+/// Rejects a replica. If the user may not run `ROLE`, the sentinels' report is trusted.
+async fn check_role(
+    address: &Address,
+    connection: &mut OpenConnection,
+) -> Result<(), BackendError> {
+    let reply = connection.multiplexed.send_packed_command(&command(&[b"ROLE"])).await;
+    match reply.and_then(Value::extract_error) {
+        Ok(role) if is_replica(&role) => {
+            Err(BackendError::not_sent(format!("{address} reports that it is a replica")))
+        }
+        Err(error) if error.is_unrecoverable_error() => Err(driver_error(address, error)),
+        _ => Ok(()),
+    }
+}
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");

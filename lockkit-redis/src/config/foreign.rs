@@ -1,0 +1,65 @@
+//! URL parameters of other Redis clients that lockkit ignores or refuses.
+
+use lockkit_core::Result;
+use lockkit_core::url::Params;
+
+/// Settings for another client's pool, retries, timeouts, buffers and name.
+#[rustfmt::skip]
+const HARMLESS: &[&str] = &[
+    // redis-py and Celery
+    "client_name", "decode_responses", "encoding", "encoding_errors", "health_check_interval",
+    "lib_name", "lib_version", "max_connections", "retry_on_error", "retry_on_timeout",
+    "socket_connect_timeout", "socket_keepalive", "socket_read_size", "socket_timeout",
+    // go-redis
+    "conn_max_idle_time", "conn_max_lifetime", "conn_max_lifetime_jitter", "dial_timeout",
+    "idle_timeout", "max_active_conns", "max_concurrent_dials", "max_conn_age", "max_idle_conns",
+    "max_redirects", "max_retries", "max_retry_backoff", "min_idle_conns", "min_retry_backoff",
+    "pool_fifo", "pool_size", "pool_timeout", "read_timeout", "write_timeout",
+    // ioredis
+    "autoResendUnfulfilledCommands", "autoResubscribe", "commandTimeout", "connectTimeout",
+    "connectionName", "enableAutoPipelining", "enableOfflineQueue", "enableReadyCheck", "family",
+    "keepAlive", "lazyConnect", "maxLoadingRetryTime", "maxRetriesPerRequest", "noDelay",
+    "socketTimeout", "stringNumbers",
+    // Lettuce
+    "clientName", "libraryName", "libraryVersion",
+];
+
+/// Parameters that affect security or select other locks, each with the reason for refusing them.
+const REFUSED: &[(&[&str], &str)] = &[
+    (&["ssl_ca_path", "ssl_ca_data"], "put the certificates in one PEM file and set `tls_ca`"),
+    (
+        &["ssl_password"],
+        "an encrypted private key cannot be read; set `tls_key` to a decrypted one",
+    ),
+    (
+        &["ssl_min_version", "ssl_ciphers"],
+        "connections use TLS 1.2 or 1.3 with the cipher suites of rustls; restrict them on the \
+         server",
+    ),
+    (
+        &["ssl_validate_ocsp", "ssl_validate_ocsp_stapled", "ssl_ocsp_expected_cert"],
+        "lockkit does not check whether a certificate is revoked",
+    ),
+    (
+        &["ssl_include_verify_flags", "ssl_exclude_verify_flags"],
+        "these are OpenSSL flags, and lockkit uses rustls",
+    ),
+    (&["credential_provider"], "use `password_file`, or set a credentials provider in code"),
+    (&["keyPrefix"], "use `prefix`, which replaces the default prefix `lockkit:`"),
+    (&["addr"], "list the hosts before the path, as in `redis+cluster://host,host`"),
+    (
+        &["master_name", "sentinelMasterId"],
+        "name the primary in the path, as in `redis+sentinel://host,host,host/name`",
+    ),
+];
+
+/// The RESP versions of the `redis` crate. Both work with the same servers and locks, so lockkit
+/// keeps using RESP2, which Redis 5 needs.
+const PROTOCOLS: [(&str, ()); 4] = [("2", ()), ("resp2", ()), ("3", ()), ("resp3", ())];
+
+/// Discards the harmless parameters, and fails on those that cannot be honoured.
+pub(super) fn screen(params: &mut Params) -> Result<()> {
+    params.ignore(HARMLESS);
+    params.choice("protocol", &PROTOCOLS)?;
+    REFUSED.iter().try_for_each(|(names, reason)| params.refuse(names, reason))
+}
