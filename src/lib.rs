@@ -68,7 +68,7 @@ mod metrics;
 #[cfg(feature = "tracing")]
 mod traces;
 
-pub use connect::{connect, connect_with, open};
+pub use connect::{connect, connect_with, connect_with_credentials, open};
 #[cfg(feature = "tower")]
 pub use lockkit_core::tower;
 pub use lockkit_core::{
@@ -115,6 +115,8 @@ mod readme {}
 mod guides {
     #[doc = include_str!("../docs/choosing.md")]
     mod choosing {}
+    #[doc = include_str!("../docs/connecting.md")]
+    mod connecting {}
     #[doc = include_str!("../docs/operations.md")]
     mod operations {}
     #[cfg(feature = "postgres")]

@@ -47,6 +47,7 @@ mod environment;
 mod file;
 mod named;
 mod relative_path;
+mod text_file;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -57,6 +58,9 @@ use lockkit_core::{DistributedLock, Error, Result};
 
 pub use named::NamedLock;
 pub use relative_path::depends_on_working_directory;
+// Shared with the command-line tool; not part of the public API.
+#[doc(hidden)]
+pub use text_file::read as read_text_file;
 
 /// The named locks of a configuration file.
 #[derive(Debug, Clone)]
@@ -88,7 +92,7 @@ impl Config {
         Ok(config)
     }
 
-    /// Reads the file at `path` and applies environment overrides.
+    /// Reads the file at `path`, in UTF-8 or UTF-16, and applies environment overrides.
     ///
     /// # Errors
     /// [`Error::Configuration`] if the file cannot be read or [parsed](Config::parse). The message
@@ -106,7 +110,7 @@ impl Config {
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self> {
         let name = shown(&path.as_ref().to_string_lossy()).into_owned();
-        let text = std::fs::read_to_string(path)
+        let text = text_file::read(path.as_ref())
             .map_err(|e| Error::configuration("cannot be read").with_source(e).about(&name))?;
         // Later entries win, so the process environment overrides `variables`.
         let variables = variables.into_iter().chain(environment::process_overrides()?);
@@ -122,7 +126,7 @@ impl Config {
         text: &str,
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self> {
-        let entries = file::read(text)?;
+        let entries = file::read(text.trim_start_matches('\u{feff}'))?;
         let locks = environment::apply(entries, variables)?;
         Ok(Self { locks: locks.into_iter().map(|lock| (lock.name().to_owned(), lock)).collect() })
     }

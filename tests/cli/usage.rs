@@ -70,7 +70,7 @@ fn invalid_keys_and_urls_exit_with_64() {
         ("", sandbox.url()),
         (&long, sandbox.url()),
         ("k", "memory:".to_owned()),
-        ("k", "nosuch:x".to_owned()),
+        ("k", "nosuch://x".to_owned()),
         ("k", "locks.db".to_owned()),
         ("k", "zk://".to_owned()),
         ("k", "redis://".to_owned()),
@@ -200,10 +200,10 @@ fn the_url_flag_overrides_the_environment() {
     assert!(sandbox.exists("other.db") && !sandbox.exists("locks.db"));
     let args = ["run", "--url", &sandbox.url(), "key", "--", "true"];
     let mut command = sandbox.lockkit(&args);
-    assert_eq!(sandbox.start(command.env("LOCKKIT_URL", "nosuch:x")).wait().code, Some(0));
+    assert_eq!(sandbox.start(command.env("LOCKKIT_URL", "nosuch://x")).wait().code, Some(0));
     assert!(sandbox.exists("locks.db"));
     // The flag also overrides LOCKKIT_URL_FILE, including for a forced release.
-    sandbox.write("elsewhere", "nosuch:x");
+    sandbox.write("elsewhere", "nosuch://x");
     for args in [&args[..], &["release", "--url", &sandbox.url(), "--force", "--yes", "key"]] {
         let mut command = sandbox.lockkit(args);
         let output = sandbox.start(command.env("LOCKKIT_URL_FILE", "elsewhere")).wait();
@@ -225,7 +225,7 @@ fn a_url_file_selects_the_store() {
     let sandbox = Sandbox::new();
     sandbox.write("url", &format!("{}\n", sandbox.url()));
     let args = ["run", "--url-file", "url", "key", "--", "true"];
-    let output = sandbox.start(sandbox.lockkit(&args).env("LOCKKIT_URL", "nosuch:x")).wait();
+    let output = sandbox.start(sandbox.lockkit(&args).env("LOCKKIT_URL", "nosuch://x")).wait();
     assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));
     assert!(sandbox.exists("locks.db"));
     for (text, hint) in [("", "one line"), ("redis://:s3cret@h\nredis://:s3cret@i", "one line")] {
@@ -252,7 +252,7 @@ fn the_environment_overrides_the_env_file() {
     let output = lockkit(&sandbox, &args);
     assert_eq!((output.code, output.stdout.as_str(), output.stderr.as_str()), (Some(0), "\n", ""));
     assert!(sandbox.exists("locks.db"));
-    let output = sandbox.start(sandbox.lockkit(&args).env("LOCKKIT_URL", "nosuch:x")).wait();
+    let output = sandbox.start(sandbox.lockkit(&args).env("LOCKKIT_URL", "nosuch://x")).wait();
     assert!(
         output.stderr.contains("nosuch"),
         "the file overrode the environment: {}",
@@ -282,7 +282,7 @@ fn a_named_lock_selects_the_store() {
     sandbox.write("other.toml", &text.replace("jobs", "work"));
     let run = |flags: &[&str]| {
         let args = [&["run"], flags, &["key", "--", "true"]].concat();
-        sandbox.start(sandbox.lockkit(&args).env("LOCKKIT_URL", "nosuch:x")).wait()
+        sandbox.start(sandbox.lockkit(&args).env("LOCKKIT_URL", "nosuch://x")).wait()
     };
     let output = run(&["--lock", "jobs"]);
     assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));

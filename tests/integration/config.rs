@@ -130,7 +130,7 @@ fn a_relative_sqlite_path_warns() {
     for (url, expected) in [
         ("sqlite:locks.db", 1),
         ("SQLite://data/locks.db?ttl=5s", 1),
-        ("sqlite:~/locks.db", 1),
+        ("sqlite:./~/locks.db", 1),
         ("sqlite:/data/locks.db", 0),
         ("sqlite:///data/locks.db", 0),
         ("sqlite:%2Fdata/locks.db", 0),

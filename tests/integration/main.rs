@@ -11,3 +11,5 @@ mod full_disk;
 mod layering;
 #[cfg(all(feature = "tracing", feature = "blocking"))]
 mod traces;
+mod url_forms;
+mod url_properties;

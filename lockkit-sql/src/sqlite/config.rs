@@ -40,6 +40,8 @@ pub(super) struct Config {
     pub(super) path: PathBuf,
     pub(super) settings: Settings,
     pub(super) options: SqliteOptions,
+    /// Whether to create a missing file.
+    pub(super) create: bool,
 }
 
 /// Parses `sqlite:path`, `sqlite://path` or `sqlite:///absolute/path`.
@@ -47,7 +49,8 @@ pub(super) fn parse_url(url: &ConnectUrl) -> Result<Config> {
     let rest = url.rest();
     let path = decode("the path", rest.strip_prefix("//").unwrap_or(rest))?;
     let mut params = url.clone().into_params();
-    refuse_mode(&params)?;
+    refuse_unexpanded(&path)?;
+    let may_create = read_driver_parameters(&mut params)?;
     let settings = Settings::default().read(&mut params)?;
     let defaults = SqliteOptions::default();
     let options = SqliteOptions {
@@ -57,18 +60,59 @@ pub(super) fn parse_url(url: &ConnectUrl) -> Result<Config> {
         any_filesystem: params.flag("any_filesystem")?.unwrap_or(defaults.any_filesystem),
     };
     params.finish("sqlite")?;
-    Ok(Config { path: absolute(Path::new(&path))?, settings, options })
+    let create = may_create && options.migrate;
+    Ok(Config { path: absolute(Path::new(&path))?, settings, options, create })
 }
 
-/// sqlx's URLs accept `mode=`, so it gets a more specific error than other unknown parameters.
-fn refuse_mode(params: &Params) -> Result<()> {
-    if params.clone().text("mode")?.is_none() {
-        return Ok(());
+/// Takes the parameters of sqlx and other libraries. Returns whether `mode` allows creating the
+/// file.
+fn read_driver_parameters(params: &mut Params) -> Result<bool> {
+    const READ_ONLY: &str = "locks need write access";
+    let refuse = |what: &str, reason: &str| {
+        Err(Error::configuration(format!("{what} is not supported: {reason}")))
+    };
+    // These tune the application's own connections.
+    params.ignore(&["connection_limit", "pool_timeout", "socket_timeout", "check_same_thread"]);
+    params.refuse(&["nolock"], "without file locks, two processes could acquire the same key")?;
+    // lockkit's connections always have private caches, which works beside a shared one.
+    params.choice("cache", &[("private", ()), ("shared", ())])?;
+    let booleans = [("true", true), ("1", true), ("false", false), ("0", false)];
+    if params.choice("immutable", &booleans)? == Some(true) {
+        return refuse("`immutable=true`", READ_ONLY);
     }
-    Err(Error::configuration(
-        "`sqlite:` takes no `mode` parameter: the file is always opened for reading and writing, \
-         and created unless `migrate=false`",
-    ))
+    let default_vfs = if cfg!(windows) { "win32" } else { "unix" };
+    if params.text("vfs")?.is_some_and(|vfs| vfs != default_vfs) {
+        return refuse(
+            &format!("a `vfs` other than `{default_vfs}`"),
+            "SQLite's other VFSes do not share file locks with the default one; for a custom VFS \
+             that does, use `SqliteLock::from_pool`",
+        );
+    }
+    match params.text("mode")?.as_deref() {
+        None | Some("rwc") => Ok(true),
+        Some("rw") => Ok(false),
+        Some("ro") => refuse("`mode=ro`", READ_ONLY),
+        Some("memory") => refuse(
+            "`mode=memory`",
+            "other processes cannot open the database; for locks within this process, use \
+             lockkit's in-memory backend (URL `memory:`)",
+        ),
+        Some(_) => Err(Error::configuration("URL parameter `mode` must be `rwc` or `rw`")),
+    }
+}
+
+/// Rejects a leading `~` or `$NAME` that a shell did not expand, unless a directory has that name.
+/// Expanding it would give each user of a shared URL a different file, and so different locks.
+fn refuse_unexpanded(path: &str) -> Result<()> {
+    match path.split_once('/') {
+        Some((first, _)) if first.starts_with(['~', '$']) && !Path::new(first).is_dir() => {
+            Err(Error::configuration(
+                "`~` and variables are not expanded in a SQLite path; write the absolute path, as \
+                 in `sqlite:/home/USER/locks.db`, or `\"sqlite:$HOME/locks.db\"` in a shell",
+            ))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Checks a path and makes it absolute: connections are opened later, perhaps after the process
@@ -134,9 +178,7 @@ mod tests {
             ("sqlite::memory:", "`memory:`"),
             ("sqlite://:memory:", "`memory:`"),
             ("sqlite:file:x.db", "without `file:`"),
-            ("sqlite:x.db?mode=ro", "takes no `mode`"),
-            ("sqlite:x.db?mode=memory", "takes no `mode`"),
-            ("sqlite:x.db?cache=shared", "`any_filesystem`, `migrate`, `op_timeout`"),
+            ("sqlite:x.db?journal=wal", "`migrate`, `mode`, `op_timeout`"),
             ("sqlite:x%00.db", "zero byte"),
             ("sqlite:dir/", "is a directory"),
             ("sqlite:x.db?migrate=no", "`true`, `false`"),

@@ -60,7 +60,9 @@ impl SqliteLock {
     /// [`Error::Configuration`] for an invalid path or parameter.
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
         let config = config::parse_url(url)?;
-        Self::new(Database::new(config.path, None, config.options)?, config.settings)
+        let mut db = Database::new(config.path, None, config.options)?;
+        db.connect = db.connect.create_if_missing(config.create);
+        Self::new(db, config.settings)
     }
 
     /// Creates a client for the file at `path`, with default options. The file is opened on first

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 
 use clap::error::{ContextKind, ErrorKind};
-use clap::{CommandFactory, Parser, Subcommand};
-use lockkit_core::url::shown;
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
+use lockkit_core::url::{months_warning, shown};
 
 use crate::commands::compare::args::CompareArgs;
 use crate::commands::doctor::args::DoctorArgs;
@@ -15,6 +15,7 @@ use crate::commands::release::args::ReleaseArgs;
 use crate::commands::run::args::RunArgs;
 use crate::commands::watch::args::WatchArgs;
 use crate::output::exit::{self, Exit};
+use crate::output::{stderr, warnings};
 use crate::process::exec_shim;
 
 /// Distributed locks on the command line.
@@ -46,7 +47,12 @@ pub(crate) fn definition() -> clap::Command {
 
 /// Parses the command line, and prints the help or version if requested.
 pub(crate) fn parse() -> Result<Command, Exit> {
-    match Cli::try_parse() {
+    let mut definition = definition();
+    let parsed = definition.try_get_matches_from_mut(std::env::args_os()).and_then(|matches| {
+        warn_about_months(&definition, &matches);
+        Cli::from_arg_matches(&matches)
+    });
+    match parsed {
         Ok(cli) => Ok(cli.command),
         Err(error) if !error.use_stderr() => {
             let _ = error.print();
@@ -65,7 +71,22 @@ pub(crate) fn parse() -> Result<Command, Exit> {
             if lacks_separator(lossy_args().skip(1)) {
                 text.push_str("\n\nWrite `--` between the key and the command.");
             }
-            Err(Exit::usage(text))
+            stderr::print_lines(&text);
+            Err(Exit::silent(exit::USAGE))
+        }
+    }
+}
+
+/// Warns about each `DURATION` flag that uses the unit `M`.
+fn warn_about_months(definition: &clap::Command, matches: &ArgMatches) {
+    let Some((name, matches)) = matches.subcommand() else { return };
+    let args = definition.find_subcommand(name).into_iter().flat_map(clap::Command::get_arguments);
+    for arg in args.filter(|arg| arg.get_value_names().is_some_and(|names| names == ["DURATION"])) {
+        let flag = format!("--{}", arg.get_long().unwrap_or_default());
+        for value in matches.get_raw(arg.get_id().as_str()).into_iter().flatten() {
+            if let Some(warning) = months_warning(&flag, &value.to_string_lossy()) {
+                warnings::print_once(warning.into());
+            }
         }
     }
 }

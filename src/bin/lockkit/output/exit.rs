@@ -61,7 +61,10 @@ impl Exit {
     pub(crate) fn file(action: &str, path: &Path, error: &std::io::Error) -> Self {
         let code = match error.kind() {
             ErrorKind::PermissionDenied => PERMISSION,
-            ErrorKind::NotFound | ErrorKind::IsADirectory | ErrorKind::NotADirectory => USAGE,
+            ErrorKind::NotFound
+            | ErrorKind::IsADirectory
+            | ErrorKind::NotADirectory
+            | ErrorKind::InvalidData => USAGE,
             _ => INTERNAL,
         };
         let path = path.to_string_lossy();

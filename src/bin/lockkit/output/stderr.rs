@@ -14,7 +14,7 @@ use lockkit_core::support::Mutex;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::escaped;
+use super::escape::{escaped, escaped_lines};
 
 /// The maximum number of queued messages.
 const CAPACITY: usize = 256;
@@ -54,14 +54,19 @@ impl Queue {
     }
 }
 
-/// Prints a message without blocking. Escapes control characters except newlines.
+/// Prints a message without blocking. Escapes newlines too, so that quoted text cannot pose as
+/// another message.
 pub(crate) fn print(message: impl Display) {
-    let lines: Vec<_> = message.to_string().lines().map(escaped).collect();
-    send(lines.join("\n"));
+    send(escaped(&message.to_string()));
+}
+
+/// Like [`print`], but keeps newlines.
+pub(crate) fn print_lines(message: &str) {
+    send(escaped_lines(message));
 }
 
 /// Queues a message without waiting for it to be written.
-pub(crate) fn send(message: String) {
+fn send(message: String) {
     let mut queue = QUEUE.lock();
     queue.push(message);
     if !queue.writer_running {

@@ -7,11 +7,17 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Signal;
 use serde::Serialize;
 
+use super::escape::{escaped_json, escaped_lines};
 use super::exit::{self, Exit};
 
-/// Prints `value` and a newline. If the pipe is closed (`| head`), fails silently with the exit
-/// code of SIGPIPE.
+/// Prints `value` and a newline, and escapes control characters except newlines. If the pipe is
+/// closed (`| head`), fails silently with the exit code of SIGPIPE.
 pub(crate) fn print(value: impl Display) -> Result<(), Exit> {
+    print_verbatim(escaped_lines(&value.to_string()))
+}
+
+/// Like [`print`], but without escaping. Use it only for code that lockkit generates.
+pub(crate) fn print_verbatim(value: impl Display) -> Result<(), Exit> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{value}").and_then(|()| out.flush()).map_err(|error| match error.kind() {
         ErrorKind::BrokenPipe => broken_pipe(),
@@ -41,5 +47,6 @@ pub(crate) fn print_json(value: &impl Serialize) -> Result<(), Exit> {
 /// Serializes `value` as one line of JSON.
 pub(crate) fn json(value: &impl Serialize) -> Result<String, Exit> {
     serde_json::to_string(value)
+        .map(|json| escaped_json(&json))
         .map_err(|error| Exit::new(exit::INTERNAL, format!("cannot write JSON: {error}")))
 }

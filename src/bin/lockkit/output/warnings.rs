@@ -7,7 +7,6 @@ use lockkit::EventKind;
 use lockkit::backend::Core;
 use lockkit_core::support::Mutex;
 
-use super::escaped;
 use super::stderr;
 
 static CLIENTS: Mutex<Vec<Core>> = Mutex::new(Vec::new());
@@ -37,8 +36,9 @@ pub(crate) fn follow(core: &Core) {
     });
 }
 
-fn print_once(message: Arc<str>) {
+/// Prints a warning, unless it has already been printed.
+pub(crate) fn print_once(message: Arc<str>) {
     if PRINTED.lock().insert(Arc::clone(&message)) {
-        stderr::send(format!("warning: {}", escaped(&message)));
+        stderr::print(format_args!("warning: {message}"));
     }
 }

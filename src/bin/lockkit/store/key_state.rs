@@ -7,6 +7,7 @@ use lockkit::{Error, Holder, Key, Mode};
 use serde::Serialize;
 
 use super::LockClient;
+use crate::output::escaped;
 
 /// The state of a key at one instant. `lockkit inspect --help` documents the JSON form. Fields may
 /// be added, but existing ones must not change.
@@ -82,7 +83,7 @@ impl KeyState {
     pub(crate) fn log_line(&self) -> String {
         let description = match (&self.inspected, &self.error) {
             (Some(holder), _) => holder.to_string(),
-            (None, Some(error)) => format!("unknown: {error}"),
+            (None, Some(error)) => format!("unknown: {}", escaped(error)),
             (None, None) => "free".to_owned(),
         };
         format!("{} {description}", self.at)

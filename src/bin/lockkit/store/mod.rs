@@ -6,7 +6,7 @@ mod env_file;
 pub(crate) mod key_state;
 pub(crate) mod key_template;
 pub(crate) mod selection;
-mod text_file;
+pub(crate) mod text_file;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -6,6 +6,7 @@ use std::path::Path;
 use super::args::WorkloadKind;
 use super::report::{Cost, FORMAT, Report, Service};
 use crate::output::exit::Exit;
+use crate::store::text_file;
 
 /// The baseline cost and current cost of one workload on one lock service.
 pub(super) struct Comparison {
@@ -17,12 +18,12 @@ pub(super) struct Comparison {
 
 /// Reads the JSON of an earlier run.
 pub(super) fn read(path: &Path) -> Result<Report, Exit> {
-    let text = std::fs::read(path).map_err(|error| Exit::file("read", path, &error))?;
+    let text = text_file::read(path)?;
     let invalid = |reason: String| {
         let path = path.display();
         Exit::usage(format!("{path} is not a report from `lockkit compare --json`: {reason}"))
     };
-    let report: Report = serde_json::from_slice(&text).map_err(|e| invalid(e.to_string()))?;
+    let report: Report = serde_json::from_str(&text).map_err(|e| invalid(e.to_string()))?;
     if report.format == FORMAT {
         return Ok(report);
     }

@@ -32,8 +32,10 @@ impl Candidate {
 
 pub(crate) async fn connect_all(args: &CompareArgs) -> Result<Vec<Candidate>, Exit> {
     let mut candidates: Vec<Candidate> = Vec::new();
-    for arg in &args.urls {
+    for (arg, number) in args.urls.iter().zip(1..) {
         let (name, url) = split_name(arg.trim());
+        // In an invalid argument, the apparent name or scheme may be part of a secret.
+        lockkit::open(url).map_err(|error| Exit::from(error).context(&format!("URL {number}")))?;
         let (name, count) = match name {
             Some(name) => (name.to_owned(), 1),
             None => (
@@ -60,12 +62,13 @@ async fn connect(name: String, url: &str, args: &CompareArgs) -> Result<Candidat
     Ok(Candidate { name, url: url.to_owned(), clients })
 }
 
-/// Splits `NAME=URL`. The name is optional.
+/// Splits `NAME=URL`. The name is optional. Other text with a `=`, such as a libpq keyword string,
+/// stays whole so that the error can identify it.
 fn split_name(arg: &str) -> (Option<&str>, &str) {
+    let is_name = |name: &str| !name.is_empty() && !name.contains([':', '/', '?']);
+    let has_scheme = |url: &str| url.split_once(':').is_some_and(|(start, _)| !start.contains('='));
     match arg.split_once('=') {
-        Some((name, url)) if !name.is_empty() && !name.contains([':', '/', '?']) => {
-            (Some(name), url)
-        }
+        Some((name, url)) if is_name(name) && has_scheme(url) => (Some(name), url),
         _ => (None, arg),
     }
 }

@@ -9,7 +9,7 @@ use lockkit_sql::Strategy;
 
 use self::args::{CompletionsArgs, Database, ManArgs, SchemaArgs};
 use crate::output::exit::Exit;
-use crate::output::stdout::print;
+use crate::output::stdout::print_verbatim;
 
 /// Help lines longer than this are paragraphs, which the manual page wraps.
 const MAX_LINE_LENGTH: usize = 82;
@@ -23,7 +23,7 @@ pub(crate) fn schema(args: &SchemaArgs) -> Result<Exit, Exit> {
         Database::Postgres => postgres(strategy, table),
         Database::Mysql => mysql(strategy, table),
     };
-    print(sql?.trim_end())?;
+    print_verbatim(sql?.trim_end())?;
     Ok(Exit::silent(0))
 }
 
@@ -50,7 +50,7 @@ fn mysql(_: Strategy, _: Option<&str>) -> lockkit::Result<String> {
 pub(crate) fn completions(args: &CompletionsArgs, mut lockkit: Command) -> Result<Exit, Exit> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut lockkit, "lockkit", &mut script);
-    print(String::from_utf8_lossy(&script).trim_end())?;
+    print_verbatim(String::from_utf8_lossy(&script).trim_end())?;
     Ok(Exit::silent(0))
 }
 

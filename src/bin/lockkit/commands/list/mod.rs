@@ -9,6 +9,7 @@ use lockkit::{Cursor, Key};
 use tokio::task::JoinSet;
 
 use self::args::ListArgs;
+use crate::output::escaped;
 use crate::output::exit::Exit;
 use crate::output::stderr;
 use crate::output::stdout::{print, print_json};
@@ -75,7 +76,7 @@ struct Lines<'a>(&'a BTreeMap<Key, KeyState>);
 
 impl fmt::Display for Lines<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let keys: Vec<_> = self.0.keys().map(ToString::to_string).collect();
+        let keys: Vec<_> = self.0.keys().map(|key| escaped(key.as_str())).collect();
         // Cap the padding, so that one long key does not widen every line.
         let width = keys.iter().map(|key| key.chars().count()).max().unwrap_or(0).min(40);
         for (index, (key, state)) in keys.iter().zip(self.0.values()).enumerate() {

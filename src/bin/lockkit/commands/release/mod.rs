@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use self::args::ReleaseArgs;
 use crate::output::exit::{Exit, NOT_HELD};
+use crate::output::stderr;
 use crate::output::stdout::{print, print_json};
 use crate::store;
 use crate::store::key_state::KeyState;
@@ -33,10 +34,9 @@ pub(crate) async fn release(args: ReleaseArgs) -> Result<Exit, Exit> {
         }
         let now = KeyState::fetch(&lock, &key).await?;
         if !before.has_same_holders(&now) {
-            return Err(Exit::new(
-                NOT_HELD,
-                format!("nothing was released, because the holder changed: {now}"),
-            ));
+            let changed = format!("nothing was released, because the holder changed: {now}");
+            stderr::print_lines(&changed);
+            return Err(Exit::silent(NOT_HELD));
         }
         selector = restrict_to_holder(selector, holder);
     }

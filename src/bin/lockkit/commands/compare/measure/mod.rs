@@ -20,6 +20,7 @@ use super::candidate::Candidate;
 use super::report::{
     Cost, Cycles, HotKeyResults, Percentiles, Report, Service, Violations, Workloads,
 };
+use crate::output::escaped;
 use crate::output::exit::Exit;
 use crate::output::stderr;
 
@@ -96,7 +97,7 @@ pub(super) async fn run(args: &CompareArgs, candidates: &[Candidate]) -> Result<
     for round in 0..=last_round {
         for turn in 0..candidates.len() {
             let index = (turn + round as usize) % candidates.len();
-            progress.set_message(candidates[index].name.clone());
+            progress.set_message(escaped(&candidates[index].name));
             let result = run_round(args, &candidates[index], time, &mut records[index]).await;
             result.map_err(|error| Exit::from(error).context(&candidates[index].name))?;
             progress.inc(1);
@@ -107,7 +108,7 @@ pub(super) async fn run(args: &CompareArgs, candidates: &[Candidate]) -> Result<
     }
     if selected(WorkloadKind::HotKey) {
         for (candidate, record) in candidates.iter().zip(&mut records) {
-            progress.set_message(candidate.name.clone());
+            progress.set_message(escaped(&candidate.name));
             let results = hot_key::run(&candidate.clients, args.duration).await;
             record.hot_key =
                 Some(results.map_err(|error| Exit::from(error).context(&candidate.name))?);

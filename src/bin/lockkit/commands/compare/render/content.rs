@@ -40,7 +40,7 @@ pub(in crate::commands::compare) fn sections(
         capabilities("Capabilities: guarantees", &GUARANTEES, report),
         capabilities("Capabilities: features", &FEATURES, report),
     ];
-    sections.into_iter().flatten().collect()
+    sections.into_iter().flatten().map(Section::escaped).collect()
 }
 
 fn summary(report: &Report, comparisons: &[Comparison], limit: f64) -> Section {

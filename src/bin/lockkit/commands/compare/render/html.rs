@@ -5,6 +5,7 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 use super::{Section, TITLE, format_micros};
 use crate::commands::compare::args::WorkloadKind;
 use crate::commands::compare::report::{Percentiles, Report};
+use crate::output::escaped;
 
 const STYLE: &str = include_str!("page.css");
 
@@ -98,7 +99,7 @@ fn throughput_chart(rates: &[(&str, f64)]) -> Markup {
         h3 { "Cycles per second (higher is better)" }
         @for (name, rate) in rates {
             div.row {
-                span.name { (name) }
+                span.name { (escaped(name)) }
                 div.track { i.bar style=(format!("width:{:.1}%", 100.0 * rate / max)) {} }
                 span.value { (format!("{rate:.0}")) }
             }
@@ -122,7 +123,7 @@ fn latency_chart(latencies: &[(&str, &Percentiles)]) -> Markup {
         @for (name, times) in latencies {
             @let width = percent(highest(times)) - percent(times.p50);
             div.row {
-                span.name { (name) }
+                span.name { (escaped(name)) }
                 div.track {
                     @for tick in ticks() { i.tick style=(left(tick)) {} }
                     i.range style=(format!("{};width:{width:.1}%", left(times.p50))) {}

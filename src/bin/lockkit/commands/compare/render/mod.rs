@@ -10,6 +10,7 @@ pub(super) mod text;
 
 pub(super) use self::content::sections;
 use super::args::WorkloadKind;
+use crate::output::escaped;
 
 const TITLE: &str = "Lock services compared";
 
@@ -24,6 +25,18 @@ pub(super) struct Section {
     rows: Vec<Vec<Text>>,
     /// Terms, usually column names, with their explanations.
     notes: Vec<(String, String)>,
+}
+
+impl Section {
+    /// Escapes control characters, which the names of services may contain.
+    fn escaped(mut self) -> Self {
+        let texts = self.paragraphs.iter_mut().chain(self.rows.iter_mut().flatten());
+        let notes = self.notes.iter_mut().flat_map(|(term, explanation)| [term, explanation]);
+        for text in texts.map(|text| &mut text.content).chain(notes) {
+            *text = escaped(text);
+        }
+        self
+    }
 }
 
 /// A paragraph or a table cell.

@@ -1,12 +1,20 @@
 //! Reads environment variables, with `--env-file` as the fallback.
 
+mod parser;
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use self::parser::Value;
 use super::text_file;
 use crate::output::exit::Exit;
+
+/// The variables whose value is the path of a file.
+const PATH_VARIABLES: [&str; 2] = ["LOCKKIT_URL_FILE", "LOCKKIT_CONFIG"];
 
 /// The process environment and the variables of the env file. The environment takes precedence.
 #[derive(Debug, Default)]
@@ -41,9 +49,10 @@ impl Variables {
     pub(crate) fn read(file: Option<&Path>) -> Result<Self, Exit> {
         let Some(path) = file else { return Ok(Self::default()) };
         let text = text_file::read(path)?;
-        let file = parse(&text).map_err(|line| {
-            Exit::usage(format!("{}: line {line} is not NAME=value", path.display()))
-        })?;
+        let values = parser::parse(&text)
+            .map_err(|error| Exit::usage(format!("{}: {error}", path.display())))?;
+        let file = values.into_iter().map(|(name, value)| (name.to_owned(), choose(name, value)));
+        let file = file.collect();
         Ok(Self { file, path: Some(path.to_owned()) })
     }
 
@@ -80,37 +89,9 @@ impl Variables {
     }
 }
 
-/// Parses `NAME=value` lines. The error is the number of the first invalid line.
-fn parse(text: &str) -> Result<BTreeMap<String, String>, usize> {
-    let lines = text.lines().map(str::trim).zip(1..);
-    let lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
-    let read = |(line, number): (&str, usize)| {
-        let (name, value) = line.split_once('=').ok_or(number)?;
-        let name = name.strip_prefix("export ").unwrap_or(name).trim();
-        let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
-        let valid = !name.is_empty() && name.chars().all(is_name_char);
-        valid.then(|| (name.to_owned(), unquoted(value.trim()).to_owned())).ok_or(number)
-    };
-    lines.map(read).collect()
-}
-
-fn unquoted(value: &str) -> &str {
-    let strip = |quote: char| value.strip_prefix(quote)?.strip_suffix(quote);
-    strip('"').or_else(|| strip('\'')).unwrap_or(value)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_line_is_a_variable() {
-        let text = "# comment\n\nA=1\nexport B = 'x y'\nC=\"a=b#c\"\nD=\n";
-        let read = parse(text).unwrap();
-        let entries: Vec<_> = read.iter().map(|(name, value)| format!("{name}:{value}")).collect();
-        assert_eq!(entries, ["A:1", "B:x y", "C:a=b#c", "D:"]);
-        for (text, line) in [("redis://u:pw@h", 1), ("A=1\n=2", 2), ("A B=1", 1)] {
-            assert_eq!(parse(text), Err(line), "{text}");
-        }
-    }
+/// A path may contain ` #`, so an existing file of that name takes precedence over a comment. URLs
+/// need no such rule, because they cannot contain an unescaped ` #`.
+fn choose(name: &str, value: Value<'_>) -> String {
+    let is_literal = PATH_VARIABLES.contains(&name) && Path::new(value.literal).exists();
+    if is_literal { value.literal.to_owned() } else { value.text }
 }

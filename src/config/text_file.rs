@@ -1,0 +1,39 @@
+//! Reads text files in the encodings that editors and shells write.
+
+use std::io::{Error, ErrorKind, Result};
+use std::path::Path;
+
+/// Reads a UTF-8 or UTF-16 file, without its byte order mark. Windows PowerShell writes UTF-16.
+///
+/// # Errors
+/// [`ErrorKind::InvalidData`] for another encoding, or the error from reading the file.
+pub fn read(path: &Path) -> Result<String> {
+    let bytes = std::fs::read(path)?;
+    // Without a byte order mark, an ASCII character at the start reveals UTF-16 by its zero byte.
+    let text = match bytes[..] {
+        [0xff, 0xfe, ..] | [_, 0, ..] => utf16(&bytes, u16::from_le_bytes),
+        [0xfe, 0xff, ..] | [0, _, ..] => utf16(&bytes, u16::from_be_bytes),
+        _ => utf8(bytes),
+    }?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+fn utf8(bytes: Vec<u8>) -> Result<String> {
+    String::from_utf8(bytes).map_err(|error| {
+        let valid = error.as_bytes().iter().take(error.utf8_error().valid_up_to());
+        let line = 1 + valid.filter(|byte| **byte == b'\n').count();
+        invalid(&format!("line {line} is not valid UTF-8"))
+    })
+}
+
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String> {
+    let (pairs, odd_byte) = bytes.as_chunks();
+    let units: Vec<_> = pairs.iter().copied().map(unit).collect();
+    // Zeros indicate UTF-32 or binary data.
+    let text = String::from_utf16(&units).ok().filter(|_| !units.contains(&0));
+    text.filter(|_| odd_byte.is_empty()).ok_or_else(|| invalid("the file is not UTF-8 or UTF-16"))
+}
+
+fn invalid(problem: &str) -> Error {
+    Error::new(ErrorKind::InvalidData, format!("{problem}; save the file as UTF-8"))
+}

@@ -1,0 +1,128 @@
+//! Creates a client from a URL.
+
+mod hints;
+mod schemes;
+mod warnings;
+
+use std::sync::Arc;
+
+use lockkit_core::url::ConnectUrl;
+use lockkit_core::{CredentialsProvider, DistributedLock, Error, Require, Result};
+
+/// Creates a client for `url` and pings the backend.
+///
+/// ```
+/// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+/// use lockkit::LockExt;
+///
+/// let lock = lockkit::connect("memory:").await?;
+/// let guard = lock.acquire("order:lock:1001").await?;
+/// guard.release().await
+/// # }).unwrap();
+/// ```
+///
+/// # Errors
+/// - [`Error::Configuration`] if the URL is invalid, its scheme is unknown or needs a disabled
+///   Cargo feature, or its target is not a lock store.
+/// - [`Error::Unavailable`] if the backend cannot be reached. The ping is not retried; an
+///   application that may start before its lock service should retry or use [`open`].
+/// - [`Error::Permission`] if the backend denies access.
+///
+/// Error messages never contain the URL's password.
+///
+/// # Cancel safety
+/// Cancel-safe.
+pub async fn connect(url: &str) -> Result<Arc<dyn DistributedLock>> {
+    connect_with(url, Require::nothing()).await
+}
+
+/// Like [`connect`], but rejects a backend that lacks a required capability before sending it a
+/// request. [`Require::failover_safe`] is also checked against the server, on every new connection.
+///
+/// ```
+/// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+/// use lockkit::Require;
+///
+/// let error = lockkit::connect_with("memory:", Require::cp().fair()).await.unwrap_err();
+/// assert!(error.to_string().contains("fair"));
+/// # });
+/// ```
+///
+/// # Errors
+/// [`Error::Unsupported`], listing every unmet requirement, or any error of [`connect`].
+///
+/// # Cancel safety
+/// Cancel-safe.
+pub async fn connect_with(url: &str, require: Require) -> Result<Arc<dyn DistributedLock>> {
+    let lock = open(url)?;
+    require.enforce(lock.core())?;
+    lock.ping().await?;
+    Ok(lock)
+}
+
+/// Like [`connect`], but calls `provider` for the credentials of each new connection. Use it for
+/// passwords that expire, such as IAM tokens. `memory:` and `sqlite:` never call the provider.
+///
+/// ```
+/// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+/// # async fn fetch_token() -> std::io::Result<String> { Ok("token".to_owned()) }
+/// # let url = "memory:";
+/// use lockkit::{Credentials, LockExt};
+///
+/// let provider = || async { Ok(Credentials::from_password(fetch_token().await?)) };
+/// let lock = lockkit::connect_with_credentials(url, provider).await?;
+/// lock.acquire("order:lock:1001").await?.release().await
+/// # }).unwrap();
+/// ```
+///
+/// # Errors
+/// [`Error::Unavailable`] if the provider fails or times out, or any error of [`connect`].
+///
+/// # Cancel safety
+/// Cancel-safe.
+pub async fn connect_with_credentials(
+    url: &str,
+    provider: impl CredentialsProvider,
+) -> Result<Arc<dyn DistributedLock>> {
+    let lock = open(url)?;
+    lock.core().set_credentials_provider(provider);
+    lock.ping().await?;
+    Ok(lock)
+}
+
+/// Creates a client for `url` that connects on first use.
+///
+/// Use this if the application may start before its lock service, or to subscribe to
+/// [events](lockkit_core::Core::events) before the first connection.
+///
+/// # Errors
+/// [`Error::Configuration`] if the URL is invalid, or its scheme is unknown or needs a disabled
+/// Cargo feature. For a connection string in another format, such as JDBC, the message shows the
+/// equivalent URL with placeholders.
+pub fn open(url: &str) -> Result<Arc<dyn DistributedLock>> {
+    let text = url.trim_start_matches('\u{feff}').trim();
+    let warnings = warnings::for_url(text);
+    let lock = open_checked(url).map_err(|error| explain(error, text, &warnings))?;
+    for warning in warnings {
+        lock.core().warn(warning);
+    }
+    Ok(lock)
+}
+
+fn open_checked(url: &str) -> Result<Arc<dyn DistributedLock>> {
+    let lock = schemes::open(&ConnectUrl::parse(url)?)?;
+    lock.core().check_settings()?;
+    Ok(lock)
+}
+
+/// Adds the likely cause to an error. There is no client to report the `warnings`, and they often
+/// explain it: `ttl=5M` is out of range because it means five months.
+fn explain(error: Error, text: &str, warnings: &[String]) -> Error {
+    match (hints::right_spelling(text), error) {
+        (Some(hint), _) => Error::configuration(hint),
+        (None, Error::Configuration(failure)) if !warnings.is_empty() => {
+            Error::configuration(format!("{failure}; {}", warnings.join("; ")))
+        }
+        (None, error) => error,
+    }
+}

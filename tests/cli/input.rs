@@ -1,0 +1,129 @@
+//! Files as other tools save them, and input that is easy to misread.
+
+use crate::sandbox::{Job, Output, Sandbox};
+
+fn lockkit(sandbox: &Sandbox, args: &[&str]) -> Output {
+    let mut command = sandbox.lockkit(args);
+    sandbox.start(command.env("XDG_STATE_HOME", sandbox.path("state"))).wait()
+}
+
+fn try_run(sandbox: &Sandbox, flags: &[&str]) -> Output {
+    lockkit(sandbox, &[&["run", "--no-wait"], flags, &["key", "--", "true"]].concat())
+}
+
+fn hold(sandbox: &Sandbox) -> Job {
+    let holder = sandbox.run(&[], "touch held; exec sleep 600");
+    sandbox.wait_for("held");
+    holder
+}
+
+/// `text` with CRLF, in UTF-8 with a byte order mark and in UTF-16 with and without one.
+fn encodings(text: &str) -> [Vec<u8>; 4] {
+    let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    let utf16 = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<_>>();
+    let (little, big) = (utf16(u16::to_le_bytes), utf16(u16::to_be_bytes));
+    [little[2..].to_vec(), little, big, text.into_bytes()]
+}
+
+#[test]
+fn files_from_windows_select_the_same_store() {
+    let sandbox = Sandbox::new();
+    let (_holder, url) = (hold(&sandbox), sandbox.url());
+    for (flags, text) in [
+        (&["--url-file", "file"][..], format!("{url}\n")),
+        (&["--env-file", "file"], format!("LOCKKIT_URL={url}\nNAME=Zoë\n")),
+        (&["--config", "file", "--lock", "a"], format!("[lock.a]\nurl = '{url}'\n")),
+    ] {
+        for bytes in encodings(&text) {
+            std::fs::write(sandbox.path("file"), &bytes).unwrap();
+            let output = try_run(&sandbox, flags);
+            assert_eq!(output.code, Some(75), "{flags:?} {:?}: {output:?}", &bytes[..4]);
+        }
+        std::fs::write(sandbox.path("file"), b"\n# Zo\xeb\n").unwrap();
+        let output = try_run(&sandbox, flags);
+        assert_eq!(output.code, Some(64), "{output:?}");
+        assert!(output.stderr.contains("line 2 is not valid UTF-8"), "{output:?}");
+    }
+}
+
+#[test]
+fn a_baseline_from_windows_is_read() {
+    let sandbox = Sandbox::new();
+    let report = include_str!("../../src/bin/lockkit/commands/compare/golden.json");
+    for bytes in encodings(report) {
+        std::fs::write(sandbox.path("file"), bytes).unwrap();
+        let args = ["compare", "--tasks", "63", "--baseline", "file", "sqlite:a.db"];
+        let output = lockkit(&sandbox, &args);
+        assert!(output.stderr.contains("the baseline used"), "{output:?}");
+    }
+}
+
+#[test]
+fn an_applications_env_file_selects_the_same_store() {
+    let sandbox = Sandbox::new();
+    let (_holder, url) = (hold(&sandbox), sandbox.url());
+    sandbox.write("url", &url);
+    sandbox.write("job", "sqlite:other.db");
+    sandbox.write("job #1", &url);
+    for text in [
+        format!("export LOCKKIT_URL={url} # production"),
+        format!("LOCKKIT_URL='{url}' # it's shared"),
+        format!("LOCKKIT_URL={url}\nKEY=\"a b\nLOCKKIT_URL=sqlite:other.db\n\""),
+        format!("PASSWORD=\"a\nLOCKKIT_URL=\"{url}\""),
+        "LOCKKIT_URL_FILE=url # production".to_owned(),
+        "LOCKKIT_URL_FILE=job #1".to_owned(),
+    ] {
+        sandbox.write("env", &text);
+        let output = try_run(&sandbox, &["--env-file", "env"]);
+        assert_eq!(output.code, Some(75), "{text}: {output:?}");
+    }
+    sandbox.write("env", &format!("A=\"s3cret\nLOCKKIT_URL={url}\nB=s3cret\""));
+    let output = try_run(&sandbox, &["--env-file", "env"]);
+    assert_eq!(output.code, Some(64), "{output:?}");
+    assert!(output.stderr.contains("line 2") && !output.stderr.contains("s3cret"), "{output:?}");
+}
+
+#[test]
+fn a_directory_named_tilde_stays_usable() {
+    let sandbox = Sandbox::new();
+    assert_eq!(try_run(&sandbox, &["--url", "sqlite:~/a.db"]).code, Some(64));
+    std::fs::create_dir(sandbox.path("~")).unwrap();
+    assert_eq!(try_run(&sandbox, &["--url", "sqlite:~/a.db"]).code, Some(0));
+    assert!(sandbox.exists("~/a.db"));
+}
+
+#[test]
+fn every_duration_warns_about_months() {
+    let sandbox = Sandbox::new();
+    // `memory:` is refused, so none of these commands waits.
+    for (command, flags, rest) in [
+        ("run", &["--ttl", "--wait", "--heartbeat", "--min-hold", "--grace"][..], "k -- true"),
+        ("watch", &["--every"], "k"),
+        ("compare", &["--duration"], "memory:"),
+    ] {
+        for flag in flags {
+            let mut args = vec![command, flag, "5M"];
+            args.extend(rest.split(' '));
+            let output = sandbox.start(sandbox.lockkit(&args).env("LOCKKIT_URL", "memory:")).wait();
+            let warning = format!("in `{flag}`, the unit `M` means months");
+            assert_eq!(output.warnings_with(&warning), 1, "{output:?}");
+        }
+    }
+    let url = format!("{}?timeout=5M", sandbox.url());
+    let output = lockkit(&sandbox, &["run", "--url", &url, "--heartbeat", "5m", "k", "--", "true"]);
+    assert_eq!((output.code, output.warnings_with("months")), (Some(0), 1), "{output:?}");
+}
+
+#[test]
+fn compare_does_not_take_a_secret_for_a_name() {
+    let sandbox = Sandbox::new();
+    for (text, hint) in [
+        ("s3cret:pw@tcp(h)/app", "Go"),
+        ("host=h password=s3cret:1", "libpq"),
+        ("s3cret=a:b", "unknown scheme"),
+    ] {
+        let output = lockkit(&sandbox, &["compare", text]);
+        assert_eq!(output.code, Some(64), "{output:?}");
+        assert!(output.stderr.contains(hint) && !output.stderr.contains("s3cret"), "{output:?}");
+    }
+}
