@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
+use lockkit_core::BootInstant;
 use sqlx::query::Query;
 use sqlx::{AssertSqlSafe, Either, Executor, Row as _};
 use tokio::runtime::{Handle, Id};
@@ -33,6 +34,8 @@ pub(crate) struct Connection {
     /// The application runtime that drives the socket, or `None` for the background runtime.
     pub(crate) runtime: Option<SocketRuntime>,
     pub(crate) settings: SessionSettings,
+    /// When the connection was opened, or last returned to its pool.
+    pub(crate) last_used: BootInstant,
 }
 
 /// Session settings and the SQL that applies them.
@@ -41,6 +44,9 @@ pub(crate) struct SessionSettings {
     pub(crate) text: String,
     /// The idle time after which the server ends the session, if these settings define one.
     pub(crate) idle_timeout: Option<Duration>,
+    /// Behind a pooler in session mode: a statement that fails in any other server session. Each
+    /// request of a lock's session starts with it.
+    pub(crate) guard: Option<String>,
 }
 
 /// An application runtime that drives a socket. The socket is unusable once it shuts down.

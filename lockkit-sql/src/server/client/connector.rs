@@ -1,7 +1,7 @@
 //! Opens connections to the first configured server that accepts writes.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use lockkit_core::support::Outcome;
@@ -12,10 +12,11 @@ use super::candidate::Candidate;
 use super::connection::{Connection, ServerProperties, SessionSettings};
 use super::deployment::Report;
 use super::deployment::probe::Queryable;
+use super::hosts::Hosts;
 use super::{deployment, mysql, postgres};
 use crate::server::config::DriverOptions;
 use crate::server::config::location::Location;
-use crate::server::error::{SqlError, SqlErrorExt};
+use crate::server::error::SqlError;
 use crate::server::format::dialect::Dialect;
 
 /// The minimum and maximum timeout of an optional deployment check (a check of the server's
@@ -39,9 +40,9 @@ const CONCURRENT_CHECKS: usize = 3;
 #[derive(Debug)]
 pub(crate) struct Connector {
     pub(crate) dialect: Dialect,
-    candidates: Vec<Candidate>,
-    /// The index of the candidate to try first, normally the last one that accepted a connection.
-    first: AtomicUsize,
+    hosts: Arc<Hosts>,
+    /// When a connection last turned out to be unusable, as [`BootInstant::as_nanos`].
+    last_failure: AtomicU64,
     /// Whether the last connection was made to a pooler.
     pooled: AtomicBool,
     /// When optional deployment checks resume, as [`BootInstant::as_nanos`].
@@ -55,7 +56,7 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    /// `timeout` is divided evenly among the candidates.
+    /// `timeout` applies to each candidate.
     pub(crate) fn new(
         dialect: Dialect,
         candidates: Vec<Candidate>,
@@ -64,12 +65,12 @@ impl Connector {
         location: Location,
         core: Core,
     ) -> Self {
-        let (first, pooled, next_check) = Default::default();
+        let (last_failure, pooled, next_check) = Default::default();
         let checks = Semaphore::new(CONCURRENT_CHECKS);
         Self {
             dialect,
-            candidates,
-            first,
+            hosts: Arc::new(Hosts::new(candidates, timeout, core.clone())),
+            last_failure,
             pooled,
             next_check,
             checks,
@@ -81,35 +82,36 @@ impl Connector {
     }
 
     /// Connects to the first server that accepts writes, starting with the last one that did.
-    pub(crate) async fn open(&self) -> Result<Box<Connection>, SqlError> {
-        let count = self.candidates.len();
-        let first = self.first.load(Ordering::Relaxed);
-        let mut last = None;
-        for n in 0..count {
-            let index = (first + n) % count;
-            let share = self.timeout / u32::try_from(count).unwrap_or(1);
-            match self.open_checked(&self.candidates[index], share).await {
-                Ok(conn) => {
-                    self.first.store(index, Ordering::Relaxed);
-                    self.pooled.store(conn.properties.pooled, Ordering::Relaxed);
-                    self.warn_if_not_durable(&conn);
-                    return Ok(conn);
-                }
-                // This server is down or read-only, but another one may be the primary.
-                Err(error) if error.is_retryable() && !error.is_transient() => last = Some(error),
-                Err(error) => return Err(error),
-            }
+    pub(crate) async fn open(self: &Arc<Self>) -> Result<Box<Connection>, SqlError> {
+        let mut conn = self.open_unchecked().await?;
+        let pooled = conn.properties.pooled;
+        if !self.verify(&mut *conn, pooled).await? {
+            drop(conn);
+            conn = self.open_unchecked().await?;
         }
-        // Rotate, because an unresponsive first candidate may have used up the caller's time.
-        self.first.store((first + 1) % count.max(1), Ordering::Relaxed);
-        Err(last
-            .unwrap_or_else(|| SqlError::configuration("cannot connect: no server is configured")))
+        self.pooled.store(conn.properties.pooled, Ordering::Relaxed);
+        self.warn_if_not_durable(&conn);
+        Ok(conn)
     }
 
     /// The address of the current server, for messages.
     pub(crate) fn address(&self) -> &str {
-        let first = self.first.load(Ordering::Relaxed);
-        self.candidates.get(first).map_or("", |candidate| &candidate.name)
+        self.hosts.current().map_or("", |candidate| &candidate.name)
+    }
+
+    /// Records that a connection was closed, unresponsive or read-only.
+    pub(super) fn record_failure(&self) {
+        self.last_failure.store(BootInstant::now().as_nanos(), Ordering::Relaxed);
+    }
+
+    /// Whether another connection has failed since `conn` was last used.
+    pub(super) fn has_failed_since(&self, conn: &Connection) -> bool {
+        conn.last_used.as_nanos() < self.last_failure.load(Ordering::Relaxed)
+    }
+
+    /// See [`Hosts::is_superseded`].
+    pub(super) fn is_superseded(&self, conn: &Connection) -> bool {
+        self.hosts.is_superseded(conn)
     }
 
     /// Whether the last connection was made to a transaction pooler.
@@ -122,7 +124,7 @@ impl Connector {
         if self.is_pooled() {
             return None;
         }
-        let candidate = self.candidates.get(self.first.load(Ordering::Relaxed))?;
+        let candidate = self.hosts.current()?;
         match &candidate.options(&self.core, self.timeout).await.ok()? {
             DriverOptions::Postgres(options) => Some(postgres::base_options(options)),
             DriverOptions::MySql(_) => None,
@@ -162,8 +164,10 @@ impl Connector {
         });
         match checked {
             Ok(report) => {
-                let is_pinned = self.core.capabilities().lease == LeaseKind::Connection;
-                if pooled && is_pinned && report.has_synchronous_standbys {
+                let capabilities = self.core.capabilities();
+                let for_update =
+                    capabilities.lease == LeaseKind::Connection && capabilities.permits;
+                if pooled && for_update && report.has_synchronous_standbys {
                     self.core.warn(POOLED_RENEWALS);
                 }
                 report
@@ -179,49 +183,40 @@ impl Connector {
         Ok(true)
     }
 
-    async fn open_checked(
-        &self,
-        candidate: &Candidate,
-        timeout: Duration,
-    ) -> Result<Box<Connection>, SqlError> {
-        let mut conn = self.open_one(candidate, timeout).await?;
-        let pooled = conn.properties.pooled;
-        if self.verify(&mut *conn, pooled).await? {
-            return Ok(conn);
-        }
-        drop(conn);
-        self.open_one(candidate, timeout).await
+    async fn open_unchecked(self: &Arc<Self>) -> Result<Box<Connection>, SqlError> {
+        let connector = Arc::clone(self);
+        let handshake = move |address, options| Arc::clone(&connector).handshake(address, options);
+        self.hosts.connect(handshake).await
     }
 
-    async fn open_one(
-        &self,
-        candidate: &Candidate,
-        timeout: Duration,
+    async fn handshake(
+        self: Arc<Self>,
+        address: Arc<str>,
+        options: DriverOptions,
     ) -> Result<Box<Connection>, SqlError> {
-        let options = candidate.options(&self.core, timeout).await?;
+        let timeout = self.timeout;
         let open = async {
             match &options {
                 DriverOptions::Postgres(options) => {
-                    postgres::open(
-                        &candidate.name,
-                        options,
-                        self.relaxed,
-                        self.location.qualifier(),
-                    )
-                    .await
+                    postgres::open(&address, options, self.relaxed, self.location.qualifier()).await
                 }
-                DriverOptions::MySql(options) => mysql::open(&candidate.name, options).await,
+                DriverOptions::MySql(options) => mysql::open(&address, options).await,
             }
         };
         match tokio::time::timeout(timeout, open).await {
             Ok(conn) => {
                 let (driver, properties) = conn?;
-                let (address, settings) = (Arc::clone(&candidate.name), SessionSettings::default());
-                Ok(Box::new(Connection { driver, properties, address, runtime: None, settings }))
+                Ok(Box::new(Connection {
+                    driver,
+                    properties,
+                    address,
+                    runtime: None,
+                    settings: SessionSettings::default(),
+                    last_used: BootInstant::now(),
+                }))
             }
             Err(_) => Err(SqlError::not_sent(format!(
-                "connection to {} timed out after {timeout:?}",
-                candidate.name
+                "connection to {address} timed out after {timeout:?}"
             ))),
         }
     }

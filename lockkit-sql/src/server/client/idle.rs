@@ -1,40 +1,34 @@
 //! The unused connections of a pool, including those that are still being opened.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use lockkit_core::BootInstant;
 use lockkit_core::support::Mutex;
 use tokio::runtime::Id;
 use tokio::sync::oneshot;
 
 use super::connection::Connection;
+use super::connector::Connector;
 use crate::server::error::SqlError;
 
 /// Firewalls and NAT gateways silently drop connections that stay idle for too long.
 const MAX_IDLE: Duration = Duration::from_secs(240);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct IdleConnections {
-    connections: Mutex<Vec<IdleConnection>>,
+    connector: Arc<Connector>,
+    #[expect(clippy::vec_box, reason = "connections stay boxed outside the pool")]
+    connections: Mutex<Vec<Box<Connection>>>,
     /// Connection attempts that no caller is waiting for.
     pending: Mutex<Vec<PendingConnection>>,
     closed: AtomicBool,
 }
 
-#[derive(Debug)]
-struct IdleConnection {
-    conn: Box<Connection>,
-    since: Instant,
-}
-
-impl IdleConnection {
-    /// The maximum idle time. It leaves a margin before the server's own idle timeout.
-    fn limit(&self) -> Duration {
-        self.conn
-            .settings
-            .idle_timeout
-            .map_or(MAX_IDLE, |idle_timeout| MAX_IDLE.min(idle_timeout * 3 / 4))
-    }
+/// The maximum idle time. It leaves a margin before the server's own idle timeout.
+fn max_idle(conn: &Connection) -> Duration {
+    conn.settings.idle_timeout.map_or(MAX_IDLE, |idle_timeout| MAX_IDLE.min(idle_timeout * 3 / 4))
 }
 
 /// The result of a task that is opening a connection.
@@ -55,6 +49,11 @@ impl Drop for PendingGuard<'_> {
 }
 
 impl IdleConnections {
+    pub(super) fn new(connector: Arc<Connector>) -> Self {
+        let (connections, pending, closed) = Default::default();
+        Self { connector, connections, pending, closed }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.connections.lock().len()
     }
@@ -89,18 +88,17 @@ impl IdleConnections {
     /// Takes the most recently used connection of `runtime`, which lets surplus ones expire.
     pub(super) fn take(&self, runtime: Option<Id>) -> Option<Box<Connection>> {
         let mut idle = self.connections.lock();
-        let now = Instant::now();
-        let stale = |idle: &IdleConnection| {
-            now - idle.since >= idle.limit() || !idle.conn.has_live_runtime()
+        let now = BootInstant::now();
+        let stale = |conn: &Connection| {
+            now.since(conn.last_used) >= max_idle(conn) || !conn.has_live_runtime()
         };
-        let outdated: Vec<_> = idle.extract_if(.., |idle| stale(idle)).collect();
-        let runtime_of =
-            |idle: &IdleConnection| idle.conn.runtime.as_ref().map(|runtime| runtime.id);
-        let last = idle.iter().rposition(|idle| runtime_of(idle) == runtime);
+        let outdated: Vec<_> = idle.extract_if(.., |conn| stale(conn)).collect();
+        let runtime_of = |conn: &Connection| conn.runtime.as_ref().map(|runtime| runtime.id);
+        let last = idle.iter().rposition(|conn| runtime_of(conn) == runtime);
         let last = last.map(|index| idle.remove(index));
         drop(idle);
         drop(outdated);
-        last.map(|idle| idle.conn)
+        last
     }
 
     /// Closes the oldest idle connections until they and the `in_use` ones fit into `size`.
@@ -112,17 +110,28 @@ impl IdleConnections {
         drop(closed);
     }
 
-    pub(crate) fn put(&self, conn: Box<Connection>) {
+    pub(crate) fn put(&self, mut conn: Box<Connection>) {
         if !self.closed.load(Ordering::Acquire) {
-            self.connections.lock().push(IdleConnection { conn, since: Instant::now() });
+            conn.last_used = BootInstant::now();
+            self.connections.lock().push(conn);
         }
     }
 
-    /// Closes the connections that have been idle since before `cutoff`.
-    pub(crate) fn close_older_than(&self, cutoff: Instant) {
+    /// Handles a connection that did not respond to a request `sent` at that time: closes those that
+    /// have been idle since then, and makes the client's other pools check theirs.
+    pub(super) fn on_unresponsive(&self, sent: BootInstant) {
+        self.connector.record_failure();
         let stale: Vec<_> =
-            self.connections.lock().extract_if(.., |idle| idle.since < cutoff).collect();
+            self.connections.lock().extract_if(.., |conn| conn.last_used < sent).collect();
         drop(stale);
+    }
+
+    /// Handles a connection that was closed or is read-only. The idle connections use the same
+    /// server, so they are closed too. The client's other pools only check theirs, because a working
+    /// renewal connection may be impossible to replace.
+    pub(super) fn on_failure(&self) {
+        self.connector.record_failure();
+        self.clear();
     }
 
     pub(super) fn close(&self) {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use lockkit_core::support::unless_stalled;
-use lockkit_core::{on_lock_thread, until_taken_over};
+use lockkit_core::{BootInstant, on_lock_thread, until_taken_over};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit};
 
@@ -26,7 +26,7 @@ type QueryFuture = Pin<Box<dyn Future<Output = QueryOutput> + Send>>;
 
 pub(crate) struct InFlightQuery {
     future: Option<QueryFuture>,
-    started: Instant,
+    started: BootInstant,
     deadline: Instant,
     idle: Arc<IdleConnections>,
     /// The claim's order guard and the pool slot, both held until the query completes.
@@ -60,7 +60,7 @@ impl InFlightQuery {
         });
         Self {
             future: Some(future),
-            started: Instant::now(),
+            started: BootInstant::now(),
             deadline,
             idle,
             guards,
@@ -125,8 +125,7 @@ impl Drop for InFlightQuery {
             match tokio::time::timeout_at(deadline, future).await {
                 Ok((conn, Ok(_))) => idle.put(conn),
                 Ok(_) => {}
-                // Connections that have been idle since before this query may be dead too.
-                Err(_) => idle.close_older_than(started),
+                Err(_) => idle.on_unresponsive(started),
             }
             drop(guards);
         });

@@ -1,12 +1,15 @@
 //! Connections to the server, and the rules for sending and retrying statements.
 
 pub(crate) mod candidate;
+pub(crate) mod checkout;
 pub(crate) mod connection;
 pub(crate) mod connector;
 pub(crate) mod demotion;
-mod deployment;
+pub(crate) mod deployment;
+mod hosts;
 mod idle;
 mod in_flight;
+mod liveness;
 mod mysql;
 pub(crate) mod pool;
 mod postgres;
@@ -20,9 +23,10 @@ use lockkit_core::support::{CallerRuntime, Outcome, jitter};
 use lockkit_core::{BootInstant, Error, Result};
 use tokio::sync::Mutex;
 
+use self::checkout::PooledConnection;
 use self::connection::{QueryResult, Request};
 use self::connector::Connector;
-use self::pool::{Pool, PooledConnection};
+use self::pool::Pool;
 use crate::server::error::{Code, SqlError, SqlErrorExt, response_timeout};
 use crate::server::format::dialect::Dialect;
 use crate::server::format::statement::{Bindings, Statement};
@@ -42,6 +46,10 @@ pub(crate) struct Client {
 }
 
 const RENEWAL_CONNECTIONS: usize = 2;
+
+/// The idle time after which a renewal connection is checked before use. It exceeds the usual
+/// renewal interval: a failed renewal is retried, so a check would only add a request to each one.
+const RENEWAL_CHECK_AFTER: Duration = Duration::from_secs(30);
 
 /// The minimum interval between a client's sweeps. A sweep deletes unused rows from the lock table.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(15);
@@ -72,7 +80,8 @@ impl Client {
     pub(crate) fn new(connector: Connector, pool_size: usize, schema: Option<Vec<String>>) -> Self {
         let (dialect, connector) = (connector.dialect, Arc::new(connector));
         let requests = Pool::new(Arc::clone(&connector), pool_size).use_caller_runtimes();
-        let renewals = Pool::new(Arc::clone(&connector), RENEWAL_CONNECTIONS);
+        let renewals =
+            Pool::new(Arc::clone(&connector), RENEWAL_CONNECTIONS).check_after(RENEWAL_CHECK_AFTER);
         Self { dialect, connector, requests, renewals, schema, last_sweep: AtomicU64::new(0) }
     }
 

@@ -10,20 +10,21 @@
 //! - It reuses a connection whose query was cancelled. A cancelled advisory-lock query can then
 //!   acquire its lock inside the pool, where nothing releases it.
 
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use lockkit_core::support::{CallerRuntime, Mutex, Outcome};
-use lockkit_core::until_taken_over;
+use futures_util::future::{Either, select};
+use lockkit_core::support::{CallerRuntime, Mutex};
+use lockkit_core::{BootInstant, until_taken_over};
 use tokio::runtime::{Handle, Id};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use super::connection::{Connection, QueryResult, Request, SocketRuntime};
+use super::checkout::PooledConnection;
+use super::connection::{Connection, SocketRuntime};
 use super::connector::Connector;
-use super::demotion::classify_guarded;
-use super::deployment::probe::Queryable;
 use super::idle::{IdleConnections, PendingConnection};
-use super::in_flight::{InFlightQuery, OrderGuard};
+use super::liveness;
 use crate::server::error::SqlError;
 
 /// A bounded pool that opens connections on demand.
@@ -33,6 +34,8 @@ pub(crate) struct Pool {
     permits: Arc<Semaphore>,
     size: usize,
     idle: Arc<IdleConnections>,
+    /// The idle time after which a connection is checked before use.
+    check_after: Duration,
     use_caller_runtimes: bool,
     /// The last application runtime that could not connect, because it has shut down or has no I/O
     /// driver.
@@ -41,12 +44,14 @@ pub(crate) struct Pool {
 
 impl Pool {
     pub(crate) fn new(connector: Arc<Connector>, size: usize) -> Self {
-        let (permits, idle) = (Arc::new(Semaphore::new(size)), Arc::default());
+        let permits = Arc::new(Semaphore::new(size));
+        let idle = Arc::new(IdleConnections::new(Arc::clone(&connector)));
         Self {
             connector,
             permits,
             size,
             idle,
+            check_after: liveness::CHECK_AFTER,
             use_caller_runtimes: false,
             unusable_runtime: Mutex::default(),
         }
@@ -59,12 +64,32 @@ impl Pool {
         self
     }
 
-    /// Returns an idle or new connection. `deadline` bounds the wait for a free slot.
+    /// Sets the idle time after which a connection is checked before use.
+    pub(crate) fn check_after(mut self, idle: Duration) -> Self {
+        self.check_after = idle;
+        self
+    }
+
+    /// Returns an idle or new connection for a request that should end by `deadline`, which also
+    /// bounds the wait for a free slot.
     ///
     /// # Cancel safety
     /// Cancel-safe. A connection that is being opened is left to the next caller.
-    pub(crate) async fn acquire(
+    pub(crate) fn acquire(
         &self,
+        deadline: Instant,
+        caller: Option<&CallerRuntime>,
+    ) -> impl Future<Output = Result<PooledConnection, SqlError>> {
+        self.acquire_within(deadline, deadline, caller)
+    }
+
+    /// Like [`acquire`](Self::acquire), but waits for a free slot only until `slot_deadline`.
+    ///
+    /// # Cancel safety
+    /// As [`acquire`](Self::acquire).
+    pub(crate) async fn acquire_within(
+        &self,
+        slot_deadline: Instant,
         deadline: Instant,
         caller: Option<&CallerRuntime>,
     ) -> Result<PooledConnection, SqlError> {
@@ -72,7 +97,7 @@ impl Pool {
         let permit = match Arc::clone(&self.permits).try_acquire_owned() {
             Ok(permit) => Some(permit),
             // Boxed to keep the future small in the common case.
-            Err(_) => Box::pin(self.wait_for_permit(deadline)).await?,
+            Err(_) => Box::pin(self.wait_for_permit(slot_deadline)).await?,
         };
         let runtime =
             caller.filter(|_| self.use_caller_runtimes).and_then(CallerRuntime::for_request);
@@ -86,8 +111,76 @@ impl Pool {
             Some(conn) => (conn, true),
             None => self.open(runtime).await?,
         };
+        let (conn, reused) = if reused && self.needs_check(&conn) {
+            Box::pin(self.check_or_replace(conn, deadline)).await?
+        } else {
+            (conn, reused)
+        };
         let idle = Arc::clone(&self.idle);
         Ok(PooledConnection { conn: Some(conn), reused, deadline, idle, permit })
+    }
+
+    fn needs_check(&self, conn: &Connection) -> bool {
+        BootInstant::now().since(conn.last_used) >= self.check_after
+            || self.connector.has_failed_since(conn)
+            || self.connector.is_superseded(conn)
+    }
+
+    /// Returns `conn` if it passes a [check](liveness), or else a new connection. If the check has
+    /// not ended after a quarter of the remaining time, it continues while a replacement is opened,
+    /// because the server may only be slow. Also returns whether the connection was reused.
+    async fn check_or_replace(
+        &self,
+        mut conn: Box<Connection>,
+        deadline: Instant,
+    ) -> Result<(Box<Connection>, bool), SqlError> {
+        if self.connector.is_superseded(&conn) {
+            drop(conn);
+            return self.open_replacement().await;
+        }
+        let sent = BootInstant::now();
+        let delay = deadline.saturating_duration_since(Instant::now()) / 4;
+        let mut check = pin!(async move { liveness::is_usable(&mut conn).await.then_some(conn) });
+        let checked = match tokio::time::timeout(delay, &mut check).await {
+            Ok(checked) => checked,
+            Err(_) => match select(check, Box::pin(self.open_replacement())).await {
+                Either::Left((checked, replacement)) => {
+                    drop(replacement);
+                    if checked.is_some() {
+                        // The replacement would exceed the size of the pool.
+                        drop(self.idle.take_pending());
+                    }
+                    checked
+                }
+                Either::Right((Ok(replacement), _)) => {
+                    self.idle.on_unresponsive(sent);
+                    return Ok(replacement);
+                }
+                // A server that refuses new connections may still serve its existing ones.
+                Either::Right((Err(error), check)) => {
+                    let checked = tokio::time::timeout(delay * 2, check).await;
+                    return checked.ok().flatten().map(|conn| (conn, true)).ok_or_else(|| {
+                        self.idle.on_unresponsive(sent);
+                        error
+                    });
+                }
+            },
+        };
+        if let Some(conn) = checked {
+            return Ok((conn, true));
+        }
+        self.idle.on_unresponsive(sent);
+        self.open_replacement().await
+    }
+
+    /// Like [`open`](Self::open), but discards adopted connections that would need a check.
+    async fn open_replacement(&self) -> Result<(Box<Connection>, bool), SqlError> {
+        loop {
+            let (conn, adopted) = self.open(None).await?;
+            if !(adopted && self.needs_check(&conn)) {
+                return Ok((conn, adopted));
+            }
+        }
     }
 
     /// Whether a caller that holds a permit would have to evict a connection to open one.
@@ -125,6 +218,10 @@ impl Pool {
                 Some(Ok(conn)) => return Ok((conn?, false)),
                 Some(Err(_)) => *self.unusable_runtime.lock() = Some(runtime.id()),
                 None => {}
+            }
+            // With slow handshakes, this saves the request from waiting for another one.
+            if let Some(conn) = self.idle.take(None) {
+                return Ok((conn, true));
             }
         }
         while let Some(attempt) = self.idle.take_pending() {
@@ -181,102 +278,5 @@ impl Pool {
     /// reused.
     pub(crate) fn close(&self) {
         self.idle.close();
-    }
-}
-
-/// A connection checked out of the pool. It returns there when dropped, unless its last request
-/// left the session in an unknown state.
-#[derive(Debug)]
-pub(crate) struct PooledConnection {
-    conn: Option<Box<Connection>>,
-    /// Whether the connection may have been idle, so that the server may have closed it.
-    reused: bool,
-    deadline: Instant,
-    idle: Arc<IdleConnections>,
-    permit: Option<OwnedSemaphorePermit>,
-}
-
-impl PooledConnection {
-    /// Pins the connection to the caller. It keeps occupying its slot in the pool.
-    pub(crate) fn pin(mut self) -> Option<PinnedConnection> {
-        let conn = self.conn.take()?;
-        let (idle, permit, reused) = (Arc::clone(&self.idle), self.permit.take(), self.reused);
-        Some(PinnedConnection { conn, reused, idle, permit })
-    }
-
-    /// Sends a request and reads the whole response.
-    ///
-    /// # Cancel safety
-    /// Once polled, the request may take effect. If this future is dropped, the request continues
-    /// in the background until its deadline, and holds `order` until it ends.
-    pub(crate) async fn send(
-        &mut self,
-        request: Request<'_>,
-        order: Option<OrderGuard>,
-    ) -> Result<QueryResult, SqlError> {
-        let Some(conn) = self.conn.take() else {
-            return Err(SqlError::not_sent(
-                "cannot send the SQL statement: the connection was closed after an earlier error",
-            ));
-        };
-        let idle = Arc::clone(&self.idle);
-        let query =
-            InFlightQuery::start(conn, request, self.deadline, idle, (order, self.permit.take()));
-        let Some(completed) = query.complete().await else {
-            let text = "no response: the tokio runtime that drives the connection has stalled";
-            return Err(SqlError::unknown(text));
-        };
-        self.permit = completed.permit;
-        let conn = completed.conn;
-        let mut error = match completed.result {
-            Ok(result) => {
-                self.conn = Some(conn);
-                return Ok(result);
-            }
-            Err(error) => classify_guarded(&conn.address, error),
-        };
-        let was_closed = self.reused && completed.on_first_poll && conn.has_live_runtime();
-        match error.outcome {
-            Outcome::Rejected => self.conn = Some(conn),
-            // The idle connections use the same server, so they are probably unusable too.
-            Outcome::NotSent | Outcome::Unknown => self.idle.clear(),
-        }
-        // The server closed the connection while it was idle, so it never received the request.
-        if error.is_in_doubt() && was_closed {
-            error.outcome = Outcome::NotSent;
-        }
-        Err(error)
-    }
-}
-
-impl Queryable for PooledConnection {
-    async fn query(&mut self, sql: &str) -> Result<QueryResult, SqlError> {
-        self.send(Request::Text(sql), None).await
-    }
-}
-
-impl Drop for PooledConnection {
-    fn drop(&mut self) {
-        if let Some(conn) = self.conn.take() {
-            self.idle.put(conn);
-        }
-    }
-}
-
-/// A connection whose session may hold a lock. Dropping it closes it.
-#[derive(Debug)]
-pub(crate) struct PinnedConnection {
-    pub(crate) conn: Box<Connection>,
-    /// Whether the connection may have been idle, so that the server may have closed it.
-    pub(crate) reused: bool,
-    idle: Arc<IdleConnections>,
-    permit: Option<OwnedSemaphorePermit>,
-}
-
-impl PinnedConnection {
-    /// Makes the connection available again. Its session must hold no locks.
-    pub(crate) fn return_to_pool(self) {
-        self.idle.put(self.conn);
-        drop(self.permit);
     }
 }

@@ -170,29 +170,13 @@ impl VersionContender {
         Ok(Some(response?).filter(|_| held))
     }
 
-    /// Returns `None` if the claim is no longer held.
-    async fn update_expiry(
-        &self,
-        statement: &Statement,
-        time: Duration,
-        timeout: Duration,
-    ) -> Result<Option<Lease>> {
-        let client = &self.strategy.client;
-        let send = |limit| self.send(&client.renewals, statement, (0, time), limit);
-        let response = client.update_claim(timeout, send).await?;
-        Ok(response.map(|response| Lease::new(response.sent, time)))
-    }
-}
-
-#[async_trait]
-impl Contender for VersionContender {
-    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
-        let deadline = Instant::now() + timeout;
+    /// Reads the row, and writes the claim if the key is free. A busy result has a holder unless
+    /// the row changed between the two requests.
+    async fn read_and_write(&mut self, stage: Stage, deadline: Instant) -> Result<Attempt> {
         let remaining = || deadline.saturating_duration_since(Instant::now());
         let strategy = Arc::clone(&self.strategy);
         let (requests, statements) = (&strategy.client.requests, &strategy.statements);
         let ttl = self.claim.ttl;
-        strategy.client.renewals.warm_up();
         let read = self.send(requests, &statements.read, (0, ttl), remaining()).await?;
         let row = decode_row(&read.result)?;
         let state = row.as_ref().map_or(0, |row| version_state(row.version, row.is_held));
@@ -224,6 +208,35 @@ impl Contender for VersionContender {
             None => strategy.subscribe(stage, &self.claim.key, state),
         };
         Ok(granted_or_busy(grant, wake))
+    }
+
+    /// Returns `None` if the claim is no longer held.
+    async fn update_expiry(
+        &self,
+        statement: &Statement,
+        time: Duration,
+        timeout: Duration,
+    ) -> Result<Option<Lease>> {
+        let client = &self.strategy.client;
+        let send = |limit| self.send(&client.renewals, statement, (0, time), limit);
+        let response = client.update_claim(timeout, send).await?;
+        Ok(response.map(|response| Lease::new(response.sent, time)))
+    }
+}
+
+#[async_trait]
+impl Contender for VersionContender {
+    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
+        let deadline = Instant::now() + timeout;
+        self.strategy.client.renewals.warm_up();
+        let in_doubt = self.outcome.needs_release();
+        match self.read_and_write(stage, deadline).await? {
+            // The write has lost a race, possibly to a delayed write of this claim.
+            Attempt::Busy { holder: None, .. } if in_doubt => {
+                Box::pin(self.read_and_write(stage, deadline)).await
+            }
+            attempt => Ok(attempt),
+        }
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {

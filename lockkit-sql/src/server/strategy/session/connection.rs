@@ -1,15 +1,16 @@
 //! A pinned connection with at most one request in flight, which survives cancellation.
 
 use std::fmt;
+use std::future::poll_fn;
 use std::pin::Pin;
 
 use lockkit_core::BootInstant;
 use lockkit_core::support::Outcome;
 
 use super::statements::batch::{StatementBatch, SuccessCondition};
+use crate::server::client::checkout::PinnedConnection;
 use crate::server::client::connection::{QueryResult, Request, SessionSettings};
 use crate::server::client::demotion::{GuardedRequest, classify_guarded};
-use crate::server::client::pool::PinnedConnection;
 use crate::server::error::SqlError;
 use crate::server::format::statement::{Bindings, Statement};
 
@@ -18,7 +19,11 @@ type QueryFuture =
 
 /// A database session that may hold a lock. Dropping it closes the connection, even during a
 /// request. Only [`return_to_pool`](Self::return_to_pool) lets it be reused.
-pub(super) struct Session(State);
+pub(super) struct Session {
+    state: State,
+    /// Whether the server may have run a request other than [`configure`](Self::configure).
+    used: bool,
+}
 
 enum State {
     Idle(PinnedConnection),
@@ -26,6 +31,8 @@ enum State {
         future: QueryFuture,
         condition: SuccessCondition,
         sent: BootInstant,
+        /// Whether the request has had to wait for the network.
+        waited: bool,
     },
     /// The session has ended, which freed its locks.
     Closed,
@@ -42,31 +49,46 @@ pub(super) struct SessionResponse {
 
 impl Session {
     pub(super) fn new(pinned: PinnedConnection) -> Self {
-        Self(State::Idle(pinned))
+        Self { state: State::Idle(pinned), used: false }
+    }
+
+    /// Whether the session may have acquired a lock. The server keeps that lock until it notices
+    /// that the connection has been closed.
+    pub(super) fn may_hold_lock(&self) -> bool {
+        self.used || self.is_in_flight()
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        matches!(self.0, State::Closed)
+        matches!(self.state, State::Closed)
     }
 
     /// Whether a response has yet to be read.
     pub(super) fn is_in_flight(&self) -> bool {
-        matches!(self.0, State::InFlight { .. })
+        matches!(self.state, State::InFlight { .. })
     }
 
     /// Whether the connection may have been idle, so that the server may have closed it.
     pub(super) fn is_reused(&self) -> bool {
-        matches!(&self.0, State::Idle(pinned) if pinned.reused)
+        matches!(&self.state, State::Idle(pinned) if pinned.reused)
     }
 
-    /// Whether the peer is a transaction pooler.
+    /// Whether the peer is a pooler that may run each transaction in a different server session.
     pub(super) fn is_pooled(&self) -> bool {
-        matches!(&self.0, State::Idle(pinned) if pinned.conn.properties.pooled)
+        matches!(&self.state, State::Idle(pinned)
+            if pinned.conn.properties.pooled && pinned.conn.settings.guard.is_none())
+    }
+
+    /// Sets the [`SessionSettings::guard`] of a session that holds no locks.
+    pub(super) fn set_guard(&mut self, guard: String) {
+        if let State::Idle(pinned) = &mut self.state {
+            pinned.conn.settings.guard = Some(guard);
+            self.used = false;
+        }
     }
 
     /// Whether replicas replay statements, including the function calls in them.
     pub(super) fn statement_replication(&self) -> bool {
-        matches!(&self.0, State::Idle(pinned) if pinned.conn.properties.statement_replication)
+        matches!(&self.state, State::Idle(pinned) if pinned.conn.properties.statement_replication)
     }
 
     /// Applies `settings`, unless the session already has them.
@@ -75,16 +97,20 @@ impl Session {
     /// As [`send`](Self::send).
     pub(super) async fn configure(&mut self, settings: &SessionSettings) -> Result<(), SqlError> {
         if settings.text.is_empty()
-            || matches!(&self.0, State::Idle(pinned) if pinned.conn.settings == *settings)
+            || matches!(&self.state, State::Idle(pinned) if pinned.conn.settings == *settings)
         {
             return Ok(());
         }
         // The session's settings are unknown until the response arrives.
-        if let State::Idle(pinned) = &mut self.0 {
+        if let State::Idle(pinned) = &mut self.state {
             pinned.conn.settings = SessionSettings::default();
         }
-        self.send(StatementBatch::new(settings.text.clone(), SuccessCondition::Always)).await?;
-        if let State::Idle(pinned) = &mut self.0 {
+        let used = self.may_hold_lock();
+        let batch = StatementBatch::new(settings.text.clone(), SuccessCondition::Always);
+        let response = self.send(batch).await;
+        self.used = used;
+        response?;
+        if let State::Idle(pinned) = &mut self.state {
             pinned.conn.settings = settings.clone();
         }
         Ok(())
@@ -121,15 +147,22 @@ impl Session {
         if self.is_in_flight() {
             let _ = self.receive().await;
         }
-        match std::mem::replace(&mut self.0, State::Closed) {
+        match std::mem::replace(&mut self.state, State::Closed) {
             State::Idle(mut pinned) => {
                 let sent = BootInstant::now();
+                let guarded = pinned.conn.settings.guard.as_ref().map(|guard| match request {
+                    Request::Statement(statement, args) => {
+                        format!("{guard}; {}", statement.with_literals(args).0)
+                    }
+                    Request::Text(text) => format!("{guard}; {text}"),
+                });
+                let request = guarded.as_deref().map_or(request, Request::Text);
                 let request = GuardedRequest::new(&pinned.conn, request);
                 let future = Box::pin(async move {
                     let result = request.send(&mut pinned.conn).await;
                     (pinned, result)
                 });
-                self.0 = State::InFlight { future, condition, sent };
+                self.state = State::InFlight { future, condition, sent, waited: false };
                 self.receive().await
             }
             _ => Err(closed_error()),
@@ -141,13 +174,28 @@ impl Session {
     /// # Cancel safety
     /// Cancel-safe.
     pub(super) async fn receive(&mut self) -> Result<SessionResponse, SqlError> {
-        let State::InFlight { future, sent, .. } = &mut self.0 else { return Err(closed_error()) };
+        let State::InFlight { future, sent, waited, .. } = &mut self.state else {
+            return Err(closed_error());
+        };
         let sent = *sent;
-        let (pinned, result) = future.as_mut().await;
+        let (pinned, result) = poll_fn(|cx| {
+            let polled = future.as_mut().poll(cx);
+            *waited |= polled.is_pending();
+            polled
+        })
+        .await;
         let result = result.map_err(|error| classify_guarded(&pinned.conn.address, error));
-        let ended = result.as_ref().is_err_and(|error| error.outcome != Outcome::Rejected);
-        let next = if ended { State::Closed } else { State::Idle(pinned) };
-        let State::InFlight { condition, .. } = std::mem::replace(&mut self.0, next) else {
+        let failure = result.as_ref().err().map(|error| error.outcome);
+        // The server closed the connection while it was idle, so it never received the request.
+        let was_closed = failure == Some(Outcome::Unknown) && pinned.reused && !*waited;
+        self.used |= !was_closed && failure != Some(Outcome::NotSent);
+        let next = if failure.is_some_and(|outcome| outcome != Outcome::Rejected) {
+            pinned.discard();
+            State::Closed
+        } else {
+            State::Idle(pinned)
+        };
+        let State::InFlight { condition, .. } = std::mem::replace(&mut self.state, next) else {
             return Err(closed_error());
         };
         result.map(|result| SessionResponse {
@@ -159,7 +207,7 @@ impl Session {
 
     /// Makes the connection available again. The session must hold no locks.
     pub(super) fn return_to_pool(mut self) {
-        if let State::Idle(pinned) = std::mem::replace(&mut self.0, State::Closed) {
+        if let State::Idle(pinned) = std::mem::replace(&mut self.state, State::Closed) {
             pinned.return_to_pool();
         }
     }
@@ -171,7 +219,7 @@ fn closed_error() -> SqlError {
 
 impl fmt::Debug for Session {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self.0 {
+        f.write_str(match self.state {
             State::Idle(_) => "Session(idle)",
             State::InFlight { .. } => "Session(in flight)",
             State::Closed => "Session(closed)",

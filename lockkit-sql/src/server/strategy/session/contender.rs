@@ -1,7 +1,7 @@
 //! Acquires, renews and releases one lock that a database session holds.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use lockkit_core::{
@@ -12,7 +12,7 @@ use lockkit_core::{
 use super::connection::{Session, SessionResponse};
 use super::statements::LockTimeout;
 use super::wait::WaitTask;
-use super::{AcquiredLock, SessionStrategy, authority};
+use super::{AcquiredLock, POOL_WAIT, SessionStrategy, authority};
 use crate::server::client::RequestOrder;
 use crate::server::error::Code;
 use crate::server::format::dialect::Dialect;
@@ -30,6 +30,9 @@ pub(super) struct SessionContender {
     checking: bool,
     /// See [`AcquiredLock::server`].
     server: i64,
+    /// Whether the claim has closed or lost a session that may have held the lock. Until the server
+    /// ends that session, the key is busy because of the claim itself.
+    abandoned_session: bool,
 }
 
 #[derive(Debug)]
@@ -48,6 +51,9 @@ enum State {
 /// which frees its lock.
 const CLEANUP_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// How often a `try_acquire` checks whether the server has ended an abandoned session.
+const ABANDONED_POLL: Duration = Duration::from_millis(20);
+
 impl SessionContender {
     pub(super) fn new(strategy: Arc<SessionStrategy>, claim: Claim) -> Self {
         let order = RequestOrder::new();
@@ -60,6 +66,7 @@ impl SessionContender {
             release_sent: false,
             checking: false,
             server: 0,
+            abandoned_session: false,
         }
     }
 
@@ -74,6 +81,7 @@ impl SessionContender {
     fn disconnect(&mut self) {
         self.state = State::None;
         self.fence = None;
+        self.abandoned_session = true;
     }
 
     async fn complete_grant(
@@ -90,7 +98,7 @@ impl SessionContender {
             let Some(token) =
                 self.strategy.generate_token(session, lock, &self.order, timeout).await?
             else {
-                self.state = State::None;
+                self.disconnect();
                 return Ok(busy(Wake::never()));
             };
             self.fence = Some(token.fence);
@@ -147,14 +155,43 @@ impl SessionContender {
         }
     }
 
-    /// Tries to acquire the lock without waiting.
-    async fn try_acquire(&mut self, timeout: Duration) -> Result<Option<AcquiredLock>> {
-        let session = self.strategy.session(timeout).await?;
+    /// Runs the attempt of a `try_acquire`. It does not report a busy key if the claim itself may be
+    /// the cause, because the caller would conclude that another client is doing the work.
+    async fn attempt_without_waiting(&mut self, timeout: Duration) -> Result<Attempt> {
+        // Other tries free their connections quickly. A third leaves time for the caller's retry to
+        // end with a "pool exhausted" error rather than a response timeout.
+        let wait = timeout / 3;
+        let deadline = Instant::now() + wait;
+        loop {
+            let attempt = match self.try_acquire(wait, timeout).await? {
+                Some(acquired) => self.granted(acquired, timeout).await?,
+                None => busy(Wake::never()),
+            };
+            if !(self.abandoned_session && matches!(attempt, Attempt::Busy { .. })) {
+                return Ok(attempt);
+            }
+            if Instant::now() + ABANDONED_POLL > deadline {
+                return Err(Error::unavailable(
+                    "cannot determine whether another client holds the key: the connection of an \
+                     earlier attempt failed, and its database session may still hold the lock",
+                ));
+            }
+            tokio::time::sleep(ABANDONED_POLL).await;
+        }
+    }
+
+    /// Tries to acquire the lock, waiting only for a free connection.
+    async fn try_acquire(
+        &mut self,
+        pool_wait: Duration,
+        timeout: Duration,
+    ) -> Result<Option<AcquiredLock>> {
+        let session = self.strategy.session_within(pool_wait, timeout).await?;
         let reused = session.is_reused();
         match self.acquire(session).await {
             // The server closed the session while it was idle.
             Err((_, true)) if reused => {
-                let session = self.strategy.session(timeout).await?;
+                let session = self.strategy.session_within(pool_wait, timeout).await?;
                 self.acquire(session).await.map_err(|(error, _)| error)
             }
             acquired => acquired.map_err(|(error, _)| error),
@@ -171,6 +208,7 @@ impl SessionContender {
             return Ok(None);
         };
         // An error drops and so closes the session, because it may hold the lock.
+        self.abandoned_session |= acquired.is_err() && session.may_hold_lock();
         let acquired = acquired.map_err(|error| (error, session.is_closed()))?;
         match acquired {
             Some(_) => self.state = State::Held(session),
@@ -197,6 +235,7 @@ impl SessionContender {
             let clean = tokio::time::timeout(CLEANUP_TIMEOUT, undo)
                 .await
                 .is_ok_and(|response| response.is_ok());
+            self.abandoned_session |= !clean;
             if let State::Acquiring(session) = std::mem::replace(&mut self.state, State::None)
                 && clean
             {
@@ -215,18 +254,24 @@ impl Contender for SessionContender {
         {
             let acquired =
                 AcquiredLock { sent: lease.sent, fence: None, mark: 0, server: self.server };
-            return self.granted(acquired, timeout).await;
+            let attempt = self.granted(acquired, timeout).await?;
+            if stage != Stage::Try || !matches!(attempt, Attempt::Busy { .. }) {
+                return Ok(attempt);
+            }
         }
         if let State::Waiting(_) = self.state {
             return self.poll_wait(timeout).await;
         }
         self.undo_cancelled_attempt().await;
         self.strategy.warm_up();
+        if stage == Stage::Try {
+            return self.attempt_without_waiting(timeout).await;
+        }
         // A permit always tries without waiting first. That checks all slots, and detects an
         // incompatible mode.
         let permit = matches!(self.claim.mode, Mode::Permit { .. });
         if stage != Stage::Wait || permit {
-            if let Some(acquired) = self.try_acquire(timeout).await? {
+            if let Some(acquired) = self.try_acquire(timeout.min(POOL_WAIT), timeout).await? {
                 return self.granted(acquired, timeout).await;
             }
             if stage != Stage::Wait {

@@ -12,6 +12,7 @@ mod connection;
 mod contender;
 mod for_update;
 mod pooled;
+mod session_pooler;
 mod statements;
 mod sweep;
 mod wait;
@@ -26,12 +27,14 @@ use lockkit_core::{BootInstant, Claim, Contender, Error, Mode, Result};
 
 use self::connection::{Session, SessionResponse};
 use self::contender::SessionContender;
+use self::session_pooler::SessionPooler;
 use self::statements::{LockStatements, LockTimeout};
 use super::LockStrategy;
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
 use crate::server::client::pool::Pool;
 use crate::server::client::{Client, RequestOrder};
+use crate::server::config::options::SqlOptions;
 use crate::server::error::{Code, SqlError, SqlErrorExt};
 use crate::server::format::dialect::Dialect;
 use crate::server::format::session::SessionStatements;
@@ -40,8 +43,8 @@ use crate::server::format::statement::{Bindings, Statement, Value};
 /// The timeout of auxiliary statements, which write at most one unlocked row.
 const AUXILIARY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a claim waits for a free connection. It is short, so that the caller sees a "pool
-/// exhausted" error rather than a response timeout. Waiters retry.
+/// How long a waiter waits for a free connection before it retries. It is short, so that the caller
+/// sees a "pool exhausted" error rather than a response timeout.
 const POOL_WAIT: Duration = Duration::from_millis(30);
 
 /// A timeout so short that a statement is not retried after a conflict.
@@ -84,39 +87,41 @@ pub(crate) struct SessionStrategy {
     warmed_up: AtomicBool,
     /// Whether waits can catch their timeouts; see [`statements::quiet`].
     waits_quietly: OnceLock<bool>,
+    pooler: SessionPooler,
 }
 
 impl SessionStrategy {
-    pub(crate) fn new(
-        client: Arc<Client>,
-        strategy: Strategy,
-        pool_size: usize,
-        table: &TableName,
-    ) -> Self {
+    pub(crate) fn new(client: Arc<Client>, options: &SqlOptions, table: &TableName) -> Self {
+        let (strategy, pool_size) = (options.strategy, options.pool);
+        let pooler = SessionPooler::new(options.session_pooler);
         let sessions = Pool::new(Arc::clone(&client.connector), pool_size);
         let sql = LockStatements::new(client.dialect, strategy, table.clone());
         let statements = SessionStatements::new(client.dialect, strategy, table);
         let (warmed_up, waits_quietly) = Default::default();
-        Self { client, sessions, strategy, sql, statements, warmed_up, waits_quietly }
+        Self { client, sessions, strategy, sql, statements, warmed_up, waits_quietly, pooler }
     }
 
-    /// Checks out a session that holds no locks.
+    /// Checks out a session that holds no locks, for a request with this `timeout`.
     async fn session(&self, timeout: Duration) -> Result<Session> {
-        let conn = self.sessions.acquire(Instant::now() + timeout.min(POOL_WAIT), None).await?;
+        self.session_within(timeout.min(POOL_WAIT), timeout).await
+    }
+
+    /// Like [`session`](Self::session), but waits up to `pool_wait` for a free connection.
+    async fn session_within(&self, pool_wait: Duration, timeout: Duration) -> Result<Session> {
+        let now = Instant::now();
+        let conn = self.sessions.acquire_within(now + pool_wait, now + timeout, None).await?;
         let Some(pinned) = conn.pin() else {
             return Err(Error::unavailable(
                 "cannot start a database session for the lock: the connection was closed after an \
                  earlier error",
             ));
         };
-        if self.strategy == Strategy::Advisory && pinned.conn.properties.pooled {
-            return Err(Error::unsupported(
-                self.client.dialect.name(),
-                "strategy `advisory` behind a transaction pooler; connect directly to the server, \
-                 or use `table`, `version` or `for-update`",
-            ));
+        let mut session = Session::new(pinned);
+        if self.strategy == Strategy::Advisory && session.is_pooled() {
+            // Boxed to keep the future small in the common case.
+            Box::pin(self.reserve(&mut session)).await?;
         }
-        Ok(Session::new(pinned))
+        Ok(session)
     }
 
     /// Acquires the lock, or returns `None` if it is busy.
@@ -129,19 +134,14 @@ impl SessionStrategy {
         claim: &Claim,
         wait: LockTimeout,
     ) -> Result<Option<AcquiredLock>> {
-        let acquired = match &self.sql {
+        match &self.sql {
             LockStatements::ForUpdate(sql) => {
                 self.acquire_row_lock(sql, session, claim, wait).await
             }
             LockStatements::Advisory(sql) => {
                 self.acquire_advisory_lock(sql, session, claim, wait).await
             }
-        };
-        if session.is_closed() {
-            // The idle connections use the same server, so they are probably unusable too.
-            self.sessions.close_idle();
         }
-        acquired
     }
 
     /// Prepares for the first `for-update` claim in the background: opens the connection that
@@ -261,7 +261,6 @@ impl LockStrategy for SessionStrategy {
         let mut probed = self.run(&mut session, &self.statements.probe, &[], timeout).await;
         if session.is_closed() {
             // The server may have closed the session while it was idle.
-            self.sessions.close_idle();
             session = self.session(timeout).await?;
             probed = self.run(&mut session, &self.statements.probe, &[], timeout).await;
         }

@@ -1,0 +1,209 @@
+//! Chooses the server among the hosts of a URL.
+//!
+//! Hosts are tried in order, starting with the last one that accepted writes. The next attempt
+//! starts when the previous one fails, or after a delay while that one continues. An unresponsive
+//! host therefore cannot use up a request's time, and a slow one has all of `connect_timeout`.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::task::Poll;
+use std::time::Duration;
+
+use lockkit_core::Core;
+use tokio::time::{Instant, timeout_at};
+
+use super::candidate::Candidate;
+use super::connection::Connection;
+use crate::server::config::DriverOptions;
+use crate::server::error::{SqlError, SqlErrorExt};
+
+/// The minimum time before a host is passed over, however short `op_timeout` is.
+const MIN_DELAY: Duration = Duration::from_millis(250);
+
+/// A `connect_timeout` above the default shows that the user expects hosts to be slow.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+
+type Opened = Result<Box<Connection>, SqlError>;
+
+#[derive(Debug)]
+pub(super) struct Hosts {
+    candidates: Vec<Candidate>,
+    /// The index of the candidate to try first, normally the last one that accepted a connection.
+    current: AtomicUsize,
+    /// Whether two hosts have been seen to accept writes at the same time.
+    several_writable: AtomicBool,
+    /// The `connect_timeout`.
+    timeout: Duration,
+    core: Core,
+}
+
+/// A connection attempt in progress.
+struct Attempt {
+    /// The host's position in the order of preference.
+    rank: usize,
+    future: Pin<Box<dyn Future<Output = Opened> + Send>>,
+}
+
+/// One search for a host that accepts writes.
+struct Search {
+    /// The index of the host with rank 0.
+    first: usize,
+    started: Instant,
+    /// Ordered by rank.
+    attempts: Vec<Attempt>,
+}
+
+impl Search {
+    /// Waits for an attempt to end, and returns its rank. The lowest rank wins a tie.
+    async fn next_result(&mut self) -> (usize, Opened) {
+        poll_fn(|cx| {
+            for position in 0..self.attempts.len() {
+                if let Poll::Ready(opened) = self.attempts[position].future.as_mut().poll(cx) {
+                    return Poll::Ready((self.attempts.remove(position).rank, opened));
+                }
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
+    fn cancel_after(&mut self, rank: usize) {
+        self.attempts.retain(|attempt| attempt.rank < rank);
+    }
+}
+
+impl Hosts {
+    pub(super) fn new(candidates: Vec<Candidate>, timeout: Duration, core: Core) -> Self {
+        let (current, several_writable) = Default::default();
+        Self { candidates, current, several_writable, timeout, core }
+    }
+
+    pub(super) fn current(&self) -> Option<&Candidate> {
+        self.candidates.get(self.current.load(Ordering::Relaxed))
+    }
+
+    /// Whether `conn` leads to another server than the current one, although both may accept
+    /// writes. Using it would split the client's locks between them.
+    pub(super) fn is_superseded(&self, conn: &Connection) -> bool {
+        self.several_writable.load(Ordering::Relaxed)
+            && self.current().is_some_and(|current| current.name != conn.address)
+    }
+
+    /// Returns the first connection that `handshake` opens. It receives a host's address and
+    /// options, and must fail if the host does not accept writes.
+    pub(super) async fn connect<F: Future<Output = Opened> + Send + 'static>(
+        self: &Arc<Self>,
+        handshake: impl Fn(Arc<str>, DriverOptions) -> F + Clone + Send + 'static,
+    ) -> Opened {
+        let no_server = || SqlError::configuration("cannot connect: no server is configured");
+        let first = self.current.load(Ordering::Relaxed);
+        let candidate = self.candidates.get(first).ok_or_else(no_server)?;
+        // The wait for credentials must not count against the first host.
+        let options = candidate.options(&self.core, self.timeout).await?;
+        let future = Box::pin(handshake(Arc::clone(&candidate.name), options));
+        let attempts = vec![Attempt { rank: 0, future }];
+        let mut search = Search { first, started: Instant::now(), attempts };
+        let (mut next, mut due) = (1, search.started + self.delay());
+        let (mut last_error, mut final_error) = (None, None);
+        while !search.attempts.is_empty() {
+            let has_next = next < self.candidates.len() && final_error.is_none();
+            let result = if has_next {
+                timeout_at(due, search.next_result()).await.ok()
+            } else {
+                Some(search.next_result().await)
+            };
+            match result {
+                Some((rank, Ok(conn))) => {
+                    self.select(search, rank);
+                    return Ok(conn);
+                }
+                // This server is down or read-only, but another one may be the primary.
+                Some((rank, Err(error))) if error.is_retryable() && !error.is_transient() => {
+                    last_error = Some(error);
+                    if !has_next || rank + 1 < next {
+                        continue;
+                    }
+                }
+                // This server may be the primary, so only an earlier one can still be chosen.
+                Some((rank, Err(error))) => {
+                    final_error = Some(error);
+                    search.cancel_after(rank);
+                    continue;
+                }
+                None => {}
+            }
+            let (hosts, handshake) = (Arc::clone(self), handshake.clone());
+            let index = self.index(&search, next);
+            let future = Box::pin(async move {
+                let candidate = &hosts.candidates[index];
+                let options = candidate.options(&hosts.core, hosts.timeout).await?;
+                handshake(Arc::clone(&candidate.name), options).await
+            });
+            search.attempts.push(Attempt { rank: next, future });
+            (next, due) = (next + 1, Instant::now() + self.delay());
+        }
+        Err(final_error.or(last_error).unwrap_or_else(no_server))
+    }
+
+    /// Makes the host with this `rank` the current one.
+    fn select(self: &Arc<Self>, mut search: Search, rank: usize) {
+        let chosen = self.index(&search, rank);
+        self.current.store(chosen, Ordering::Relaxed);
+        search.cancel_after(rank);
+        let Some(slow) = search.attempts.first() else { return };
+        self.core.warn(format!(
+            "{} did not respond in time, so the client uses {}; check that only one of them \
+             accepts writes",
+            self.candidates[self.index(&search, slow.rank)].name,
+            self.candidates[chosen].name
+        ));
+        tokio::spawn(Arc::clone(self).check_slow_hosts(search, chosen));
+    }
+
+    /// Completes the attempts on the hosts that were passed over, and warns if one accepts writes.
+    ///
+    /// The client returns to a host that was only slightly late, because other clients will have
+    /// chosen it. A host that was unresponsive for longer may be a primary that has been replaced.
+    async fn check_slow_hosts(self: Arc<Self>, mut search: Search, chosen: usize) {
+        while !search.attempts.is_empty() {
+            let (rank, Ok(conn)) = search.next_result().await else { continue };
+            let limit = self.share(self.timeout).saturating_mul(saturating_u32(rank + 1));
+            if search.started.elapsed() < limit {
+                let (slow, order) = (self.index(&search, rank), Ordering::Relaxed);
+                // The exchange fails if the client has moved to another host in the meantime.
+                let _ = self.current.compare_exchange(chosen, slow, order, order);
+            }
+            self.several_writable.store(true, Ordering::Relaxed);
+            return self.core.warn(format!(
+                "both {} and {} accept writes: unless they lead to the same database, two clients \
+                 can hold the same key; make one of them read-only or remove it from the URL",
+                conn.address, self.candidates[chosen].name
+            ));
+        }
+    }
+
+    /// How long an attempt runs before the next one starts. Normally, the last host is reached
+    /// within `op_timeout`.
+    fn delay(&self) -> Duration {
+        let share = self.share(self.timeout);
+        if self.timeout > DEFAULT_TIMEOUT || self.several_writable.load(Ordering::Relaxed) {
+            return share;
+        }
+        self.share(self.core.op_timeout()).max(MIN_DELAY).min(share)
+    }
+
+    /// Divides `time` evenly among the hosts.
+    fn share(&self, time: Duration) -> Duration {
+        time / saturating_u32(self.candidates.len().max(1))
+    }
+
+    fn index(&self, search: &Search, rank: usize) -> usize {
+        (search.first + rank) % self.candidates.len()
+    }
+}
+
+fn saturating_u32(number: usize) -> u32 {
+    u32::try_from(number).unwrap_or(u32::MAX)
+}

@@ -1,0 +1,118 @@
+//! `try_acquire` on connections that fail or are scarce while a server is healthy.
+
+use std::time::Duration;
+
+use conformance_tests::servers::{Action, Cut, MariaDb, Postgres, Rule, Stale, Toward};
+use futures_util::future::join_all;
+use lockkit_core::{Attempt, DistributedLock, Error, LockExt, Mode, Request, Stage};
+
+use crate::common::claim;
+use crate::common::server::*;
+
+const TTL: Duration = Duration::from_secs(120);
+
+/// Longer than the idle time after which the client checks a connection.
+const IDLE: Duration = Duration::from_millis(1200);
+
+fn request(key: &str) -> Request {
+    Request::new(key).ttl(TTL).op_timeout(Duration::from_secs(4))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_try_whose_response_is_lost_acquires_the_key() {
+    for db in Db::start_both() {
+        for strategy in STRATEGIES {
+            let (proxy, url) = db.start_proxy();
+            let lock = client(&format!("{url}?strategy={strategy}"));
+            lock.acquire(request(KEY)).await.unwrap().release().await.unwrap();
+            let lose_response = Action::CutAtAnswer(Cut::Reset);
+            let hits = proxy.rule(Rule::requests("").act(lose_response).times(1));
+            let guard = lock.try_acquire(request(KEY)).await.expect(strategy).expect(strategy);
+            assert_eq!(hits.count(), 1);
+            guard.release().await.unwrap();
+        }
+    }
+}
+
+/// `once` would skip its work if the attempt reported a busy key.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_held_by_the_claims_own_session_is_not_reported_as_busy() {
+    for db in Db::start_both() {
+        for strategy in ["for-update", "advisory"] {
+            let (proxy, url) = db.start_proxy();
+            let lock = client(&format!("{url}?strategy={strategy}"));
+            lock.acquire(request(KEY)).await.unwrap().release().await.unwrap();
+
+            let mut contender = lock.contend(claim(KEY, Mode::Exclusive, TTL));
+            proxy.hold(Toward::Client);
+            let first = contender.attempt(Stage::Try, TTL);
+            assert!(tokio::time::timeout(SHORT_TIMEOUT / 2, first).await.is_err());
+            // The server does not learn that the client has closed the session.
+            proxy.forget(Stale::Discard);
+            proxy.pass(Toward::Client);
+            let second = contender.attempt(Stage::Try, SHORT_TIMEOUT).await;
+            assert!(!matches!(second, Ok(Attempt::Busy { .. })), "{strategy}");
+            let error = second.unwrap_err();
+            assert!(matches!(error, Error::Unavailable(_)), "{strategy}: {error}");
+            assert!(error.to_string().contains("may still hold the lock"), "{strategy}: {error}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_connection_to_a_slow_server_is_kept() {
+    let db = Db::Postgres(Postgres::start().unwrap());
+    let (proxy, url) = db.start_proxy();
+    let lock = client(&url);
+    lock.acquire(request(KEY)).await.unwrap().release().await.unwrap();
+    tokio::time::sleep(IDLE).await;
+    // The check outlasts a quarter of `op_timeout`, and no replacement can be opened.
+    proxy.refuse();
+    proxy.rule(Rule::requests("").act(Action::Delay(Duration::from_millis(1300))).times(1));
+    lock.try_acquire(request(KEY)).await.unwrap().unwrap().release().await.unwrap();
+}
+
+/// The former primary no longer replicates, so it never sees the release.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_demoted_primary_does_not_report_a_free_key_as_busy() {
+    let old = MariaDb::builder().binary_log().start().unwrap();
+    let new = old.replica().unwrap();
+    let hosts = format!("mysql://root@{},{}/test", old.address(), new.address());
+    let mut clients = Vec::new();
+    for strategy in STRATEGIES {
+        let lock = client(&format!("{hosts}?strategy={strategy}"));
+        let holder = client(&format!("{hosts}?strategy={strategy}"));
+        let held = holder.acquire(request(strategy)).await.unwrap();
+        assert!(lock.try_acquire(request(strategy)).await.unwrap().is_none());
+        clients.push((strategy, lock, held));
+    }
+    old.wait_until_replicated(&new).unwrap();
+    old.sql("SET GLOBAL read_only = 1").unwrap();
+    new.promote().unwrap();
+    new.sql("DELETE FROM test.lockkit_claims; DELETE FROM test.lockkit_versions").unwrap();
+    tokio::time::sleep(IDLE).await;
+    for (strategy, lock, _held) in &clients {
+        let guard = lock.try_acquire(request(strategy)).await.expect(strategy).expect(strategy);
+        guard.release().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_tries_share_a_small_pool() {
+    let db = Db::Postgres(Postgres::start().unwrap());
+    for strategy in ["for-update", "advisory"] {
+        let (proxy, url) = db.start_proxy();
+        let lock = client(&format!("{url}?strategy={strategy}&pool=1"));
+        let holder = db.client(&format!("strategy={strategy}"));
+        let keys = ["a", "b", "c", "d"];
+        let mut held = Vec::new();
+        for key in keys {
+            held.push(holder.acquire(request(key)).await.unwrap());
+        }
+        proxy.delay(Toward::Client, Duration::from_millis(40));
+        let tries = keys.map(|key| lock.try_acquire(request(key).op_timeout(TTL / 6)));
+        for result in join_all(tries).await {
+            assert!(result.expect(strategy).is_none());
+        }
+    }
+}
