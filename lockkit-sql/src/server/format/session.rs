@@ -46,6 +46,14 @@ pub(crate) struct SessionStatements {
     pub(crate) probe: Statement,
 }
 
+/// A condition: the row is old enough for a sweep to delete it.
+pub(crate) fn is_old(dialect: Dialect) -> &'static str {
+    match dialect {
+        Dialect::Postgres => "used < now() - interval '1 day'",
+        Dialect::MySql => "used < UNIX_TIMESTAMP() - 86400",
+    }
+}
+
 /// Builds a MySQL statement that generates a fencing token if `condition` is true, and if `mark` is
 /// 0 or the previous token plus one.
 pub(crate) fn mysql_fence(condition: &str, mark: &str) -> String {
@@ -77,6 +85,7 @@ impl SessionStatements {
                 .replace("{same_server}", same_server)
                 .replace("{server_id}", server_id(dialect))
                 .replace("{next_token}", &next_token)
+                .replace("{is_old}", is_old(dialect))
                 .replace("{guard}", WRITABLE);
             Statement::new(
                 dialect,
@@ -126,20 +135,22 @@ WHERE t.name = free.name AND t.part = free.part"#,
                     r#"INSERT INTO "{t}" VALUES ({key}, 0, 0, now(), now() + interval '2 s')
 ON CONFLICT (name, part) DO UPDATE SET closed = EXCLUDED.closed"#,
                 ),
-                find_old: new(r#"SELECT encode(name, 'hex'), part FROM "{t}"
-WHERE used < now() - interval '1 day' LIMIT 1000"#),
+                find_old: new(
+                    r#"SELECT encode(name, 'hex'), part FROM "{t}" WHERE {is_old} LIMIT 1000"#,
+                ),
                 sweep: new(r#"DELETE FROM "{t}" AS t USING (SELECT name, part FROM "{t}"
-  WHERE name = decode({name}, 'hex') AND part = {part} AND used < now() - interval '1 day'
+  WHERE name = decode({name}, 'hex') AND part = {part} AND {is_old}
   FOR UPDATE SKIP LOCKED) AS old WHERE t.name = old.name AND t.part = old.part"#),
                 // Refers to the sequence, so that a dropped sequence is detected and recreated.
                 probe: new(r#"UPDATE "{t}" SET part = nextval('"{t}_fence"') WHERE name = ''"#),
             },
             Dialect::MySql => Self {
-                // MySQL's minimum lock wait is one second, so `NOWAIT` first checks the row.
+                // MySQL's minimum lock wait is one second, so `NOWAIT` first checks the row. An
+                // exclusive lock would make readers and permits skip an existing gate.
                 create_gate: new("/*M! SET STATEMENT innodb_lock_wait_timeout = 0 FOR */ \
                      INSERT IGNORE INTO `{t}` SELECT n.name, 1, {permit_limit}, UNIX_TIMESTAMP() * {guard} \
                      FROM (SELECT {key} AS name) AS n /*!80000 WHERE NOT EXISTS (SELECT 1 FROM `{t}` AS o \
-                     WHERE o.name = n.name AND o.part = 1 FOR UPDATE NOWAIT) */"),
+                     WHERE o.name = n.name AND o.part = 1 FOR SHARE NOWAIT) */"),
                 fence: new(&mysql_fence("{guard} AND {same_server}", "{mark}")),
                 acquire,
                 release,
@@ -155,10 +166,10 @@ WHERE used < now() - interval '1 day' LIMIT 1000"#),
                 ),
                 set_intent: new("DO 0"),
                 find_old: new("SELECT HEX(name), part FROM `{t}` \
-                     WHERE {guard} AND used < UNIX_TIMESTAMP() - 86400 LIMIT 1000"),
+                     WHERE {guard} AND {is_old} LIMIT 1000"),
                 sweep: new(
                     "/*M! SET STATEMENT innodb_lock_wait_timeout = 0 FOR */ DELETE FROM `{t}` \
-                     WHERE name = UNHEX({name}) AND part = {part} AND used < UNIX_TIMESTAMP() - 86400",
+                     WHERE name = UNHEX({name}) AND part = {part} AND {is_old}",
                 ),
                 probe: new("UPDATE `{t}` SET part = 0 WHERE {guard} AND name = ''"),
             },

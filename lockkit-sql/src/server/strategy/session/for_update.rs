@@ -11,7 +11,8 @@ use super::connection::{Session, SessionResponse};
 use super::pooled::relocked;
 use super::statements::LockTimeout;
 use super::statements::batch::{StatementBatch, SuccessCondition};
-use super::statements::for_update::{ForUpdateSql, LockFailure, permit_limit};
+use super::statements::for_update::{ForUpdateSql, permit_limit};
+use super::statements::row_setup::LockFailure;
 use super::{AUXILIARY_TIMEOUT, AcquiredLock, MAX_ROUNDS, NO_RETRY, SessionStrategy};
 use crate::common::strategy::Strategy;
 use crate::server::error::{Code, SqlError, SqlErrorExt, malformed};
@@ -19,6 +20,10 @@ use crate::server::format::dialect::Dialect;
 use crate::server::format::statement::{Bindings, Statement, Value};
 
 const MAX_SETUP_WAIT: Duration = Duration::from_millis(500);
+
+/// How long an attempt retries while another transaction creates or deletes the key's rows. Both
+/// servers' lock wait timeouts have the same length.
+const MAX_BLOCKED: Duration = Duration::from_secs(1);
 
 const SETUP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -31,9 +36,7 @@ impl SessionStrategy {
         wait: LockTimeout,
     ) -> Result<Option<AcquiredLock>> {
         let (mut rounds, mut since) = (0, None);
-        // Another client may create missing rows between the failed lock query and the diagnosis,
-        // which then reports `Held`. A reader or permit that did not wait therefore tries twice.
-        let mut trust_held = claim.mode == Mode::Exclusive || wait != LockTimeout::NoWait;
+        let mut was_held = false;
         while rounds < MAX_ROUNDS {
             rounds += 1;
             let mut response = self.send_lock_query(sql, session, claim, wait).await?;
@@ -58,29 +61,37 @@ impl SessionStrategy {
                 Err(error) if !error.is_transient() => return Err(error.into()),
                 _ => ForUpdateSql::failure(claim, &session.send(sql.undo(claim)).await?.result)?,
             };
-            let mut may_retry =
-                || since.get_or_insert_with(Instant::now).elapsed() < self.setup_wait(claim);
+            let elapsed = since.get_or_insert_with(Instant::now).elapsed();
+            let may_retry = elapsed < self.setup_wait(claim);
+            let held_twice = std::mem::take(&mut was_held);
             match failure {
-                LockFailure::Held if trust_held => return Ok(None),
-                LockFailure::Held => {
-                    trust_held = true;
+                LockFailure::Held if claim.mode == Mode::Exclusive => return Ok(None),
+                // A waiter tries again in any case.
+                LockFailure::Held | LockFailure::NeverGranted | LockFailure::Sweepable
+                    if wait != LockTimeout::NoWait =>
+                {
+                    return Ok(None);
+                }
+                LockFailure::NeverGranted if may_retry => {}
+                LockFailure::Sweepable if is_being_swept(sql, session, claim).await? => {
+                    check_blocked(elapsed)?;
+                }
+                LockFailure::Held | LockFailure::NeverGranted | LockFailure::Sweepable => {
+                    if held_twice {
+                        return Ok(None);
+                    }
+                    // The rows may have been created, or a sweep may have unlocked them, between the
+                    // lock query and the diagnosis.
+                    was_held = true;
                     continue;
                 }
                 LockFailure::MissingGate if self.create_gate(claim).await? => continue,
-                // Another client is creating the gate, so an exclusive claim has lost the race.
-                LockFailure::MissingGate if claim.mode == Mode::Exclusive || !may_retry() => {
-                    return Ok(None);
+                LockFailure::MissingSlots if self.create_slots(sql, session, claim).await? => {
+                    continue;
                 }
-                LockFailure::MissingGate => {}
-                LockFailure::MissingSlots => match session.send(sql.create_slots(claim)?).await {
-                    Ok(_) => continue,
-                    Err(error) if !error.is_transient() => return Err(error.into()),
-                    // Another client is creating the slots.
-                    Err(_) if !may_retry() => return Ok(None),
-                    Err(_) => {}
-                },
+                LockFailure::MissingGate | LockFailure::MissingSlots => check_blocked(elapsed)?,
                 LockFailure::IncompatibleMode(_) if self.set_permit_limit(claim).await? => continue,
-                LockFailure::IncompatibleMode(other) if !may_retry() => {
+                LockFailure::IncompatibleMode(other) if !may_retry => {
                     return Err(Error::other_family(&claim.key, other, claim.mode));
                 }
                 LockFailure::IncompatibleMode(_) => {}
@@ -139,6 +150,24 @@ impl SessionStrategy {
         Ok(self.execute_once(&self.statements.create_gate, &args).await?.is_some())
     }
 
+    /// Creates the missing slots. Returns `false` if another transaction prevents that.
+    async fn create_slots(
+        &self,
+        sql: &ForUpdateSql,
+        session: &mut Session,
+        claim: &Claim,
+    ) -> Result<bool> {
+        match session.send(sql.create_slots(claim)?).await {
+            Ok(_) => return Ok(true),
+            Err(error) if error.is_transient() => {}
+            Err(error) => return Err(error.into()),
+        }
+        if self.client.dialect == Dialect::MySql {
+            session.send(StatementBatch::new("ROLLBACK", SuccessCondition::Always)).await?;
+        }
+        Ok(false)
+    }
+
     /// Stores the claim's permit limit in the gate row. Returns `false` if the row is locked.
     async fn set_permit_limit(&self, claim: &Claim) -> Result<bool> {
         let key = Value::Bytes(claim.key.as_str().as_bytes());
@@ -167,4 +196,19 @@ impl SessionStrategy {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+async fn is_being_swept(sql: &ForUpdateSql, session: &mut Session, claim: &Claim) -> Result<bool> {
+    Ok(session.send(sql.detect_sweep(claim)?).await?.succeeded)
+}
+
+/// Ends the retries with an error rather than with "busy", because no claim holds the key.
+fn check_blocked(elapsed: Duration) -> Result<()> {
+    if elapsed < MAX_BLOCKED {
+        return Ok(());
+    }
+    Err(Error::unavailable(format!(
+        "cannot lock the key: another transaction has been creating or deleting its rows for more \
+         than {MAX_BLOCKED:?}"
+    )))
 }

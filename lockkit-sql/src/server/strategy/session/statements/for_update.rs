@@ -14,9 +14,8 @@ use super::batch::{StatementBatch, SuccessCondition};
 use super::pooled::local_settings;
 use super::quiet::catch_timeout;
 use super::{CLAIM, LockTimeout, check_held, millis, mysql_idle_timeout, with_timeout};
-use crate::common::table::{TableName, decode_mode, encode_mode};
+use crate::common::table::{TableName, encode_mode};
 use crate::server::client::connection::{QueryResult, SessionSettings};
-use crate::server::error::malformed;
 use crate::server::format::dialect::{Dialect, WRITABLE, server_id};
 use crate::server::format::hex::push_hex;
 
@@ -32,17 +31,6 @@ const TRANSACTION_TIMEOUT: &str =
 pub(crate) struct ForUpdateSql {
     pub(crate) dialect: Dialect,
     pub(crate) table: TableName,
-}
-
-/// Why a lock query did not acquire the lock.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum LockFailure {
-    /// Other claims hold the key.
-    Held,
-    MissingGate,
-    /// The gate's permit limit belongs to this incompatible mode.
-    IncompatibleMode(Mode),
-    MissingSlots,
 }
 
 /// The value that the gate stores for claims of this mode.
@@ -71,7 +59,7 @@ impl ForUpdateSql {
                      WHERE name = $1 AND part = 1 AND fence = 0 FOR UPDATE SKIP LOCKED",
                     millis(claim.ttl)
                 ),
-                idle_timeout: None,
+                ..SessionSettings::default()
             },
             Dialect::MySql => {
                 let limit = mysql_idle_timeout(claim.ttl);
@@ -181,67 +169,6 @@ impl ForUpdateSql {
                      {select} {columns} {slot}"
                 )
             }
-        }
-    }
-
-    /// Rolls back a failed [`acquire`](Self::acquire), and reads which of the key's rows exist.
-    pub(crate) fn undo(&self, claim: &Claim) -> StatementBatch {
-        let (from, name) = (self.from(), self.name(&claim.key));
-        let last = permit_limit(claim.mode).unwrap_or(0) + 1;
-        let commit = self.commit();
-        StatementBatch::new(
-            format!(
-                "ROLLBACK; SELECT COUNT(CASE part WHEN 1 THEN 1 END), \
-                 COALESCE(MAX(CASE part WHEN 1 THEN fence END), 0), \
-                 COUNT(CASE part WHEN 1 THEN NULL ELSE 1 END) \
-                 {from} WHERE name = {name} AND part BETWEEN 1 AND {last}{commit}"
-            ),
-            SuccessCondition::Always,
-        )
-    }
-
-    /// Interprets the result of [`undo`](Self::undo).
-    pub(crate) fn failure(claim: &Claim, result: &QueryResult) -> Result<LockFailure> {
-        let Some(row) = result.rows.first() else { return Ok(LockFailure::MissingGate) };
-        let read = || Ok((row.int(0)?, row.int(1)?, row.int(2)?));
-        let (gates, stored_limit, slots) = read().map_err(malformed)?;
-        let permit_limit = permit_limit(claim.mode)?;
-        Ok(match gates {
-            0 => LockFailure::MissingGate,
-            _ if stored_limit != permit_limit => {
-                LockFailure::IncompatibleMode(decode_mode(stored_limit).unwrap_or_default())
-            }
-            _ if slots < permit_limit => LockFailure::MissingSlots,
-            _ => LockFailure::Held,
-        })
-    }
-
-    /// Creates the missing slots. It reads without locking, so holders do not block it.
-    pub(crate) fn create_slots(&self, claim: &Claim) -> Result<StatementBatch> {
-        let (table, name) = (self.table.as_str(), self.name(&claim.key));
-        let last = permit_limit(claim.mode)? + 1;
-        let text = match self.dialect {
-            Dialect::Postgres => format!(
-                "INSERT INTO \"{table}\" SELECT {name}, part, 0, now() \
-                 FROM generate_series(2, {last}) AS part ON CONFLICT DO NOTHING"
-            ),
-            Dialect::MySql => format!(
-                "/*M! SET STATEMENT innodb_lock_wait_timeout = 0 FOR */ \
-                 INSERT IGNORE INTO `{table}` WITH RECURSIVE p AS \
-                 (SELECT 2 AS part UNION ALL SELECT part + 1 FROM p WHERE part < {last}) \
-                 SELECT {name}, part, 0, UNIX_TIMESTAMP() FROM p WHERE NOT EXISTS \
-                 (SELECT 1 FROM `{table}` AS o WHERE o.name = {name} AND o.part = p.part){}",
-                self.commit()
-            ),
-        };
-        Ok(StatementBatch::new(text, SuccessCondition::Always))
-    }
-
-    /// Ends the transaction that MySQL starts implicitly, because autocommit is off.
-    fn commit(&self) -> &'static str {
-        match self.dialect {
-            Dialect::Postgres => "",
-            Dialect::MySql => "; COMMIT",
         }
     }
 

@@ -5,6 +5,7 @@ pub(crate) mod batch;
 pub(crate) mod for_update;
 mod pooled;
 pub(crate) mod quiet;
+pub(crate) mod row_setup;
 
 use std::time::Duration;
 
@@ -107,5 +108,6 @@ pub(crate) fn mysql_idle_timeout(ttl: Duration) -> SessionSettings {
              SESSION idle_readonly_transaction_timeout = 0, SESSION idle_write_transaction_timeout = 0 */"
         ),
         idle_timeout: Some(Duration::from_secs(seconds)),
+        guard: None,
     }
 }
