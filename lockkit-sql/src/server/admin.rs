@@ -8,9 +8,11 @@ use std::time::{Duration, Instant, SystemTime};
 use lockkit_core::listing::behind;
 use lockkit_core::{Cursor, Page, Reading, Result, Server, Work};
 
+use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
 use crate::server::client::Client;
 use crate::server::client::connection::Row;
+use crate::server::client::deployment::privileges::{self, Privilege};
 use crate::server::error::malformed;
 use crate::server::format::dialect::Dialect;
 use crate::server::format::hex::decode_hex;
@@ -24,6 +26,7 @@ pub(crate) struct Admin {
     client: Arc<Client>,
     list: Statement,
     server: Statement,
+    privileges: Vec<Privilege>,
 }
 
 /// Returns the hex-encoded names in `from..until`, and whether each is held. Index 0 is for
@@ -48,7 +51,7 @@ const SERVER: [&str; 2] = [
 const STATEMENT_COUNT: &str = "SHOW GLOBAL STATUS LIKE 'Questions'";
 
 impl Admin {
-    pub(crate) fn new(client: Arc<Client>, table: &TableName) -> Self {
+    pub(crate) fn new(client: Arc<Client>, strategy: Strategy, table: &TableName) -> Self {
         let dialect = client.dialect;
         let new = |texts: [&str; 2]| {
             let text = match dialect {
@@ -59,7 +62,8 @@ impl Admin {
                 text.replace("{t}", table.as_str()).replace("{limit}", &PAGE_SIZE.to_string());
             Statement::new(dialect, &text, &["from", "until"])
         };
-        Self { client, list: new(LIST), server: new(SERVER) }
+        let privileges = Privilege::all(dialect, strategy, table);
+        Self { client, list: new(LIST), server: new(SERVER), privileges }
     }
 
     /// Returns one page of the held keys that start with `prefix`.
@@ -81,7 +85,8 @@ impl Admin {
         Ok(Page::in_order(rows.map_err(malformed)?, PAGE_SIZE))
     }
 
-    /// Reads the server's version, clock and operation counter, and checks its configuration.
+    /// Reads the server's version, clock and operation counter, and checks its configuration and
+    /// the user's privileges.
     pub(crate) async fn server(&self, timeout: Duration) -> Result<Server> {
         let client = &self.client;
         let sent = SystemTime::now();
@@ -105,10 +110,17 @@ impl Admin {
             }
         };
         if client.connector.is_pooled() {
-            let text = "a transaction pooler is between this client and the server";
+            let text = "a connection pooler is between this client and the server";
             server.facts.push(("pooler", text.to_owned()));
         }
         let mut conn = client.requests.acquire(Instant::now() + timeout, None).await?;
+        let missing = privileges::find_missing(&mut conn, client.dialect, &self.privileges);
+        if let Ok(Ok(missing)) = tokio::time::timeout(timeout / 4, missing).await {
+            server.dangers.extend(missing.into_iter().map(|text| ("privileges", text)));
+        } else {
+            let text = "cannot determine the user's privileges; the check did not complete";
+            server.facts.push(("privileges", text.to_owned()));
+        }
         match tokio::time::timeout(timeout / 2, client.connector.check(&mut conn)).await {
             Ok(Ok(report)) => report.describe(&mut server),
             _ => {

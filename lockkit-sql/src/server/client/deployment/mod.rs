@@ -3,7 +3,8 @@
 
 mod mysql;
 mod postgres;
-pub(super) mod probe;
+pub(crate) mod privileges;
+pub(crate) mod probe;
 mod standby_names;
 
 use lockkit_core::{Core, LeaseKind, Result, Server};

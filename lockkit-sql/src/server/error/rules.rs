@@ -1,72 +1,12 @@
-//! Classifies driver errors: what the application sees, and whether the statement can be retried.
+//! Maps the error codes of servers, poolers and the driver to a class and a message.
 
 use std::io::ErrorKind;
-use std::time::Duration;
 
-use lockkit_core::Error;
-use lockkit_core::support::ErrorClass::{Configuration, Permission, Unavailable};
+use lockkit_core::support::ErrorClass::{Configuration, Permission, Unavailable, Unsupported};
 use lockkit_core::support::Outcome::{NotSent, Rejected, Unknown};
-use lockkit_core::support::{BackendError, ErrorClass, Outcome};
+use sqlx::mysql::MySqlDatabaseError;
 
-/// A failed request. The connection remains usable only if the outcome is [`Rejected`].
-///
-/// [`NotSent`] includes errors with which a server declines to serve at all, for example because it
-/// is read-only or shutting down. The statement can then be sent on another connection.
-pub(crate) type SqlError = BackendError<Code>;
-
-/// The rejections that this crate reacts to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Code {
-    /// A deadlock, a serialization failure, or a row lock that MySQL could not get.
-    Conflict,
-    /// A cancellation, a statement timeout, or PostgreSQL's `lock_timeout`.
-    Cancelled,
-    MissingTable,
-    /// Another client created the same table or sequence concurrently.
-    AlreadyExists,
-}
-
-pub(crate) trait SqlErrorExt {
-    /// Whether the statement had no effect and may succeed if repeated on the same connection.
-    fn is_transient(&self) -> bool;
-}
-
-impl SqlErrorExt for SqlError {
-    fn is_transient(&self) -> bool {
-        matches!(self.code, Some(Code::Conflict | Code::Cancelled))
-    }
-}
-
-/// Classifies an error from the server at `address`.
-pub(crate) fn classify(address: &str, error: sqlx::Error) -> SqlError {
-    let rule = match server_code(&error) {
-        Some(code) if code.len() == 5 => postgres_rule(&code),
-        Some(code) => mysql_rule(&code),
-        None => driver_rule(&error),
-    };
-    apply(rule, address).with_source(error)
-}
-
-pub(crate) fn read_only(address: &str) -> SqlError {
-    apply(READ_ONLY, address)
-}
-
-pub(crate) fn response_timeout(address: &str, timeout: Duration) -> SqlError {
-    SqlError::unknown(format!("{address} did not respond within {timeout:?}"))
-}
-
-/// The error for a row that cannot be decoded.
-pub(crate) fn malformed(error: sqlx::Error) -> Error {
-    Error::configuration("the lock table contains data that is not in lockkit's format")
-        .with_source(error)
-}
-
-/// How to report an error. The text follows the server's address in the message.
-type Rule = (ErrorClass, Outcome, Option<Code>, &'static str);
-
-fn apply((class, outcome, code, text): Rule, address: &str) -> SqlError {
-    SqlError::new(class, outcome, format!("{address} {text}")).with_code(code)
-}
+use super::{Code, Rule};
 
 const CONFLICT: Rule = (
     Unavailable,
@@ -84,13 +24,48 @@ const TERMINATED: Rule = (Unavailable, NotSent, None, "terminated the connection
 const DISCONNECTED: Rule = (Unavailable, Unknown, None, "is unreachable or dropped the connection");
 const TOO_MANY_CONNECTIONS: Rule =
     (Unavailable, NotSent, None, "has no connection left; raise `max_connections` or lower `pool`");
-const READ_ONLY: Rule =
+pub(super) const READ_ONLY: Rule =
     (Unavailable, NotSent, None, "is a replica or is read-only; connect to the primary");
 const MISSING_TABLE: Rule =
     (Configuration, Rejected, Some(Code::MissingTable), "has no lock table");
 const LOGIN_FAILED: Rule = (Permission, Rejected, None, "rejected the user name or password");
 const ACCESS_DENIED: Rule =
     (Permission, Rejected, None, "denied access: the user lacks a required privilege");
+const TABLE_DENIED: Rule = (
+    Permission,
+    Rejected,
+    None,
+    "denied access: the user lacks a required privilege on the lock table (SELECT, INSERT, UPDATE \
+     or DELETE)",
+);
+const SEQUENCE_DENIED: Rule = (
+    Permission,
+    Rejected,
+    None,
+    "denied access: the user lacks a required privilege on the table's sequence (USAGE and UPDATE)",
+);
+const SCHEMA_DENIED: Rule = (
+    Permission,
+    Rejected,
+    None,
+    "denied access: the user lacks a required privilege on the schema (USAGE, or CREATE if the \
+     lock table is missing)",
+);
+const TLS_REQUIRED: Rule =
+    (Configuration, Rejected, None, "accepts only TLS connections; set `sslmode`");
+const MISSING_FUNCTION: Rule = (
+    Unsupported,
+    Rejected,
+    None,
+    "lacks a function that lockkit calls; check the server's version, and that `table` names a \
+     table with lockkit's schema",
+);
+const MISSING_FEATURE: Rule = (
+    Unsupported,
+    Rejected,
+    None,
+    "does not support a statement or setting that this strategy uses; check the server's version",
+);
 const MISSING_DATABASE: Rule = (Configuration, Rejected, None, "has no such database");
 const DISK_FULL: Rule = (Unavailable, Rejected, None, "has no disk space left");
 const WRONG_TABLE: Rule = (
@@ -103,14 +78,47 @@ const TLS_FAILED: Rule =
     (Configuration, Rejected, None, "failed the TLS handshake; check `sslmode` and `tls_ca`");
 const OTHER: Rule = (Unavailable, Rejected, None, "rejected the request");
 
-/// PostgreSQL's SQLSTATE or MySQL's error number.
-fn server_code(error: &sqlx::Error) -> Option<String> {
-    let database = error.as_database_error()?;
-    if let Some(mysql) = database.try_downcast_ref::<sqlx::mysql::MySqlDatabaseError>() {
-        return Some(mysql.number().to_string());
+pub(super) fn for_error(error: &sqlx::Error) -> Rule {
+    let Some(database) = error.as_database_error() else { return driver_rule(error) };
+    if let Some(mysql) = database.try_downcast_ref::<MySqlDatabaseError>() {
+        return mysql_rule(&mysql.number().to_string());
     }
-    database.code().map(std::borrow::Cow::into_owned)
+    let code = database.code().unwrap_or_default();
+    let refined = BY_MESSAGE
+        .iter()
+        .find(|(state, text, _)| *state == code && database.message().contains(text));
+    refined.map_or_else(|| postgres_rule(&code), |(_, _, rule)| *rule)
 }
+
+/// Causes that share an SQLSTATE, and a part of their message. A translated message gets the rule of
+/// its SQLSTATE. `PgBouncer` reports all of its own errors as protocol violations.
+const BY_MESSAGE: [(&str, &str, Rule); 13] = [
+    ("42501", "for table", TABLE_DENIED),
+    ("42501", "for relation", TABLE_DENIED),
+    ("42501", "for sequence", SEQUENCE_DENIED),
+    ("42501", "for schema", SCHEMA_DENIED),
+    ("42883", "operator does not exist", WRONG_TABLE),
+    ("08P01", "authentication failed", LOGIN_FAILED),
+    ("08P01", "login rejected", LOGIN_FAILED),
+    ("08P01", "no such user", LOGIN_FAILED),
+    ("08P01", "no such database", MISSING_DATABASE),
+    ("08P01", "SSL required", TLS_REQUIRED),
+    (
+        "08P01",
+        "statement pooling mode",
+        (Unsupported, NotSent, None, "is a pooler in statement mode, which allows no transactions"),
+    ),
+    (
+        "08P01",
+        "max_client_conn",
+        (Unavailable, NotSent, None, "has no connection left; raise `max_client_conn`"),
+    ),
+    (
+        "08P01",
+        "query_wait_timeout",
+        (Unavailable, NotSent, None, "has no free server connection; enlarge the pooler's pool"),
+    ),
+];
 
 fn driver_rule(error: &sqlx::Error) -> Rule {
     match error {
@@ -126,6 +134,9 @@ fn driver_rule(error: &sqlx::Error) -> Rule {
         sqlx::Error::Configuration(_) => {
             (Configuration, Rejected, None, "cannot be reached with these connection options")
         }
+        sqlx::Error::Protocol(text) if is_unknown_login_method(text) => {
+            (Unsupported, Rejected, None, "requires an authentication method that the driver lacks")
+        }
         sqlx::Error::ColumnDecode { .. }
         | sqlx::Error::ColumnIndexOutOfBounds { .. }
         | sqlx::Error::Decode(_) => {
@@ -133,6 +144,12 @@ fn driver_rule(error: &sqlx::Error) -> Rule {
         }
         _ => (Unavailable, Unknown, None, "did not complete the request"),
     }
+}
+
+fn is_unknown_login_method(message: &str) -> bool {
+    ["unknown authentication", "unsupported authentication", "unsupported SASL", "cleartext_plugin"]
+        .iter()
+        .any(|text| message.contains(text))
 }
 
 /// See <https://www.postgresql.org/docs/current/errcodes-appendix.html>.
@@ -147,10 +164,12 @@ fn postgres_rule(code: &str) -> Rule {
         "57P03" => (Unavailable, NotSent, None, "is starting up or shutting down"),
         "53300" => TOO_MANY_CONNECTIONS,
         "25006" => READ_ONLY,
-        // A prepared statement is missing or belongs to another client.
-        "26000" | "42P05" => {
-            (Unavailable, NotSent, None, "switched sessions, like an undetected transaction pooler")
-        }
+        "26000" | "42P05" => (
+            Unavailable,
+            NotSent,
+            Some(Code::WrongSession),
+            "switched sessions, like a pooler in transaction mode",
+        ),
         "42P01" => MISSING_TABLE,
         "23505" | "42P07" | "42710" => {
             (Configuration, Rejected, Some(Code::AlreadyExists), "found a duplicate key or object")
@@ -160,12 +179,16 @@ fn postgres_rule(code: &str) -> Rule {
         "3D000" => MISSING_DATABASE,
         "3F000" => (Configuration, Rejected, None, "has no such schema (see `schema`)"),
         "53100" => DISK_FULL,
-        _ => match &code[..2] {
+        "42883" => MISSING_FUNCTION,
+        // A syntax error, an unknown setting, an unsupported feature.
+        "42601" | "42704" | "0A000" => MISSING_FEATURE,
+        "2200H" => (Configuration, Rejected, None, "has exhausted the table's sequence"),
+        _ => match code.get(..2).unwrap_or_default() {
             "08" => DISCONNECTED,
             "53" | "57" | "58" | "XX" => {
                 (Unavailable, Rejected, None, "is temporarily unavailable")
             }
-            "42" | "22" | "23" | "0A" => WRONG_TABLE,
+            "42" | "22" | "23" | "0A" | "44" | "54" => WRONG_TABLE,
             _ => OTHER,
         },
     }
@@ -191,10 +214,22 @@ fn mysql_rule(code: &str) -> Rule {
         "1050" => (Unavailable, Rejected, Some(Code::AlreadyExists), "already has the table"),
         // 1524: MySQL assigns an unknown user a decoy authentication plugin, which may be disabled.
         "1045" | "1698" | "1524" => LOGIN_FAILED,
+        "1129" | "1130" => (Permission, Rejected, None, "accepts no connections from this host"),
+        "3118" | "3955" | "4150" | "4151" => {
+            (Permission, Rejected, None, "has locked the user's account")
+        }
+        "1820" | "1862" => (Permission, Rejected, None, "reports that the password has expired"),
+        "3159" => TLS_REQUIRED,
+        // Their messages name the privilege.
         "1044" | "1142" | "1143" | "1227" | "1370" => ACCESS_DENIED,
+        "1305" => MISSING_FUNCTION,
+        // A syntax error, an unknown variable, an unsupported feature, an unknown storage engine.
+        "1064" | "1193" | "1235" | "1286" => MISSING_FEATURE,
+        "1175" => (Configuration, Rejected, None, "runs with `sql_safe_updates`; disable it"),
         "1049" | "1046" => MISSING_DATABASE,
         "1021" | "1114" => DISK_FULL,
-        "1054" | "1064" | "1136" | "1292" | "1364" | "1366" | "1406" => WRONG_TABLE,
+        "1048" | "1054" | "1136" | "1176" | "1264" | "1265" | "1267" | "1288" | "1292" | "1364"
+        | "1366" | "1406" | "1471" => WRONG_TABLE,
         _ => OTHER,
     }
 }
@@ -202,6 +237,7 @@ fn mysql_rule(code: &str) -> Rule {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::server::error::{SqlErrorExt, apply};
 
     #[test]
     fn conflicts_and_lock_timeouts_are_retried() {
@@ -224,5 +260,8 @@ mod tests {
         assert_eq!(postgres_rule("42703").0, Configuration);
         assert_eq!(mysql_rule("1045").0, Permission);
         assert_eq!(mysql_rule("1054").0, Configuration);
+        assert_eq!(mysql_rule("1130").0, Permission);
+        assert_eq!(mysql_rule("1305").0, Unsupported);
+        assert_eq!(mysql_rule("3159").0, Configuration);
     }
 }

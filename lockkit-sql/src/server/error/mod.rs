@@ -1,0 +1,68 @@
+//! Classifies driver errors: what the application sees, and whether the statement can be retried.
+
+mod rules;
+
+use std::time::Duration;
+
+use lockkit_core::Error;
+use lockkit_core::support::{BackendError, ErrorClass, Outcome};
+
+/// A failed request. The connection remains usable only if the outcome is
+/// [`Outcome::Rejected`].
+///
+/// [`Outcome::NotSent`] includes errors with which a server declines to serve at all, for example
+/// because it is read-only or shutting down. The statement can then be sent on another connection.
+pub(crate) type SqlError = BackendError<Code>;
+
+/// The rejections that this crate reacts to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Code {
+    /// A deadlock, a serialization failure, or a row lock that MySQL could not get.
+    Conflict,
+    /// A cancellation, a statement timeout, or PostgreSQL's `lock_timeout`.
+    Cancelled,
+    MissingTable,
+    /// Another client created the same table or sequence concurrently.
+    AlreadyExists,
+    /// A prepared statement is missing or belongs to another client, because a pooler has assigned
+    /// a different server session.
+    WrongSession,
+}
+
+pub(crate) trait SqlErrorExt {
+    /// Whether the statement had no effect and may succeed if repeated on the same connection.
+    fn is_transient(&self) -> bool;
+}
+
+impl SqlErrorExt for SqlError {
+    fn is_transient(&self) -> bool {
+        matches!(self.code, Some(Code::Conflict | Code::Cancelled))
+    }
+}
+
+/// Classifies an error from the server at `address`.
+pub(crate) fn classify(address: &str, error: sqlx::Error) -> SqlError {
+    let rule = rules::for_error(&error);
+    apply(rule, address).with_source(error)
+}
+
+pub(crate) fn read_only(address: &str) -> SqlError {
+    apply(rules::READ_ONLY, address)
+}
+
+pub(crate) fn response_timeout(address: &str, timeout: Duration) -> SqlError {
+    SqlError::unknown(format!("{address} did not respond within {timeout:?}"))
+}
+
+/// The error for a row that cannot be decoded.
+pub(crate) fn malformed(error: sqlx::Error) -> Error {
+    Error::configuration("the lock table contains data that is not in lockkit's format")
+        .with_source(error)
+}
+
+/// How to report an error. The text follows the server's address in the message.
+type Rule = (ErrorClass, Outcome, Option<Code>, &'static str);
+
+fn apply((class, outcome, code, text): Rule, address: &str) -> SqlError {
+    SqlError::new(class, outcome, format!("{address} {text}")).with_code(code)
+}
