@@ -10,7 +10,8 @@ pub(crate) type RequestResult<T> = Result<T, RequestError>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Code {
     /// The session has terminated. The request is not in doubt, because any claim node that it
-    /// created expires with the session.
+    /// created expires with the session. Also used if the session continues on a new driver client
+    /// and the request was not sent.
     SessionEnded,
 }
 
@@ -22,17 +23,39 @@ pub(crate) fn can_retry_now(error: &RequestError) -> bool {
     error.is_retryable() && (error.is_in_doubt() || error.code == Some(Code::SessionEnded))
 }
 
-/// Converts the error of a request for `path`.
+/// Converts the error of a request that reads `path`.
 pub(crate) fn classify(path: &str, error: ZkError) -> RequestError {
-    let denied = |message: &str| RequestError::new(Permission, Outcome::Rejected, message);
+    classify_needing("READ", path, error)
+}
+
+/// Converts the error of a request that creates a child of `parent`.
+pub(crate) fn classify_create(parent: &str, error: ZkError) -> RequestError {
+    classify_needing("CREATE", parent, error)
+}
+
+/// Converts the error of a request that deletes `path`.
+pub(crate) fn classify_delete(path: &str, error: ZkError) -> RequestError {
+    classify_needing("DELETE", path.rsplit_once('/').map_or(path, |(parent, _)| parent), error)
+}
+
+/// The error for a request that lacks `permission` on `target`.
+pub(crate) fn access_denied(permission: &str, target: &str) -> RequestError {
+    let message = format!(
+        "ZooKeeper denied access: the {permission} permission on {target} is missing; check the \
+         ACL, the user name and the password"
+    );
+    RequestError::new(Permission, Outcome::Rejected, message)
+}
+
+fn classify_needing(permission: &str, path: &str, error: ZkError) -> RequestError {
+    let path = if path.is_empty() { "/" } else { path };
     let classified = match error {
         ZkError::SessionExpired | ZkError::ClientClosed => {
             RequestError::rejected(REQUEST_FAILED).with_code(Code::SessionEnded)
         }
-        ZkError::AuthFailed => denied(AUTH_FAILED).with_code(Code::SessionEnded),
-        ZkError::NoAuth => denied(&format!(
-            "ZooKeeper denied access to `{path}`; grant read, create and delete permissions"
-        )),
+        ZkError::AuthFailed => RequestError::new(Permission, Outcome::Rejected, AUTH_FAILED)
+            .with_code(Code::SessionEnded),
+        ZkError::NoAuth => access_denied(permission, &format!("`{path}`")),
         ZkError::NotReadOnly => {
             RequestError::rejected("the ZooKeeper server is read-only because it has no quorum")
         }
@@ -69,13 +92,20 @@ pub(crate) fn connect_failed(servers: &str, tls: bool, error: ZkError) -> Reques
             (Unavailable, format!("cannot connect to ZooKeeper at {servers}; {hint}"))
         }
     };
-    RequestError::new(class, Outcome::NotSent, message).with_source(error)
+    let code = (error == ZkError::SessionExpired).then_some(Code::SessionEnded);
+    RequestError::new(class, Outcome::NotSent, message).with_code(code).with_source(error)
 }
 
 /// The error for a request that was not sent because its session terminated in `state`.
 pub(crate) fn session_ended(state: SessionState) -> RequestError {
     let class = if state == SessionState::AuthFailed { Permission } else { Unavailable };
     RequestError::new(class, Outcome::NotSent, termination_reason(state))
+        .with_code(Code::SessionEnded)
+}
+
+/// The error for a request that must be sent through the session's new driver client.
+pub(crate) fn session_resumed() -> RequestError {
+    RequestError::not_sent("the ZooKeeper session moved to a new connection")
         .with_code(Code::SessionEnded)
 }
 

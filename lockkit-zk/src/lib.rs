@@ -21,7 +21,8 @@
 // contender/  acquire, wait, renew and release for one claim
 // notify/     watches that wake waiters
 // store/      a client's shared state, and operations on nodes
-// session/    session pool, liveness proofs, batched renewal, orphan cleanup, uncontended fast path
+// session/    session pool, rotated credentials, liveness proofs, batched renewal, orphan cleanup,
+//             uncontended fast path
 // client/     connections and TLS
 // format/     node names, node data and queue order
 // config/     URL and options

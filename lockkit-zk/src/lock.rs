@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::url::{ConnectUrl, TlsFiles};
+use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
     Bare, Capabilities, Claim, Consistency, Contender, Core, Cursor, DistributedLock, Failover,
     Fencing, Holder, Key, LeaseKind, Member, Page, Result, Server, Settings, Which,
@@ -37,30 +37,28 @@ pub struct ZkLock {
 
 impl ZkLock {
     /// Creates a client for `zk://[user:password@]h1,h2,h3[/path]`, or `zks://…` for TLS. It
-    /// connects on first use.
+    /// connects on first use. `zookeeper:` is an alias of `zk:`.
     ///
     /// The URL accepts [`Settings::PARAMETERS`], the fields of [`ZkOptions`], `username`,
-    /// `password`, `auth`, `connect_timeout`, `tls_ca`, `tls_cert` and `tls_key`.
+    /// `password`, `password_file`, `auth`, `connect_timeout`, `tls_ca`, `tls_cert` and `tls_key`.
     ///
     /// With `zks:`, the driver needs the process-wide rustls provider. The first connection installs
     /// aws-lc-rs if there is none, so install your own provider before using the client.
     ///
     /// # Errors
     /// Returns [`Error::Configuration`](lockkit_core::Error::Configuration) if the URL has no
-    /// servers or an invalid parameter, or if a TLS file cannot be read.
+    /// servers or an invalid parameter, or if a TLS or password file cannot be read.
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
         let Config { mut servers, root, connect, settings, options } = config::parse(url)?;
-        connect.tls.as_ref().map(TlsFiles::load).transpose()?;
-        let warnings = match connect.tls {
-            Some(_) => tls::remove_invalid_hosts(&mut servers)?,
-            None => Vec::new(),
-        };
-        let source = SessionSource::Servers(Connector::new(&servers, connect, settings.op_timeout));
-        let lock = Self::new(source, &root, settings, options)?;
-        for warning in warnings {
-            lock.core().warn(warning);
+        let core = Core::new(capabilities(), settings);
+        core.set_connect_timeout(connect.connect_timeout);
+        if connect.tls.is_some() {
+            for warning in tls::remove_invalid_hosts(&mut servers)? {
+                core.warn(warning);
+            }
         }
-        Ok(lock)
+        let connector = Arc::new(Connector::new(&servers, connect, core.clone())?);
+        Self::new(core, SessionSource::Servers(connector), &root, options)
     }
 
     /// Creates a client that uses the application's existing session. Sends no requests.
@@ -85,18 +83,21 @@ impl ZkLock {
         settings: Settings,
         options: ZkOptions,
     ) -> Result<Self> {
-        Self::new(SessionSource::External(client), "", settings, options)
+        Self::new(Core::new(capabilities(), settings), SessionSource::External(client), "", options)
     }
 
-    fn new(
-        source: SessionSource,
-        root: &str,
-        settings: Settings,
-        options: ZkOptions,
-    ) -> Result<Self> {
-        let sessions = SessionPool::new(source, settings.ttl);
-        let core = Core::new(capabilities(), settings);
+    fn new(core: Core, source: SessionSource, root: &str, options: ZkOptions) -> Result<Self> {
+        let sessions = SessionPool::new(source, core.settings().ttl);
         Ok(Self { store: Arc::new(Store::new(core, sessions, root, options)?) })
+    }
+
+    /// Runs a request that is safe to repeat.
+    async fn query<T, F>(&self, request: impl Fn(Arc<Store>) -> F) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        self.core().run_with_retry(|| request(Arc::clone(&self.store))).await
     }
 }
 
@@ -118,29 +119,31 @@ impl DistributedLock for ZkLock {
     }
 
     async fn ping(&self) -> Result<()> {
-        let store = Arc::clone(&self.store);
-        self.core().run(async move { store.ping().await }).await
+        self.query(|store| async move { store.ping().await }).await
     }
 
     async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        let (store, key) = (Arc::clone(&self.store), key.clone());
-        self.core().run(async move { store.inspect(&key).await }).await
+        self.query(|store| {
+            let key = key.clone();
+            async move { store.inspect(&key).await }
+        })
+        .await
     }
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
-        let store = Arc::clone(&self.store);
-        let (prefix, from) = (prefix.to_owned(), from.cloned());
-        self.core().run(async move { store.list(&prefix, from.as_ref()).await }).await
+        self.query(|store| {
+            let (prefix, from) = (prefix.to_owned(), from.cloned());
+            async move { store.list(&prefix, from.as_ref()).await }
+        })
+        .await
     }
 
     async fn servers(&self) -> Result<Vec<Server>> {
-        let store = Arc::clone(&self.store);
-        self.core().run(async move { store.servers().await }).await
+        self.query(|store| async move { store.servers().await }).await
     }
 
     async fn members(&self) -> Result<Vec<Member>> {
-        let store = Arc::clone(&self.store);
-        self.core().run(async move { store.members().await }).await
+        self.query(|store| async move { store.members().await }).await
     }
 
     fn bare(&self, key: Key) -> Bare {

@@ -60,5 +60,5 @@ async fn get_or_open_session(
         })?,
         None => opening.await,
     }?;
-    Ok(session.insert(opened).clone())
+    Ok(session.insert(opened.zk).clone())
 }

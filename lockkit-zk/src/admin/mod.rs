@@ -9,9 +9,9 @@ mod servers;
 
 use lockkit_core::Result;
 
-use crate::client::{retry_delay, with_timeout};
-use crate::error::{RequestResult, can_retry_now};
-use crate::store::Store;
+use crate::client::with_timeout;
+use crate::error::RequestResult;
+use crate::store::{Retries, Store};
 
 impl Store {
     /// Runs `request` within `op_timeout`, and repeats it if the connection or session is lost.
@@ -20,9 +20,10 @@ impl Store {
         F: Future<Output = RequestResult<T>>,
     {
         with_timeout(self.core.op_timeout(), async {
+            let mut retries = Retries::default();
             loop {
                 match request().await {
-                    Err(error) if can_retry_now(&error) => retry_delay().await,
+                    Err(error) if retries.prepare(self, &error).await => {}
                     result => return Ok(result?),
                 }
             }

@@ -1,44 +1,69 @@
 //! The availability and permission check behind `ping`.
 
 use lockkit_core::Result;
-use zookeeper_client::{CreateMode, Error as ZkError, MultiWriteError};
+use zookeeper_client::{Client, CreateMode, Error as ZkError, MultiWriteError};
 
-use crate::error::{RequestResult, classify};
+use crate::error::{RequestResult, access_denied, classify_create};
 use crate::store::Store;
 
+/// The permissions that the second to fourth operations of the probe need from the `acl` option.
+const LOCK_NODE_PERMISSIONS: [&str; 3] = ["CREATE", "READ", "DELETE"];
+
 impl Store {
-    /// Checks that the ensemble accepts writes and that the user can create and delete nodes.
+    /// Checks that the ensemble accepts writes and that the user has the permissions that
+    /// locks need.
     pub(crate) async fn ping(&self) -> Result<()> {
         self.with_retries(|| self.probe()).await
     }
 
-    /// Sends a transaction that creates one node and deletes a nonexistent one. The server checks
-    /// permissions, but the transaction always fails and so changes nothing.
     async fn probe(&self) -> RequestResult<()> {
         let session = self.default_session().await?;
         let mut parent = self.namespace.parent();
         loop {
-            let probe = format!("{parent}/lockkit-probe");
-            let to_error = |error| classify(&probe, error);
-            let mut writer = session.zk.new_multi_writer();
-            let options = self.create_options(CreateMode::Ephemeral);
-            writer.add_create(&probe, &[], &options).map_err(to_error)?;
-            writer.add_delete(&format!("{probe}/none"), None).map_err(to_error)?;
-            match writer.commit().await {
-                Err(MultiWriteError::OperationFailed { index: 0, source }) => match source {
-                    // The first acquire creates the parent, so check its nearest existing ancestor.
-                    ZkError::NoNode if !parent.is_empty() => {
-                        parent = parent.rsplit_once('/').map_or("", |(ancestor, _)| ancestor);
-                    }
-                    error => return Err(to_error(error)),
-                },
-                // The configured `acl` denies deletion, so locks could not be released.
-                Err(MultiWriteError::OperationFailed { source: ZkError::NoAuth, .. }) => {
-                    return Err(to_error(ZkError::NoAuth));
+            let (index, error) = match self.send_probe(&session.zk, parent).await {
+                Err(MultiWriteError::OperationFailed { index, source }) => (index, source),
+                Err(MultiWriteError::RequestFailed { source }) => {
+                    return Err(classify_create(parent, source));
                 }
-                Err(MultiWriteError::RequestFailed { source }) => return Err(to_error(source)),
+                Ok(()) => return Ok(()),
+            };
+            match (index, error) {
+                // The first acquire creates the parent, so check its nearest existing ancestor.
+                (0, ZkError::NoNode) if !parent.is_empty() => {
+                    parent = parent.rsplit_once('/').map_or("", |(ancestor, _)| ancestor);
+                }
+                (0, error) => return Err(classify_create(parent, error)),
+                (1..=3, ZkError::NoAuth) => {
+                    let target = "the lock nodes that the `acl` option creates";
+                    return Err(access_denied(LOCK_NODE_PERMISSIONS[index - 1], target));
+                }
+                // Locks work without this permission.
+                (4, ZkError::NoAuth) if parent == self.namespace.parent() => {
+                    let parent = if parent.is_empty() { "/" } else { parent };
+                    self.core.warn(format!(
+                        "the DELETE permission on `{parent}` is missing, so unused lock nodes \
+                         remain until the server removes them; grant it"
+                    ));
+                    return Ok(());
+                }
                 _ => return Ok(()),
             }
         }
+    }
+
+    /// Sends a transaction that creates, reads and deletes a lock node and a claim's node. The
+    /// server checks permissions, but the last operation always fails, so nothing changes.
+    async fn send_probe(&self, zk: &Client, parent: &str) -> Result<(), MultiWriteError> {
+        const ANY_VERSION: i32 = -1;
+        let lock = format!("{parent}/lockkit-probe");
+        let claim = format!("{lock}/claim");
+        let mut writer = zk.new_multi_writer();
+        writer.add_create(&lock, &[], &self.create_options(CreateMode::Persistent))?;
+        writer.add_create(&claim, &[], &self.create_options(CreateMode::Ephemeral))?;
+        writer.add_check_version(&lock, ANY_VERSION)?;
+        writer.add_delete(&claim, None)?;
+        writer.add_delete(&lock, None)?;
+        writer.add_delete(&lock, None)?;
+        writer.commit().await.map(drop)
     }
 }

@@ -1,38 +1,51 @@
 //! Connects to an ensemble and authenticates.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::Error;
 use lockkit_core::support::Outcome;
 use lockkit_core::url::Address;
-use zookeeper_client::{Client, SaslOptions};
+use lockkit_core::{Core, Credentials, Error};
+use zookeeper_client::{Client, SaslOptions, SessionInfo};
 
-use super::tls;
-use crate::config::{AuthScheme, ConnectOptions};
+use super::tls::Certificates;
+use crate::config::{AuthScheme, ConnectOptions, NO_USER};
 use crate::error::{RequestError, RequestResult, connect_failed};
 
 /// The source of a client's sessions.
 #[derive(Debug)]
 pub(crate) enum SessionSource {
     /// Sessions are opened on demand to the servers in a URL.
-    Servers(Connector),
+    Servers(Arc<Connector>),
     /// The application supplied the only session, through `ZkLock::from_client`.
     External(Client),
 }
 
 impl SessionSource {
     /// Opens a session with the requested `timeout`, or returns the external session.
-    pub(crate) async fn open(&self, timeout: Duration) -> RequestResult<Client> {
+    pub(crate) async fn open(&self, timeout: Duration) -> RequestResult<Opened> {
         match self {
-            Self::Servers(connector) => connector.open(timeout).await,
+            Self::Servers(connector) => connector.open(timeout, None).await,
             Self::External(client) if client.state().is_terminated() => {
                 let text =
                     "the session passed to `ZkLock::from_client` has ended; create a new client";
                 Err(RequestError::configuration(text))
             }
-            Self::External(client) => Ok(client.clone()),
+            Self::External(client) => {
+                Ok(Opened { zk: client.clone(), digest: None, is_resumable: false })
+            }
         }
     }
+}
+
+/// A driver client, and how it authenticated.
+pub(crate) struct Opened {
+    pub(crate) zk: Client,
+    /// The credentials, if it uses `digest` authentication.
+    pub(crate) digest: Option<Credentials>,
+    /// Whether it uses a SASL password that can change, so that a rejected reconnect may succeed
+    /// with a new driver client.
+    pub(crate) is_resumable: bool,
 }
 
 /// Opens sessions.
@@ -40,9 +53,9 @@ impl SessionSource {
 pub(crate) struct Connector {
     /// Comma-separated addresses.
     pub(crate) servers: String,
+    core: Core,
     options: ConnectOptions,
-    /// The configured `op_timeout`, or `None` for the default, which depends on the TTL.
-    op_timeout: Option<Duration>,
+    certificates: Option<Certificates>,
 }
 
 /// A shorter timeout would mistake ordinary delays for a server failure.
@@ -52,28 +65,103 @@ const MIN_CONNECTION_TIMEOUT: Duration = Duration::from_millis(400);
 const DEFAULT_OP_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Connector {
+    /// Blocks while it reads the TLS files.
     pub(crate) fn new(
         servers: &[Address],
         options: ConnectOptions,
-        op_timeout: Option<Duration>,
-    ) -> Self {
+        core: Core,
+    ) -> Result<Self, Error> {
         let servers: Vec<_> = servers.iter().map(Address::to_string).collect();
-        Self { servers: servers.join(","), options, op_timeout }
+        let certificates = options.tls.clone().map(Certificates::new).transpose()?;
+        Ok(Self { servers: servers.join(","), core, options, certificates })
     }
 
     pub(crate) fn uses_tls(&self) -> bool {
-        self.options.tls.is_some()
+        self.certificates.is_some()
     }
 
-    /// Opens a session whose connection runs on the current runtime. Tries each server once.
-    async fn open(&self, timeout: Duration) -> RequestResult<Client> {
+    /// Whether the credentials come from a provider or a file.
+    pub(crate) fn has_rotating_credentials(&self) -> bool {
+        self.options.has_password_file || self.core.has_credentials_provider()
+    }
+
+    /// Opens a session, or resumes the `existing` one, with the current credentials. Its connection
+    /// runs on the current runtime. Tries each server once.
+    pub(crate) async fn open(
+        &self,
+        timeout: Duration,
+        existing: Option<SessionInfo>,
+    ) -> RequestResult<Opened> {
         let not_sent = |error| RequestError::from_error(&error, Outcome::NotSent);
-        let connector = self.builder(timeout).await.map_err(not_sent)?;
-        let opened = match self.options.tls {
-            Some(_) => connector.secure_connect(&self.servers).await,
+        let mut connector = Client::connector()
+            // The protocol encodes the timeout as an `i32` of milliseconds.
+            .with_session_timeout(timeout.min(Duration::from_millis(i32::MAX as u64)))
+            .with_connection_timeout(self.connection_timeout(timeout))
+            .with_fail_eagerly();
+        if let Some(existing) = existing {
+            connector = connector.with_session(existing);
+        }
+        let uses_sasl = self.options.scheme == Some(AuthScheme::Sasl);
+        let credentials = self.credentials(timeout).await.map_err(not_sent)?;
+        if let Some(credentials) = &credentials {
+            let (name, password) = name_and_password(credentials);
+            connector = if uses_sasl {
+                connector.with_sasl(SaslOptions::digest_md5(name.to_owned(), password.to_owned()))
+            } else {
+                connector.with_auth("digest", format!("{name}:{password}").as_bytes())
+            };
+        }
+        let connected = match &self.certificates {
+            Some(certificates) => {
+                let tls = certificates.options(self.connection_timeout(timeout)).await;
+                connector.with_tls(tls.map_err(not_sent)?).secure_connect(&self.servers).await
+            }
             None => connector.connect(&self.servers).await,
         };
-        opened.map_err(|error| connect_failed(&self.servers, self.uses_tls(), error))
+        Ok(Opened {
+            zk: connected.map_err(|error| connect_failed(&self.servers, self.uses_tls(), error))?,
+            digest: credentials.filter(|_| !uses_sasl),
+            is_resumable: uses_sasl && self.has_rotating_credentials(),
+        })
+    }
+
+    /// Updates the certificates with which the driver reconnects.
+    pub(crate) async fn reload_certificates(&self, ttl: Duration) {
+        if let Some(certificates) = &self.certificates {
+            certificates.reload(self.connection_timeout(ttl)).await;
+        }
+    }
+
+    /// Adds the `digest` identity of `credentials` to a session, which also keeps its earlier ones.
+    /// Later requests use it, and the driver repeats it after each reconnect.
+    pub(crate) fn add_identity(&self, zk: &Client, credentials: &Credentials) {
+        let (name, password) = name_and_password(credentials);
+        // The driver sends the request without being polled. Servers accept any `digest` password.
+        drop(zk.auth("digest", format!("{name}:{password}").as_bytes()));
+        if self.options.creator_acl {
+            self.core.warn(
+                "the `digest` password changed, but `acl=creator` ties each lock node to the \
+                 passwords of its creator, so clients with other passwords are denied access to \
+                 it; use `auth=sasl`, or list both passwords' digests in `acl`",
+            );
+        }
+    }
+
+    /// Returns the current user name and password, or `None` to connect anonymously.
+    pub(crate) async fn credentials(&self, ttl: Duration) -> Result<Option<Credentials>, Error> {
+        let login = &self.options.login;
+        let credentials = self.core.credentials(login, self.connection_timeout(ttl)).await?;
+        let problem = match (credentials.username(), credentials.password()) {
+            (Some(_), Some(_)) => return Ok(Some(credentials)),
+            (None, Some(_)) => return Err(Error::configuration(NO_USER)),
+            (Some(_), None) => "the URL has a user without a password",
+            _ if self.options.scheme.is_some() => "URL parameter `auth` requires credentials",
+            _ if self.options.creator_acl => "URL parameter `acl=creator` requires credentials",
+            _ => return Ok(None),
+        };
+        Err(Error::configuration(format!(
+            "{problem}; use `user:password@host`, or set `password_file` or a credentials provider"
+        )))
     }
 
     /// How long a server may be unresponsive before the driver tries the next one.
@@ -82,29 +170,11 @@ impl Connector {
     /// must fail over before its lease expires. A slow disk also makes a server unresponsive, so a
     /// larger `op_timeout` raises this timeout.
     fn connection_timeout(&self, ttl: Duration) -> Duration {
-        let op_timeout = self.op_timeout.unwrap_or(DEFAULT_OP_TIMEOUT).min(ttl / 6);
+        let op_timeout = self.core.settings().op_timeout.unwrap_or(DEFAULT_OP_TIMEOUT).min(ttl / 6);
         self.options.connect_timeout.unwrap_or(op_timeout * 3 / 4).max(MIN_CONNECTION_TIMEOUT)
     }
+}
 
-    async fn builder(&self, timeout: Duration) -> Result<zookeeper_client::Connector, Error> {
-        let mut connector = Client::connector()
-            // The protocol encodes the timeout as an `i32` of milliseconds.
-            .with_session_timeout(timeout.min(Duration::from_millis(i32::MAX as u64)))
-            .with_connection_timeout(self.connection_timeout(timeout))
-            .with_fail_eagerly();
-        if let Some((name, password)) = &self.options.credentials {
-            connector = match self.options.scheme {
-                AuthScheme::Digest => {
-                    connector.with_auth("digest", format!("{name}:{password}").as_bytes())
-                }
-                AuthScheme::Sasl => {
-                    connector.with_sasl(SaslOptions::digest_md5(name.clone(), password.clone()))
-                }
-            };
-        }
-        match &self.options.tls {
-            Some(files) => Ok(connector.with_tls(tls::options(files).await?)),
-            None => Ok(connector),
-        }
-    }
+fn name_and_password(credentials: &Credentials) -> (&str, &str) {
+    (credentials.username().unwrap_or_default(), credentials.password().unwrap_or_default())
 }

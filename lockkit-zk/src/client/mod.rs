@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use lockkit_core::{Error, Result};
 
-pub(crate) use connector::{Connector, SessionSource};
+pub(crate) use connector::{Connector, Opened, SessionSource};
 
 /// Awaits two requests that were sent in this order. Responses arrive in order too, so awaiting
 /// the second one first wakes the task only once.

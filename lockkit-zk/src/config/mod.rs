@@ -1,12 +1,11 @@
-//! Parses `zk:` and `zks:` URLs into addresses, credentials and options.
+//! Parses `zk:`, `zookeeper:` and `zks:` URLs into addresses, credentials and options.
 
 mod acl;
 mod options;
 
-use std::fmt;
 use std::time::Duration;
 
-use lockkit_core::url::{Address, Authority, ConnectUrl, Params, TlsFiles};
+use lockkit_core::url::{Address, Authority, ConnectUrl, Login, Params, TlsFiles};
 use lockkit_core::{Error, Prefix, Result, Settings};
 use zookeeper_client::Acls;
 
@@ -24,79 +23,96 @@ pub(crate) struct Config {
 }
 
 /// Credentials and transport settings.
-#[derive(Clone, Default)]
+#[derive(Debug)]
 pub(crate) struct ConnectOptions {
-    /// The user name and password.
-    pub(crate) credentials: Option<(String, String)>,
-    pub(crate) scheme: AuthScheme,
+    pub(crate) login: Login,
+    pub(crate) has_password_file: bool,
+    /// `None` selects `digest` if there are credentials.
+    pub(crate) scheme: Option<AuthScheme>,
+    /// Whether the URL has `acl=creator`.
+    pub(crate) creator_acl: bool,
     pub(crate) tls: Option<TlsFiles>,
     pub(crate) connect_timeout: Option<Duration>,
 }
 
 /// The value of the `auth` URL parameter.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AuthScheme {
-    #[default]
     Digest,
     Sasl,
 }
 
-impl fmt::Debug for ConnectOptions {
-    /// Omits credentials.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ConnectOptions")
-            .field("scheme", &self.scheme)
-            .field("tls", &self.tls)
-            .field("connect_timeout", &self.connect_timeout)
-            .finish_non_exhaustive()
-    }
-}
-
 pub(crate) const DEFAULT_PORT: u16 = 2181;
+
+pub(crate) const NO_USER: &str =
+    "there is a password but no user name; use `zk://user:password@host` or set `username`";
+
+/// The names that kazoo and other clients use for lockkit's parameters.
+const ALIASES: [(&str, &[&str]); 3] = [
+    ("tls_ca", &["ca", "cacert", "ca_cert", "ca_file", "ca-file", "cafile"]),
+    ("tls_cert", &["cert", "cert_file", "cert-file", "certfile"]),
+    ("tls_key", &["key", "key_file", "key-file", "keyfile"]),
+];
 
 pub(crate) fn parse(url: &ConnectUrl) -> Result<Config> {
     let scheme = url.scheme();
-    if !matches!(scheme, "zk" | "zks") {
+    if !matches!(scheme, "zk" | "zookeeper" | "zks") {
         return Err(Error::configuration(format!(
             "invalid URL scheme: expected `zk:` or `zks:`, found `{scheme}:`"
         )));
+    }
+    // The example does not quote the URL, because any part of it may belong to a password.
+    if url.rest().contains("://") {
+        return Err(Error::configuration(
+            "the hosts of a ZooKeeper URL have no scheme of their own; write \
+             `zk://host1:2181,host2:2181/path`",
+        ));
     }
     let authority = Authority::with_folders(url)?;
     let servers = authority.addresses(DEFAULT_PORT)?;
     let root = parse_root(authority.path())?;
     let mut params = url.clone().into_params();
+    for (name, aliases) in ALIASES {
+        params.alias(name, aliases)?;
+    }
     let settings = Settings::default().read(&mut params)?;
-    let credentials = match authority.credentials(&mut params)? {
-        (Some(name), Some(password)) => Some((name, password)),
-        (None, Some(_)) => {
-            return Err(Error::configuration(
-                "the URL has a password but no user name; use `user:password@host`",
-            ));
-        }
-        (_, None) => None,
-    };
+    let has_fixed_password = authority.user(&mut params.clone())?.1.is_some();
+    // Missing credentials are checked when connecting, because a provider may supply them.
+    let login = authority.login(&mut params)?;
+    if login.has_password() && login.username().is_none() {
+        return Err(Error::configuration(NO_USER));
+    }
     let schemes = [("digest", AuthScheme::Digest), ("sasl", AuthScheme::Sasl)];
-    let auth = params.choice("auth", &schemes)?;
-    if auth.is_some() && credentials.is_none() {
+    let options = parse_options(&mut params)?;
+    let connect = ConnectOptions {
+        has_password_file: login.has_password() && !has_fixed_password,
+        login,
+        scheme: params.choice("auth", &schemes)?,
+        creator_acl: options.acl == *Acls::creator_all(),
+        tls: parse_tls(&mut params, scheme == "zks")?,
+        connect_timeout: params.connect_timeout()?,
+    };
+    params.finish(scheme)?;
+    Ok(Config { servers, root, connect, settings, options })
+}
+
+fn parse_tls(params: &mut Params, enabled: bool) -> Result<Option<TlsFiles>> {
+    if params.flag("tls_insecure")? == Some(true) {
         return Err(Error::configuration(
-            "URL parameter `auth` requires credentials; use `user:password@host`",
+            "`tls_insecure=true` is not supported: the ZooKeeper driver always verifies the \
+             server's certificate; set `tls_ca` to its certificate authority",
         ));
     }
-    let tls = TlsFiles::read(&mut params, scheme == "zks", "use `zks:`")?;
+    let tls = TlsFiles::read(params, enabled, "use `zks:`")?;
     if tls.as_ref().is_some_and(|files| files.ca.is_none()) {
         return Err(Error::configuration(
             "`zks:` requires `tls_ca`, the PEM file of the servers' certificate authority",
         ));
     }
-    let connect_timeout = params.duration("connect_timeout")?;
-    let options = parse_options(&mut params, credentials.is_some())?;
-    params.finish(scheme)?;
-    let connect =
-        ConnectOptions { credentials, scheme: auth.unwrap_or_default(), tls, connect_timeout };
-    Ok(Config { servers, root, connect, settings, options })
+    Ok(tls)
 }
 
-fn parse_options(params: &mut Params, has_credentials: bool) -> Result<ZkOptions> {
+fn parse_options(params: &mut Params) -> Result<ZkOptions> {
     let mut options = ZkOptions::default();
     if let Some(prefix) = params.text_or_empty("prefix") {
         Prefix::new(&prefix)?;
@@ -106,12 +122,7 @@ fn parse_options(params: &mut Params, has_credentials: bool) -> Result<ZkOptions
     options.layout = params.choice("layout", &layouts)?.unwrap_or_default();
     match params.text("acl")?.as_deref() {
         None | Some("world") => {}
-        Some("creator") if has_credentials => options.acl = Acls::creator_all().to_vec(),
-        Some("creator") => {
-            return Err(Error::configuration(
-                "URL parameter `acl=creator` requires credentials; use `user:password@host`",
-            ));
-        }
+        Some("creator") => options.acl = Acls::creator_all().to_vec(),
         Some(list) => options.acl = acl::parse(list)?,
     }
     Ok(options)
@@ -141,6 +152,7 @@ fn parse_root(path: Option<&str>) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use lockkit_core::{Credentials, DistributedLock as _, Memory};
     use proptest::prelude::*;
 
     fn config(url: &str) -> Result<Config> {
@@ -165,12 +177,21 @@ mod tests {
     }
 
     #[test]
-    fn passwords_are_decoded_and_never_shown() {
+    fn accepts_other_spellings() {
+        assert_eq!(config("zookeeper://a,b/app \r").unwrap().root, "/app");
+        let url = "zks://h?ca=/a&certfile=/c&keyfile=/k&tls_insecure=false";
+        let files = TlsFiles { ca: Some("/a".into()), client: Some(("/c".into(), "/k".into())) };
+        assert_eq!(config(url).unwrap().connect.tls, Some(files));
+    }
+
+    #[tokio::test]
+    async fn passwords_are_decoded_and_never_shown() {
+        let lock = Memory::from_url(&ConnectUrl::parse("memory:").unwrap()).unwrap();
         for url in ["zk://me%3Atoo:p%40ss@h", "zk://h?username=me%3Atoo&password=p%40ss&auth=sasl"]
         {
             let config = config(url).unwrap();
-            let credentials = config.connect.credentials.clone().unwrap();
-            assert_eq!(credentials, ("me:too".to_owned(), "p@ss".to_owned()));
+            let credentials = lock.core().credentials(&config.connect.login, Duration::ZERO).await;
+            assert_eq!(credentials.unwrap(), Credentials::new("me:too", "p@ss"));
             let shown = format!("{config:?}");
             assert!(!shown.contains("p@ss") && !shown.contains("me:too"), "{shown}");
         }
@@ -185,10 +206,9 @@ mod tests {
             ("zk://h/a/../x", "/app/locks"),
             ("zk://a,a", "listed twice"),
             ("zk://u:p/w@h/x", "%2F"),
-            ("zk://u@h", "user:password"),
             ("zk://:p@h", "user:password"),
-            ("zk://h?auth=sasl", "user:password"),
-            ("zk://h?acl=creator", "user:password"),
+            ("zk://a,zk://b", "`zk://host1:2181,host2:2181/path`"),
+            ("zks://h?tls_insecure=true", "always verifies"),
             ("zk://h?acl=bob", "world:anyone:cdrwa"),
             ("zk://h?layout=x", "`lock`, `rw`"),
             ("zk://h?prefix=/x", "locks/"),

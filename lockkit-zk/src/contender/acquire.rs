@@ -9,11 +9,11 @@ use zookeeper_client::{CreateMode, Error as ZkError};
 
 use super::{Node, ZkContender, busy};
 use crate::client::{pipelined, retry_delay};
-use crate::error::{RequestError, RequestResult, can_retry_now, classify};
+use crate::error::{RequestError, RequestResult, classify, classify_create};
 use crate::format::encode_label;
 use crate::format::queue::{self, Predecessor, WaitQueue};
 use crate::session::Session;
-use crate::store::nodes;
+use crate::store::{Retries, nodes};
 
 /// How long a node with an incompatible mode must head the queue before the attempt fails. That
 /// node may belong to a claim that was itself rejected and is about to delete the node.
@@ -29,11 +29,12 @@ type Snapshot = (Option<BootInstant>, WaitQueue);
 
 impl ZkContender {
     pub(super) async fn attempt_with_retries(&mut self, stage: Stage) -> Result<Attempt> {
+        let mut retries = Retries::default();
         loop {
             match self.attempt_once(stage).await {
                 Ok(Some(result)) => return Ok(result),
                 Ok(None) => {}
-                Err(error) if can_retry_now(&error) => retry_delay().await,
+                Err(error) if retries.prepare(&self.store, &error).await => {}
                 Err(error) => return Err(error.into()),
             }
         }
@@ -129,7 +130,7 @@ impl ZkContender {
                 return Ok(None);
             }
             Err(error) => {
-                let error = classify(lock, error);
+                let error = classify_create(lock, error);
                 if !error.is_in_doubt() {
                     self.in_doubt = None;
                 }

@@ -89,6 +89,8 @@ impl ZkContender {
 
     /// Returns the live session that owns, or may own, a node of this claim.
     fn session(&mut self) -> Option<Arc<Session>> {
+        let of_node = self.node.as_mut().map(|node| &mut node.session);
+        of_node.into_iter().chain(&mut self.in_doubt).for_each(Session::follow);
         // The server deletes the nodes of a terminated session.
         self.node.take_if(|node| node.session.is_terminated());
         self.in_doubt.take_if(|session| session.is_terminated());

@@ -11,14 +11,14 @@ use crate::client::retry_delay;
 use crate::error::{RequestResult, can_retry_now};
 use crate::session::Session;
 use crate::session::uncontended::{self, ReleasedNode};
-use crate::store::nodes;
+use crate::store::{Retries, nodes};
 
 /// The delay between cleanup attempts while the server rejects writes.
 const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl ZkContender {
     pub(super) async fn release_with_retries(&mut self) -> Result<Released> {
-        let mut delete_in_doubt = false;
+        let (mut delete_in_doubt, mut retries) = (false, Retries::default());
         loop {
             let Some(session) = self.session() else {
                 // If an earlier delete request has an unknown outcome, either that request or the
@@ -34,9 +34,8 @@ impl ZkContender {
                 // delete succeeded.
                 Ok(deleted) if deleted || delete_in_doubt => return Ok(Released::Freed),
                 Ok(_) => return Ok(Released::NotFound),
-                Err(error) if can_retry_now(&error) => {
+                Err(error) if retries.prepare(&self.store, &error).await => {
                     delete_in_doubt |= error.is_in_doubt();
-                    retry_delay().await;
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -83,7 +82,7 @@ impl Drop for ZkContender {
     /// keeps their session alive.
     fn drop(&mut self) {
         let Some(session) = self.session() else { return };
-        let (paths, owner) = (self.paths.clone(), Arc::clone(&session));
+        let (paths, mut owner) = (self.paths.clone(), Arc::clone(&session));
         let external = self.store.sessions.is_external();
         let reservation = self.reservation.take();
         session.spawn(async move {
@@ -91,6 +90,7 @@ impl Drop for ZkContender {
             // reports that if the application's runtime has shut down.
             let deadline = Instant::now() + owner.timeout() * 2;
             loop {
+                Session::follow(&mut owner);
                 let cleared = match owner.ready().await {
                     Ok(()) => nodes::delete_claim_nodes(&owner, &paths).await,
                     Err(error) => Err(error),

@@ -5,12 +5,13 @@ use std::time::Duration;
 use lockkit_core::{BootInstant, Renewal, Result};
 
 use super::{Node, ZkContender};
-use crate::client::{pipelined, retry_delay};
-use crate::error::{RequestResult, can_retry_now, classify};
+use crate::client::pipelined;
+use crate::error::{RequestResult, classify};
 use crate::format::encode_label;
 use crate::session::Session;
 use crate::session::quorum::SharedWrite;
 use crate::session::renewal::{MAX_BATCHED_LABEL_LEN, NodeCheck};
+use crate::store::Retries;
 
 /// A renewal reuses a quorum write younger than the session timeout divided by this value, which is
 /// half a renewal period. Claims that share a write are next renewed at the same time, so they
@@ -41,6 +42,7 @@ impl ZkContender {
     }
 
     async fn renew_individually(&mut self) -> Result<Renewal> {
+        let mut retries = Retries::default();
         loop {
             let Some(session) = self.session() else { return Ok(Renewal::Gone) };
             let Some(node) = &self.node else { return Ok(Renewal::Gone) };
@@ -50,7 +52,7 @@ impl ZkContender {
                     self.node = None;
                     return Ok(Renewal::Gone);
                 }
-                Err(error) if can_retry_now(&error) => retry_delay().await,
+                Err(error) if retries.prepare(&self.store, &error).await => {}
                 Err(error) => return Err(error.into()),
             }
         }

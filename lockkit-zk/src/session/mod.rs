@@ -1,6 +1,7 @@
 //! ZooKeeper sessions, which own the claims' nodes: pooling, liveness, limits and cleanup.
 
 mod id;
+mod login;
 mod orphans;
 pub(crate) mod path_quota;
 pub(crate) mod pool;
@@ -10,13 +11,13 @@ pub(crate) mod uncontended;
 mod version;
 
 use std::collections::HashSet;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use lockkit_core::support::{Mutex, RenewalBatcher};
-use lockkit_core::{BootInstant, Lease, SharedLease, Token};
+use lockkit_core::{BootInstant, Credentials, Lease, SharedLease, Token};
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, SetOnce};
 use zookeeper_client::{Client, SessionState};
 
 use self::path_quota::{PathQuota, Reservation};
@@ -24,7 +25,10 @@ use self::quorum::QuorumWrites;
 use self::renewal::BatchRenewer;
 use self::uncontended::UncontendedCache;
 use self::version::ServerVersion;
-use crate::error::{RequestError, RequestResult, session_ended, termination_reason};
+use crate::client::Opened;
+use crate::error::{
+    RequestError, RequestResult, session_ended, session_resumed, termination_reason,
+};
 
 /// A session shared by claims. It closes when the pool and the last claim have dropped it.
 #[derive(Debug)]
@@ -35,7 +39,7 @@ pub(crate) struct Session {
     runtime: Handle,
     /// The claim tokens of registered claims. A node with any other token is an orphan: its claim
     /// has ended.
-    claims: Mutex<HashSet<Token>>,
+    claims: Claims,
     pub(crate) uncontended: UncontendedCache,
     pub(crate) writes: QuorumWrites,
     pub(crate) renewals: RenewalBatcher<BatchRenewer>,
@@ -43,7 +47,15 @@ pub(crate) struct Session {
     path_quota: PathQuota,
     /// The remaining bytes of [`MAX_WATCHED_BYTES`].
     watch_quota: Arc<Semaphore>,
+    /// The latest `digest` credentials that the session presented.
+    digest: Mutex<Option<Credentials>>,
+    /// Whether `login` tries to resume the session if the driver's reconnect is rejected.
+    is_resumable: bool,
+    /// The result of that: the same ZooKeeper session on a new driver client, or `None`.
+    successor: SetOnce<Option<Arc<Session>>>,
 }
+
+type Claims = Arc<Mutex<HashSet<Token>>>;
 
 /// One waiter's share of the session's watch quota.
 pub(crate) type WatchPermit = OwnedSemaphorePermit;
@@ -51,21 +63,19 @@ pub(crate) type WatchPermit = OwnedSemaphorePermit;
 /// While this value exists, the periodic cleanup in `orphans` does not delete the claim's nodes.
 #[derive(Debug)]
 pub(crate) struct Registration {
-    session: Weak<Session>,
+    claims: Claims,
     token: Token,
 }
 
 impl Registration {
-    pub(crate) fn belongs_to(&self, session: &Arc<Session>) -> bool {
-        std::ptr::eq(self.session.as_ptr(), Arc::as_ptr(session))
+    pub(crate) fn belongs_to(&self, session: &Session) -> bool {
+        Arc::ptr_eq(&self.claims, &session.claims)
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        if let Some(session) = self.session.upgrade() {
-            session.claims.lock().remove(&self.token);
-        }
+        self.claims.lock().remove(&self.token);
     }
 }
 
@@ -83,9 +93,25 @@ const MAX_WATCHED_BYTES: usize = 96 * 1024;
 impl Session {
     /// Must be called on the background runtime, which never shuts down. `id` is the session id of
     /// the current connection, if known.
-    pub(crate) fn new(zk: Client, id: Option<i64>, path_quota: PathQuota) -> Self {
-        let (lease, runtime) = (SharedLease::new(), Handle::current());
-        let (attempts, claims) = (Semaphore::new(MAX_CONCURRENT_ATTEMPTS), Mutex::default());
+    pub(crate) fn new(opened: Opened, id: Option<i64>, path_quota: PathQuota) -> Self {
+        Self::with_claims(opened, id, path_quota, SharedLease::new(), Claims::default())
+    }
+
+    /// Continues this session and its claims on a new driver client. Watches and cached state
+    /// belong to the old client and are not carried over.
+    fn continue_on(&self, opened: Opened) -> Self {
+        let (id, quota) = (Some(opened.zk.session_id().0), self.path_quota.clone());
+        Self::with_claims(opened, id, quota, self.lease.clone(), Arc::clone(&self.claims))
+    }
+
+    fn with_claims(
+        Opened { zk, digest, is_resumable }: Opened,
+        id: Option<i64>,
+        path_quota: PathQuota,
+        lease: SharedLease,
+        claims: Claims,
+    ) -> Self {
+        let (attempts, runtime) = (Semaphore::new(MAX_CONCURRENT_ATTEMPTS), Handle::current());
         let uncontended = UncontendedCache::default();
         let watch_quota = Arc::new(Semaphore::new(MAX_WATCHED_BYTES));
         let writes = QuorumWrites::new(zk.clone(), id);
@@ -105,6 +131,16 @@ impl Session {
             version,
             path_quota,
             watch_quota,
+            digest: Mutex::new(digest),
+            is_resumable,
+            successor: SetOnce::new(),
+        }
+    }
+
+    /// Replaces `session` with its latest successor, if it has been resumed.
+    pub(crate) fn follow(session: &mut Arc<Self>) {
+        while let Some(Some(successor)) = session.successor.get() {
+            *session = Arc::clone(successor);
         }
     }
 
@@ -114,17 +150,23 @@ impl Session {
     }
 
     /// Registers a claim. Call this before creating the claim's node.
-    pub(crate) fn register(self: &Arc<Self>, token: Token) -> Registration {
+    pub(crate) fn register(&self, token: Token) -> Registration {
         self.claims.lock().insert(token);
-        Registration { session: Arc::downgrade(self), token }
+        Registration { claims: Arc::clone(&self.claims), token }
     }
 
     pub(crate) fn is_registered(&self, token: Token) -> bool {
         self.claims.lock().contains(&token)
     }
 
+    /// Whether the session has ended. One that may still be resumed has not.
     pub(crate) fn is_terminated(&self) -> bool {
-        self.lease.has_ended() || self.zk.state().is_terminated()
+        self.lease.has_ended() || is_final(self.zk.state(), self.is_resumable)
+    }
+
+    /// Whether new claims can use this driver client.
+    pub(crate) fn accepts_claims(&self) -> bool {
+        !self.lease.has_ended() && !self.zk.state().is_terminated()
     }
 
     /// Waits until the session is connected. The driver queues requests while disconnected, and
@@ -137,7 +179,11 @@ impl Session {
         loop {
             match states.state() {
                 SessionState::SyncConnected => return Ok(()),
-                state if state.is_terminated() => return Err(session_ended(state)),
+                state if is_final(state, self.is_resumable) => return Err(session_ended(state)),
+                state if state.is_terminated() => {
+                    let resumed = self.successor.wait().await.is_some();
+                    return Err(if resumed { session_resumed() } else { session_ended(state) });
+                }
                 _ => states.changed().await,
             };
         }
@@ -165,7 +211,7 @@ impl Session {
         renewal::lease(&self.zk, &self.lease, sent)
     }
 
-    /// Resolves to the session's final state. The future does not keep the session open.
+    /// Resolves to the driver client's final state. The future does not keep the session open.
     pub(crate) fn terminated(&self) -> impl Future<Output = SessionState> + Send + use<> {
         let mut states = self.zk.state_watcher();
         async move {
@@ -181,11 +227,23 @@ impl Session {
     /// keep the session open.
     pub(crate) fn report_termination(&self) -> impl Future<Output = ()> + Send + use<> {
         let (terminated, lease) = (self.terminated(), self.lease.clone());
-        async move { lease.end(termination_reason(terminated.await)) }
+        let is_resumable = self.is_resumable;
+        async move {
+            let state = terminated.await;
+            if is_final(state, is_resumable) {
+                lease.end(termination_reason(state));
+            }
+        }
     }
 
     /// Spawns a detached task on the background runtime.
     pub(crate) fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn(future);
     }
+}
+
+/// Whether the driver's `state` ends the session. A server that rejects a SASL login closes only
+/// the connection.
+fn is_final(state: SessionState, is_resumable: bool) -> bool {
+    state.is_terminated() && !(is_resumable && state == SessionState::AuthFailed)
 }

@@ -10,7 +10,7 @@ use lockkit_core::support::Mutex;
 use tokio::sync::watch;
 
 use super::path_quota::{PathQuota, Reservation};
-use super::{Session, orphans};
+use super::{Session, login, orphans};
 use crate::client::SessionSource;
 use crate::error::{RequestError, RequestResult};
 
@@ -83,7 +83,7 @@ impl SessionPool {
         let mut opening = {
             let mut slots = self.slots.lock();
             match slots.get(&id) {
-                Some(Slot::Open(session)) if !session.is_terminated() => {
+                Some(Slot::Open(session)) if session.accepts_claims() => {
                     return Ok(Arc::clone(session));
                 }
                 // `has_changed` fails if the task that was opening the session has ended.
@@ -105,14 +105,14 @@ impl SessionPool {
 
     async fn open(self: Arc<Self>, id: SlotId, sender: watch::Sender<Option<OpenResult>>) {
         // The driver spawns its task on the current runtime, which is the background runtime.
-        let opened = self.source.open(id.ttl).await.map(|zk| {
+        let opened = self.source.open(id.ttl).await.map(|opened| {
             // A client that the application supplied may have reconnected already, so its current
             // session id is unknown.
             let (session_id, quota) = match self.source {
                 SessionSource::External(_) => (None, self.external_quota.clone()),
-                SessionSource::Servers(_) => (Some(zk.session_id().0), PathQuota::default()),
+                SessionSource::Servers(_) => (Some(opened.zk.session_id().0), PathQuota::default()),
             };
-            Arc::new(Session::new(zk, session_id, quota))
+            Arc::new(Session::new(opened, session_id, quota))
         });
         let mut slots = self.slots.lock();
         if let Ok(session) = &opened {
@@ -120,8 +120,9 @@ impl SessionPool {
             let evictable = (id != default_slot).then(|| (Arc::downgrade(&self), id));
             session.spawn(monitor(session.report_termination(), session.timeout(), evictable));
             // An external session may own nodes of the application or of another `ZkLock`.
-            if !self.is_external() {
+            if let SessionSource::Servers(connector) = &self.source {
                 session.spawn(orphans::sweep_periodically(session));
+                session.spawn(login::keep_current(session, Arc::clone(connector)));
             }
         }
         match &opened {
@@ -132,6 +133,22 @@ impl SessionPool {
         }
         drop(slots);
         sender.send_replace(Some(opened));
+    }
+
+    /// Presents the current credentials on all open sessions. Returns whether they can have changed.
+    pub(crate) async fn refresh_credentials(&self) -> bool {
+        let SessionSource::Servers(connector) = &self.source else { return false };
+        if !connector.has_rotating_credentials() {
+            return false;
+        }
+        if let Ok(Some(credentials)) = connector.credentials(self.default_ttl).await {
+            for slot in self.slots.lock().values() {
+                if let Slot::Open(session) = slot {
+                    login::update_digest(session, connector, &credentials);
+                }
+            }
+        }
+        true
     }
 
     /// Closes the session in slot `id` if no claim uses it.

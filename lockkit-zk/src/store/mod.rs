@@ -2,6 +2,7 @@
 
 mod containers;
 pub(crate) mod nodes;
+mod retries;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +11,9 @@ use lockkit_core::{Core, Prefix, Result};
 use zookeeper_client::{Acls, CreateMode, CreateOptions, Error as ZkError};
 
 use self::containers::Containers;
+pub(crate) use self::retries::Retries;
 use crate::config::ZkOptions;
-use crate::error::{RequestResult, classify};
+use crate::error::{RequestResult, access_denied, classify_create};
 use crate::format::names::Namespace;
 use crate::session::Session;
 use crate::session::pool::SessionPool;
@@ -63,13 +65,19 @@ impl Store {
         let parent = self.namespace.parent();
         let mut created = zk.create(lock, &[], &options).await;
         if matches!(created, Err(ZkError::NoNode)) && !parent.is_empty() {
-            zk.mkdir(parent, &options).await.map_err(|error| classify(lock, error))?;
+            zk.mkdir(parent, &options).await.map_err(|error| match error {
+                ZkError::NoAuth => {
+                    let target = format!("the closest existing ancestor of `{parent}`");
+                    access_denied("CREATE", &target).with_source(error)
+                }
+                error => classify_create(parent, error),
+            })?;
             created = zk.create(lock, &[], &options).await;
         }
         match created {
             Ok((stat, _)) => Ok(Some(stat.czxid)),
             Err(ZkError::NodeExists) => Ok(None),
-            Err(error) => Err(classify(lock, error)),
+            Err(error) => Err(classify_create(parent, error)),
         }
     }
 

@@ -1,10 +1,11 @@
 //! Reads and deletes the nodes of claims.
 
+use futures_util::FutureExt as _;
 use lockkit_core::Holder;
 use zookeeper_client::{Error as ZkError, Stat};
 
 use crate::client::pipelined;
-use crate::error::{RequestResult, classify};
+use crate::error::{RequestResult, classify, classify_delete};
 use crate::format::decode_holder;
 use crate::format::names::ClaimPaths;
 use crate::format::queue::{self, QueueNode, WaitQueue};
@@ -63,13 +64,11 @@ pub(crate) async fn list_claim_nodes(
     paths: &ClaimPaths,
 ) -> RequestResult<Vec<String>> {
     let barrier = session.zk.delete(&paths.node_prefix, None);
-    let barrier = async {
-        match barrier.await {
-            Err(ZkError::NoNode) => Ok(()),
-            other => other,
-        }
-    };
-    let ((), mut children) = list_after(barrier, session, &paths.lock).await?;
+    let (barrier, mut children) = list_after(barrier.map(Ok), session, &paths.lock).await?;
+    match barrier {
+        Ok(()) | Err(ZkError::NoNode) => {}
+        Err(error) => return Err(classify_delete(&paths.node_prefix, error)),
+    }
     children.retain(|child| paths.owns(child));
     Ok(children)
 }
@@ -100,6 +99,6 @@ pub(crate) async fn delete(session: &Session, path: &str) -> RequestResult<bool>
     match session.zk.delete(path, None).await {
         Ok(()) => Ok(true),
         Err(ZkError::NoNode) => Ok(false),
-        Err(error) => Err(classify(path, error)),
+        Err(error) => Err(classify_delete(path, error)),
     }
 }

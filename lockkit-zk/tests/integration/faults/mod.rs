@@ -2,6 +2,7 @@
 
 mod authority;
 mod batches;
+mod connections;
 mod contention;
 mod disconnects;
 mod ensemble;
@@ -10,6 +11,7 @@ mod fixture;
 mod limits;
 mod logging;
 mod permissions;
+mod rotation;
 mod sequence_overflow;
 mod sessions;
 mod tls;

@@ -2,6 +2,7 @@
 
 use conformance_tests::servers::{Cut, Framing, Proxy, Zookeeper};
 use lockkit_core::{DistributedLock, Error, LockExt, Renewal};
+use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
 
 use super::fixture::*;
 
@@ -85,5 +86,39 @@ async fn sasl_requires_the_correct_password() {
     for url in [format!("zk://app:wrong@{address}?auth=sasl"), format!("zk://{address}")] {
         let error = open(&url).acquire("a").await.unwrap_err();
         assert!(matches!(error, Error::Permission(_)), "{url}: {error:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_missing_permission_is_named() {
+    let address = server().address();
+    let assert_names = |error: Error, text: &str| {
+        assert!(matches!(error, Error::Permission(_)), "{error:?}");
+        assert!(error.to_string().contains(text), "{error}");
+    };
+    for (letters, missing) in [("dr", "CREATE"), ("cd", "READ"), ("cr", "DELETE")] {
+        let lock = client(&[address], &format!("acl=world:anyone:{letters}&{LONG_TIMEOUTS}"));
+        assert_names(lock.ping().await.unwrap_err(), missing);
+        let cycle = async { lock.acquire(format!("acl-{letters}")).await?.release().await };
+        let text = format!("{missing} permission on `/acl-{letters}`");
+        assert_names(cycle.await.unwrap_err(), &text);
+    }
+
+    let zk = Client::connect(&address.to_string()).await.unwrap();
+    let acl = [Acl::new(Permission::CREATE | Permission::READ, AuthId::anyone())];
+    zk.create("/no-delete", &[], &CreateMode::Persistent.with_acls(Acls::new(&acl))).await.unwrap();
+    let lock = open(&format!("zk://{address}/no-delete?{LONG_TIMEOUTS}"));
+    lock.ping().await.unwrap();
+    assert!(lock.core().warnings()[0].contains("DELETE permission on `/no-delete`"));
+    assert_eq!(zk.list_children("/no-delete").await.unwrap(), [""; 0]);
+    must_acquire(&lock, "a").await.release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn missing_credentials_are_a_configuration_error() {
+    for params in ["username=app", "auth=sasl", "acl=creator"] {
+        let error = client(&[server().address()], params).ping().await.unwrap_err();
+        assert!(matches!(error, Error::Configuration(_)), "{error:?}");
+        assert!(error.to_string().contains("user:password"), "{error}");
     }
 }

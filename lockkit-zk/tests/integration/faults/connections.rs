@@ -1,0 +1,51 @@
+//! Start-up with unusable servers, and repeated attempts.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use conformance_tests::servers::{Action, Cut, Framing, Proxy, Rule, Toward};
+use lockkit_core::{Attempt, DistributedLock, Stage};
+
+use super::fixture::*;
+
+/// The driver picks the first server at random, so this repeats until it has picked `unusable`.
+async fn assert_starts_despite(unusable: &Proxy, usable: SocketAddr) {
+    while unusable.total() == 0 {
+        client(&[unusable.address(), usable], "").ping().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unusable_first_server_does_not_prevent_start_up() {
+    let address = server().address();
+    client(&[address], LONG_TIMEOUTS).ping().await.unwrap();
+    let unresponsive = Proxy::start_framed(address, Framing::Raw).unwrap();
+    unresponsive.swallow(Toward::Both);
+    assert_starts_despite(&unresponsive, address).await;
+
+    // A server that is read-only or has no leader closes the connection during the handshake.
+    let closing = Proxy::start_framed(address, Framing::Raw).unwrap();
+    closing.rule(Rule::requests("\0").act(Action::CutAtAnswer(Cut::Finish)));
+    assert_starts_despite(&closing, address).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_try_finds_its_own_node() {
+    let proxy = Proxy::start_framed(server().address(), Framing::Raw).unwrap();
+    let lock = client(&[proxy.address()], LONG_TIMEOUTS);
+    for (key, disconnects) in [("try-slow", false), ("try-cut", true)] {
+        must_acquire(&lock, key).await.release().await.unwrap();
+        let mut claim = contender(&lock, key);
+        proxy.hold(Toward::Client);
+        claim.attempt(Stage::Try, Duration::from_millis(500)).await.unwrap_err();
+        wait_for_queue_len(server(), key, 1).await;
+        let first = queue(server(), key);
+        if disconnects {
+            proxy.cut(Cut::Reset);
+        }
+        proxy.pass(Toward::Client);
+        let attempt = claim.attempt(Stage::Try, TIMEOUT).await.unwrap();
+        assert!(matches!(attempt, Attempt::Granted { .. }), "{attempt:?}");
+        assert_eq!(queue(server(), key), first);
+    }
+}
