@@ -41,7 +41,7 @@ fn tcp_url() -> impl Strategy<Value = String> {
 #[cfg(unix)]
 fn unix_url() -> impl Strategy<Value = String> {
     let parts = (
-        r"(unix|redis\+unix|valkey\+unix):(|//|//localhost)(/[a-z]([a-z.@:+_-]|%20){0,6}[a-z]){1,3}",
+        r"(|redis\+|valkey\+)unix:(|//|//localhost)(/[a-z]([a-z.@:+_-]|%20){0,6}[a-z]){1,3}",
         "(|db=[0-9]{1,2}&)(|protocol=(resp)?[23]&)",
         "(|user=([a-z@:+]|%[2-7][0-9A-F]){1,6}&)(|pass=([a-z@:+/?=]|%[2-7][0-9A-F]){0,6})",
     );

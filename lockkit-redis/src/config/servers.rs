@@ -156,7 +156,8 @@ fn redlock(authority: &Authority, scheme: &str) -> Result<Servers> {
         return Ok(Servers::Redlock(addresses));
     }
     Err(Error::configuration(format!(
-        "`{scheme}:` takes {} to {} independent servers (an odd number is best), but the URL has {}",
+        "`{scheme}:` takes {} to {} independent servers (an odd number is best), but the URL \
+         has {}",
         REDLOCK_INSTANCES.start(),
         REDLOCK_INSTANCES.end(),
         addresses.len()

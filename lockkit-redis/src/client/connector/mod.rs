@@ -192,9 +192,10 @@ impl Connector {
         let Some(tls) = &self.tls else {
             return Ok(Box::new(stream));
         };
+        let handshake = tls.connect(address, stream, self.timeout, &self.core);
         tokio::select! {
             biased;
-            stream = tls.connect(address, stream, self.timeout, &self.core) => Ok(Box::new(stream?)),
+            stream = handshake => Ok(Box::new(stream?)),
             true = self.lacks_tls(address) => Err(tls::not_supported(address)),
         }
     }
