@@ -16,13 +16,12 @@ use crate::common::table::TableName;
 use crate::server::admin::Admin;
 use crate::server::baseline::Baseline;
 use crate::server::capabilities::capabilities;
-use crate::server::client::candidate::Candidate;
+use crate::server::client::candidate::{ApplicationPool, Candidate};
 use crate::server::client::connector::Connector;
 use crate::server::client::{Client, RequestOrder};
-use crate::server::config;
 use crate::server::config::location::Location;
 use crate::server::config::options::{POOL_SIZES, SqlOptions};
-use crate::server::config::{Config, DriverOptions};
+use crate::server::config::{self, libpq};
 use crate::server::error::response_timeout;
 use crate::server::format::dialect::Dialect;
 use crate::server::format::schema::create_statements;
@@ -30,10 +29,6 @@ use crate::server::strategy::LockStrategy;
 use crate::server::strategy::session::SessionStrategy;
 use crate::server::strategy::table::TableStrategy;
 use crate::server::strategy::version::VersionStrategy;
-
-/// The default `connect_timeout`. A caller waits at most `op_timeout`; a slower connection attempt
-/// continues for the next caller.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Locks in PostgreSQL, MySQL or MariaDB.
 ///
@@ -56,31 +51,39 @@ impl SqlLock {
     /// `mysql://[user[:password]@]host[,host]/database`. It connects on first use, to the first
     /// host that accepts writes.
     ///
-    /// The parameters are [`Settings::PARAMETERS`], those of [`SqlOptions`], `username`,
-    /// `password`, `socket`, `connect_timeout`, `sslmode` (`disable`, `prefer`, `require`,
-    /// `verify-ca`, `verify-full`), `tls_ca`, `tls_cert` and `tls_key`.
+    /// The URL may have the forms and parameters of sqlx and libpq, such as Unix sockets, `sslmode`,
+    /// `sslrootcert`, `options` and `connect_timeout`. lockkit adds [`Settings::PARAMETERS`], those
+    /// of [`SqlOptions`], `username`, `password_file`, `socket`, `tls_ca`, `tls_cert`, `tls_key`,
+    /// `tls_insecure` and, for MySQL, `cleartext_password`. Parameters that only tune another
+    /// library's connections are ignored.
     ///
-    /// For PostgreSQL, `PGSSLMODE`, `PGSSLROOTCERT`, `PGSSLCERT` and `PGSSLKEY` supply the TLS
-    /// settings that the URL omits.
+    /// For PostgreSQL, the `PG*` environment variables and `.pgpass` supply what the URL omits.
+    /// Password and TLS files are read again for each new connection.
     ///
     /// # Errors
-    /// [`Error::Configuration`] for a missing host, an invalid parameter or an unreadable TLS file.
+    /// [`Error::Configuration`] for an invalid host, an unknown or invalid parameter, a security
+    /// parameter that the driver cannot honour, or an unreadable password or TLS file.
     /// [`Error::Unsupported`] for a strategy or durability that the database does not support.
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
-        let config = config::parse_url(url)?;
-        TlsFiles::load(&config.connect.files)?;
-        let candidates = Candidate::all(&config)?;
-        let Config { dialect, connect, settings, options, .. } = config;
-        let timeout = connect.connect_timeout.unwrap_or(CONNECT_TIMEOUT);
-        Self::new(dialect, candidates, timeout, settings, &options)
+        let config = config::parse_url(url, &libpq::variable)?;
+        TlsFiles::load(&config.connect.tls.files)?;
+        let candidates = |core: &Core| {
+            config.warnings.iter().for_each(|warning| core.warn(warning.as_str()));
+            Candidate::all(&config, core)
+        };
+        let (timeout, settings) = (config.connect.connect_timeout, config.settings.clone());
+        Self::new(config.dialect, candidates, timeout, settings, &config.options)
     }
 
     /// Creates a client for the database of `pool`. It connects on first use.
     ///
-    /// The client copies the pool's connect options (server, user, TLS) and opens its own
-    /// connections, so that an exhausted pool cannot delay a renewal and lose the lock. The pool's
-    /// `after_connect` hook does not run on them: if it sets `search_path`, set
-    /// [`SqlOptions::schema`].
+    /// The client opens its own connections, so that an exhausted pool cannot delay a renewal and
+    /// lose the lock. Each one uses the pool's current connect options (server, user, TLS), so a
+    /// password that is rotated with [`set_connect_options`](sqlx::Pool::set_connect_options) takes
+    /// effect. For that, the client keeps a handle to the pool, but still works once it is closed.
+    ///
+    /// The pool's `after_connect` hook does not run on the client's connections: if it sets
+    /// `search_path`, set [`SqlOptions::schema`].
     ///
     /// # Errors
     /// As [`from_url`](Self::from_url).
@@ -89,8 +92,12 @@ impl SqlLock {
         settings: Settings,
         options: SqlOptions,
     ) -> Result<Self> {
-        let connect = DriverOptions::Postgres(Box::new((*pool.connect_options()).clone()));
-        Self::from_options(Dialect::Postgres, connect, settings, &options)
+        Self::from_pool(
+            Dialect::Postgres,
+            ApplicationPool::Postgres(pool.clone()),
+            settings,
+            &options,
+        )
     }
 
     /// As [`from_postgres_pool`](Self::from_postgres_pool), for MySQL and MariaDB.
@@ -102,29 +109,23 @@ impl SqlLock {
         settings: Settings,
         options: SqlOptions,
     ) -> Result<Self> {
-        let connect = DriverOptions::MySql(Box::new((*pool.connect_options()).clone()));
-        Self::from_options(Dialect::MySql, connect, settings, &options)
+        Self::from_pool(Dialect::MySql, ApplicationPool::MySql(pool.clone()), settings, &options)
     }
 
-    fn from_options(
+    fn from_pool(
         dialect: Dialect,
-        connect: DriverOptions,
+        pool: ApplicationPool,
         settings: Settings,
         options: &SqlOptions,
     ) -> Result<Self> {
-        Self::new(
-            dialect,
-            vec![Candidate::from_options(connect)],
-            CONNECT_TIMEOUT,
-            settings,
-            options,
-        )
+        let candidates = |core: &Core| Ok(vec![Candidate::from_pool(pool, core)]);
+        Self::new(dialect, candidates, None, settings, options)
     }
 
     fn new(
         dialect: Dialect,
-        candidates: Vec<Candidate>,
-        connect_timeout: Duration,
+        candidates: impl FnOnce(&Core) -> Result<Vec<Candidate>>,
+        connect_timeout: Option<Duration>,
         settings: Settings,
         options: &SqlOptions,
     ) -> Result<Self> {
@@ -145,10 +146,10 @@ impl SqlLock {
         let schema = options.migrate.then(|| create_statements(dialect, strategy, &table));
         let location = Location::new(dialect, table.clone(), options.schema.as_deref())?;
         let core = Core::new(capabilities(dialect, strategy, options.relaxed), settings);
-        let candidates = candidates.into_iter().map(|one| one.enforce_tls(&core)).collect();
+        core.set_connect_timeout(connect_timeout);
         let connector = Connector::new(
             dialect,
-            candidates,
+            candidates(&core)?,
             connect_timeout,
             options.relaxed,
             location,
@@ -158,31 +159,40 @@ impl SqlLock {
         Ok(Self {
             core,
             client: Arc::clone(&client),
-            admin: Arc::new(Admin::new(Arc::clone(&client), &table)),
+            admin: Arc::new(Admin::new(Arc::clone(&client), strategy, &table)),
             baseline: Arc::new(Baseline::new(dialect, strategy, &table)),
             strategy: match strategy {
                 Strategy::Table => Arc::new(TableStrategy::new(client, &table)),
                 Strategy::Version => Arc::new(VersionStrategy::new(client, &table)),
                 Strategy::ForUpdate | Strategy::Advisory => {
-                    Arc::new(SessionStrategy::new(client, strategy, options.pool, &table))
+                    Arc::new(SessionStrategy::new(client, options, &table))
                 }
             },
         })
     }
 
-    /// Runs `operation` on the background runtime within `op_timeout`. `lockkit-core` enforces that
-    /// timeout only for operations on claims.
-    async fn run<T: Send + 'static>(
-        &self,
-        operation: impl Future<Output = Result<T>> + Send + 'static,
-    ) -> Result<T> {
+    /// Limits `operation` to `op_timeout`, which `lockkit-core` enforces only for operations on
+    /// claims.
+    fn bounded<T, F>(&self, operation: F) -> impl Future<Output = Result<T>> + use<T, F>
+    where
+        F: Future<Output = Result<T>>,
+    {
         let (address, timeout) =
             (self.client.connector.address().to_owned(), self.core.op_timeout());
-        let bounded = async move {
+        async move {
             let result = tokio::time::timeout(timeout, operation).await;
             result.map_err(|_| response_timeout(&address, timeout))?
-        };
-        self.core.run(bounded).await
+        }
+    }
+
+    /// Runs a request that is safe to repeat on the background runtime. `request` receives the
+    /// timeout of one attempt.
+    async fn read<T, F>(&self, request: impl Fn(Duration) -> F) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        self.core.run_with_retry(|| self.bounded(request(self.core.op_timeout()))).await
     }
 }
 
@@ -206,14 +216,19 @@ impl DistributedLock for SqlLock {
     }
 
     async fn ping(&self) -> Result<()> {
-        let (strategy, timeout) = (Arc::clone(&self.strategy), self.core.op_timeout());
-        self.run(async move { strategy.ping(timeout).await }).await
+        self.read(|timeout| {
+            let strategy = Arc::clone(&self.strategy);
+            async move { strategy.ping(timeout).await }
+        })
+        .await
     }
 
     async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        let (strategy, key, timeout) =
-            (Arc::clone(&self.strategy), key.clone(), self.core.op_timeout());
-        self.run(async move { strategy.inspect(&key, timeout).await }).await
+        self.read(|timeout| {
+            let (strategy, key) = (Arc::clone(&self.strategy), key.clone());
+            async move { strategy.inspect(&key, timeout).await }
+        })
+        .await
     }
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
@@ -221,14 +236,19 @@ impl DistributedLock for SqlLock {
         if !capabilities.inspection {
             return Err(Error::unsupported(capabilities.name, "key listing"));
         }
-        let (admin, timeout) = (Arc::clone(&self.admin), self.core.op_timeout());
-        let (prefix, from) = (prefix.to_owned(), from.cloned());
-        self.run(async move { admin.list(&prefix, from.as_ref(), timeout).await }).await
+        self.read(|timeout| {
+            let (admin, prefix, from) = (Arc::clone(&self.admin), prefix.to_owned(), from.cloned());
+            async move { admin.list(&prefix, from.as_ref(), timeout).await }
+        })
+        .await
     }
 
     async fn servers(&self) -> Result<Vec<Server>> {
-        let (admin, timeout) = (Arc::clone(&self.admin), self.core.op_timeout());
-        self.run(async move { Ok(vec![admin.server(timeout).await?]) }).await
+        self.read(|timeout| {
+            let admin = Arc::clone(&self.admin);
+            async move { Ok(vec![admin.server(timeout).await?]) }
+        })
+        .await
     }
 
     fn bare(&self, key: Key) -> Bare {
@@ -241,7 +261,8 @@ impl DistributedLock for SqlLock {
     async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
         let (strategy, key, timeout) =
             (Arc::clone(&self.strategy), key.clone(), self.core.op_timeout());
-        self.run(async move { strategy.force_release(&key, which, timeout).await }).await
+        let release = async move { strategy.force_release(&key, which, timeout).await };
+        self.core.run(self.bounded(release)).await
     }
 
     async fn disconnect(&self) {
@@ -252,7 +273,7 @@ impl DistributedLock for SqlLock {
             Ok(())
         };
         // This fails only in a forked child, whose connections belong to its parent.
-        let _ = self.run(close).await;
+        let _ = self.core.run(self.bounded(close)).await;
     }
 }
 

@@ -1,64 +1,97 @@
 //! A configured server, and the options for connecting to it.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use lockkit_core::support::Outcome;
+use lockkit_core::url::Login;
 use lockkit_core::{Core, Result};
+use sqlx::mysql::MySqlConnectOptions;
+use sqlx::postgres::PgConnectOptions;
 
+use super::passfile::Passfile;
+use super::tls::files::CertificateFiles;
 use super::{mysql, postgres, tls};
-use crate::server::config::{Config, DriverOptions, Endpoint};
+use crate::server::config::{Config, DriverOptions};
 use crate::server::error::SqlError;
 use crate::server::format::dialect::Dialect;
+
+const POOL_MOVED: &str = "the application's pool now connects to another server or database, and \
+                          so do the client's new connections; unless that is a failover, two \
+                          clients can hold the same key";
 
 /// A server that may be the primary.
 #[derive(Clone)]
 pub(crate) struct Candidate {
     /// The address, for messages.
     pub(crate) name: Arc<str>,
+    source: Arc<Source>,
+}
+
+enum Source {
+    Url { prepared: Arc<Prepared>, login: Login, passfile: Option<Arc<Passfile>> },
+    Pool { pool: ApplicationPool, latest: Mutex<(PoolOptions, Arc<Prepared>)> },
+}
+
+/// An application's pool. lockkit uses only its connect options.
+pub(crate) enum ApplicationPool {
+    Postgres(sqlx::PgPool),
+    MySql(sqlx::MySqlPool),
+}
+
+/// A pool's connect options. The pool allocates new ones for each change.
+#[derive(Clone)]
+enum PoolOptions {
+    Postgres(Arc<PgConnectOptions>),
+    MySql(Arc<MySqlConnectOptions>),
+}
+
+/// Driver options to which the TLS rules have been applied.
+struct Prepared {
     options: DriverOptions,
+    files: Option<CertificateFiles>,
+}
+
+impl Prepared {
+    /// Accesses the file system, so it must not run on the background runtime.
+    fn new(options: DriverOptions, insecure: bool, core: &Core) -> Arc<Self> {
+        let options = tls::enforce(options, insecure, core);
+        Arc::new(Self { files: CertificateFiles::of(&options, core), options })
+    }
 }
 
 impl Candidate {
-    /// The servers of a URL, in the order given.
-    pub(crate) fn all(config: &Config) -> Result<Vec<Self>> {
-        let candidate =
-            |name: String, host: Option<(&str, u16)>, socket: Option<&std::path::Path>| {
-                let connect = &config.connect;
-                let options = match config.dialect {
-                    Dialect::Postgres => {
-                        DriverOptions::Postgres(Box::new(postgres::options(connect, host, socket)?))
-                    }
-                    Dialect::MySql => {
-                        DriverOptions::MySql(Box::new(mysql::options(connect, host, socket)))
-                    }
-                };
-                Ok(Self { name: name.into(), options })
-            };
-        match &config.endpoint {
-            Endpoint::Hosts(all) => all
-                .iter()
-                .map(|a| candidate(a.to_string(), Some((&a.host, a.port)), None))
-                .collect(),
-            Endpoint::Socket(path, port) => {
-                let host = Some(("localhost", *port));
-                Ok(vec![candidate(path.display().to_string(), host, Some(path))?])
-            }
-        }
-    }
-
-    /// The server of an application's pool.
-    pub(crate) fn from_options(options: DriverOptions) -> Self {
-        let (host, port) = match &options {
-            DriverOptions::Postgres(options) => (options.get_host(), options.get_port()),
-            DriverOptions::MySql(options) => (options.get_host(), options.get_port()),
+    /// The servers of a URL, in the order given. Accesses the file system.
+    pub(crate) fn all(config: &Config, core: &Core) -> Result<Vec<Self>> {
+        let connect = &config.connect;
+        let passfile = match connect.passfiles.as_slice() {
+            [] => None,
+            paths => Some(Arc::new(Passfile::new(paths.to_vec(), core)?)),
         };
-        Self { name: format!("{host}:{port}").into(), options }
+        let candidates = config.endpoints.iter().map(|endpoint| {
+            let options = match config.dialect {
+                Dialect::Postgres => {
+                    DriverOptions::Postgres(Box::new(postgres::options(connect, endpoint)?))
+                }
+                Dialect::MySql => DriverOptions::MySql(Box::new(mysql::options(connect, endpoint))),
+            };
+            let source = Source::Url {
+                prepared: Prepared::new(options, connect.tls.insecure, core),
+                login: connect.login.clone(),
+                passfile: passfile.clone(),
+            };
+            Ok(Self { name: endpoint.to_string().into(), source: Arc::new(source) })
+        });
+        candidates.collect()
     }
 
-    /// Applies the TLS rules and emits their warnings.
-    pub(crate) fn enforce_tls(self, core: &Core) -> Self {
-        Self { options: tls::enforce(self.options, core), ..self }
+    /// The server of an application's pool. Accesses the file system.
+    pub(crate) fn from_pool(pool: ApplicationPool, core: &Core) -> Self {
+        let options = pool.options();
+        let (name, prepared) = (options.address().into(), options.prepare(core));
+        let latest = Mutex::new((options, prepared));
+        Self { name, source: Arc::new(Source::Pool { pool, latest }) }
     }
 
     /// The current driver options, for one new connection.
@@ -67,10 +100,48 @@ impl Candidate {
     /// replaced by its previous value, so the handshake needs a timeout of its own.
     pub(crate) async fn options(
         &self,
-        _core: &Core,
-        _timeout: Duration,
+        core: &Core,
+        timeout: Duration,
     ) -> Result<DriverOptions, SqlError> {
-        Ok(std::future::ready(self.options.clone()).await)
+        let (prepared, login, passfile) = match &*self.source {
+            Source::Url { prepared, login, passfile } => {
+                (Arc::clone(prepared), login.clone(), passfile.as_deref())
+            }
+            Source::Pool { pool, latest } => {
+                (pool.refresh(latest, core, timeout / 4).await, Login::default(), None)
+            }
+        };
+        let credentials = core.credentials(&login, timeout).await;
+        let credentials =
+            credentials.map_err(|error| SqlError::from_error(&error, Outcome::NotSent))?;
+        let mut options = prepared.options.clone();
+        if let Some(files) = &prepared.files {
+            options = files.apply(options, timeout).await;
+        }
+        Ok(match options {
+            DriverOptions::Postgres(mut options) => {
+                if let Some(username) = credentials.username() {
+                    *options = options.username(username);
+                }
+                let password = match (credentials.password(), passfile) {
+                    (None, Some(passfile)) => passfile.password(&options, timeout).await,
+                    (password, _) => password.map(str::to_owned),
+                };
+                if let Some(password) = password {
+                    *options = options.password(&password);
+                }
+                DriverOptions::Postgres(options)
+            }
+            DriverOptions::MySql(mut options) => {
+                if let Some(username) = credentials.username() {
+                    *options = options.username(username);
+                }
+                if let Some(password) = credentials.password() {
+                    *options = options.password(password);
+                }
+                DriverOptions::MySql(options)
+            }
+        })
     }
 }
 
@@ -78,5 +149,79 @@ impl fmt::Debug for Candidate {
     /// Omits the options, which contain the password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Candidate").field(&self.name).finish()
+    }
+}
+
+impl ApplicationPool {
+    fn options(&self) -> PoolOptions {
+        match self {
+            Self::Postgres(pool) => PoolOptions::Postgres(pool.connect_options()),
+            Self::MySql(pool) => PoolOptions::MySql(pool.connect_options()),
+        }
+    }
+
+    /// Returns the pool's current options, or the `latest` ones if the file system does not respond
+    /// within `timeout`.
+    async fn refresh(
+        &self,
+        latest: &Mutex<(PoolOptions, Arc<Prepared>)>,
+        core: &Core,
+        timeout: Duration,
+    ) -> Arc<Prepared> {
+        let (previous, prepared) = lock(latest).clone();
+        let current = self.options();
+        if current.is_same(&previous) {
+            return prepared;
+        }
+        if (current.address(), current.database()) != (previous.address(), previous.database()) {
+            core.warn(POOL_MOVED);
+        }
+        let (options, core) = (current.clone(), core.clone());
+        let prepare = tokio::task::spawn_blocking(move || options.prepare(&core));
+        let Ok(Ok(prepared)) = tokio::time::timeout(timeout, prepare).await else {
+            return prepared;
+        };
+        *lock(latest) = (current, Arc::clone(&prepared));
+        prepared
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl PoolOptions {
+    fn is_same(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Postgres(a), Self::Postgres(b)) => Arc::ptr_eq(a, b),
+            (Self::MySql(a), Self::MySql(b)) => Arc::ptr_eq(a, b),
+            _ => false,
+        }
+    }
+
+    fn address(&self) -> String {
+        let (socket, host, port) = match self {
+            Self::Postgres(one) => (one.get_socket(), one.get_host(), one.get_port()),
+            Self::MySql(one) => (one.get_socket(), one.get_host(), one.get_port()),
+        };
+        socket.map_or_else(|| format!("{host}:{port}"), |path| path.display().to_string())
+    }
+
+    fn database(&self) -> Option<&str> {
+        match self {
+            Self::Postgres(options) => options.get_database(),
+            Self::MySql(options) => options.get_database(),
+        }
+    }
+
+    fn prepare(&self, core: &Core) -> Arc<Prepared> {
+        let options = match self {
+            Self::Postgres(options) => DriverOptions::Postgres(Box::new((**options).clone())),
+            // lockkit's statements count the rows that match, not those that change.
+            Self::MySql(options) => {
+                DriverOptions::MySql(Box::new((**options).clone().found_rows(true)))
+            }
+        };
+        Prepared::new(options, false, core)
     }
 }

@@ -11,9 +11,13 @@ mod idle;
 mod in_flight;
 mod liveness;
 mod mysql;
+mod passfile;
 pub(crate) mod pool;
 mod postgres;
+mod runtime;
 pub(crate) mod tls;
+#[cfg(test)]
+mod url_properties;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,45 +1,37 @@
 //! Opens and configures connections to MySQL and MariaDB.
 
-use std::path::Path;
-
 use sqlx::ConnectOptions;
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 
 use super::connection::{DriverConnection, ServerProperties};
 use super::tls::handshake;
-use crate::server::config::{ConnectSettings, Tls};
+use crate::server::config::ConnectSettings;
+use crate::server::config::endpoints::Endpoint;
+use crate::server::config::tls::Tls;
 use crate::server::error::{SqlError, classify, read_only};
 use crate::server::format::dialect::IS_PRIMARY;
 
-/// Builds the driver's connect options.
-pub(crate) fn options(
-    connect: &ConnectSettings,
-    host: Option<(&str, u16)>,
-    socket: Option<&Path>,
-) -> MySqlConnectOptions {
-    let mut options = MySqlConnectOptions::new();
-    if let Some((host, port)) = host {
-        options = options.host(host).port(port);
-    }
-    if let Some(socket) = socket {
-        options = options.socket(socket);
-    }
-    if let Some(username) = &connect.username {
-        options = options.username(username);
-    }
-    if let Some(password) = &connect.password {
-        options = options.password(password);
-    }
+/// Builds the driver's connect options, without the URL's credentials.
+pub(crate) fn options(connect: &ConnectSettings, endpoint: &Endpoint) -> MySqlConnectOptions {
+    let tls = &connect.tls;
+    let mut options = MySqlConnectOptions::new().enable_cleartext_plugin(tls.cleartext_password);
+    options = match endpoint {
+        Endpoint::Tcp(address, _) => options.host(&address.host).port(address.port),
+        Endpoint::Socket(path, _) => options.socket(path),
+    };
     if let Some(database) = &connect.database {
         options = options.database(database);
     }
-    if let Some(ca) = &connect.files.ca {
+    if let Some(ca) = &tls.files.ca {
         options = options.ssl_ca(ca);
     }
-    if let Some((cert, key)) = &connect.files.client {
+    if let Some((cert, key)) = &tls.files.client {
         options = options.ssl_client_cert(cert).ssl_client_key(key);
     }
-    options.ssl_mode(match connect.tls.unwrap_or_default() {
+    if let Some(name) = &tls.server_name {
+        options = options.tls_sni_servername(name);
+    }
+    options.ssl_mode(match tls.mode {
         Tls::Disable => MySqlSslMode::Disabled,
         Tls::Prefer => MySqlSslMode::Preferred,
         Tls::Require => MySqlSslMode::Required,
@@ -55,7 +47,7 @@ pub(crate) async fn open(
 ) -> Result<(DriverConnection, ServerProperties), SqlError> {
     // Calling a TLS setter makes the driver reread the files, which picks up rotated certificates.
     let options = options.clone().ssl_mode(options.get_ssl_mode()).disable_statement_logging();
-    let inner = handshake::mysql(options).await.map_err(|error| classify(address, error))?;
+    let inner = handshake::mysql(options).await.map_err(|error| classify_login(address, error))?;
     let mut driver = DriverConnection::MySql(inner);
     let configure = async {
         // lockkit's statements are short, so row lock waits can be too. The server's `sql_mode`
@@ -87,4 +79,16 @@ pub(crate) async fn open(
             statement_replication,
         },
     ))
+}
+
+/// Like [`classify`], but explains a request for the cleartext plugin, which the driver reports as
+/// a protocol error.
+fn classify_login(address: &str, error: sqlx::Error) -> SqlError {
+    if matches!(&error, sqlx::Error::Protocol(text) if text.contains("mysql_cleartext_plugin")) {
+        return SqlError::configuration(format!(
+            "{address} requests the password itself, as IAM, LDAP and PAM authentication do; to \
+             allow that, set `cleartext_password=true` and `sslmode=verify-full`"
+        ));
+    }
+    classify(address, error)
 }

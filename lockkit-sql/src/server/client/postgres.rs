@@ -1,16 +1,18 @@
 //! Opens and configures connections to PostgreSQL.
 
-use std::path::Path;
 use std::str::FromStr;
 
-use lockkit_core::{Error, Result, encoding};
+use lockkit_core::{Error, Result};
 use sqlx::ConnectOptions;
+use sqlx::error::DatabaseError;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
 use super::connection::{DriverConnection, ServerProperties};
-use super::tls::{handshake, libpq};
+use super::tls::handshake;
+use crate::server::config::endpoints::Endpoint;
 use crate::server::config::location::Qualifier;
-use crate::server::config::{ConnectSettings, Tls};
+use crate::server::config::tls::Tls;
+use crate::server::config::{ConnectSettings, libpq};
 use crate::server::error::{SqlError, classify, read_only};
 
 /// A custom startup parameter that detects transaction poolers, which reject or discard it.
@@ -19,46 +21,50 @@ const POOLER_PROBE: &str = "lockkit.session";
 /// How long a statement waits for a row lock, in milliseconds. lockkit's statements are short.
 const LOCK_TIMEOUT: &str = "1000";
 
-/// Builds the driver's connect options.
-pub(crate) fn options(
-    connect: &ConnectSettings,
-    host: Option<(&str, u16)>,
-    socket: Option<&Path>,
-) -> Result<PgConnectOptions> {
-    // The driver looks up this host and user in `.pgpass` only when it parses a URL.
-    let part = |text: &Option<String>| {
-        text.as_deref().map(|text| encoding::encode(text).replace(':', "%3A")).unwrap_or_default()
-    };
-    let (host, port) = host.unwrap_or(("localhost", 5432));
-    let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-    let separator = if connect.username.is_some() { "@" } else { "" };
-    let url = format!(
-        "postgres://{}{separator}{host}:{port}/{}",
-        part(&connect.username),
-        part(&connect.database)
-    );
+/// Builds the driver's connect options, without the URL's credentials.
+pub(crate) fn options(connect: &ConnectSettings, endpoint: &Endpoint) -> Result<PgConnectOptions> {
+    // Only the driver's parser can set `options` verbatim. A password, even an empty one, keeps it
+    // from reading `.pgpass`.
+    let escape = |text: &str| text.bytes().map(|byte| format!("%{byte:02X}")).collect::<String>();
+    let session =
+        connect.session.iter().map(|(name, value)| format!("&{}={}", escape(name), escape(value)));
+    let url = format!("postgres://localhost?password={}", session.collect::<String>());
     let mut options = PgConnectOptions::from_str(&url).map_err(|_| {
         // The driver's error is dropped because it may quote the URL.
-        Error::configuration("the SQL driver rejected the URL; check its host, user and database")
+        Error::configuration("the SQL driver rejected `options` or `application_name`")
     })?;
-    if let Some(socket) = socket {
-        options = options.socket(socket);
+    if let Some(password) = libpq::variable("PGPASSWORD") {
+        options = options.password(&password);
     }
-    if let Some(password) = &connect.password {
-        options = options.password(password);
+    if let Some(database) = &connect.database {
+        options = options.database(database);
     }
-    if let Some(ca) = &connect.files.ca {
+    if connect.tls.system_roots {
+        options = options.ssl_root_cert("system");
+    }
+    if let Some(ca) = &connect.tls.files.ca {
         options = options.ssl_root_cert(ca);
     }
-    if let Some((cert, key)) = &connect.files.client {
+    if let Some((cert, key)) = &connect.tls.files.client {
         options = options.ssl_client_cert(cert).ssl_client_key(key);
     }
-    let tls = match connect.tls {
-        Some(tls) => tls,
-        // libpq does not apply `PGSSLMODE` to Unix sockets.
-        None if socket.is_some() => Tls::default(),
-        None => libpq::default_mode()?,
-    };
+    let mut tls = connect.tls.mode;
+    match endpoint {
+        Endpoint::Tcp(address, ip) => {
+            options = options.host(&address.host).port(address.port);
+            if let Some(ip) = ip {
+                options = options.hostaddr(*ip);
+            }
+            if connect.tls.is_minimum {
+                tls = tls.max(libpq::default_mode()?);
+            }
+        }
+        Endpoint::Socket(directory, port) => {
+            options = options.socket(directory).port(*port);
+            // PostgreSQL has no TLS on Unix sockets, so libpq does not apply the mode to them.
+            tls = tls.min(Tls::Prefer);
+        }
+    }
     Ok(options.ssl_mode(match tls {
         Tls::Disable => PgSslMode::Disable,
         Tls::Prefer => PgSslMode::Prefer,
@@ -94,7 +100,7 @@ pub(crate) async fn open(
         Err(error) if refuses_settings(&error) => handshake::postgres(base_options).await,
         other => other,
     };
-    let inner = inner.map_err(|error| classify(address, error))?;
+    let inner = inner.map_err(|error| classify_startup(address, options, error))?;
     let mut driver = DriverConnection::Postgres { inner, pooled: true, qualifier };
     let query = format!(
         "SELECT coalesce(current_setting('{POOLER_PROBE}', true), ''), \
@@ -127,6 +133,21 @@ pub(crate) async fn open(
         set.map_err(|error| classify(address, error))?;
     }
     Ok((driver, properties))
+}
+
+/// Like [`classify`], but attributes an invalid setting to the user's `options`.
+fn classify_startup(address: &str, options: &PgConnectOptions, error: sqlx::Error) -> SqlError {
+    let code = error.as_database_error().and_then(DatabaseError::code);
+    // A syntax error, an unknown setting, an invalid value, a setting that a session cannot change.
+    let is_invalid = matches!(code.as_deref(), Some("42601" | "42704" | "22023" | "55P02"));
+    if options.get_options().is_some() && (is_invalid || refuses_settings(&error)) {
+        let text = format!(
+            "{address} rejected a session setting from `options`, `search_path` or `PGOPTIONS`; \
+             behind a pooler, select the schema with `schema=`"
+        );
+        return SqlError::configuration(text).with_source(error);
+    }
+    classify(address, error)
 }
 
 /// Whether the error comes from a pooler that rejects unknown startup parameters.

@@ -1,16 +1,28 @@
 //! Configuration: URL parsing, options and the location of the table.
+//!
+//! sqlx's own parser accepts only one host, and ignores unknown parameters after logging their
+//! values. It therefore receives only parameters that are known here.
 
+pub(crate) mod endpoints;
+mod foreign;
+pub(crate) mod libpq;
 pub(crate) mod location;
 pub(crate) mod options;
+mod parameter;
+pub(crate) mod tls;
 
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use lockkit_core::url::{Address, Authority, ConnectUrl, Params, TlsFiles};
+use lockkit_core::url::{Authority, ConnectUrl, Login, Params};
 use lockkit_core::{Error, Result, Settings};
 
+use self::endpoints::Endpoint;
+use self::libpq::Env;
 use self::options::{POOL_SIZES, SqlOptions};
+use self::parameter::Parameter;
+use self::tls::TlsSettings;
 use crate::common::strategy::Strategy;
 use crate::server::format::dialect::Dialect;
 
@@ -25,66 +37,41 @@ pub(crate) enum DriverOptions {
 #[derive(Debug)]
 pub(crate) struct Config {
     pub(crate) dialect: Dialect,
-    pub(crate) endpoint: Endpoint,
+    /// The servers to try, in order.
+    pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) connect: ConnectSettings,
     pub(crate) settings: Settings,
     pub(crate) options: SqlOptions,
-}
-
-/// Where the server listens.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Endpoint {
-    /// The hosts to try, in order.
-    Hosts(Vec<Address>),
-    /// For PostgreSQL, the socket's directory and the port in its file name. For MySQL, the socket.
-    Socket(PathBuf, u16),
+    /// To be emitted once the client exists.
+    pub(crate) warnings: Vec<String>,
 }
 
 /// Credentials and transport settings.
 #[derive(Clone, Default)]
 pub(crate) struct ConnectSettings {
-    pub(crate) username: Option<String>,
-    pub(crate) password: Option<String>,
+    pub(crate) login: Login,
     pub(crate) database: Option<String>,
-    /// `None` if the URL has neither `sslmode` nor `tls_ca`.
-    pub(crate) tls: Option<Tls>,
-    pub(crate) files: TlsFiles,
-    /// The total time allowed for connecting, divided among the hosts.
+    pub(crate) tls: TlsSettings,
+    /// `None` unless the user has configured it.
     pub(crate) connect_timeout: Option<Duration>,
+    /// PostgreSQL: the session's parameters, in order, for the driver to parse.
+    pub(crate) session: Vec<(String, String)>,
+    /// PostgreSQL: the files to search if no other source has a password.
+    pub(crate) passfiles: Vec<PathBuf>,
 }
 
 impl fmt::Debug for ConnectSettings {
-    /// Omits the user name, password and database.
+    /// Omits the user name, password, database and session parameters.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ConnectSettings")
             .field("tls", &self.tls)
-            .field("files", &self.files)
             .field("connect_timeout", &self.connect_timeout)
             .finish_non_exhaustive()
     }
 }
 
-/// Whether connections are encrypted and certificates verified (`sslmode=`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Tls {
-    Disable,
-    /// Encrypts if the server supports it, without verification.
-    #[default]
-    Prefer,
-    Require,
-    VerifyCa,
-    VerifyFull,
-}
-
-const TLS: [(&str, Tls); 5] = [
-    ("disable", Tls::Disable),
-    ("prefer", Tls::Prefer),
-    ("require", Tls::Require),
-    ("verify-ca", Tls::VerifyCa),
-    ("verify-full", Tls::VerifyFull),
-];
-
-pub(crate) fn parse_url(url: &ConnectUrl) -> Result<Config> {
+/// Parses `url`. For PostgreSQL, `env` supplies what it omits. Accesses the file system.
+pub(crate) fn parse_url(url: &ConnectUrl, env: Env<'_>) -> Result<Config> {
     let dialect = match url.scheme() {
         "postgres" | "postgresql" => Dialect::Postgres,
         "mysql" | "mariadb" => Dialect::MySql,
@@ -94,45 +81,86 @@ pub(crate) fn parse_url(url: &ConnectUrl) -> Result<Config> {
             )));
         }
     };
-    let authority = Authority::of(url)?;
+    // The name of a database may contain slashes.
+    let authority = Authority::with_folders(url)?;
     let mut params = url.clone().into_params();
+    let mut warnings = Vec::new();
+    foreign::discard(dialect, &mut params)?;
     let settings = Settings::default().read(&mut params)?;
-    let hosts = authority.addresses(dialect.default_port());
-    let endpoint = match params.text("socket")? {
-        Some(socket) => {
-            // With a socket, the host is optional and only supplies the port.
-            let first = hosts.ok().and_then(|all| all.first().map(|address| address.port));
-            Endpoint::Socket(socket.into(), first.unwrap_or_else(|| dialect.default_port()))
-        }
-        None => Endpoint::Hosts(hosts?),
+    let endpoints = endpoints::read(dialect, authority.hosts(), &mut params, env, &mut warnings)?;
+    let path = authority.path().map(|path| path.trim_start_matches('/'));
+    let mut connect = ConnectSettings {
+        login: read_login(&authority, &mut params)?,
+        database: path.filter(|path| !path.is_empty()).map(str::to_owned),
+        tls: TlsSettings::read(dialect, &mut params, env, &mut warnings)?,
+        connect_timeout: params.connect_timeout()?,
+        ..ConnectSettings::default()
     };
-    let (username, password) = authority.user(&mut params)?;
-    let (tls, files) = read_tls(&mut params)?;
-    let connect = ConnectSettings {
-        username,
-        password,
-        database: authority.path().map(str::to_owned),
-        tls,
-        files,
-        connect_timeout: params.duration("connect_timeout")?,
-    };
+    if dialect == Dialect::Postgres {
+        connect.read_postgres(&mut params, env, &mut warnings)?;
+    }
+    let options = read_options(&mut params)?;
+    params.finish(url.scheme())?;
     if dialect == Dialect::MySql && connect.database.is_none() {
         return Err(Error::configuration(
             "the URL has no database for the lock table; use `mysql://host/database`",
         ));
     }
-    let options = read_options(&mut params)?;
-    params.finish(url.scheme())?;
-    Ok(Config { dialect, endpoint, connect, settings, options })
+    connect.reject_nul()?;
+    Ok(Config { dialect, endpoints, connect, settings, options, warnings })
 }
 
-/// Setting `tls_ca` makes `verify-full` the default.
-fn read_tls(params: &mut Params) -> Result<(Option<Tls>, TlsFiles)> {
-    let mode = params.choice("sslmode", &TLS)?;
-    let on = mode != Some(Tls::Disable);
-    let files = TlsFiles::read(params, on, "leave `sslmode=disable` out")?.unwrap_or_default();
-    let tls = mode.or(files.ca.is_some().then_some(Tls::VerifyFull));
-    Ok((tls, files))
+/// As in the drivers, `user` and `password` override the text before the `@`.
+fn read_login(authority: &Authority, params: &mut Params) -> Result<Login> {
+    let user = Parameter::take_value(params, &["user"])?;
+    let password = params.text_or_empty("password").filter(|password| !password.is_empty());
+    let written = authority.user(params)?;
+    let login = Login::new(user.or(written.0), password.or(written.1));
+    login.with_password_file("password_file", params.text("password_file")?)
+}
+
+impl ConnectSettings {
+    fn read_postgres(
+        &mut self,
+        params: &mut Params,
+        env: Env<'_>,
+        warnings: &mut Vec<String>,
+    ) -> Result<()> {
+        self.database = Parameter::take_value(params, &["dbname"])?.or(self.database.take());
+        self.connect_timeout =
+            self.connect_timeout.or_else(|| libpq::connect_timeout(env, warnings));
+
+        let passfile = Parameter::take_value(params, &["passfile"])?;
+        if !self.login.has_password() && env("PGPASSWORD").is_none() {
+            self.passfiles = libpq::passfiles(passfile, env);
+        }
+
+        self.session = params.take_for_driver(|name| {
+            name == "options" || (name.starts_with("options[") && name.ends_with(']'))
+        });
+        // Makes the name known to the error for a misspelled parameter.
+        params.text_or_empty("options");
+        // The spellings of Go's drivers and JDBC. Ignoring them would select another table.
+        let search_path = Parameter::take_value(params, &["search_path", "currentSchema"])?;
+        self.session.extend(search_path.map(|path| ("options[search_path]".to_owned(), path)));
+        let name = Parameter::take_value(params, &["application_name", "ApplicationName"])?;
+        let fallback = Parameter::take_value(params, &["fallback_application_name"])?;
+        let name = name.or_else(|| env("PGAPPNAME")).or(fallback);
+        self.session.extend(name.map(|name| ("application_name".to_owned(), name)));
+        Ok(())
+    }
+
+    /// Both protocols end these strings with a NUL, so the server would misread what follows one.
+    fn reject_nul(&self) -> Result<()> {
+        let names = [self.login.username(), self.database.as_deref()].into_iter().flatten();
+        let session = self.session.iter().map(|(_, value)| value.as_str());
+        if names.chain(session).any(|text| text.contains('\0')) {
+            return Err(Error::configuration(
+                "the URL's user, database or session parameters contain a NUL character (`%00`)",
+            ));
+        }
+        Ok(())
+    }
 }
 
 fn read_options(params: &mut Params) -> Result<SqlOptions> {
@@ -149,68 +177,11 @@ fn read_options(params: &mut Params) -> Result<SqlOptions> {
         relaxed: params
             .choice("durability", &[("full", false), ("relaxed", true)])?
             .unwrap_or(defaults.relaxed),
+        session_pooler: params
+            .choice("pool_mode", &[("session", true), ("transaction", false)])?
+            .unwrap_or(defaults.session_pooler),
     })
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn config(url: &str) -> Result<Config> {
-        parse_url(&ConnectUrl::parse(url)?)
-    }
-
-    fn hosts(all: &[(&str, u16)]) -> Endpoint {
-        let address =
-            |(host, port): &(&str, u16)| Address { host: (*host).to_owned(), port: *port };
-        Endpoint::Hosts(all.iter().map(address).collect())
-    }
-
-    #[test]
-    fn all_url_forms_are_parsed() {
-        let one = config("postgres://h").unwrap();
-        assert_eq!((one.dialect, one.endpoint), (Dialect::Postgres, hosts(&[("h", 5432)])));
-        assert_eq!(one.options, SqlOptions::default());
-        assert_eq!(one.connect.tls, None);
-        let two = config("postgresql://me@a,b:1/db?strategy=version&pool=2&tls_ca=/ca").unwrap();
-        assert_eq!(two.endpoint, hosts(&[("a", 5432), ("b", 1)]));
-        assert_eq!((two.options.strategy, two.options.pool), (Strategy::Version, 2));
-        assert_eq!(two.connect.database.as_deref(), Some("db"));
-        assert_eq!(two.connect.tls, Some(Tls::VerifyFull));
-        let mysql = config("mysql://u:p@/db?socket=/run/my.sock&table=t&migrate=false").unwrap();
-        assert_eq!(mysql.endpoint, Endpoint::Socket("/run/my.sock".into(), 3306));
-        let second = config("postgres://localhost:5433/db?socket=/run/postgresql").unwrap();
-        assert_eq!(second.endpoint, Endpoint::Socket("/run/postgresql".into(), 5433));
-        assert_eq!((mysql.options.table.as_deref(), mysql.options.migrate), (Some("t"), false));
-    }
-
-    #[test]
-    fn passwords_are_decoded_and_never_shown() {
-        let config = config("postgres://me%3Atoo:p%40ss@h/db").unwrap();
-        assert_eq!(config.connect.username.as_deref(), Some("me:too"));
-        assert_eq!(config.connect.password.as_deref(), Some("p@ss"));
-        let shown = format!("{config:?}");
-        assert!(!shown.contains("p@ss") && !shown.contains("me:too"), "{shown}");
-    }
-
-    #[test]
-    fn invalid_urls_are_rejected_with_a_remedy() {
-        for (url, hint) in [
-            ("postgres:h", "postgres://localhost"),
-            ("postgres://", "name:port"),
-            ("mysql://h", "mysql://host/database"),
-            ("postgres://h?strategy=fast", "`for-update`"),
-            ("postgres://h?sslmode=yes", "`verify-full`"),
-            ("postgres://h?sslmode=disable&tls_ca=/ca", "leave `sslmode=disable` out"),
-            ("postgres://h?tls_cert=/c", "must be set together"),
-            ("postgres://h?pool=0", "from 1 to"),
-            ("postgres://h?sslrootcert=x", "`tls_ca`"),
-            ("postgres://u:p@ss@h", "%40"),
-        ] {
-            let error = config(url).unwrap_err();
-            assert!(matches!(error, Error::Configuration(_)), "{url}: {error}");
-            assert!(error.to_string().contains(hint), "{url}: {error}");
-            assert!(!error.to_string().contains("ss@h"), "{url}: {error}");
-        }
-    }
-}
+mod tests;

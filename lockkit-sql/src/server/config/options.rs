@@ -31,6 +31,9 @@ pub struct SqlOptions {
     /// but a server crash can lose the last grants, so two clients can hold the same key. Default:
     /// `false`.
     pub relaxed: bool,
+    /// PostgreSQL only: declares that any pooler in front of the server is in session mode
+    /// (`pool_mode=session`), which `advisory` needs. Other strategies ignore it. Default: `false`.
+    pub session_pooler: bool,
 }
 
 impl Default for SqlOptions {
@@ -42,6 +45,7 @@ impl Default for SqlOptions {
             migrate: true,
             pool: 8,
             relaxed: false,
+            session_pooler: false,
         }
     }
 }

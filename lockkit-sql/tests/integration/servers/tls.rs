@@ -12,7 +12,7 @@ use tokio::process::Command;
 use crate::common::server::*;
 
 const URL: &str = "LOCKKIT_TEST_TLS_URL";
-const CONNECTED: &str = "outcome: connected";
+pub(super) const CONNECTED: &str = "outcome: connected";
 const REJECTED: &str = "failed the TLS handshake";
 const SYSTEM_ROOTS: &str = "system's root certificates";
 
@@ -32,7 +32,7 @@ async fn child() {
 }
 
 /// Connects in a process with only the variables `env`, and checks that it prints `expected`.
-async fn assert_outcome(url: &str, env: &[(&str, &str)], expected: &str) -> String {
+pub(super) async fn assert_outcome(url: &str, env: &[(&str, &str)], expected: &str) -> String {
     let output = Command::new(std::env::current_exe().unwrap())
         .args(["servers::tls::child", "--exact", "--ignored", "--nocapture"])
         .env_clear()
@@ -128,6 +128,29 @@ async fn a_ca_is_enforced_or_causes_a_warning() {
     ] {
         let error = lock.unwrap().ping().await.unwrap_err();
         assert!(error.to_string().contains(REJECTED), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn the_spellings_of_drivers_verify_the_server() {
+    let postgres = Postgres::builder().tls().start().unwrap();
+    let mysql = MariaDb::builder().tls().start().unwrap();
+    let (first, second) = (postgres.certificates().unwrap(), mysql.certificates().unwrap());
+    for (url, own, other) in [(postgres.url(), first, second), (mysql.url(), second, first)] {
+        let url = authenticated(&url, own);
+        let (right, wrong) = (text(&own.authority()), text(&other.authority()));
+        for query in ["sslmode=verify-full&sslrootcert", "ssl-mode=VERIFY_CA&ssl-ca", "ssl-ca"] {
+            assert_outcome(&format!("{url}&{query}={right}"), &[], CONNECTED).await;
+            assert_outcome(&format!("{url}&{query}={wrong}"), &[], REJECTED).await;
+        }
+        for query in ["sslrootcert=system", "sslaccept=strict"] {
+            let url = format!("{url}&{query}");
+            assert_outcome(&url, &[("SSL_CERT_FILE", &right)], CONNECTED).await;
+            assert_outcome(&url, &[("SSL_CERT_FILE", &wrong)], REJECTED).await;
+        }
+        let env = [("PGSSLMODE", "verify-full"), ("PGSSLROOTCERT", &wrong)];
+        assert_outcome(&format!("{url}&tls_insecure=true"), &env, "is not verified").await;
+        assert_outcome(&format!("{url}&ssl=true"), &[], "only if a CA").await;
     }
 }
 

@@ -25,6 +25,10 @@ pub(crate) fn postgres_verifies(options: &PgConnectOptions) -> bool {
     matches!(options.get_ssl_mode(), PgSslMode::VerifyCa | PgSslMode::VerifyFull)
 }
 
+pub(super) fn mysql_verifies(options: &MySqlConnectOptions) -> bool {
+    matches!(options.get_ssl_mode(), MySqlSslMode::VerifyCa | MySqlSslMode::VerifyIdentity)
+}
+
 pub(crate) async fn postgres(options: PgConnectOptions) -> sqlx::Result<PgConnection> {
     if matches!(options.get_ssl_mode(), PgSslMode::VerifyCa) {
         ensure_default_provider();
@@ -33,12 +37,10 @@ pub(crate) async fn postgres(options: PgConnectOptions) -> sqlx::Result<PgConnec
 }
 
 pub(crate) async fn mysql(options: MySqlConnectOptions) -> sqlx::Result<MySqlConnection> {
-    let mode = options.get_ssl_mode();
-    if matches!(mode, MySqlSslMode::VerifyCa) {
+    if matches!(options.get_ssl_mode(), MySqlSslMode::VerifyCa) {
         ensure_default_provider();
     }
-    let verifies = matches!(mode, MySqlSslMode::VerifyCa | MySqlSslMode::VerifyIdentity);
-    run(verifies, async move { options.connect().await }).await
+    run(mysql_verifies(&options), async move { options.connect().await }).await
 }
 
 /// Polls `connect`, on a blocking thread if it `verifies` a certificate and would otherwise run on

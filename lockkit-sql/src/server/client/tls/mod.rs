@@ -1,16 +1,17 @@
 //! Makes the driver's TLS settings as strict as requested, and warns where that is impossible.
 
+pub(crate) mod files;
 pub(crate) mod handshake;
-pub(crate) mod libpq;
 
 use std::path::{Path, PathBuf};
 
 use lockkit_core::Core;
+use lockkit_core::url::TlsFiles;
 use sqlx::ConnectOptions;
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
-use crate::server::config::DriverOptions;
+use crate::server::config::{DriverOptions, libpq};
 
 const UNUSED_CA: &str = "a CA is configured, but `sslmode` allows plaintext and the server's \
                          certificate is not verified; use `sslmode=verify-full`";
@@ -25,14 +26,14 @@ const SYSTEM_ROOTS: &str = "the SQL driver trusts the system's root certificates
 const ANY_HOST: &str = "the server's host name is not verified, so a certificate that a system \
                         root issued for any host is accepted; use `sslmode=verify-full`";
 
-/// The CA in the driver's options.
-enum Ca {
+/// A certificate or key in the driver's options.
+enum Input {
     File(PathBuf),
     Inline,
 }
 
-impl Ca {
-    /// The driver exposes the CA only as a parameter of its URL. Building that URL panics if the
+impl Input {
+    /// The driver exposes these only as parameters of its URL. Building that URL panics if the
     /// user or the host is not valid in a URL, so the caller must replace both with placeholders.
     fn of(options: &impl ConnectOptions, parameter: &str) -> Option<Self> {
         let url = options.to_url_lossy();
@@ -59,8 +60,15 @@ impl Ca {
 }
 
 /// Adjusts options that came from a URL or from a pool. Accesses the file system, so it must not
-/// run on the background runtime.
-pub(crate) fn enforce(options: DriverOptions, core: &Core) -> DriverOptions {
+/// run on the background runtime. If the URL is `insecure`, no CA turns verification on.
+pub(crate) fn enforce(options: DriverOptions, insecure: bool, core: &Core) -> DriverOptions {
+    if matches!(options, DriverOptions::Postgres(_)) {
+        libpq::warn_about_ignored_variables(core);
+    }
+    if insecure {
+        core.warn(TlsFiles::UNVERIFIED);
+        return options;
+    }
     match options {
         DriverOptions::Postgres(options) => {
             DriverOptions::Postgres(Box::new(postgres(*options, core)))
@@ -70,14 +78,13 @@ pub(crate) fn enforce(options: DriverOptions, core: &Core) -> DriverOptions {
 }
 
 fn postgres(mut options: PgConnectOptions, core: &Core) -> PgConnectOptions {
-    libpq::warn_about_ignored_variables(core);
     let mode = options.get_ssl_mode();
     let is_socket = options.get_socket().is_some() || options.get_host().starts_with('/');
     if is_socket || matches!(mode, PgSslMode::Disable) {
         return options;
     }
-    let mut ca = Ca::of(&options.clone().username("user").host("host"), "sslrootcert");
-    if matches!(&ca, Some(Ca::File(path)) if path.as_os_str() == "system") {
+    let mut ca = Input::of(&options.clone().username("user").host("host"), "sslrootcert");
+    if matches!(&ca, Some(Input::File(path)) if path.as_os_str() == "system") {
         // libpq's keyword for the system's roots. The driver would open a file of that name.
         return options.ssl_root_cert_from_pem(Vec::new()).ssl_mode(PgSslMode::VerifyFull);
     }
@@ -94,7 +101,7 @@ fn postgres(mut options: PgConnectOptions, core: &Core) -> PgConnectOptions {
             // The driver would treat an empty `PGSSLROOTCERT` as a file name.
             None => options.ssl_root_cert_from_pem(Vec::new()),
         };
-        ca = default.map(Ca::File);
+        ca = default.map(Input::File);
     }
     if matches!(mode, PgSslMode::Require) {
         if !can_verify(ca.as_ref(), core) {
@@ -110,7 +117,7 @@ fn postgres(mut options: PgConnectOptions, core: &Core) -> PgConnectOptions {
 }
 
 fn mysql(mut options: MySqlConnectOptions, core: &Core) -> MySqlConnectOptions {
-    let ca = Ca::of(&options.clone().username("user").host("host"), "ssl-ca");
+    let ca = Input::of(&options.clone().username("user").host("host"), "ssl-ca");
     match options.get_ssl_mode() {
         MySqlSslMode::Preferred if ca.is_some() => core.warn(UNUSED_CA),
         MySqlSslMode::Required if can_verify(ca.as_ref(), core) => {
@@ -125,8 +132,8 @@ fn mysql(mut options: MySqlConnectOptions, core: &Core) -> MySqlConnectOptions {
 }
 
 /// Whether `require` verifies the certificate chain. As in libpq, it does if the CA exists.
-fn can_verify(ca: Option<&Ca>, core: &Core) -> bool {
-    if ca.is_some_and(Ca::is_missing) {
+fn can_verify(ca: Option<&Input>, core: &Core) -> bool {
+    if ca.is_some_and(Input::is_missing) {
         core.warn(MISSING_CA);
         return false;
     }
@@ -135,8 +142,8 @@ fn can_verify(ca: Option<&Ca>, core: &Core) -> bool {
 
 /// Warns if more certificates are trusted than the user may expect. The driver always loads the
 /// system's root certificates, and accepts neither a custom verifier nor an already open socket.
-fn warn_about_roots(ca: Option<&Ca>, verifies_host: bool, core: &Core) {
-    if ca.is_some_and(Ca::is_only_root) {
+fn warn_about_roots(ca: Option<&Input>, verifies_host: bool, core: &Core) {
+    if ca.is_some_and(Input::is_only_root) {
         return;
     }
     if ca.is_some() {
