@@ -49,36 +49,25 @@ pub(crate) struct Connector {
     next_check: AtomicU64,
     /// One permit for each optional check in progress.
     checks: Semaphore,
-    timeout: Duration,
     relaxed: bool,
     location: Location,
     core: Core,
 }
 
 impl Connector {
-    /// `timeout` applies to each candidate.
+    /// `timeout` is the configured `connect_timeout`, which applies to each candidate.
     pub(crate) fn new(
         dialect: Dialect,
         candidates: Vec<Candidate>,
-        timeout: Duration,
+        timeout: Option<Duration>,
         relaxed: bool,
         location: Location,
         core: Core,
     ) -> Self {
         let (last_failure, pooled, next_check) = Default::default();
+        let hosts = Arc::new(Hosts::new(candidates, timeout, core.clone()));
         let checks = Semaphore::new(CONCURRENT_CHECKS);
-        Self {
-            dialect,
-            hosts: Arc::new(Hosts::new(candidates, timeout, core.clone())),
-            last_failure,
-            pooled,
-            next_check,
-            checks,
-            timeout,
-            relaxed,
-            location,
-            core,
-        }
+        Self { dialect, hosts, last_failure, pooled, next_check, checks, relaxed, location, core }
     }
 
     /// Connects to the first server that accepts writes, starting with the last one that did.
@@ -125,7 +114,7 @@ impl Connector {
             return None;
         }
         let candidate = self.hosts.current()?;
-        match &candidate.options(&self.core, self.timeout).await.ok()? {
+        match &candidate.options(&self.core, self.hosts.timeout).await.ok()? {
             DriverOptions::Postgres(options) => Some(postgres::base_options(options)),
             DriverOptions::MySql(_) => None,
         }
@@ -155,7 +144,7 @@ impl Connector {
         }
         // If an optional check times out, the caller must still have time to connect without it.
         let optional = (self.op_timeout() / 2).clamp(CHECK_TIMEOUT.0, CHECK_TIMEOUT.1);
-        let limit = if required { self.timeout } else { optional };
+        let limit = if required { self.hosts.timeout } else { optional };
         let checked = tokio::time::timeout(limit, self.check(session)).await.unwrap_or_else(|_| {
             let resume = BootInstant::now().as_nanos().saturating_add(CHECK_BACKOFF_NANOS);
             self.next_check.store(resume, Ordering::Relaxed);
@@ -194,7 +183,7 @@ impl Connector {
         address: Arc<str>,
         options: DriverOptions,
     ) -> Result<Box<Connection>, SqlError> {
-        let timeout = self.timeout;
+        let timeout = self.hosts.timeout;
         let open = async {
             match &options {
                 DriverOptions::Postgres(options) => {

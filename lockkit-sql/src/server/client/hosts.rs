@@ -22,7 +22,7 @@ use crate::server::error::{SqlError, SqlErrorExt};
 /// The minimum time before a host is passed over, however short `op_timeout` is.
 const MIN_DELAY: Duration = Duration::from_millis(250);
 
-/// A `connect_timeout` above the default shows that the user expects hosts to be slow.
+/// The default `connect_timeout`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Opened = Result<Box<Connection>, SqlError>;
@@ -35,7 +35,9 @@ pub(super) struct Hosts {
     /// Whether two hosts have been seen to accept writes at the same time.
     several_writable: AtomicBool,
     /// The `connect_timeout`.
-    timeout: Duration,
+    pub(super) timeout: Duration,
+    /// Whether the user set `timeout`, which makes requests wait that long for a connection.
+    is_timeout_explicit: bool,
     core: Core,
 }
 
@@ -75,9 +77,11 @@ impl Search {
 }
 
 impl Hosts {
-    pub(super) fn new(candidates: Vec<Candidate>, timeout: Duration, core: Core) -> Self {
+    pub(super) fn new(candidates: Vec<Candidate>, timeout: Option<Duration>, core: Core) -> Self {
         let (current, several_writable) = Default::default();
-        Self { candidates, current, several_writable, timeout, core }
+        let is_timeout_explicit = timeout.is_some();
+        let timeout = timeout.unwrap_or(DEFAULT_TIMEOUT);
+        Self { candidates, current, several_writable, timeout, is_timeout_explicit, core }
     }
 
     pub(super) fn current(&self) -> Option<&Candidate> {
@@ -184,11 +188,11 @@ impl Hosts {
         }
     }
 
-    /// How long an attempt runs before the next one starts. Normally, the last host is reached
+    /// How long an attempt runs before the next one starts. By default, the last host is reached
     /// within `op_timeout`.
     fn delay(&self) -> Duration {
         let share = self.share(self.timeout);
-        if self.timeout > DEFAULT_TIMEOUT || self.several_writable.load(Ordering::Relaxed) {
+        if self.is_timeout_explicit || self.several_writable.load(Ordering::Relaxed) {
             return share;
         }
         self.share(self.core.op_timeout()).max(MIN_DELAY).min(share)

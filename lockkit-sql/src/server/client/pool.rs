@@ -25,6 +25,7 @@ use super::connection::{Connection, SocketRuntime};
 use super::connector::Connector;
 use super::idle::{IdleConnections, PendingConnection};
 use super::liveness;
+use super::runtime::can_drive_connections;
 use crate::server::error::SqlError;
 
 /// A bounded pool that opens connections on demand.
@@ -37,8 +38,8 @@ pub(crate) struct Pool {
     /// The idle time after which a connection is checked before use.
     check_after: Duration,
     use_caller_runtimes: bool,
-    /// The last application runtime that could not connect, because it has shut down or has no I/O
-    /// driver.
+    /// The last application runtime that could not connect, because it has shut down or lacks I/O or
+    /// timers.
     unusable_runtime: Mutex<Option<Id>>,
 }
 
@@ -212,12 +213,16 @@ impl Pool {
     async fn open(&self, runtime: Option<&Handle>) -> Result<(Box<Connection>, bool), SqlError> {
         self.idle.make_room(self.size, self.size - self.permits.available_permits());
         if let Some(runtime) = runtime {
-            // If the request is handed off to the background runtime, stop waiting for the caller's
-            // runtime, which may be stalled.
-            match until_taken_over(self.spawn_connect_on(runtime)).await {
-                Some(Ok(conn)) => return Ok((conn?, false)),
-                Some(Err(_)) => *self.unusable_runtime.lock() = Some(runtime.id()),
-                None => {}
+            if can_drive_connections(runtime) {
+                // If the request is handed off to the background runtime, stop waiting for the caller's
+                // runtime, which may be stalled.
+                match until_taken_over(self.spawn_connect_on(runtime)).await {
+                    Some(Ok(conn)) => return Ok((conn?, false)),
+                    Some(Err(_)) => *self.unusable_runtime.lock() = Some(runtime.id()),
+                    None => {}
+                }
+            } else {
+                *self.unusable_runtime.lock() = Some(runtime.id());
             }
             // With slow handshakes, this saves the request from waiting for another one.
             if let Some(conn) = self.idle.take(None) {
