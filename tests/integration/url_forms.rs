@@ -140,7 +140,7 @@ mod sqlite {
     async fn the_parameters_of_sqlx_select_the_same_locks() {
         let directory = tempfile::tempdir().unwrap();
         let url = format!("sqlite://{}/a.db", directory.path().display());
-        lockkit::connect(&format!("{url}?mode=rw")).await.unwrap_err();
+        assert_refused(&format!("{url}?mode=rw"), &["does not exist", "`mode=rwc`"]);
         assert!(!directory.path().join("a.db").exists(), "`mode=rw` created the file");
         let holder = lockkit::connect(&format!("{url}?mode=rwc")).await.unwrap();
         let _guard = holder.acquire("key").await.unwrap();

@@ -60,8 +60,16 @@ pub(super) fn parse_url(url: &ConnectUrl) -> Result<Config> {
         any_filesystem: params.flag("any_filesystem")?.unwrap_or(defaults.any_filesystem),
     };
     params.finish("sqlite")?;
+    let path = absolute(Path::new(&path))?;
+    // SQLite's own error for a missing file does not name the cause.
+    if !may_create && path.try_exists().is_ok_and(|exists| !exists) {
+        return Err(Error::configuration(format!(
+            "`{}` does not exist, and `mode=rw` forbids creating it; write `mode=rwc`",
+            path.display()
+        )));
+    }
     let create = may_create && options.migrate;
-    Ok(Config { path: absolute(Path::new(&path))?, settings, options, create })
+    Ok(Config { path, settings, options, create })
 }
 
 /// Takes the parameters of sqlx and other libraries. Returns whether `mode` allows creating the

@@ -87,7 +87,7 @@ fn is_ignored(line: &str) -> bool {
 }
 
 fn exported(text: &str) -> Option<&str> {
-    text.strip_prefix("export")?.strip_prefix([' ', '\t']).map(str::trim)
+    text.trim_end().strip_prefix("export")?.strip_prefix([' ', '\t']).map(str::trim)
 }
 
 fn is_name(text: &str) -> bool {

@@ -19,6 +19,7 @@ fn each_line_is_a_variable() {
     let read = parse(text).unwrap();
     let entries: Vec<_> = read.iter().map(|(name, v)| format!("{name}:{}", v.text)).collect();
     assert_eq!(entries, ["A:1", "B:x y", "C:a=b#c", "D:", "e.f-g:2"]);
+    assert_eq!(parse("export\t=1").unwrap()["export"].text, "1");
     for (text, line) in [("redis://u:pw@h", 1), ("A=1\n=2", 2), ("A B=1", 1), ("A='1\n2'\n3", 3)] {
         assert_eq!(parse(text), Err(Error::NotAnAssignment { line }), "{text}");
     }
