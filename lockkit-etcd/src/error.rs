@@ -21,6 +21,8 @@ pub(crate) enum Code {
     LeaseNotFound,
     /// The connection must authenticate again.
     StaleAuthToken,
+    /// The server rejected the password or the client certificate, which may have been rotated.
+    LoginFailed,
 }
 
 /// gRPC status codes.
@@ -32,6 +34,18 @@ mod grpc {
     pub(super) const FAILED_PRECONDITION: i32 = 9;
     pub(super) const UNIMPLEMENTED: i32 = 12;
     pub(super) const UNAUTHENTICATED: i32 = 16;
+}
+
+/// How tonic reports that the task that drove the connection ended, usually with its runtime.
+const DRIVER_TASK_ENDED: &str = "Service was not ready";
+
+/// Whether the request failed in the transport. A status that the server sent has no source.
+pub(crate) fn is_transport_failure(error: &EtcdError) -> bool {
+    matches!(error, EtcdError::GRpcStatus(status) if status.source().is_some())
+}
+
+pub(crate) fn has_driver_task_ended(error: &EtcdError) -> bool {
+    matches!(error, EtcdError::GRpcStatus(status) if status.message().contains(DRIVER_TASK_ENDED))
 }
 
 pub(crate) fn connect_timeout(endpoint: impl Display, timeout: Duration) -> BackendError {
@@ -52,6 +66,13 @@ pub(crate) fn from_driver(endpoint: impl Display, error: EtcdError) -> BackendEr
         EtcdError::GRpcStatus(status) if is_connection_refused(status) => {
             BackendError::not_sent("connection failed")
         }
+        // Another endpoint may accept the certificate, so the outcome allows a failover.
+        EtcdError::GRpcStatus(status) if is_certificate_rejected(status) => BackendError::new(
+            ErrorClass::Permission,
+            Outcome::NotSent,
+            "the server requires a valid client certificate (check `tls_cert` and `tls_key`)",
+        )
+        .with_code(Code::LoginFailed),
         EtcdError::GRpcStatus(status) => classify_status(status.code().into(), status.message()),
         EtcdError::LeaseKeepAliveError(text) if text.contains("lease not found") => {
             lease_not_found()
@@ -75,8 +96,7 @@ fn classify_status(code: i32, message: &str) -> BackendError {
     let has = |text| message.contains(text);
     let denied = |text| E::new(ErrorClass::Permission, Outcome::Rejected, text);
     match code {
-        // The task that drove the connection ended with its runtime.
-        _ if has("Service was not ready") => E::not_sent("the connection is closed"),
+        _ if has(DRIVER_TASK_ENDED) => E::not_sent("the connection is closed"),
         // Retryable, because another endpoint may have a valid certificate.
         _ if has("invalid peer certificate") => {
             E::not_sent("the server's certificate is not trusted (set `tls_ca` to its CA)")
@@ -86,12 +106,17 @@ fn classify_status(code: i32, message: &str) -> BackendError {
         _ if has("not supported for learner") || has("not capable") => {
             E::not_sent("the member is a learner or is still starting")
         }
-        grpc::PERMISSION_DENIED => denied("the user needs read and write access to the key prefix"),
+        grpc::PERMISSION_DENIED => denied(
+            "the user needs a role with the `readwrite` permission on the key prefix (`etcdctl \
+             role grant-permission ROLE --prefix=true readwrite PREFIX`)",
+        ),
         grpc::UNAUTHENTICATED => denied("invalid auth token").with_code(Code::StaleAuthToken),
         _ if has("auth store is old") => {
             E::rejected("users or roles changed since login").with_code(Code::StaleAuthToken)
         }
-        _ if has("invalid user ID or password") => denied("wrong user name or password"),
+        _ if has("invalid user ID or password") => {
+            denied("wrong user name or password").with_code(Code::LoginFailed)
+        }
         _ if has("user name is empty") => denied("a user name and password are required"),
         _ if has("authentication is not enabled") => {
             E::configuration("authentication is not enabled (remove the user from the URL)")
@@ -112,6 +137,16 @@ fn classify_status(code: i32, message: &str) -> BackendError {
         _ if has("no leader") => E::unknown("the member has no leader"),
         _ => E::unknown("request failed"),
     }
+}
+
+/// Whether the server ended the TLS handshake with an alert about the client certificate. The
+/// HTTP/2 layer keeps only the text of that alert.
+fn is_certificate_rejected(status: &(dyn StdError + 'static)) -> bool {
+    std::iter::successors(Some(status), |&error| error.source()).any(|error| {
+        let text = error.to_string();
+        let alert = text.split_once("received fatal alert: ").map_or("", |(_, alert)| alert);
+        alert.contains("Certificate") || alert.contains("UnknownCA")
+    })
 }
 
 fn is_connection_refused(status: &(dyn StdError + 'static)) -> bool {

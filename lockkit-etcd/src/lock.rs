@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::url::ConnectUrl;
+use lockkit_core::url::{ConnectUrl, TlsFiles};
 use lockkit_core::{
     Bare, Capabilities, Claim, Consistency, Contender, Core, Cursor, DistributedLock, Failover,
     Fencing, Holder, Key, LeaseKind, Member, Page, Prefix, Result, Server, Settings, Which,
@@ -36,16 +36,21 @@ impl EtcdLock {
     /// on first use.
     ///
     /// The URL accepts [`Settings::PARAMETERS`], the fields of [`EtcdOptions`], `username`,
-    /// `password`, `connect_timeout`, `tls_ca`, `tls_cert` and `tls_key`.
+    /// `password`, `password_file`, `connect_timeout`, `tls_ca`, `tls_cert`, `tls_key` and
+    /// `tls_insecure`.
     ///
     /// # Errors
     /// [`Error::Configuration`](lockkit_core::Error::Configuration) if the URL has no host or an
-    /// invalid parameter, or if a TLS file cannot be read.
+    /// invalid parameter, or if a TLS or password file cannot be read.
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
         let Config { servers, connect, settings, options } = config::parse(url)?;
         let prefix = Prefix::new(&options.prefix)?;
         let core = Core::new(capabilities(), settings);
-        let connector = Arc::new(Connector::new(connect, core.op_timeout())?);
+        core.set_connect_timeout(connect.connect_timeout);
+        if connect.tls_insecure {
+            core.warn(TlsFiles::UNVERIFIED);
+        }
+        let connector = Arc::new(Connector::new(connect, core.clone())?);
         let endpoints =
             servers.into_iter().map(|server| Endpoint::new(server, Arc::clone(&connector)));
         Ok(Self::new(core, Endpoints::new(endpoints.collect()), prefix))
@@ -76,6 +81,15 @@ impl EtcdLock {
     fn new(core: Core, endpoints: Endpoints, prefix: Prefix) -> Self {
         Self { shared: Arc::new(Shared::new(core, endpoints, prefix)) }
     }
+
+    /// Runs a request that is safe to repeat.
+    async fn query<T, F>(&self, request: impl Fn(Arc<Shared>) -> F) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        self.core().run_with_retry(|| request(Arc::clone(&self.shared))).await
+    }
 }
 
 impl fmt::Debug for EtcdLock {
@@ -96,29 +110,31 @@ impl DistributedLock for EtcdLock {
     }
 
     async fn ping(&self) -> Result<()> {
-        let shared = Arc::clone(&self.shared);
-        self.core().run(async move { shared.ping().await }).await
+        self.query(|shared| async move { shared.ping().await }).await
     }
 
     async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        let (shared, key) = (Arc::clone(&self.shared), key.clone());
-        self.core().run(async move { shared.inspect(&key).await }).await
+        self.query(|shared| {
+            let key = key.clone();
+            async move { shared.inspect(&key).await }
+        })
+        .await
     }
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
-        let shared = Arc::clone(&self.shared);
-        let (prefix, from) = (prefix.to_owned(), from.cloned());
-        self.core().run(async move { shared.list(&prefix, from.as_ref()).await }).await
+        self.query(|shared| {
+            let (prefix, from) = (prefix.to_owned(), from.cloned());
+            async move { shared.list(&prefix, from.as_ref()).await }
+        })
+        .await
     }
 
     async fn servers(&self) -> Result<Vec<Server>> {
-        let shared = Arc::clone(&self.shared);
-        self.core().run(async move { shared.servers().await }).await
+        self.query(|shared| async move { shared.servers().await }).await
     }
 
     async fn members(&self) -> Result<Vec<Member>> {
-        let shared = Arc::clone(&self.shared);
-        self.core().run(async move { shared.members().await }).await
+        self.query(|shared| async move { shared.members().await }).await
     }
 
     fn bare(&self, key: Key) -> Bare {

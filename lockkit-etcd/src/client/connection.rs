@@ -1,9 +1,8 @@
-//! A connection to one endpoint, opened on first use and replaced when it stops responding.
+//! A connection to one endpoint, opened on first use and replaced when it fails.
 
-use std::error::Error as _;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use etcd_client::Client;
@@ -14,7 +13,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::connector::Connector;
-use crate::error::BackendError;
+use crate::error::{BackendError, Code, from_driver, has_driver_task_ended, is_transport_failure};
 
 /// Manages one driver client, which owns one HTTP/2 connection.
 pub(crate) struct Connection {
@@ -22,8 +21,10 @@ pub(crate) struct Connection {
     /// The runtime that drives the connection. `None` means the background runtime.
     caller_runtime: Option<Handle>,
     state: Mutex<State>,
-    /// In nanoseconds since boot.
-    last_response: AtomicU64,
+    /// Whether the current client has received a response. Until then it may still be connecting.
+    responded: AtomicBool,
+    /// When the current client becomes [idle](Self::is_idle), in nanoseconds since boot.
+    idle_from: AtomicU64,
 }
 
 #[derive(Clone)]
@@ -45,8 +46,8 @@ struct State {
     connected_at: Option<Instant>,
     /// Receives the result of the connection attempt in progress.
     connecting: Option<watch::Receiver<Option<ConnectResult>>>,
-    /// Set if the caller's runtime dropped a connection attempt, because that runtime shut down or
-    /// has no I/O driver.
+    /// Set if the caller's runtime dropped a connection attempt or the driver's task, because that
+    /// runtime shut down or has no I/O driver.
     runtime_unusable: bool,
     /// If set, a new client is passed to the calls that are waiting for it but is not cached.
     closed: bool,
@@ -61,10 +62,10 @@ pub(crate) struct Connected {
 }
 
 /// For how long after a response a connection is assumed to be alive.
-const ASSUME_ALIVE_FOR: Duration = Duration::from_secs(15);
+const ASSUME_ALIVE_FOR: Duration = Duration::from_secs(1);
 
 /// A client younger than this is not discarded after a timeout, because the server may just be
-/// slow.
+/// slow. It also limits how often an outage makes the client read its TLS files.
 const MIN_CLIENT_AGE: Duration = Duration::from_millis(500);
 
 impl Connection {
@@ -73,7 +74,8 @@ impl Connection {
             source,
             caller_runtime,
             state: Mutex::default(),
-            last_response: AtomicU64::new(0),
+            responded: AtomicBool::new(false),
+            idle_from: AtomicU64::new(u64::MAX),
         })
     }
 
@@ -123,39 +125,82 @@ impl Connection {
     }
 
     pub(crate) fn record_response(&self) {
-        self.last_response.store(BootInstant::now().as_nanos(), Ordering::Relaxed);
+        self.responded.store(true, Ordering::Relaxed);
+        self.assume_alive_for(ASSUME_ALIVE_FOR);
     }
 
-    /// Whether a response arrived within `ASSUME_ALIVE_FOR`. If not, the connection may be dead:
+    fn assume_alive_for(&self, duration: Duration) {
+        self.idle_from.store((BootInstant::now() + duration).as_nanos(), Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_responded(&self) -> bool {
+        self.responded.load(Ordering::Relaxed)
+    }
+
+    /// Whether the connection has had no recent response, and could be replaced. It may be dead:
     /// networks drop idle connections without notice.
-    pub(crate) fn responded_recently(&self) -> bool {
-        BootInstant::now()
-            < BootInstant::from_nanos(self.last_response.load(Ordering::Relaxed)) + ASSUME_ALIVE_FOR
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.is_external()
+            && BootInstant::now().as_nanos() >= self.idle_from.load(Ordering::Relaxed)
+    }
+
+    /// Whether the client of this generation is still in use and is not idle.
+    pub(crate) fn is_alive(&self, generation: u64) -> bool {
+        let state = self.state.lock();
+        state.generation == generation && state.client.is_some() && !self.is_idle()
+    }
+
+    pub(crate) fn is_external(&self) -> bool {
+        matches!(self.source, ClientSource::External(_))
     }
 
     pub(crate) fn is_runtime_unusable(&self) -> bool {
         self.state.lock().runtime_unusable
     }
 
-    /// Discards the client of this generation, so that the next call reconnects.
+    /// Discards the client of this generation after a timeout, so that the next call reconnects. A
+    /// client that may still be connecting is kept until `connect_timeout` has elapsed.
     pub(crate) fn discard(&self, generation: u64) {
-        let mut state = self.state.lock();
-        let old =
-            state.connected_at.is_none_or(|connected_at| connected_at.elapsed() >= MIN_CLIENT_AGE);
-        if state.generation == generation && old {
-            state.client = None;
-        }
+        let ClientSource::Managed { connector, .. } = &self.source else { return };
+        let connecting = if self.has_responded() { Duration::ZERO } else { connector.timeout() };
+        self.discard_if_older(generation, MIN_CLIENT_AGE.max(connecting));
     }
 
-    /// Replaces a TLS client after a transport error. The driver would keep reconnecting with the
-    /// certificates that it was created with, even after they have been rotated.
-    pub(crate) fn reload_tls_after(&self, error: &etcd_client::Error, generation: u64) {
-        // A status that the server sent has no source.
-        if matches!(error, etcd_client::Error::GRpcStatus(status) if status.source().is_some())
-            && let ClientSource::Managed { connector, .. } = &self.source
-            && connector.uses_tls()
-        {
-            self.discard(generation);
+    /// Like [`discard`](Self::discard), for the current client.
+    pub(crate) fn discard_current(&self) {
+        let generation = self.state.lock().generation;
+        self.discard(generation);
+    }
+
+    /// Converts the error of a request, and discards its client if the login or the transport
+    /// failed. The driver would keep using the password and the certificates that it was created
+    /// with, even after they have been rotated.
+    pub(crate) fn on_error(
+        &self,
+        endpoint: &str,
+        error: etcd_client::Error,
+        generation: u64,
+    ) -> BackendError {
+        let (broke, task_ended) = (is_transport_failure(&error), has_driver_task_ended(&error));
+        let error = from_driver(endpoint, error);
+        if task_ended && self.caller_runtime.is_some() {
+            self.state.lock().runtime_unusable = true;
+        }
+        if task_ended || matches!(error.code, Some(Code::LoginFailed | Code::StaleAuthToken)) {
+            self.discard_if_older(generation, Duration::ZERO);
+        } else if broke {
+            let min_age = if self.has_responded() { Duration::ZERO } else { MIN_CLIENT_AGE };
+            self.discard_if_older(generation, min_age);
+        }
+        error
+    }
+
+    fn discard_if_older(&self, generation: u64, min_age: Duration) {
+        let mut state = self.state.lock();
+        let old = state.connected_at.is_none_or(|connected_at| connected_at.elapsed() >= min_age);
+        if state.generation == generation && old {
+            state.client = None;
+            self.idle_from.store(u64::MAX, Ordering::Relaxed);
         }
     }
 
@@ -186,6 +231,8 @@ impl ConnectAttempt {
             let mut state = self.connection.state.lock();
             state.generation += 1;
             state.connected_at = Some(Instant::now());
+            self.connection.responded.store(false, Ordering::Relaxed);
+            self.connection.assume_alive_for(connector.timeout().max(ASSUME_ALIVE_FOR));
             state.client = (!state.closed).then(|| Arc::clone(&client));
             Connected { client, generation: state.generation }
         });

@@ -3,14 +3,19 @@
 use std::time::Duration;
 
 use etcd_client::{Certificate, Client, ConnectOptions, Identity, TlsOptions};
+use lockkit_core::Core;
+use lockkit_core::support::Outcome;
 use lockkit_core::url::{Address, TlsCache, TlsFiles, TlsPem};
 use rustls::RootCertStore;
+use tonic::transport::Endpoint;
 
-use crate::config::ConnectConfig;
+use super::unverified;
+use crate::config::{ConnectConfig, NO_USER};
 use crate::error::{BackendError, connect_timeout, from_driver};
 
 #[derive(Debug)]
 pub(crate) struct Connector {
+    core: Core,
     config: ConnectConfig,
     tls: Option<TlsCache<Option<TlsOptions>>>,
     timeout: Duration,
@@ -22,35 +27,60 @@ const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Connector {
     /// Blocks while it reads the TLS files.
-    pub(crate) fn new(config: ConnectConfig, timeout: Duration) -> lockkit_core::Result<Self> {
-        let tls = config.tls.clone().map(|files| TlsCache::new(files, tls_options)).transpose()?;
-        Ok(Self { timeout: config.connect_timeout.unwrap_or(timeout), config, tls })
+    pub(crate) fn new(config: ConnectConfig, core: Core) -> lockkit_core::Result<Self> {
+        let verifies = !config.tls_insecure;
+        let build = move |pem| tls_options(pem, verifies);
+        let tls = config.tls.clone().map(|files| TlsCache::new(files, build)).transpose()?;
+        Ok(Self { timeout: config.connect_timeout.unwrap_or(core.op_timeout()), core, config, tls })
     }
 
-    pub(crate) fn uses_tls(&self) -> bool {
-        self.tls.is_some()
+    /// How long a connection may take to open.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout
     }
 
-    /// Connects on the current runtime. Each client gets a single endpoint, because the driver's
-    /// load balancer keeps sending requests to endpoints that are down.
+    /// Creates a client on the current runtime, with the current credentials and TLS files. Without
+    /// credentials, the driver connects only when it sends the first request.
     pub(crate) async fn connect(&self, address: &Address) -> Result<Client, BackendError> {
-        let options = self.options().await?;
-        let scheme = if self.config.tls.is_some() { "https" } else { "http" };
-        let connect = Client::connect([format!("{scheme}://{address}")], Some(options));
-        match tokio::time::timeout(self.timeout, connect).await {
-            Ok(connected) => connected.map_err(|e| match self.config.tls {
-                // The driver connects lazily, so this error comes from parsing the certificates.
-                Some(_) if matches!(e, etcd_client::Error::TransportError(_)) => {
-                    BackendError::configuration(TlsFiles::MALFORMED)
-                }
-                _ => from_driver(address, e),
-            }),
+        let (options, tls) = (self.options().await?, self.tls().await?);
+        let uses_tls = tls.is_some();
+        match tokio::time::timeout(self.timeout, self.open(address, options, tls)).await {
+            Ok(Ok(client)) => Ok(client),
+            // A failed handshake is a gRPC status, so this error comes from parsing the files.
+            Ok(Err(etcd_client::Error::TransportError(_))) if uses_tls => {
+                Err(BackendError::configuration(TlsFiles::MALFORMED))
+            }
+            Ok(Err(error)) => Err(from_driver(address, error)),
             Err(_) => Err(connect_timeout(address, self.timeout)),
         }
     }
 
+    /// Each client gets a single endpoint, because the driver's load balancer keeps sending
+    /// requests to endpoints that are down.
+    async fn open(
+        &self,
+        address: &Address,
+        options: ConnectOptions,
+        tls: Option<TlsOptions>,
+    ) -> Result<Client, etcd_client::Error> {
+        let Some(tls) = tls else {
+            return Client::connect([format!("http://{address}")], Some(options)).await;
+        };
+        let url = format!("https://{address}");
+        if !self.config.tls_insecure {
+            return Client::connect([url], Some(options.with_tls(tls))).await;
+        }
+        // The driver applies the transport settings in `options` only to its own channels.
+        let endpoint = Endpoint::from_shared(url)?
+            .connect_timeout(self.timeout)
+            .http2_keep_alive_interval(PING_INTERVAL)
+            .keep_alive_timeout(PING_TIMEOUT)
+            .keep_alive_while_idle(false);
+        unverified::connect(endpoint, tls, options).await
+    }
+
     async fn options(&self) -> Result<ConnectOptions, BackendError> {
-        let mut options = ConnectOptions::new()
+        let options = ConnectOptions::new()
             .with_connect_timeout(self.timeout)
             .with_keep_alive(PING_INTERVAL, PING_TIMEOUT)
             // etcd disconnects clients that ping without an active request or stream.
@@ -58,23 +88,34 @@ impl Connector {
             // Makes a member without a leader fail requests instead of letting them hang.
             .with_require_leader(true)
             .with_auto_token_refresh(true);
-        if let Some((name, password)) = &self.config.user {
-            options = options.with_user(name, password);
+        let credentials = self.core.credentials(&self.config.login, self.timeout).await;
+        // Every endpoint would wait for the same provider, so the outcome prevents a failover.
+        let credentials =
+            credentials.map_err(|error| BackendError::from_error(&error, Outcome::Rejected))?;
+        match (credentials.username(), credentials.password()) {
+            (Some(name), Some(password)) => Ok(options.with_user(name, password)),
+            (None, None) => Ok(options),
+            (None, Some(_)) => Err(BackendError::configuration(NO_USER)),
+            (Some(_), None) => Err(BackendError::configuration(
+                "the URL has a user without a password; write `user:password@host`, or set \
+                 `password_file` or a credentials provider",
+            )),
         }
-        if let Some(tls) = &self.tls {
-            let tls = tls.get(self.timeout).await;
-            options = options.with_tls(tls.ok_or_else(|| {
-                BackendError::configuration("no system root certificates were found; set `tls_ca`")
-            })?);
-        }
-        Ok(options)
+    }
+
+    async fn tls(&self) -> Result<Option<TlsOptions>, BackendError> {
+        let Some(tls) = &self.tls else { return Ok(None) };
+        tls.get(self.timeout).await.map(Some).ok_or_else(|| {
+            BackendError::configuration("no system root certificates were found; set `tls_ca`")
+        })
     }
 }
 
 /// Returns `None` if `tls_ca` is not set and the system has no root certificates. Blocks while it
 /// reads the system's certificates.
-fn tls_options(TlsPem { ca, client }: TlsPem) -> Option<TlsOptions> {
+fn tls_options(TlsPem { ca, client }: TlsPem, verifies: bool) -> Option<TlsOptions> {
     let mut tls = match ca {
+        _ if !verifies => TlsOptions::new(),
         Some(ca) => TlsOptions::new().ca_certificate(Certificate::from_pem(ca)),
         None => {
             // `with_native_roots` would read the certificates later, blocking the background

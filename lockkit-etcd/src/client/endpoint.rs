@@ -56,6 +56,13 @@ impl Endpoint {
         caller_runtime.and_then(callers).unwrap_or_else(|| Arc::clone(&self.background))
     }
 
+    /// Makes the next call on each idle connection reconnect. Their open streams continue.
+    pub(crate) fn discard_idle(&self) {
+        let callers = self.callers.all();
+        let idle = callers.iter().chain([&self.background]).filter(|each| each.is_idle());
+        idle.for_each(|connection| connection.discard_current());
+    }
+
     /// Closes all connections. Later calls use temporary ones.
     pub(crate) fn close(&self) {
         self.background.close();

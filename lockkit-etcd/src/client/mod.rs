@@ -4,6 +4,7 @@ mod connection;
 mod connector;
 mod endpoint;
 mod request;
+mod unverified;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use crate::error::{BackendError, Code};
+use connection::Connection;
 pub(crate) use connector::Connector;
 pub(crate) use endpoint::Endpoint;
 use request::{Completed, PendingRequest, next_completed};
@@ -87,28 +89,56 @@ impl Endpoints {
         (Arc::clone(&self.endpoints[epoch % self.endpoints.len()]), epoch)
     }
 
-    /// Prefers the next endpoint, unless another call has already failed over since `epoch`.
+    /// Reports that a stream to the endpoint of `epoch` failed, and prefers the next endpoint. The
+    /// failed one gets a new driver client, in case the cause was a rotated password or certificate.
     pub(crate) fn fail_over(&self, epoch: usize) {
+        if self.prefer_next(epoch) {
+            self.endpoints[epoch % self.endpoints.len()].connection(None).discard_current();
+        }
+    }
+
+    /// Returns `false` if another call has already failed over since `epoch`.
+    fn prefer_next(&self, epoch: usize) -> bool {
         let next = epoch.wrapping_add(1);
         let changed =
             self.epoch.compare_exchange(epoch, next, Ordering::AcqRel, Ordering::Acquire).is_ok();
         if changed && self.endpoints.len() > 1 {
             self.preferred_changed.notify_waiters();
         }
+        changed
+    }
+
+    /// Called when one idle connection turns out to be stale. Whatever dropped it has probably
+    /// dropped the other idle ones too.
+    fn discard_idle(&self) {
+        self.endpoints.iter().for_each(|endpoint| endpoint.discard_idle());
     }
 
     /// How long to wait for one endpoint before also trying the next: an equal share of `timeout`,
     /// or longer if the cluster is slow. Hedging too early adds load and leaves requests in doubt.
     pub(crate) fn hedge_delay(&self, timeout: Duration) -> Duration {
         match u32::try_from(self.endpoints.len()) {
-            Ok(n) if n > 1 => self
-                .expected_latency()
-                .min(timeout * 3 / 4)
-                .max(timeout / n)
-                .max(MIN_HEDGE_DELAY)
-                .min(timeout),
+            Ok(n) if n > 1 => self.share_of(timeout, n),
             _ => timeout,
         }
+    }
+
+    fn share_of(&self, timeout: Duration, shares: u32) -> Duration {
+        let slow = self.expected_latency().min(timeout * 3 / 4);
+        slow.max(timeout / shares).max(MIN_HEDGE_DELAY).min(timeout)
+    }
+
+    /// How long to wait for `request` before sending another copy.
+    fn hedge_delay_of<T>(&self, request: &PendingRequest<'_, T>, timeout: Duration) -> Duration {
+        let mut delay = self.hedge_delay(timeout);
+        // Even with one endpoint, leave time to retry on the background connection or a new one.
+        if request.connection.caller_runtime().is_some() {
+            delay = delay.min(timeout / 2);
+        }
+        if request.was_idle {
+            delay = delay.min(self.share_of(timeout, 3));
+        }
+        delay
     }
 
     pub(crate) fn expected_latency(&self) -> Duration {
@@ -165,21 +195,15 @@ impl Endpoints {
         // The first endpoint is tried twice, because its connection may only have been stale.
         let mut tries_left = self.endpoints.len() + 1;
         let (mut in_doubt, mut last_error) = (false, None);
-        // Each driver client has its own auth token, which is refreshed at most once per call.
-        let mut refreshed: Vec<Arc<Client>> = Vec::new();
+        // Each driver client logs in separately, and a call may use every endpoint's and the caller's.
+        let mut logins_left = self.endpoints.len() + 1;
         let mut pending = Vec::new();
         loop {
             let now = Instant::now();
             if tries_left > 0 && now < deadline {
                 tries_left -= 1;
                 let request = PendingRequest::new(self.preferred(), caller_runtime.take(), &send);
-                // Even with one endpoint, leave time to retry on the background connection.
-                let max_delay = if request.connection.caller_runtime().is_some() {
-                    timeout / 2
-                } else {
-                    timeout
-                };
-                hedge_delay = self.hedge_delay(timeout).min(max_delay);
+                hedge_delay = self.hedge_delay_of(&request, timeout);
                 pending.push(request);
             }
             let hedge_at =
@@ -201,21 +225,20 @@ impl Endpoints {
                 Ok(None) => break,
                 Err(_) => {
                     let would_retry_same_server = self.endpoints.len() == 1 && hedge_at < deadline;
-                    let live =
-                        pending.last().filter(|request| request.connection.responded_recently());
-                    let caller_runtime =
-                        live.and_then(|request| request.connection.caller_runtime().cloned());
-                    if let Some(caller_runtime) = caller_runtime.filter(|_| would_retry_same_server)
-                        && runs_tasks(&caller_runtime, hedge_delay / 4).await
+                    let last = pending.last().map(|request| Arc::clone(&request.connection));
+                    if pending.last().is_some_and(PendingRequest::is_on_stale_connection) {
+                        self.discard_idle();
+                    } else if let Some(connection) = last.filter(|_| would_retry_same_server)
+                        && is_driven(&connection, hedge_delay / 4).await
                     {
-                        // The runtime is running, so the server is slow. A retry would add load.
+                        // The server is slow. A retry would add load.
                         (tries_left, hedge_delay) = (0, timeout);
                         continue;
                     }
                     if let Some(request) = pending.last_mut() {
                         request.overdue = true;
                         last_error = Some(request.timeout_error(hedge_delay));
-                        self.fail_over(request.epoch);
+                        self.prefer_next(request.epoch);
                     }
                     if hedge_at < deadline {
                         continue;
@@ -223,7 +246,7 @@ impl Endpoints {
                     break;
                 }
             };
-            let Completed { epoch, client, sent, result } = completed;
+            let Completed { epoch, client, connection, was_idle, sent, result } = completed;
             let error = match result {
                 Ok(value) => {
                     self.record_latency(sent);
@@ -238,14 +261,16 @@ impl Endpoints {
             };
             match (error.outcome, client) {
                 (_, Some(client))
-                    if error.code == Some(Code::StaleAuthToken)
-                        && !refreshed.iter().any(|known| Arc::ptr_eq(known, &client)) =>
+                    if matches!(error.code, Some(Code::StaleAuthToken | Code::LoginFailed))
+                        && logins_left > 0 =>
                 {
-                    tries_left += 1;
-                    // The retry reports any authentication error. Without the box, this rarely used
-                    // future would multiply the size of every call's future.
-                    let _ = timeout_at(deadline, Box::pin(client.refresh_token())).await;
-                    refreshed.push(client);
+                    (logins_left, tries_left) = (logins_left - 1, tries_left + 1);
+                    // Any other client has been discarded, and its replacement logs in.
+                    if connection.is_external() {
+                        // The retry reports any authentication error. Without the box, this rarely
+                        // used future would multiply the size of every call's future.
+                        let _ = timeout_at(deadline, Box::pin(client.refresh_token())).await;
+                    }
                 }
                 (Outcome::Rejected, _) => {
                     in_doubt |= pending.iter().any(PendingRequest::was_sent);
@@ -253,7 +278,10 @@ impl Endpoints {
                 }
                 (outcome, _) => {
                     in_doubt |= outcome == Outcome::Unknown;
-                    self.fail_over(epoch);
+                    if was_idle {
+                        self.discard_idle();
+                    }
+                    self.prefer_next(epoch);
                 }
             }
             last_error = Some(error);
@@ -273,5 +301,14 @@ impl Endpoints {
         for endpoint in &self.endpoints {
             endpoint.close();
         }
+    }
+}
+
+/// Whether a retry on the background connection would gain nothing: `connection` is that
+/// connection, or it is open and its runtime runs a task within `limit`.
+async fn is_driven(connection: &Connection, limit: Duration) -> bool {
+    match connection.caller_runtime() {
+        Some(runtime) => connection.has_responded() && runs_tasks(runtime, limit).await,
+        None => true,
     }
 }

@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 
 use super::connection::Connection;
 use super::endpoint::Endpoint;
-use crate::error::{BackendError, connect_timeout, from_driver, response_timeout};
+use crate::error::{BackendError, connect_timeout, response_timeout};
 
 /// The driver client, if connecting succeeded, and the result of the request.
 type RequestOutput<T> = (Option<Arc<Client>>, Result<T, BackendError>);
@@ -24,6 +24,8 @@ pub(super) struct PendingRequest<'a, T> {
     pub(super) epoch: usize,
     /// Whether the hedge delay has passed without a response.
     pub(super) overdue: bool,
+    /// Whether the connection was idle when the request started.
+    pub(super) was_idle: bool,
     /// When the request was sent, in nanoseconds since boot. Zero while still connecting.
     sent: Arc<AtomicU64>,
     /// The generation of the driver client that sent the request.
@@ -34,6 +36,8 @@ pub(super) struct PendingRequest<'a, T> {
 pub(super) struct Completed<T> {
     pub(super) epoch: usize,
     pub(super) client: Option<Arc<Client>>,
+    pub(super) connection: Arc<Connection>,
+    pub(super) was_idle: bool,
     pub(super) sent: BootInstant,
     pub(super) result: Result<T, BackendError>,
 }
@@ -49,6 +53,7 @@ impl<'a, T> PendingRequest<'a, T> {
     {
         let (sent, generation) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
         let connection = endpoint.connection(caller_runtime);
+        let was_idle = connection.is_idle();
         let future = {
             let (endpoint, connection) = (Arc::clone(&endpoint), Arc::clone(&connection));
             let (sent, generation) = (Arc::clone(&sent), Arc::clone(&generation));
@@ -60,21 +65,25 @@ impl<'a, T> PendingRequest<'a, T> {
                 generation.store(connected.generation, Ordering::Release);
                 sent.store(BootInstant::now().as_nanos(), Ordering::Release);
                 let response = send(Arc::clone(&connected.client)).await;
-                if let Err(error) = &response {
-                    connection.reload_tls_after(error, connected.generation);
-                }
-                (
-                    Some(connected.client),
-                    response.map_err(|error| from_driver(endpoint.name(), error)),
-                )
+                let convert =
+                    |error| connection.on_error(endpoint.name(), error, connected.generation);
+                let response = response.map_err(convert);
+                (Some(connected.client), response)
             }
         };
         let (overdue, future) = (false, Box::pin(future));
-        Self { endpoint, connection, epoch, overdue, sent, generation, future }
+        Self { endpoint, connection, epoch, overdue, was_idle, sent, generation, future }
     }
 
     pub(super) fn was_sent(&self) -> bool {
         self.sent.load(Ordering::Acquire) > 0
+    }
+
+    /// Whether the request was sent on an idle connection that has received nothing since.
+    pub(super) fn is_on_stale_connection(&self) -> bool {
+        self.was_idle
+            && self.was_sent()
+            && !self.connection.is_alive(self.generation.load(Ordering::Acquire))
     }
 
     pub(super) fn timeout_error(&self, waited: Duration) -> BackendError {
@@ -100,12 +109,20 @@ pub(super) async fn next_completed<T>(
         }
         for index in 0..pending.len() {
             if let Poll::Ready((client, result)) = pending[index].future.as_mut().poll(cx) {
-                let PendingRequest { epoch, sent, connection, .. } = pending.remove(index);
+                let PendingRequest { epoch, sent, connection, was_idle, .. } =
+                    pending.remove(index);
                 if result.is_ok() {
                     connection.record_response();
                 }
                 let sent = BootInstant::from_nanos(sent.load(Ordering::Acquire));
-                return Poll::Ready(Some(Completed { epoch, client, sent, result }));
+                return Poll::Ready(Some(Completed {
+                    epoch,
+                    client,
+                    connection,
+                    was_idle,
+                    sent,
+                    result,
+                }));
             }
         }
         Poll::Pending

@@ -1,18 +1,84 @@
-//! TLS: trusted roots, reloaded files and the crypto provider.
+//! TLS: trusted roots, rotated files, skipped verification and the crypto provider.
 
-use conformance_tests::servers::Etcd;
+use std::fs;
+
+use conformance_tests::servers::{Certificates, Data, Etcd};
 use conformance_tests::tls_checks::{check_tls_files, private_system_roots};
-use lockkit_core::url::ConnectUrl;
+use lockkit_core::url::{ConnectUrl, TlsFiles};
+use lockkit_core::{DistributedLock, LockExt};
 use lockkit_etcd::EtcdLock;
 use rustls::crypto::CryptoProvider;
+
+use crate::clients::must_acquire;
+use crate::connections::{TIMES, assert_renewed};
+
+fn open(rest: &str) -> EtcdLock {
+    EtcdLock::from_url(&ConnectUrl::parse(&format!("etcds://{rest}")).unwrap()).unwrap()
+}
+
+fn identity(files: &Certificates) -> String {
+    let (cert, key) = files.client();
+    format!("tls_cert={}&tls_key={}", cert.display(), key.display())
+}
 
 #[tokio::test]
 async fn files_replace_the_system_roots_and_are_reloaded_without_blocking() {
     let Some(roots) = private_system_roots() else { return };
     let server = Etcd::builder().tls().start().unwrap();
-    let open = |rest: &str| {
-        EtcdLock::from_url(&ConnectUrl::parse(&format!("etcds://{rest}")).unwrap()).unwrap()
-    };
     check_tls_files(&roots, server.address(), server.certificates().unwrap(), open).await;
     assert!(CryptoProvider::get_default().is_none(), "a provider was installed");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn held_lock_survives_a_new_client_certificate() {
+    let server = Etcd::builder().tls().start().unwrap();
+    let files = server.certificates().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let ca = directory.path().join("server-ca.pem");
+    fs::copy(files.authority(), &ca).unwrap();
+    let url = format!("{}?{TIMES}&tls_ca={}&{}", server.address(), ca.display(), identity(files));
+    let (holder, idle) = (open(&url), open(&url));
+    let next = Certificates::make(directory.path()).unwrap();
+    must_acquire(&idle, "other").await.release().await.unwrap();
+    let guard = must_acquire(&holder, "held").await;
+
+    // After the restart, the server trusts only the authority of the new certificate.
+    fs::copy(next.authority(), files.authority()).unwrap();
+    fs::copy(next.client().0, files.client().0).unwrap();
+    fs::copy(next.client().1, files.client().1).unwrap();
+    server.process().restart(Data::Kept).unwrap();
+    idle.try_acquire("other").await.unwrap().unwrap().release().await.unwrap();
+    assert_renewed(&guard).await;
+    guard.release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tls_insecure_skips_verification_and_warns() {
+    let server = Etcd::builder().tls().user("app", "secret", "lockkit:").start().unwrap();
+    let identity = identity(server.certificates().unwrap());
+    let url = format!("app:secret@{}?{TIMES}&{identity}", server.address());
+    let verifying = open(&url);
+    verifying.ping().await.unwrap_err();
+    assert!(verifying.core().warnings().is_empty());
+    let lock = open(&format!("{url}&tls_insecure=true"));
+    assert_eq!(lock.core().warnings(), [TlsFiles::UNVERIFIED.into()]);
+    must_acquire(&lock, "k").await.release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rejected_client_certificate_is_named() {
+    let server = Etcd::builder().tls().start().unwrap();
+    let ca = server.certificates().unwrap().authority();
+    let url = format!("{}?{TIMES}&tls_ca={}", server.address(), ca.display());
+    // The server may reset the connection before the client has read the TLS alert.
+    let mut errors = Vec::new();
+    while errors.len() < 50 {
+        match open(&url).ping().await.unwrap_err() {
+            lockkit_core::Error::Permission(error) if error.message().contains("`tls_cert`") => {
+                return;
+            }
+            error => errors.push(error),
+        }
+    }
+    panic!("{:#?}", &errors[..5]);
 }
