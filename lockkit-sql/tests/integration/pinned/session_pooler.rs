@@ -113,7 +113,7 @@ async fn a_false_declaration_is_refused() {
     }
 }
 
-/// The reload comes after the client's test of the declaration.
+/// The change comes after the client's test of the declaration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_to_transaction_mode_does_not_admit_a_second_holder() {
     let server = Postgres::start().unwrap();
@@ -128,6 +128,7 @@ async fn a_change_to_transaction_mode_does_not_admit_a_second_holder() {
 
     let second = rival.try_acquire(contended_request(KEY)).await;
     assert!(!matches!(second, Ok(Some(_))), "two holders");
+    assert!(matches!(second, Err(Error::Configuration(_))), "{second:?}");
     // Another application now occupies the session that holds the lock.
     let mut application = open(&pooler.url()).await;
     sqlx::raw_sql("BEGIN").execute(&mut application).await.unwrap();
