@@ -51,7 +51,7 @@ impl SqlLock {
     /// `mysql://[user[:password]@]host[,host]/database`. It connects on first use, to the first
     /// host that accepts writes.
     ///
-    /// The URL may have the forms and parameters of sqlx and libpq, such as Unix sockets, `sslmode`,
+    /// The URL may use the forms and parameters of sqlx and libpq, such as sockets, `sslmode`,
     /// `sslrootcert`, `options` and `connect_timeout`. lockkit adds [`Settings::PARAMETERS`], those
     /// of [`SqlOptions`], `username`, `password_file`, `socket`, `tls_ca`, `tls_cert`, `tls_key`,
     /// `tls_insecure` and, for MySQL, `cleartext_password`. Parameters that only tune another

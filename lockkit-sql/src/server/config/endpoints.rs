@@ -211,7 +211,7 @@ fn postgres(
         None if written.iter().any(|host| host.port.is_some()) => {
             written.iter().map(|host| host.port).collect()
         }
-        // lockkit 0.1.0 uses the default port for such a URL, and all versions must share its locks.
+        // lockkit 0.1.0 uses the default port here, and all versions must select the same locks.
         None if names_tcp_host => {
             if env("PGPORT").is_some_and(|port| parse_port(&port) != Some(Some(default_port))) {
                 warnings.push(PGPORT_IGNORED.to_owned());

@@ -183,7 +183,7 @@ async fn a_passfile_is_read_again_also_for_notifications() {
     let listeners = "SELECT 1 FROM pg_stat_activity WHERE query LIKE 'LISTEN%'";
     eventually(TTL * 5, "the waiter listens", || !server.db.sql(listeners).is_empty()).await;
     holder.release().await.unwrap();
-    waiter.await.unwrap().unwrap();
+    waiter.await.unwrap().unwrap().release().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
