@@ -65,7 +65,7 @@ impl SinglePrimaryBackend {
             keys: vec![keys.base().to_vec()],
             args: vec![token.to_string().into(), keys.channel()],
         };
-        self.client.send(keys.slot(), ConnectionRole::Background, &release, timeout).await?;
+        self.client.check(keys.slot(), &release, timeout).await?;
         let RedisOptions { fair, layout, .. } = self.options;
         let features = Features { fair, layout, owners: true };
         Ok(check_scripts(&self.client, &self.prefix, features, timeout).await?)
@@ -167,9 +167,7 @@ async fn run_steps(
     timeout: Duration,
 ) -> Result<(), BackendError> {
     for step in steps {
-        if let Err(error) =
-            client.send(keys.slot(), ConnectionRole::Background, &step, timeout).await
-        {
+        if let Err(error) = client.check(keys.slot(), &step, timeout).await {
             // Redis does not roll back a failed script, so it may have left keys without an expiry.
             let delete = Request::Delete { keys: keys.all().into() };
             let _ = client.send(keys.slot(), ConnectionRole::Background, &delete, timeout).await;

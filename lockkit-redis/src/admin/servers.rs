@@ -36,7 +36,7 @@ async fn query_server(node: &Node, timeout: Duration) -> Result<Server, BackendE
 fn describe(name: &str, info: &Info) -> Server {
     let mut server = Server::new(name);
     let field = |name| Some(info.get(name)).filter(|value| !value.is_empty());
-    server.version = field("redis_version").map(str::to_owned);
+    server.version = info.version();
     let done = field("total_commands_processed").and_then(|done| done.parse().ok());
     server.work = done.map(|done| Work { done, what: "commands" });
     if field("aof_enabled").is_some_and(|enabled| enabled != "1") {

@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use lockkit_core::BootInstant;
 use lockkit_core::support::{Backoff, Mutex, Outcome};
 use lockkit_core::url::Address;
 use redis::aio::MultiplexedConnection;
@@ -18,7 +19,9 @@ use tokio::time::sleep;
 
 use super::batch::Batcher;
 use super::connector::{Connector, OpenConnection, Peer};
-use super::request::Response;
+use super::proxy;
+use super::request::{Response, command};
+use super::stale::Liveness;
 use crate::error::{BackendError, BackendErrorExt, Code, driver_error};
 
 const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(10);
@@ -33,6 +36,7 @@ pub(crate) struct ManagedConnection {
     /// The runtime that drives the connection. `None` selects the background runtime.
     runtime: Option<Handle>,
     batcher: Batcher,
+    pub(super) liveness: Liveness,
     state: Mutex<State>,
 }
 
@@ -66,7 +70,12 @@ impl ManagedConnection {
             backoff,
             not_before: None,
         });
-        Arc::new(Self { address, connector, peer, runtime, batcher: Batcher::default(), state })
+        let (batcher, liveness) = (Batcher::default(), Liveness::default());
+        Arc::new(Self { address, connector, peer, runtime, batcher, liveness, state })
+    }
+
+    pub(super) fn address(&self) -> &Address {
+        &self.address
     }
 
     /// Sends `commands` as a pipeline. Returns one reply per command, which may be an error reply.
@@ -88,9 +97,18 @@ impl ManagedConnection {
         }
         let (mut may_reconnect, mut sent_twice) = (true, false);
         loop {
-            let (mut open, generation) =
-                self.get().await.map_err(|error| error.in_doubt_if(sent_twice))?;
-            let mut discard = DiscardOnDrop { connection: &self, generation, armed: true };
+            let current = self.state.lock().current();
+            let ((mut open, generation), keep_until) = match current {
+                Some(current) => (current, None),
+                None => {
+                    let start = Instant::now();
+                    let opened = Box::pin(self.connect()).await;
+                    let opened = opened.map_err(|error| error.in_doubt_if(sent_twice))?;
+                    (opened, Some(Instant::now() + start.elapsed()))
+                }
+            };
+            let mut discard =
+                DiscardOnDrop { connection: &self, generation, keep_until, armed: true };
             let was_closed = open.is_closed();
             let mut polls = 0_u32;
             let mut request = pin!(send_pipeline(&mut open.multiplexed, &pipeline));
@@ -105,6 +123,7 @@ impl ManagedConnection {
                 }
                 Err(error) => driver_error(&self.address, error),
             };
+            discard.keep_until = None;
             match was_closed {
                 Some(true) if may_reconnect => {}
                 Some(true) => {
@@ -169,6 +188,21 @@ impl ManagedConnection {
         })?
     }
 
+    /// Whether the connection is open, but has not been confirmed to work recently.
+    pub(super) fn is_idle(&self, now: BootInstant) -> bool {
+        self.liveness.is_idle(now) && self.state.lock().open.is_some()
+    }
+
+    /// Whether the server sends any reply on a temporary connection.
+    pub(super) async fn responds_on_new_connection(&self) -> bool {
+        match self.connector.connect(&self.address, self.peer).await {
+            Ok(mut open) => {
+                open.multiplexed.send_packed_command(&command(&[b"PING"])).await.is_ok()
+            }
+            Err(_) => false,
+        }
+    }
+
     /// Makes the next request reconnect. In-flight requests finish on the old connection.
     pub(super) fn disconnect(&self) {
         let open = self.state.lock().open.take();
@@ -207,13 +241,19 @@ impl ConnectAttempt {
         if !delay.is_zero() {
             sleep(delay).await;
         }
-        let ManagedConnection { connector, address, peer, state, .. } = &*self.connection;
-        let opened = connector.connect(address, *peer).await;
+        let ManagedConnection { connector, address, peer, liveness, state, .. } = &*self.connection;
+        let opened = match connector.connect(address, *peer).await {
+            Err(error) if self.connection.generation() == 0 => {
+                Err(proxy::explain(address, error).await)
+            }
+            opened => opened,
+        };
         let mut state = state.lock();
         state.connecting = None;
         self.done = true;
         let result = match opened {
             Ok(open) => {
+                liveness.confirm();
                 state.generation += 1;
                 state.open = Some(open.clone());
                 state.backoff.reset();
@@ -242,12 +282,15 @@ impl Drop for ConnectAttempt {
 struct DiscardOnDrop<'a> {
     connection: &'a ManagedConnection,
     generation: u64,
+    /// A request that is cancelled before this time has spent most of its timeout on connecting,
+    /// so the new connection is not to blame.
+    keep_until: Option<Instant>,
     armed: bool,
 }
 
 impl Drop for DiscardOnDrop<'_> {
     fn drop(&mut self) {
-        if !self.armed {
+        if !self.armed || self.keep_until.is_some_and(|until| Instant::now() < until) {
             return;
         }
         let mut state = self.connection.state.lock();
@@ -264,7 +307,6 @@ mod tests {
     use conformance_tests::servers::Redis;
 
     use super::*;
-    use crate::client::request::command;
 
     const TIMEOUT: Duration = Duration::from_secs(20);
 

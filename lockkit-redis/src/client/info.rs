@@ -26,6 +26,21 @@ impl Info {
         self.get("run_id")
     }
 
+    /// The server's version. Valkey also reports the Redis version that it is compatible with.
+    pub(crate) fn version(&self) -> Option<String> {
+        match (self.get("valkey_version"), self.get("redis_version")) {
+            ("", "") => None,
+            ("", redis) => Some(redis.to_owned()),
+            (valkey, "") => Some(format!("{valkey} (Valkey)")),
+            (valkey, redis) => Some(format!("{valkey} (Valkey, compatible with Redis {redis})")),
+        }
+    }
+
+    fn is_sentinel(&self) -> bool {
+        // Valkey has renamed the field.
+        ["redis_mode", "server_mode"].iter().any(|name| self.get(name) == "sentinel")
+    }
+
     /// The value of a field, or an empty string if it is missing.
     pub(crate) fn get(&self, name: &str) -> &str {
         self.0.get(name).map(String::as_str).unwrap_or_default()
@@ -54,7 +69,7 @@ pub(crate) fn check_supported(server: &str, info: &Info) -> Result<()> {
             version.escape_debug()
         )));
     }
-    if info.get("redis_mode") == "sentinel" {
+    if info.is_sentinel() {
         return Err(Error::configuration(format!(
             "{server} is a sentinel and cannot store locks; use \
              `redis+sentinel://host,host,host/name` to discover the primary"
@@ -150,6 +165,7 @@ mod tests {
     fn old_versions_and_sentinels_are_rejected() {
         assert!(check_supported("s", &with("redis_version", "4.0.14")).is_err());
         assert!(check_supported("s", &with("redis_mode", "sentinel")).is_err());
+        assert!(check_supported("s", &with("server_mode", "sentinel")).is_err());
         assert!(check_supported("s", &with("redis_version", "unstable")).is_ok());
     }
 }

@@ -8,9 +8,12 @@ pub(crate) mod connection;
 pub(crate) mod connector;
 pub(crate) mod info;
 pub(crate) mod node;
+mod proxy;
 mod replica_wait;
 pub(crate) mod request;
 mod role;
+mod runtime;
+mod stale;
 mod task;
 mod tls;
 pub(crate) mod topology;
@@ -21,7 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lockkit_core::support::{Outcome, unless_stalled};
-use lockkit_core::until_taken_over;
+use lockkit_core::{Core, until_taken_over};
 use redis::{ServerErrorKind, Value};
 use tokio::runtime::Handle;
 
@@ -29,21 +32,23 @@ use self::node::{ConnectionRole, Node};
 use self::replica_wait::ReplicaWaitPool;
 use self::request::{Encoding, Request, Response};
 use self::topology::Topology;
-use crate::error::{BackendError, BackendErrorExt, Code, server_error};
+use crate::error::{BackendError, BackendErrorExt, Code, publish_error, script_error};
 
 const MAX_REDIRECTS: u32 = 4;
 
 /// Sends each request to the primary that serves its key.
 #[derive(Debug)]
 pub(crate) struct Client {
+    core: Core,
     pub(crate) topology: Topology,
     replica_wait_pool: ReplicaWaitPool,
     closed: AtomicBool,
 }
 
 impl Client {
-    pub(crate) fn new(topology: Topology) -> Arc<Self> {
+    pub(crate) fn new(core: Core, topology: Topology) -> Arc<Self> {
         Arc::new(Self {
+            core,
             topology,
             replica_wait_pool: ReplicaWaitPool::new(),
             closed: AtomicBool::new(false),
@@ -52,7 +57,39 @@ impl Client {
 
     /// Sends `request` and returns one reply per command. The first reply is never an error, but
     /// later ones may be.
+    ///
+    /// A failure to notify waiters is only a warning, because the operation has taken effect.
     pub(crate) async fn send(
+        &self,
+        slot: u16,
+        role: ConnectionRole<'_>,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<Response, BackendError> {
+        let mut response = self.dispatch(slot, role, request, timeout).await?;
+        if let Some(error) = response.take_publish_error() {
+            self.core.warn(format!(
+                "waiters fall back to polling, because publishing a notification failed: {}",
+                publish_error(&error)
+            ));
+        }
+        Ok(response)
+    }
+
+    /// Like [`send`](Self::send), for the preflight check, in which a failed notification is an
+    /// error.
+    pub(crate) async fn check(
+        &self,
+        slot: u16,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<(), BackendError> {
+        let mut response =
+            self.dispatch(slot, ConnectionRole::Background, request, timeout).await?;
+        response.take_publish_error().map_or(Ok(()), |error| Err(publish_error(&error)))
+    }
+
+    async fn dispatch(
         &self,
         slot: u16,
         role: ConnectionRole<'_>,
@@ -65,14 +102,15 @@ impl Client {
             ConnectionRole::Caller(_) | ConnectionRole::Background if replicated => {
                 Box::pin(with_timeout(timeout, async {
                     let reserved = self.replica_wait_pool.reserve().await;
-                    self.route(slot, ConnectionRole::ReplicaWait(reserved.index), request).await
+                    let role = ConnectionRole::ReplicaWait(reserved.index);
+                    self.route(slot, role, request, timeout).await
                 }))
                 .await
             }
             ConnectionRole::Caller(runtime) => {
                 self.send_from_caller(slot, runtime, request, timeout).await
             }
-            _ => Box::pin(with_timeout(timeout, self.route(slot, role, request))).await,
+            _ => Box::pin(with_timeout(timeout, self.route(slot, role, request, timeout))).await,
         };
         if self.is_closed() {
             self.topology.disconnect();
@@ -99,7 +137,7 @@ impl Client {
         request: &Request,
         timeout: Duration,
     ) -> Result<Response, BackendError> {
-        let mut routed = pin!(self.route(slot, ConnectionRole::Caller(runtime), request));
+        let mut routed = pin!(self.route(slot, ConnectionRole::Caller(runtime), request, timeout));
         let result = match until_taken_over(routed.as_mut()).await {
             Some(result) => result,
             None => {
@@ -117,7 +155,7 @@ impl Client {
         match result {
             // The guard has outlived the runtime on which it was acquired.
             Err(error) if error.code == Some(Code::RuntimeShutDown) => {
-                let routed = self.route(slot, ConnectionRole::Background, request);
+                let routed = self.route(slot, ConnectionRole::Background, request, timeout);
                 Box::pin(with_timeout(timeout, routed)).await
             }
             result => result,
@@ -125,12 +163,13 @@ impl Client {
     }
 
     /// Sends `request` to the primary of `slot`, and repeats it after a redirect or a `NOSCRIPT`
-    /// error.
+    /// error. The caller enforces `timeout`.
     async fn route(
         &self,
         slot: u16,
         role: ConnectionRole<'_>,
         request: &Request,
+        timeout: Duration,
     ) -> Result<Response, BackendError> {
         // Even if a discovery query went unacknowledged, `request` itself has not been sent.
         let mut node =
@@ -140,7 +179,16 @@ impl Client {
         let checks_role = request.starts_lease() && !self.topology.is_cluster();
         loop {
             let mut suspect = SuspectOnDrop { topology: &self.topology, node: &node, armed: true };
-            let result = node.send(role, request, encoding, checks_role).await;
+            let result = node.send(role, request, encoding, checks_role, timeout).await;
+            if result.as_ref().is_err_and(|error| error.code == Some(Code::StaleConnection)) {
+                self.topology.disconnect_idle();
+            }
+            let result = match result {
+                Err(error) if request.runs().is_some() => {
+                    Err(Box::pin(node.explain_script_error(error, encoding, timeout)).await)
+                }
+                result => result,
+            };
             let (response, demoted) = result.map_err(|error| error.in_doubt_if(sent_twice))?;
             sent_twice |= response.sent_twice;
             suspect.armed = false;
@@ -158,17 +206,31 @@ impl Client {
                     self.topology.mark_suspect(&node);
                     return unknown("was demoted to a replica");
                 }
-                Some(_) => return Ok(Response { sent_twice, ..response }),
+                Some(_) => {
+                    if request.runs().is_some() {
+                        node.on_script_succeeded();
+                    }
+                    return Ok(Response { sent_twice, ..response });
+                }
                 None => return unknown("sent an empty response"),
             };
             let not_cached = rejection.kind() == Some(ServerErrorKind::NoScript);
-            if not_cached && request.runs_script() && !encoding.with_source {
+            if not_cached && request.runs().is_some() && !encoding.with_source {
                 encoding.with_source = true;
                 continue;
             }
+            if rejection.kind() == Some(ServerErrorKind::Moved) && !self.topology.is_cluster() {
+                let text = format!(
+                    "{} is a cluster node and does not serve this key; use `redis+cluster:` as \
+                     the URL scheme",
+                    node.address()
+                );
+                return Err(BackendError::configuration(text).in_doubt_if(sent_twice));
+            }
             let redirect = Box::pin(self.topology.handle_rejection(slot, &node, rejection)).await;
             let Some(redirect) = redirect.filter(|_| redirects < MAX_REDIRECTS) else {
-                return Err(server_error(node.address(), rejection).in_doubt_if(sent_twice));
+                let source = request.runs().map_or("", |script| script.text);
+                return Err(script_error(node.address(), rejection, source).in_doubt_if(sent_twice));
             };
             redirects += 1;
             node = redirect.node;

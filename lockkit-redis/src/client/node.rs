@@ -1,10 +1,13 @@
 //! The connections of one client to one server.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lockkit_core::PerRuntime;
+use lockkit_core::support::Outcome;
 use lockkit_core::url::Address;
+use lockkit_core::{BootInstant, PerRuntime};
 use redis::{Cmd, Value};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
@@ -14,7 +17,13 @@ use super::connector::{Connector, Peer};
 use super::replica_wait::{REPLICA_WAIT_CONNECTIONS, SharedWait};
 use super::request::{Encoding, Request, Response, command};
 use super::role::RoleCheck;
-use crate::error::BackendError;
+use super::runtime::can_drive_connections;
+use super::stale::unless_stale;
+use crate::error::{BackendError, Code, server_error};
+
+/// A request on an idle connection is overdue after its timeout divided by this value. The rest of
+/// the timeout is for the probe and a retry.
+const OVERDUE_DIVISOR: u32 = 4;
 
 /// The connections of one client to one server, each opened when it is first needed.
 #[derive(Debug)]
@@ -23,6 +32,8 @@ pub(crate) struct Node {
     connector: Arc<Connector>,
     peer: Peer,
     role_check: RoleCheck,
+    /// Whether a script has succeeded on this server.
+    has_run_script: AtomicBool,
     renewal_wait: SharedWait,
     renewals: Arc<ManagedConnection>,
     background: Arc<ManagedConnection>,
@@ -59,6 +70,7 @@ impl Node {
             connector,
             peer,
             role_check: RoleCheck::default(),
+            has_run_script: AtomicBool::new(false),
             renewal_wait: SharedWait::default(),
             renewals,
             background,
@@ -83,13 +95,15 @@ impl Node {
     }
 
     /// Sends `request`. Returns one reply for each of its commands, and whether the server has been
-    /// demoted to a replica. The server's role is queried only if `checks_role` is set.
+    /// demoted to a replica. The server's role is queried only if `checks_role` is set. The caller
+    /// enforces `timeout`.
     pub(crate) async fn send(
         &self,
         role: ConnectionRole<'_>,
         request: &Request,
         encoding: Encoding,
         checks_role: bool,
+        timeout: Duration,
     ) -> Result<(Response, bool), BackendError> {
         let connection = self.connection(role);
         let role_query = checks_role.then(|| self.role_check.query()).flatten();
@@ -100,15 +114,31 @@ impl Node {
             }
             commands
         };
+        let overdue_after = timeout / OVERDUE_DIVISOR;
         let (mut response, confirmed) = match (role, request) {
             (ConnectionRole::Renewal, Request::Replicated { request, replicas, timeout }) => {
                 let send =
                     self.renewal_wait.send(&connection, commands(request), *replicas, *timeout);
-                let (response, confirmed) = Box::pin(send).await?;
+                let send = self.monitor(&connection, overdue_after + *timeout, Box::pin(send));
+                let (response, confirmed) = send.await?;
                 (response, Some(confirmed))
             }
-            _ => (connection.send(commands(request)).await?, None),
+            _ => {
+                // Reconnect in advance if it would be too late or unsafe to repeat the request.
+                let is_risky = request.blocks_for() > overdue_after || request.is_forced_release();
+                if is_risky && connection.is_idle(BootInstant::now()) {
+                    connection.disconnect();
+                }
+                let overdue_after = overdue_after + request.blocks_for();
+                let send = pin!(connection.send(commands(request)));
+                (self.monitor(&connection, overdue_after, send).await?, None)
+            }
         };
+        // Releases do not count. They repeat in the background after a stale connection was found,
+        // and would turn off the detection for the next acquire attempt.
+        if request.starts_lease() {
+            connection.liveness.confirm();
+        }
         let demoted = match role_query.and_then(|query| Some((query, response.values.pop()?))) {
             Some((query, reply)) => {
                 Box::pin(self.role_check.is_demoted(&connection, query, &reply)).await?
@@ -123,33 +153,108 @@ impl Node {
         Ok((response, demoted))
     }
 
-    /// Sends administrative commands to this server, without following redirects.
+    /// Sends read-only administrative commands to this server, without following redirects. Repeats
+    /// them if the connection was stale.
     pub(crate) async fn query(
         &self,
         commands: Vec<Cmd>,
         limit: Duration,
     ) -> Result<Vec<Value>, BackendError> {
-        match timeout(limit, self.background.send(commands)).await {
-            Ok(response) => Ok(response?.values),
-            Err(_) => Err(BackendError::unknown(format!(
-                "request to {} timed out after {limit:?}",
-                self.address
-            ))),
+        let connection = &self.background;
+        let query = async {
+            let first = Box::pin(connection.send(commands.clone()));
+            match self.monitor(connection, limit / OVERDUE_DIVISOR, first).await {
+                Err(error) if error.code == Some(Code::StaleConnection) => {
+                    connection.send(commands).await
+                }
+                result => result,
+            }
+        };
+        let response = timeout(limit, query).await.map_err(|_| {
+            BackendError::unknown(format!("request to {} timed out after {limit:?}", self.address))
+        })??;
+        connection.liveness.confirm();
+        Ok(response.values)
+    }
+
+    pub(crate) fn on_script_succeeded(&self) {
+        // Read first, so that threads do not contend for the cache line.
+        if !self.has_run_script.load(Ordering::Relaxed) {
+            self.has_run_script.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Replaces the `error` of a script request if the server lacks the command that runs scripts.
+    ///
+    /// The reply to an unknown command quotes the arguments. Helper keys are not UTF-8, so the
+    /// `redis` crate cannot parse that reply and reports a failed connection.
+    pub(crate) async fn explain_script_error(
+        &self,
+        error: BackendError,
+        encoding: Encoding,
+        timeout: Duration,
+    ) -> BackendError {
+        if !error.is_in_doubt() || self.has_run_script.load(Ordering::Relaxed) {
+            return error;
+        }
+        let without_arguments = command(&[encoding.script_command()]);
+        let replies = self.query(vec![without_arguments], timeout / OVERDUE_DIVISOR).await;
+        let Ok([Value::ServerError(rejection)]) = replies.as_deref() else { return error };
+        match server_error(&self.address, rejection) {
+            cause if cause.is_retryable() => error,
+            cause => cause.with_outcome(Outcome::Unknown),
+        }
+    }
+
+    /// Awaits a `request` on `connection`. If the connection fails or is stale, makes the others
+    /// reconnect too, so that a retry does not fail for the same reason.
+    async fn monitor<T>(
+        &self,
+        connection: &ManagedConnection,
+        overdue_after: Duration,
+        request: impl Future<Output = Result<T, BackendError>> + Unpin,
+    ) -> Result<T, BackendError> {
+        let sent = BootInstant::now();
+        let result = match connection.is_idle(sent) {
+            true => Box::pin(unless_stale(connection, sent, overdue_after, request)).await,
+            false => request.await,
+        };
+        if result.as_ref().is_err_and(BackendError::is_in_doubt) {
+            let is_suspect = |each: &ManagedConnection| !each.liveness.confirmed_since(sent);
+            if is_suspect(connection) {
+                connection.disconnect();
+            }
+            self.disconnect_if(is_suspect);
+        }
+        result
     }
 
     fn caller_connection(&self, runtime: &Handle) -> Arc<ManagedConnection> {
         self.callers.of(runtime, || {
+            if !can_drive_connections(runtime) {
+                return Arc::clone(&self.background);
+            }
             let (address, connector) = (self.address.clone(), Arc::clone(&self.connector));
             ManagedConnection::new(address, connector, self.peer, Some(runtime.clone()))
         })
     }
 
+    /// Makes the idle connections reconnect, except the one for renewals.
+    pub(crate) fn disconnect_idle(&self) {
+        let now = BootInstant::now();
+        self.disconnect_if(|connection| connection.is_idle(now));
+    }
+
+    /// Never closes the renewal connection on suspicion, because a new one might be refused.
+    fn disconnect_if(&self, is_suspect: impl Fn(&ManagedConnection) -> bool) {
+        let callers = self.callers.all();
+        let all = callers.iter().chain(&self.replica_wait).chain([&self.background]);
+        all.filter(|connection| is_suspect(connection)).for_each(|each| each.disconnect());
+    }
+
     /// Closes each connection once its in-flight requests have finished.
     pub(crate) fn disconnect(&self) {
         self.renewals.disconnect();
-        self.background.disconnect();
-        self.replica_wait.iter().for_each(|connection| connection.disconnect());
-        self.callers.all().iter().for_each(|connection| connection.disconnect());
+        self.disconnect_if(|_| true);
     }
 }

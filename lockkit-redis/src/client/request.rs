@@ -4,7 +4,7 @@ use std::iter::once;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redis::{Cmd, Value};
+use redis::{Cmd, ServerError, Value};
 
 use crate::format::keys::Keys;
 use crate::format::scripts::{self, Script};
@@ -51,6 +51,17 @@ impl Response {
     pub(crate) fn first(self) -> Value {
         self.values.into_iter().next().unwrap_or(Value::Nil)
     }
+
+    /// A script whose `PUBLISH` failed returns its usual reply paired with the error. Replaces such
+    /// a pair with the usual reply, and returns the error.
+    pub(crate) fn take_publish_error(&mut self) -> Option<ServerError> {
+        let first = self.values.first_mut()?;
+        let Value::Array(pair) = first else { return None };
+        let [reply, Value::ServerError(error)] = &mut pair[..] else { return None };
+        let (reply, error) = (std::mem::replace(reply, Value::Nil), error.clone());
+        *first = reply;
+        Some(error)
+    }
 }
 
 /// Adjustments for repeating a request that a server rejected.
@@ -65,11 +76,12 @@ pub(crate) struct Encoding {
 impl Encoding {
     /// The name and first argument of the command that runs `script`.
     fn script(self, script: &Script) -> (&'static [u8], &[u8]) {
-        if self.with_source {
-            (b"EVAL", script.text.as_bytes())
-        } else {
-            (b"EVALSHA", script.sha.as_bytes())
-        }
+        let argument = if self.with_source { script.text } else { &script.sha };
+        (self.script_command(), argument.as_bytes())
+    }
+
+    pub(super) fn script_command(self) -> &'static [u8] {
+        if self.with_source { b"EVAL" } else { b"EVALSHA" }
     }
 
     fn push(self, commands: &mut Vec<Cmd>, next: Cmd) {
@@ -100,11 +112,26 @@ impl Request {
         Self::Script { script, keys: keys.all().into(), args }
     }
 
-    pub(crate) fn runs_script(&self) -> bool {
+    /// The script that the request runs, if any.
+    pub(crate) fn runs(&self) -> Option<&'static Script> {
         match self {
-            Self::Set { .. } | Self::Delete { .. } => false,
-            Self::ReleasePlain { .. } | Self::Script { .. } => true,
-            Self::Replicated { request, .. } => request.runs_script(),
+            Self::Set { .. } | Self::Delete { .. } => None,
+            Self::ReleasePlain { .. } => Some(&scripts::RELEASE_PLAIN),
+            Self::Script { script, .. } => Some(script),
+            Self::Replicated { request, .. } => request.runs(),
+        }
+    }
+
+    /// A forced release must not be repeated, because it could remove the next holder's claim.
+    pub(crate) fn is_forced_release(&self) -> bool {
+        matches!(self, Self::Script { script, .. } if script.sha == scripts::FORCE_RELEASE.sha)
+    }
+
+    /// How long a healthy server may withhold its response.
+    pub(crate) fn blocks_for(&self) -> Duration {
+        match self {
+            Self::Replicated { timeout, .. } => *timeout,
+            _ => Duration::ZERO,
         }
     }
 

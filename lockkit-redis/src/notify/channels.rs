@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-use lockkit_core::support::{ErrorClass, Mutex};
+use lockkit_core::support::Mutex;
 use lockkit_core::{Bell, Core, Token, Wake};
 use tokio::sync::{Notify, watch};
 
@@ -61,7 +61,7 @@ impl Channels {
 
     /// Emits a warning if the user lacks the permission to subscribe.
     pub(super) fn warn_if_denied(&self, error: &BackendError) {
-        if error.class == ErrorClass::Permission {
+        if !error.is_retryable() {
             self.core.warn(format!(
                 "waiters fall back to polling, because subscribing to release notifications was \
                  denied: {error}"

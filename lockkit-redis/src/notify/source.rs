@@ -1,15 +1,17 @@
 //! Selects the server for a pub/sub connection.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use lockkit_core::support::Mutex;
+use redis::Value;
 use redis::aio::PubSub;
 
 use crate::client::Client;
 use crate::client::connector::{Connector, Peer};
 use crate::client::node::Node;
-use crate::error::BackendError;
+use crate::client::request::command;
+use crate::error::{BackendError, server_error};
 
 /// Opens pub/sub connections to the current primary, or to any primary of a cluster.
 #[derive(Debug)]
@@ -30,6 +32,17 @@ impl Source {
         *self.selected.lock() = Some((Arc::clone(&node), Instant::now()));
         let opened = self.connector.subscriber(node.address(), Peer::Server).await;
         opened.inspect_err(|_| self.client.topology.mark_suspect(&node))
+    }
+
+    /// The selected server's error for a `SUBSCRIBE` without channels.
+    ///
+    /// The reply to an unknown command quotes the arguments. Channel names are not UTF-8, so the
+    /// `redis` crate cannot parse that reply to a real subscription.
+    pub(super) async fn probe_subscribe(&self, timeout: Duration) -> Option<BackendError> {
+        let (node, _) = self.selected.lock().clone()?;
+        let replies = node.query(vec![command(&[b"SUBSCRIBE"])], timeout).await.ok()?;
+        let [Value::ServerError(rejection)] = &replies[..] else { return None };
+        Some(server_error(node.address(), rejection))
     }
 
     /// Completes when the connection should be reopened on another node.

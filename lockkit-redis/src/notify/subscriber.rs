@@ -155,7 +155,11 @@ impl Subscriber {
         let (add, remove) = channels.reconcile(self.index, subscribed);
         if !add.is_empty() {
             if let Err(error) = timeout(RESPONSE_TIMEOUT, sink.subscribe(&add)).await.ok()? {
-                channels.warn_if_denied(&driver_error(&"the server", error));
+                let mut error = driver_error(&"the server", error);
+                if error.is_retryable() && subscribed.is_empty() {
+                    error = self.source.probe_subscribe(RESPONSE_TIMEOUT).await.unwrap_or(error);
+                }
+                channels.warn_if_denied(&error);
                 return None;
             }
             channels.confirm(self.index, &add);

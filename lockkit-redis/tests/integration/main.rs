@@ -6,6 +6,7 @@
 
 mod cluster;
 mod credentials;
+mod current_servers;
 mod faults;
 mod handover;
 mod helpers;
@@ -15,4 +16,6 @@ mod redlock;
 mod scripts;
 mod sentinel;
 mod tls;
+mod twemproxy;
 mod urls;
+mod valkey;

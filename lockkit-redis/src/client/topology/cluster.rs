@@ -367,8 +367,11 @@ impl Cluster {
         })
     }
 
+    pub(super) fn nodes(&self) -> Vec<Arc<Node>> {
+        self.state.lock().members.iter().map(|member| Arc::clone(&member.node)).collect()
+    }
+
     pub(super) fn disconnect(&self) {
-        let nodes: Vec<_> = self.state.lock().members.iter().map(|m| Arc::clone(&m.node)).collect();
-        nodes.iter().for_each(|node| node.disconnect());
+        self.nodes().iter().for_each(|node| node.disconnect());
     }
 }

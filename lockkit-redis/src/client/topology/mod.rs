@@ -134,6 +134,14 @@ impl Topology {
         }
     }
 
+    /// Call this after finding a stale connection. A retry may be redirected to another cluster
+    /// node, whose idle connections are probably stale too.
+    pub(crate) fn disconnect_idle(&self) {
+        if let Self::Cluster(cluster) = self {
+            cluster.nodes().iter().for_each(|node| node.disconnect_idle());
+        }
+    }
+
     /// Closes each connection once its in-flight requests have finished.
     pub(crate) fn disconnect(&self) {
         match self {

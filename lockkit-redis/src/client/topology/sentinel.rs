@@ -19,7 +19,6 @@ use tokio::time::{timeout, timeout_at};
 
 use super::primary_discovery::{self, PrimaryReport, PrimaryTracker, discovery_commands};
 use super::{Redirect, members, sentinel_watcher};
-use crate::client::connection::ManagedConnection;
 use crate::client::connector::{Connector, Peer};
 use crate::client::node::Node;
 use crate::client::request::command;
@@ -39,7 +38,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The connections to the sentinels, and the primary that they report.
 #[derive(Debug)]
 pub(crate) struct Sentinels {
-    sentinels: Vec<(Address, Arc<ManagedConnection>)>,
+    sentinels: Vec<Arc<Node>>,
     master: Arc<str>,
     connector: Arc<Connector>,
     state: Mutex<State>,
@@ -72,14 +71,8 @@ struct State {
 
 impl Sentinels {
     pub(crate) fn new(sentinels: &[Address], master: &str, connector: Arc<Connector>) -> Self {
-        let connection = |address: &Address| {
-            let connection = ManagedConnection::new(
-                address.clone(),
-                Arc::clone(&connector),
-                Peer::Sentinel,
-                None,
-            );
-            (address.clone(), connection)
+        let node = |address: &Address| {
+            Node::with_peer(address.clone(), Arc::clone(&connector), Peer::Sentinel)
         };
         let state = State {
             tracker: PrimaryTracker::default(),
@@ -94,7 +87,7 @@ impl Sentinels {
             watcher: AbortOnDrop::default(),
         };
         Self {
-            sentinels: sentinels.iter().map(connection).collect(),
+            sentinels: sentinels.iter().map(node).collect(),
             master: master.into(),
             connector,
             state: Mutex::new(state),
@@ -307,14 +300,14 @@ impl Sentinels {
     pub(super) fn disconnect_if_idle(&self) -> bool {
         let idle = self.state.lock().last_used.elapsed() >= IDLE_TIMEOUT;
         if idle {
-            self.sentinels.iter().for_each(|(_, connection)| connection.disconnect());
+            self.sentinels.iter().for_each(|sentinel| sentinel.disconnect());
         }
         idle
     }
 
     /// The sentinels' addresses, the connector and the primary's name.
     pub(super) fn subscription_settings(&self) -> (Vec<Address>, Arc<Connector>, Arc<str>) {
-        let addresses = self.sentinels.iter().map(|(address, _)| address.clone()).collect();
+        let addresses = self.sentinels.iter().map(|sentinel| sentinel.address().clone()).collect();
         (addresses, Arc::clone(&self.connector), Arc::clone(&self.master))
     }
 
@@ -322,12 +315,11 @@ impl Sentinels {
     /// responds.
     pub(super) async fn members(&self) -> Result<Vec<Member>, BackendError> {
         let mut errors = Vec::new();
-        for (address, connection) in &self.sentinels {
-            let request = connection.send(members::sentinel_commands(&self.master));
-            match timeout(self.connector.timeout(), request).await {
-                Ok(Ok(response)) => return members::parse_sentinel(address, &response.values),
-                Ok(Err(error)) => errors.push(error),
-                Err(_) => {}
+        for sentinel in &self.sentinels {
+            let commands = members::sentinel_commands(&self.master);
+            match sentinel.query(commands, self.connector.timeout()).await {
+                Ok(replies) => return members::parse_sentinel(sentinel.address(), &replies),
+                Err(error) => errors.push(error),
             }
         }
         Err(discovery_error(errors))
@@ -340,7 +332,7 @@ impl Sentinels {
         drop(state);
         drop(watcher);
         nodes.iter().flatten().for_each(|node| node.disconnect());
-        self.sentinels.iter().for_each(|(_, connection)| connection.disconnect());
+        self.sentinels.iter().for_each(|sentinel| sentinel.disconnect());
     }
 }
 
@@ -357,17 +349,12 @@ struct Round {
 }
 
 impl Round {
-    fn start(
-        sentinels: &[(Address, Arc<ManagedConnection>)],
-        master: &Arc<str>,
-        limit: Duration,
-    ) -> Self {
-        let query = |(address, connection): &(Address, Arc<ManagedConnection>)| {
-            let (address, connection, master) =
-                (address.clone(), Arc::clone(connection), Arc::clone(master));
+    fn start(sentinels: &[Arc<Node>], master: &Arc<str>, limit: Duration) -> Self {
+        let query = |sentinel: &Arc<Node>| {
+            let (sentinel, master) = (Arc::clone(sentinel), Arc::clone(master));
             let request = async move {
-                let response = connection.send(discovery_commands(&master)).await?;
-                primary_discovery::parse(&address, &master, &response.values)
+                let replies = sentinel.query(discovery_commands(&master), limit).await?;
+                primary_discovery::parse(sentinel.address(), &master, &replies)
             };
             request.boxed()
         };

@@ -6,8 +6,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use lockkit_core::support::Outcome;
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Lease, Mode, Released, Renewal, Result, Stage, Token,
-    Wake,
+    Attempt, BootInstant, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result, Stage,
+    Token, Wake,
 };
 
 use super::RedlockBackend;
@@ -19,8 +19,8 @@ use super::votes::{Vote, Votes};
 use crate::client::node::ConnectionRole;
 use crate::client::request::Request;
 use crate::config::options::Layout;
-use crate::contender::MIN_TIMEOUT;
-use crate::error::{BackendError, BackendErrorExt};
+use crate::contender::{MIN_TIMEOUT, remaining};
+use crate::error::{BackendError, BackendErrorExt, Code};
 use crate::format::reply::{self, AcquireReply};
 use crate::format::scripts::{self, AcquireArgs};
 use crate::format::value::millis;
@@ -32,6 +32,8 @@ pub(crate) struct RedlockContender {
     claim: Claim,
     state: Arc<QuorumState>,
     subscription: Option<Subscription>,
+    /// Whether the last attempt was a `try_acquire` that did not reach a decision.
+    try_failed: bool,
 }
 
 /// How many times an acquire attempt is retried when competing clients split the votes.
@@ -51,7 +53,7 @@ const MINORITY_WAIT_BOUNDS: (Duration, Duration) =
 impl RedlockContender {
     pub(crate) fn new(backend: Arc<RedlockBackend>, claim: Claim) -> Self {
         let state = new_state(&backend, &claim, claim.token);
-        Self { backend, claim, state, subscription: None }
+        Self { backend, claim, state, subscription: None, try_failed: false }
     }
 
     /// How long a round of voting waits for a slow minority of the instances. This is much less
@@ -77,7 +79,8 @@ impl RedlockContender {
             move |state: &QuorumState| Some(Votes::new(state.votes(), majority)).filter(enough)
         };
         let minority_wait = self.minority_wait().min(timeout);
-        if let Some(votes) = self.state.wait_for(minority_wait, votes_if(Votes::is_certain)).await {
+        let conclusive = self.state.wait_for(minority_wait, votes_if(Votes::is_conclusive)).await;
+        if let Some(votes) = conclusive {
             return (sent, votes);
         }
         let remaining = deadline.since(BootInstant::now());
@@ -123,7 +126,13 @@ impl RedlockContender {
         let request = Request::script(&scripts::ACQUIRE, &state.keys, args.encode(&state.keys));
         // Contenders are polled in the context of the background runtime.
         tokio::spawn(async move {
-            let result = instance.acquire(&request, timeout).await;
+            let start = BootInstant::now();
+            let mut result = instance.acquire(&request, timeout).await;
+            // `lockkit-core` retries only if a majority fails, but every vote may be needed.
+            if result.as_ref().is_err_and(|error| error.code == Some(Code::StaleConnection)) {
+                state.on_resend(index);
+                result = Box::pin(instance.acquire(&request, remaining(timeout, start))).await;
+            }
             let sent_twice = result.as_ref().is_ok_and(|response| response.sent_twice);
             let vote = match result.map(|response| reply::acquire(&key, mode, &response.first())) {
                 Ok(Ok(AcquireReply::Granted { .. })) => Vote::Granted,
@@ -142,6 +151,11 @@ impl RedlockContender {
                 instance.schedule_release(&state, cleanup, ttl, timeout);
             }
         });
+    }
+
+    /// Releases the partial grants of a round that reached no quorum.
+    fn fail_round(&self, is_final: bool, timeout: Duration) {
+        self.schedule_releases(self.state.fail_round(is_final), timeout);
     }
 
     fn schedule_releases(&self, cleanups: Vec<(usize, Cleanup)>, timeout: Duration) {
@@ -258,6 +272,11 @@ impl Contender for RedlockContender {
         if stage == Stage::Wait {
             wake = self.subscribe(timeout).await;
         }
+        if std::mem::replace(&mut self.try_failed, stage == Stage::Try) {
+            // A round skips the instances that are still busy with the failed one.
+            let limit = self.minority_wait().min(timeout / 4);
+            let _ = self.state.wait_for(limit, |state| state.is_settled().then_some(())).await;
+        }
         self.reset_state_if_needed(timeout);
         let mut splits = 0;
         loop {
@@ -265,7 +284,7 @@ impl Contender for RedlockContender {
             if votes.has_quorum() {
                 // `lockkit-core` checks that the lease is still valid. The safety margin that it
                 // subtracts serves as Redlock's allowance for clock drift.
-                self.subscription = None;
+                (self.subscription, self.try_failed) = (None, false);
                 let lease = Lease::new(sent, self.claim.ttl);
                 return Ok(Attempt::Granted { fence: None, lease });
             }
@@ -277,10 +296,14 @@ impl Contender for RedlockContender {
             let round_trip = if timed_out { Duration::ZERO } else { took };
             let has_time = BootInstant::now() + delay + self.minority_wait() < deadline;
             let give_up = !votes.are_split() || splits == MAX_SPLIT_RETRIES || !has_time;
-            self.schedule_releases(self.state.fail_round(give_up && stage == Stage::Try), timeout);
             if give_up {
-                return self.no_quorum(&votes, wake);
+                let result = self.no_quorum(&votes, wake);
+                // After a retryable error, `lockkit-core` either repeats the attempt or releases.
+                self.try_failed &= result.as_ref().is_err_and(Error::is_retryable);
+                self.fail_round(stage == Stage::Try && !self.try_failed, timeout);
+                return result;
             }
+            self.fail_round(false, timeout);
             splits += 1;
             tokio::time::sleep(delay).await;
             self.wait_for_rollback(round_trip, deadline).await;
@@ -301,14 +324,18 @@ impl Contender for RedlockContender {
         self.subscription = None;
         self.end(true, timeout);
         let (total, majority) = (self.backend.instances.len(), self.backend.majority());
+        // The inner `None` is a failure.
         let certain = |state: &QuorumState| match state.release_counts() {
-            counts if counts.absent > total - majority => Some(Released::NotFound),
-            counts => (counts.freed >= majority).then_some(Released::Freed),
+            counts if counts.absent > total - majority => Some(Some(Released::NotFound)),
+            counts if counts.rejected_permanently > total - majority => Some(None),
+            counts => (counts.freed >= majority).then_some(Some(Released::Freed)),
         };
         let enough = |state: &QuorumState| {
             let counts = state.release_counts();
             let free = counts.freed + counts.absent >= majority;
-            certain(state).or(free.then_some(Released::Freed))
+            // Report a rejection well before the caller stops waiting. Retries continue.
+            let rejected = counts.rejected > total - majority;
+            certain(state).or(free.then_some(Some(Released::Freed))).or(rejected.then_some(None))
         };
         // The lock is free once a majority has responded. Wait briefly for the other instances,
         // which may show that the claim had already been lost.
@@ -318,7 +345,7 @@ impl Contender for RedlockContender {
             None => self.state.wait_for(limit - minority_wait, enough).await,
             released => released,
         };
-        match released {
+        match released.flatten() {
             Some(released) => {
                 self.state.mark_release_reported();
                 Ok(released)

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lockkit_core::BootInstant;
 use lockkit_core::support::{Mutex, Outcome};
 use lockkit_core::url::Address;
+use lockkit_core::{BootInstant, Core};
 
 use super::cleanup::Cleanup;
 use super::pending_releases::{PendingRelease, PendingReleases};
@@ -18,6 +18,7 @@ use crate::client::info::{self, Info};
 use crate::client::node::{ConnectionRole, Node};
 use crate::client::request::{Request, Response};
 use crate::client::topology::Topology;
+use crate::contender::remaining;
 use crate::error::{BackendError, BackendErrorExt};
 use crate::format::{reply, scripts};
 
@@ -39,6 +40,7 @@ pub(super) struct RunIds(Mutex<HashMap<String, usize>>);
 
 impl Instance {
     pub(super) fn new(
+        core: &Core,
         index: usize,
         address: Address,
         connector: &Arc<Connector>,
@@ -47,7 +49,7 @@ impl Instance {
         let node = Node::new(address, Arc::clone(connector));
         Arc::new(Self {
             index,
-            client: Client::new(Topology::Single(Arc::clone(&node))),
+            client: Client::new(core.clone(), Topology::Single(Arc::clone(&node))),
             node,
             pending_releases: PendingReleases::default(),
             run_ids: Arc::clone(run_ids),
@@ -113,12 +115,14 @@ impl Instance {
     pub(super) async fn acquire(
         &self,
         request: &Request,
-        timeout: Duration,
+        mut timeout: Duration,
     ) -> Result<Response, BackendError> {
         if !self.verified.load(Ordering::Acquire) {
+            let start = BootInstant::now();
             // Even if `INFO` goes unacknowledged, the acquire attempt itself has not been sent.
             let verified = self.verify(timeout).await;
             verified.map_err(|e| e.with_address(self.address()).with_outcome(Outcome::NotSent))?;
+            timeout = remaining(timeout, start);
         }
         self.send(ConnectionRole::Background, request, timeout).await
     }

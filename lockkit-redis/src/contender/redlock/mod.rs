@@ -51,7 +51,7 @@ impl RedlockBackend {
     ) -> Self {
         let run_ids = Arc::new(RunIds::default());
         let instance = |(index, address): (usize, &Address)| {
-            Instance::new(index, address.clone(), connector, &run_ids)
+            Instance::new(&core, index, address.clone(), connector, &run_ids)
         };
         let instances: Vec<_> = addresses.iter().enumerate().map(instance).collect();
         let source =
@@ -84,7 +84,7 @@ impl RedlockBackend {
 }
 
 /// The error for an operation that succeeded on fewer than `required` instances. It is
-/// retryable unless all `failed` instances report the same non-retryable class.
+/// retryable unless all failures are permanent, or the permanent ones alone rule out success.
 fn quorum_error(
     instances: &[Arc<Instance>],
     failed: &[(usize, BackendError)],
@@ -99,7 +99,9 @@ fn quorum_error(
         failed.len(),
         instances.len()
     );
-    let mut classes = failed.iter().map(|(_, error)| error.class);
-    let common = classes.next().filter(|first| classes.all(|class| class == *first));
-    BackendError::new(common.unwrap_or(ErrorClass::Unavailable), Outcome::Unknown, message).into()
+    let permanent: Vec<_> = failed.iter().filter(|(_, error)| !error.is_retryable()).collect();
+    let is_permanent =
+        permanent.len() == failed.len() || permanent.len() + required > instances.len();
+    let class = permanent.first().filter(|_| is_permanent).map(|(_, error)| error.class);
+    BackendError::new(class.unwrap_or(ErrorClass::Unavailable), Outcome::Unknown, message).into()
 }

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::support::Mutex;
+use lockkit_core::support::{Mutex, Outcome};
 use lockkit_core::{BootInstant, Mode, Token};
 use tokio::sync::Notify;
 
@@ -60,6 +60,8 @@ struct InstanceState {
     /// Whether a release can arrive at any time, because one is unacknowledged or is being repeated
     /// to catch delayed attempts.
     late_release_possible: bool,
+    /// Whether `last_error` is the server's rejection of a release.
+    release_rejected: bool,
     last_error: Option<BackendError>,
 }
 
@@ -74,13 +76,17 @@ enum Release {
     },
 }
 
-/// The number of instances that no longer store the claim.
+/// The number of instances with each result of a release.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ReleaseCounts {
     /// Instances on which the release removed the claim.
     pub(super) freed: usize,
     /// Instances that did not have the claim.
     pub(super) absent: usize,
+    /// Instances that rejected the release.
+    pub(super) rejected: usize,
+    /// Those of the `rejected` instances whose error is permanent.
+    pub(super) rejected_permanently: usize,
 }
 
 impl QuorumState {
@@ -151,6 +157,14 @@ impl QuorumState {
         self.state.lock().instances.iter().all(idle)
     }
 
+    /// Whether no attempt or release is in progress on any instance.
+    pub(super) fn is_settled(&self) -> bool {
+        let is_settled = |instance: &InstanceState| {
+            instance.in_flight.is_none() && instance.release != Release::InProgress
+        };
+        self.state.lock().instances.iter().all(is_settled)
+    }
+
     /// Makes a repeated release report that the claim was not found.
     pub(super) fn mark_release_reported(&self) {
         for instance in &mut self.state.lock().instances {
@@ -190,6 +204,11 @@ impl QuorumState {
             targets.push(index);
         }
         (round, targets)
+    }
+
+    /// Records that an unacknowledged attempt is sent again. Its first copy may still take effect.
+    pub(super) fn on_resend(&self, index: usize) {
+        self.state.lock().instances[index].in_doubt_attempts += 1;
     }
 
     /// Records an instance's vote in `round`. Returns a cleanup if the attempt is no longer wanted.
@@ -299,7 +318,7 @@ impl QuorumState {
             instance.release = Release::Done { freed: freed && ended.is_some() };
             instance.granted = false;
         }
-        instance.last_error = None;
+        (instance.last_error, instance.release_rejected) = (None, false);
         let cleanup = ended.and_then(|ended| instance.end(self.mode, ended));
         drop(state);
         self.changed.notify_waiters();
@@ -311,6 +330,7 @@ impl QuorumState {
         let mut state = self.state.lock();
         let instance = &mut state.instances[index];
         instance.late_release_possible |= error.is_in_doubt();
+        instance.release_rejected = error.outcome == Outcome::Rejected || !error.is_retryable();
         instance.last_error = Some(error);
         drop(state);
         self.changed.notify_waiters();
@@ -339,6 +359,12 @@ impl QuorumState {
                 Release::Done { freed: true } => counts.freed += 1,
                 Release::Done { freed: false } => counts.absent += 1,
                 Release::NotStarted if !instance.attempted => counts.absent += 1,
+                Release::InProgress if instance.release_rejected => {
+                    let is_permanent =
+                        instance.last_error.as_ref().is_some_and(|error| !error.is_retryable());
+                    counts.rejected += 1;
+                    counts.rejected_permanently += usize::from(is_permanent);
+                }
                 Release::NotStarted | Release::InProgress => {}
             }
         }

@@ -56,6 +56,16 @@ impl Votes {
         self.has_quorum() || self.prevents_quorum(self.count(|vote| !matches!(vote, Vote::Granted)))
     }
 
+    /// Whether the outcome is certain, and pending responses cannot make a failure permanent.
+    pub(super) fn is_conclusive(&self) -> bool {
+        let permanent = self.count(|vote| matches!(vote, Vote::Failed(e) if !e.is_retryable()));
+        let pending = self.all.iter().filter(|vote| vote.is_none()).count();
+        let may_become_permanent = permanent > 0
+            && !self.prevents_quorum(permanent)
+            && self.prevents_quorum(permanent + pending);
+        self.is_certain() && !may_become_permanent
+    }
+
     pub(super) fn majority_responded(&self) -> bool {
         self.count(|vote| !matches!(vote, Vote::Failed(_))) >= self.majority
     }

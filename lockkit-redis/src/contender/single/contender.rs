@@ -16,8 +16,8 @@ use super::pending_token_writes::FenceWrite;
 use crate::client::node::ConnectionRole;
 use crate::client::request::{Request, Response};
 use crate::config::options::RedisOptions;
-use crate::contender::MIN_TIMEOUT;
-use crate::error::BackendError;
+use crate::contender::remaining;
+use crate::error::{BackendError, BackendErrorExt, Code, driver_error};
 use crate::format::keys::Keys;
 use crate::format::reply::{self, AcquireReply};
 use crate::format::scripts::{self, AcquireArgs};
@@ -43,6 +43,8 @@ pub(crate) struct SingleContender {
     attempted: bool,
     /// How many replicas have confirmed the last attempt or renewal.
     replicas: u32,
+    /// The permanent error, if any, with which the server rejected the last `WAIT`.
+    wait_error: Option<Box<BackendError>>,
 }
 
 impl SingleContender {
@@ -60,6 +62,7 @@ impl SingleContender {
             retired_tokens: Vec::new(),
             attempted: false,
             replicas: 0,
+            wait_error: None,
         }
     }
 
@@ -83,6 +86,30 @@ impl SingleContender {
             Err(error) => error.is_in_doubt(),
         };
         result
+    }
+
+    /// Sends a request that ends the claim, and repeats it if the connection was stale.
+    async fn end_claim(&mut self, request: &Request, timeout: Duration) -> Result<Released> {
+        let start = BootInstant::now();
+        let response = match self.send(Sender::Caller, request, timeout).await {
+            // A rollback must fail instead: its first copy could still delete the next grant.
+            Err(error) if error.code == Some(Code::StaleConnection) && !self.rollback_in_doubt => {
+                let remaining = remaining(timeout, start);
+                let again = Box::pin(self.send(Sender::Caller, request, remaining)).await;
+                Response { sent_twice: true, ..again.map_err(|error| error.in_doubt_if(true))? }
+            }
+            result => result?,
+        };
+        let sent_twice = response.sent_twice;
+        match reply::applied(&response.first())? {
+            true => Ok(Released::Freed),
+            // The first copy of the request may have released the claim.
+            false if sent_twice => Err(Error::unavailable(
+                "the connection failed during the release; the claim no longer exists, but it may \
+                 have been lost before the release",
+            )),
+            false => Ok(Released::NotFound),
+        }
     }
 
     /// Renews an exclusive claim in a cluster, declaring only its base key. Returns `None` if the
@@ -240,9 +267,17 @@ impl SingleContender {
     /// Removes the reply to `WAIT`, if one was sent, and records its count.
     fn count_replicas(&mut self, replies: &mut Vec<Value>) {
         if self.backend.options.wait_replicas > 0 {
-            let count = reply::number(replies.pop().as_ref()).ok();
+            let reply = replies.pop();
+            let count = reply::number(reply.as_ref()).ok();
+            let error = reply.and_then(|reply| reply.extract_error().err());
+            let error = error.map(|error| driver_error(&"the server", error));
+            self.wait_error = error.filter(|error| !error.is_retryable()).map(Box::new);
             self.replicas = count.and_then(|count| u32::try_from(count).ok()).unwrap_or(0);
         }
+    }
+
+    fn check_wait_error(&mut self) -> Result<()> {
+        self.wait_error.take().map_or(Ok(()), |error| Err((*error).into()))
     }
 
     /// Rolls back a grant that too few replicas confirmed.
@@ -256,6 +291,7 @@ impl SingleContender {
         self.rollback_in_doubt = true;
         let rollback = self.release(timeout).await;
         self.rollback_in_doubt = rollback.is_err();
+        self.check_wait_error()?;
         let verb = if rollback.is_ok() { "was" } else { "is being" };
         Err(Error::unavailable(format!(
             "the claim reached {confirmed} of the {required} replicas that `wait_replicas` \
@@ -342,7 +378,7 @@ impl Contender for SingleContender {
         if fast_path && let Some(attempt) = self.attempt_with_set(stage, sent, timeout).await? {
             return self.require_replicas(attempt, timeout).await;
         }
-        let remaining = timeout.saturating_sub(BootInstant::now().since(start)).max(MIN_TIMEOUT);
+        let remaining = remaining(timeout, start);
         let attempt = Box::pin(self.attempt_with_script(stage, wake, remaining)).await?;
         self.require_replicas(attempt, remaining).await
     }
@@ -359,6 +395,7 @@ impl Contender for SingleContender {
         if !reply::applied(&reply)? {
             return Ok(Renewal::Gone);
         }
+        self.check_wait_error()?;
         // A replica that stops confirming may have been promoted.
         let (confirmed, required) = (self.replicas, self.backend.options.wait_replicas);
         if confirmed < required {
@@ -381,17 +418,7 @@ impl Contender for SingleContender {
         } else {
             self.full_release(self.claim.token)
         };
-        let response = self.send(Sender::Caller, &request, timeout).await?;
-        let sent_twice = response.sent_twice;
-        match reply::applied(&response.first())? {
-            true => Ok(Released::Freed),
-            // The first copy of the request may have released the claim.
-            false if sent_twice => Err(Error::unavailable(
-                "the connection failed during the release; the claim no longer exists, but it may \
-                 have been lost before the release",
-            )),
-            false => Ok(Released::NotFound),
-        }
+        self.end_claim(&request, timeout).await
     }
 
     /// Leaves the claim stored for the `remaining` part of `min_hold` instead of releasing it now.
@@ -403,7 +430,6 @@ impl Contender for SingleContender {
         }
         let args = vec![self.token(), millis(remaining).to_string().into_bytes()];
         let request = Request::script(&scripts::LINGER, &self.keys, args);
-        let reply = self.send(Sender::Caller, &request, timeout).await?.first();
-        Ok(Some(if reply::applied(&reply)? { Released::Freed } else { Released::NotFound }))
+        self.end_claim(&request, timeout).await.map(Some)
     }
 }

@@ -40,7 +40,7 @@ impl SinglePrimaryBackend {
         prefix: Prefix,
         options: RedisOptions,
     ) -> Self {
-        let client = Client::new(topology);
+        let client = Client::new(core.clone(), topology);
         let notifier = Notifier::new(core.clone(), vec![Source::new(&client, connector)], 1);
         let pending_token_writes = DeferredFenceWrites::new(Arc::clone(&client));
         Self {

@@ -36,7 +36,7 @@ local function granted(fence)
   elseif mode == 'x' then
     clear_writer_intent()
   end
-  return { 1, fence }
+  return with_publish_error({ 1, fence })
 end
 
 local lock = read_lock()

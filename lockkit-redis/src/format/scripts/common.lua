@@ -221,12 +221,26 @@ local function mode_of(entry)
   return string.sub(entry, 1, -33)
 end
 
+-- A failed notification must not fail the script, because Redis does not roll back its writes.
+local publish_error
+local function publish(channel, message)
+  local result = redis.pcall('PUBLISH', channel, message)
+  if type(result) == 'table' then
+    publish_error = result
+  end
+end
+
+-- Returns `reply`, or {reply, error} if a notification failed.
+local function with_publish_error(reply)
+  return publish_error and { reply, publish_error } or reply
+end
+
 -- Notifies the queued waiters that can now acquire the lock, or all waiters if there is no queue.
 local function wake(channel)
   purge_queue()
   local entries = redis.call('ZRANGE', queue, 0, 63)
   if #entries == 0 then
-    redis.call('PUBLISH', channel, '')
+    publish(channel, '')
     return
   end
   local lock = read_lock()
@@ -248,7 +262,7 @@ local function wake(channel)
       end
       free = free - 1
     end
-    redis.call('PUBLISH', channel, string.sub(entry, -32))
+    publish(channel, string.sub(entry, -32))
     if mode == 'x' then
       return
     end

@@ -53,7 +53,7 @@ end
 if removed > 0 then
   wake(channel)
   if redisson ~= '' and redis.call('EXISTS', base) == 0 then
-    redis.call('PUBLISH', redisson, '0')
+    publish(redisson, '0')
   end
 end
-return removed
+return with_publish_error(removed)

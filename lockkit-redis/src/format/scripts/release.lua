@@ -50,6 +50,6 @@ if freed == 1 or waiter_removed then
   wake(channel)
 end
 if notify_redisson then
-  redis.call('PUBLISH', redisson, '0')
+  publish(redisson, '0')
 end
-return freed
+return with_publish_error(freed)

@@ -38,7 +38,23 @@ async fn a_retried_acquire_recognizes_its_own_claim() {
     wait_until_empty(&proxied.server).await;
 }
 
-/// `try_acquire` does not retry. It reports the unknown outcome, and cleanup releases the claim.
+#[tokio::test]
+async fn an_interrupted_try_acquire_is_repeated_and_recognizes_its_own_claim() {
+    let proxied = Proxied::start();
+    let lock = proxied.client("");
+    warm_up(&lock).await;
+    for (round, fault) in disconnects().take(20).enumerate() {
+        proxied.proxy.clear_rules();
+        let hit = proxied.proxy.rule(Rule::requests("NX\r\n").act(fault).times(1));
+        let guard = must_try_acquire(&lock, long_lived(&format!("key{round}")), "retried").await;
+        assert!(hit.count() == 1 && stores_claim(&proxied.server, &guard), "{fault:?}");
+        guard.release().await.unwrap();
+    }
+    wait_until_idle(&lock).await;
+    wait_until_empty(&proxied.server).await;
+}
+
+/// With one attempt, `try_acquire` reports the unknown outcome, and cleanup releases the claim.
 #[tokio::test]
 async fn an_interrupted_try_acquire_fails_and_leaves_no_claim() {
     let proxied = Proxied::start();
@@ -47,7 +63,7 @@ async fn an_interrupted_try_acquire_fails_and_leaves_no_claim() {
     for fault in disconnects().take(20) {
         proxied.proxy.clear_rules();
         proxied.proxy.rule(Rule::requests("PX").act(fault).times(1));
-        match lock.try_acquire(long_lived(KEY)).await {
+        match lock.try_acquire(long_lived(KEY).attempts(std::num::NonZeroU32::MIN)).await {
             Err(error) => assert!(is_unavailable(&error), "{fault:?}: {error}"),
             Ok(result) => panic!("{fault:?}: returned {result:?} without a response"),
         }

@@ -11,9 +11,11 @@ mod network;
 mod notifications;
 mod pauses;
 mod permissions;
+pub(crate) mod refusals;
 mod replicas;
 mod scripts;
 mod server_errors;
+mod stale;
 
 use std::time::{Duration, Instant};
 

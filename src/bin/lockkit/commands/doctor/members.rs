@@ -136,9 +136,10 @@ fn url_addresses(url: &str) -> Option<Vec<String>> {
     let url = ConnectUrl::parse(url).ok()?;
     let port = match url.scheme() {
         "redis" | "rediss" | "redis+cluster" | "redlock" => 6379,
-        "redis+sentinel" => 26379,
+        "valkey" | "valkeys" | "valkey+cluster" => 6379,
+        "redis+sentinel" | "valkey+sentinel" => 26379,
         "etcd" | "etcds" => 2379,
-        "zk" | "zks" => 2181,
+        "zk" | "zks" | "zookeeper" => 2181,
         "postgres" | "postgresql" => 5432,
         "mysql" | "mariadb" => 3306,
         _ => return None,
@@ -156,6 +157,7 @@ mod tests {
         let addresses = |url| url_addresses(url).unwrap_or_default().join(" ");
         assert_eq!(addresses("zk://u:pw@a,b:1,[::1]/x/y"), "a:2181 b:1 [::1]:2181");
         assert_eq!(addresses("redis+sentinel://a/name"), "a:26379");
+        assert_eq!(addresses("valkey+sentinel://a/name"), "a:26379");
         assert_eq!(addresses("sqlite:x"), "");
     }
 }

@@ -89,6 +89,7 @@ mod tests {
         let both = "MySQL 8.0 or MariaDB 10.6";
         for (reported, minimum, expected) in [
             ("7.0.15", "5.0", Severity::Ok),
+            ("9.1.0 (Valkey, compatible with Redis 7.2.4)", "5.0", Severity::Ok),
             ("4.0", "5.0", Severity::Warning),
             ("3.10.1", "3.4", Severity::Ok),
             ("16beta1", "14", Severity::Ok),

@@ -1,5 +1,7 @@
 //! Classifies errors of the `redis` crate.
 
+mod refusal;
+
 use std::fmt;
 
 use lockkit_core::support::{ErrorClass, Outcome};
@@ -14,6 +16,8 @@ pub(crate) type BackendError = lockkit_core::support::BackendError<Code>;
 pub(crate) enum Code {
     /// The runtime that should drive the connection has shut down.
     RuntimeShutDown,
+    /// A connection that had been idle failed, so a new one is likely to work.
+    StaleConnection,
 }
 
 pub(crate) trait BackendErrorExt {
@@ -36,9 +40,21 @@ impl BackendErrorExt for BackendError {
 
 /// Converts an error of the `redis` crate. The outcome is unknown unless the caller overrides it.
 pub(crate) fn driver_error(server: &impl fmt::Display, error: RedisError) -> BackendError {
-    let (class, message) = match classify(&error) {
-        Some((class, cause)) => (class, format!("{server} {cause}")),
-        None => (ErrorClass::Unavailable, format!("connection to {server} failed")),
+    convert(server, error, None)
+}
+
+/// `command` is the command that failed, for error replies that do not name it.
+fn convert(server: &impl fmt::Display, error: RedisError, command: Option<&str>) -> BackendError {
+    let refusal = match error.kind() {
+        ErrorKind::Server(_) | ErrorKind::Extension => {
+            refusal::diagnose(&error.to_string(), command)
+        }
+        _ => None,
+    };
+    let (class, message) = match (refusal, classify(&error)) {
+        (Some((class, cause)), _) => (class, format!("{server} {cause}")),
+        (None, Some((class, cause))) => (class, format!("{server} {cause}")),
+        (None, None) => (ErrorClass::Unavailable, format!("connection to {server} failed")),
     };
     let converted = BackendError::new(class, Outcome::Unknown, message);
     if echoes_password(&error) { converted } else { converted.with_source(error) }
@@ -47,6 +63,17 @@ pub(crate) fn driver_error(server: &impl fmt::Display, error: RedisError) -> Bac
 /// Converts an error reply.
 pub(crate) fn server_error(server: &Address, error: &ServerError) -> BackendError {
     driver_error(server, error.clone().into()).with_outcome(Outcome::Rejected)
+}
+
+/// Converts an error reply to a request that ran the Lua code in `source`, which may be empty.
+pub(crate) fn script_error(server: &Address, error: &ServerError, source: &str) -> BackendError {
+    let command = refusal::failed_command(error.details().unwrap_or_default(), source);
+    convert(server, error.clone().into(), command).with_outcome(Outcome::Rejected)
+}
+
+/// Converts the error that a script reports for its `PUBLISH`.
+pub(crate) fn publish_error(error: &ServerError) -> BackendError {
+    convert(&"the server", error.clone().into(), Some("PUBLISH")).with_outcome(Outcome::Rejected)
 }
 
 /// Returns the first error that needs an operator's attention, or else the last error.
@@ -127,21 +154,15 @@ fn classify_by_code(error: &RedisError) -> Diagnosis {
             "stores another data type under the lock's key; use a separate `prefix` for locks",
         ),
         _ if contains(READONLY_IN_SCRIPT) => REPLICA,
-        _ if contains("unknown command") => (
-            ErrorClass::Configuration,
-            "does not support a required command; it may be a sentinel, a proxy, or too old",
-        ),
         _ if contains("without any password")
             || contains("invalid password")
             || contains("invalid username") =>
         {
             BAD_CREDENTIALS
         }
-        // Since Redis 7.0, an ACL violation inside a script has no specific error code.
-        _ if contains("user executing the script can't")
-            || contains("this user has no permissions") =>
-        {
-            ACL_DENIED
+        "DENIED" => (ErrorClass::Configuration, "is in protected mode and refuses remote clients"),
+        _ if contains("SELECT is not allowed in cluster mode") => {
+            (ErrorClass::Configuration, "is a cluster node and has only database 0")
         }
         _ if contains("DB index") => (
             ErrorClass::Configuration,

@@ -1,0 +1,141 @@
+//! Connections that no longer work, or are slow to open, while the servers are healthy.
+
+use conformance_tests::servers::{Action, Nodes, Rule, Stale};
+use lockkit_core::{Key, Which};
+use tokio::runtime::Builder;
+use tokio::time::sleep;
+
+use super::*;
+
+const IDLE: Duration = Duration::from_millis(1_200);
+
+/// A synchronous program runs its runtime only during calls, so it does not see the server close
+/// the connection.
+#[test]
+fn try_acquire_succeeds_after_an_idle_timeout_on_a_runtime_that_was_not_running() {
+    let proxied = Proxied::new(Redis::builder().set("timeout", "1").start().unwrap());
+    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    let lock = proxied.client("");
+    runtime.block_on(warm_up(&lock));
+    let idle = || Ok(connections(&proxied.server, "normal") == 1);
+    conformance_tests::servers::until("the idle timeout", TEST_TIMEOUT, idle).unwrap();
+    runtime.block_on(async {
+        must_try_acquire(&lock, long_lived("key"), "stale").await.release().await.unwrap();
+    });
+}
+
+#[tokio::test]
+async fn try_acquire_succeeds_after_a_switchover_behind_one_address() {
+    for read_only in ["yes", "no"] {
+        let old = Redis::builder().set("replica-read-only", read_only).start().unwrap();
+        let (new, endpoint) = (Redis::start().unwrap(), Proxy::start(old.address()).unwrap());
+        let lock = client_via(&endpoint, "");
+        warm_up(&lock).await;
+        endpoint.set_server(new.address());
+        run_command(&old, &["REPLICAOF", "127.0.0.1", &new.port().to_string()]);
+        // Longer than a client caches the role.
+        sleep(ms(20)).await;
+        let guard = must_try_acquire(&lock, long_lived("key"), "after the switchover").await;
+        assert!(stores_claim(&new, &guard));
+    }
+}
+
+#[tokio::test]
+async fn releases_succeed_on_stale_connections() {
+    let check = async |stale, min_hold| {
+        let proxied = Proxied::start();
+        let (lock, admin) = (proxied.client("op_timeout=4s"), proxied.client("op_timeout=4s"));
+        admin.ping().await.unwrap();
+        let guard = must_acquire(&lock, long_lived("key").min_hold(min_hold)).await;
+        let _forced = must_acquire(&lock, long_lived("forced")).await;
+        sleep(IDLE).await;
+        proxied.proxy.forget(stale);
+        guard.release().await.unwrap();
+        assert_eq!(is_free(&proxied.server, "key"), min_hold.is_zero());
+        assert!(admin.force_release(&Key::new("forced").unwrap(), Which::Whoever).await.unwrap());
+    };
+    tokio::join!(
+        check(Stale::Reset, ms(0)),
+        check(Stale::Reset, ms(50_000)),
+        check(Stale::Discard, ms(0))
+    );
+}
+
+#[tokio::test]
+async fn a_slow_server_is_not_mistaken_for_a_stale_connection() {
+    let proxied = Proxied::start();
+    let lock = proxied.client("op_timeout=3s");
+    warm_up(&lock).await;
+    sleep(IDLE).await;
+    proxied.proxy.delay(Toward::Client, ms(1_800));
+    let attempts = proxied.proxy.rule(Rule::requests("NX"));
+    let _guard = must_try_acquire(&lock, long_lived("key"), "slow").await;
+    assert_eq!(attempts.count(), 1);
+}
+
+#[tokio::test]
+async fn a_connection_that_opens_just_before_the_timeout_is_kept() {
+    let proxied = Proxied::start();
+    let lock = proxied.client("op_timeout=2s&connect_timeout=10s");
+    proxied.proxy.delay_handshakes(ms(1_600));
+    proxied.proxy.rule(Rule::requests("SCAN").act(Action::Delay(ms(600))));
+    lock.list("", None).await.unwrap();
+    assert_eq!(proxied.proxy.total(), 1);
+}
+
+#[tokio::test]
+async fn every_redlock_instance_votes_despite_a_stale_connection() {
+    let nodes = Nodes::start(3).unwrap();
+    let proxy = Proxy::start(nodes[0].address()).unwrap();
+    let hosts = format!("{},{},{}", proxy.address(), nodes[1].address(), nodes[2].address());
+    let lock = client_at(&format!("redlock://{hosts}"));
+    lock.ping().await.unwrap();
+    run_command(&nodes[1], &["SET", "lockkit:key", "leftover", "PX", "60000"]);
+    sleep(IDLE).await;
+    proxy.forget(Stale::Reset);
+    let guard = must_try_acquire(&lock, long_lived("key"), "two instances are free").await;
+    assert!(stores_claim(&nodes[0], &guard));
+}
+
+#[tokio::test]
+async fn a_redlock_try_recovers_its_votes_after_lost_responses() {
+    let nodes = Nodes::start(3).unwrap();
+    let proxies: Vec<_> = nodes.iter().map(|node| Proxy::start(node.address()).unwrap()).collect();
+    let hosts: Vec<_> = proxies.iter().map(|proxy| proxy.address().to_string()).collect();
+    let lock = client_at(&format!("redlock://{}", hosts.join(",")));
+    lock.ping().await.unwrap();
+    for proxy in &proxies {
+        let cut = Action::CutAtAnswer(conformance_tests::servers::Cut::Reset);
+        proxy.rule(Rule::requests(digest("ACQUIRE")).act(cut).times(1));
+    }
+    let guard = must_try_acquire(&lock, long_lived("key"), "only its own votes exist").await;
+    assert!(nodes.iter().filter(|node| stores_claim(node, &guard)).count() >= 2);
+}
+
+#[test]
+fn a_runtime_without_io_or_timers_causes_no_panic_message() {
+    if conformance_tests::passed_in_own_process() {
+        return;
+    }
+    static PANICS: std::sync::Mutex<Vec<String>> = std::sync::Mutex::new(Vec::new());
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        PANICS.lock().unwrap().push(panic.to_string());
+        report(panic);
+    }));
+    let server = Redis::start().unwrap();
+    let lock = client(&server, "");
+    for runtime in [
+        Builder::new_current_thread().build(),
+        Builder::new_current_thread().enable_io().build(),
+        Builder::new_multi_thread().worker_threads(1).enable_time().build(),
+    ] {
+        runtime.unwrap().block_on(async {
+            must_try_acquire(&lock, long_lived("key"), "free").await.release().await.unwrap();
+        });
+    }
+    let reported = || PANICS.lock().unwrap().clone();
+    assert_eq!(reported(), Vec::<String>::new());
+    std::panic::catch_unwind(|| panic!("the application's own panic")).unwrap_err();
+    assert_eq!(reported().len(), 1);
+}
