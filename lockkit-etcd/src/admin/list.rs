@@ -1,8 +1,9 @@
 //! Lists the locks that are held.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
-use etcd_client::{GetOptions, KeyValue};
+use etcd_client::{GetOptions, KeyValue, SortOrder, SortTarget};
 use lockkit_core::listing::{behind, stored_prefix};
 use lockkit_core::{Cursor, Key, Page, Result, encoding};
 
@@ -25,7 +26,8 @@ impl Shared {
             async move { client.kv_client().get(start, Some(options)).await }
         };
         let response = self.endpoints.call(self.core.op_timeout(), send).await?.value;
-        let names = response.kvs().iter().filter_map(|kv| lock_name(prefix, kv));
+        let page = self.with_leases(response.kvs()).await?;
+        let names = page.iter().filter_map(|kv| lock_name(prefix, kv));
         let mut keys: Vec<_> = names.filter(|name| name.starts_with(name_prefix)).collect();
         keys.dedup();
         let next = if response.more() {
@@ -34,6 +36,26 @@ impl Shared {
             None
         };
         Ok(Page::new(keys.into_iter().filter_map(|name| Key::new(name).ok()).collect(), next))
+    }
+
+    /// Reads the keys of `page` again if it has no leases, which etcd 3.7 omits from keys-only
+    /// reads unless they are sorted by value. Reading the values instead could exceed the message
+    /// size limit, because the range may contain unrelated keys.
+    async fn with_leases<'a>(&self, page: &'a [KeyValue]) -> Result<Cow<'a, [KeyValue]>> {
+        let has_leases = page.iter().any(|kv| kv.lease() != 0);
+        let Some((first, last)) = page.first().zip(page.last()).filter(|_| !has_leases) else {
+            return Ok(Cow::Borrowed(page));
+        };
+        let send = |client: Arc<etcd_client::Client>| async move {
+            let options = GetOptions::new()
+                .with_range([last.key(), &[0]].concat())
+                .with_keys_only()
+                .with_sort(SortTarget::Value, SortOrder::Ascend);
+            client.kv_client().get(first.key(), Some(options)).await
+        };
+        let mut page = self.endpoints.call(self.core.op_timeout(), send).await?.value.take_kvs();
+        page.sort_unstable_by(|a, b| a.key().cmp(b.key()));
+        Ok(Cow::Owned(page))
     }
 }
 

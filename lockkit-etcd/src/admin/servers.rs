@@ -10,13 +10,22 @@ use tokio::time;
 
 use crate::client::Endpoint;
 use crate::config::DEFAULT_PORT;
-use crate::error::{from_driver, response_timeout};
+use crate::error::response_timeout;
 use crate::format::probe_key;
+use crate::session::proxy;
 use crate::shared::Shared;
+
+/// Behind a gRPC proxy, a renewal needs time for the proxy's delay and two round trips.
+const MIN_PROXY_OP_TIMEOUT: Duration =
+    proxy::KEEP_ALIVE_DELAY.saturating_add(Duration::from_millis(100));
+
+/// Leaves time to retry a renewal, although the lease's expiry is known only to within a second.
+const MIN_PROXY_TTL: Duration = Duration::from_secs(4);
 
 impl Shared {
     /// Checks that a majority responds and that the user can read and write under the prefix. etcd
-    /// authorizes both branches of a transaction, so the write never has to run.
+    /// authorizes both branches of a transaction, so the write never has to run. The permission to
+    /// write also covers deletes.
     pub(crate) async fn ping(&self) -> Result<()> {
         let key = probe_key(&self.prefix);
         let never = Compare::version(key.clone(), CompareOp::Less, 0);
@@ -32,7 +41,7 @@ impl Shared {
     pub(crate) async fn servers(&self) -> Result<Vec<Server>> {
         let (mut servers, mut last_error) = (Vec::new(), None);
         for endpoint in self.endpoints.all() {
-            match read_status(endpoint, self.core.op_timeout()).await {
+            match read_status(endpoint, self.core.op_timeout(), self.core.settings().ttl).await {
                 Ok(mut server) => {
                     // All members apply the same Raft log, so count it only once.
                     server.work = server.work.filter(|_| servers.is_empty());
@@ -50,6 +59,10 @@ impl Shared {
     pub(crate) async fn members(&self) -> Result<Vec<Member>> {
         let send = |client: Arc<Client>| async move { client.cluster_client().member_list().await };
         let response = self.endpoints.call(self.core.op_timeout(), send).await?.value;
+        // A gRPC proxy lists itself instead of the members, in a response without a header.
+        if response.header().is_none() {
+            return Ok(Vec::new());
+        }
         Ok(response.members().iter().map(describe_member).collect())
     }
 }
@@ -67,14 +80,21 @@ fn describe_member(member: &etcd_client::Member) -> Member {
     Member::new(format!("{role} {name}"), hosts.map(|host| host.to_string()).collect())
 }
 
-async fn read_status(endpoint: &Endpoint, timeout: Duration) -> Result<Server> {
-    let name = endpoint.name();
+async fn read_status(endpoint: &Endpoint, timeout: Duration, ttl: Duration) -> Result<Server> {
+    let (name, connection) = (endpoint.name(), endpoint.connection(None));
     let request = async {
-        let client = endpoint.connection(None).client().await?.client;
-        client.maintenance_client().status().await.map_err(|error| from_driver(name, error))
+        let connected = connection.client().await?;
+        let mut maintenance = connected.client.maintenance_client();
+        let (status, is_proxy) =
+            tokio::join!(maintenance.status(), proxy::is_grpc_proxy(&connected.client));
+        // A member without a leader rejects the watch, but its status is still of interest.
+        let status = status.map(|status| (status, is_proxy.unwrap_or(false)));
+        status.map_err(|error| connection.on_error(name, error, connected.generation))
     };
-    let status =
-        time::timeout(timeout, request).await.map_err(|_| response_timeout(name, timeout))??;
+    let (status, is_proxy) = time::timeout(timeout, request).await.map_err(|_| {
+        connection.discard_current();
+        response_timeout(name, timeout)
+    })??;
     let mut server = Server::new(name);
     server.version = Some(status.version().to_owned());
     // Each write is one Raft log entry on every member.
@@ -89,5 +109,16 @@ async fn read_status(endpoint: &Endpoint, timeout: Duration) -> Result<Server> {
     server.facts.push(("disk", format!("the database size is {mebibytes} MiB")));
     let errors = status.errors().iter();
     server.dangers.extend(errors.map(|error| ("alarm", error.escape_debug().to_string())));
+    if is_proxy {
+        let fact = "is a gRPC proxy; the other details describe one of the members behind it";
+        server.facts.push(("proxy", fact.to_owned()));
+    }
+    if is_proxy && (ttl < MIN_PROXY_TTL || timeout < MIN_PROXY_OP_TIMEOUT) {
+        let danger = format!(
+            "delays keep-alives, so locks may be lost unless `ttl` is at least {MIN_PROXY_TTL:?} \
+             and `op_timeout` at least {MIN_PROXY_OP_TIMEOUT:?}"
+        );
+        server.dangers.push(("proxy", danger));
+    }
     Ok(server)
 }

@@ -15,6 +15,13 @@ use crate::notify::{WatchHandle, WatchTarget};
 /// any changes since the view's revision.
 const MAX_CACHED_VIEW_AGE: Duration = Duration::from_millis(100);
 
+/// Why a `try_acquire` fails.
+#[derive(Debug, Clone)]
+pub(super) enum Refusal {
+    Busy(Option<Holder>),
+    Incompatible(Mode),
+}
+
 impl EtcdContender {
     /// Attempts to acquire, and stays in the queue if the lock is busy.
     pub(super) async fn acquire_or_wait(
@@ -84,6 +91,33 @@ impl EtcdContender {
 
     /// Attempts to acquire, and leaves no key behind if the lock is busy.
     pub(super) async fn try_acquire(&mut self, deadline: Instant) -> Result<Attempt> {
+        // If an earlier attempt failed to delete the key, only repeat the delete. That request may
+        // still arrive, so it would be unsafe to grant the lock even if it is free by now.
+        let refusal = match self.refusal.take() {
+            Some(refusal) => refusal,
+            None => match self.grant_or_refuse(deadline).await? {
+                Ok(granted) => return Ok(granted),
+                Err(refusal) => refusal,
+            },
+        };
+        // Without a key, this allows the retired lease to be revoked, after which a delayed create
+        // fails.
+        if self.stored.is_some() || self.in_doubt {
+            self.refusal = Some(refusal.clone());
+            self.delete_key(remaining(deadline)).await?;
+            self.refusal = None;
+        }
+        self.forget_key();
+        match refusal {
+            Refusal::Busy(holder) => Ok(busy(Wake::never(), holder)),
+            Refusal::Incompatible(other) => {
+                Err(Error::other_family(&self.claim.key, other, self.claim.mode))
+            }
+        }
+    }
+
+    /// Decides a `try_acquire`. After a refusal, the claim's key may still exist.
+    async fn grant_or_refuse(&mut self, deadline: Instant) -> Result<Result<Attempt, Refusal>> {
         loop {
             let view = match self.stored {
                 Some(stored) => self.read_queue(stored, deadline).await?,
@@ -92,37 +126,26 @@ impl EtcdContender {
                     None => continue,
                 },
             };
-            let Some(stored) = view.own else {
-                let other = self.incompatible_mode(&view);
-                if self.in_doubt {
-                    // Allows the retired lease to be revoked, after which a delayed create fails.
-                    self.delete_key(remaining(deadline)).await?;
+            self.stored = view.own;
+            let holder = || self.holder(view.oldest.as_ref());
+            if view.own.is_none() {
+                match (self.incompatible_mode(&view), holder()) {
+                    (Some(other), _) => return Ok(Err(Refusal::Incompatible(other))),
+                    (None, Some(holder)) => return Ok(Err(Refusal::Busy(Some(holder)))),
+                    // The lock became free between two requests.
+                    (None, None) => self.forget_key(),
                 }
-                self.forget_key();
-                return match (other, self.holder(view.oldest.as_ref())) {
-                    (Some(other), _) => {
-                        Err(Error::other_family(&self.claim.key, other, self.claim.mode))
-                    }
-                    (None, Some(holder)) => Ok(busy(Wake::never(), Some(holder))),
-                    // Do not retry: a duplicate of the delete above could remove the new key.
-                    (None, None) if self.in_doubt => Ok(busy(Wake::never(), None)),
-                    // The holder released between two requests.
-                    (None, None) => continue,
-                };
-            };
-            self.stored = Some(stored);
+                continue;
+            }
             match view.position {
                 Position::Unblocked => {
                     if let Some(attempt) = self.finish_attempt(view, None, deadline).await? {
-                        return Ok(attempt);
+                        return Ok(Ok(attempt));
                     }
                 }
                 // The key was queued by a request with an unknown outcome, or by
                 // `try_create_permit` after repeated conflicts.
-                Position::Blocked(_) => {
-                    self.delete_key(remaining(deadline)).await?;
-                    return Ok(busy(Wake::never(), self.holder(view.oldest.as_ref())));
-                }
+                Position::Blocked(_) => return Ok(Err(Refusal::Busy(holder()))),
                 Position::Unknown => {}
             }
         }

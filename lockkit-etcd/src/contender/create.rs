@@ -25,9 +25,7 @@ impl EtcdContender {
         lease.request_refresh();
         // Record the lease before sending, because the key may be created even if the response is
         // lost.
-        if self.lease(lease.id()).is_none() {
-            self.lease_refs.push(lease_ref);
-        }
+        self.add_lease_ref(lease_ref);
         let response = match (stage, self.claim.mode) {
             (Stage::Try, Mode::Permit { limit }) => {
                 match self.try_create_permit(limit.get(), &lease, deadline).await? {

@@ -52,7 +52,7 @@ impl EtcdContender {
                 return Ok(Some(Arc::clone(old)));
             }
             extended?;
-            self.lease_refs.push(lease_ref);
+            self.add_lease_ref(lease_ref);
             let moved =
                 self.txn(self.txns.move_to_lease(stored, lease.id()), remaining(deadline)).await;
             let moved = match moved {
@@ -95,7 +95,7 @@ impl EtcdContender {
     /// Makes `new` last as long as every lease on which the holder's deadline may be based.
     async fn extend_to_current_deadline(&self, new: &ServerLease, deadline: Instant) -> Result<()> {
         match self.lease_refs.iter().map(|old| old.lease().validity().sent).max() {
-            Some(since) => new.extend(since, remaining(deadline)).await,
+            Some(since) => new.outlast(since, remaining(deadline)).await,
             None => Ok(()),
         }
     }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
-use etcd_client::{GetOptions, Txn, TxnResponse};
+use etcd_client::{Txn, TxnResponse};
 use lockkit_core::support::CallerRuntime;
 use lockkit_core::{
     Attempt, BootInstant, Claim, Contender, Error, Mode, Released, Renewal, Result, Stage,
@@ -24,6 +24,7 @@ use crate::format::value;
 use crate::notify::WatchHandle;
 use crate::session::{Acknowledgement, HeldKey, KeySuffix, LeaseRef, ServerLease};
 use crate::shared::Shared;
+use acquire::Refusal;
 use txn::{ClaimTxns, QueueView, StoredKey};
 
 #[derive(Debug)]
@@ -48,6 +49,8 @@ pub(crate) struct EtcdContender {
     watch: Option<WatchHandle>,
     /// The queue as the first acquire attempt read it, and when. Saves the second attempt a read.
     cached_view: Option<(QueueView, Instant)>,
+    /// The result of a `try_acquire` that has yet to delete its key.
+    refusal: Option<Refusal>,
 }
 
 impl EtcdContender {
@@ -69,6 +72,7 @@ impl EtcdContender {
             create_in_flight: None,
             watch: None,
             cached_view: None,
+            refusal: None,
         }
     }
 
@@ -82,9 +86,9 @@ impl EtcdContender {
     /// Reads the claim's key. The read is linearizable, so it involves a majority.
     async fn read_own_key(&self, timeout: Duration) -> Result<Option<StoredKey>, CallError> {
         let key = &self.txns.own_key[..];
-        let get = |etcd: Arc<etcd_client::Client>| async move {
-            etcd.kv_client().get(key, Some(GetOptions::new().with_keys_only())).await
-        };
+        // Includes the value, because etcd 3.7 omits the lease from keys-only reads.
+        let get =
+            |etcd: Arc<etcd_client::Client>| async move { etcd.kv_client().get(key, None).await };
         let Response { value, sent, .. } = self.shared.endpoints.call(timeout, get).await?;
         self.shared.leases.quorum.record(Acknowledgement::new(sent, value.header()));
         Ok(value
@@ -118,6 +122,13 @@ impl EtcdContender {
     /// queued behind other permits.
     fn foreign_waiter_error(&self) -> Error {
         Error::other_family(&self.claim.key, Mode::Exclusive, self.claim.mode)
+    }
+
+    /// Records that the key may be attached to this lease.
+    fn add_lease_ref(&mut self, lease_ref: LeaseRef) {
+        if self.lease(lease_ref.lease().id()).is_none() {
+            self.lease_refs.push(lease_ref);
+        }
     }
 
     /// Records that the key cannot be attached to this lease.

@@ -10,7 +10,10 @@ use super::handle::WatchStatus;
 
 #[derive(Debug)]
 pub(crate) struct Watch {
+    /// Identifies the watch within the client.
     pub(super) id: i64,
+    /// Identifies the watch on the current stream.
+    pub(super) stream_id: i64,
     target: WatchTarget,
     /// The first revision that has not been processed.
     next_revision: i64,
@@ -27,15 +30,16 @@ impl Watch {
             WatchTarget::Key(_) => 1,
             WatchTarget::Older { count, .. } => *count,
         };
-        Self { id, target, next_revision: from, started: false, remaining, status }
+        Self { id, stream_id: 0, target, next_revision: from, started: false, remaining, status }
     }
 
     /// Builds the watch request. A new watch starts at the server's current revision, because etcd
     /// serves watches that start in the past only every 100 ms. After a reconnect, the watch
     /// resumes where it stopped.
     pub(super) fn request(&self) -> (Vec<u8>, WatchOptions) {
-        let mut options =
-            WatchOptions::new().with_watch_id(self.id).with_filters([WatchFilterType::NoPut]);
+        let mut options = WatchOptions::new()
+            .with_watch_id(self.stream_id)
+            .with_filters([WatchFilterType::NoPut]);
         if self.started {
             options = options.with_start_revision(self.next_revision);
         }

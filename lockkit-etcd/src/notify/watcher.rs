@@ -4,7 +4,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use etcd_client::{Client, KeyValue, WatchRequestSender, WatchResponse, WatchResponseStream};
+use etcd_client::{
+    Client, KeyValue, WatchOptions, WatchRequestSender, WatchResponse, WatchResponseStream,
+};
 use lockkit_core::support::{Backoff, Disconnect, Reconnect, keep_connected};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{sleep, timeout};
@@ -37,6 +39,26 @@ struct Stream {
     client: Arc<Client>,
     /// The failover epoch in which the stream's endpoint was preferred.
     epoch: usize,
+    ids: StreamIds,
+}
+
+/// Numbers the watches of a stream consecutively from 0. The gRPC proxy ignores the requested IDs
+/// and assigns these.
+#[derive(Default)]
+struct StreamIds {
+    next: i64,
+    /// Maps [`Watch::stream_id`] to [`Watch::id`].
+    watches: HashMap<i64, i64>,
+}
+
+impl StreamIds {
+    /// Assigns the next ID to `watch`, and returns the request that creates it.
+    fn register(&mut self, watch: &mut Watch) -> (Vec<u8>, WatchOptions) {
+        watch.stream_id = self.next;
+        self.next += 1;
+        self.watches.insert(watch.stream_id, watch.id);
+        watch.request()
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,15 +127,20 @@ impl Watcher {
     async fn open(&mut self) -> Option<Stream> {
         let (endpoint, epoch) = self.endpoints.preferred();
         let open = async {
-            let client = endpoint.connection(None).client().await.ok()?.client;
-            let mut all = self.watches.values().map(Watch::request);
+            let connection = endpoint.connection(None);
+            let connected = connection.client().await.ok()?;
+            let (client, generation) = (connected.client, connected.generation);
+            let mut ids = StreamIds::default();
+            let mut all = self.watches.values_mut().map(|watch| ids.register(watch));
             let (key, options) = all.next()?;
-            let stream = client.watch_client().watch(key, Some(options)).await.ok()?;
-            let (mut requests, responses) = stream.split();
+            let stream = client.watch_client().watch(key, Some(options)).await;
+            let stream =
+                stream.map_err(|error| connection.on_error(endpoint.name(), error, generation));
+            let (mut requests, responses) = stream.ok()?.split();
             for (key, options) in all {
                 requests.watch(key, Some(options)).await.ok()?;
             }
-            Some(Stream { requests, responses, client, epoch })
+            Some(Stream { requests, responses, client, epoch, ids })
         };
         let stream = timeout(REQUEST_TIMEOUT, open).await.ok().flatten();
         if stream.is_none() {
@@ -141,7 +168,7 @@ impl Watcher {
                 () = sleep(IDLE_TIMEOUT), if self.watches.is_empty() => return StreamEnd::Idle,
                 response = stream.responses.message() => {
                     let Ok(Some(response)) = response else { return StreamEnd::Broken };
-                    if !self.on_response(&stream.client, &response).await {
+                    if !self.on_response(&stream.client, &mut stream.ids, &response).await {
                         return StreamEnd::Broken;
                     }
                 }
@@ -150,17 +177,18 @@ impl Watcher {
     }
 
     /// Sends `command` to the server and applies it locally. Returns whether sending succeeded.
-    async fn forward(&mut self, stream: &mut Stream, command: Command) -> bool {
+    async fn forward(&mut self, stream: &mut Stream, mut command: Command) -> bool {
         let send = async {
-            match &command {
+            match &mut command {
                 Command::Add(watch) => {
-                    let (key, options) = watch.request();
+                    let (key, options) = stream.ids.register(watch);
                     stream.requests.watch(key, Some(options)).await
                 }
-                Command::Cancel(id) if self.watches.contains_key(id) => {
-                    stream.requests.cancel(*id).await
+                Command::Cancel(id) => {
+                    let Some(watch) = self.watches.get(id) else { return Ok(()) };
+                    stream.ids.watches.remove(&watch.stream_id);
+                    stream.requests.cancel(watch.stream_id).await
                 }
-                Command::Cancel(_) => Ok(()),
             }
         };
         let sent = timeout(REQUEST_TIMEOUT, send).await;
@@ -169,8 +197,13 @@ impl Watcher {
     }
 
     /// Returns whether the stream is still usable.
-    async fn on_response(&mut self, client: &Client, response: &WatchResponse) -> bool {
-        let id = response.watch_id();
+    async fn on_response(
+        &mut self,
+        client: &Client,
+        ids: &mut StreamIds,
+        response: &WatchResponse,
+    ) -> bool {
+        let stream_id = response.watch_id();
         if response.canceled() {
             // A watch is authorized with the auth token that opened the stream, so a rejection
             // requires a new token and a new stream.
@@ -179,17 +212,18 @@ impl Watcher {
                 // The waiter's next request reports any authentication error.
                 let _ = timeout(REQUEST_TIMEOUT, client.refresh_token()).await;
             }
-            return match self.watches.remove(&id) {
+            return match ids.watches.remove(&stream_id).and_then(|id| self.watches.remove(&id)) {
                 Some(watch) => {
                     watch.fail();
                     !rejected
                 }
                 // Either this task cancelled the watch, or the server rejected an unidentified one
                 // (negative ID) and all watches must be registered again.
-                None => id >= 0,
+                None => stream_id >= 0,
             };
         }
-        let Some(watch) = self.watches.get_mut(&id) else { return true };
+        let watch = ids.watches.get(&stream_id).and_then(|id| self.watches.get_mut(id));
+        let Some(watch) = watch else { return true };
         if let Some(header) = response.header().filter(|_| response.created()) {
             watch.on_started(header.revision());
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use etcd_client::{GetOptions, Txn, TxnOp, TxnOpResponse};
+use etcd_client::{Txn, TxnOp, TxnOpResponse};
 use lockkit_core::support::RenewBatch;
 use lockkit_core::{BootInstant, Lease, Result};
 use tokio::time::Instant;
@@ -51,13 +51,17 @@ impl RenewBatch for BatchRenewer {
         leases.sort_unstable_by_key(|lease| lease.id());
         leases.dedup_by_key(|lease| lease.id());
 
-        // One read per key, because a range would also scan the keys of all other claims.
-        let get =
-            |item: &HeldKey| TxnOp::get(item.key.clone(), Some(GetOptions::new().with_keys_only()));
+        // One read per key, because a range would also scan the keys of all other claims. The
+        // reads include values, because etcd 3.7 omits the lease from keys-only reads.
+        let get = |item: &HeldKey| TxnOp::get(item.key.clone(), None);
         let txn = Txn::new().and_then(items.iter().map(get).collect::<Vec<_>>());
         let (response, _) =
             tokio::join!(self.endpoints.txn(None, txn, timeout), extend(&leases, since, deadline));
-        let response = response?;
+        let response = match response {
+            // Old servers apply their quota to all transactions, but not to an individual read.
+            Err(error) if error.is_out_of_space() => return Ok(vec![None; items.len()]),
+            response => response?,
+        };
         // A read-only transaction is linearizable, so it involves a majority. It may reveal that a
         // deposed leader acknowledged the keep-alive, in which case `extend` sends another.
         self.quorum.record(Acknowledgement::new(response.sent, response.value.header()));

@@ -1,16 +1,19 @@
 //! The background task, one per lease, that sends keep-alives and finally revokes the lease.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use etcd_client::{LeaseKeepAliveStream, LeaseKeeper};
+use etcd_client::{LeaseKeepAliveStream, LeaseKeeper, LeaseTimeToLiveResponse};
 use lockkit_core::BootInstant;
 use lockkit_core::support::{Backoff, Outcome};
 use tokio::time;
 
 use super::lease::{Action, ServerLease};
+use super::proxy;
 use super::quorum::Acknowledgement;
-use crate::client::{Endpoints, Response};
+use crate::client::{CallError, Endpoints, Response};
 use crate::error::{BackendError, Code, from_driver, lease_not_found, response_timeout};
 
 /// Runs until `lease` has expired or been revoked.
@@ -75,7 +78,7 @@ impl KeepAliveTask {
                 Err(unconfirmed) => error = unconfirmed,
             }
         }
-        self.lease.record_error(error.to_string());
+        self.lease.record_error(error);
         self.retry_at = Some(BootInstant::now() + self.backoff.next_delay());
     }
 
@@ -83,12 +86,8 @@ impl KeepAliveTask {
     /// a deposed leader lacks the leases that its successor granted, and the driver hides the Raft
     /// term of that response.
     async fn confirm_loss(&self) -> Result<(), BackendError> {
-        let (id, (_, epoch)) = (self.lease.id(), self.endpoints.preferred());
-        let look_up = |client: Arc<etcd_client::Client>| async move {
-            client.lease_client().time_to_live(id, None).await
-        };
-        let Response { value, sent, .. } = match self.endpoints.call(self.timeout(), look_up).await
-        {
+        let (_, epoch) = self.endpoints.preferred();
+        let Response { value, sent, .. } = match self.look_up().await {
             Ok(response) => response,
             // No retry can succeed, and reporting a loss is always safe.
             Err(call) if call.error.outcome == Outcome::Rejected => return Ok(()),
@@ -102,59 +101,102 @@ impl KeepAliveTask {
         Err(BackendError::unknown("the keep-alive reached a member with outdated leases"))
     }
 
+    async fn look_up(&self) -> Result<Response<LeaseTimeToLiveResponse>, CallError> {
+        let id = self.lease.id();
+        let look_up = |client: Arc<etcd_client::Client>| async move {
+            client.lease_client().time_to_live(id, None).await
+        };
+        self.endpoints.call(self.timeout(), look_up).await
+    }
+
     /// Sends one keep-alive. The stream is kept only if that succeeds.
     async fn keep_alive(&mut self) -> Result<(), BackendError> {
         let (mut stream, timeout) = match self.stream.take() {
             // Leave time to try the next endpoint if this one does not respond.
             Some(stream) => (stream, self.endpoints.hedge_delay(self.timeout())),
-            None => (self.open().await?, self.timeout()),
+            None => {
+                let requested = BootInstant::now();
+                match self.open().await? {
+                    Some(stream) => (stream, self.timeout()),
+                    None => return self.verify_extension(requested).await,
+                }
+            }
         };
         let keep_alive = time::timeout(timeout, stream.extend())
             .await
             .map_err(|_| response_timeout("etcd", timeout))??;
         if !self.lease.record_keep_alive(keep_alive) {
-            return Err(BackendError::unknown(
-                "the keep-alive was acknowledged by a deposed leader",
-            ));
+            return Err(deposed_leader());
         }
         self.stream = Some(stream);
         Ok(())
     }
 
+    /// Records how long the lease lasts after a keep-alive that was `requested` from a proxy.
+    async fn verify_extension(&self, requested: BootInstant) -> Result<(), BackendError> {
+        let Response { value, sent, .. } = self.look_up().await.map_err(|call| call.error)?;
+        if value.granted_ttl() == 0 {
+            return Err(lease_not_found());
+        }
+        let elapsed = BootInstant::now().since(requested);
+        let shortfall = proxy::shortfall(self.lease.ttl(), value.ttl(), elapsed)?;
+        let lookup = Acknowledgement::new(sent, value.header());
+        if self.lease.record_extension(lookup, shortfall) { Ok(()) } else { Err(deposed_leader()) }
+    }
+
     /// Opens a stream to the preferred endpoint. The driver sends a keep-alive while doing so, but
     /// that keep-alive is not recorded, because the driver hides the Raft term of the response.
-    async fn open(&mut self) -> Result<Stream, BackendError> {
+    ///
+    /// Closes the stream again and returns `None` if the endpoint may be a [`proxy`], which would
+    /// delay further responses and keep extending the lease by itself.
+    async fn open(&self) -> Result<Option<Stream>, BackendError> {
         let (endpoint, epoch) = self.endpoints.preferred();
         let connection = endpoint.connection(None);
         let timeout = self.timeout();
-        let id = self.lease.id();
         let mut generation = None;
+        let is_proxy = AtomicBool::new(false);
         let open = async {
             let connected = connection.client().await?;
             generation = Some(connected.generation);
-            let stream = connected.client.lease_client().keep_alive(id).await;
-            let stream = stream.map_err(|error| from_driver(endpoint.name(), error));
-            if stream.as_ref().is_err_and(|error| error.code == Some(Code::StaleAuthToken)) {
+            let is_member = async {
+                let result = proxy::is_grpc_proxy(&connected.client).await;
+                is_proxy.store(matches!(result, Ok(true)), Ordering::Relaxed);
+                Ok(matches!(result, Ok(false)))
+            };
+            let mut leases = connected.client.lease_client();
+            let error = match tokio::try_join!(leases.keep_alive(self.lease.id()), is_member) {
+                Ok(((requests, responses), is_member)) => {
+                    return Ok(is_member.then_some(Stream { requests, responses }));
+                }
+                Err(error) => connection.on_error(endpoint.name(), error, connected.generation),
+            };
+            // Any other client has been discarded, and its replacement logs in.
+            if error.code == Some(Code::StaleAuthToken) && connection.is_external() {
                 // The retry reports any authentication error.
                 let _ = connected.client.refresh_token().await;
             }
-            stream
+            Err(error)
         };
-        let connected = time::timeout(timeout, open)
-            .await
-            .unwrap_or_else(|_| Err(response_timeout(endpoint.name(), timeout)));
-        match connected {
-            Ok((requests, responses)) => Ok(Stream { requests, responses }),
-            Err(error) => {
-                if error.code != Some(Code::LeaseNotFound) {
-                    self.endpoints.fail_over(epoch);
+        let opened = {
+            let mut open = pin!(open);
+            match time::timeout(timeout, &mut open).await {
+                Ok(opened) => opened,
+                Err(_) if is_proxy.load(Ordering::Relaxed) => {
+                    let opened = time::timeout(proxy::KEEP_ALIVE_DELAY, open).await;
+                    opened.unwrap_or_else(|_| Err(proxy::not_extended()))
                 }
-                if let Some(generation) = generation.filter(|_| error.is_in_doubt()) {
-                    connection.discard(generation);
-                }
-                Err(error)
+                Err(_) => Err(response_timeout(endpoint.name(), timeout)),
+            }
+        };
+        if let Err(error) = &opened {
+            if error.code != Some(Code::LeaseNotFound) {
+                self.endpoints.fail_over(epoch);
+            }
+            if let Some(generation) = generation.filter(|_| error.is_in_doubt()) {
+                connection.discard(generation);
             }
         }
+        opened
     }
 
     async fn revoke(mut self) {
@@ -174,6 +216,10 @@ impl KeepAliveTask {
         }
         self.lease.mark_revoked();
     }
+}
+
+fn deposed_leader() -> BackendError {
+    BackendError::unknown("the keep-alive was acknowledged by a deposed leader")
 }
 
 impl Stream {

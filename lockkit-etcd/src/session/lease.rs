@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 use tokio::time;
 
 use super::quorum::{Acknowledgement, LastQuorum};
+use crate::error::{BackendError, Code};
 
 /// An etcd lease that many claims share. It is extended only for renewals, new claims and waiters,
 /// so it expires if its claims are no longer renewed.
@@ -32,6 +33,9 @@ struct State {
     sent: BootInstant,
     /// The Raft term of that response.
     term: u64,
+    /// How long before `sent` the server may have restarted the TTL. Zero except behind a
+    /// [proxy](super::proxy).
+    shortfall: Duration,
     /// The lease provably lasts one TTL from this time, which is never after `sent`.
     confirmed: BootInstant,
     /// A caller needs a keep-alive that is sent at or after this time.
@@ -47,7 +51,14 @@ struct State {
     /// Whether a claim was dropped without deleting its key, which must then last until expiry.
     abandoned: bool,
     /// The error of the last keep-alive, if it failed.
-    last_error: Option<String>,
+    last_error: Option<BackendError>,
+}
+
+impl State {
+    /// The earliest time at which the server may have last restarted the TTL.
+    fn restarted(&self) -> BootInstant {
+        self.sent - self.shortfall
+    }
 }
 
 /// The life cycle of a lease, which only advances.
@@ -94,6 +105,7 @@ impl ServerLease {
             state: Mutex::new(State {
                 sent,
                 term: 0,
+                shortfall: Duration::ZERO,
                 // Granting a lease is a quorum write.
                 confirmed: sent,
                 requested: sent,
@@ -129,9 +141,9 @@ impl ServerLease {
                     // The keep-alive task has to send a new keep-alive.
                     self.changed.notify_one();
                 }
-                state.sent = state.confirmed;
+                (state.sent, state.shortfall) = (state.confirmed, Duration::ZERO);
             } else {
-                state.confirmed = state.confirmed.max(state.sent.min(quorum.sent));
+                state.confirmed = state.confirmed.max(state.restarted().min(quorum.sent));
             }
         }
         state
@@ -251,12 +263,23 @@ impl ServerLease {
 
     /// Records a keep-alive. Returns `false` if it is known to come from a deposed leader.
     pub(crate) fn record_keep_alive(&self, keep_alive: Acknowledgement) -> bool {
+        self.record_extension(keep_alive, Duration::ZERO)
+    }
+
+    /// Like [`record_keep_alive`](Self::record_keep_alive), for a response which proves that the
+    /// lease lasts for its TTL minus `shortfall`.
+    pub(crate) fn record_extension(
+        &self,
+        keep_alive: Acknowledgement,
+        shortfall: Duration,
+    ) -> bool {
         if self.is_from_deposed_leader(keep_alive) {
             return false;
         }
         let mut state = self.state();
         if keep_alive.sent >= state.sent {
             (state.sent, state.term) = (keep_alive.sent, keep_alive.term);
+            state.shortfall = shortfall;
         }
         state.last_error = None;
         drop(state);
@@ -264,7 +287,7 @@ impl ServerLease {
         true
     }
 
-    pub(crate) fn record_error(&self, last_error: String) {
+    pub(crate) fn record_error(&self, last_error: BackendError) {
         self.state().last_error = Some(last_error);
     }
 
@@ -341,11 +364,32 @@ impl ServerLease {
         if state.sent >= since {
             return Ok(());
         }
-        Err(Error::unavailable(match (&state.last_error, state.status) {
-            (_, Status::Ended) => "the etcd lease expired or was revoked".to_owned(),
-            (Some(last_error), _) => format!("failed to extend the etcd lease: {last_error}"),
-            (None, _) => format!("etcd did not extend the lease within {timeout:?}"),
-        }))
+        Err(match (&state.last_error, state.status) {
+            (_, Status::Ended) => Error::unavailable("the etcd lease expired or was revoked"),
+            (Some(error), _) => {
+                let error = error.clone().context("failed to extend the etcd lease");
+                // The next keep-alive logs in again, so a stale auth token is not permanent.
+                match error.code {
+                    Some(Code::StaleAuthToken) => Error::unavailable(error.to_string()),
+                    _ => error.into(),
+                }
+            }
+            (None, _) => {
+                Error::unavailable(format!("etcd did not extend the lease within {timeout:?}"))
+            }
+        })
+    }
+
+    /// Extends the lease until it lasts one TTL from `since`. Unlike [`extend`](Self::extend), this
+    /// allows for a shortfall, and may therefore need several keep-alives.
+    pub(crate) async fn outlast(&self, since: BootInstant, timeout: Duration) -> Result<()> {
+        let deadline = time::Instant::now() + timeout;
+        let mut newer_than = since;
+        while self.state().restarted() < since {
+            self.extend(newer_than, deadline - time::Instant::now()).await?;
+            newer_than = BootInstant::now();
+        }
+        Ok(())
     }
 
     pub(crate) fn next_action(&self) -> Action {
@@ -536,6 +580,18 @@ mod tests {
         assert_eq!(lease.validity().sent, at(4));
     }
 
+    #[tokio::test]
+    async fn a_shortfall_is_deducted_from_the_validity() {
+        let lease = lease_with_age(SECOND * 3);
+        let now = BootInstant::now();
+        lease.quorum.record(in_term(1, now));
+        lease.record_extension(in_term(1, now), SECOND);
+        assert_eq!(lease.validity().sent, now - SECOND);
+        assert!(lease.extend(now, Duration::ZERO).await.is_ok(), "the keep-alive is recent");
+        assert!(lease.outlast(now - SECOND, Duration::ZERO).await.is_ok());
+        assert!(lease.outlast(now, Duration::ZERO).await.is_err());
+    }
+
     #[test]
     fn revoking_an_unused_lease_reports_no_loss() {
         let (lease, _) = lease();
@@ -558,7 +614,7 @@ mod tests {
         let (lease, now) = lease();
         assert!(lease.extend(now, Duration::ZERO).await.is_ok());
         let since = now + SECOND;
-        lease.record_error("disconnected".to_owned());
+        lease.record_error(BackendError::unknown("disconnected"));
         let error = lease.extend(since, Duration::from_millis(1)).await.unwrap_err();
         assert!(error.to_string().contains("disconnected"), "{error}");
         let (result, ()) = tokio::join!(lease.extend(since, TTL), async {

@@ -3,6 +3,7 @@
 mod batch;
 mod keep_alive;
 mod lease;
+pub(crate) mod proxy;
 mod quorum;
 mod suffix;
 
@@ -59,16 +60,15 @@ impl Leases {
         if let Some(lease_ref) = group.join() {
             return Ok(lease_ref);
         }
-        let grant = async {
-            let _guard = group.granting.lock().await;
-            match group.join() {
-                Some(lease_ref) => Ok(lease_ref),
-                None => self.grant(&group, seconds, timeout).await,
-            }
-        };
-        time::timeout(timeout, grant).await.map_err(|_| {
+        let deadline = time::Instant::now() + timeout;
+        let _guard = time::timeout_at(deadline, group.granting.lock()).await.map_err(|_| {
             Error::unavailable(format!("etcd did not grant a lease within {timeout:?}"))
-        })?
+        })?;
+        match group.join() {
+            Some(lease_ref) => Ok(lease_ref),
+            // The request handles its own timeout, so that it can discard a stale connection.
+            None => self.grant(&group, seconds, deadline - time::Instant::now()).await,
+        }
     }
 
     /// Returns the ID of a new lease that is neither shared nor extended.

@@ -56,7 +56,8 @@ async fn one_request_to_acquire_and_one_to_release() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn claims_share_a_lease_and_waiters_a_stream() {
     let server = Etcd::start().unwrap();
-    let lock = client(&[server.address()], RARE_POLLS);
+    // The long TTL avoids a keep-alive, whose proxy detection would count as a watch.
+    let lock = client(&[server.address()], "ttl=600s&poll_min=25s&poll_max=25s");
     let mut held = Vec::new();
     for n in 0..50 {
         held.push(must_acquire(&lock, format!("a{n}")).await);
