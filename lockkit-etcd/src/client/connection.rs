@@ -13,6 +13,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::connector::Connector;
+use super::runtime::can_drive_connections;
 use crate::error::{BackendError, Code, from_driver, has_driver_task_ended, is_transport_failure};
 
 /// Manages one driver client, which owns one HTTP/2 connection.
@@ -46,8 +47,7 @@ struct State {
     connected_at: Option<Instant>,
     /// Receives the result of the connection attempt in progress.
     connecting: Option<watch::Receiver<Option<ConnectResult>>>,
-    /// Set if the caller's runtime dropped a connection attempt or the driver's task, because that
-    /// runtime shut down or has no I/O driver.
+    /// Set if the caller's runtime has no I/O or timers, or has shut down.
     runtime_unusable: bool,
     /// If set, a new client is passed to the calls that are waiting for it but is not cached.
     closed: bool,
@@ -70,10 +70,11 @@ const MIN_CLIENT_AGE: Duration = Duration::from_millis(500);
 
 impl Connection {
     pub(crate) fn new(source: ClientSource, caller_runtime: Option<Handle>) -> Arc<Self> {
+        let runtime_unusable = !caller_runtime.as_ref().is_none_or(can_drive_connections);
         Arc::new(Self {
             source,
             caller_runtime,
-            state: Mutex::default(),
+            state: Mutex::new(State { runtime_unusable, ..State::default() }),
             responded: AtomicBool::new(false),
             idle_from: AtomicU64::new(u64::MAX),
         })

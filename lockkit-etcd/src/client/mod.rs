@@ -4,6 +4,7 @@ mod connection;
 mod connector;
 mod endpoint;
 mod request;
+mod runtime;
 mod unverified;
 
 use std::pin::pin;

@@ -1,10 +1,12 @@
-//! Start-up with unusable servers, and repeated attempts.
+//! Start-up with unusable servers, repeated attempts, and runtimes that cannot drive a connection.
 
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use conformance_tests::servers::{Action, Cut, Framing, Proxy, Rule, Toward};
 use lockkit_core::{Attempt, DistributedLock, Stage};
+use tokio::runtime::Builder;
 
 use super::fixture::*;
 
@@ -48,4 +50,30 @@ async fn a_repeated_try_finds_its_own_node() {
         assert!(matches!(attempt, Attempt::Granted { .. }), "{attempt:?}");
         assert_eq!(queue(server(), key), first);
     }
+}
+
+#[test]
+fn a_runtime_without_io_or_timers_prints_no_panic() {
+    static PANICS: AtomicUsize = AtomicUsize::new(0);
+    if conformance_tests::passed_in_own_process() {
+        return;
+    }
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        PANICS.fetch_add(1, Ordering::Relaxed);
+        print(panic);
+    }));
+    let lock = client(&[server().address()], LONG_TIMEOUTS);
+    let mut builders = [(); 3].map(|()| Builder::new_current_thread());
+    builders[0].enable_io();
+    builders[1].enable_time();
+    for mut builder in builders {
+        builder.build().unwrap().block_on(async {
+            lock.ping().await.unwrap();
+            for _ in 0..3 {
+                must_acquire(&lock, "bare-runtime").await.release().await.unwrap();
+            }
+        });
+    }
+    assert_eq!(PANICS.load(Ordering::Relaxed), 0);
 }
