@@ -225,7 +225,7 @@ impl DistributedLock for RedisLock {
     async fn disconnect(&self) {
         match &self.backend {
             Backend::Single(single) => single.client.close(),
-            Backend::Redlock(redlock) => redlock.close(),
+            Backend::Redlock(redlock) => redlock.close().await,
         }
     }
 }

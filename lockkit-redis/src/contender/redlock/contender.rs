@@ -124,13 +124,16 @@ impl RedlockContender {
             label,
         };
         let request = Request::script(&scripts::ACQUIRE, &state.keys, args.encode(&state.keys));
+        let task = instance.track_task();
         // Contenders are polled in the context of the background runtime.
         tokio::spawn(async move {
+            let _task = task;
             let start = BootInstant::now();
             let mut result = instance.acquire(&request, timeout).await;
             // `lockkit-core` retries only if a majority fails, but every vote may be needed.
-            if result.as_ref().is_err_and(|error| error.code == Some(Code::StaleConnection)) {
-                state.on_resend(index);
+            if result.as_ref().is_err_and(|error| error.code == Some(Code::StaleConnection))
+                && state.start_resend(index, round)
+            {
                 result = Box::pin(instance.acquire(&request, remaining(timeout, start))).await;
             }
             let sent_twice = result.as_ref().is_ok_and(|response| response.sent_twice);

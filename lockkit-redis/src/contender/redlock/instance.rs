@@ -8,6 +8,7 @@ use std::time::Duration;
 use lockkit_core::support::{Mutex, Outcome};
 use lockkit_core::url::Address;
 use lockkit_core::{BootInstant, Core};
+use tokio::sync::watch;
 
 use super::cleanup::Cleanup;
 use super::pending_releases::{PendingRelease, PendingReleases};
@@ -32,6 +33,8 @@ pub(crate) struct Instance {
     pub(super) pending_releases: PendingReleases,
     run_ids: Arc<RunIds>,
     verified: AtomicBool,
+    /// Each background task of an attempt or release holds a receiver.
+    tasks: watch::Sender<()>,
 }
 
 /// Maps each server's `run_id` to its instance index, to detect two addresses of one server.
@@ -54,11 +57,21 @@ impl Instance {
             pending_releases: PendingReleases::default(),
             run_ids: Arc::clone(run_ids),
             verified: AtomicBool::new(false),
+            tasks: watch::Sender::new(()),
         })
     }
 
     pub(crate) fn address(&self) -> &Address {
         self.node.address()
+    }
+
+    /// Counts as a running task until it is dropped.
+    pub(super) fn track_task(&self) -> watch::Receiver<()> {
+        self.tasks.subscribe()
+    }
+
+    pub(super) async fn tasks_finished(&self) {
+        self.tasks.closed().await;
     }
 
     /// Checks that the server is supported and differs from the other instances. Returns `None`,
@@ -171,8 +184,9 @@ impl Instance {
             // One retry task sends all postponed releases, instead of one task per claim.
             return PendingReleases::enqueue(self, vec![release]);
         }
-        let instance = Arc::clone(self);
+        let (instance, task) = (Arc::clone(self), self.track_task());
         tokio::spawn(async move {
+            let _task = task;
             let remaining = release.send(&instance, timeout).await;
             PendingReleases::enqueue(&instance, remaining);
         });

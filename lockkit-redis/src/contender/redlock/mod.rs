@@ -18,7 +18,9 @@ mod state;
 pub(crate) mod votes;
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::future::join_all;
 use lockkit_core::support::{ErrorClass, Outcome, RenewalBatcher};
 use lockkit_core::url::Address;
 use lockkit_core::{Core, Error, Key, Prefix};
@@ -31,6 +33,9 @@ use crate::error::{BackendError, BackendErrorExt};
 use crate::format::keys::Keys;
 use crate::notify::Notifier;
 use crate::notify::source::Source;
+
+/// Limits how long an unresponsive instance can delay closing the client.
+const MAX_CLOSE_WAIT: Duration = Duration::from_millis(500);
 
 /// The state that all claims of one Redlock client share.
 #[derive(Debug)]
@@ -75,11 +80,22 @@ impl RedlockBackend {
         quorum_error(&self.instances, failed, required)
     }
 
-    pub(crate) fn close(&self) {
+    /// Closes the connections, and waits briefly for the requests to a slow minority. Operations do
+    /// not wait for those, so a process that exits now could leave its claim there.
+    pub(crate) async fn close(&self) {
         for instance in &self.instances {
             instance.client.close();
             instance.pending_releases.notify();
         }
+        let (instances, limit) =
+            (self.instances.clone(), MAX_CLOSE_WAIT.min(self.core.op_timeout() / 4));
+        let wait = async move {
+            let finished = join_all(instances.iter().map(|instance| instance.tasks_finished()));
+            let _ = tokio::time::timeout(limit, finished).await;
+            Ok(())
+        };
+        // The caller's runtime may have no timers.
+        let _ = self.core.run(wait).await;
     }
 }
 

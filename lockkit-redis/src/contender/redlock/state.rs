@@ -206,9 +206,13 @@ impl QuorumState {
         (round, targets)
     }
 
-    /// Records that an unacknowledged attempt is sent again. Its first copy may still take effect.
-    pub(super) fn on_resend(&self, index: usize) {
-        self.state.lock().instances[index].in_doubt_attempts += 1;
+    /// Returns whether the unacknowledged attempt of `round` is still wanted. If so, the caller
+    /// sends it again, and its first copy counts as in doubt.
+    pub(super) fn start_resend(&self, index: usize, round: u32) -> bool {
+        let mut state = self.state.lock();
+        let is_wanted = round > state.last_failed_round && state.ended.is_none();
+        state.instances[index].in_doubt_attempts += u32::from(is_wanted);
+        is_wanted
     }
 
     /// Records an instance's vote in `round`. Returns a cleanup if the attempt is no longer wanted.

@@ -1,6 +1,6 @@
 //! Connections that no longer work, or are slow to open, while the servers are healthy.
 
-use conformance_tests::servers::{Action, Nodes, Rule, Stale};
+use conformance_tests::servers::{Action, Cluster, Nodes, Rule, Sentinels, Stale};
 use lockkit_core::{Key, Which};
 use tokio::runtime::Builder;
 use tokio::time::sleep;
@@ -22,6 +22,26 @@ fn try_acquire_succeeds_after_an_idle_timeout_on_a_runtime_that_was_not_running(
     runtime.block_on(async {
         must_try_acquire(&lock, long_lived("key"), "stale").await.release().await.unwrap();
     });
+}
+
+#[test]
+fn try_acquire_succeeds_after_sentinel_and_cluster_connections_were_closed() {
+    let (group, cluster) = (Sentinels::start().unwrap(), Cluster::start().unwrap());
+    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    for (url, servers) in [
+        (format!("redis+sentinel://{}/{}", group.hosts(), group.name()), group.servers()),
+        (format!("redis+cluster://{}", cluster.hosts()), cluster.nodes()),
+    ] {
+        let lock = client_at(&url);
+        for _ in 0..2 {
+            runtime.block_on(async {
+                must_try_acquire(&lock, long_lived("key"), &url).await.release().await.unwrap();
+            });
+            for server in servers {
+                run_command(server, &["CLIENT", "KILL", "TYPE", "normal"]);
+            }
+        }
+    }
 }
 
 #[tokio::test]
@@ -95,6 +115,21 @@ async fn every_redlock_instance_votes_despite_a_stale_connection() {
     proxy.forget(Stale::Reset);
     let guard = must_try_acquire(&lock, long_lived("key"), "two instances are free").await;
     assert!(stores_claim(&nodes[0], &guard));
+}
+
+#[tokio::test]
+async fn closing_a_redlock_client_waits_for_a_slow_minority() {
+    let nodes = Nodes::start(3).unwrap();
+    let proxy = Proxy::start(nodes[0].address()).unwrap();
+    let hosts = format!("{},{},{}", proxy.address(), nodes[1].address(), nodes[2].address());
+    let lock = client_at(&format!("redlock://{hosts}"));
+    warm_up(&lock).await;
+    lock.ping().await.unwrap();
+    proxy.rule(Rule::requests(digest("ACQUIRE")).act(Action::Delay(ms(100))));
+    let releases = proxy.rule(Rule::requests(digest("RELEASE_PLAIN")));
+    must_acquire(&lock, long_lived("key")).await.release().await.unwrap();
+    assert!(lock.close(TEST_TIMEOUT).await);
+    assert!(releases.count() == 1 && is_free(&nodes[0], "key"));
 }
 
 #[tokio::test]
