@@ -36,9 +36,9 @@
 //!
 //! | Feature | Enables |
 //! | --- | --- |
-//! | `redis` | `redis:`, `rediss:`, `redis+sentinel:`, `redis+cluster:` and `redlock:` URLs |
+//! | `redis` | `redis:`, `rediss:`, `redis+sentinel:`, `redis+cluster:` and `redlock:` URLs, Unix sockets, and the same for Valkey |
 //! | `etcd` | `etcd:` and `etcds:` URLs; needs `protoc` to build |
-//! | `zk` | `zk:` and `zks:` URLs, for ZooKeeper |
+//! | `zk` | `zk:` (or `zookeeper:`) and `zks:` URLs |
 //! | `postgres` | `postgres:` URLs |
 //! | `mysql` | `mysql:` URLs, for MySQL and MariaDB |
 //! | `sqlite` | `sqlite:` URLs, for processes on one machine |

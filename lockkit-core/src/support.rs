@@ -4,5 +4,5 @@ pub use crate::backend::{
     BackendError, Disconnect, ErrorClass, Outcome, Reconnect, RenewBatch, RenewalBatcher,
     keep_connected,
 };
-pub use crate::runtime::{CallerRuntime, unless_stalled};
+pub use crate::runtime::{CallerRuntime, can_drive_connections, unless_stalled};
 pub use crate::util::{Backoff, Mutex, jitter};

@@ -24,8 +24,8 @@ use lockkit_core::{CredentialsProvider, DistributedLock, Error, Require, Result}
 /// # Errors
 /// - [`Error::Configuration`] if the URL is invalid, its scheme is unknown or needs a disabled
 ///   Cargo feature, or its target is not a lock store.
-/// - [`Error::Unavailable`] if the backend cannot be reached. The ping is not retried; an
-///   application that may start before its lock service should retry or use [`open`].
+/// - [`Error::Unavailable`] if the backend cannot be reached. This function does not wait for it;
+///   an application that may start before its lock service should retry or use [`open`].
 /// - [`Error::Permission`] if the backend denies access.
 ///
 /// Error messages never contain the URL's password.

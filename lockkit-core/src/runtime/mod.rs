@@ -3,6 +3,7 @@
 mod alarm;
 pub(crate) mod background;
 mod caller;
+mod drivers;
 pub(crate) mod fork;
 mod in_flight;
 pub(crate) mod logging;
@@ -13,6 +14,7 @@ mod timers;
 
 pub use self::background::{on_lock_thread, until_taken_over};
 pub use self::caller::{CallerRuntime, unless_stalled};
+pub use self::drivers::can_drive_connections;
 pub(crate) use self::in_flight::InFlight;
 pub(crate) use self::logging::CallerSpan;
 pub(crate) use self::pending::{PendingGuard, PendingWork};

@@ -128,7 +128,7 @@ impl Request {
 
     /// Limits the total duration of the acquire. Default: 5 s.
     ///
-    /// Zero means a single attempt. See [`Wait::Within`].
+    /// Zero does not wait for a busy key. See [`Wait::Within`].
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.wait = Some(Wait::Within(timeout));
         self

@@ -7,13 +7,12 @@ use std::time::{Duration, Instant};
 
 use etcd_client::Client;
 use lockkit_core::BootInstant;
-use lockkit_core::support::Mutex;
+use lockkit_core::support::{Mutex, can_drive_connections};
 use lockkit_core::url::Address;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::connector::Connector;
-use super::runtime::can_drive_connections;
 use crate::error::{BackendError, Code, from_driver, has_driver_task_ended, is_transport_failure};
 
 /// Manages one driver client, which owns one HTTP/2 connection.

@@ -4,7 +4,6 @@ mod connection;
 mod connector;
 mod endpoint;
 mod request;
-mod runtime;
 mod unverified;
 
 use std::pin::pin;

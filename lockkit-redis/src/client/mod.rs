@@ -12,7 +12,6 @@ mod proxy;
 mod replica_wait;
 pub(crate) mod request;
 mod role;
-mod runtime;
 mod stale;
 mod task;
 mod tls;

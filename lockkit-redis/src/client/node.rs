@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lockkit_core::support::Outcome;
+use lockkit_core::support::{Outcome, can_drive_connections};
 use lockkit_core::url::Address;
 use lockkit_core::{BootInstant, PerRuntime};
 use redis::{Cmd, Value};
@@ -17,7 +17,6 @@ use super::connector::{Connector, Peer};
 use super::replica_wait::{REPLICA_WAIT_CONNECTIONS, SharedWait};
 use super::request::{Encoding, Request, Response, command};
 use super::role::RoleCheck;
-use super::runtime::can_drive_connections;
 use super::stale::unless_stale;
 use crate::error::{BackendError, Code, server_error};
 

@@ -12,7 +12,7 @@ use crate::types::{Error, Result};
 pub struct Address {
     /// A name or an IP address, without brackets.
     pub host: String,
-    /// The port.
+    /// The port, or 0 if `host` is the path of a Unix socket.
     pub port: u16,
 }
 
@@ -39,7 +39,9 @@ impl Address {
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.host.contains(':') {
+        if self.port == 0 {
+            f.write_str(&self.host)
+        } else if self.host.contains(':') {
             write!(f, "[{}]:{}", self.host, self.port)
         } else {
             write!(f, "{}:{}", self.host, self.port)

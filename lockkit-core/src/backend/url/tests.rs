@@ -21,6 +21,8 @@ fn only_text_that_resembles_a_url_is_redacted() {
         ("URL=redis://u:s3cret@h", "URL=redis:…"),
         ("my_user:s3cret@h", "my_user:…"),
         ("redis://h?password=s3cret", "redis:…"),
+        ("h:6379,Password=s3cret,ssl=True", "h:6379,Password=…"),
+        ("host=h password = s3:cret@", "host=h password =…"),
         ("/data/10:00/x", "/data/10:00/x"),
         ("stock:42", "stock:42"),
     ] {

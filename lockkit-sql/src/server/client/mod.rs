@@ -14,7 +14,6 @@ mod mysql;
 mod passfile;
 pub(crate) mod pool;
 mod postgres;
-mod runtime;
 pub(crate) mod tls;
 #[cfg(test)]
 mod url_properties;

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::{Either, select};
-use lockkit_core::support::{CallerRuntime, Mutex};
+use lockkit_core::support::{CallerRuntime, Mutex, can_drive_connections};
 use lockkit_core::{BootInstant, until_taken_over};
 use tokio::runtime::{Handle, Id};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -25,7 +25,6 @@ use super::connection::{Connection, SocketRuntime};
 use super::connector::Connector;
 use super::idle::{IdleConnections, PendingConnection};
 use super::liveness;
-use super::runtime::can_drive_connections;
 use crate::server::error::SqlError;
 
 /// A bounded pool that opens connections on demand.
