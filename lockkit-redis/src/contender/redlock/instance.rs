@@ -33,7 +33,7 @@ pub(crate) struct Instance {
     pub(super) pending_releases: PendingReleases,
     run_ids: Arc<RunIds>,
     verified: AtomicBool,
-    /// Each background task of an attempt or release holds a receiver.
+    /// Each attempt in flight holds a receiver, as does each release of a claim that may exist.
     tasks: watch::Sender<()>,
 }
 
@@ -179,14 +179,17 @@ impl Instance {
         ttl: Duration,
         timeout: Duration,
     ) {
-        let release = PendingRelease::new(state, cleanup, ttl);
-        if self.pending_releases.is_failing() || cleanup.not_before > BootInstant::now() {
+        let mut release = PendingRelease::new(state, cleanup, ttl);
+        let is_due = cleanup.not_before <= BootInstant::now();
+        if is_due && (cleanup.granted || cleanup.in_doubt_attempts > 0) {
+            release.task = Some(self.track_task());
+        }
+        if self.pending_releases.is_failing() || !is_due {
             // One retry task sends all postponed releases, instead of one task per claim.
             return PendingReleases::enqueue(self, vec![release]);
         }
-        let (instance, task) = (Arc::clone(self), self.track_task());
+        let instance = Arc::clone(self);
         tokio::spawn(async move {
-            let _task = task;
             let remaining = release.send(&instance, timeout).await;
             PendingReleases::enqueue(&instance, remaining);
         });

@@ -80,22 +80,23 @@ impl RedlockBackend {
         quorum_error(&self.instances, failed, required)
     }
 
-    /// Closes the connections, and waits briefly for the requests to a slow minority. Operations do
-    /// not wait for those, so a process that exits now could leave its claim there.
+    /// Waits briefly for the requests to a slow minority, and closes the connections. Operations do
+    /// not wait for those requests, so a process that exits now could leave its claim there.
     pub(crate) async fn close(&self) {
-        for instance in &self.instances {
-            instance.client.close();
-            instance.pending_releases.notify();
-        }
-        let (instances, limit) =
-            (self.instances.clone(), MAX_CLOSE_WAIT.min(self.core.op_timeout() / 4));
-        let wait = async move {
+        let instances = self.instances.clone();
+        let limit = MAX_CLOSE_WAIT.min(self.core.op_timeout() / 4);
+        let close = async move {
             let finished = join_all(instances.iter().map(|instance| instance.tasks_finished()));
             let _ = tokio::time::timeout(limit, finished).await;
+            for instance in &instances {
+                instance.client.close();
+                instance.pending_releases.notify();
+            }
             Ok(())
         };
-        // The caller's runtime may have no timers.
-        let _ = self.core.run(wait).await;
+        // This completes even if the caller stops waiting. It fails only without a background
+        // runtime, in which case there are no connections to close.
+        let _ = self.core.run(close).await;
     }
 }
 

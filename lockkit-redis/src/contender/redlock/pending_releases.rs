@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use lockkit_core::BootInstant;
 use lockkit_core::support::{Mutex, jitter};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::cleanup::Cleanup;
 use super::instance::Instance;
@@ -44,6 +44,8 @@ pub(super) struct PendingRelease {
     /// When the next retry is due.
     next: BootInstant,
     delay: Duration,
+    /// Makes a closing client wait until the release is first acknowledged.
+    pub(super) task: Option<watch::Receiver<()>>,
 }
 
 /// Beyond this limit, the oldest claims are left to expire.
@@ -69,6 +71,7 @@ impl PendingRelease {
             expires: next + ttl,
             next,
             delay: MIN_RETRY_DELAY,
+            task: None,
         }
     }
 
@@ -78,10 +81,11 @@ impl PendingRelease {
         let result = instance.release(&self.state, self.cleanup, timeout).await;
         match result {
             Ok(freed) => {
+                let task = self.task.take();
                 let follow_up = self.state.on_released(index, freed);
                 let ttl = self.expires.since(BootInstant::now());
                 let mut remaining: Vec<_> = follow_up
-                    .map(|cleanup| Self::new(&self.state, cleanup, ttl))
+                    .map(|cleanup| Self { task, ..Self::new(&self.state, cleanup, ttl) })
                     .into_iter()
                     .collect();
                 if self.cleanup.record_release(freed) {
