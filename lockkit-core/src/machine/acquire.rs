@@ -39,7 +39,7 @@ pub(super) struct Acquiring {
     /// Whether the next attempt repeats the first one in order to subscribe to notifications. It
     /// does not count towards the attempt limit.
     subscribing: bool,
-    /// The error of a `try_acquire` whose retry has not been sent yet.
+    /// Why a `try_acquire` is being repeated. It is reported if the retry does not finish in time.
     try_error: Option<Error>,
     poll: PollSchedule,
     error_backoff: Backoff,
@@ -83,7 +83,6 @@ impl Acquiring {
         if !std::mem::take(&mut self.subscribing) {
             history.attempts = history.attempts.saturating_add(1);
         }
-        self.try_error = None;
         if options.is_try() {
             return Operation::Attempt(Stage::Try);
         }
