@@ -143,7 +143,12 @@ impl Core {
         connect_timeout: Duration,
     ) -> Result<Credentials> {
         let provider = self.0.credentials.lock().clone();
-        login.resolve(provider.as_deref(), connect_timeout, |warning| self.warn(warning)).await
+        let on_fallback = |warning| {
+            let login_time = connect_timeout.min(resolve::MAX_LEASE);
+            self.0.client.record_outdated_credentials(BootInstant::now() + login_time);
+            self.warn(warning);
+        };
+        login.resolve(provider.as_deref(), connect_timeout, on_fallback).await
     }
 
     /// Validates the client's defaults. Call it at startup to detect settings that would make every
@@ -279,7 +284,7 @@ impl Core {
         let mut attempts = 0_u32;
         loop {
             let sent = BootInstant::now();
-            let result = self.run(request()).await;
+            let result = self.run(request()).await.map_err(|e| self.0.client.reclassify(e));
             let now = BootInstant::now();
             attempts = attempts.saturating_add(1);
             let retries = matches!(result, Err(Error::Unavailable(_)))

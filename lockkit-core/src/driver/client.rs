@@ -1,7 +1,7 @@
 //! The state that all claims of one client share.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tokio::sync::Notify;
 
@@ -11,7 +11,7 @@ use super::queue::LocalQueue;
 use super::slices::TimeSlices;
 use crate::events::Emitter;
 use crate::runtime::PendingWork;
-use crate::types::{BootInstant, Clock, EventKind};
+use crate::types::{BootInstant, Clock, Error, EventKind};
 use crate::util::Mutex;
 
 #[derive(Debug)]
@@ -34,6 +34,8 @@ pub(crate) struct Client {
     outage: Mutex<Option<(BootInstant, BootInstant)>>,
     /// Whether `outage` is set, so that successful requests do not need the mutex.
     in_outage: AtomicBool,
+    /// Until when a login may be using outdated credentials, as [`BootInstant::as_nanos`].
+    outdated_credentials_until: AtomicU64,
 }
 
 impl Client {
@@ -52,6 +54,7 @@ impl Client {
             name: OnceLock::new(),
             outage: Mutex::default(),
             in_outage: AtomicBool::new(false),
+            outdated_credentials_until: AtomicU64::new(0),
         }
     }
 
@@ -61,6 +64,25 @@ impl Client {
 
     pub(crate) fn set_name(&self, name: &str) {
         self.name.get_or_init(|| name.into());
+    }
+
+    /// Records that a login that ends by `until` uses the previous credentials, because their
+    /// source failed.
+    pub(crate) fn record_outdated_credentials(&self, until: BootInstant) {
+        self.outdated_credentials_until.fetch_max(until.as_nanos(), Ordering::Relaxed);
+    }
+
+    /// Makes a permission error retryable if outdated credentials may have caused it.
+    pub(crate) fn reclassify(&self, error: Error) -> Error {
+        let until = self.outdated_credentials_until.load(Ordering::Relaxed);
+        match error {
+            Error::Permission(failure) if BootInstant::now().as_nanos() < until => {
+                Error::Unavailable(failure).about(
+                    "the current credentials could not be fetched, and the previous ones failed",
+                )
+            }
+            error => error,
+        }
     }
 
     pub(crate) fn close(&self) {

@@ -58,6 +58,7 @@ impl LiveClaim {
         result: Result<Response>,
         then: impl FnOnce(&mut State, BootInstant) -> R,
     ) -> R {
+        let result = result.map_err(|error| self.client.reclassify(error));
         self.track_availability(&result);
         self.update(|state, now| {
             if let Operation::Renew { .. } = operation {

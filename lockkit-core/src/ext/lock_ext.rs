@@ -38,6 +38,7 @@ pub trait LockExt: DistributedLock {
     ///
     /// A request that fails is repeated with the same claim token, because its connection may have
     /// been stale. The call takes at most `op_timeout`, plus `connect_timeout` if that is longer.
+    /// With `min_hold`, a slow connection gets at most half of that.
     ///
     /// Returns `None` if the key is held, or if another task of this client is waiting for it. On
     /// backends with re-entrancy across processes, a request with an owner may bypass those

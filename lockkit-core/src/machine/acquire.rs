@@ -148,9 +148,7 @@ impl Machine {
         let Phase::New = self.phase else { return };
         self.acquire_deadline = self.acquire_deadline.min(match self.options.wait {
             Wait::Forever => NEVER,
-            Wait::Within(Duration::ZERO) => {
-                now + timing::try_timeout(self.options.op_timeout, self.options.connect_timeout)
-            }
+            Wait::Within(Duration::ZERO) => now + self.options.try_timeout(),
             Wait::Within(timeout) => now + timeout,
         });
         self.history = AttemptHistory::new(now);

@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Usage;
+use super::{Usage, timing};
 use crate::types::{
     BootInstant, Error, EventKind, Holder, Key, Mode, Released, Result, Stage, Wait,
 };
@@ -37,6 +37,18 @@ impl Options {
     /// Whether the acquire ends with the store's first decision, without waiting.
     pub(crate) fn is_try(&self) -> bool {
         self.wait == Wait::Within(Duration::ZERO) || self.attempts == NonZeroU32::new(1)
+    }
+
+    /// How long an acquire with a zero timeout may take.
+    ///
+    /// `min_hold` limits the time for a slow connection. An attempt that came later could find that
+    /// another instance's claim has already ended, and repeat its job.
+    pub(super) fn try_timeout(&self) -> Duration {
+        let timeout = timing::try_timeout(self.op_timeout, self.connect_timeout);
+        if self.min_hold.is_zero() {
+            return timeout;
+        }
+        timeout.min(self.min_hold / 2).max(self.op_timeout)
     }
 
     /// Whether the claim is in the client's local queue while it waits.

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use lockkit_core::testing::{Fault, Op};
 use lockkit_core::url::Login;
 use lockkit_core::{
-    Core, Credentials, CredentialsError, DistributedLock, Error, LockExt, Memory, Request,
+    Core, Credentials, CredentialsError, DistributedLock, Error, LockExt, Memory, Request, Stage,
 };
 use tokio::sync::Notify;
 
-use crate::common::{MS, eventually};
+use crate::common::{MS, eventually, fixture};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -97,6 +98,20 @@ async fn a_failing_provider_falls_back_to_its_previous_result() {
     }
     let warnings = core.warnings();
     assert!(warnings.len() == 1 && warnings[0].contains("previous credentials"), "{warnings:?}");
+}
+
+#[tokio::test]
+async fn the_rejection_of_outdated_credentials_is_retried() {
+    let lock = fixture().faulty;
+    provide(lock.core(), |n| async move {
+        if n == 0 { Ok(Credentials::from_password("one")) } else { Err("sealed".into()) }
+    });
+    for is_outdated in [false, true] {
+        password(lock.core(), &url_login()).await;
+        lock.next(Op::Attempt(Stage::Try), Fault::Deny);
+        let result = lock.try_acquire("k").await;
+        assert_eq!(matches!(result, Ok(Some(_))), is_outdated, "{result:?}");
+    }
 }
 
 #[tokio::test]

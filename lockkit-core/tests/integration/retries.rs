@@ -115,3 +115,14 @@ async fn a_try_outlasts_timeouts_only_for_a_longer_connect_timeout() {
         assert_eq!(matches!(result, Ok(Some(_))), succeeds, "{result:?}");
     }
 }
+
+#[tokio::test]
+async fn a_slow_connection_does_not_repeat_a_job_after_its_minimum_hold() {
+    let fixture = fixture();
+    let (period, request) = (MS(2000), Request::new("job").op_timeout(MS(100)));
+    fixture.faulty.core().set_connect_timeout(Some(MS(20_000)));
+    (0..15).for_each(|_| fixture.faulty.next(Op::Attempt(Stage::Try), Fault::Hang));
+    assert!(fixture.other.once("job", period, |_| async {}).await.unwrap().is_some());
+    let late = fixture.faulty.once(request, period, |_| async {}).await;
+    assert!(late.is_err(), "the job ran twice: {late:?}");
+}

@@ -61,8 +61,8 @@ impl fmt::Debug for Credentials {
 /// - The provider runs on a dedicated thread with its own tokio runtime, so it cannot delay
 ///   renewals, and works while the application's runtime is blocked.
 /// - If it fails, panics or takes more than half of `connect_timeout`, the client warns and uses
-///   the previous credentials. Without previous credentials, the connection attempt fails with
-///   [`Error::Unavailable`](crate::Error::Unavailable).
+///   the previous credentials. If there are none, or the server rejects them, the request fails with
+///   [`Error::Unavailable`](crate::Error::Unavailable) and is retried as usual.
 #[async_trait]
 pub trait CredentialsProvider: Send + Sync + 'static {
     /// Returns credentials that are valid now.

@@ -65,6 +65,8 @@ impl ConnectUrl {
         let scheme = scheme.to_ascii_lowercase();
         let is_redis = ["redis", "valkey", "redlock"].iter().any(|name| scheme.starts_with(name));
         let (rest, fragment) = match rest.strip_suffix("#insecure").filter(|_| is_redis) {
+            // Without TLS, the `redis` crate ignores the fragment.
+            Some(rest) if matches!(scheme.as_str(), "redis" | "valkey") => (rest, ""),
             Some(rest) => (rest, "&tls_insecure=true"),
             None => (rest, ""),
         };
