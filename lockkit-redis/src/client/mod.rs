@@ -219,6 +219,13 @@ impl Client {
                 continue;
             }
             if rejection.kind() == Some(ServerErrorKind::Moved) && !self.topology.is_cluster() {
+                if redirects == 0 {
+                    // After a failover in a cluster with one shard, the host name leads to the new
+                    // primary.
+                    node.disconnect();
+                    redirects += 1;
+                    continue;
+                }
                 let text = format!(
                     "{} is a cluster node and does not serve this key; use `redis+cluster:` as \
                      the URL scheme",

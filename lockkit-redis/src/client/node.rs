@@ -123,10 +123,10 @@ impl Node {
                 (response, Some(confirmed))
             }
             _ => {
-                // Reconnect in advance if it would be too late or unsafe to repeat the request.
+                // Check in advance if it would be too late or unsafe to repeat the request.
                 let is_risky = request.blocks_for() > overdue_after || request.is_forced_release();
                 if is_risky && connection.is_idle(BootInstant::now()) {
-                    connection.disconnect();
+                    Box::pin(self.confirm_or_replace(&connection, timeout)).await?;
                 }
                 let overdue_after = overdue_after + request.blocks_for();
                 let send = pin!(connection.send(commands(request)));
@@ -174,6 +174,20 @@ impl Node {
         })??;
         connection.liveness.confirm();
         Ok(response.values)
+    }
+
+    /// Ensures that the next request on the idle `connection` does not use a stale socket.
+    async fn confirm_or_replace(
+        &self,
+        connection: &Arc<ManagedConnection>,
+        timeout: Duration,
+    ) -> Result<(), BackendError> {
+        if !Arc::ptr_eq(connection, &self.background) {
+            connection.disconnect();
+            return Ok(());
+        }
+        let ping = self.query(vec![command(&[b"PING"])], timeout).await;
+        ping.map(drop).map_err(|error| error.with_outcome(Outcome::NotSent))
     }
 
     pub(crate) fn on_script_succeeded(&self) {

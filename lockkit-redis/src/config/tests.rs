@@ -111,6 +111,7 @@ fn invalid_urls_are_rejected_with_a_hint() {
         ("rediss://h?ssl=false", "requires TLS"),
         ("redis://h?ssl=maybe", "`true` or `false`"),
         ("redis://h?ssl_cert_reqs=required", "without TLS"),
+        ("redlock://a,b,c?tls_insecure=true", "without TLS"),
         ("redis://h?ssl_ca_certs=/x", "without TLS"),
         ("rediss://h?ssl_cert_reqs=never", "`required` or `none`"),
         ("rediss://h?ssl_cert_reqs=required#insecure", "both on and off"),
@@ -148,7 +149,7 @@ fn the_tls_parameters_of_other_clients_are_honoured() {
         ("rediss://h?verifyPeer=NONE", tls(false), true),
         ("redlock://a,b,c?tls=true&tls_insecure=true", tls(false), true),
         ("redis://h?ssl=false", Transport::Tcp, false),
-        ("redis://h#insecure", Transport::Tcp, true),
+        ("redis://h#insecure", Transport::Tcp, false),
     ] {
         let connect = config(url).unwrap().connect;
         assert_eq!((connect.transport, !connect.warnings.is_empty()), (transport, warns), "{url}");

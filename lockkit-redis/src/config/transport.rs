@@ -51,9 +51,6 @@ const CERT_REQS: Keywords = &[
 /// Whether a value of Lettuce's `verifyPeer` skips verification.
 const VERIFY_PEER: Keywords = &[("full", false), ("none", true), ("ca", false)];
 
-const NOT_ENCRYPTED: &str = "the URL turns certificate verification off, but does not use TLS, so \
-                             the connection is not encrypted; use `rediss:` or add `tls=true`";
-
 /// Takes the TLS parameters. Adds to `warnings` if they weaken the transport's security.
 pub(super) fn parse(
     params: &mut Params,
@@ -78,15 +75,11 @@ pub(super) fn parse(
     let verify = verification(params)?;
     match (files, &location.socket) {
         (Some(_), Some(_)) => Err(Error::configuration(format!("{remedy}; remove `tls` or `ssl`"))),
-        (None, _) if verify == Some(true) => Err(Error::configuration(format!(
-            "certificate verification is requested for a connection without TLS; {remedy}"
+        (None, _) if verify.is_some() => Err(Error::configuration(format!(
+            "certificate verification is configured for a connection without TLS; {remedy}"
         ))),
         (None, Some(path)) => Ok(Transport::Unix(path.clone())),
-        (None, None) => {
-            // Not an error, because the `redis` crate accepts `redis://host#insecure`.
-            warnings.extend(verify.map(|_| NOT_ENCRYPTED));
-            Ok(Transport::Tcp)
-        }
+        (None, None) => Ok(Transport::Tcp),
         (Some(files), None) if verify == Some(false) => {
             if files.ca.is_some() {
                 return Err(Error::configuration(

@@ -104,6 +104,34 @@ async fn a_connection_that_opens_just_before_the_timeout_is_kept() {
 }
 
 #[tokio::test]
+async fn a_forced_release_keeps_an_idle_connection_that_works() {
+    let proxied = Proxied::start();
+    let lock = proxied.client("");
+    lock.ping().await.unwrap();
+    run_command(&proxied.server, &["SET", "lockkit:key", "other", "PX", "60000"]);
+    sleep(IDLE).await;
+    proxied.proxy.refuse();
+    assert!(lock.force_release(&Key::new("key").unwrap(), Which::Whoever).await.unwrap());
+}
+
+#[tokio::test]
+async fn a_redirect_to_a_standalone_client_is_retried_on_a_new_connection() {
+    let (cluster, primary) = (Cluster::start().unwrap(), Redis::start().unwrap());
+    let proxy = Proxy::start(cluster.nodes()[0].address()).unwrap();
+    let lock = client_at(&format!("redis://{}", proxy.address()));
+    let mut moved = None;
+    for key in (0..50).map(|n| format!("key{n}")) {
+        if let Err(error) = lock.try_acquire(long_lived(&key)).await {
+            assert!(error.to_string().contains("`redis+cluster:`"), "{error}");
+            moved = Some(key);
+            break;
+        }
+    }
+    proxy.set_server(primary.address());
+    must_try_acquire(&lock, long_lived(&moved.unwrap()), "the address has moved").await;
+}
+
+#[tokio::test]
 async fn every_redlock_instance_votes_despite_a_stale_connection() {
     let nodes = Nodes::start(3).unwrap();
     let proxy = Proxy::start(nodes[0].address()).unwrap();
