@@ -18,13 +18,13 @@ use crate::server::error::SqlError;
 use crate::server::format::dialect::Dialect;
 
 const POOL_MOVED: &str = "the application's pool now connects to another server or database, and \
-                          so do the client's new connections; unless that is a failover, two \
+                          the client follows it; unless that is a failover, two \
                           clients can hold the same key";
 
 /// A server that may be the primary.
 #[derive(Clone)]
 pub(crate) struct Candidate {
-    /// The address, for messages.
+    /// The configured address, for messages.
     pub(crate) name: Arc<str>,
     source: Arc<Source>,
 }
@@ -49,15 +49,18 @@ enum PoolOptions {
 
 /// Driver options to which the TLS rules have been applied.
 struct Prepared {
+    /// The address, for messages. The allocation identifies the database: a pool that moves to
+    /// another one gets a new allocation, even if the text is the same.
+    target: Arc<str>,
     options: DriverOptions,
     files: Option<CertificateFiles>,
 }
 
 impl Prepared {
     /// Accesses the file system, so it must not run on the background runtime.
-    fn new(options: DriverOptions, insecure: bool, core: &Core) -> Arc<Self> {
+    fn new(target: Arc<str>, options: DriverOptions, insecure: bool, core: &Core) -> Arc<Self> {
         let options = tls::enforce(options, insecure, core);
-        Arc::new(Self { files: CertificateFiles::of(&options, core), options })
+        Arc::new(Self { target, files: CertificateFiles::of(&options, core), options })
     }
 }
 
@@ -76,12 +79,13 @@ impl Candidate {
                 }
                 Dialect::MySql => DriverOptions::MySql(Box::new(mysql::options(connect, endpoint))),
             };
+            let name: Arc<str> = endpoint.to_string().into();
             let source = Source::Url {
-                prepared: Prepared::new(options, connect.tls.insecure, core),
+                prepared: Prepared::new(Arc::clone(&name), options, connect.tls.insecure, core),
                 login: connect.login.clone(),
                 passfile: passfile.clone(),
             };
-            Ok(Self { name: endpoint.to_string().into(), source: Arc::new(source) })
+            Ok(Self { name, source: Arc::new(source) })
         });
         candidates.collect()
     }
@@ -89,12 +93,20 @@ impl Candidate {
     /// The server of an application's pool. Accesses the file system.
     pub(crate) fn from_pool(pool: ApplicationPool, core: &Core) -> Self {
         let options = pool.options();
-        let (name, prepared) = (options.address().into(), options.prepare(core));
+        let name: Arc<str> = options.address().into();
+        let prepared = options.prepare(Arc::clone(&name), core);
         let latest = Mutex::new((options, prepared));
         Self { name, source: Arc::new(Source::Pool { pool, latest }) }
     }
 
-    /// The current driver options, for one new connection.
+    /// Whether the application's pool has moved to another database since a connection to `target`
+    /// was opened.
+    pub(crate) fn has_moved_from(&self, target: &Arc<str>) -> bool {
+        matches!(&*self.source, Source::Pool { latest, .. }
+            if !Arc::ptr_eq(&lock(latest).1.target, target))
+    }
+
+    /// The current address and driver options, for one new connection.
     ///
     /// `timeout` limits the wait for the credentials. A source that does not respond in time is
     /// replaced by its previous value, so the handshake needs a timeout of its own.
@@ -102,7 +114,7 @@ impl Candidate {
         &self,
         core: &Core,
         timeout: Duration,
-    ) -> Result<DriverOptions, SqlError> {
+    ) -> Result<(Arc<str>, DriverOptions), SqlError> {
         let (prepared, login, passfile) = match &*self.source {
             Source::Url { prepared, login, passfile } => {
                 (Arc::clone(prepared), login.clone(), passfile.as_deref())
@@ -118,7 +130,7 @@ impl Candidate {
         if let Some(files) = &prepared.files {
             options = files.apply(options, timeout).await;
         }
-        Ok(match options {
+        let options = match options {
             DriverOptions::Postgres(mut options) => {
                 if let Some(username) = credentials.username() {
                     *options = options.username(username);
@@ -141,7 +153,8 @@ impl Candidate {
                 }
                 DriverOptions::MySql(options)
             }
-        })
+        };
+        Ok((Arc::clone(&prepared.target), options))
     }
 }
 
@@ -173,16 +186,23 @@ impl ApplicationPool {
         if current.is_same(&previous) {
             return prepared;
         }
-        if (current.address(), current.database()) != (previous.address(), previous.database()) {
+        let target = if current.location() == previous.location() {
+            Arc::clone(&prepared.target)
+        } else {
             core.warn(POOL_MOVED);
-        }
+            current.address().into()
+        };
         let (options, core) = (current.clone(), core.clone());
-        let prepare = tokio::task::spawn_blocking(move || options.prepare(&core));
+        let prepare = tokio::task::spawn_blocking(move || options.prepare(target, &core));
         let Ok(Ok(prepared)) = tokio::time::timeout(timeout, prepare).await else {
             return prepared;
         };
-        *lock(latest) = (current, Arc::clone(&prepared));
-        prepared
+        let mut latest = lock(latest);
+        // Concurrent connections must agree on one allocation of the target.
+        if !latest.0.is_same(&current) {
+            *latest = (current, prepared);
+        }
+        Arc::clone(&latest.1)
     }
 }
 
@@ -207,14 +227,16 @@ impl PoolOptions {
         socket.map_or_else(|| format!("{host}:{port}"), |path| path.display().to_string())
     }
 
-    fn database(&self) -> Option<&str> {
-        match self {
-            Self::Postgres(options) => options.get_database(),
-            Self::MySql(options) => options.get_database(),
-        }
+    /// The address, database and search path, which together select the lock table.
+    fn location(&self) -> (String, Option<&str>, Option<&str>) {
+        let (database, session) = match self {
+            Self::Postgres(options) => (options.get_database(), options.get_options()),
+            Self::MySql(options) => (options.get_database(), None),
+        };
+        (self.address(), database, session.filter(|session| session.contains("search_path")))
     }
 
-    fn prepare(&self, core: &Core) -> Arc<Prepared> {
+    fn prepare(&self, target: Arc<str>, core: &Core) -> Arc<Prepared> {
         let options = match self {
             Self::Postgres(options) => DriverOptions::Postgres(Box::new((**options).clone())),
             // lockkit's statements count the rows that match, not those that change.
@@ -222,6 +244,6 @@ impl PoolOptions {
                 DriverOptions::MySql(Box::new((**options).clone().found_rows(true)))
             }
         };
-        Prepared::new(options, false, core)
+        Prepared::new(target, options, false, core)
     }
 }

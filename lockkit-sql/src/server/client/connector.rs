@@ -99,7 +99,7 @@ impl Connector {
     }
 
     /// See [`Hosts::is_superseded`].
-    pub(super) fn is_superseded(&self, conn: &Connection) -> bool {
+    pub(crate) fn is_superseded(&self, conn: &Connection) -> bool {
         self.hosts.is_superseded(conn)
     }
 
@@ -114,7 +114,7 @@ impl Connector {
             return None;
         }
         let candidate = self.hosts.current()?;
-        match &candidate.options(&self.core, self.hosts.timeout).await.ok()? {
+        match &candidate.options(&self.core, self.hosts.timeout).await.ok()?.1 {
             DriverOptions::Postgres(options) => Some(postgres::base_options(options)),
             DriverOptions::MySql(_) => None,
         }

@@ -4,6 +4,7 @@
 //! starts when the previous one fails, or after a delay while that one continues. An unresponsive
 //! host therefore cannot use up a request's time, and a slow one has all of `connect_timeout`.
 
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,6 +22,9 @@ use crate::server::error::{SqlError, SqlErrorExt};
 
 /// The minimum time before a host is passed over, however short `op_timeout` is.
 const MIN_DELAY: Duration = Duration::from_millis(250);
+
+/// The interval at which failed hosts are tried again while another host is unresponsive.
+const REPEAT_DELAY: Duration = Duration::from_secs(1);
 
 /// The default `connect_timeout`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -91,8 +95,10 @@ impl Hosts {
     /// Whether `conn` leads to another server than the current one, although both may accept
     /// writes. Using it would split the client's locks between them.
     pub(super) fn is_superseded(&self, conn: &Connection) -> bool {
-        self.several_writable.load(Ordering::Relaxed)
-            && self.current().is_some_and(|current| current.name != conn.address)
+        self.current().is_some_and(|current| {
+            current.has_moved_from(&conn.address)
+                || self.several_writable.load(Ordering::Relaxed) && current.name != conn.address
+        })
     }
 
     /// Returns the first connection that `handshake` opens. It receives a host's address and
@@ -105,15 +111,19 @@ impl Hosts {
         let first = self.current.load(Ordering::Relaxed);
         let candidate = self.candidates.get(first).ok_or_else(no_server)?;
         // The wait for credentials must not count against the first host.
-        let options = candidate.options(&self.core, self.timeout).await?;
-        let future = Box::pin(handshake(Arc::clone(&candidate.name), options));
+        let (address, options) = candidate.options(&self.core, self.timeout).await?;
+        let future = Box::pin(handshake(address, options));
         let attempts = vec![Attempt { rank: 0, future }];
         let mut search = Search { first, started: Instant::now(), attempts };
-        let (mut next, mut due) = (1, search.started + self.delay());
+        // The ranks that have not been tried, followed by those that have failed. A standby may be
+        // promoted while an unresponsive host keeps the search running.
+        let mut queue: VecDeque<usize> = (1..self.candidates.len()).collect();
+        let (mut newest, mut due) = (0, search.started + self.delay());
         let (mut last_error, mut final_error) = (None, None);
         while !search.attempts.is_empty() {
-            let has_next = next < self.candidates.len() && final_error.is_none();
-            let result = if has_next {
+            let has_untried = newest + 1 < self.candidates.len();
+            let may_repeat = !queue.is_empty() && due < search.started + self.timeout;
+            let result = if final_error.is_none() && (has_untried || may_repeat) {
                 timeout_at(due, search.next_result()).await.ok()
             } else {
                 Some(search.next_result().await)
@@ -126,7 +136,8 @@ impl Hosts {
                 // This server is down or read-only, but another one may be the primary.
                 Some((rank, Err(error))) if error.is_retryable() && !error.is_transient() => {
                     last_error = Some(error);
-                    if !has_next || rank + 1 < next {
+                    queue.push_back(rank);
+                    if final_error.is_some() || !has_untried || rank < newest {
                         continue;
                     }
                 }
@@ -138,15 +149,19 @@ impl Hosts {
                 }
                 None => {}
             }
+            let Some(rank) = queue.pop_front() else { continue };
             let (hosts, handshake) = (Arc::clone(self), handshake.clone());
-            let index = self.index(&search, next);
+            let index = self.index(&search, rank);
             let future = Box::pin(async move {
                 let candidate = &hosts.candidates[index];
-                let options = candidate.options(&hosts.core, hosts.timeout).await?;
-                handshake(Arc::clone(&candidate.name), options).await
+                let (address, options) = candidate.options(&hosts.core, hosts.timeout).await?;
+                handshake(address, options).await
             });
-            search.attempts.push(Attempt { rank: next, future });
-            (next, due) = (next + 1, Instant::now() + self.delay());
+            let position = search.attempts.partition_point(|attempt| attempt.rank < rank);
+            search.attempts.insert(position, Attempt { rank, future });
+            newest = newest.max(rank);
+            let has_untried = newest + 1 < self.candidates.len();
+            due = Instant::now() + if has_untried { self.delay() } else { REPEAT_DELAY };
         }
         Err(final_error.or(last_error).unwrap_or_else(no_server))
     }

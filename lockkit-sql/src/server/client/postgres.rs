@@ -61,8 +61,10 @@ pub(crate) fn options(connect: &ConnectSettings, endpoint: &Endpoint) -> Result<
         }
         Endpoint::Socket(directory, port) => {
             options = options.socket(directory).port(*port);
-            // PostgreSQL has no TLS on Unix sockets, so libpq does not apply the mode to them.
-            tls = tls.min(Tls::Prefer);
+            // PostgreSQL has no TLS on Unix sockets, so libpq's forms do not apply the mode to them.
+            if !connect.tls.covers_socket {
+                tls = tls.min(Tls::Prefer);
+            }
         }
     }
     Ok(options.ssl_mode(match tls {

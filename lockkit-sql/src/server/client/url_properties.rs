@@ -30,7 +30,7 @@ async fn resolve(url: &str) -> Result<(DriverOptions, String)> {
     let capabilities = capabilities(config.dialect, Strategy::Table, false);
     let core = Core::new(capabilities, Settings::default());
     let candidates = Candidate::all(&config, &core)?;
-    let options = candidates[0].options(&core, Duration::from_secs(5)).await?;
+    let (_, options) = candidates[0].options(&core, Duration::from_secs(5)).await?;
     Ok((options, format!("{config:?} {candidates:?} {:?}", core.warnings())))
 }
 

@@ -218,16 +218,24 @@ fn postgres(
             }
             vec![None]
         }
-        None => variable_list(env, "PGPORT", parse_port, PORTS)?,
+        None => match variable_list(env, "PGPORT", parse_port, PORTS) {
+            Err(_) if socket.is_some() => {
+                warnings.push(PGPORT_INVALID.to_owned());
+                vec![None]
+            }
+            ports => ports?,
+        },
     };
 
     if let Some(socket) = socket {
         let mut port = ports.first().copied().flatten().unwrap_or(default_port);
         // For the same reason, a server on the default port takes precedence over `PGPORT`.
         let is_implicit = !has_port_parameter && !names_tcp_host;
-        if is_implicit && port != default_port && libpq::has_socket(&socket, default_port) {
-            warnings.push(DEFAULT_SOCKET.to_owned());
-            port = default_port;
+        if is_implicit && port != default_port {
+            warnings.push(AMBIGUOUS_SOCKET.to_owned());
+            if libpq::has_socket(&socket, default_port) {
+                port = default_port;
+            }
         }
         return Ok(vec![Endpoint::Socket(socket.into(), port)]);
     }
@@ -272,8 +280,11 @@ fn postgres(
 const PGPORT_IGNORED: &str = "environment variable `PGPORT` is ignored: a host without a port in \
                               the URL means port 5432; write the port in the URL";
 
-const DEFAULT_SOCKET: &str = "the directory in `socket` has a server on port 5432, which is used \
-                              instead of the configured port; select one with `port=`";
+const PGPORT_INVALID: &str = "environment variable `PGPORT` is ignored: it is not a port number";
+
+const AMBIGUOUS_SOCKET: &str = "with `socket`, a server on port 5432 takes precedence over the \
+                                configured port if it is running, so clients may select different \
+                                servers; select one with `port=`";
 
 const PGHOSTADDR_IGNORED: &str = "environment variable `PGHOSTADDR` is ignored: it does not have \
                                   one IP address for each host";

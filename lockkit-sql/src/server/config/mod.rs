@@ -87,6 +87,7 @@ pub(crate) fn parse_url(url: &ConnectUrl, env: Env<'_>) -> Result<Config> {
     let mut warnings = Vec::new();
     foreign::discard(dialect, &mut params)?;
     let settings = Settings::default().read(&mut params)?;
+    let has_socket_parameter = params.clone().text_or_empty("socket").is_some();
     let endpoints = endpoints::read(dialect, authority.hosts(), &mut params, env, &mut warnings)?;
     let path = authority.path().map(|path| path.trim_start_matches('/'));
     let mut connect = ConnectSettings {
@@ -97,6 +98,7 @@ pub(crate) fn parse_url(url: &ConnectUrl, env: Env<'_>) -> Result<Config> {
         ..ConnectSettings::default()
     };
     if dialect == Dialect::Postgres {
+        connect.tls.covers_socket = has_socket_parameter;
         connect.read_postgres(&mut params, env, &mut warnings)?;
     }
     let options = read_options(&mut params)?;

@@ -54,7 +54,6 @@ fn hosts_come_from_parameters_the_authority_and_the_environment() {
         ("postgres://a,b?hostaddr=127.0.0.2,", &[], "a@127.0.0.2:5432 b:5432"),
         ("postgres://:1?hostaddr=::1", &[], "::1@[::1]:1"),
         ("postgres://localhost:5433/db?socket=/run/pg", &env, "/run/pg#5433"),
-        ("postgres:///db?socket=/nonexistent", &env, "/nonexistent#9"),
         ("postgres://", &env, "e:9"),
         ("postgres://:1", &env, "e:1"),
         ("postgres://?host=h", &env, "h:9"),
@@ -84,6 +83,9 @@ fn the_environment_does_not_redirect_a_url_of_the_first_release() {
         ("postgres://h".to_owned(), ("PGCONNECT_TIMEOUT", "soon"), "h:5432".to_owned()),
         (format!("postgres://h?socket={socket}"), ("PGPORT", "9"), format!("{socket}#5432")),
         (format!("postgres://?socket={socket}"), ("PGPORT", "9"), format!("{socket}#5432")),
+        ("postgres://?socket=/none".to_owned(), ("PGPORT", "tcp://h:1"), "/none#5432".to_owned()),
+        // lockkit 0.1.0 cannot connect here.
+        ("postgres://?socket=/none".to_owned(), ("PGPORT", "9"), "/none#9".to_owned()),
     ] {
         let config = config_in(&url, &[variable]).unwrap();
         assert_eq!((servers(&config), config.warnings.len()), (expected, 1), "{url}");

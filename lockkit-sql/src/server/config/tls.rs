@@ -27,6 +27,8 @@ pub(crate) struct TlsSettings {
     pub(crate) mode: Tls,
     /// Whether the URL leaves the mode open, so that `PGSSLMODE` can make it stricter.
     pub(crate) is_minimum: bool,
+    /// PostgreSQL: applies `mode` to a Unix socket too, which may be a tunnel to a remote server.
+    pub(crate) covers_socket: bool,
     /// Skips verification even if the environment configures a CA.
     pub(crate) insecure: bool,
     /// `sslrootcert=system`, which overrides a CA in the environment.

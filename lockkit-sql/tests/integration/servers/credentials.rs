@@ -168,6 +168,25 @@ async fn a_pool_that_moves_to_another_database_causes_a_warning() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_in_the_database_that_a_pool_has_left_is_lost() {
+    let server = Postgres::start().unwrap();
+    server.sql("CREATE DATABASE other").unwrap();
+    let pool = sqlx::PgPool::connect_lazy(&server.url()).unwrap();
+    let mut options = SqlOptions::default();
+    options.strategy = lockkit_sql::Strategy::Advisory;
+    let lock = SqlLock::from_postgres_pool(&pool, Settings::default(), options).unwrap();
+    let guard = hold_briefly(&lock).await;
+    pool.set_connect_options((*pool.connect_options()).clone().database("other"));
+    // Each lock needs a connection of its own, so one of these opens a new one.
+    let mut others = Vec::new();
+    for n in 0..4 {
+        others.push(lock.try_acquire(format!("other{n}").as_str()).await);
+    }
+    let lost = tokio::time::timeout(TTL * 2, guard.lost()).await;
+    assert!(lost.is_ok(), "the lock is still renewed in the old database");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_passfile_is_read_again_also_for_notifications() {
     let server = Accounts::postgres();
     let file = server.directory.path().join("pgpass");
@@ -202,7 +221,8 @@ async fn client_certificates_are_read_again() {
         // Halfway through the rotation, the key does not match the certificate.
         write(&cert, std::fs::read(new.client().0).unwrap());
         assert_survives_reconnect(&db, &guard).await;
-        assert!(lock.core().warnings().concat().contains("previous contents"));
+        let has_warned = || lock.core().warnings().concat().contains("previous contents");
+        eventually(TTL, "the client warns", has_warned).await;
 
         write(&key, std::fs::read(new.client().1).unwrap());
         // From now on, the server accepts only the new certificate.

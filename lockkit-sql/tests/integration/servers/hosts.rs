@@ -84,3 +84,18 @@ async fn a_first_host_that_returns_much_later_is_not_preferred() {
     eventually(WAIT_TIMEOUT, "the client warns", || has_warning(&lock, "accept writes:")).await;
     assert_uses(&lock, &new).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_host_is_tried_again_while_another_is_unresponsive() {
+    let db = Db::Postgres(Postgres::start().unwrap());
+    let [(late, _), (silent, _)] = [(); 2].map(|()| db.start_proxy());
+    late.refuse();
+    silent.swallow(Toward::Server);
+    let lock = client_of(&db, &[late.address(), silent.address()], "connect_timeout=60s");
+    let recover = async {
+        eventually(WAIT_TIMEOUT, "the second host is tried", || silent.total() > 0).await;
+        late.accept().unwrap();
+    };
+    let (pinged, ()) = tokio::join!(tokio::time::timeout(WAIT_TIMEOUT, lock.ping()), recover);
+    pinged.expect("the client waited for the unresponsive host").unwrap();
+}

@@ -52,6 +52,10 @@ async fn postgres_urls_select_the_same_locks() {
     ];
     urls.extend(queries.map(|query| format!("{plain}?{query}")));
     assert_share_locks(&plain, &urls).await;
+
+    let tunnel = format!("{plain}?socket={directory}&sslmode=require");
+    let error = client(&tunnel).ping().await.expect_err("`sslmode` was ignored");
+    assert!(error.to_string().contains("TLS"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

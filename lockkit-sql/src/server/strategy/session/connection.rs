@@ -10,6 +10,7 @@ use lockkit_core::support::Outcome;
 use super::statements::batch::{StatementBatch, SuccessCondition};
 use crate::server::client::checkout::PinnedConnection;
 use crate::server::client::connection::{QueryResult, Request, SessionSettings};
+use crate::server::client::connector::Connector;
 use crate::server::client::demotion::{GuardedRequest, classify_guarded};
 use crate::server::error::SqlError;
 use crate::server::format::statement::{Bindings, Statement};
@@ -60,6 +61,11 @@ impl Session {
 
     pub(super) fn is_closed(&self) -> bool {
         matches!(self.state, State::Closed)
+    }
+
+    /// Whether the client has since moved to another server, which may grant the same keys.
+    pub(super) fn is_superseded(&self, connector: &Connector) -> bool {
+        matches!(&self.state, State::Idle(pinned) if connector.is_superseded(&pinned.conn))
     }
 
     /// Whether a response has yet to be read.

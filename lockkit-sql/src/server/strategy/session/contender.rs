@@ -136,8 +136,9 @@ impl SessionContender {
             session.send(batch).await
         };
         let was_check = std::mem::take(&mut self.checking);
+        let is_superseded = session.is_superseded(&self.strategy.client.connector);
         match response {
-            Ok(response) if response.succeeded => {
+            Ok(response) if response.succeeded && !is_superseded => {
                 let needs_commit = was_check && authority::needs_commit(&response.result);
                 Ok(Some((response, needs_commit)))
             }
@@ -147,7 +148,7 @@ impl SessionContender {
             {
                 Err(error.into())
             }
-            // The session has ended, and the lock with it.
+            // The session has ended or no longer excludes anyone, and the lock is lost.
             _ => {
                 self.disconnect();
                 Ok(None)

@@ -1,8 +1,8 @@
 //! Advisory locks behind a PostgreSQL pooler in session mode (`pool_mode=session`).
 //!
 //! No probe can prove the mode: an idle pooler in transaction mode also returns the same server
-//! session every time, and a reload can change the mode. The user declares it, and this module makes
-//! a false declaration harmless. Advisory locks are re-entrant within a session, so two clients that
+//! session every time, and a reload can change the mode. The user declares it, and this module
+//! guards against a false declaration. Advisory locks are re-entrant within a session, so two clients that
 //! shared one would both be granted the key. Each connection therefore *reserves* its server session
 //! with a prepared statement, which fails if the session has been reserved before, and each request
 //! fails unless it runs in the reserved session.
