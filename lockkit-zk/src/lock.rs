@@ -51,7 +51,12 @@ impl ZkLock {
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
         let Config { mut servers, root, connect, settings, options } = config::parse(url)?;
         let core = Core::new(capabilities(), settings);
-        core.set_connect_timeout(connect.connect_timeout);
+        // An unresponsive server uses up `connect_timeout`, so a request must outlast that even if
+        // it is slightly shorter than `op_timeout`.
+        let minimum = core.op_timeout() + Duration::from_millis(1);
+        let leaves_little_time = |timeout: &Duration| *timeout > core.op_timeout() / 2;
+        let connect_timeout = connect.connect_timeout.filter(leaves_little_time);
+        core.set_connect_timeout(connect_timeout.map(|timeout| timeout.max(minimum)));
         if connect.tls.is_some() {
             for warning in tls::remove_invalid_hosts(&mut servers)? {
                 core.warn(warning);

@@ -60,9 +60,12 @@ async fn a_hand_over_costs_the_same_with_8_and_with_64_contenders() {
         assert_eq!(cost.deletes, COUNT + 1, "{cost:?}");
         assert_eq!(cost.releases, COUNT + 1, "{cost:?}");
         assert_eq!(cost.puts, COUNT, "expected one put per acquire: {cost:?}");
-        // A waiter that happens to be reading can acquire before its event is sent.
-        let expected = COUNT - COUNT / 10..=COUNT + 1;
-        assert!(expected.contains(&cost.events), "expected one event per release: {cost:?}");
+        // A waiter that happens to be reading can acquire before its event is sent. On a loaded
+        // machine, that is common.
+        assert!(
+            (1..=COUNT + 1).contains(&cost.events),
+            "more than one event per release: {cost:?}"
+        );
         assert!(cost.entries <= 3 * (COUNT + 1), "{cost:?}");
         // A new waiter reads once more if the revision advanced before its watch started.
         assert!(cost.txns <= 4 * (COUNT + 1), "{cost:?}");

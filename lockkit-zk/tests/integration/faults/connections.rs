@@ -11,9 +11,10 @@ use tokio::runtime::Builder;
 use super::fixture::*;
 
 /// The driver picks the first server at random, so this repeats until it has picked `unusable`.
-async fn assert_starts_despite(unusable: &Proxy, usable: SocketAddr) {
-    while unusable.total() == 0 {
-        client(&[unusable.address(), usable], "").ping().await.unwrap();
+async fn assert_starts_despite(unusable: &Proxy, usable: SocketAddr, params: &str) {
+    let before = unusable.total();
+    while unusable.total() == before {
+        client(&[unusable.address(), usable], params).ping().await.unwrap();
     }
 }
 
@@ -23,12 +24,14 @@ async fn an_unusable_first_server_does_not_prevent_start_up() {
     client(&[address], LONG_TIMEOUTS).ping().await.unwrap();
     let unresponsive = Proxy::start_framed(address, Framing::Raw).unwrap();
     unresponsive.swallow(Toward::Both);
-    assert_starts_despite(&unresponsive, address).await;
+    for params in ["op_timeout=5s", "connect_timeout=2s"] {
+        assert_starts_despite(&unresponsive, address, params).await;
+    }
 
     // A server that is read-only or has no leader closes the connection during the handshake.
     let closing = Proxy::start_framed(address, Framing::Raw).unwrap();
     closing.rule(Rule::requests("\0").act(Action::CutAtAnswer(Cut::Finish)));
-    assert_starts_despite(&closing, address).await;
+    assert_starts_despite(&closing, address, "").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

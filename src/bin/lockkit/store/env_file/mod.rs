@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use self::parser::Value;
 use super::text_file;
 use crate::output::exit::Exit;
+use crate::output::warnings;
 
 /// The variables whose value is the path of a file.
 const PATH_VARIABLES: [&str; 2] = ["LOCKKIT_URL_FILE", "LOCKKIT_CONFIG"];
@@ -49,8 +50,14 @@ impl Variables {
     pub(crate) fn read(file: Option<&Path>) -> Result<Self, Exit> {
         let Some(path) = file else { return Ok(Self::default()) };
         let text = text_file::read(path)?;
-        let values = parser::parse(&text)
-            .map_err(|error| Exit::usage(format!("{}: {error}", path.display())))?;
+        let values = match parser::parse(&text) {
+            Ok(values) => values,
+            Err(error @ parser::Error::Ambiguous { .. }) => {
+                warnings::print_once(format!("{}: {error}", path.display()).into());
+                parser::parse_line_by_line(&text)
+            }
+            Err(error) => return Err(Exit::usage(format!("{}: {error}", path.display()))),
+        };
         let file = values.into_iter().map(|(name, value)| (name.to_owned(), choose(name, value)));
         let file = file.collect();
         Ok(Self { file, path: Some(path.to_owned()) })

@@ -39,9 +39,9 @@ impl fmt::Display for Error {
             Self::NotAnAssignment { line } => write!(f, "line {line} is not NAME=value"),
             Self::Ambiguous { start, line } => write!(
                 f,
-                "line {line} may set a {PREFIX} variable or continue the value on line {start}; \
-                 to set it, move it above line {start}, or else end that value with a closing \
-                 quote on a line of its own"
+                "line {line} may set a {PREFIX} variable or continue the value on line {start}, \
+                 so the file is read line by line; to set the variable, move it above line \
+                 {start}, or else end that value with a closing quote on a line of its own"
             ),
         }
     }
@@ -49,9 +49,7 @@ impl fmt::Display for Error {
 
 /// Returns the variables of a file whose lines end with `\n`. The last assignment of a name wins.
 pub(super) fn parse(text: &str) -> Result<BTreeMap<&str, Value<'_>>, Error> {
-    // Concatenated files have a byte order mark at the start of each part.
-    let lines: Vec<_> =
-        text.lines().map(|line| line.trim_start_matches('\u{feff}').trim()).collect();
+    let lines: Vec<_> = lines(text).collect();
     let literal_settings = literal_settings(&lines);
     let (mut variables, mut next) = (BTreeMap::new(), 0);
     while let Some(line) = lines.get(next) {
@@ -63,13 +61,30 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<&str, Value<'_>>, Error> {
         let (name, rest) = assignment(line).ok_or(Error::NotAnAssignment { line: start })?;
         let (text, continuation_lines) = value(name, rest, &lines[start..]);
         next += continuation_lines;
-        // Guessing could select another store than the clients that read the file differently.
         if let Some(&line) = literal_settings.values().find(|n| (start + 1..=next).contains(n)) {
             return Err(Error::Ambiguous { start, line });
         }
-        variables.insert(name, Value { text, literal: unquoted(rest.trim()) });
+        variables.insert(name, Value { text, literal: literal(rest) });
     }
     Ok(variables)
+}
+
+/// Reads each line as one assignment, like Docker and lockkit 0.1.0. Use it for an
+/// [ambiguous](Error::Ambiguous) file, so that all versions select the same store.
+pub(super) fn parse_line_by_line(text: &str) -> BTreeMap<&str, Value<'_>> {
+    let assignments = lines(text).filter(|line| !is_ignored(line)).filter_map(assignment);
+    let read =
+        |(name, rest)| (name, Value { text: value(name, rest, &[]).0, literal: literal(rest) });
+    assignments.map(read).collect()
+}
+
+/// Concatenated files have a byte order mark at the start of each part.
+fn lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().map(|line| line.trim_start_matches('\u{feff}').trim())
+}
+
+fn literal(rest: &str) -> &str {
+    unquoted(rest.trim())
 }
 
 /// Returns the number of the line that sets each of lockkit's variables if the file is read line by

@@ -69,7 +69,7 @@ fn a_stray_quote_or_backslash_hides_nothing() {
 }
 
 #[test]
-fn a_file_with_two_readings_is_refused() {
+fn a_file_with_two_readings_is_detected() {
     let text = "A=\"a\nLOCKKIT_URL=a\nB=b\"";
     assert_eq!(parse(text), Err(Error::Ambiguous { start: 1, line: 2 }));
     assert_eq!(url(&format!("{text}\nLOCKKIT_URL=b")).unwrap(), "b");
@@ -131,8 +131,12 @@ proptest! {
 
     #[test]
     fn values_keep_their_released_meaning(text in mutated_file()) {
-        match (released(&text), parse(&text)) {
-            (None, _) | (_, Err(Error::Ambiguous { .. })) => {}
+        let parsed = match parse(&text) {
+            Err(Error::Ambiguous { .. }) => Ok(super::parser::parse_line_by_line(&text)),
+            parsed => parsed,
+        };
+        match (released(&text), parsed) {
+            (None, _) => {}
             (Some(_), Err(error)) => prop_assert!(false, "{}", error),
             (Some(old), Ok(new)) => {
                 for (name, old) in old.iter().filter(|(name, _)| name.starts_with("LOCKKIT_")) {
