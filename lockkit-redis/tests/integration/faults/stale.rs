@@ -128,7 +128,8 @@ async fn a_redirect_to_a_standalone_client_is_retried_on_a_new_connection() {
         }
     }
     proxy.set_server(primary.address());
-    must_try_acquire(&lock, long_lived(&moved.unwrap()), "the address has moved").await;
+    let _guard =
+        must_try_acquire(&lock, long_lived(&moved.unwrap()), "the address has moved").await;
 }
 
 #[tokio::test]
