@@ -79,7 +79,7 @@ fn an_applications_env_file_selects_the_same_store() {
     }
     sandbox.write("env", &format!("A=\"s3cret\nLOCKKIT_URL={url}\nB=s3cret\""));
     let output = try_run(&sandbox, &["--env-file", "env"]);
-    assert_eq!(output.code, Some(64), "{output:?}");
+    assert_eq!(output.code, Some(75), "an ambiguous file is read as by 0.1.0: {output:?}");
     assert!(output.stderr.contains("line 2") && !output.stderr.contains("s3cret"), "{output:?}");
 }
 
