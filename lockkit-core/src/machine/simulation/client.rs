@@ -179,6 +179,12 @@ impl Client {
         let request = Request { client: self.id, mode: options.mode, operation, sent: world.now };
         world.send(request, timeout, with_fault);
         self.check_request(world, operation, with_fault);
+        // A random pause rarely delays a renewal's response until just after the deadline.
+        let pause = &mut self.script.pause;
+        let is_ahead = world.now < pause.start && pause.start < pause.end;
+        if matches!(operation, Operation::Renew { .. }) && is_ahead && world.rng.bool() {
+            *pause = world.now + MS(1)..world.now + TTL * 5 / 6;
+        }
     }
 
     fn input(&mut self, world: &mut World<'_>, input: Input) {
