@@ -96,7 +96,9 @@ part_current_servers() {
     fetch_current_servers "$downloads"
     local store status=0 suite=(run_tests --test backends -- --skip ::torture)
     export LOCKKIT_SERVER_PATH=$downloads/redis/bin:$downloads/postgres/bin:$downloads/etcd
-    for store in redis redlock etcd postgres; do "${suite[@]}" "$store" || status=$?; done
+    for store in redis redlock etcd; do "${suite[@]}" "$store" || status=$?; done
+    # Each case starts server processes and creates tables, so twenty at once saturate the CPU.
+    "${suite[@]}" --test-threads 8 postgres || status=$?
     run_tests --test integration -- --ignored current_servers:: twemproxy:: || status=$?
     LOCKKIT_SERVER_PATH=$downloads/valkey/bin
     for store in redis redlock; do "${suite[@]}" "$store" || status=$?; done

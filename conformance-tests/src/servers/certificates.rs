@@ -23,7 +23,8 @@ subjectKeyIdentifier = hash
 [server]
 basicConstraints = critical, CA:FALSE
 keyUsage = critical, digitalSignature
-extendedKeyUsage = serverAuth
+# The HTTP gateway of recent etcd versions may connect to its own TLS port with this certificate.
+extendedKeyUsage = serverAuth, clientAuth
 subjectAltName = DNS:localhost, IP:127.0.0.1
 [client]
 basicConstraints = critical, CA:FALSE
