@@ -120,7 +120,13 @@ async fn no_renewal_follows_a_release() {
             let key = format!("key{task}");
             let mut connection = conformance_tests::servers::Resp::tcp(address).unwrap();
             for round in 0..ROUNDS {
-                let guard = must_acquire(&lock, long_lived(&key).ttl(ms(100))).await;
+                let guard = loop {
+                    match lock.acquire(long_lived(&key).ttl(ms(100))).await {
+                        // The test stalled for the whole TTL before it received the guard.
+                        Err(error) if error.to_string().contains("not polled in time") => {}
+                        acquired => break acquired.unwrap(),
+                    }
+                };
                 // Hold every tenth lock until its renewal is due, so that the release races with
                 // it.
                 if round % 10 == 0 {
