@@ -1,10 +1,10 @@
 //! A configured server, and the options for connecting to it.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::support::Outcome;
+use lockkit_core::support::{Mutex, Outcome};
 use lockkit_core::url::Login;
 use lockkit_core::{Core, Result};
 use sqlx::mysql::MySqlConnectOptions;
@@ -103,7 +103,7 @@ impl Candidate {
     /// was opened.
     pub(crate) fn has_moved_from(&self, target: &Arc<str>) -> bool {
         matches!(&*self.source, Source::Pool { latest, .. }
-            if !Arc::ptr_eq(&lock(latest).1.target, target))
+            if !Arc::ptr_eq(&latest.lock().1.target, target))
     }
 
     /// The current address and driver options, for one new connection.
@@ -181,7 +181,7 @@ impl ApplicationPool {
         core: &Core,
         timeout: Duration,
     ) -> Arc<Prepared> {
-        let (previous, prepared) = lock(latest).clone();
+        let (previous, prepared) = latest.lock().clone();
         let current = self.options();
         if current.is_same(&previous) {
             return prepared;
@@ -197,17 +197,13 @@ impl ApplicationPool {
         let Ok(Ok(prepared)) = tokio::time::timeout(timeout, prepare).await else {
             return prepared;
         };
-        let mut latest = lock(latest);
+        let mut latest = latest.lock();
         // Concurrent connections must agree on one allocation of the target.
         if !latest.0.is_same(&current) {
             *latest = (current, prepared);
         }
         Arc::clone(&latest.1)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl PoolOptions {

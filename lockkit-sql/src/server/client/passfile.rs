@@ -5,9 +5,10 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use lockkit_core::support::Mutex;
 use lockkit_core::url::{TlsCache, TlsFiles};
 use lockkit_core::{Core, Result};
 use sqlx::postgres::PgConnectOptions;
@@ -24,7 +25,7 @@ impl Passfile {
         let texts = Mutex::new(vec![String::new(); paths.len()]);
         let core = core.clone();
         let reload = move |_| {
-            let mut texts = texts.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut texts = texts.lock();
             for (path, text) in paths.iter().zip(texts.iter_mut()) {
                 match read(path) {
                     // A file that is being rewritten in place is empty for a moment.

@@ -4,10 +4,10 @@
 //! only half of a key pair has been replaced.
 
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use lockkit_core::Core;
+use lockkit_core::support::Mutex;
 use lockkit_core::url::{TlsCache, TlsFiles, TlsPem};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -52,7 +52,7 @@ impl CertificateFiles {
         }
         let (last, core) = (Mutex::new(None), core.clone());
         let keep_usable = move |pem: TlsPem| {
-            let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut last = last.lock();
             if last.as_ref() == Some(&pem) || is_usable(&pem) {
                 *last = Some(pem);
             } else if last.is_some() {
