@@ -18,7 +18,7 @@
 // Each module imports only from the modules below it:
 //
 // lock          the public type
-// admin/        inspect, list, forced release, server information, preflight check, baseline
+// admin/        inspect, list, forced release, watermarks, server information, preflight, baseline
 // contender/    acquire, renew and release, on a single primary or with Redlock
 // notify/       release notifications over pub/sub
 // client/       connections, request routing and failover

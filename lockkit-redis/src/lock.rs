@@ -4,10 +4,11 @@ use std::fmt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use lockkit_core::support::check_watermark;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
-    Bare, Claim, Contender, Core, Cursor, DistributedLock, Holder, Key, Member, Page, Result,
-    Server, Settings, Which,
+    Bare, Claim, Contender, Core, Cursor, DistributedLock, Error, Holder, Key, Member, Page,
+    Result, Server, Settings, Which,
 };
 
 use crate::client::connector::Connector;
@@ -60,7 +61,7 @@ impl RedisLock {
     /// common ones of redis-py, Celery, go-redis, ioredis and Lettuce.
     ///
     /// # Errors
-    /// [`Error::Configuration`](lockkit_core::Error::Configuration) if the hosts or parameters are
+    /// [`Error::Configuration`] if the hosts or parameters are
     /// invalid, or if a TLS file or password file cannot be read.
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
         Self::new(config::parse_url(url)?)
@@ -77,7 +78,7 @@ impl RedisLock {
     /// `CryptoProvider`. The first connection installs a provider if there is none.
     ///
     /// # Errors
-    /// [`Error::Configuration`](lockkit_core::Error::Configuration) if the prefix contains a brace
+    /// [`Error::Configuration`] if the prefix contains a brace
     /// or is too long.
     pub fn from_client(
         client: &redis::Client,
@@ -113,6 +114,16 @@ impl RedisLock {
         };
         let single = SinglePrimaryBackend::new(core, topology, connector, prefix, options);
         Ok(Self { backend: Backend::Single(Arc::new(single)) })
+    }
+
+    /// Redlock stores no watermarks, because it has no fencing tokens that would need one.
+    fn watermark_store(&self) -> Result<&Arc<SinglePrimaryBackend>> {
+        match &self.backend {
+            Backend::Single(single) => Ok(single),
+            Backend::Redlock(_) => {
+                Err(Error::unsupported(self.core().capabilities().name, "watermarks"))
+            }
+        }
     }
 }
 
@@ -220,6 +231,24 @@ impl DistributedLock for RedisLock {
             }
         };
         self.core().run(force_release).await
+    }
+
+    async fn watermark(&self, name: &Key) -> Result<u64> {
+        let single = self.watermark_store()?;
+        let read = || {
+            let (single, name) = (Arc::clone(single), name.clone());
+            async move { single.watermark(&name).await }
+        };
+        self.core().run_with_retry(read).await
+    }
+
+    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
+        let (single, value) = (self.watermark_store()?, check_watermark(value)?);
+        let raise = || {
+            let (single, name) = (Arc::clone(single), name.clone());
+            async move { single.raise_watermark(&name, value).await }
+        };
+        self.core().run_with_retry(raise).await
     }
 
     async fn disconnect(&self) {

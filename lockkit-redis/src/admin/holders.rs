@@ -38,7 +38,8 @@ impl SinglePrimaryBackend {
                 .client
                 .send(keys.slot(), ConnectionRole::Background, &request, timeout)
                 .await?;
-            let mut holder = reply::inspect(&response.first())?;
+            let offset = self.core.settings().fence_offset;
+            let mut holder = reply::inspect(&response.first())?.map(|held| offset.apply_to(held));
             if let Some(holder) = holder.as_mut().filter(|_| self.options.fair) {
                 holder.waiting.get_or_insert(0);
             }
@@ -61,6 +62,9 @@ impl SinglePrimaryBackend {
         if matches!(which, Which::Fence(_)) && !self.options.fences {
             return Err(fencing_unsupported(&self.core));
         }
+        let Some(which) = self.core.settings().fence_offset.remove_from(which) else {
+            return Ok(false);
+        };
         let (keys, timeout) = (self.keys(key), self.core.op_timeout());
         let args = scripts::force_release_args(&keys, which, self.options.layout);
         let request = Request::script(&scripts::FORCE_RELEASE, &keys, args);

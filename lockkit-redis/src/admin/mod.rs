@@ -6,3 +6,4 @@ mod holders;
 mod list;
 mod preflight;
 mod servers;
+mod watermark;

@@ -175,7 +175,7 @@ impl Client {
             self.topology.node(slot).await.map_err(|e| e.with_outcome(Outcome::NotSent))?;
         let (mut encoding, mut redirects, mut sent_twice) = (Encoding::default(), 0, false);
         // A replica in a cluster redirects all writes, even if it is writable.
-        let checks_role = request.starts_lease() && !self.topology.is_cluster();
+        let checks_role = request.requires_primary() && !self.topology.is_cluster();
         loop {
             let mut suspect = SuspectOnDrop { topology: &self.topology, node: &node, armed: true };
             let result = node.send(role, request, encoding, checks_role, timeout).await;

@@ -149,6 +149,13 @@ impl Request {
         }
     }
 
+    /// Whether the response is valid only if it comes from the primary.
+    pub(crate) fn requires_primary(&self) -> bool {
+        let watermarks = [&scripts::READ_WATERMARK, &scripts::RAISE_WATERMARK];
+        self.starts_lease()
+            || self.runs().is_some_and(|script| watermarks.iter().any(|w| w.sha == script.sha))
+    }
+
     pub(crate) fn commands(&self, encoding: Encoding) -> Vec<Cmd> {
         let mut commands = Vec::new();
         let mut add = |parts: &[&[u8]]| encoding.push(&mut commands, command(parts));

@@ -37,6 +37,13 @@ impl Keys {
         Self::with_base(prefix, base)
     }
 
+    /// The key of a watermark, which cannot collide with a lock.
+    pub(crate) fn watermark(prefix: &Prefix, name: &Key) -> Self {
+        let name = name.encoded();
+        let base = [prefix.as_bytes(), &[HELPER_MARKER], b"watermark:", name.as_bytes()].concat();
+        Self::with_base(prefix, base)
+    }
+
     fn with_base(prefix: &Prefix, base: Vec<u8>) -> Self {
         // The base key has no hash tag, so the whole key is hashed.
         let slot = crc16(&base) % SLOTS;

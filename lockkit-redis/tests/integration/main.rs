@@ -19,3 +19,4 @@ mod tls;
 mod twemproxy;
 mod urls;
 mod valkey;
+mod watermarks;

@@ -55,6 +55,10 @@ scripts! {
     FORCE_RELEASE = "common.lua" "force_release.lua";
     /// Adds the fencing token to a claim that was created with `SET`.
     RECORD_FENCE = "record_fence.lua";
+    /// Reads a watermark.
+    READ_WATERMARK = "read_watermark.lua";
+    /// Raises a watermark.
+    RAISE_WATERMARK = "raise_watermark.lua";
 }
 
 /// The arguments of [`ACQUIRE`].

@@ -1,0 +1,12 @@
+-- Raises a watermark, unless it is already higher. The behaviour is FROZEN.
+-- KEYS: 1 watermark; ARGV: 1 the value in decimal
+-- Reply: the resulting value in decimal
+local value, wanted = redis.call('HGET', KEYS[1], 'value') or '0', ARGV[1]
+-- Compare as text, because Lua's numbers are exact only up to 2^53.
+local is_lower = #value < #wanted or (#value == #wanted and value < wanted)
+if is_lower and string.match(value, '^%d+$') then
+  value = wanted
+end
+-- Write even an unchanged value, because `WAIT` covers only the writes of its own connection.
+redis.call('HSET', KEYS[1], 'value', value)
+return value

@@ -1,0 +1,66 @@
+//! The stored form of watermarks, and their behaviour with replicas.
+
+use conformance_tests::servers::Redis;
+use lockkit_core::{DistributedLock, Error, Key};
+
+use crate::helpers::single_server::*;
+
+fn name() -> Key {
+    Key::new("cut{over}").unwrap()
+}
+
+/// Runs a command on the watermark's key, whose name is not UTF-8.
+fn on_stored_key(server: &Redis, command: &str, args: &[&str]) -> String {
+    let script = format!(
+        "return tostring(redis.call('{command}', 'lockkit:\\255watermark:cut%7Bover%7D', unpack(ARGV)))"
+    );
+    run_command(server, &[&["EVAL", &script, "0"], args].concat()).text()
+}
+
+#[tokio::test]
+async fn values_beyond_the_precision_of_lua_are_compared_exactly() {
+    let server = Redis::start().unwrap();
+    let lock = client(&server, "");
+    assert_eq!(lock.watermark(&name()).await.unwrap(), 0);
+    assert_eq!(run_command(&server, &["DBSIZE"]).number(), Some(0));
+    let max = i64::MAX.unsigned_abs();
+    let mut highest = 0;
+    for value in [9, 10, 9, 1 << 53, (1 << 53) + 1, 1 << 53, max - 1, max, max - 1, 0] {
+        lock.raise_watermark(&name(), value).await.unwrap();
+        highest = highest.max(value);
+        assert_eq!(lock.watermark(&name()).await.unwrap(), highest);
+    }
+    assert_eq!(on_stored_key(&server, "HGET", &["value"]), max.to_string());
+    assert_eq!(on_stored_key(&server, "PTTL", &[]), "-1");
+}
+
+#[tokio::test]
+async fn an_invalid_value_is_reported_and_kept() {
+    let server = Redis::start().unwrap();
+    let lock = client(&server, "");
+    for value in ["x", "-1", "007", "9223372036854775808"] {
+        on_stored_key(&server, "HSET", &["value", value]);
+        assert!(matches!(lock.watermark(&name()).await, Err(Error::Configuration(_))), "{value}");
+        assert!(matches!(lock.raise_watermark(&name(), 50).await, Err(Error::Configuration(_))));
+        assert_eq!(on_stored_key(&server, "HGET", &["value"]), value);
+    }
+}
+
+#[tokio::test]
+async fn a_raise_waits_for_replicas_and_a_replica_is_not_read() {
+    let primary = Redis::start().unwrap();
+    let replica = Redis::builder().replica_of(&primary).start().unwrap();
+    replica.wait_until_copying(&primary, TEST_TIMEOUT).unwrap();
+    let connect = || client(&primary, "wait_replicas=1&wait_timeout=600ms");
+    connect().raise_watermark(&name(), 7).await.unwrap();
+    assert_eq!(on_stored_key(&replica, "HGET", &["value"]), "7");
+    let error = client(&replica, "").watermark(&name()).await.unwrap_err();
+    assert!(error.to_string().contains("is a replica"), "{error}");
+
+    replica.process().stop().unwrap();
+    // The second client finds the value already raised, but still not replicated.
+    for _ in 0..2 {
+        let error = connect().raise_watermark(&name(), 8).await.unwrap_err();
+        assert!(error.to_string().contains("0 of the 1 replicas"), "{error}");
+    }
+}
