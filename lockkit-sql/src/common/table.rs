@@ -68,6 +68,23 @@ impl TableName {
     pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
+
+    /// The name of the table that stores this table's watermarks. It fits the servers' limit of 63
+    /// characters. FROZEN: do not change.
+    pub(crate) fn watermarks(&self) -> String {
+        format!("{}_watermarks", self.0)
+    }
+
+    /// Converts a stored watermark, which is `None` if it is not an integer.
+    pub(crate) fn decode_watermark(&self, stored: Option<i64>) -> Result<u64> {
+        stored.and_then(|value| u64::try_from(value).ok()).ok_or_else(|| {
+            Error::configuration(format!(
+                "cannot read the watermark: its value in the table `{}` is negative or not a 64-bit \
+                 integer",
+                self.watermarks()
+            ))
+        })
+    }
 }
 
 #[cfg(test)]

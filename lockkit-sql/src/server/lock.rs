@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use lockkit_core::support::check_watermark;
 use lockkit_core::url::{ConnectUrl, TlsFiles};
 use lockkit_core::{
     Bare, Claim, Contender, Core, Cursor, DistributedLock, Error, Holder, Key, Page, Result,
@@ -29,6 +30,7 @@ use crate::server::strategy::LockStrategy;
 use crate::server::strategy::session::SessionStrategy;
 use crate::server::strategy::table::TableStrategy;
 use crate::server::strategy::version::VersionStrategy;
+use crate::server::watermark::Watermarks;
 
 /// Locks in PostgreSQL, MySQL or MariaDB.
 ///
@@ -44,6 +46,7 @@ pub struct SqlLock {
     strategy: Arc<dyn LockStrategy>,
     admin: Arc<Admin>,
     baseline: Arc<Baseline>,
+    watermarks: Arc<Watermarks>,
 }
 
 impl SqlLock {
@@ -161,6 +164,7 @@ impl SqlLock {
             client: Arc::clone(&client),
             admin: Arc::new(Admin::new(Arc::clone(&client), strategy, &table)),
             baseline: Arc::new(Baseline::new(dialect, strategy, &table)),
+            watermarks: Arc::new(Watermarks::new(Arc::clone(&client), options, table.clone())),
             strategy: match strategy {
                 Strategy::Table => Arc::new(TableStrategy::new(client, &table)),
                 Strategy::Version => Arc::new(VersionStrategy::new(client, &table)),
@@ -187,7 +191,7 @@ impl SqlLock {
 
     /// Runs a request that is safe to repeat on the background runtime. `request` receives the
     /// timeout of one attempt.
-    async fn read<T, F>(&self, request: impl Fn(Duration) -> F) -> Result<T>
+    async fn run_repeatable<T, F>(&self, request: impl Fn(Duration) -> F) -> Result<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send + 'static,
@@ -216,7 +220,7 @@ impl DistributedLock for SqlLock {
     }
 
     async fn ping(&self) -> Result<()> {
-        self.read(|timeout| {
+        self.run_repeatable(|timeout| {
             let strategy = Arc::clone(&self.strategy);
             async move { strategy.ping(timeout).await }
         })
@@ -224,11 +228,11 @@ impl DistributedLock for SqlLock {
     }
 
     async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        self.read(|timeout| {
+        let holder = self.run_repeatable(|timeout| {
             let (strategy, key) = (Arc::clone(&self.strategy), key.clone());
             async move { strategy.inspect(&key, timeout).await }
-        })
-        .await
+        });
+        Ok(holder.await?.map(|holder| self.core.settings().fence_offset.apply_to(holder)))
     }
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
@@ -236,7 +240,7 @@ impl DistributedLock for SqlLock {
         if !capabilities.inspection {
             return Err(Error::unsupported(capabilities.name, "key listing"));
         }
-        self.read(|timeout| {
+        self.run_repeatable(|timeout| {
             let (admin, prefix, from) = (Arc::clone(&self.admin), prefix.to_owned(), from.cloned());
             async move { admin.list(&prefix, from.as_ref(), timeout).await }
         })
@@ -244,7 +248,7 @@ impl DistributedLock for SqlLock {
     }
 
     async fn servers(&self) -> Result<Vec<Server>> {
-        self.read(|timeout| {
+        self.run_repeatable(|timeout| {
             let admin = Arc::clone(&self.admin);
             async move { Ok(vec![admin.server(timeout).await?]) }
         })
@@ -259,10 +263,33 @@ impl DistributedLock for SqlLock {
     }
 
     async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
+        let which = match self.core.settings().fence_offset.remove_from(which) {
+            Some(which) => which,
+            None if self.core.capabilities().forced_release => return Ok(false),
+            // The strategy reports that it is unsupported.
+            None => which,
+        };
         let (strategy, key, timeout) =
             (Arc::clone(&self.strategy), key.clone(), self.core.op_timeout());
         let release = async move { strategy.force_release(&key, which, timeout).await };
         self.core.run(self.bounded(release)).await
+    }
+
+    async fn watermark(&self, name: &Key) -> Result<u64> {
+        self.run_repeatable(|timeout| {
+            let (watermarks, name) = (Arc::clone(&self.watermarks), name.clone());
+            async move { watermarks.read(&name, timeout).await }
+        })
+        .await
+    }
+
+    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
+        let value = check_watermark(value)?;
+        self.run_repeatable(|timeout| {
+            let (watermarks, name) = (Arc::clone(&self.watermarks), name.clone());
+            async move { watermarks.raise(&name, value, timeout).await }
+        })
+        .await
     }
 
     async fn disconnect(&self) {

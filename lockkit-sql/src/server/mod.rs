@@ -6,6 +6,7 @@
 //! | --- | --- |
 //! | `lock` | the public client |
 //! | `admin`, `baseline`, `capabilities` | key listing and server information; benchmarks; guarantees |
+//! | `watermark` | watermarks and their table |
 //! | `transactions` | locks and fencing checks in the application's transactions |
 //! | `strategy` | acquire, renew and release, for each strategy |
 //! | `notify`, `long_poll` | release notifications in PostgreSQL; in MySQL |
@@ -25,6 +26,7 @@ mod long_poll;
 mod notify;
 mod strategy;
 pub mod transactions;
+mod watermark;
 
 pub use config::options::SqlOptions;
 pub use format::schema::{mysql_schema, postgres_schema};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use lockkit_core::support::check_watermark;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
     Bare, Capabilities, Claim, Consistency, Contender, Core, Cursor, DistributedLock, Error,
@@ -127,6 +128,22 @@ impl SqliteLock {
         let renewals = BatchRenewer::batcher(Arc::clone(&client));
         Ok(Self { core, client, notifier, renewals, baseline })
     }
+
+    /// Runs `request` on the background runtime, and limits it to `op_timeout` even if the disk
+    /// hangs.
+    async fn run_bounded<T: Send + 'static>(
+        &self,
+        request: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        let (client, timeout) = (Arc::clone(&self.client), self.core.op_timeout());
+        let timed_out = move |_| {
+            let file = client.db.path.display();
+            Error::unavailable(format!("a request to `{file}` timed out after {timeout:?}"))
+        };
+        let bounded =
+            async move { tokio::time::timeout(timeout, request).await.map_err(timed_out)? };
+        self.core.run(bounded).await
+    }
 }
 
 fn capabilities(strategy: Strategy) -> Capabilities {
@@ -206,7 +223,8 @@ impl DistributedLock for SqliteLock {
     async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
         let (client, key, timeout) =
             (Arc::clone(&self.client), key.clone(), self.core.op_timeout());
-        self.core.run(async move { client.inspect(&key, timeout).await }).await
+        let holder = self.core.run(async move { client.inspect(&key, timeout).await }).await?;
+        Ok(holder.map(|holder| self.core.settings().fence_offset.apply_to(holder)))
     }
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
@@ -226,9 +244,25 @@ impl DistributedLock for SqliteLock {
     }
 
     async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
+        let Some(which) = self.core.settings().fence_offset.remove_from(which) else {
+            return Ok(false);
+        };
         let (client, key, timeout) =
             (Arc::clone(&self.client), key.clone(), self.core.op_timeout());
         self.core.run(async move { client.force_release(&key, which, timeout).await }).await
+    }
+
+    async fn watermark(&self, name: &Key) -> Result<u64> {
+        let (client, name, timeout) =
+            (Arc::clone(&self.client), name.clone(), self.core.op_timeout());
+        self.run_bounded(async move { client.watermark(&name, timeout).await }).await
+    }
+
+    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
+        let value = check_watermark(value)?;
+        let (client, name, timeout) =
+            (Arc::clone(&self.client), name.clone(), self.core.op_timeout());
+        self.run_bounded(async move { client.raise_watermark(&name, value, timeout).await }).await
     }
 
     async fn disconnect(&self) {

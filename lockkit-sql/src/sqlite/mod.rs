@@ -6,6 +6,7 @@
 //! | --- | --- |
 //! | `lock` | the public client |
 //! | `admin` | ping, inspection, key listing, forced release and the benchmark baseline |
+//! | `watermark` | watermarks and their table |
 //! | `strategy` | acquire, renew and release, for each strategy |
 //! | `notify` | wakes waiters when the file changes |
 //! | `client` | connections, checks of the file, and the clock |
@@ -20,6 +21,7 @@ mod format;
 mod lock;
 mod notify;
 mod strategy;
+mod watermark;
 
 pub use config::SqliteOptions;
 pub use format::schema::sqlite_schema;

@@ -13,3 +13,4 @@ mod sqlite_batches;
 mod sqlite_fencing;
 #[cfg(target_os = "linux")]
 mod sqlite_syscalls;
+mod sqlite_watermarks;

@@ -115,13 +115,34 @@ impl Client {
     /// # Cancel safety
     /// Once polled, the statement may take effect. Later requests with the same `order` wait for
     /// it, even if this future is dropped.
-    pub(crate) async fn execute_in_order(
+    pub(crate) fn execute_in_order<'a>(
+        &'a self,
+        pool: &'a Pool,
+        statement: &'a Statement,
+        args: Bindings<'a>,
+        timeout: Duration,
+        order: Option<&'a RequestOrder>,
+    ) -> impl Future<Output = Result<Response, SqlError>> {
+        self.send(pool, Request::Statement(statement, args), timeout, order, true)
+    }
+
+    /// Like [`execute_in_order`](Self::execute_in_order) without an order, but a missing table is
+    /// returned as an error. Held locks never occupy the connections that it uses.
+    pub(crate) async fn execute_on_other_table(
+        &self,
+        request: Request<'_>,
+        timeout: Duration,
+    ) -> Result<QueryResult, SqlError> {
+        Ok(self.send(&self.requests, request, timeout, None, false).await?.result)
+    }
+
+    async fn send(
         &self,
         pool: &Pool,
-        statement: &Statement,
-        args: Bindings<'_>,
+        request: Request<'_>,
         timeout: Duration,
         order: Option<&RequestOrder>,
+        uses_lock_table: bool,
     ) -> Result<Response, SqlError> {
         let deadline = Instant::now() + timeout;
         let mut delay = MIN_RETRY_DELAY;
@@ -137,12 +158,12 @@ impl Client {
             let min_wait = if order.is_none() { MIN_POOL_WAIT } else { Duration::ZERO };
             let mut conn = pool.acquire(deadline.max(Instant::now() + min_wait), runtime).await?;
             let sent = BootInstant::now();
-            let error = match conn.send(Request::Statement(statement, args), order_guard).await {
+            let error = match conn.send(request, order_guard).await {
                 Ok(result) => return Ok(Response { result, sent }),
                 Err(error) => error,
             };
             match (error.outcome, error.code) {
-                (_, Some(Code::MissingTable)) if !created => {
+                (_, Some(Code::MissingTable)) if uses_lock_table && !created => {
                     created = true;
                     let Some(schema) = &self.schema else { return Err(not_migrated(error)) };
                     Box::pin(create_table(&mut conn, schema)).await?;

@@ -22,6 +22,10 @@ pub(crate) enum Code {
     /// A cancellation, a statement timeout, or PostgreSQL's `lock_timeout`.
     Cancelled,
     MissingTable,
+    /// The statement does not fit the table's definition.
+    WrongTable,
+    /// The user is logged in, but lacks a privilege.
+    Denied,
     /// Another client created the same table or sequence concurrently.
     AlreadyExists,
     /// A prepared statement is missing or belongs to another client, because a pooler has assigned

@@ -29,25 +29,29 @@ pub(super) const READ_ONLY: Rule =
 const MISSING_TABLE: Rule =
     (Configuration, Rejected, Some(Code::MissingTable), "has no lock table");
 const LOGIN_FAILED: Rule = (Permission, Rejected, None, "rejected the user name or password");
-const ACCESS_DENIED: Rule =
-    (Permission, Rejected, None, "denied access: the user lacks a required privilege");
+const ACCESS_DENIED: Rule = (
+    Permission,
+    Rejected,
+    Some(Code::Denied),
+    "denied access: the user lacks a required privilege",
+);
 const TABLE_DENIED: Rule = (
     Permission,
     Rejected,
-    None,
+    Some(Code::Denied),
     "denied access: the user lacks a required privilege on the lock table (SELECT, INSERT, UPDATE \
      or DELETE)",
 );
 const SEQUENCE_DENIED: Rule = (
     Permission,
     Rejected,
-    None,
+    Some(Code::Denied),
     "denied access: the user lacks a required privilege on the table's sequence (USAGE and UPDATE)",
 );
 const SCHEMA_DENIED: Rule = (
     Permission,
     Rejected,
-    None,
+    Some(Code::Denied),
     "denied access: the user lacks a required privilege on the schema (USAGE, or CREATE if the \
      lock table is missing)",
 );
@@ -71,7 +75,7 @@ const DISK_FULL: Rule = (Unavailable, Rejected, None, "has no disk space left");
 const WRONG_TABLE: Rule = (
     Configuration,
     Rejected,
-    None,
+    Some(Code::WrongTable),
     "rejected the statement; check that `table` names a table with lockkit's schema",
 );
 const TLS_FAILED: Rule =

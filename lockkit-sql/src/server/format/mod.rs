@@ -13,3 +13,4 @@ pub(crate) mod session;
 pub(crate) mod statement;
 pub(crate) mod table;
 pub(crate) mod version;
+pub(crate) mod watermark;

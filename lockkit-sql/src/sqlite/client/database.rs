@@ -16,6 +16,7 @@ use crate::common::table::TableName;
 use crate::sqlite::config::SqliteOptions;
 use crate::sqlite::format::table::TableStatements;
 use crate::sqlite::format::version::VersionStatements;
+use crate::sqlite::format::watermark::WatermarkStatements;
 
 pub(crate) struct Database {
     pub(crate) path: PathBuf,
@@ -26,6 +27,7 @@ pub(crate) struct Database {
     pub(crate) table: TableName,
     pub(crate) statements: TableStatements,
     pub(crate) versions: VersionStatements,
+    pub(crate) watermarks: WatermarkStatements,
     pub(crate) options: SqliteOptions,
     pub(crate) boot: BootClock,
 }
@@ -47,6 +49,7 @@ impl Database {
             wal,
             statements: TableStatements::new(&table),
             versions: VersionStatements::new(&table),
+            watermarks: WatermarkStatements::new(&table),
             table,
             boot: BootClock::read(options.any_filesystem)?,
             options,

@@ -129,7 +129,8 @@ impl ConnectionGuard<'_> {
     /// # Cancel safety
     /// If dropped, either setting may apply until the next call.
     pub(crate) async fn force_sync(&mut self, on: bool) -> Result<(), sqlx::Error> {
-        const FULL: i64 = 2;
+        // Unlike `FULL`, it also makes the deletion of a rollback journal durable.
+        const EXTRA: i64 = 3;
         let open = self.open()?;
         let conn = open.conn.get()?;
         let configured = match open.configured_sync {
@@ -138,7 +139,7 @@ impl ConnectionGuard<'_> {
             None => return Ok(()),
         };
         open.configured_sync = Some(configured);
-        let level = if on { configured.max(FULL) } else { configured };
+        let level = if on { EXTRA } else { configured };
         conn.execute(AssertSqlSafe(format!("PRAGMA synchronous = {level}"))).await?;
         open.configured_sync = on.then_some(configured);
         Ok(())

@@ -7,6 +7,7 @@ pub(crate) mod fencing;
 pub(crate) mod schema;
 pub(crate) mod table;
 pub(crate) mod version;
+pub(crate) mod watermark;
 
 use std::sync::Arc;
 

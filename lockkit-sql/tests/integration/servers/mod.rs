@@ -22,3 +22,4 @@ mod stale;
 mod tls;
 mod urls;
 mod wakeups;
+mod watermarks;

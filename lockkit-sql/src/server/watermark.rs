@@ -1,0 +1,218 @@
+//! Reads and raises watermarks, and creates their table on the first raise.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lockkit_core::support::Mutex;
+use lockkit_core::{Error, Key, Result};
+
+use crate::common::table::TableName;
+use crate::server::client::Client;
+use crate::server::client::connection::{QueryResult, Request};
+use crate::server::config::options::SqlOptions;
+use crate::server::error::{Code, SqlError, malformed, read_only};
+use crate::server::format::dialect::{Dialect, WRITABLE};
+use crate::server::format::statement::Statement;
+use crate::server::format::watermark as sql;
+
+/// The watermarks that belong to one lock table. The caller bounds the duration of each method.
+#[derive(Debug)]
+pub(crate) struct Watermarks {
+    client: Arc<Client>,
+    lock_table: TableName,
+    /// The value of `schema=`.
+    schema: Option<String>,
+    migrate: bool,
+    /// PostgreSQL: where the table was last found. A query of a missing table would log an error on
+    /// the server, so until then a read only searches the catalog.
+    last_found: Mutex<Option<Place>>,
+}
+
+/// Where the table is, or belongs.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Place {
+    /// The quoted name of the PostgreSQL schema. Empty if it is unknown, and in MySQL.
+    schema: String,
+    has_table: bool,
+}
+
+impl Watermarks {
+    pub(crate) fn new(client: Arc<Client>, options: &SqlOptions, lock_table: TableName) -> Self {
+        let (schema, migrate) = (options.schema.clone(), options.migrate);
+        Self { client, lock_table, schema, migrate, last_found: Mutex::default() }
+    }
+
+    pub(crate) async fn read(&self, name: &Key, timeout: Duration) -> Result<u64> {
+        let result = match self.client.dialect {
+            Dialect::Postgres => self.read_postgres(name, timeout).await?,
+            Dialect::MySql => self.read_mysql(name, timeout).await?,
+        };
+        // The first row belongs to the check of the server.
+        let Some(row) = result.rows.get(1) else { return Ok(0) };
+        self.lock_table.decode_watermark(row.int(0).ok())
+    }
+
+    async fn read_postgres(&self, name: &Key, timeout: Duration) -> Result<QueryResult> {
+        let mut expected = self.last_found.lock().clone().unwrap_or_default();
+        loop {
+            let mut text = sql::locate(&self.lock_table);
+            if expected.has_table {
+                text = format!(
+                    "{text}; {}",
+                    sql::read(Dialect::Postgres, &self.table(&expected), name)
+                );
+            }
+            let result = match self.send(&text, timeout).await {
+                Ok(result) => result,
+                Err(error) => {
+                    *self.last_found.lock() = None;
+                    if error.code != Some(Code::MissingTable) || !expected.has_table {
+                        return Err(self.explain("read", &expected, error));
+                    }
+                    expected = Place::default();
+                    continue;
+                }
+            };
+            let found = self.decode_place(&result)?;
+            if found == expected {
+                return Ok(result);
+            }
+            *self.last_found.lock() = Some(found.clone());
+            if !found.has_table {
+                return Ok(QueryResult::default());
+            }
+            expected = found;
+        }
+    }
+
+    /// MySQL reports a missing table only to a user who could read it. Any other user is denied
+    /// access whether or not the table exists.
+    async fn read_mysql(&self, name: &Key, timeout: Duration) -> Result<QueryResult> {
+        let place = Place::default();
+        let read = sql::read(Dialect::MySql, &self.table(&place), name);
+        // The guard comes first, because a former primary may also lack the table.
+        match self.send(&format!("SELECT {WRITABLE}; {read}"), timeout).await {
+            Err(error) if error.code == Some(Code::MissingTable) => Ok(QueryResult::default()),
+            result => result.map_err(|error| self.explain("read", &place, error)),
+        }
+    }
+
+    pub(crate) async fn raise(&self, name: &Key, value: i64, timeout: Duration) -> Result<()> {
+        let (client, dialect) = (&self.client, self.client.dialect);
+        let raise = async |place: &Place| {
+            let text = sql::raise(dialect, &self.table(place), name, value);
+            let statement = Statement::unprepared(dialect, &text);
+            client.execute_on_other_table(Request::Statement(&statement, &[]), timeout).await
+        };
+        let mut place = self.locate(timeout).await?;
+        if place.has_table {
+            match raise(&place).await {
+                Err(error) if error.code == Some(Code::MissingTable) => {}
+                result => return result.map(drop).map_err(|e| self.explain("raise", &place, e)),
+            }
+        }
+        if !self.migrate {
+            return Err(Error::configuration(format!(
+                "cannot raise the watermark: its table does not exist, and `migrate=false` forbids \
+                 creating it; {}",
+                self.instructions(&place)
+            )));
+        }
+        if dialect == Dialect::Postgres && place.schema.is_empty() {
+            // Creates the lock table, which determines the schema.
+            let text = format!(r#"SELECT 1 FROM "{}" WHERE false"#, self.lock_table.as_str());
+            let probe = Statement::unprepared(dialect, &text);
+            client.execute(&client.requests, &probe, &[], timeout).await?;
+            place = self.locate(timeout).await?;
+        }
+        self.create(&place, timeout).await.map_err(|e| self.explain("raise", &place, e))?;
+        raise(&place).await.map(drop).map_err(|e| self.explain("raise", &place, e))
+    }
+
+    async fn create(&self, place: &Place, timeout: Duration) -> Result<(), SqlError> {
+        let create = sql::create(self.client.dialect, &self.table(place));
+        let text = match self.client.dialect {
+            Dialect::Postgres => format!("{create}; {}", sql::grant_to_readers(&self.lock_table)),
+            Dialect::MySql => format!("SELECT {WRITABLE}; {create}"),
+        };
+        match self.send(&text, timeout).await {
+            Err(error) if error.code != Some(Code::AlreadyExists) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// In MySQL, whose catalog omits the tables that the user may not access, this assumes that the
+    /// table exists.
+    async fn locate(&self, timeout: Duration) -> Result<Place> {
+        if self.client.dialect == Dialect::MySql {
+            return Ok(Place { schema: String::new(), has_table: true });
+        }
+        self.decode_place(&self.send(&sql::locate(&self.lock_table), timeout).await?)
+    }
+
+    /// Decodes the result of [`sql::locate`], and rejects that of a standby, which may be stale.
+    fn decode_place(&self, result: &QueryResult) -> Result<Place> {
+        let row = result.rows.first().ok_or_else(|| malformed(sqlx::Error::RowNotFound))?;
+        let decode = || Ok((row.ascii(0)?, row.int(1)? != 0, row.int(2)? != 0));
+        let (schema, has_table, is_writable) = decode().map_err(malformed)?;
+        if !is_writable {
+            self.client.requests.close_idle();
+            return Err(read_only(self.client.connector.address()).into());
+        }
+        Ok(Place { schema, has_table })
+    }
+
+    async fn send(&self, text: &str, timeout: Duration) -> Result<QueryResult, SqlError> {
+        self.client.execute_on_other_table(Request::Text(text), timeout).await
+    }
+
+    /// The table's identifier in a statement.
+    fn table(&self, place: &Place) -> String {
+        match self.schema {
+            // The connection adds the schema.
+            Some(_) => format!("\"{}\"", self.lock_table.watermarks()),
+            None => self.qualified_table(place),
+        }
+    }
+
+    /// The table's identifier in a message. Its name is never a keyword, so it needs no quotes.
+    fn qualified_table(&self, place: &Place) -> String {
+        let table = self.lock_table.watermarks();
+        match &self.schema {
+            Some(schema) => format!("\"{schema}\".{table}"),
+            None if place.schema.is_empty() => table,
+            None => format!("{}.{table}", place.schema),
+        }
+    }
+
+    fn instructions(&self, place: &Place) -> String {
+        let table = self.qualified_table(place).replace(char::is_control, "\u{fffd}");
+        format!(
+            "as an administrator, run `{}` unless the table exists, and `GRANT SELECT, INSERT, \
+             UPDATE ON {table} TO user_name` (SELECT is enough for users that only read watermarks)",
+            sql::create(self.client.dialect, &table)
+        )
+    }
+
+    /// Replaces the messages of statement errors, which refer to the lock table.
+    fn explain(&self, operation: &str, place: &Place, error: SqlError) -> Error {
+        let (class, outcome) = (error.class, error.outcome);
+        let cause = match error.code {
+            Some(Code::Denied) => "the user lacks a privilege",
+            Some(Code::MissingTable) => "its table does not exist",
+            Some(Code::WrongTable) => {
+                "another table has the name of its table, and must be renamed"
+            }
+            _ => return error.into(),
+        };
+        let text =
+            format!("cannot {operation} the watermark: {cause}; {}", self.instructions(place));
+        let explained = SqlError::new(class, outcome, text);
+        match error.into() {
+            Error::Permission(failure) | Error::Configuration(failure) => {
+                explained.with_source(failure).into()
+            }
+            _ => explained.into(),
+        }
+    }
+}

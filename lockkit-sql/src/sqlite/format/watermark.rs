@@ -1,0 +1,36 @@
+//! The table of watermarks and its statements. The table's name and definition are FROZEN.
+
+use super::Statement;
+use crate::common::table::TableName;
+
+#[derive(Debug)]
+pub(crate) struct WatermarkStatements {
+    /// Returns a row if the table exists. The error "no such table" would not prove the opposite:
+    /// while the file is locked, SQLite can derive it from an outdated copy of the schema.
+    pub(crate) exists: Statement,
+    /// The text of the statement that creates the table.
+    pub(crate) create: String,
+    /// Returns the value of the watermark `?1`, or no row.
+    pub(crate) read: Statement,
+    /// Raises the watermark `?1` to `?2`.
+    pub(crate) raise: Statement,
+}
+
+impl WatermarkStatements {
+    pub(crate) fn new(lock_table: &TableName) -> Self {
+        let table = lock_table.watermarks();
+        Self {
+            exists: Statement::new(format!(
+                "SELECT 1 FROM sqlite_schema WHERE name = '{table}' COLLATE NOCASE"
+            )),
+            create: format!(
+                "CREATE TABLE IF NOT EXISTS {table} (name BLOB PRIMARY KEY NOT NULL, value INTEGER NOT NULL)"
+            ),
+            read: Statement::new(format!("SELECT value FROM {table} WHERE name = ?1")),
+            raise: Statement::new(format!(
+                "INSERT INTO {table} (name, value) VALUES (?1, ?2) \
+                 ON CONFLICT (name) DO UPDATE SET value = max(value, excluded.value)"
+            )),
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! The table of watermarks: its creation, its privileges, and the server that is read.
+
+use conformance_tests::servers::{MariaDb, PgBouncer, Postgres};
+use futures_util::future::try_join_all;
+use lockkit_core::{DistributedLock, Error, Key, Settings};
+use lockkit_sql::{SqlLock, SqlOptions};
+
+use crate::common::server::*;
+
+const MAX: u64 = i64::MAX.unsigned_abs();
+
+fn name() -> Key {
+    Key::new("cut-over 'é\\ \"lockkit_claims").unwrap()
+}
+
+/// The statements that an error message asks for, with the user `app`.
+fn instructions(error: &Error) -> String {
+    let text = error.to_string().replace("user_name", "app");
+    let quoted = text.split('`').filter(|s| s.starts_with("CREATE") || s.starts_with("GRANT"));
+    let statements: Vec<_> = quoted.collect();
+    assert_eq!(statements.len(), 2, "{text}");
+    statements.join("; ")
+}
+
+/// Checks that `reader` notices a table that `writer` creates later.
+async fn assert_shared(reader: &SqlLock, writer: &SqlLock) {
+    assert_eq!(reader.watermark(&name()).await.unwrap(), 0);
+    for (value, expected) in [(0, 0), (7, 7), (3, 7), (MAX, MAX)] {
+        writer.raise_watermark(&name(), value).await.unwrap();
+        assert_eq!(reader.watermark(&name()).await.unwrap(), expected);
+    }
+    assert_eq!(reader.watermark(&Key::new("other").unwrap()).await.unwrap(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_holder_of_the_whole_pool_notices_a_new_table() {
+    for db in Db::start_both() {
+        for (index, strategy) in STRATEGIES.into_iter().enumerate() {
+            let table = format!("t{index}{}", "x".repeat(46));
+            let params = format!("strategy={strategy}&table={table}&pool=1&op_timeout=5s");
+            let reader = db.client(&params);
+            let _guard = grant(&reader, KEY).await;
+            assert_shared(&reader, &db.client(&params)).await;
+
+            db.sql(&format!("UPDATE {table}_watermarks SET value = -1"));
+            let error = reader.watermark(&name()).await.unwrap_err();
+            assert!(error.to_string().contains("negative"), "{error}");
+            db.sql(&format!("DROP TABLE {table}_watermarks"));
+            assert_eq!(reader.watermark(&name()).await.unwrap(), 0);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_first_raises_keep_the_highest_value() {
+    for db in Db::start_both() {
+        let (clients, name) = ([(); 6].map(|()| db.client("op_timeout=10s")), name());
+        let raises = clients.iter().zip(1..).map(|(lock, n)| lock.raise_watermark(&name, n));
+        try_join_all(raises).await.unwrap();
+        assert_eq!(clients[0].watermark(&name).await.unwrap(), 6);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn poolers_schemas_and_application_pools_work_without_server_errors() {
+    let server = Postgres::start().unwrap();
+    let pooler = PgBouncer::start(&server, "pool_mode = transaction").unwrap();
+    server.sql(r#"CREATE SCHEMA "lockkit_claims-A""#).unwrap();
+    let pool = sqlx::PgPool::connect_lazy(&server.url()).unwrap();
+    for schema in [None, Some("lockkit_claims-A")] {
+        let mut options = SqlOptions::default();
+        options.schema = schema.map(str::to_owned);
+        let direct = SqlLock::from_postgres_pool(&pool, Settings::default(), options).unwrap();
+        let schema = schema.map(|schema| format!("&schema={schema}")).unwrap_or_default();
+        let pooled = client(&format!("{}?op_timeout=5s{schema}", pooler.url()));
+        pooled.ping().await.unwrap();
+        let errors = || server.process().output().matches("ERROR").count();
+        let before = errors();
+        assert_shared(&direct, &pooled).await;
+        assert_eq!(pooled.watermark(&name()).await.unwrap(), MAX);
+        assert_eq!(errors(), before, "{}", server.process().output());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_table_is_created_beside_the_lock_table_and_for_its_readers() {
+    let server = Postgres::start().unwrap();
+    let owner = client(&format!("{}?op_timeout=5s", server.url()));
+    owner.ping().await.unwrap();
+    // The owner's search path now starts with a schema that the application does not search.
+    let setup = "CREATE SCHEMA postgres; CREATE USER app; GRANT ALL ON lockkit_claims TO app";
+    server.sql(setup).unwrap();
+    let app = client(&format!("{}?op_timeout=5s", server.url().replace("postgres@", "app@")));
+    assert_shared(&app, &owner).await;
+    let error = app.raise_watermark(&name(), 1).await.unwrap_err();
+    assert!(matches!(error, Error::Permission(_)), "{error:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn errors_give_the_statements_to_run_and_an_unreadable_table_is_not_zero() {
+    for db in Db::start_both() {
+        // In MariaDB, every user has all privileges on the database `test`.
+        let (url, setup, prefix) = match db {
+            Db::Postgres(_) => (db.url(), "CREATE USER app", ""),
+            Db::MariaDb(_) => (
+                db.url().replace("/test", "/locks"),
+                "CREATE USER app; CREATE DATABASE locks",
+                "USE locks; ",
+            ),
+        };
+        db.sql(setup);
+        let url = format!("{url}?op_timeout=5s");
+        client(&url).ping().await.unwrap();
+        db.sql(&format!("{prefix}GRANT SELECT, INSERT, UPDATE, DELETE ON lockkit_claims TO app"));
+        let app = client(&url.replace("postgres@", "app@").replace("root@", "app@"));
+
+        let denied = app.raise_watermark(&name(), 5).await.unwrap_err();
+        assert!(matches!(denied, Error::Permission(_)), "{denied:?}");
+        let owner = client(&format!("{url}&migrate=false"));
+        let forbidden = owner.raise_watermark(&name(), 5).await.unwrap_err();
+        assert!(matches!(forbidden, Error::Configuration(_)), "{forbidden:?}");
+        assert_eq!(instructions(&denied), instructions(&forbidden));
+
+        db.sql(&format!("{prefix}{}", instructions(&denied)));
+        assert_shared(&owner, &app).await;
+        db.sql(&format!("{prefix}REVOKE ALL ON lockkit_claims_watermarks FROM app"));
+        let error = app.watermark(&name()).await.unwrap_err();
+        assert!(matches!(error, Error::Permission(_)), "{error:?}");
+        assert!(instructions(&error).contains("lockkit_claims_watermarks"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_raise_waits_for_the_disk_with_relaxed_durability() {
+    let server = Postgres::start().unwrap();
+    let lock = client(&format!("{}?durability=relaxed&pool=1&op_timeout=5s", server.url()));
+    lock.raise_watermark(&name(), 1).await.unwrap();
+    // A deferred trigger sees the setting that the commit uses.
+    let record = "CREATE TABLE commits (n serial, setting text); \
+         CREATE FUNCTION record() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN INSERT INTO commits \
+         (setting) VALUES (current_setting('synchronous_commit')); RETURN NULL; END$$; \
+         CREATE CONSTRAINT TRIGGER t AFTER UPDATE ON lockkit_claims_watermarks \
+         INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION record(); \
+         CREATE CONSTRAINT TRIGGER t AFTER INSERT ON lockkit_claims \
+         INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION record()";
+    server.sql(record).unwrap();
+    lock.raise_watermark(&name(), 2).await.unwrap();
+    let _guard = grant(&lock, KEY).await;
+    assert_eq!(server.sql("SELECT setting FROM commits ORDER BY n").unwrap(), ["on", "off"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_demoted_primary_is_neither_read_nor_written() {
+    let server = MariaDb::start().unwrap();
+    for table_exists in [false, true] {
+        let [reader, writer] = [(); 2].map(|()| client(&format!("{}?op_timeout=2s", server.url())));
+        if table_exists {
+            writer.raise_watermark(&name(), 1).await.unwrap();
+        }
+        reader.ping().await.unwrap();
+        writer.ping().await.unwrap();
+        server.sql("SET GLOBAL read_only = 1").unwrap();
+        let read = reader.watermark(&name()).await.unwrap_err();
+        let raised = writer.raise_watermark(&name(), 2).await.unwrap_err();
+        for error in [read, raised] {
+            assert!(error.to_string().contains("read-only"), "{error}");
+        }
+        server.sql("SET GLOBAL read_only = 0").unwrap();
+        assert_eq!(reader.watermark(&name()).await.unwrap(), u64::from(table_exists));
+    }
+}

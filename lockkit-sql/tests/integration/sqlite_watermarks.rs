@@ -1,0 +1,50 @@
+//! The table of watermarks in SQLite.
+
+use lockkit_core::url::ConnectUrl;
+use lockkit_core::{DistributedLock, Error, Key};
+use lockkit_sql::SqliteLock;
+use sqlx::{AssertSqlSafe, Executor};
+
+use crate::common::TempDb;
+
+fn client(db: &TempDb, params: &str) -> SqliteLock {
+    let url = format!("sqlite:{}?op_timeout=5s&{params}", db.path.display());
+    SqliteLock::from_url(&ConnectUrl::parse(&url).unwrap()).unwrap()
+}
+
+#[tokio::test]
+async fn a_reader_follows_a_new_table_and_a_new_file() {
+    let name = Key::new("cut-over 'é").unwrap();
+    for strategy in ["strategy=table", "strategy=version"] {
+        let db = TempDb::new();
+        let (reader, writer) = (client(&db, strategy), client(&db, strategy));
+        assert_eq!(reader.watermark(&name).await.unwrap(), 0);
+        let max = i64::MAX.unsigned_abs();
+        for (value, expected) in [(7, 7), (3, 7), (max, max)] {
+            writer.raise_watermark(&name, value).await.unwrap();
+            assert_eq!(reader.watermark(&name).await.unwrap(), expected);
+        }
+        db.delete();
+        writer.raise_watermark(&name, 2).await.unwrap();
+        assert_eq!(reader.watermark(&name).await.unwrap(), 2);
+    }
+}
+
+#[tokio::test]
+async fn without_migrate_the_error_gives_the_statement_to_run() {
+    let (db, name) = (TempDb::new(), Key::new("cut-over").unwrap());
+    db.lock().ping().await.unwrap();
+    let lock = client(&db, "migrate=false");
+    assert_eq!(lock.watermark(&name).await.unwrap(), 0);
+    let error = lock.raise_watermark(&name, 5).await.unwrap_err();
+    assert!(matches!(error, Error::Configuration(_)), "{error:?}");
+    let text = error.to_string();
+    let create = text.split('`').find(|part| part.starts_with("CREATE")).unwrap();
+    db.raw().await.execute(AssertSqlSafe(create)).await.unwrap();
+    lock.raise_watermark(&name, 5).await.unwrap();
+    assert_eq!(lock.watermark(&name).await.unwrap(), 5);
+
+    db.raw().await.execute("UPDATE lockkit_claims_watermarks SET value = 'x'").await.unwrap();
+    let error = lock.watermark(&name).await.unwrap_err();
+    assert!(error.to_string().contains("not a 64-bit integer"), "{error}");
+}
