@@ -19,7 +19,7 @@
 // Each module imports only from those below it.
 //
 // lock         the public type and its capabilities
-// admin/       ping, inspect, list, force release, server information, benchmark baseline
+// admin/       ping, inspect, list, force release, watermarks, server information, benchmark baseline
 // contender/   acquire, renew and release one claim
 // shared       the state that all claims of a client share
 // notify/      release notifications, through watches

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use lockkit_core::support::check_watermark;
 use lockkit_core::url::{ConnectUrl, TlsFiles};
 use lockkit_core::{
     Bare, Capabilities, Claim, Consistency, Contender, Core, Cursor, DistributedLock, Failover,
@@ -144,6 +145,23 @@ impl DistributedLock for EtcdLock {
     async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
         let (shared, key) = (Arc::clone(&self.shared), key.clone());
         self.core().run(async move { shared.force_release(&key, which).await }).await
+    }
+
+    async fn watermark(&self, name: &Key) -> Result<u64> {
+        self.query(|shared| {
+            let name = name.clone();
+            async move { shared.watermark(&name).await }
+        })
+        .await
+    }
+
+    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
+        check_watermark(value)?;
+        self.query(|shared| {
+            let name = name.clone();
+            async move { shared.raise_watermark(&name, value).await }
+        })
+        .await
     }
 
     async fn disconnect(&self) {

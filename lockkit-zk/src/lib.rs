@@ -17,7 +17,7 @@
 // Each module imports only from those below it:
 //
 // lock        the public type and its capabilities
-// admin/      inspection, forced release, diagnostics, benchmark baseline
+// admin/      inspection, forced release, watermarks, diagnostics, benchmark baseline
 // contender/  acquire, wait, renew and release for one claim
 // notify/     watches that wake waiters
 // store/      a client's shared state, and operations on nodes

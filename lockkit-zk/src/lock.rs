@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use lockkit_core::support::check_watermark;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
     Bare, Capabilities, Claim, Consistency, Contender, Core, Cursor, DistributedLock, Failover,
@@ -159,6 +160,23 @@ impl DistributedLock for ZkLock {
     async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
         let (store, key) = (Arc::clone(&self.store), key.clone());
         self.core().run(async move { store.force_release(&key, which).await }).await
+    }
+
+    async fn watermark(&self, name: &Key) -> Result<u64> {
+        self.query(|store| {
+            let name = name.clone();
+            async move { store.watermark(&name).await }
+        })
+        .await
+    }
+
+    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
+        check_watermark(value)?;
+        self.query(|store| {
+            let name = name.clone();
+            async move { store.raise_watermark(&name, value).await }
+        })
+        .await
     }
 
     async fn disconnect(&self) {

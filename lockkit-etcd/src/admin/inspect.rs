@@ -59,7 +59,7 @@ impl Shared {
         holder.holders = holders;
         holder.waiting = Some(count.saturating_sub(holders));
         holder.expires_in = self.expires_in(queue.iter().take(holders), timeout).await?;
-        Ok(Some(holder))
+        Ok(Some(self.core.settings().fence_offset.apply_to(holder)))
     }
 
     /// The time until the last lease of these keys expires, if known.
@@ -87,6 +87,9 @@ impl Shared {
     }
 
     pub(crate) async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
+        let Some(which) = self.core.settings().fence_offset.remove_from(which) else {
+            return Ok(false);
+        };
         let (keys, timeout) = (self.keys(key), self.core.op_timeout());
         let (queue, _) = self.read_queue(&keys, timeout).await?;
         let holders = count_holders(queue.iter().map(|kv| keys.mode(kv.key())));

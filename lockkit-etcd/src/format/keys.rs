@@ -21,12 +21,17 @@ use std::sync::Arc;
 
 use lockkit_core::{Key, Mode, Prefix};
 
-/// A byte that never occurs in an encoded name.
+/// A byte that never occurs in a name, whether or not it is encoded.
 const RESERVED_BYTE: u8 = 0xFF;
 
 /// A key that belongs to no lock, for checking permissions.
 pub(crate) fn probe_key(prefix: &Prefix) -> Vec<u8> {
     [prefix.as_bytes(), &[RESERVED_BYTE], b"probe"].concat()
+}
+
+/// The key of a watermark. It sorts after all claims, and is under the base of no lock.
+pub(crate) fn watermark_key(prefix: &Prefix, name: &Key) -> Vec<u8> {
+    [prefix.as_bytes(), &[RESERVED_BYTE], b"watermark:", name.encoded().as_bytes()].concat()
 }
 
 /// The keys of one lock.

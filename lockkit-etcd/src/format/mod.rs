@@ -6,7 +6,7 @@ pub(crate) mod value;
 use etcd_client::KeyValue;
 use lockkit_core::Holder;
 
-pub(crate) use keys::{Keys, probe_key};
+pub(crate) use keys::{Keys, probe_key, watermark_key};
 
 /// Describes the claim stored in `kv`.
 pub(crate) fn holder(keys: &Keys, kv: &KeyValue) -> Holder {

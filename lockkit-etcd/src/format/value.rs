@@ -1,7 +1,7 @@
-//! The value stored under a claim's key.
+//! The values of claims and watermarks.
 //!
-//! **Frozen**: `token:millis:label`, where `token` is the claim token and `millis` is the creation
-//! time of the claim.
+//! **Frozen.** A claim is `token:millis:label`, where `token` is the claim token and `millis` is the
+//! creation time of the claim. A watermark is a zero-padded decimal number.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -34,6 +34,19 @@ pub(crate) fn decode(value: &[u8]) -> Option<ClaimValue<'_>> {
 
 pub(crate) fn has_token(value: &[u8], token: Token) -> bool {
     decode(value).is_some_and(|decoded| decoded.token == token)
+}
+
+/// The length of `i64::MAX`. etcd compares values as bytes, so all watermarks have this length.
+const WATERMARK_DIGITS: usize = 19;
+
+pub(crate) fn encode_watermark(value: u64) -> Vec<u8> {
+    format!("{value:0WATERMARK_DIGITS$}").into_bytes()
+}
+
+/// Returns `None` if lockkit did not write the value.
+pub(crate) fn decode_watermark(value: &[u8]) -> Option<u64> {
+    let number = std::str::from_utf8(value).ok()?.parse().ok()?;
+    (encode_watermark(number) == value && i64::try_from(number).is_ok()).then_some(number)
 }
 
 #[cfg(test)]

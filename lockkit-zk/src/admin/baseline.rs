@@ -33,7 +33,7 @@ async fn send_requests(store: &Arc<Store>, lock: String, runtime: Option<Handle>
                 zk.delete(&format!("{path_prefix}{sequence}"), None).await.map_err(to_error)?;
                 return if uncontended { Ok(()) } else { Err(Bare::busy()) };
             }
-            Err(ZkError::NoNode) => store.create_lock_node(&zk, &lock).await.map(drop)?,
+            Err(ZkError::NoNode) => store.create_container(&zk, &lock).await.map(drop)?,
             Err(error) => return Err(to_error(error)),
         }
     }

@@ -32,12 +32,15 @@ impl Store {
             let Some(mut holder) = nodes::read_holder(&session, &head).await? else { continue };
             holder.holders = queue.holders().len();
             holder.waiting = Some(queue.len() - holder.holders);
-            return Ok(Some(holder));
+            return Ok(Some(self.core.settings().fence_offset.apply_to(holder)));
         }
     }
 
     pub(crate) async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
         let lock = self.namespace.lock_path(key);
+        let Some(which) = self.core.settings().fence_offset.remove_from(which) else {
+            return Ok(false);
+        };
         // Select only once. Selecting again after a lost response could evict the next holder.
         let selected = self.with_retries(|| self.select_holders(&lock, which)).await?;
         let mut deleted = false;

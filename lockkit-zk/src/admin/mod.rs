@@ -1,4 +1,4 @@
-//! Operations that do not belong to a claim: inspection, forced release and diagnostics.
+//! Operations that do not belong to a claim: inspection, forced release, watermarks and diagnostics.
 
 pub(crate) mod baseline;
 mod inspect;
@@ -6,6 +6,7 @@ mod list;
 mod members;
 mod preflight;
 mod servers;
+mod watermark;
 
 use lockkit_core::Result;
 

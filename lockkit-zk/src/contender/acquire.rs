@@ -126,7 +126,7 @@ impl ZkContender {
             Ok(created) => created,
             Err(ZkError::NoNode) => {
                 self.in_doubt = None;
-                self.lock_czxid = self.store.create_lock_node(&session.zk, lock).await?;
+                self.lock_czxid = self.store.create_container(&session.zk, lock).await?;
                 return Ok(None);
             }
             Err(error) => {

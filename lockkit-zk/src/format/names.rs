@@ -18,6 +18,9 @@ use lockkit_core::{Claim, Error, Key, Mode, Prefix, Result, Token, encoding};
 
 use crate::config::Layout;
 
+/// Not a valid escape sequence, so no encoded key ends with it.
+const WATERMARK_SUFFIX: &str = "%watermark";
+
 /// Maps keys to paths under a client's root and prefix.
 #[derive(Debug, Clone)]
 pub(crate) struct Namespace {
@@ -50,6 +53,11 @@ impl Namespace {
     /// The path of the lock node for `key`.
     pub(crate) fn lock_path(&self, key: &Key) -> String {
         format!("{}{}", self.path_prefix, encoding::encode(key.as_str()))
+    }
+
+    /// The path of the node whose children record the watermark `name`.
+    pub(crate) fn watermark_path(&self, name: &Key) -> String {
+        format!("{}{}{WATERMARK_SUFFIX}", self.path_prefix, name.encoded())
     }
 
     /// The parent path of all lock nodes, which is empty for the server's root.

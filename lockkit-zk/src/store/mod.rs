@@ -54,16 +54,16 @@ impl Store {
         mode.with_acls(Acls::new(&self.options.acl))
     }
 
-    /// Creates a lock node and its missing ancestors as containers, which the server eventually
-    /// deletes when they are empty. Returns the lock node's `czxid` if this call created it.
-    pub(crate) async fn create_lock_node(
+    /// Creates a node and its missing ancestors as containers, which the server eventually deletes
+    /// when they are empty. Returns the node's `czxid` if this call created it.
+    pub(crate) async fn create_container(
         &self,
         zk: &zookeeper_client::Client,
-        lock: &str,
+        path: &str,
     ) -> RequestResult<Option<i64>> {
         let options = self.create_options(CreateMode::Container);
-        let parent = self.namespace.parent();
-        let mut created = zk.create(lock, &[], &options).await;
+        let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
+        let mut created = zk.create(path, &[], &options).await;
         if matches!(created, Err(ZkError::NoNode)) && !parent.is_empty() {
             zk.mkdir(parent, &options).await.map_err(|error| match error {
                 ZkError::NoAuth => {
@@ -72,7 +72,7 @@ impl Store {
                 }
                 error => classify_create(parent, error),
             })?;
-            created = zk.create(lock, &[], &options).await;
+            created = zk.create(path, &[], &options).await;
         }
         match created {
             Ok((stat, _)) => Ok(Some(stat.czxid)),
