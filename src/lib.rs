@@ -74,10 +74,10 @@ pub use lockkit_core::tower;
 pub use lockkit_core::{
     Acquire, AcquireAll, BootInstant, Capabilities, Capability, Consistency, Credentials,
     CredentialsError, CredentialsProvider, Cursor, DistributedLock, Error, Event, EventKind,
-    Events, Failover, Failure, Fencing, Guard, Guards, Holder, Interrupted, Key, LeaseKind,
-    LockExt, LossReason, Lost, Member, Memory, Mode, NotAcquired, Observer, Owner, Page, Reading,
-    Request, Require, Result, Server, Settings, Subject, Subscriber, Token, TryAcquire, Wait,
-    Which, Work, all,
+    Events, Failover, Failure, FenceOffset, Fencing, Guard, Guards, Holder, Interrupted, Key,
+    LeaseKind, LockExt, LossReason, Lost, Member, Memory, Mode, Names, NotAcquired, Observer,
+    Owner, Page, Reading, Request, Require, Result, Server, Settings, Subject, Subscriber, Token,
+    TryAcquire, Wait, Which, Work, all,
 };
 #[cfg(feature = "etcd")]
 pub use lockkit_etcd::{self as etcd, EtcdLock};

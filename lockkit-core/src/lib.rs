@@ -47,8 +47,8 @@ pub use crate::api::{
     Acquire, Bare, Core, DistributedLock, Guard, Guards, Interrupted, Require, TryAcquire,
 };
 pub use crate::backend::{
-    Attempt, Bell, Claim, Contender, Credentials, CredentialsError, CredentialsProvider, Lease,
-    Renewal, Settings, SharedLease, Wake, url,
+    Attempt, Bell, Claim, Contender, Credentials, CredentialsError, CredentialsProvider,
+    FenceOffset, Lease, Names, Renewal, Settings, SharedLease, Wake, url,
 };
 pub use crate::events::{Events, Subscriber};
 pub use crate::ext::{AcquireAll, LockExt, Observer, all};

@@ -4,16 +4,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use super::combined::Parent;
 use super::{Acquire, resolve};
 use crate::backend::url::Login;
 use crate::backend::{
-    Claim, Contender, Credentials, CredentialsCache, CredentialsProvider, Settings,
+    Claim, Contender, Credentials, CredentialsCache, CredentialsProvider, FenceOffset, Settings,
 };
 use crate::driver::{Client, LiveClaim};
 use crate::events::{Events, Subscriber};
 use crate::machine::timing;
 use crate::runtime::{PendingWork, background};
-use crate::types::{BootInstant, Capabilities, Clock, Error, EventKind, Request, Result};
+use crate::types::{
+    BootInstant, Capabilities, Clock, Error, EventKind, Fencing, Key, Request, Result,
+};
 use crate::util::Mutex;
 
 /// The backend-independent part of a client: its capabilities, settings, claims and events.
@@ -21,22 +24,25 @@ use crate::util::Mutex;
 /// Every [`DistributedLock`](crate::DistributedLock) owns one. Clones refer to the same client and
 /// share its local wait queue, re-entrancy state and events.
 #[derive(Debug, Clone)]
-pub struct Core(Arc<Inner>);
+pub struct Core(pub(super) Arc<Inner>);
 
 /// Notifications can be lost, so even a waiter that receives them must poll eventually.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(3600);
 
 #[derive(Debug)]
-struct Inner {
+pub(super) struct Inner {
     capabilities: Capabilities,
     settings: Settings,
     client: Arc<Client>,
-    warnings: Mutex<Vec<Arc<str>>>,
+    pub(super) warnings: Mutex<Vec<Arc<str>>>,
+    warned_of_encoding: AtomicBool,
     requires_failover_safety: AtomicBool,
     /// The first failover risk that the backend reported.
     failover_risk: OnceLock<Box<str>>,
-    connect_timeout: OnceLock<Duration>,
+    pub(super) connect_timeout: OnceLock<Duration>,
     credentials: Mutex<Option<Arc<CredentialsCache>>>,
+    pub(super) parts: OnceLock<Vec<Core>>,
+    pub(super) parent: OnceLock<Parent>,
 }
 
 impl Core {
@@ -56,10 +62,13 @@ impl Core {
             capabilities,
             settings,
             warnings: Mutex::default(),
+            warned_of_encoding: AtomicBool::new(false),
             requires_failover_safety: AtomicBool::new(false),
             failover_risk: OnceLock::new(),
             connect_timeout: OnceLock::new(),
             credentials: Mutex::default(),
+            parts: OnceLock::new(),
+            parent: OnceLock::new(),
         }))
     }
 
@@ -117,9 +126,11 @@ impl Core {
     /// It has no effect if lockkit does not open the connections: on the in-memory and SQLite
     /// backends, and with an application's own etcd or ZooKeeper client.
     pub fn set_credentials_provider(&self, provider: impl CredentialsProvider) {
-        let cache = CredentialsCache::new("the credentials provider", provider, None);
-        let previous = self.0.credentials.lock().replace(Arc::new(cache));
-        drop(previous);
+        let cache = Arc::new(CredentialsCache::new("the credentials provider", provider, None));
+        for core in self.parts().iter().chain([self]) {
+            let previous = core.0.credentials.lock().replace(Arc::clone(&cache));
+            drop(previous);
+        }
     }
 
     /// Whether a [credentials provider](Self::set_credentials_provider) is set.
@@ -144,8 +155,11 @@ impl Core {
     ) -> Result<Credentials> {
         let provider = self.0.credentials.lock().clone();
         let on_fallback = |warning| {
-            let login_time = connect_timeout.min(resolve::MAX_LEASE);
-            self.0.client.record_outdated_credentials(BootInstant::now() + login_time);
+            let until = BootInstant::now() + connect_timeout.min(resolve::MAX_LEASE);
+            self.0.client.record_outdated_credentials(until);
+            if let Some((parent, _)) = self.parent() {
+                parent.0.client.record_outdated_credentials(until);
+            }
             self.warn(warning);
         };
         login.resolve(provider.as_deref(), connect_timeout, on_fallback).await
@@ -155,9 +169,17 @@ impl Core {
     /// acquire fail.
     ///
     /// # Errors
-    /// [`Error::Configuration`] if the TTL is outside the backend's range or `op_timeout` is zero.
+    /// [`Error::Configuration`] if the TTL is outside the backend's range, `op_timeout` is zero, or
+    /// `fence_offset` is set on a backend without fencing tokens.
     pub fn check_settings(&self) -> Result<()> {
         let settings = &self.0.settings;
+        let has_tokens = self.0.capabilities.fencing != Fencing::None;
+        if settings.fence_offset != FenceOffset::ZERO && !has_tokens {
+            return Err(Error::configuration(format!(
+                "`fence_offset` is set, but this `{}` client issues no fencing tokens",
+                self.0.capabilities.name
+            )));
+        }
         resolve::check_times(settings.ttl, settings.op_timeout, &self.0.capabilities)
     }
 
@@ -189,10 +211,31 @@ impl Core {
         let is_new = !warnings.contains(&message);
         warnings.extend(is_new.then(|| Arc::clone(&message)));
         drop(warnings);
+        if let Some((parent, label)) = self.parent() {
+            return parent.warn(format!("{label}: {message}"));
+        }
         if is_new {
             self.0.client.events.log_warning(Arc::clone(&message));
         }
         self.0.client.events.emit(|| (None, EventKind::Warning { message }));
+    }
+
+    /// Warns, once per client, if the [`encoding`](crate::encoding) changes `key`. Backends call it
+    /// if the prefix is empty and `names` is not set, which suggests that the locks are shared with
+    /// another library.
+    pub fn warn_if_encoded(&self, key: &Key) {
+        let warned = &self.0.warned_of_encoding;
+        if warned.load(Ordering::Relaxed) {
+            return;
+        }
+        let stored = key.encoded();
+        if stored != key.as_str() && !warned.swap(true, Ordering::Relaxed) {
+            self.warn(format!(
+                "`{key}` is stored as `{stored}`, so it does not exclude another library's lock of \
+                 the same name; set `names=raw` to share such locks, or `names=encoded` to silence \
+                 this warning"
+            ));
+        }
     }
 
     /// Whether [`Require::failover_safe`](crate::Require::failover_safe) is enforced on this
@@ -218,6 +261,7 @@ impl Core {
 
     pub(crate) fn enforce_failover_safety(&self) -> Result<()> {
         self.0.requires_failover_safety.store(true, Ordering::Release);
+        self.parts().iter().try_for_each(Self::enforce_failover_safety)?;
         self.0.failover_risk.get().map_or(Ok(()), |risk| self.report_failover_risk(risk))
     }
 
@@ -314,7 +358,7 @@ impl Core {
         let resolved = resolve::resolve(request, &self.0.settings, &self.0.capabilities);
         Acquire::new(resolved.map(|(claim, mut options)| {
             options.connect_timeout = self.connect_timeout();
-            let contender = contend(claim.clone());
+            let contender = self.0.settings.fence_offset.wrap(contend(claim.clone()));
             LiveClaim::new(Arc::clone(&self.0.client), claim, options, contender)
         }))
     }

@@ -120,6 +120,38 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
         Err(Error::unsupported(self.core().capabilities().name, "forced release"))
     }
 
+    /// Returns the high-water mark `name`, or zero if it has never been raised.
+    ///
+    /// A *watermark* is a number in the store that only increases and does not expire. Watermarks
+    /// belong to the client's prefix or table, and are independent of locks with the same name. The
+    /// result reflects every [`raise_watermark`](Self::raise_watermark) that has returned, as far as
+    /// the store is durable. A migration records its cut-over in one.
+    ///
+    /// # Errors
+    /// [`Error::Unsupported`] if the backend does not store watermarks, or any error of
+    /// [`ping`](Self::ping).
+    ///
+    /// # Cancel safety
+    /// Cancel-safe.
+    async fn watermark(&self, name: &Key) -> Result<u64> {
+        let _ = name;
+        Err(Error::unsupported(self.core().capabilities().name, "watermarks"))
+    }
+
+    /// Atomically sets the [watermark](Self::watermark) `name` to `value`, unless it is already
+    /// higher. Raising it to zero checks that the client may write it.
+    ///
+    /// # Errors
+    /// [`Error::Configuration`] if `value` exceeds `i64::MAX`, or any error of
+    /// [`watermark`](Self::watermark).
+    ///
+    /// # Cancel safety
+    /// If cancelled after the first poll, the write may still take effect.
+    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
+        let _ = (name, value);
+        Err(Error::unsupported(self.core().capabilities().name, "watermarks"))
+    }
+
     /// Closes connections and sessions. The default implementation does nothing.
     ///
     /// # Cancel safety

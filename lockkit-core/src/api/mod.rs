@@ -2,6 +2,7 @@
 
 mod acquire;
 mod bare;
+mod combined;
 mod core;
 mod guard;
 mod guards;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::{SharedLease, Wake};
+use crate::machine::LeaseTimes;
 use crate::types::{BootInstant, Holder, Key, Mode, Owner, Released, Result, Stage, Token};
 
 /// One caller's use of a lock, from its first attempt to its release. The fields never change.
@@ -161,5 +162,26 @@ impl Lease {
     pub fn on(mut self, shared: SharedLease) -> Self {
         self.shared = Some(shared);
         self
+    }
+
+    /// Returns the lease of a claim that needs both `self` and `other`. It ends when either does.
+    #[must_use]
+    pub fn intersect(self, other: Self) -> Self {
+        // Counting from the later request keeps an older shared lease from making the next renewal
+        // due immediately.
+        let sent = self.sent.max(other.sent);
+        let ttl = (self.sent + self.ttl).min(other.sent + other.ttl).since(sent);
+        let believed = self.deadline().min(other.deadline()).since(sent);
+        let shared = match (self.shared, other.shared) {
+            (Some(a), Some(b)) => Some(SharedLease::first_to_end([&a, &b])),
+            (a, b) => a.or(b),
+        };
+        Self { sent, ttl, believed, shared }
+    }
+
+    /// Returns the time until which the holder may consider the lock held, which includes the safety
+    /// margin for clock drift.
+    pub fn deadline(&self) -> BootInstant {
+        LeaseTimes { sent: self.sent, ttl: self.ttl, validity: self.believed }.deadline()
     }
 }

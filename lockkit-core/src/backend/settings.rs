@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::backend::FenceOffset;
 use crate::backend::url::Params;
 use crate::types::{Error, Result, Wait};
 
@@ -21,17 +22,19 @@ pub struct Settings {
     ///
     /// A waiter that other clients overtake temporarily polls up to 20 times as often.
     pub poll: (Duration, Duration),
+    /// A constant that is added to the store's fencing tokens. Default: zero.
+    pub fence_offset: FenceOffset,
 }
 
 impl Settings {
-    /// The URL parameters that [`Settings::read`] accepts.
+    /// The URL parameters that [`Settings::read`] accepts, apart from `fence_offset`.
     pub const PARAMETERS: [&str; 5] = ["ttl", "timeout", "op_timeout", "poll_min", "poll_max"];
 
     /// Applies the URL parameters `ttl`, `timeout` (a duration, or `none` for no limit),
-    /// `op_timeout`, `poll_min` and `poll_max`.
+    /// `op_timeout`, `poll_min`, `poll_max` and `fence_offset`.
     ///
     /// # Errors
-    /// [`Error::Configuration`] if a value is not a duration, or if `poll_min` is zero or exceeds
+    /// [`Error::Configuration`] if a value is invalid, or if `poll_min` is zero or exceeds
     /// `poll_max`.
     pub fn read(mut self, params: &mut Params) -> Result<Self> {
         if let Some(ttl) = params.duration("ttl")? {
@@ -53,6 +56,9 @@ impl Settings {
         if let Some(max) = params.duration("poll_max")? {
             self.poll.1 = max;
         }
+        if let Some(offset) = params.number("fence_offset", 0..=FenceOffset::MAX.get())? {
+            self.fence_offset = FenceOffset::new(offset)?;
+        }
         if self.poll.0.is_zero() || self.poll.0 > self.poll.1 {
             return Err(Error::configuration(
                 "URL parameter `poll_min` must be greater than zero and at most `poll_max`",
@@ -69,6 +75,7 @@ impl Default for Settings {
             wait: Wait::Within(Duration::from_secs(5)),
             op_timeout: None,
             poll: (Duration::from_millis(100), Duration::from_millis(500)),
+            fence_offset: FenceOffset::ZERO,
         }
     }
 }

@@ -19,6 +19,8 @@ struct State {
     ended: Option<Arc<str>>,
     members: HashMap<u64, Weak<dyn LossListener>>,
     next_id: u64,
+    /// The leases whose end also ends this one.
+    sources: Vec<Membership>,
 }
 
 /// A claim that is notified when its shared lease ends.
@@ -38,10 +40,28 @@ impl Drop for Membership {
     }
 }
 
+impl LossListener for Mutex<State> {
+    fn session_ended(self: Arc<Self>, detail: Arc<str>) {
+        SharedLease(self).end(&detail);
+    }
+}
+
 impl SharedLease {
     /// Creates an active shared lease with no claims.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Creates a lease that ends as soon as one of `sources` does. It counts as one claim of each.
+    pub(super) fn first_to_end(sources: [&Self; 2]) -> Self {
+        let lease = Self::new();
+        for source in sources {
+            match source.join(Arc::<Mutex<State>>::downgrade(&lease.0)) {
+                Ok(membership) => lease.0.lock().sources.push(membership),
+                Err(detail) => lease.end(&detail),
+            }
+        }
+        lease
     }
 
     /// Ends the lease permanently. All its claims are lost immediately, regardless of their

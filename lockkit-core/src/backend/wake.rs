@@ -23,7 +23,7 @@ impl Bell {
     /// notification between the attempt and the wait is not missed.
     #[doc(alias = "subscribe")]
     pub fn listen(&self) -> Wake {
-        Wake { receiver: Some(self.0.subscribe()), for_one_claim: false }
+        Wake { receiver: Some(self.0.subscribe()), ..Wake::never() }
     }
 
     /// Returns the number of subscribers.
@@ -46,12 +46,13 @@ impl Default for Bell {
 pub struct Wake {
     receiver: Option<watch::Receiver<()>>,
     for_one_claim: bool,
+    blocks_others: bool,
 }
 
 impl Wake {
     /// Creates a receiver that is never notified, for stores that only support polling.
     pub fn never() -> Self {
-        Self { receiver: None, for_one_claim: false }
+        Self { receiver: None, for_one_claim: false, blocks_others: false }
     }
 
     /// Marks notifications as addressed to this specific claim, which then retries immediately,
@@ -62,6 +63,20 @@ impl Wake {
     #[must_use]
     pub fn for_one_claim(self) -> Self {
         Self { for_one_claim: true, ..self }
+    }
+
+    /// Like [`for_one_claim`](Self::for_one_claim), and the claim also polls regardless of its
+    /// position in the client's local queue.
+    ///
+    /// Use this if the backend is not [fair](crate::Capabilities::fair), but the waiting claim has
+    /// stored something that can block the waiters ahead of it.
+    #[must_use]
+    pub fn blocking_others(self) -> Self {
+        Self { blocks_others: true, ..self.for_one_claim() }
+    }
+
+    pub(crate) fn blocks_others(&self) -> bool {
+        self.blocks_others
     }
 
     pub(crate) fn is_for_one_claim(&self) -> bool {

@@ -118,8 +118,9 @@ impl State {
                 Input::Attempted(Ok(AttemptOutcome::Granted(grant)))
             }
             Response::Attempt(Attempt::Busy { wake, holder, free_in }) => {
+                let blocks_others = wake.blocks_others();
                 self.notifications = Some(wake);
-                Input::Attempted(Ok(AttemptOutcome::Busy { holder, free_in }))
+                Input::Attempted(Ok(AttemptOutcome::Busy { holder, free_in, blocks_others }))
             }
             Response::Renewal(Renewal::Extended(lease)) => {
                 Input::Renewed(Ok(Some(self.unpack_lease(lease))))

@@ -216,16 +216,18 @@ impl Machine {
         let Phase::Acquiring(acquiring) = &mut self.phase else { return };
         acquiring.stalled_at = NEVER;
         acquiring.in_turn_at = at;
-        acquiring.out_of_turn_at = if self.history.last_error.is_some() {
-            // The failed attempt may have taken the lock, which would block the waiters ahead.
-            at
-        } else if self.options.reentrant_in_store {
-            // The owner may hold the lock through another client, so waiting for a turn could deadlock.
-            let delay = acquiring.poll.backoff.next_delay_with(self.rng.f64());
-            at + delay.min(self.acquire_deadline.since(at) / 2).max(Duration::from_millis(5))
-        } else {
-            NEVER
-        };
+        acquiring.out_of_turn_at =
+            if self.history.last_error.is_some() || self.history.blocks_others {
+                // What this claim has stored may block the waiters ahead. A failed attempt may even have
+                // taken the lock.
+                at
+            } else if self.options.reentrant_in_store {
+                // The owner may hold the lock through another client, so waiting for a turn could deadlock.
+                let delay = acquiring.poll.backoff.next_delay_with(self.rng.f64());
+                at + delay.min(self.acquire_deadline.since(at) / 2).max(Duration::from_millis(5))
+            } else {
+                NEVER
+            };
     }
 
     pub(super) fn on_attempt_result(&mut self, now: BootInstant, result: Result<AttemptOutcome>) {
@@ -252,7 +254,8 @@ impl Machine {
                 self.phase =
                     Phase::Granted { grant, collect_by: grant.lease.deadline().min(limit) };
             }
-            Ok(AttemptOutcome::Busy { holder, free_in }) => {
+            Ok(AttemptOutcome::Busy { holder, free_in, blocks_others }) => {
+                self.history.blocks_others = blocks_others;
                 self.history.refused_at = Some(sent);
                 self.on_busy(now, stage, holder, free_in);
             }

@@ -163,7 +163,7 @@ pub(crate) enum Effect {
 #[derive(Debug)]
 pub(crate) enum AttemptOutcome {
     Granted(Grant),
-    Busy { holder: Option<Holder>, free_in: Option<Duration> },
+    Busy { holder: Option<Holder>, free_in: Option<Duration>, blocks_others: bool },
 }
 
 #[derive(Debug, Clone, Copy)]

@@ -35,7 +35,10 @@ fn overtake(machine: &mut Machine, now: BootInstant) {
     machine.handle(now, Input::Turn(true));
     machine.take_request(now).expect("no attempt is due");
     let holder = Some(Holder { token: Some(Token::new()), ..Holder::new(Mode::Exclusive) });
-    machine.handle(now, Input::Attempted(Ok(AttemptOutcome::Busy { holder, free_in: None })));
+    machine.handle(
+        now,
+        Input::Attempted(Ok(AttemptOutcome::Busy { holder, free_in: None, blocks_others: false })),
+    );
 }
 
 #[test]

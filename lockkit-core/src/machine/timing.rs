@@ -20,7 +20,7 @@ pub(super) fn margin(ttl: Duration) -> Duration {
 impl LeaseTimes {
     /// The time until which the lock is held. It counts from the send time of the request, because the
     /// store may have started the lease at that moment.
-    pub(super) fn deadline(&self) -> BootInstant {
+    pub(crate) fn deadline(&self) -> BootInstant {
         self.sent + self.ttl.saturating_sub(margin(self.ttl)).min(self.validity)
     }
 

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 
 use crate::api::{Core, DistributedLock};
 use crate::backend::url::{ConnectUrl, decode};
-use crate::backend::{Claim, Contender, Settings};
+use crate::backend::{Claim, Contender, Settings, check_watermark};
 use crate::types::{
     BootInstant, Capabilities, Clock, Consistency, Cursor, Failover, Fencing, Holder, Key,
     LeaseKind, Page, Result, Server, Which,
@@ -143,7 +143,7 @@ impl DistributedLock for Memory {
         if let Some(holder) = holder.as_mut().filter(|_| self.core.capabilities().fair) {
             holder.waiting.get_or_insert(0);
         }
-        Ok(holder)
+        Ok(holder.map(|holder| self.core.settings().fence_offset.apply_to(holder)))
     }
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
@@ -157,6 +157,20 @@ impl DistributedLock for Memory {
     }
 
     async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
-        Ok(self.store.lock().force_release(key, which, BootInstant::now()))
+        let which = self.core.settings().fence_offset.remove_from(which);
+        Ok(which
+            .is_some_and(|which| self.store.lock().force_release(key, which, BootInstant::now())))
+    }
+
+    async fn watermark(&self, name: &Key) -> Result<u64> {
+        Ok(self.store.lock().watermarks.get(name).copied().unwrap_or(0))
+    }
+
+    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
+        check_watermark(value)?;
+        let mut store = self.store.lock();
+        let watermark = store.watermarks.entry(name.clone()).or_default();
+        *watermark = value.max(*watermark);
+        Ok(())
     }
 }

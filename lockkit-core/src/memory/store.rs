@@ -12,6 +12,7 @@ pub(super) struct Store {
     keys: HashMap<Key, Entry>,
     /// The last fencing token issued. It is shared by all keys, so that it survives their removal.
     fence: u64,
+    pub(super) watermarks: HashMap<Key, u64>,
 }
 
 /// The state of one key.

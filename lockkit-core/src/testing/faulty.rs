@@ -210,6 +210,14 @@ impl DistributedLock for Faulty {
         self.inner.force_release(key, which).await
     }
 
+    async fn watermark(&self, name: &Key) -> Result<u64> {
+        self.inner.watermark(name).await
+    }
+
+    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
+        self.inner.raise_watermark(name, value).await
+    }
+
     async fn disconnect(&self) {
         self.inner.disconnect().await;
     }

@@ -99,6 +99,11 @@ impl ConnectUrl {
         &self.rest
     }
 
+    /// Returns the query parameters, so that some can be taken before a backend reads the URL.
+    pub fn params_mut(&mut self) -> &mut Params {
+        &mut self.params
+    }
+
     /// Consumes the URL and returns its query parameters.
     pub fn into_params(self) -> Params {
         self.params

@@ -58,6 +58,7 @@ impl Store {
                 Input::Attempted(Ok(AttemptOutcome::Granted(Grant { fence: None, lease })))
             }
             Operation::Attempt(_) => Input::Attempted(Ok(AttemptOutcome::Busy {
+                blocks_others: false,
                 holder: Some(Holder::new(self.claims[0].mode)),
                 free_in: Some(self.claims[0].expires.since(now)),
             })),

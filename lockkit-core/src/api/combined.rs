@@ -1,0 +1,50 @@
+//! The core of a client that is built from other clients.
+
+use std::sync::{Arc, Weak};
+
+use super::core::{Core, Inner};
+use crate::backend::Settings;
+use crate::types::Capabilities;
+
+/// The link from a part to the client that it belongs to.
+#[derive(Debug)]
+pub(super) struct Parent {
+    pub(super) core: Weak<Inner>,
+    /// Names the part in messages.
+    pub(super) label: &'static str,
+}
+
+impl Core {
+    /// Creates the core of a client that runs the [contenders](crate::Contender) of other clients.
+    /// Each of the `parts` is the core of one such client, with a label for messages.
+    ///
+    /// The new core reports the warnings of its parts, and passes its credentials provider and its
+    /// failover requirement on to them. A core can be a part of only one other core.
+    pub fn combined(
+        capabilities: Capabilities,
+        settings: Settings,
+        parts: &[(&'static str, &Self)],
+    ) -> Self {
+        let core = Self::new(capabilities, settings);
+        core.0.parts.get_or_init(|| parts.iter().map(|(_, part)| (*part).clone()).collect());
+        let connect_timeouts = parts.iter().filter_map(|(_, part)| part.0.connect_timeout.get());
+        core.set_connect_timeout(connect_timeouts.max().copied());
+        for (label, part) in parts {
+            part.0.parent.get_or_init(|| Parent { core: Arc::downgrade(&core.0), label });
+            // The part has already logged these.
+            let earlier = part.warnings().into_iter().map(|text| format!("{label}: {text}").into());
+            core.0.warnings.lock().extend(earlier);
+        }
+        core
+    }
+
+    pub(super) fn parts(&self) -> &[Self] {
+        self.0.parts.get().map_or(&[], Vec::as_slice)
+    }
+
+    /// The core that this one is a part of, and the label of the part.
+    pub(super) fn parent(&self) -> Option<(Self, &'static str)> {
+        let parent = self.0.parent.get()?;
+        Some((Self(parent.core.upgrade()?), parent.label))
+    }
+}
