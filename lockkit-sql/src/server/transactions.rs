@@ -61,7 +61,8 @@ pub async fn lock_in_transaction<T: Transaction>(tx: &mut T, key: impl AsRef<str
 /// that key until `tx` ends.
 ///
 /// `fence` is the value of [`Guard::fence`](lockkit_core::Guard::fence). It can come from any
-/// backend, but all writers of a key must use the same backend. A token can be used repeatedly.
+/// backend, but the tokens of all writers of a key must form one sequence: use the same store and
+/// `fence_offset`, or change stores with a migration. A token can be used repeatedly.
 ///
 /// # Errors
 /// [`Error::Lost`] if a newer holder has written; roll back. Otherwise as [`lock_in_transaction`].

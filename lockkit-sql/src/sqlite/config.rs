@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use lockkit_core::url::{ConnectUrl, Params, decode};
-use lockkit_core::{Error, Result, Settings};
+use lockkit_core::{Error, Names, Result, Settings};
 
 use crate::common::strategy::Strategy;
 
@@ -59,6 +59,8 @@ pub(super) fn parse_url(url: &ConnectUrl) -> Result<Config> {
         migrate: params.flag("migrate")?.unwrap_or(defaults.migrate),
         any_filesystem: params.flag("any_filesystem")?.unwrap_or(defaults.any_filesystem),
     };
+    // Keys are always stored unchanged, so both values have the same effect.
+    Names::read(&mut params)?;
     params.finish("sqlite")?;
     let path = absolute(Path::new(&path))?;
     // SQLite's own error for a missing file does not name the cause.

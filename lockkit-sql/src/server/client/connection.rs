@@ -22,6 +22,7 @@ pub(crate) struct ServerProperties {
     pub(crate) non_durable_commits: bool,
     /// Replicas replay statements rather than row changes (`binlog_format=STATEMENT`).
     pub(crate) statement_replication: bool,
+    pub(crate) is_mariadb: bool,
 }
 
 /// An open connection and its metadata. Always boxed, because each request moves it several times.

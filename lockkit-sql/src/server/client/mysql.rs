@@ -58,15 +58,16 @@ pub(crate) async fn open(
         // `SHOW` returns no row, rather than an error, if the server lacks the variable.
         let query = format!(
             "SELECT CAST({IS_PRIMARY} AS SIGNED), \
-             CAST(@@global.innodb_flush_log_at_trx_commit AS SIGNED); \
+             CAST(@@global.innodb_flush_log_at_trx_commit AS SIGNED), \
+             CAST(@@global.version LIKE '%MariaDB%' AS SIGNED); \
              SHOW SESSION VARIABLES WHERE variable_name = 'binlog_format' AND value = 'STATEMENT'"
         );
         let result = driver.run_text(query).await?;
         let statement_replication = result.rows.len() > 1;
-        let Some(row) = result.rows.first() else { return Ok((1, 1, statement_replication)) };
-        Ok::<_, sqlx::Error>((row.int(0)?, row.int(1)?, statement_replication))
+        let Some(row) = result.rows.first() else { return Ok((1, 1, 0, statement_replication)) };
+        Ok::<_, sqlx::Error>((row.int(0)?, row.int(1)?, row.int(2)?, statement_replication))
     };
-    let (primary, flushed, statement_replication) =
+    let (primary, flushed, mariadb, statement_replication) =
         configure.await.map_err(|error| classify(address, error))?;
     if primary == 0 {
         return Err(read_only(address));
@@ -77,6 +78,7 @@ pub(crate) async fn open(
             pooled: false,
             non_durable_commits: flushed != 1,
             statement_replication,
+            is_mariadb: mariadb != 0,
         },
     ))
 }

@@ -124,6 +124,7 @@ pub(crate) async fn open(
         pooled: row.ascii(0).map_err(decode_error)? != nonce,
         non_durable_commits: row.int(2).map_err(decode_error)? != 0,
         statement_replication: false,
+        is_mariadb: false,
     };
     if let DriverConnection::Postgres { pooled, .. } = &mut driver {
         *pooled = properties.pooled;

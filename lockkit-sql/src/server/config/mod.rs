@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use lockkit_core::url::{Authority, ConnectUrl, Login, Params};
-use lockkit_core::{Error, Result, Settings};
+use lockkit_core::{Error, Names, Result, Settings};
 
 use self::endpoints::Endpoint;
 use self::libpq::Env;
@@ -182,6 +182,7 @@ fn read_options(params: &mut Params) -> Result<SqlOptions> {
         session_pooler: params
             .choice("pool_mode", &[("session", true), ("transaction", false)])?
             .unwrap_or(defaults.session_pooler),
+        names: Names::read(params)?.unwrap_or(defaults.names),
     })
 }
 

@@ -2,6 +2,8 @@
 
 use std::ops::RangeInclusive;
 
+use lockkit_core::Names;
+
 use crate::common::strategy::Strategy;
 
 /// The valid range of [`SqlOptions::pool`].
@@ -34,6 +36,10 @@ pub struct SqlOptions {
     /// PostgreSQL only: declares that any pooler in front of the server is in session mode
     /// (`pool_mode=session`), which `advisory` needs. Other strategies ignore it. Default: `false`.
     pub session_pooler: bool,
+    /// How `advisory` derives a lock from a key (`names=`). By default it hashes the key. With
+    /// [`Names::Raw`], the key is the argument of `pg_advisory_lock` (`42` or `1,2`) or `GET_LOCK`.
+    /// Clients that share locks must agree on it. Other strategies always store keys unchanged.
+    pub names: Names,
 }
 
 impl Default for SqlOptions {
@@ -46,6 +52,7 @@ impl Default for SqlOptions {
             pool: 8,
             relaxed: false,
             session_pooler: false,
+            names: Names::Encoded,
         }
     }
 }

@@ -5,19 +5,48 @@ use md5::{Digest, Md5};
 
 use crate::common::table::TableName;
 
+/// A PostgreSQL advisory lock. One 64-bit number and a pair of 32-bit numbers are separate locks,
+/// even if their bits are the same.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct AdvisoryId {
+    /// A pair has its first number in the upper half, as in `pg_locks`.
+    pub(crate) number: i64,
+    pub(crate) is_pair: bool,
+}
+
+impl AdvisoryId {
+    pub(crate) fn single(number: i64) -> Self {
+        Self { number, is_pair: false }
+    }
+
+    pub(crate) fn pair(first: i32, second: i32) -> Self {
+        Self { number: (i64::from(first) << 32) | (i64::from(second) & 0xffff_ffff), is_pair: true }
+    }
+}
+
+/// The arguments of the advisory lock functions. `number` is a `bigint` expression for
+/// [`AdvisoryId::number`].
+pub(crate) fn arguments(number: &str, is_pair: bool) -> String {
+    if is_pair {
+        format!("({number} >> 32)::int, {number}::bit(32)::int")
+    } else {
+        number.to_owned()
+    }
+}
+
 /// The first 64 bits of a hash. Keys that collide block each other, but remain safe: fencing tokens
 /// are stored under the full key.
 ///
-/// FROZEN: do not change. In SQL it is `('x' || left(md5('TABLE:KEY'), 16))::bit(64)::bigint`.
+/// FROZEN: do not change. `docs/sql-connections.md` has the equivalent SQL.
 pub(crate) fn number(table: &TableName, key: &Key) -> i64 {
     let hash = Md5::new_with_prefix(table.as_str()).chain_update(":").chain_update(key.as_str());
     let hash = hash.finalize();
     hash.iter().take(8).fold(0, |number, byte| (number << 8) | i64::from(*byte))
 }
 
-/// The name for MySQL's `GET_LOCK`, which is case-insensitive and limited to 64 characters.
+/// The name for MySQL's `GET_LOCK`, which may be case-insensitive and limited to 64 characters.
 ///
-/// FROZEN: do not change. In SQL it is `CONCAT('lockkit:', LEFT(MD5('TABLE:KEY'), 16))`.
+/// FROZEN: do not change. `docs/sql-connections.md` has the equivalent SQL.
 pub(crate) fn name(table: &TableName, key: &Key) -> String {
     format!("lockkit:{:016x}", number(table, key))
 }

@@ -22,7 +22,8 @@ const MAX_LAG: i64 = 2 * RANGE;
 /// An expression that generates a fencing token. `{t}` stands for the table name.
 ///
 /// Evaluate it before locking any row, because it may wait for another grant to commit. Its
-/// advisory locks have two keys, so they never conflict with those of strategy `advisory`.
+/// advisory locks have two keys, and the first is the sequence's OID. Only a raw name with that
+/// number can make strategy `advisory` conflict with them.
 pub(crate) fn next_token() -> String {
     let sequence = r#"'"{t}_fence"'::regclass"#;
     let can_advance = can_advance(sequence);

@@ -3,6 +3,9 @@
 //! A key's row with `part = 0` stores its last fencing token. `for-update` locks the *gate* row,
 //! `part = 1`, whose `fence` column stores the key's permit limit (0 for readers and writers).
 
+use lockkit_core::Mode;
+
+use super::advisory_key::{AdvisoryId, arguments};
 use super::dialect::{Dialect, WRITABLE, server_id};
 use super::sequence::next_token;
 use super::statement::Statement;
@@ -24,11 +27,11 @@ pub(crate) struct SessionStatements {
     ///
     /// With `for-update`, it affects no row on any server other than `server`.
     pub(crate) fence: Statement,
-    /// Acquires a free advisory lock and generates a fencing token. Index 0 is for exclusive locks,
-    /// index 1 for shared locks.
-    pub(crate) acquire: [Statement; 2],
+    /// Acquires a free advisory lock and generates a fencing token. The first index is 1 for a
+    /// shared lock, and the second is 1 for a pair of numbers.
+    pub(crate) acquire: [[Statement; 2]; 2],
     /// Releases an advisory lock and returns whether the session held it. Indexed like `acquire`.
-    pub(crate) release: [Statement; 2],
+    pub(crate) release: [[Statement; 2]; 2],
     /// MySQL only: locks a free gate exclusively, and returns the last fencing token plus one.
     pub(crate) lock_gate: Statement,
     /// Changes the gate's permit limit, unless the gate is locked.
@@ -68,12 +71,17 @@ pub(crate) fn mysql_fence(condition: &str, mark: &str) -> String {
 
 /// PostgreSQL evaluates `WHERE` first, so the fencing token is generated under the lock.
 const POSTGRES_ACQUIRE: &str = r#"INSERT INTO "{t}" AS t
-SELECT {key}, 0, {next_token}, now() WHERE pg_try_advisory_lock{shared}({number})
+SELECT {key}, 0, {next_token}, now() WHERE pg_try_advisory_lock{shared}({id})
 ON CONFLICT (name, part) DO UPDATE SET fence = EXCLUDED.fence, used = now()
 RETURNING t.fence, set_config('idle_session_timeout', {limit}, false)"#;
 
-const POSTGRES_RELEASE: &str = "SELECT pg_advisory_unlock{shared}({number})::int::bigint, \
+const POSTGRES_RELEASE: &str = "SELECT pg_advisory_unlock{shared}({id})::int::bigint, \
                              set_config('idle_session_timeout', '0', false)";
+
+/// Selects the variant of [`SessionStatements::acquire`] or [`SessionStatements::release`].
+pub(crate) fn variant(all: &[[Statement; 2]; 2], mode: Mode, id: AdvisoryId) -> &Statement {
+    &all[usize::from(mode == Mode::Shared)][usize::from(id.is_pair)]
+}
 
 impl SessionStatements {
     pub(crate) fn new(dialect: Dialect, strategy: Strategy, table: &TableName) -> Self {
@@ -103,14 +111,16 @@ impl SessionStatements {
                 ],
             )
         };
-        let acquire = ["", "_shared"].map(|shared| match dialect {
-            Dialect::Postgres => new(&POSTGRES_ACQUIRE.replace("{shared}", shared)),
-            Dialect::MySql => new(&mysql_fence("{guard} AND GET_LOCK({number}, 0) = 1", "0")),
-        });
-        let release = ["", "_shared"].map(|shared| match dialect {
-            Dialect::Postgres => new(&POSTGRES_RELEASE.replace("{shared}", shared)),
-            Dialect::MySql => new("SELECT CAST(RELEASE_ALL_LOCKS() AS SIGNED)"),
-        });
+        let variants = |postgres: &str, mysql: &str| {
+            let text = if dialect == Dialect::Postgres { postgres } else { mysql };
+            ["", "_shared"].map(|shared| {
+                let text = text.replace("{shared}", shared);
+                [false, true].map(|pair| new(&text.replace("{id}", &arguments("{number}", pair))))
+            })
+        };
+        let get_lock = "{guard} AND GET_LOCK(CONVERT({name} USING utf8mb4), 0) = 1";
+        let acquire = variants(POSTGRES_ACQUIRE, &mysql_fence(get_lock, "0"));
+        let release = variants(POSTGRES_RELEASE, "SELECT CAST(RELEASE_ALL_LOCKS() AS SIGNED)");
         match dialect {
             Dialect::Postgres => Self {
                 create_gate: new(

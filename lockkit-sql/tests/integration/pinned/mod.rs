@@ -3,6 +3,7 @@
 
 #![cfg(feature = "server")]
 
+mod advisory_names;
 mod faults;
 mod helpers;
 mod late_grants;

@@ -1,4 +1,4 @@
-//! Compatibility with PgBouncer in transaction mode, and with other users of advisory locks.
+//! Compatibility with PgBouncer in transaction mode.
 
 use conformance_tests::servers::{PgBouncer, Postgres};
 use lockkit_core::{DistributedLock, Error, LockExt};
@@ -28,17 +28,4 @@ async fn every_strategy_except_advisory_works_behind_a_pooler() {
         assert!(error.to_string().contains("`for-update`"), "{error}");
     }
     connect(&server.url(), "strategy=advisory").ping().await.unwrap();
-}
-
-/// The mapping from key to advisory lock must not change: other programs compute it in SQL.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_advisory_key_matches_the_sql_formula() {
-    let server = Postgres::start().unwrap();
-    let client = connect(&server.url(), "strategy=advisory");
-    let guard = client.acquire(KEY).await.unwrap();
-    let probe = "SELECT pg_try_advisory_lock(('x' || left(md5('lockkit_rows:order:lock:1001'), 16))\
-                 ::bit(64)::bigint)";
-    assert_eq!(server.sql(probe).unwrap(), ["f"]);
-    guard.release().await.unwrap();
-    assert_eq!(server.sql(probe).unwrap(), ["t"]);
 }

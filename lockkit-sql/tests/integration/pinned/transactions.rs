@@ -74,3 +74,26 @@ macro_rules! assert_stale_token_rejected {
     };
 }
 test_both_databases!(a_stale_holder_cannot_write, assert_stale_token_rejected);
+
+/// With an offset, tokens exceed 2^53, where a comparison as floating-point numbers would fail.
+macro_rules! assert_large_tokens_are_exact {
+    ($pool:ident, $table:ident) => {
+        sqlx::query($table).execute(&$pool).await.unwrap();
+        let max = i64::MAX.unsigned_abs();
+        for (fence, latest) in [(max - 1, max - 1), (max - 2, max - 1), (max, max), (max - 1, max)]
+        {
+            let mut tx = $pool.begin().await.unwrap();
+            let found = match check_fence(&mut tx, KEY, fence).await {
+                Ok(()) => fence,
+                Err(Error::Lost(lost)) => match lost.reason {
+                    LossReason::Overtaken { by, .. } => by,
+                    other => panic!("{fence}: {other:?}"),
+                },
+                Err(other) => panic!("{fence}: {other}"),
+            };
+            assert_eq!(found, latest, "{fence}");
+            tx.commit().await.unwrap();
+        }
+    };
+}
+test_both_databases!(the_largest_tokens_are_compared_exactly, assert_large_tokens_are_exact);

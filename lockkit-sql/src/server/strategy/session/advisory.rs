@@ -1,6 +1,6 @@
 //! Acquires an advisory lock.
 
-use lockkit_core::{Claim, Error, Mode, Result};
+use lockkit_core::{Claim, Error, Names, Result};
 
 use super::connection::Session;
 use super::statements::advisory::AdvisorySql;
@@ -8,6 +8,8 @@ use super::statements::{LockTimeout, millis};
 use super::{AUXILIARY_TIMEOUT, AcquiredLock, MAX_ROUNDS, SessionStrategy, read_fence};
 use crate::server::error::{Code, SqlErrorExt};
 use crate::server::format::dialect::Dialect;
+use crate::server::format::raw_name;
+use crate::server::format::session::variant;
 use crate::server::format::statement::Value;
 
 impl SessionStrategy {
@@ -20,6 +22,9 @@ impl SessionStrategy {
     ) -> Result<Option<AcquiredLock>> {
         for _ in 0..MAX_ROUNDS {
             session.configure(&sql.settings(claim)).await?;
+            if (sql.dialect, sql.names) == (Dialect::MySql, Names::Raw) {
+                raw_name::check_mysql(&claim.key, session.is_mariadb())?;
+            }
             let response = match wait {
                 LockTimeout::Slice { length, quiet } => {
                     session.send(sql.wait(claim, length, quiet)).await
@@ -28,21 +33,21 @@ impl SessionStrategy {
                     session.send(sql.acquire(claim)).await
                 }
                 LockTimeout::NoWait if self.client.dialect == Dialect::MySql => {
+                    let name = sql.name(claim);
                     let args = [
                         ("key", Value::Bytes(claim.key.as_str().as_bytes())),
-                        ("number", Value::Ascii(&sql.name(claim))),
+                        ("name", Value::Bytes(name.as_bytes())),
                     ];
-                    session.run(&self.statements.acquire[0], &args).await
+                    session.run(&self.statements.acquire[0][0], &args).await
                 }
                 LockTimeout::NoWait => {
-                    let limit = millis(claim.ttl).to_string();
+                    let (id, limit) = (sql.id(claim), millis(claim.ttl).to_string());
                     let args = [
                         ("key", Value::Bytes(claim.key.as_str().as_bytes())),
-                        ("number", Value::Int(sql.number(claim))),
+                        ("number", Value::Int(id.number)),
                         ("limit", Value::Ascii(&limit)),
                     ];
-                    let shared = usize::from(claim.mode == Mode::Shared);
-                    session.run(&self.statements.acquire[shared], &args).await
+                    session.run(variant(&self.statements.acquire, claim.mode, id), &args).await
                 }
             };
             let table_is_missing = match response {

@@ -97,6 +97,11 @@ impl Session {
         matches!(&self.state, State::Idle(pinned) if pinned.conn.properties.statement_replication)
     }
 
+    /// Returns `false` unless the session is idle.
+    pub(super) fn is_mariadb(&self) -> bool {
+        matches!(&self.state, State::Idle(pinned) if pinned.conn.properties.is_mariadb)
+    }
+
     /// Applies `settings`, unless the session already has them.
     ///
     /// # Cancel safety

@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use futures_util::future::join;
+use lockkit_core::support::rejected;
 use lockkit_core::{BootInstant, Claim, Contender, Error, Mode, Result};
 
 use self::connection::{Session, SessionResponse};
@@ -37,7 +38,7 @@ use crate::server::client::{Client, RequestOrder};
 use crate::server::config::options::SqlOptions;
 use crate::server::error::{Code, SqlError, SqlErrorExt};
 use crate::server::format::dialect::Dialect;
-use crate::server::format::session::SessionStatements;
+use crate::server::format::session::{SessionStatements, variant};
 use crate::server::format::statement::{Bindings, Statement, Value};
 
 /// The timeout of auxiliary statements, which write at most one unlocked row.
@@ -95,7 +96,7 @@ impl SessionStrategy {
         let (strategy, pool_size) = (options.strategy, options.pool);
         let pooler = SessionPooler::new(options.session_pooler);
         let sessions = Pool::new(Arc::clone(&client.connector), pool_size);
-        let sql = LockStatements::new(client.dialect, strategy, table.clone());
+        let sql = LockStatements::new(client.dialect, options, table.clone());
         let statements = SessionStatements::new(client.dialect, strategy, table);
         let (warmed_up, waits_quietly) = Default::default();
         Self { client, sessions, strategy, sql, statements, warmed_up, waits_quietly, pooler }
@@ -212,10 +213,9 @@ impl SessionStrategy {
                 session.send(sql.release(claim, session.is_pooled())).await
             }
             LockStatements::Advisory(sql) => {
-                let args = [("number", Value::Int(sql.number(claim)))];
-                session
-                    .run(&self.statements.release[usize::from(claim.mode == Mode::Shared)], &args)
-                    .await
+                let id = sql.id(claim);
+                let release = variant(&self.statements.release, claim.mode, id);
+                session.run(release, &[("number", Value::Int(id.number))]).await
             }
         }
     }
@@ -247,6 +247,11 @@ impl SessionStrategy {
 #[async_trait]
 impl LockStrategy for SessionStrategy {
     fn contend(self: Arc<Self>, claim: Claim) -> Box<dyn Contender> {
+        if let LockStatements::Advisory(sql) = &self.sql
+            && let Err(error) = sql.check_key(&claim.key)
+        {
+            return rejected(&error);
+        }
         Box::new(SessionContender::new(self, claim))
     }
 

@@ -97,7 +97,7 @@ impl SessionStrategy {
         let Ok(Ok(mut second)) = opened else { return Ok(()) };
         let Reservation { reserve, guard } = Reservation::new();
         check_unused(second.query(&reserve).await)?;
-        // The locks of keys have one number, and those of sequences do not start with 0.
+        // The locks of sequences do not start with 0, and a raw name is unlikely to have this number.
         let number = fastrand::i32(1..);
         let lock = format!("{guard}; SELECT pg_try_advisory_lock(0, {number})");
         second.query(&lock).await.map_err(explain)?;

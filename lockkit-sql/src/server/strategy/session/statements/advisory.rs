@@ -4,22 +4,24 @@
 
 use std::time::Duration;
 
-use lockkit_core::{Claim, Mode};
+use lockkit_core::{Claim, Key, Mode, Names, Result};
 
 use super::batch::{StatementBatch, SuccessCondition};
 use super::quiet::catch_timeout;
 use super::{CLAIM, check_held, millis, mysql_idle_timeout};
 use crate::common::table::TableName;
 use crate::server::client::connection::SessionSettings;
-use crate::server::format::advisory_key;
+use crate::server::format::advisory_key::{self, AdvisoryId};
 use crate::server::format::dialect::{Dialect, WRITABLE};
 use crate::server::format::hex::push_hex;
+use crate::server::format::raw_name;
 use crate::server::format::session::mysql_fence;
 
 #[derive(Debug)]
 pub(crate) struct AdvisorySql {
     pub(crate) dialect: Dialect,
     pub(crate) table: TableName,
+    pub(crate) names: Names,
 }
 
 impl AdvisorySql {
@@ -35,13 +37,13 @@ impl AdvisorySql {
     /// result of `GET_LOCK` goes through a variable, because replicas receive a variable's value
     /// but would call a function themselves. Other servers use a prepared statement.
     pub(crate) fn acquire(&self, claim: &Claim) -> StatementBatch {
-        let (name, table) = (self.name(claim), self.table.as_str());
+        let (name, table) = (self.name_literal(claim), self.table.as_str());
         let mut hex = String::new();
         push_hex(&mut hex, claim.key.as_str().as_bytes());
         let fence = mysql_fence("@lockkit = 1", "0");
         let fence = fence.replace("{t}", table).replace("{key}", &format!("X'{hex}'"));
         StatementBatch::new(
-            format!("SET @lockkit = {WRITABLE} AND GET_LOCK('{name}', 0); {fence}"),
+            format!("SET @lockkit = {WRITABLE} AND GET_LOCK({name}, 0); {fence}"),
             SuccessCondition::Written,
         )
     }
@@ -50,11 +52,12 @@ impl AdvisorySql {
     pub(crate) fn wait(&self, claim: &Claim, slice: Duration, quiet: bool) -> StatementBatch {
         let text = match self.dialect {
             Dialect::Postgres => {
+                let AdvisoryId { number, is_pair } = self.id(claim);
                 let mut lock = format!(
                     "SELECT (pg_advisory_lock{}({}) IS NOT NULL)::int::bigint, \
                      set_config('idle_session_timeout', '{}', false)",
                     shared(claim),
-                    self.number(claim),
+                    advisory_key::arguments(&format!("({number})::bigint"), is_pair),
                     millis(claim.ttl)
                 );
                 if quiet {
@@ -73,9 +76,9 @@ impl AdvisorySql {
             // MySQL's `GET_LOCK` counts whole seconds, so the optimizer hint limits the wait.
             // MariaDB accepts fractions and ignores the hint.
             Dialect::MySql => format!(
-                "SELECT /*+ MAX_EXECUTION_TIME({}) */ GET_LOCK('{}', {:.3} /*!80000 + 1 */)",
+                "SELECT /*+ MAX_EXECUTION_TIME({}) */ GET_LOCK({}, {:.3} /*!80000 + 1 */)",
                 slice.as_millis().max(1),
-                self.name(claim),
+                self.name_literal(claim),
                 slice.as_secs_f64()
             ),
         };
@@ -97,23 +100,55 @@ impl AdvisorySql {
     /// Checks that the session still holds the lock.
     pub(crate) fn check(&self, claim: &Claim) -> StatementBatch {
         let held = match self.dialect {
-            Dialect::Postgres => format!(
-                "EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 1 \
+            Dialect::Postgres => {
+                let id = self.id(claim);
+                format!(
+                    "EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND objsubid = {} \
                  AND pid = pg_backend_pid() AND granted AND (classid::bigint << 32) \
                  | objid::bigint = ({})::bigint)",
-                self.number(claim)
-            ),
-            Dialect::MySql => format!("IS_USED_LOCK('{}') = CONNECTION_ID()", self.name(claim)),
+                    if id.is_pair { 2 } else { 1 },
+                    id.number
+                )
+            }
+            Dialect::MySql => {
+                format!("IS_USED_LOCK({}) = CONNECTION_ID()", self.name_literal(claim))
+            }
         };
         check_held(self.dialect, &held)
     }
 
-    pub(crate) fn number(&self, claim: &Claim) -> i64 {
-        advisory_key::number(&self.table, &claim.key)
+    /// Rejects a raw name that PostgreSQL cannot lock. MySQL's rules depend on the server.
+    pub(crate) fn check_key(&self, key: &Key) -> Result<()> {
+        if (self.dialect, self.names) == (Dialect::Postgres, Names::Raw) {
+            raw_name::parse_postgres(key)?;
+        }
+        Ok(())
     }
 
+    /// PostgreSQL: the lock of a claim whose key has passed [`check_key`](Self::check_key).
+    pub(crate) fn id(&self, claim: &Claim) -> AdvisoryId {
+        let is_raw = (self.dialect, self.names) == (Dialect::Postgres, Names::Raw);
+        let raw = is_raw.then(|| raw_name::parse_postgres(&claim.key).ok()).flatten();
+        raw.unwrap_or_else(|| AdvisoryId::single(advisory_key::number(&self.table, &claim.key)))
+    }
+
+    /// MySQL: the name of the lock.
     pub(crate) fn name(&self, claim: &Claim) -> String {
+        if self.names == Names::Raw {
+            return claim.key.as_str().to_owned();
+        }
         advisory_key::name(&self.table, &claim.key)
+    }
+
+    /// [`name`](Self::name) as a literal. A raw name is hex-encoded, so it needs no escaping.
+    fn name_literal(&self, claim: &Claim) -> String {
+        let name = self.name(claim);
+        if self.names != Names::Raw {
+            return format!("'{name}'");
+        }
+        let mut hex = String::new();
+        push_hex(&mut hex, name.as_bytes());
+        format!("_utf8mb4 X'{hex}'")
     }
 }
 

@@ -17,6 +17,7 @@ use self::for_update::ForUpdateSql;
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
 use crate::server::client::connection::SessionSettings;
+use crate::server::config::options::SqlOptions;
 use crate::server::format::dialect::{Dialect, IS_PRIMARY};
 
 /// A transaction-local PostgreSQL setting with the claim token. It identifies the transaction
@@ -42,9 +43,11 @@ pub(crate) enum LockStatements {
 }
 
 impl LockStatements {
-    pub(crate) fn new(dialect: Dialect, strategy: Strategy, table: TableName) -> Self {
-        match strategy {
-            Strategy::Advisory => Self::Advisory(AdvisorySql { dialect, table }),
+    pub(crate) fn new(dialect: Dialect, options: &SqlOptions, table: TableName) -> Self {
+        match options.strategy {
+            Strategy::Advisory => {
+                Self::Advisory(AdvisorySql { dialect, table, names: options.names })
+            }
             _ => Self::ForUpdate(ForUpdateSql { dialect, table }),
         }
     }
