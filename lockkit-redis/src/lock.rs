@@ -23,6 +23,7 @@ use crate::contender::redlock::RedlockBackend;
 use crate::contender::redlock::contender::RedlockContender;
 use crate::contender::single::SinglePrimaryBackend;
 use crate::contender::single::contender::SingleContender;
+use crate::format::namespace::Namespace;
 
 /// Distributed locks in Redis: a standalone server, Sentinel, Cluster or Redlock.
 ///
@@ -90,7 +91,7 @@ impl RedisLock {
 
     fn new(config: Config) -> Result<Self> {
         let Config { servers, connect, settings, options } = config;
-        let prefix = config::parse_prefix(&options.prefix)?;
+        let namespace = Namespace::new(config::parse_prefix(&options.prefix)?, options.names);
         let core = Core::new(capabilities(&servers, &options), settings);
         core.set_connect_timeout(connect.connect_timeout);
         for warning in &connect.warnings {
@@ -108,11 +109,11 @@ impl RedisLock {
                 Topology::Cluster(Arc::new(Cluster::new(&seeds, Arc::clone(&connector))))
             }
             Servers::Redlock(addresses) => {
-                let redlock = RedlockBackend::new(core, &addresses, &connector, prefix);
+                let redlock = RedlockBackend::new(core, &addresses, &connector, namespace);
                 return Ok(Self { backend: Backend::Redlock(Arc::new(redlock)) });
             }
         };
-        let single = SinglePrimaryBackend::new(core, topology, connector, prefix, options);
+        let single = SinglePrimaryBackend::new(core, topology, connector, namespace, options);
         Ok(Self { backend: Backend::Single(Arc::new(single)) })
     }
 
@@ -146,8 +147,12 @@ impl DistributedLock for RedisLock {
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
         match &self.backend {
-            Backend::Single(single) => Box::new(SingleContender::new(Arc::clone(single), claim)),
+            Backend::Single(single) => {
+                single.namespace.warn_if_encoded(&single.core, &claim.key);
+                Box::new(SingleContender::new(Arc::clone(single), claim))
+            }
             Backend::Redlock(redlock) => {
+                redlock.namespace.warn_if_encoded(&redlock.core, &claim.key);
                 Box::new(RedlockContender::new(Arc::clone(redlock), claim))
             }
         }

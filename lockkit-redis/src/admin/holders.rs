@@ -9,12 +9,12 @@ use tokio::time::sleep;
 
 use crate::client::node::ConnectionRole;
 use crate::client::request::Request;
-use crate::config::options::Layout;
 use crate::contender::redlock::fan_out::{FanOut, most_frequent};
 use crate::contender::redlock::{RedlockBackend, votes};
 use crate::contender::single::SinglePrimaryBackend;
 use crate::contender::single::pending_token_writes::FENCE_WRITE_DELAY;
 use crate::error::fencing_unsupported;
+use crate::format::redisson::Redisson;
 use crate::format::{reply, scripts};
 
 /// How long to wait for a new claim's fencing token to be stored. Its holder may have to open a
@@ -66,7 +66,7 @@ impl SinglePrimaryBackend {
             return Ok(false);
         };
         let (keys, timeout) = (self.keys(key), self.core.op_timeout());
-        let args = scripts::force_release_args(&keys, which, self.options.layout);
+        let args = scripts::force_release_args(&keys, which, self.redisson);
         let request = Request::script(&scripts::FORCE_RELEASE, &keys, args);
         let deadline = BootInstant::now() + FENCE_WAIT.min(timeout);
         loop {
@@ -122,7 +122,7 @@ impl RedlockBackend {
             return Err(fencing_unsupported(&self.core));
         }
         let keys = self.keys(key);
-        let args = scripts::force_release_args(&keys, which, Layout::String);
+        let args = scripts::force_release_args(&keys, which, Redisson::Off);
         let request = Request::script(&scripts::FORCE_RELEASE, &keys, args);
         let (replies, failed) = self.send_to_all(request, reply::applied).await?;
         let removed = replies.into_iter().filter(|removed| *removed).count();

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::listing::stored_prefix;
-use lockkit_core::{Cursor, Error, Key, Page, Prefix, Result, encoding};
+use lockkit_core::{Cursor, Error, Key, Page, Result};
 use redis::Value;
 
 use crate::client::node::Node;
@@ -11,6 +10,7 @@ use crate::client::request::command;
 use crate::contender::redlock::RedlockBackend;
 use crate::contender::single::SinglePrimaryBackend;
 use crate::error::{BackendError, server_error};
+use crate::format::namespace::Namespace;
 use crate::format::reply;
 
 /// The number of keys that the server examines per page, including unrelated keys. It is small
@@ -64,12 +64,12 @@ impl Position {
 /// Returns one page of keys and the next `SCAN` cursor, which is zero after the last page.
 async fn scan(
     node: &Node,
-    prefix: &Prefix,
+    namespace: &Namespace,
     name_prefix: &str,
     position: Position,
     timeout: Duration,
 ) -> Result<(Vec<Key>, u64), BackendError> {
-    let (scan_cursor, pattern) = (position.scan_cursor.to_string(), pattern(prefix, name_prefix));
+    let (scan_cursor, pattern) = (position.scan_cursor.to_string(), namespace.pattern(name_prefix));
     let scan =
         command(&[b"SCAN", scan_cursor.as_bytes(), b"MATCH", &pattern, b"COUNT", SCAN_COUNT]);
     let replies = node.query(vec![scan], timeout).await?;
@@ -79,7 +79,7 @@ async fn scan(
             let next = reply::text(&parts[0]).ok().and_then(|next| next.parse().ok());
             let Value::Array(names) = &parts[1] else { return Ok((Vec::new(), 0)) };
             let mut keys: Vec<_> =
-                names.iter().filter_map(|n| decode_key(prefix, name_prefix, n)).collect();
+                names.iter().filter_map(|n| decode_key(namespace, name_prefix, n)).collect();
             keys.sort_unstable();
             keys.dedup();
             Ok((keys, next.unwrap_or(0)))
@@ -91,28 +91,10 @@ async fn scan(
     }
 }
 
-/// Builds the `MATCH` pattern. Only `prefix` needs escaping, because encoded names contain no
-/// wildcards.
-fn pattern(prefix: &Prefix, name_prefix: &str) -> Vec<u8> {
-    let mut pattern = Vec::new();
-    for byte in prefix.as_bytes() {
-        if b"*?[]^-\\".contains(byte) {
-            pattern.push(b'\\');
-        }
-        pattern.push(*byte);
-    }
-    pattern.extend_from_slice(stored_prefix(name_prefix).as_bytes());
-    pattern.push(b'*');
-    pattern
-}
-
-/// Decodes a Redis key into a lock key. Returns `None` for a lock's helper keys (such as its wait
-/// queue) and for unrelated data.
-fn decode_key(prefix: &Prefix, name_prefix: &str, name: &Value) -> Option<Key> {
-    let Value::BulkString(name) = name else { return None };
-    let stored = std::str::from_utf8(name.strip_prefix(prefix.as_bytes())?).ok()?;
-    let name = encoding::decode(stored)?;
-    if name.starts_with(name_prefix) { Key::new(name).ok() } else { None }
+/// Returns the lock name of a Redis key, if it has one that starts with `name_prefix`.
+fn decode_key(namespace: &Namespace, name_prefix: &str, stored: &Value) -> Option<Key> {
+    let Value::BulkString(stored) = stored else { return None };
+    namespace.name_of(stored).filter(|key| key.as_str().starts_with(name_prefix))
 }
 
 impl SinglePrimaryBackend {
@@ -122,7 +104,8 @@ impl SinglePrimaryBackend {
         // The cursor stores an index, so the order must be the same for every page.
         nodes.sort_by_cached_key(|node| node.address().to_string());
         let Some(node) = nodes.get(position.server) else { return Ok(Page::default()) };
-        let scanned = scan(node, &self.prefix, name_prefix, position, self.core.op_timeout()).await;
+        let scanned =
+            scan(node, &self.namespace, name_prefix, position, self.core.op_timeout()).await;
         let (keys, scan_cursor) =
             scanned.inspect_err(|_| self.client.topology.mark_suspect(node))?;
         let next = position.after(scan_cursor);
@@ -136,8 +119,14 @@ impl RedlockBackend {
         let required = self.instances.len() - self.majority() + 1;
         let (mut position, mut failed) = (Position::parse(from)?, Vec::new());
         while let Some(instance) = self.instances.get(position.server) {
-            match scan(&instance.node, &self.prefix, name_prefix, position, self.core.op_timeout())
-                .await
+            match scan(
+                &instance.node,
+                &self.namespace,
+                name_prefix,
+                position,
+                self.core.op_timeout(),
+            )
+            .await
             {
                 Ok((keys, scan_cursor)) => {
                     let next = position.after(scan_cursor);
@@ -159,10 +148,6 @@ impl RedlockBackend {
 mod tests {
     use super::*;
 
-    fn name(bytes: &[u8]) -> Value {
-        Value::BulkString(bytes.to_vec())
-    }
-
     #[test]
     fn cursors_round_trip() {
         let position = Position { server: 2, completed: 1, scan_cursor: u64::MAX };
@@ -170,23 +155,5 @@ mod tests {
         assert_eq!(Position::parse(None).unwrap(), Position::default());
         assert!(Position::parse(Some(&Cursor::new("a\0"))).is_err());
         assert_eq!(position.after(0), Position { server: 3, completed: 2, scan_cursor: 0 });
-    }
-
-    #[test]
-    fn helper_keys_and_unrelated_keys_are_skipped() {
-        let prefix = Prefix::new("p*:").unwrap();
-        let parse =
-            |bytes: &[u8]| decode_key(&prefix, "a", &name(bytes)).map(|key| key.to_string());
-        assert_eq!(parse(b"p*:a%20b").as_deref(), Some("a b"));
-        for other in [&b"p*:b"[..], b"p*:\xffinfo{p*:a}", b"q:a", b"p*:a b", b"p*:"] {
-            assert_eq!(parse(other), None, "{other:?}");
-        }
-    }
-
-    #[test]
-    fn wildcards_in_the_prefix_are_escaped() {
-        let prefix = Prefix::new("p*[1]:").unwrap();
-        assert_eq!(pattern(&prefix, "a b"), b"p\\*\\[1\\]:a%20b*");
-        assert_eq!(pattern(&prefix, "."), b"p\\*\\[1\\]:*");
     }
 }

@@ -19,6 +19,7 @@ use crate::contender::redlock::instance::Instance;
 use crate::contender::single::SinglePrimaryBackend;
 use crate::error::{BackendError, BackendErrorExt, driver_error};
 use crate::format::keys::Keys;
+use crate::format::redisson::Redisson;
 use crate::format::scripts::{self, AcquireArgs};
 use crate::format::value::millis;
 
@@ -43,7 +44,7 @@ impl SinglePrimaryBackend {
 
     async fn check_permissions(&self, timeout: Duration) -> Result<()> {
         let token = Token::new();
-        let keys = Keys::probe(&self.prefix, token);
+        let keys = Keys::probe(&self.namespace.prefix, token);
         let set = Request::Set {
             base: Arc::clone(keys.base()),
             // This value differs from the value passed to the release script, so that the script
@@ -67,8 +68,8 @@ impl SinglePrimaryBackend {
         };
         self.client.check(keys.slot(), &release, timeout).await?;
         let RedisOptions { fair, layout, .. } = self.options;
-        let features = Features { fair, layout, owners: true };
-        Ok(check_scripts(&self.client, &self.prefix, features, timeout).await?)
+        let features = Features { fair, layout, redisson: self.redisson, owners: true };
+        Ok(check_scripts(&self.client, &self.namespace.prefix, features, timeout).await?)
     }
 }
 
@@ -78,7 +79,7 @@ impl RedlockBackend {
     pub(crate) async fn ping(&self) -> Result<()> {
         let timeout = self.core.op_timeout();
         let mut results = FanOut::new(&self.instances, |_, instance| {
-            let prefix = self.prefix.clone();
+            let prefix = self.namespace.prefix.clone();
             async move {
                 let info = instance.verify(timeout).await?;
                 check_instance_permissions(&instance, &prefix, timeout).await?;
@@ -126,7 +127,8 @@ async fn check_instance_permissions(
     let (base, channel) = (Arc::clone(keys.base()), keys.channel());
     let release = Request::ReleasePlain { base, value: token.digits().to_vec(), channel };
     instance.send(ConnectionRole::Background, &release, timeout).await?;
-    let features = Features { fair: false, layout: Layout::String, owners: false };
+    let features =
+        Features { fair: false, layout: Layout::String, redisson: Redisson::Off, owners: false };
     let checked = check_scripts(&instance.client, prefix, features, timeout).await;
     checked.map_err(|error| error.with_address(instance.address()))
 }
@@ -136,6 +138,7 @@ async fn check_instance_permissions(
 struct Features {
     fair: bool,
     layout: Layout,
+    redisson: Redisson,
     /// Whether the server tracks re-entrant owners.
     owners: bool,
 }
@@ -178,7 +181,7 @@ async fn run_steps(
 }
 
 fn life_cycle(keys: &Keys, features: Features, mode: Mode, owner: &str) -> Vec<Request> {
-    let Features { fair, layout, .. } = features;
+    let Features { fair, layout, redisson, .. } = features;
     let (holder, waiter) = (Token::new(), Token::new());
     let acquire = |token, mode, waits| {
         let args =
@@ -189,7 +192,7 @@ fn life_cycle(keys: &Keys, features: Features, mode: Mode, owner: &str) -> Vec<R
         Request::script(
             &scripts::RELEASE,
             keys,
-            scripts::release_args(keys, token, mode, fair, layout),
+            scripts::release_args(keys, token, mode, fair, redisson),
         )
     };
     let renew_args =

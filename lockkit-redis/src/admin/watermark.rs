@@ -12,7 +12,8 @@ use crate::format::{reply, scripts};
 
 impl SinglePrimaryBackend {
     pub(crate) async fn watermark(&self, name: &Key) -> Result<u64> {
-        let (keys, timeout) = (Keys::watermark(&self.prefix, name), self.core.op_timeout());
+        let (keys, timeout) =
+            (Keys::watermark(&self.namespace.prefix, name), self.core.op_timeout());
         let request = Request::Script {
             script: &scripts::READ_WATERMARK,
             keys: vec![keys.base().to_vec()],
@@ -24,7 +25,8 @@ impl SinglePrimaryBackend {
     }
 
     pub(crate) async fn raise_watermark(&self, name: &Key, value: i64) -> Result<()> {
-        let (keys, timeout) = (Keys::watermark(&self.prefix, name), self.core.op_timeout());
+        let (keys, timeout) =
+            (Keys::watermark(&self.namespace.prefix, name), self.core.op_timeout());
         let request = Request::Script {
             script: &scripts::RAISE_WATERMARK,
             keys: vec![keys.base().to_vec()],

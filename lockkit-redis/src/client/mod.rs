@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use lockkit_core::support::{Outcome, unless_stalled};
 use lockkit_core::{Core, until_taken_over};
-use redis::{ServerErrorKind, Value};
+use redis::{ServerError, ServerErrorKind, Value};
 use tokio::runtime::Handle;
 
 use self::node::{ConnectionRole, Node};
@@ -32,6 +32,7 @@ use self::replica_wait::ReplicaWaitPool;
 use self::request::{Encoding, Request, Response};
 use self::topology::Topology;
 use crate::error::{BackendError, BackendErrorExt, Code, publish_error, script_error};
+use crate::format::redisson;
 
 const MAX_REDIRECTS: u32 = 4;
 
@@ -42,6 +43,7 @@ pub(crate) struct Client {
     pub(crate) topology: Topology,
     replica_wait_pool: ReplicaWaitPool,
     closed: AtomicBool,
+    warned_of_redisson: AtomicBool,
 }
 
 impl Client {
@@ -51,6 +53,7 @@ impl Client {
             topology,
             replica_wait_pool: ReplicaWaitPool::new(),
             closed: AtomicBool::new(false),
+            warned_of_redisson: AtomicBool::new(false),
         })
     }
 
@@ -66,7 +69,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<Response, BackendError> {
         let mut response = self.dispatch(slot, role, request, timeout).await?;
-        if let Some(error) = response.take_publish_error() {
+        if let Some(error) = self.take_publish_error(&mut response) {
             self.core.warn(format!(
                 "waiters fall back to polling, because publishing a notification failed: {}",
                 publish_error(&error)
@@ -85,7 +88,25 @@ impl Client {
     ) -> Result<(), BackendError> {
         let mut response =
             self.dispatch(slot, ConnectionRole::Background, request, timeout).await?;
-        response.take_publish_error().map_or(Ok(()), |error| Err(publish_error(&error)))
+        self.take_publish_error(&mut response).map_or(Ok(()), |error| Err(publish_error(&error)))
+    }
+
+    /// Returns the error of a notification to lockkit's waiters. A denied notification to Redisson
+    /// causes only a single warning, because the user may not run Redisson at all.
+    fn take_publish_error(&self, response: &mut Response) -> Option<ServerError> {
+        let error = response.take_publish_error()?;
+        if error.code() != redisson::DENIED {
+            return Some(error);
+        }
+        if !self.warned_of_redisson.swap(true, Ordering::Relaxed) {
+            self.core.warn(format!(
+                "Redisson's waiters may sleep for a whole TTL after a release, because the ACL \
+                 denied `{}`; allow it and `&redisson_lock__channel:* &redisson_rwlock:* \
+                 ~redisson_lock_queue:* ~redisson_lock_timeout:*`",
+                error.details().unwrap_or_default()
+            ));
+        }
+        None
     }
 
     async fn dispatch(

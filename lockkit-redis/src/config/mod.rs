@@ -8,7 +8,7 @@ mod servers;
 mod transport;
 
 use lockkit_core::url::{ConnectUrl, Params};
-use lockkit_core::{Error, Prefix, Result, Settings};
+use lockkit_core::{Error, Names, Prefix, Result, Settings};
 
 pub(crate) use self::connect::ConnectOptions;
 use self::options::{Layout, RedisOptions};
@@ -66,6 +66,7 @@ fn parse_options(params: &mut Params, servers: &Servers) -> Result<RedisOptions>
         parse_prefix(&prefix)?;
         options.prefix = prefix;
     }
+    options.names = Names::read(params)?;
     if matches!(servers, Servers::Redlock(_)) {
         // The remaining options do not apply: the instances share neither a clock nor a queue.
         return Ok(options);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::Prefix;
+use lockkit_core::{Names, Prefix};
 
 /// Redis-specific options. The URL parameters have the same names as the fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -11,6 +11,9 @@ pub struct RedisOptions {
     /// The prefix of every key and channel: at most 128 bytes, without braces. Leave it empty to
     /// share locks with other libraries under the unprefixed name. Default: `lockkit:`.
     pub prefix: String,
+    /// How lock names are stored. Use [`Names::Raw`] to share locks with other libraries. Default:
+    /// `None`, which encodes names and, if the prefix is empty, warns once when that changes one.
+    pub names: Option<Names>,
     /// Whether grants carry a fencing token, which is the server's time in microseconds. Default:
     /// `true`.
     #[doc(alias = "fencing_tokens")]
@@ -32,6 +35,7 @@ impl Default for RedisOptions {
     fn default() -> Self {
         Self {
             prefix: Prefix::DEFAULT.to_owned(),
+            names: None,
             fences: true,
             fair: false,
             layout: Layout::default(),
@@ -50,6 +54,6 @@ pub enum Layout {
     #[default]
     String,
     /// A hash, for locks shared with Redisson, which fails on string keys. Every acquire runs a
-    /// script.
+    /// script, and release notifications are exchanged with Redisson.
     Hash,
 }

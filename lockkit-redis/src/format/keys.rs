@@ -1,20 +1,17 @@
 //! The names of a lock's keys and channels. **Frozen:** other lockkit versions use the same names.
 //!
-//! Claims are stored under the base key, `prefix + encoded name`. A helper key consists of the
-//! prefix, the byte 0xFF, its kind, and the base key in braces. Encoded names contain neither
-//! braces nor 0xFF, so a helper key never collides with a base key and always shares its cluster
-//! slot.
+//! Claims are stored under the base key, `prefix + stored name`. A helper key consists of the
+//! prefix, the byte 0xFF, its kind, and the base key in braces. A raw name may contain `}`, which
+//! would end that hash tag early. The braces then hold a tag for the same slot, and the base key
+//! follows them. Names are UTF-8, which has no 0xFF, so a helper key never collides with a base key.
 
 use std::sync::Arc;
 
 use lockkit_core::{Key, Prefix, Token};
 
-use crate::config::options::Layout;
+use super::slot;
 
 const HELPER_MARKER: u8 = 0xFF;
-
-/// The number of hash slots in Redis Cluster.
-pub(crate) const SLOTS: u16 = 16_384;
 
 /// The keys and channels of one lock.
 #[derive(Debug, Clone)]
@@ -25,8 +22,9 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    pub(crate) fn new(prefix: &Prefix, key: &Key) -> Self {
-        Self::with_base(prefix, [prefix.as_bytes(), key.encoded().as_bytes()].concat())
+    /// The keys of the lock whose name is stored as `name`.
+    pub(crate) fn new(prefix: &Prefix, name: &str) -> Self {
+        Self::with_base(prefix, [prefix.as_bytes(), name.as_bytes()].concat())
     }
 
     /// Temporary keys for the preflight check, which cannot collide with a lock.
@@ -45,8 +43,7 @@ impl Keys {
     }
 
     fn with_base(prefix: &Prefix, base: Vec<u8>) -> Self {
-        // The base key has no hash tag, so the whole key is hashed.
-        let slot = crc16(&base) % SLOTS;
+        let slot = slot::of(&base);
         Self { prefix: prefix.clone(), base: base.into(), slot }
     }
 
@@ -62,8 +59,14 @@ impl Keys {
         key.push(HELPER_MARKER);
         key.extend_from_slice(kind.as_bytes());
         key.push(b'{');
-        key.extend_from_slice(&self.base);
-        key.push(b'}');
+        if self.base.contains(&b'}') {
+            key.extend_from_slice(&slot::tag_for(&self.base));
+            key.push(b'}');
+            key.extend_from_slice(&self.base);
+        } else {
+            key.extend_from_slice(&self.base);
+            key.push(b'}');
+        }
         key
     }
 
@@ -84,23 +87,9 @@ impl Keys {
         self.helper("quiet")
     }
 
-    /// Redisson's channel for release notifications. It is empty for [`Layout::String`], and the
-    /// scripts then do not publish to it.
-    pub(crate) fn redisson_channel(&self, layout: Layout) -> Vec<u8> {
-        match layout {
-            Layout::Hash => [b"redisson_lock__channel:{", &*self.base, b"}"].concat(),
-            Layout::String => Vec::new(),
-        }
-    }
-
     pub(crate) fn slot(&self) -> u16 {
         self.slot
     }
-}
-
-/// The checksum that Redis Cluster uses to map keys to slots.
-fn crc16(bytes: &[u8]) -> u16 {
-    crc16::State::<crc16::XMODEM>::calculate(bytes)
 }
 
 #[cfg(test)]
@@ -109,7 +98,7 @@ mod tests {
     use crate::config::parse_prefix;
 
     fn keys(text: &str, name: &str) -> Keys {
-        Keys::new(&parse_prefix(text).unwrap(), &Key::new(name).unwrap())
+        Keys::new(&parse_prefix(text).unwrap(), &Key::new(name).unwrap().encoded())
     }
 
     /// FROZEN: other lockkit versions and clients in other languages use these names.
@@ -123,10 +112,6 @@ mod tests {
             .map(|kind| [&helper(kind)[..], b"{", name.as_bytes(), b"}"].concat());
         assert_eq!(keys.all()[1..], expected);
         assert_eq!(keys.channel(), [&helper("wake")[..], b"{", name.as_bytes(), b"}"].concat());
-        assert_eq!(
-            keys.redisson_channel(Layout::Hash),
-            b"redisson_lock__channel:{lockkit:order:%7Block%7D%201}"
-        );
     }
 
     #[test]
@@ -134,20 +119,35 @@ mod tests {
         assert_eq!(&**keys("", "order:lock:1001").base(), b"order:lock:1001");
     }
 
-    /// From the Redis Cluster specification, and from `CLUSTER KEYSLOT` of a real server.
+    /// FROZEN, like [`golden_names`].
     #[test]
-    fn golden_slots() {
-        assert_eq!(crc16(b"123456789"), 0x31C3);
-        assert_eq!(keys("", "foo").slot(), 12182);
+    fn golden_raw_names() {
+        for (name, rest) in [
+            ("a b", "{p:a b}"),
+            ("a{b", "{p:a{b}"),
+            ("order:{42}", "{42}p:order:{42}"),
+            ("a{}b", "{3140}p:a{}b"),
+        ] {
+            let keys = Keys::new(&parse_prefix("p:").unwrap(), name);
+            assert_eq!(keys.channel(), [b"p:\xFFwake", rest.as_bytes()].concat(), "{name}");
+        }
     }
 
+    /// Checks every name of up to six characters that matter to hash tags.
     #[test]
-    fn helpers_share_the_slot() {
-        let keys = keys("lockkit:", "a}b{c");
-        for helper in &keys.all()[1..] {
-            let open = helper.iter().position(|b| *b == b'{').unwrap();
-            let close = open + helper[open..].iter().position(|b| *b == b'}').unwrap();
-            assert_eq!(crc16(&helper[open + 1..close]) % 16384, keys.slot());
+    fn helpers_share_the_slot_and_never_collide() {
+        let (prefix, mut seen) = (parse_prefix("").unwrap(), std::collections::HashSet::new());
+        let mut names = vec![String::new()];
+        for _ in 0..6 {
+            let extend = |name: &String| ["{", "}", "a", "1"].map(|next| format!("{name}{next}"));
+            names = names.iter().flat_map(extend).collect();
+            for name in &names {
+                let keys = Keys::new(&prefix, name);
+                for key in keys.all().into_iter().chain([keys.channel()]) {
+                    assert_eq!(slot::of(&key), keys.slot(), "{name}");
+                    assert!(seen.insert(key), "{name}");
+                }
+            }
         }
     }
 

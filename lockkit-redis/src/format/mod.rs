@@ -4,6 +4,9 @@
 //! detect changes.
 
 pub(crate) mod keys;
+pub(crate) mod namespace;
+pub(crate) mod redisson;
 pub(crate) mod reply;
 pub(crate) mod scripts;
+pub(crate) mod slot;
 pub(crate) mod value;

@@ -1,13 +1,15 @@
 //! Tracks the waiters on each channel and delivers messages to them.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lockkit_core::support::Mutex;
-use lockkit_core::{Bell, Core, Token, Wake};
+use lockkit_core::{Bell, Core, Token};
 use tokio::sync::{Notify, watch};
 
 use crate::error::BackendError;
+use crate::format::redisson;
 
 /// How long a channel stays subscribed after its last waiter. Under contention, the next waiter
 /// usually arrives within this time.
@@ -33,7 +35,7 @@ struct State {
 
 #[derive(Debug)]
 struct Channel {
-    waiters: HashMap<Token, Bell>,
+    waiters: HashMap<Token, Arc<Bell>>,
     /// The subscribers whose servers have confirmed this channel.
     confirmed_by: HashSet<usize>,
     /// Publishes the size of `confirmed_by`.
@@ -69,11 +71,23 @@ impl Channels {
         }
     }
 
+    pub(super) fn warn_of_denied_redisson_channel(&self) {
+        self.core.warn(
+            "waiters detect Redisson's releases only by polling, because the ACL denied a \
+             subscription; allow `&redisson_lock__channel:* &redisson_rwlock:*` and, in a cluster, \
+             `+ssubscribe +sunsubscribe`",
+        );
+    }
+
+    pub(super) fn has_subscriber(&self) -> bool {
+        self.state.lock().running.contains(&true)
+    }
+
     pub(super) fn quorum(&self) -> usize {
         self.quorum
     }
 
-    pub(super) fn add(&self, channel: &[u8], token: Token) {
+    pub(super) fn add(&self, channel: &[u8], token: Token, bell: Arc<Bell>) {
         let mut state = self.state.lock();
         let entry = state.channels.entry(channel.to_vec()).or_insert_with(|| Channel {
             waiters: HashMap::new(),
@@ -82,7 +96,7 @@ impl Channels {
             idle_since: None,
             reporters: (HashSet::new(), Instant::now()),
         });
-        entry.waiters.insert(token, Bell::new());
+        entry.waiters.insert(token, bell);
         entry.idle_since = None;
         let unconfirmed = entry.confirmed_by.len() < self.changed.len();
         drop(state);
@@ -104,12 +118,6 @@ impl Channels {
         for changed in &self.changed {
             changed.notify_one();
         }
-    }
-
-    pub(super) fn wake(&self, channel: &[u8], token: Token) -> Wake {
-        let state = self.state.lock();
-        let notifier = state.channels.get(channel).and_then(|entry| entry.waiters.get(&token));
-        notifier.map_or_else(Wake::never, Bell::listen)
     }
 
     pub(super) fn confirmed(&self, channel: &[u8]) -> Option<watch::Receiver<usize>> {
@@ -182,7 +190,7 @@ impl Channels {
             let Some(entry) = state.channels.get_mut(channel) else { continue };
             entry.confirmed_by.insert(index);
             entry.confirmed.send_replace(entry.confirmed_by.len());
-            entry.waiters.values().for_each(Bell::ring);
+            entry.waiters.values().for_each(|bell| bell.ring());
         }
     }
 
@@ -197,16 +205,16 @@ impl Channels {
 
     /// Delivers a message. If the payload is a claim token, wakes the waiter with that token. An
     /// empty payload wakes all waiters on the channel, once a quorum of subscribers has received
-    /// it.
+    /// it. So does any message on a Redisson channel.
     pub(super) fn deliver(&self, index: usize, channel: &[u8], payload: &[u8]) {
         let mut state = self.state.lock();
         let Some(entry) = state.channels.get_mut(channel) else { return };
-        if payload.is_empty() {
+        if payload.is_empty() || redisson::channel_kind(channel).is_some() {
             if self.quorum == 1 || entry.record_release(index, self.quorum) {
-                entry.waiters.values().for_each(Bell::ring);
+                entry.waiters.values().for_each(|bell| bell.ring());
             }
         } else if let Some(token) = std::str::from_utf8(payload).ok().and_then(|t| t.parse().ok()) {
-            entry.waiters.get(&token).into_iter().for_each(Bell::ring);
+            entry.waiters.get(&token).into_iter().for_each(|bell| bell.ring());
         }
     }
 }

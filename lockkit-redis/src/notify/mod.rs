@@ -4,13 +4,15 @@
 //! a late or repeated confirmation wakes all waiters, and polling remains the fallback.
 
 mod channels;
+mod connection;
+pub(crate) mod shards;
 pub(crate) mod source;
 mod subscriber;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::{Core, Token, Wake};
+use lockkit_core::{Bell, Core, Token, Wake};
 
 use self::channels::Channels;
 use self::source::Source;
@@ -31,26 +33,58 @@ impl Notifier {
 
     /// Subscribes the waiter with `token` to `channel`.
     pub(crate) fn subscribe(&self, channel: Vec<u8>, token: Token) -> Subscription {
-        let channels = Arc::clone(&self.channels);
-        let subscription = Subscription { channels, channel, token, first_wait: true };
-        self.channels.add(&subscription.channel, token);
+        let bell = Arc::new(Bell::new());
+        let own = self.register(channel, token, &bell);
+        Subscription { bell, own, extra: Vec::new(), sharded: Vec::new(), first_wait: true }
+    }
+
+    /// Adds `channels` to `subscription`, unless it has been extended already.
+    pub(crate) fn extend(&self, subscription: &mut Subscription, channels: &[Vec<u8>]) {
+        if subscription.extra.is_empty() {
+            subscription.extra = self.register_all(channels, subscription);
+        }
+    }
+
+    fn register_all(&self, channels: &[Vec<u8>], waiter: &Subscription) -> Vec<Registration> {
+        let register = |name: &Vec<u8>| self.register(name.clone(), waiter.own.token, &waiter.bell);
+        let registrations = channels.iter().map(register).collect();
+        // The waiter may have missed a message since its attempt. A channel that is subscribed
+        // already gets no confirmation that would wake it.
+        waiter.bell.ring();
+        registrations
+    }
+
+    fn register(&self, channel: Vec<u8>, token: Token, bell: &Arc<Bell>) -> Registration {
+        self.channels.add(&channel, token, Arc::clone(bell));
         for index in self.channels.reserve_stopped_subscribers() {
             if let Some(source) = self.sources.get(index) {
                 subscriber::start(&self.channels, Arc::clone(source), index);
             }
         }
-        subscription
+        Registration { channels: Arc::clone(&self.channels), channel, token }
     }
 }
 
 /// One waiter's subscription, which ends on drop.
 #[derive(Debug)]
 pub(crate) struct Subscription {
+    bell: Arc<Bell>,
+    /// lockkit's channel.
+    own: Registration,
+    /// Another library's classic channels.
+    extra: Vec<Registration>,
+    /// Another library's sharded channels.
+    sharded: Vec<Registration>,
+    /// Whether `ready` has not been called yet.
+    first_wait: bool,
+}
+
+/// A waiter's entry in one channel, which is removed on drop.
+#[derive(Debug)]
+struct Registration {
     channels: Arc<Channels>,
     channel: Vec<u8>,
     token: Token,
-    /// Whether `ready` has not been called yet.
-    first_wait: bool,
 }
 
 /// How long a waiter waits for the server to confirm its subscription before it attempts to
@@ -64,18 +98,24 @@ impl Subscription {
     /// server that accepts commands but not subscriptions must not prevent the acquire attempt.
     pub(crate) async fn ready(&mut self, timeout: Duration) -> Wake {
         if std::mem::take(&mut self.first_wait)
-            && let Some(mut confirmed) = self.channels.confirmed(&self.channel)
+            && let Some(mut confirmed) = self.own.channels.confirmed(&self.own.channel)
         {
-            let quorum = self.channels.quorum();
+            let quorum = self.own.channels.quorum();
             let limit = CONFIRMATION_WAIT.min(timeout / 4);
             let _ = tokio::time::timeout(limit, confirmed.wait_for(|n| *n >= quorum)).await;
         }
         // Create the receiver last, so that the confirmation does not trigger a redundant attempt.
-        self.channels.wake(&self.channel, self.token)
+        self.bell.listen()
     }
 }
 
-impl Drop for Subscription {
+impl Registration {
+    fn belongs_to(&self, notifier: &Notifier) -> bool {
+        Arc::ptr_eq(&self.channels, &notifier.channels)
+    }
+}
+
+impl Drop for Registration {
     fn drop(&mut self) {
         self.channels.remove(&self.channel, self.token);
     }

@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use lockkit_core::support::Mutex;
 use redis::Value;
-use redis::aio::PubSub;
+use tokio::sync::mpsc::unbounded_channel;
 
+use super::connection::Connection;
 use crate::client::Client;
 use crate::client::connector::{Connector, Peer};
 use crate::client::node::Node;
@@ -18,20 +19,47 @@ use crate::error::{BackendError, server_error};
 pub(crate) struct Source {
     client: Arc<Client>,
     connector: Arc<Connector>,
+    /// The node to use instead, for sharded channels.
+    shard: Option<Arc<Node>>,
     /// The most recently selected node, and the time of the selection.
     selected: Mutex<Option<(Arc<Node>, Instant)>>,
 }
 
 impl Source {
     pub(crate) fn new(client: &Arc<Client>, connector: Arc<Connector>) -> Arc<Self> {
-        Arc::new(Self { client: Arc::clone(client), connector, selected: Mutex::default() })
+        Arc::new(Self {
+            client: Arc::clone(client),
+            connector,
+            shard: None,
+            selected: Mutex::default(),
+        })
     }
 
-    pub(super) async fn open(&self) -> Result<PubSub, BackendError> {
+    /// A source for the sharded channels of `node`.
+    pub(super) fn for_shard(&self, node: &Arc<Node>) -> Arc<Self> {
+        let (client, connector) = (Arc::clone(&self.client), Arc::clone(&self.connector));
+        Arc::new(Self {
+            client,
+            connector,
+            shard: Some(Arc::clone(node)),
+            selected: Mutex::default(),
+        })
+    }
+
+    pub(super) fn is_sharded(&self) -> bool {
+        self.shard.is_some()
+    }
+
+    pub(super) async fn open(&self) -> Result<Connection, BackendError> {
+        if let Some(node) = &self.shard {
+            let (sender, pushes) = unbounded_channel();
+            let connection = self.connector.push_subscriber(node.address(), sender).await?;
+            return Ok(Connection::Sharded(connection, pushes));
+        }
         let node = self.client.topology.pubsub_node().await?;
         *self.selected.lock() = Some((Arc::clone(&node), Instant::now()));
         let opened = self.connector.subscriber(node.address(), Peer::Server).await;
-        opened.inspect_err(|_| self.client.topology.mark_suspect(&node))
+        opened.map(Connection::classic).inspect_err(|_| self.client.topology.mark_suspect(&node))
     }
 
     /// The selected server's error for a `SUBSCRIBE` without channels.

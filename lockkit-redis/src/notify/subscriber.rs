@@ -1,18 +1,17 @@
 //! The task that maintains one pub/sub connection.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use futures_util::StreamExt;
-use lockkit_core::support::{Backoff, Disconnect, Reconnect, keep_connected};
-use redis::Value;
-use redis::aio::{PubSub, PubSubSink, PubSubStream};
+use lockkit_core::support::{Backoff, Disconnect, ErrorClass, Reconnect, keep_connected};
 use tokio::time::{sleep, timeout};
 
 use super::channels::{Channels, UNSUBSCRIBE_DELAY};
+use super::connection::{Connection, Incoming};
 use super::source::Source;
 use crate::error::driver_error;
+use crate::format::redisson;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -54,6 +53,8 @@ enum Event {
     Message,
     /// The set of channels may have changed.
     Resync,
+    /// The server has ended the subscription to this channel.
+    Unsubscribed(Vec<u8>),
 }
 
 impl Reconnect for Subscriber {
@@ -66,6 +67,8 @@ impl Reconnect for Subscriber {
         match &result {
             Ok(Disconnect::Finished) => return Disconnect::Finished,
             Ok(_) => channels.disconnected(self.index),
+            // Before Redis 6 there is no RESP3. The classic connection reports any other cause.
+            Err(_) if self.source.is_sharded() => {}
             Err(error) => channels.warn_if_denied(error),
         }
         // Remove unused channels, so that the task can stop while the server is unreachable.
@@ -78,14 +81,14 @@ impl Reconnect for Subscriber {
 }
 
 impl Subscriber {
-    async fn serve(&self, connection: PubSub) -> Disconnect {
-        let (mut sink, mut messages) = connection.split();
+    async fn serve(&self, mut connection: Connection) -> Disconnect {
         let mut subscribed = HashSet::new();
         let mut idle_since = None;
         let mut last_ping = Instant::now();
         loop {
             let Some(channels) = self.channels.upgrade() else { return Disconnect::Finished };
-            if self.sync_subscriptions(&channels, &mut sink, &mut subscribed).await.is_none() {
+            if self.sync_subscriptions(&channels, &mut connection, &mut subscribed).await.is_none()
+            {
                 return if subscribed.is_empty() {
                     Disconnect::Failed
                 } else {
@@ -107,15 +110,20 @@ impl Subscriber {
             };
             drop(channels);
             if last_ping.elapsed() >= PING_INTERVAL {
-                if !matches!(timeout(RESPONSE_TIMEOUT, sink.ping::<Value>()).await, Ok(Ok(_))) {
+                if !matches!(timeout(RESPONSE_TIMEOUT, connection.ping()).await, Ok(Ok(_))) {
                     return Disconnect::Interrupted;
                 }
                 last_ping = Instant::now();
             }
             loop {
-                match self.next(&mut messages, tick).await {
+                match self.next(&mut connection, tick).await {
                     Some(Event::Message) => {}
                     Some(Event::Resync) => break,
+                    Some(Event::Unsubscribed(channel)) => {
+                        if subscribed.contains(&channel) {
+                            return Disconnect::Interrupted;
+                        }
+                    }
                     None => return Disconnect::Interrupted,
                 }
             }
@@ -123,7 +131,7 @@ impl Subscriber {
     }
 
     /// Waits for the next event. Returns `None` if the connection must be replaced.
-    async fn next(&self, messages: &mut PubSubStream, tick: Duration) -> Option<Event> {
+    async fn next(&self, connection: &mut Connection, tick: Duration) -> Option<Event> {
         let changed = async {
             // The timeout limits how long this strong reference keeps a dropped client alive.
             if let Some(channels) = self.channels.upgrade() {
@@ -131,8 +139,11 @@ impl Subscriber {
             }
         };
         tokio::select! {
-            message = messages.next() => {
-                let message = message?;
+            incoming = connection.next() => {
+                let message = match incoming? {
+                    Incoming::Message(message) => message,
+                    Incoming::Unsubscribed(channel) => return Some(Event::Unsubscribed(channel)),
+                };
                 let channel: Vec<u8> = message.get_channel().ok()?;
                 if let Some(channels) = self.channels.upgrade() {
                     channels.deliver(self.index, &channel, message.get_payload_bytes());
@@ -149,24 +160,40 @@ impl Subscriber {
     async fn sync_subscriptions(
         &self,
         channels: &Channels,
-        sink: &mut PubSubSink,
+        connection: &mut Connection,
         subscribed: &mut HashSet<Vec<u8>>,
     ) -> Option<()> {
         let (add, remove) = channels.reconcile(self.index, subscribed);
-        if !add.is_empty() {
-            if let Err(error) = timeout(RESPONSE_TIMEOUT, sink.subscribe(&add)).await.ok()? {
+        // The ACL may allow only some kinds of channel, and one denial fails a whole command.
+        let mut by_kind = BTreeMap::<_, Vec<_>>::new();
+        for channel in add {
+            by_kind.entry(redisson::channel_kind(&channel)).or_default().push(channel);
+        }
+        for (redisson_kind, add) in by_kind {
+            if let Err(error) = timeout(RESPONSE_TIMEOUT, connection.subscribe(&add)).await.ok()? {
                 let mut error = driver_error(&"the server", error);
-                if error.is_retryable() && subscribed.is_empty() {
-                    error = self.source.probe_subscribe(RESPONSE_TIMEOUT).await.unwrap_or(error);
+                if redisson_kind.is_none() {
+                    if error.is_retryable() && subscribed.is_empty() {
+                        error =
+                            self.source.probe_subscribe(RESPONSE_TIMEOUT).await.unwrap_or(error);
+                    }
+                    channels.warn_if_denied(&error);
+                    return None;
                 }
-                channels.warn_if_denied(&error);
-                return None;
+                // Redisson's channels are optional. After a permanent error they count as
+                // subscribed, so that they are not requested again.
+                match error.class {
+                    ErrorClass::Permission => channels.warn_of_denied_redisson_channel(),
+                    _ if error.is_retryable() => return None,
+                    // Before Redis 7 there are no sharded channels, so Redisson does not use them.
+                    _ => {}
+                }
             }
             channels.confirm(self.index, &add);
             subscribed.extend(add);
         }
         if !remove.is_empty() {
-            timeout(RESPONSE_TIMEOUT, sink.unsubscribe(&remove)).await.ok()?.ok()?;
+            timeout(RESPONSE_TIMEOUT, connection.unsubscribe(&remove)).await.ok()?.ok()?;
             subscribed.retain(|channel| !remove.contains(channel));
         }
         Some(())

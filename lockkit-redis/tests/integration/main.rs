@@ -12,6 +12,7 @@ mod handover;
 mod helpers;
 mod interop;
 mod leaks;
+mod raw_names;
 mod redlock;
 mod scripts;
 mod sentinel;

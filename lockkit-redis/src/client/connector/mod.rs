@@ -12,10 +12,11 @@ use lockkit_core::url::Address;
 use lockkit_core::{Core, on_lock_thread};
 use redis::aio::{MultiplexedConnection, PubSub};
 use redis::{
-    AsyncConnectionConfig, ConnectionAddr, ErrorKind, RedisConnectionInfo, RedisError, RedisResult,
-    Value,
+    AsyncConnectionConfig, ConnectionAddr, ErrorKind, ProtocolVersion, PushInfo,
+    RedisConnectionInfo, RedisError, RedisResult, Value,
 };
 use tokio::runtime::Handle;
+use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use self::socket::{Stream, connect_tcp, connect_unix, speaks_plain_text};
@@ -114,7 +115,7 @@ impl Connector {
         let deadline = Instant::now() + self.timeout;
         let login = self.login(peer).await?;
         let open = async {
-            let mut connection = self.open(address, peer, &login).await?;
+            let mut connection = self.open(address, peer, &login, self.config()).await?;
             if lacks_password(&login) {
                 self.check_default_user(address, peer, &mut connection).await?;
             }
@@ -126,16 +127,20 @@ impl Connector {
         self.with_deadline(address, deadline, open).await
     }
 
+    fn config(&self) -> AsyncConnectionConfig {
+        // Callers enforce their own deadlines, so a timer per request would only add overhead.
+        AsyncConnectionConfig::new()
+            .set_response_timeout(None)
+            .set_connection_timeout(Some(self.timeout))
+    }
+
     async fn open(
         &self,
         address: &Address,
         peer: Peer,
         login: &RedisConnectionInfo,
+        config: AsyncConnectionConfig,
     ) -> Result<OpenConnection, BackendError> {
-        // Callers enforce their own deadlines, so a timer per request would only add overhead.
-        let config = AsyncConnectionConfig::new()
-            .set_response_timeout(None)
-            .set_connection_timeout(Some(self.timeout));
         if let Some(client) = self.driver_client(address, login)? {
             let open =
                 async move { client.get_multiplexed_async_connection_with_config(&config).await };
@@ -164,6 +169,18 @@ impl Connector {
             let opened = PubSub::new(&login, self.stream(address).await?).await;
             opened.map_err(|error| self.login_error(address, peer, &login, error))
         };
+        self.with_deadline(address, deadline, open).await
+    }
+
+    /// Opens a RESP3 connection that forwards the server's pushes to `pushes`.
+    pub(crate) async fn push_subscriber(
+        &self,
+        address: &Address,
+        pushes: UnboundedSender<PushInfo>,
+    ) -> Result<OpenConnection, BackendError> {
+        let deadline = Instant::now() + self.timeout;
+        let login = self.login(Peer::Server).await?.set_protocol(ProtocolVersion::RESP3);
+        let open = self.open(address, Peer::Server, &login, self.config().set_push_sender(pushes));
         self.with_deadline(address, deadline, open).await
     }
 

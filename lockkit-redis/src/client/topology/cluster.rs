@@ -20,7 +20,7 @@ use crate::client::node::Node;
 use crate::client::request::command;
 use crate::client::task::AbortOnDrop;
 use crate::error::BackendError;
-use crate::format::keys::SLOTS;
+use crate::format::slot::SLOTS;
 
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -119,7 +119,7 @@ impl Cluster {
     }
 
     /// The owner of `slot`, unless the map needs a refresh.
-    pub(super) fn cached(&self, slot: u16) -> Option<Arc<Node>> {
+    pub(crate) fn cached(&self, slot: u16) -> Option<Arc<Node>> {
         let state = self.state.lock();
         state.owner(slot).filter(|owner| state.trusts(owner)).map(|owner| Arc::clone(&owner.node))
     }

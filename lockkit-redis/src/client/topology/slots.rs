@@ -12,8 +12,8 @@ use tokio::time::sleep;
 use crate::client::node::Node;
 use crate::client::request::command;
 use crate::error::{BackendError, most_actionable, server_error};
-use crate::format::keys::SLOTS;
 use crate::format::reply;
+use crate::format::slot::SLOTS;
 
 /// How long to wait for a node's slot map before also querying the next node.
 const HEDGE_DELAY: Duration = Duration::from_millis(50);

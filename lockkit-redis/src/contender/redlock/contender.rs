@@ -21,6 +21,7 @@ use crate::client::request::Request;
 use crate::config::options::Layout;
 use crate::contender::{MIN_TIMEOUT, remaining};
 use crate::error::{BackendError, BackendErrorExt, Code};
+use crate::format::redisson::Redisson;
 use crate::format::reply::{self, AcquireReply};
 use crate::format::scripts::{self, AcquireArgs};
 use crate::format::value::millis;
@@ -371,8 +372,9 @@ impl Contender for RedlockContender {
             .map(|index| self.state.is_vote_valid(index))
             .collect();
         self.schedule_releases(self.state.linger(until), timeout);
-        let (token, ttl) = (self.state.token.to_string().into_bytes(), self.claim.ttl);
-        let args = vec![token, millis(remaining).to_string().into_bytes()];
+        let ttl = self.claim.ttl;
+        let args =
+            scripts::linger_args(&self.state.keys, self.state.token, remaining, Redisson::Off);
         let results = FanOut::new(&self.backend.instances, |index, instance| {
             let state = Arc::clone(&self.state);
             let request = Request::script(&scripts::LINGER, &state.keys, args.clone());

@@ -23,7 +23,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use lockkit_core::support::{ErrorClass, Outcome, RenewalBatcher};
 use lockkit_core::url::Address;
-use lockkit_core::{Core, Error, Key, Prefix};
+use lockkit_core::{Core, Error, Key};
 
 use self::fan_out::majority;
 use self::instance::{Instance, RunIds};
@@ -31,6 +31,7 @@ use self::renewal::BatchRenewer;
 use crate::client::connector::Connector;
 use crate::error::{BackendError, BackendErrorExt};
 use crate::format::keys::Keys;
+use crate::format::namespace::Namespace;
 use crate::notify::Notifier;
 use crate::notify::source::Source;
 
@@ -44,7 +45,7 @@ pub(crate) struct RedlockBackend {
     pub(crate) instances: Vec<Arc<Instance>>,
     notifier: Notifier,
     renewals: RenewalBatcher<BatchRenewer>,
-    pub(crate) prefix: Prefix,
+    pub(crate) namespace: Namespace,
 }
 
 impl RedlockBackend {
@@ -52,7 +53,7 @@ impl RedlockBackend {
         core: Core,
         addresses: &[Address],
         connector: &Arc<Connector>,
-        prefix: Prefix,
+        namespace: Namespace,
     ) -> Self {
         let run_ids = Arc::new(RunIds::default());
         let instance = |(index, address): (usize, &Address)| {
@@ -64,11 +65,11 @@ impl RedlockBackend {
         let sources = instances.iter().map(source).collect();
         let notifier = Notifier::new(core.clone(), sources, majority(addresses.len()));
         let renewals = RenewalBatcher::new(BatchRenewer { instances: instances.clone() });
-        Self { core, instances, notifier, renewals, prefix }
+        Self { core, instances, notifier, renewals, namespace }
     }
 
     pub(crate) fn keys(&self, key: &Key) -> Keys {
-        Keys::new(&self.prefix, key)
+        self.namespace.keys(key)
     }
 
     pub(crate) fn majority(&self) -> usize {

@@ -15,7 +15,6 @@ use super::SinglePrimaryBackend;
 use super::pending_token_writes::FenceWrite;
 use crate::client::node::ConnectionRole;
 use crate::client::request::{Request, Response};
-use crate::config::options::RedisOptions;
 use crate::contender::remaining;
 use crate::error::{BackendError, BackendErrorExt, Code, driver_error};
 use crate::format::keys::Keys;
@@ -233,6 +232,13 @@ impl SingleContender {
                 Ok(self.granted(Some(fence).filter(|_| fences), sent, BootInstant::now()))
             }
             AcquireReply::Busy { holder, mut free_in } => {
+                // Without a foreign holder, Redisson's channels would only repeat lockkit's
+                // notifications, and wake the whole fair queue.
+                if let Some(subscription) = &mut self.subscription
+                    && holder.as_ref().is_some_and(|holder| holder.token.is_none())
+                {
+                    self.backend.listen_to_redisson(subscription, &self.keys);
+                }
                 if fair {
                     // Each attempt refreshes the queue entry, so retry well before it expires.
                     let refresh_in = value::queue_entry_ttl(self.claim.ttl) / 3;
@@ -253,8 +259,8 @@ impl SingleContender {
     }
 
     fn full_release(&self, token: Token) -> Request {
-        let RedisOptions { fair, layout, .. } = self.backend.options;
-        let args = scripts::release_args(&self.keys, token, self.claim.mode, fair, layout);
+        let (fair, redisson) = (self.backend.options.fair, self.backend.redisson);
+        let args = scripts::release_args(&self.keys, token, self.claim.mode, fair, redisson);
         Request::script(&scripts::RELEASE, &self.keys, args)
     }
 
@@ -428,7 +434,8 @@ impl Contender for SingleContender {
         if let Some(write) = self.backend.pending_token_writes.remove(self.claim.token) {
             let _ = self.send(Sender::Caller, &write.request(self.claim.token), timeout / 2).await;
         }
-        let args = vec![self.token(), millis(remaining).to_string().into_bytes()];
+        let args =
+            scripts::linger_args(&self.keys, self.claim.token, remaining, self.backend.redisson);
         let request = Request::script(&scripts::LINGER, &self.keys, args);
         self.end_claim(&request, timeout).await.map(Some)
     }

@@ -7,7 +7,7 @@ pub(crate) mod pending_token_writes;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::{BootInstant, Claim, Core, Key, Mode, Prefix};
+use lockkit_core::{BootInstant, Claim, Core, Key, Mode};
 
 use self::clock::ServerClock;
 use self::pending_token_writes::DeferredFenceWrites;
@@ -17,17 +17,22 @@ use crate::client::request::Request;
 use crate::client::topology::Topology;
 use crate::config::options::{Layout, RedisOptions};
 use crate::format::keys::Keys;
-use crate::notify::Notifier;
+use crate::format::namespace::Namespace;
+use crate::format::redisson::Redisson;
+use crate::notify::shards::ShardNotifiers;
 use crate::notify::source::Source;
+use crate::notify::{Notifier, Subscription};
 
 /// The state that all claims of one client share.
 #[derive(Debug)]
 pub(crate) struct SinglePrimaryBackend {
     pub(crate) core: Core,
     pub(crate) client: Arc<Client>,
-    pub(crate) prefix: Prefix,
+    pub(crate) namespace: Namespace,
     pub(crate) options: RedisOptions,
+    pub(crate) redisson: Redisson,
     notifier: Notifier,
+    shard_notifiers: ShardNotifiers,
     clock: ServerClock,
     pending_token_writes: Arc<DeferredFenceWrites>,
 }
@@ -37,25 +42,46 @@ impl SinglePrimaryBackend {
         core: Core,
         topology: Topology,
         connector: Arc<Connector>,
-        prefix: Prefix,
+        namespace: Namespace,
         options: RedisOptions,
     ) -> Self {
+        let redisson = match options.layout {
+            Layout::String => Redisson::Off,
+            Layout::Hash if topology.is_cluster() => Redisson::Sharded,
+            Layout::Hash => Redisson::Classic,
+        };
         let client = Client::new(core.clone(), topology);
-        let notifier = Notifier::new(core.clone(), vec![Source::new(&client, connector)], 1);
+        let source = Source::new(&client, connector);
+        let notifier = Notifier::new(core.clone(), vec![Arc::clone(&source)], 1);
+        let shard_notifiers = ShardNotifiers::new(core.clone(), source);
         let pending_token_writes = DeferredFenceWrites::new(Arc::clone(&client));
         Self {
             core,
             client,
-            prefix,
+            namespace,
             options,
+            redisson,
             notifier,
+            shard_notifiers,
             clock: ServerClock::default(),
             pending_token_writes,
         }
     }
 
     pub(crate) fn keys(&self, key: &Key) -> Keys {
-        Keys::new(&self.prefix, key)
+        self.namespace.keys(key)
+    }
+
+    /// Adds Redisson's channels to a waiter's `subscription`. Repeat the call after each attempt, so
+    /// that sharded channels follow their slot to another node.
+    fn listen_to_redisson(&self, subscription: &mut Subscription, keys: &Keys) {
+        let Some(channels) = self.redisson.channels(keys) else { return };
+        self.notifier.extend(subscription, &channels);
+        if let Topology::Cluster(cluster) = &self.client.topology
+            && let Some(node) = cluster.cached(keys.slot())
+        {
+            self.shard_notifiers.extend(subscription, &node, &channels);
+        }
     }
 
     /// Whether `claim` is *plain*: a single string key that `SET NX` can create without a script.

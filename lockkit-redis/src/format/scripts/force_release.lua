@@ -1,11 +1,13 @@
 -- Removes all claims of a key, or those that match a selector. The behaviour is FROZEN.
--- ARGV: 1 channel, 2 selector (any, token, fence), 3 value to match, 4 Redisson's channel or ''
+-- ARGV: 1 channel, 2 selector (any, token, fence), 3 value to match, 4 Redisson's channel or '',
+--       5 sharded (0, 1)
 -- Reply: the number of removed claims, or -3 if the holder's fencing token is not stored yet
-local channel, selector, wanted, redisson = ARGV[1], ARGV[2], ARGV[3], ARGV[4]
+local channel, selector, wanted = ARGV[1], ARGV[2], ARGV[3]
 local lock = read_lock()
 if lock.kind == 'other' then
   return 0
 end
+local notify_redisson = watch_for_redisson(ARGV[4], ARGV[5])
 purge(lock)
 local function matches(token, fence)
   return selector == 'any' or (selector == 'token' and token == wanted)
@@ -52,8 +54,6 @@ elseif lock.kind == 'zset' and lock.live > 0 then
 end
 if removed > 0 then
   wake(channel)
-  if redisson ~= '' and redis.call('EXISTS', base) == 0 then
-    publish(redisson, '0')
-  end
 end
+notify_redisson()
 return with_publish_error(removed)

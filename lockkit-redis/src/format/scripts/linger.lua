@@ -1,5 +1,5 @@
 -- Sets a claim to expire when its minimum hold time ends. The behaviour is FROZEN.
--- ARGV: 1 token, 2 remaining time (ms)
+-- ARGV: 1 token, 2 remaining time (ms), 3 Redisson's channel or '', 4 sharded (0, 1)
 -- Reply: 1, or 0 if there is no such claim
 -- The no-op deletions let the script run when the server is out of memory; see renew.lua.
 local token, remaining = ARGV[1], tonumber(ARGV[2])
@@ -9,13 +9,14 @@ if lock.kind == 'string' and lock.token == token then
   redis.call('PEXPIRE', base, remaining)
   return 1
 elseif lock.kind == 'hash' and lock.claims[token] then
-  local claim = lock.claims[token]
+  local claim, notify_redisson = lock.claims[token], watch_for_redisson(ARGV[3], ARGV[4])
   redis.call('HDEL', base, '')
   redis.call('HSET', base, 't:' .. token,
     digits(expires_at) .. ':' .. digits(claim.fence) .. ':' .. digits(claim.since) .. ':' .. claim.label)
   claim.expires = expires_at
   update_hash_expiry(lock.claims)
-  return 1
+  notify_redisson()
+  return with_publish_error(1)
 elseif lock.kind == 'zset' then
   local expires = tonumber(redis.call('ZSCORE', base, token) or 0)
   if expires > now then

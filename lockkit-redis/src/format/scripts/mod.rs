@@ -8,6 +8,7 @@ use std::time::Duration;
 use lockkit_core::{Mode, Token, Which};
 
 use super::keys::Keys;
+use super::redisson::Redisson;
 use super::value::millis;
 use crate::config::options::Layout;
 
@@ -46,13 +47,13 @@ scripts! {
     /// Releases a claim that is stored as a string and has no helper keys.
     RELEASE_PLAIN = "release_plain.lua";
     /// Releases any claim, including its queue entry and writer-intent marker.
-    RELEASE = "common.lua" "release.lua";
+    RELEASE = "common.lua" "redisson.lua" "release.lua";
     /// Sets a claim to expire when its `min_hold` ends.
-    LINGER = "common.lua" "linger.lua";
+    LINGER = "common.lua" "redisson.lua" "linger.lua";
     /// Describes the holder of a key.
     INSPECT = "common.lua" "inspect.lua";
     /// Removes claims regardless of which client holds them.
-    FORCE_RELEASE = "common.lua" "force_release.lua";
+    FORCE_RELEASE = "common.lua" "redisson.lua" "force_release.lua";
     /// Adds the fencing token to a claim that was created with `SET`.
     RECORD_FENCE = "record_fence.lua";
     /// Reads a watermark.
@@ -92,7 +93,6 @@ impl AcquireArgs<'_> {
             layout.into(),
             self.owner.into(),
             self.label.into(),
-            keys.redisson_channel(self.layout),
         ]
     }
 }
@@ -103,20 +103,32 @@ pub(crate) fn release_args(
     token: Token,
     mode: Mode,
     fair: bool,
-    layout: Layout,
+    redisson: Redisson,
 ) -> Vec<Vec<u8>> {
-    let redisson = keys.redisson_channel(layout);
-    vec![keys.channel(), token.to_string().into(), encode_flag(fair), redisson, encode_mode(mode)]
+    let (token, [channel, sharded]) = (token.to_string().into(), redisson.script_args(keys));
+    vec![keys.channel(), token, encode_flag(fair), channel, encode_mode(mode), sharded]
+}
+
+/// The arguments of [`LINGER`].
+pub(crate) fn linger_args(
+    keys: &Keys,
+    token: Token,
+    remaining: Duration,
+    redisson: Redisson,
+) -> Vec<Vec<u8>> {
+    let [channel, sharded] = redisson.script_args(keys);
+    vec![token.to_string().into(), millis(remaining).to_string().into(), channel, sharded]
 }
 
 /// The arguments of [`FORCE_RELEASE`].
-pub(crate) fn force_release_args(keys: &Keys, which: Which, layout: Layout) -> Vec<Vec<u8>> {
+pub(crate) fn force_release_args(keys: &Keys, which: Which, redisson: Redisson) -> Vec<Vec<u8>> {
     let (selector, value) = match which {
         Which::Fence(fence) => ("fence", fence.to_string()),
         Which::Token(token) => ("token", token.to_string()),
         _ => ("any", String::new()),
     };
-    vec![keys.channel(), selector.into(), value.into(), keys.redisson_channel(layout)]
+    let [channel, sharded] = redisson.script_args(keys);
+    vec![keys.channel(), selector.into(), value.into(), channel, sharded]
 }
 
 fn encode_mode(mode: Mode) -> Vec<u8> {

@@ -1,10 +1,12 @@
 -- Removes a token's claim, queue entry and writer-intent marker, whichever exist. The behaviour is
 -- FROZEN.
--- ARGV: 1 channel, 2 token, 3 fair (0, 1), 4 Redisson's channel or '', 5 mode
+-- ARGV: 1 channel, 2 token, 3 fair (0, 1), 4 Redisson's channel or '', 5 mode, 6 sharded (0, 1)
 -- Reply: 1, or 0 if there was no claim
-local channel, token, redisson = ARGV[1], ARGV[2], ARGV[4]
+local channel, token = ARGV[1], ARGV[2]
 local lock = read_lock()
-local freed, waiter_removed, notify_redisson = 0, false, false
+-- Redisson waits only for a hash. It fails on the other types.
+local notify_redisson = watch_for_redisson(lock.kind == 'hash' and ARGV[4], ARGV[6])
+local freed, waiter_removed = 0, false
 if lock.kind == 'string' and lock.token == token then
   redis.call('DEL', base)
   freed = 1
@@ -14,7 +16,6 @@ elseif lock.kind == 'hash' then
     freed = 1
     if lock.live == 1 then
       redis.call('DEL', base)
-      notify_redisson = redisson ~= ''
     else
       redis.call('HDEL', base, 't:' .. token)
       redis.call('HINCRBY', base, 'o:' .. lock.owner, -1)
@@ -49,7 +50,5 @@ end
 if freed == 1 or waiter_removed then
   wake(channel)
 end
-if notify_redisson then
-  publish(redisson, '0')
-end
+notify_redisson()
 return with_publish_error(freed)

@@ -77,14 +77,12 @@ async fn a_missing_permission_is_detected_on_connect() {
         .user("keys on >pw ~other:* &lockkit:* +@all")
         .user("channels on >pw ~lockkit:* &other:* +@all")
         .user("select on >pw ~lockkit:* &lockkit:* +@all -select")
-        .user("hashes on >pw ~lockkit:* &lockkit:* +@all")
         .user("wait on >pw ~lockkit:* &lockkit:* +@all -wait")
         .start()
         .unwrap();
     let users = ["publish", "evalsha", "eval", "set", "get", "del", "time", "keys", "channels"];
     let users = users.into_iter().map(|user| (user, "0"));
-    let option_dependent =
-        [("select", "1"), ("hashes", "0?layout=hash"), ("wait", "0?wait_replicas=1")];
+    let option_dependent = [("select", "1"), ("wait", "0?wait_replicas=1")];
     for (user, rest) in users.chain(option_dependent) {
         run_command(&server, &["SCRIPT", "FLUSH"]);
         let lock = client_at(&format!("redis://{user}:pw@{}/{rest}", server.address()));

@@ -1,7 +1,6 @@
 //! Interoperability with the `Lock` of redis-py, installed from PyPI.
 
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -10,10 +9,10 @@ use conformance_tests::stood_still;
 use lockkit_core::{
     Attempt, Claim, DistributedLock, Key, LockExt, Mode, Released, Renewal, Stage, Token, Which,
 };
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
-use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::process::Command;
 use tokio::sync::Mutex;
 
+use super::peer::{Peer, run};
 use crate::helpers::single_server::*;
 
 const NAME: &str = "order:lock:1001";
@@ -30,10 +29,10 @@ impl Python {
         }
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().to_str().unwrap();
-        run(Path::new("python3"), &["-m", "venv", path]).await;
+        run(Command::new("python3").args(["-m", "venv", path])).await;
         let python = Arc::new(Self(directory));
         let install = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "redis"];
-        run(&python.path(), &install).await;
+        run(Command::new(python.path()).args(install)).await;
         *cached = Arc::downgrade(&python);
         python
     }
@@ -43,74 +42,29 @@ impl Python {
     }
 }
 
-async fn run(program: &Path, args: &[&str]) {
-    let output = Command::new(program).args(args).output().await;
-    let output = output.unwrap_or_else(|e| panic!("cannot run {}: {e}", program.display()));
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{} {args:?}: {stderr}", program.display());
-}
-
-/// A Python process that operates a redis-py lock on command.
-struct Peer {
-    process: Child,
-    stdin: ChildStdin,
-    stdout: Lines<BufReader<ChildStdout>>,
-    _python: Arc<Python>,
-}
-
-impl Peer {
-    async fn start(server: &Redis) -> Self {
-        let python = Python::with_redis().await;
-        let mut process = Command::new(python.path())
-            .args(["-c", include_str!("peer.py"), &server.port().to_string(), NAME])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()
-            .unwrap();
-        let stdin = process.stdin.take().unwrap();
-        let stdout = BufReader::new(process.stdout.take().unwrap()).lines();
-        let mut peer = Self { process, stdin, stdout, _python: python };
-        assert_eq!(peer.read_line(TEST_TIMEOUT).await, "ready");
-        peer
-    }
-
-    async fn send(&mut self, command: &str) {
-        self.stdin.write_all(format!("{command}\n").as_bytes()).await.unwrap();
-    }
-
-    async fn read_line(&mut self, limit: Duration) -> String {
-        let line = within(limit, "redis-py responds", self.stdout.next_line()).await;
-        line.unwrap().expect("the redis-py process exited")
-    }
-
-    async fn call(&mut self, command: &str) -> String {
-        self.send(command).await;
-        self.read_line(TEST_TIMEOUT).await
-    }
-}
-
 /// The interval between the attempts of a redis-py lock.
 const REDIS_PY_POLL: Duration = Duration::from_millis(100);
 
 /// Starts a server, a lockkit client without a prefix, and a redis-py peer for [`NAME`].
-async fn setup(params: &str) -> (Redis, lockkit_redis::RedisLock, Peer) {
+async fn setup(params: &str) -> (Redis, lockkit_redis::RedisLock, Peer, Arc<Python>) {
     let server = Redis::start().unwrap();
     let lock = client(&server, &format!("prefix=&{params}"));
-    let peer = Peer::start(&server).await;
-    (server, lock, peer)
+    let python = Python::with_redis().await;
+    let args = ["-c", include_str!("peer.py"), &server.port().to_string(), NAME];
+    let peer = Peer::start(Command::new(python.path()).args(args)).await;
+    (server, lock, peer, python)
 }
 
 #[tokio::test]
 #[ignore = "full tier: interop"]
 async fn redis_py_waits_for_a_lockkit_holder() {
     for params in ["", "fair=true", "layout=hash"] {
-        let (server, lock, mut peer) = setup(params).await;
+        let (server, lock, mut peer, _python) = setup(params).await;
         let guard = must_acquire(&lock, long_lived(NAME)).await;
         assert_eq!(peer.call("acquire 30 0").await, "refused", "{params}");
         peer.send("acquire 30 10").await;
-        let early = tokio::time::timeout(REDIS_PY_POLL * 3, peer.stdout.next_line()).await;
-        assert!(early.is_err(), "{params}: redis-py acquired a held lock: {early:?}");
+        let early = peer.try_read_line(REDIS_PY_POLL * 3).await;
+        assert!(early.is_none(), "{params}: redis-py acquired a held lock: {early:?}");
         guard.release().await.unwrap();
         assert_eq!(peer.read_line(REDIS_PY_POLL + SLACK).await, "granted", "{params}");
         assert_busy(&lock, long_lived(NAME), "redis-py holds it").await;
@@ -128,7 +82,7 @@ async fn redis_py_waits_for_a_lockkit_holder() {
 #[ignore = "full tier: interop"]
 async fn lockkit_waits_for_a_redis_py_holder() {
     for params in ["", "fair=true", "layout=hash"] {
-        let (_server, lock, mut peer) = setup(params).await;
+        let (_server, lock, mut peer, _python) = setup(params).await;
         // This lock has no TTL and redis-py publishes nothing, so only polling detects the release.
         assert_eq!(peer.call("acquire never 0").await, "granted");
         assert_busy(&lock, long_lived(NAME), "redis-py holds it").await;
@@ -155,7 +109,7 @@ async fn lockkit_waits_for_a_redis_py_holder() {
 #[tokio::test]
 #[ignore = "full tier: interop"]
 async fn a_late_release_never_frees_the_other_librarys_lock() {
-    let (server, lock, mut peer) = setup("").await;
+    let (server, lock, mut peer, _python) = setup("").await;
     // The lockkit claim expires, then redis-py acquires.
     let first = must_acquire(&lock, short_request(NAME, 200)).await;
     peer.send("acquire 30 10").await;
@@ -199,7 +153,7 @@ async fn a_late_release_never_frees_the_other_librarys_lock() {
 #[tokio::test]
 #[ignore = "full tier: interop"]
 async fn a_killed_redis_py_frees_the_key_within_its_ttl() {
-    let (_server, lock, mut peer) = setup("").await;
+    let (_server, lock, mut peer, _python) = setup("").await;
     assert_eq!(peer.call("acquire 1 0").await, "granted");
     let start = Instant::now();
     peer.process.kill().await.unwrap();
@@ -212,7 +166,7 @@ async fn a_killed_redis_py_frees_the_key_within_its_ttl() {
 #[tokio::test]
 #[ignore = "full tier: interop"]
 async fn a_redis_py_lock_can_be_inspected_and_force_released() {
-    let (_server, lock, mut peer) = setup("").await;
+    let (_server, lock, mut peer, _python) = setup("").await;
     let key = Key::new(NAME).unwrap();
     assert_eq!(peer.call("acquire 30 0").await, "granted");
     let holder = lock.inspect(&key).await.unwrap().expect("the lock is held");

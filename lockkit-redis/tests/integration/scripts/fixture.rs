@@ -9,10 +9,10 @@ use std::collections::HashMap;
 use conformance_tests::servers::{Redis, Reply, Resp};
 
 macro_rules! with_common {
-    ($name:literal) => {
+    ($($name:literal),+) => {
         concat!(
             include_str!("../../../src/format/scripts/common.lua"),
-            include_str!(concat!("../../../src/format/scripts/", $name, ".lua"))
+            $(include_str!(concat!("../../../src/format/scripts/", $name, ".lua"))),+
         )
     };
 }
@@ -21,10 +21,10 @@ pub(crate) const SCRIPTS: [(&str, &str); 8] = [
     ("acquire", with_common!("acquire")),
     ("renew", with_common!("renew")),
     ("release_plain", include_str!("../../../src/format/scripts/release_plain.lua")),
-    ("release", with_common!("release")),
-    ("linger", with_common!("linger")),
+    ("release", with_common!("redisson", "release")),
+    ("linger", with_common!("redisson", "linger")),
     ("inspect", with_common!("inspect")),
-    ("force_release", with_common!("force_release")),
+    ("force_release", with_common!("redisson", "force_release")),
     ("record_fence", include_str!("../../../src/format/scripts/record_fence.lua")),
 ];
 
@@ -328,7 +328,7 @@ impl Attempt {
         let (fair, ttl) = (if self.fair { "1" } else { "0" }, self.ttl.to_string());
         let text_args =
             [&self.token, &self.mode, &ttl, stage, fair, self.layout].map(str::as_bytes);
-        let bytes = [self.owner.as_slice(), self.label.as_slice(), REDISSON_CHANNEL];
+        let bytes = [self.owner.as_slice(), self.label.as_slice()];
         let args: Vec<_> = [CHANNEL].into_iter().chain(text_args).chain(bytes).collect();
         fixture.argv("acquire", &args)
     }

@@ -70,7 +70,7 @@ fn an_owner_reenters_and_each_claim_counts_once() {
         assert_eq!((fixture.release(&owned(9)), count()), (0, Some(2)));
         fixture.assert_ttl(BASE_KEY, LONG_TTL);
         assert_eq!((fixture.release(&owned(1)), count()), (1, Some(1)));
-        assert_eq!(redisson.drain(&fixture).len(), 0, "the owner still holds the lock");
+        assert_eq!(redisson.drain(&fixture), ["1", "0", "1", "0"], "the TTL was shortened twice");
         assert_eq!((fixture.release(&owned(3)), fixture.release(&owned(3))), (1, 0));
         assert_eq!(redisson.drain(&fixture), ["0"]);
         assert_eq!(subscriber.drain(&fixture).len(), 3, "one message for each release");

@@ -1,0 +1,84 @@
+//! Maps lock names to base keys, and back.
+
+use lockkit_core::{Core, Key, Names, Prefix};
+
+use super::keys::Keys;
+
+/// A client's prefix and the stored form of its lock names.
+#[derive(Debug, Clone)]
+pub(crate) struct Namespace {
+    pub(crate) prefix: Prefix,
+    /// `None` if the user has not chosen.
+    names: Option<Names>,
+}
+
+impl Namespace {
+    pub(crate) fn new(prefix: Prefix, names: Option<Names>) -> Self {
+        Self { prefix, names }
+    }
+
+    fn names(&self) -> Names {
+        self.names.unwrap_or_default()
+    }
+
+    pub(crate) fn keys(&self, key: &Key) -> Keys {
+        Keys::new(&self.prefix, &self.names().encode(key.as_str()))
+    }
+
+    /// Warns if `key` is probably meant to be shared with another library, but is encoded.
+    pub(crate) fn warn_if_encoded(&self, core: &Core, key: &Key) {
+        if self.names.is_none() && self.prefix.as_str().is_empty() {
+            core.warn_if_encoded(key);
+        }
+    }
+
+    /// A `SCAN` pattern that matches the base key of every name that starts with `name_prefix`.
+    pub(crate) fn pattern(&self, name_prefix: &str) -> Vec<u8> {
+        let mut pattern = Vec::new();
+        for byte in
+            self.prefix.as_str().bytes().chain(self.names().stored_prefix(name_prefix).bytes())
+        {
+            if b"*?[]^-\\".contains(&byte) {
+                pattern.push(b'\\');
+            }
+            pattern.push(byte);
+        }
+        pattern.push(b'*');
+        pattern
+    }
+
+    /// The name whose base key is `stored`. Returns `None` for helper keys, watermarks and keys that
+    /// no name maps to.
+    pub(crate) fn name_of(&self, stored: &[u8]) -> Option<Key> {
+        let stored = str::from_utf8(stored.strip_prefix(self.prefix.as_bytes())?).ok()?;
+        Key::new(self.names().decode(stored)?).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn namespace(prefix: &str, names: Names) -> Namespace {
+        Namespace::new(Prefix::new(prefix).unwrap(), Some(names))
+    }
+
+    #[test]
+    fn helper_keys_and_unrelated_keys_have_no_name() {
+        let (encoded, raw) = (namespace("p*:", Names::Encoded), namespace("p*:", Names::Raw));
+        assert_eq!(encoded.name_of(b"p*:a%20b").unwrap().as_str(), "a b");
+        assert_eq!(raw.name_of(b"p*:a%20b").unwrap().as_str(), "a%20b");
+        assert_eq!(encoded.name_of(b"p*:a b"), None);
+        for other in [&b"p*:\xffinfo{p*:a}"[..], b"p*:\xffwatermark:a", b"q:a", b"p*:"] {
+            assert_eq!((encoded.name_of(other), raw.name_of(other)), (None, None), "{other:?}");
+        }
+    }
+
+    #[test]
+    fn wildcards_are_escaped() {
+        let encoded = namespace("p*[1]:", Names::Encoded);
+        assert_eq!(encoded.pattern("a b"), b"p\\*\\[1\\]:a%20b*");
+        assert_eq!(encoded.pattern("."), b"p\\*\\[1\\]:*");
+        assert_eq!(namespace("", Names::Raw).pattern("a\\?"), b"a\\\\\\?*");
+    }
+}
