@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkit_core::url::{Address, Authority, ConnectUrl, Login, Params, TlsFiles};
-use lockkit_core::{Error, Prefix, Result, Settings};
+use lockkit_core::{Error, Names, Prefix, Result, Settings};
 
 /// Options of the etcd backend. Each has a URL parameter of the same name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -12,11 +12,15 @@ pub struct EtcdOptions {
     /// The prefix of every key, at most 128 bytes. Default: `lockkit:`. Leave it empty to share
     /// locks with `etcdctl lock` under the same name.
     pub prefix: String,
+    /// How names are stored. With [`Names::Raw`] and an empty prefix, a name is the key prefix that
+    /// Go's `concurrency.NewMutex` takes. The default, `None`, encodes names, and warns if that
+    /// changes one while the prefix is empty.
+    pub names: Option<Names>,
 }
 
 impl Default for EtcdOptions {
     fn default() -> Self {
-        Self { prefix: Prefix::DEFAULT.to_owned() }
+        Self { prefix: Prefix::DEFAULT.to_owned(), names: None }
     }
 }
 
@@ -73,6 +77,7 @@ pub(crate) fn parse(url: &ConnectUrl) -> Result<Config> {
         Prefix::new(&prefix)?;
         options.prefix = prefix;
     }
+    options.names = Names::read(&mut params)?;
     params.finish(scheme)?;
     Ok(Config { servers, connect, settings, options })
 }
@@ -191,6 +196,7 @@ mod tests {
             ("etcd://u:p@h?password=q", "given twice"),
             ("etcd://h?tls_ca=/x", "etcds:"),
             ("etcds://h?tls_cert=/x", "must be set together"),
+            ("etcd://h?names=plain", "`encoded`, `raw`"),
             ("etcd://h?db=1", "supported parameters: `connect_timeout`"),
         ] {
             let error = config(url).unwrap_err().to_string();

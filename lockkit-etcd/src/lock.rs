@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::check_watermark;
+use lockkit_core::support::{check_watermark, rejected};
 use lockkit_core::url::{ConnectUrl, TlsFiles};
 use lockkit_core::{
     Bare, Capabilities, Claim, Consistency, Contender, Core, Cursor, DistributedLock, Failover,
-    Fencing, Holder, Key, LeaseKind, Member, Page, Prefix, Result, Server, Settings, Which,
+    Fencing, Holder, Key, LeaseKind, Member, Names, Page, Prefix, Result, Server, Settings, Which,
 };
 
 use crate::admin::baseline;
@@ -54,7 +54,7 @@ impl EtcdLock {
         let connector = Arc::new(Connector::new(connect, core.clone())?);
         let endpoints =
             servers.into_iter().map(|server| Endpoint::new(server, Arc::clone(&connector)));
-        Ok(Self::new(core, Endpoints::new(endpoints.collect()), prefix))
+        Ok(Self::new(core, Endpoints::new(endpoints.collect()), prefix, options.names))
     }
 
     /// Uses the connection of an existing etcd client. Sends no request.
@@ -76,11 +76,11 @@ impl EtcdLock {
     ) -> Result<Self> {
         let prefix = Prefix::new(&options.prefix)?;
         let core = Core::new(capabilities(), settings);
-        Ok(Self::new(core, Endpoints::new(vec![Endpoint::external(client)]), prefix))
+        Ok(Self::new(core, Endpoints::new(vec![Endpoint::external(client)]), prefix, options.names))
     }
 
-    fn new(core: Core, endpoints: Endpoints, prefix: Prefix) -> Self {
-        Self { shared: Arc::new(Shared::new(core, endpoints, prefix)) }
+    fn new(core: Core, endpoints: Endpoints, prefix: Prefix, names: Option<Names>) -> Self {
+        Self { shared: Arc::new(Shared::new(core, endpoints, prefix, names)) }
     }
 
     /// Runs a request that is safe to repeat.
@@ -107,7 +107,11 @@ impl DistributedLock for EtcdLock {
     }
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
-        Box::new(EtcdContender::new(Arc::clone(&self.shared), claim))
+        self.shared.warn_if_encoded(&claim.key);
+        match self.shared.keys(&claim.key) {
+            Ok(keys) => Box::new(EtcdContender::new(Arc::clone(&self.shared), claim, keys)),
+            Err(error) => rejected(&error),
+        }
     }
 
     async fn ping(&self) -> Result<()> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::{Core, Key, Prefix};
+use lockkit_core::{Core, Key, Names, Prefix, Result};
 
 use crate::client::Endpoints;
 use crate::format::Keys;
@@ -18,18 +18,39 @@ pub(crate) struct Shared {
     pub(crate) notifier: Notifier,
     pub(crate) suffixes: Arc<KeySuffixPool>,
     pub(crate) prefix: Prefix,
+    names: Option<Names>,
 }
 
 impl Shared {
-    pub(crate) fn new(core: Core, endpoints: Endpoints, prefix: Prefix) -> Self {
+    pub(crate) fn new(
+        core: Core,
+        endpoints: Endpoints,
+        prefix: Prefix,
+        names: Option<Names>,
+    ) -> Self {
         let endpoints = Arc::new(endpoints);
         let leases = Leases::new(Arc::clone(&endpoints));
         let notifier = Notifier::new(Arc::clone(&endpoints));
-        Self { core, endpoints, leases, notifier, suffixes: KeySuffixPool::new(), prefix }
+        Self { core, endpoints, leases, notifier, suffixes: KeySuffixPool::new(), prefix, names }
     }
 
-    pub(crate) fn keys(&self, key: &Key) -> Keys {
-        Keys::new(&self.prefix, key)
+    pub(crate) fn names(&self) -> Names {
+        self.names.unwrap_or_default()
+    }
+
+    /// Fails if a raw name cannot be stored.
+    pub(crate) fn keys(&self, key: &Key) -> Result<Keys> {
+        match self.names() {
+            Names::Raw => Keys::raw(&self.prefix, key),
+            _ => Ok(Keys::new(&self.prefix, key)),
+        }
+    }
+
+    /// Warns if the user probably means to share the lock `key` with another library, but does not.
+    pub(crate) fn warn_if_encoded(&self, key: &Key) {
+        if self.names.is_none() && self.prefix.as_str().is_empty() {
+            self.core.warn_if_encoded(key);
+        }
     }
 
     /// The longest time between two acquire attempts of a waiter.

@@ -24,7 +24,7 @@
 // session/    session pool, rotated credentials, liveness proofs, batched renewal, orphan cleanup,
 //             uncontended fast path
 // client/     connections and TLS
-// format/     node names, node data and queue order
+// format/     paths, node names, node data, queue order, and the nodes of other recipes
 // config/     URL and options
 // error       classification of driver errors
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::check_watermark;
+use lockkit_core::support::{check_watermark, rejected};
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
     Bare, Capabilities, Claim, Consistency, Contender, Core, Cursor, DistributedLock, Failover,
@@ -121,7 +121,11 @@ impl DistributedLock for ZkLock {
     }
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
-        Box::new(ZkContender::new(Arc::clone(&self.store), claim))
+        self.store.warn_if_encoded(&claim.key);
+        match self.store.lock_path(&claim.key) {
+            Ok(lock) => Box::new(ZkContender::new(Arc::clone(&self.store), claim, lock)),
+            Err(error) => rejected(&error),
+        }
     }
 
     async fn ping(&self) -> Result<()> {
@@ -153,8 +157,9 @@ impl DistributedLock for ZkLock {
     }
 
     fn bare(&self, key: Key) -> Bare {
-        let (lock, runtime) = (self.store.namespace.lock_path(&key), Handle::try_current().ok());
-        Bare::new(self.core(), baseline::cycle(Arc::clone(&self.store), lock, runtime))
+        let (lock, runtime) = (self.store.lock_path(&key), Handle::try_current().ok());
+        let store = Arc::clone(&self.store);
+        Bare::new(self.core(), async move { baseline::cycle(store, lock?, runtime).await })
     }
 
     async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {

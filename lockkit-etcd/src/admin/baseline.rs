@@ -11,8 +11,9 @@ use crate::error::from_driver;
 use crate::shared::Shared;
 
 pub(crate) fn cycle(shared: &Arc<Shared>, key: &Key) -> Bare {
-    let name = [shared.keys(key).base(), &b"bare"[..]].concat();
-    Bare::new(&shared.core, run(Arc::clone(shared), name, Handle::try_current().ok()))
+    let name = shared.keys(key).map(|keys| [keys.base(), &b"bare"[..]].concat());
+    let (owned, runtime) = (Arc::clone(shared), Handle::try_current().ok());
+    Bare::new(&shared.core, async move { run(owned, name?, runtime).await })
 }
 
 /// Uses the same endpoint and connection as a claim of this caller would.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use etcd_client::{
     Compare, CompareOp, DeleteOptions, GetOptions, KeyValue, SortOrder, SortTarget, Txn, TxnOp,
 };
-use lockkit_core::{Holder, Key, Mode, Result, Which};
+use lockkit_core::{Holder, Key, Mode, Names, Result, Which};
 
 use crate::format::{Keys, holder, value};
 use crate::shared::Shared;
@@ -19,6 +19,9 @@ const DELETES_PER_TXN: usize = 100;
 
 /// Each lease costs one request, so no expiry is reported for holders on more leases than this.
 const MAX_LEASE_LOOKUPS: usize = 8;
+
+const BLOCKED_BY_UNRELATED_KEY: &str = "a lock has no holder, but is blocked by another etcd key \
+    under `NAME/`, such as a claim on a nested name; list them with `etcdctl get --prefix`";
 
 /// Counts the holders in a queue, given the modes of its claims from oldest to newest.
 fn count_holders(modes: impl Iterator<Item = Mode>) -> usize {
@@ -50,15 +53,32 @@ impl Shared {
         Ok((response.take_kvs(), count))
     }
 
+    /// Whether `kv` is a claim on this lock. Other keys in its range block the lock too, but a forced
+    /// release must not delete them.
+    fn is_claim(&self, keys: &Keys, kv: &KeyValue) -> bool {
+        // A raw name may be the parent of an application's own keys. Every claim has a lease.
+        keys.owns(kv.key()) && (kv.lease() != 0 || self.names() != Names::Raw)
+    }
+
+    /// Returns the claims in `queue` that hold the lock. Warns if an unrelated key blocks it instead.
+    fn holders<'a>(&self, keys: &Keys, queue: &'a [KeyValue]) -> Vec<&'a KeyValue> {
+        if queue.first().is_some_and(|first| !self.is_claim(keys, first)) {
+            self.core.warn(BLOCKED_BY_UNRELATED_KEY);
+        }
+        let count = count_holders(queue.iter().map(|kv| keys.mode(kv.key())));
+        queue.iter().take(count).filter(|kv| self.is_claim(keys, kv)).collect()
+    }
+
     pub(crate) async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        let (keys, timeout) = (self.keys(key), self.core.op_timeout());
+        let (keys, timeout) = (self.keys(key)?, self.core.op_timeout());
         let (queue, count) = self.read_queue(&keys, timeout).await?;
-        let Some(first) = queue.first() else { return Ok(None) };
-        let holders = count_holders(queue.iter().map(|kv| keys.mode(kv.key())));
+        let holders = self.holders(&keys, &queue);
+        let Some(first) = holders.first() else { return Ok(None) };
+        let unrelated = queue.iter().filter(|kv| !self.is_claim(&keys, kv)).count();
         let mut holder = holder(&keys, first);
-        holder.holders = holders;
-        holder.waiting = Some(count.saturating_sub(holders));
-        holder.expires_in = self.expires_in(queue.iter().take(holders), timeout).await?;
+        holder.holders = holders.len();
+        holder.waiting = Some(count.saturating_sub(holders.len() + unrelated));
+        holder.expires_in = self.expires_in(holders.into_iter(), timeout).await?;
         Ok(Some(self.core.settings().fence_offset.apply_to(holder)))
     }
 
@@ -90,15 +110,15 @@ impl Shared {
         let Some(which) = self.core.settings().fence_offset.remove_from(which) else {
             return Ok(false);
         };
-        let (keys, timeout) = (self.keys(key), self.core.op_timeout());
+        let (keys, timeout) = (self.keys(key)?, self.core.op_timeout());
         let (queue, _) = self.read_queue(&keys, timeout).await?;
-        let holders = count_holders(queue.iter().map(|kv| keys.mode(kv.key())));
         let selected = |kv: &&KeyValue| match which {
             Which::Fence(fence) => u64::try_from(kv.create_revision()) == Ok(fence),
             Which::Token(token) => value::has_token(kv.value(), token),
             _ => true,
         };
-        let selected: Vec<&KeyValue> = queue.iter().take(holders).filter(selected).collect();
+        let selected: Vec<&KeyValue> =
+            self.holders(&keys, &queue).into_iter().filter(selected).collect();
         let mut deleted = false;
         for part in selected.chunks(DELETES_PER_TXN) {
             deleted |= self.delete_unchanged(part, timeout).await?;

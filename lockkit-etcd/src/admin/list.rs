@@ -1,11 +1,12 @@
 //! Lists the locks that are held.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use etcd_client::{GetOptions, KeyValue, SortOrder, SortTarget};
-use lockkit_core::listing::{behind, stored_prefix};
-use lockkit_core::{Cursor, Key, Page, Result, encoding};
+use lockkit_core::listing::behind;
+use lockkit_core::{Cursor, Key, Names, Page, Result};
 
 use crate::shared::Shared;
 
@@ -14,8 +15,8 @@ const PAGE_SIZE: i64 = 1000;
 
 impl Shared {
     pub(crate) async fn list(&self, name_prefix: &str, from: Option<&Cursor>) -> Result<Page> {
-        let prefix = self.prefix.as_bytes();
-        let range = [prefix, stored_prefix(name_prefix).as_bytes()].concat();
+        let (prefix, names) = (self.prefix.as_bytes(), self.names());
+        let range = [prefix, names.stored_prefix(name_prefix).as_bytes()].concat();
         let from = from.map_or(range.clone(), |from| [prefix, from.as_bytes()].concat());
         // etcd rejects an empty key; `\0` is the lowest valid one.
         let (start, end) = (if from.is_empty() { vec![0] } else { from }, behind(&range));
@@ -27,11 +28,13 @@ impl Shared {
         };
         let response = self.endpoints.call(self.core.op_timeout(), send).await?.value;
         let page = self.with_leases(response.kvs()).await?;
-        let names = page.iter().filter_map(|kv| lock_name(prefix, kv));
-        let mut keys: Vec<_> = names.filter(|name| name.starts_with(name_prefix)).collect();
-        keys.dedup();
+        let held = page.iter().filter_map(|kv| lock_name(prefix, names, kv));
+        let mut keys: Vec<_> = held.filter(|name| name.starts_with(name_prefix)).collect();
+        // The claims of a raw name are not adjacent if another name is nested in it.
+        let mut seen = HashSet::new();
+        keys.retain(|name| seen.insert(name.clone()));
         let next = if response.more() {
-            response.kvs().last().map(|kv| cursor_after(prefix, kv))
+            response.kvs().last().map(|kv| cursor_after(prefix, names, kv))
         } else {
             None
         };
@@ -60,20 +63,20 @@ impl Shared {
 }
 
 /// The name of the lock that `kv` belongs to, or `None` if it is not a claim.
-fn lock_name(prefix: &[u8], kv: &KeyValue) -> Option<String> {
+fn lock_name(prefix: &[u8], names: Names, kv: &KeyValue) -> Option<String> {
     let rest = kv.key().strip_prefix(prefix)?;
-    let slash = rest.iter().position(|byte| *byte == b'/')?;
+    let slash = rest.iter().rposition(|byte| *byte == b'/')?;
     // Every claim has a lease. With an empty prefix, the range also contains unrelated keys.
     let claim = kv.lease() != 0;
-    claim.then(|| encoding::decode(std::str::from_utf8(&rest[..slash]).ok()?)).flatten()
+    claim.then(|| names.decode(std::str::from_utf8(&rest[..slash]).ok()?)).flatten()
 }
 
-/// A cursor that skips this key and all other claims of the same lock.
-fn cursor_after(prefix: &[u8], kv: &KeyValue) -> Cursor {
+/// A cursor that skips this key and, unless names can nest, all other claims of the same lock.
+fn cursor_after(prefix: &[u8], names: Names, kv: &KeyValue) -> Cursor {
     let rest = kv.key().strip_prefix(prefix).unwrap_or_default();
     Cursor::new(match rest.iter().position(|byte| *byte == b'/') {
         // `0` is the byte after `/`.
-        Some(slash) => [&rest[..slash], b"0"].concat(),
-        None => [rest, &[0]].concat(),
+        Some(slash) if names != Names::Raw => [&rest[..slash], b"0"].concat(),
+        _ => [rest, &[0]].concat(),
     })
 }

@@ -20,7 +20,7 @@ use lockkit_core::{
 use tokio::time::Instant;
 
 use crate::client::{CallError, Response};
-use crate::format::value;
+use crate::format::{Keys, value};
 use crate::notify::WatchHandle;
 use crate::session::{Acknowledgement, HeldKey, KeySuffix, LeaseRef, ServerLease};
 use crate::shared::Shared;
@@ -54,9 +54,8 @@ pub(crate) struct EtcdContender {
 }
 
 impl EtcdContender {
-    pub(crate) fn new(shared: Arc<Shared>, claim: Claim) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>, claim: Claim, keys: Keys) -> Self {
         let value = value::encode(&claim, SystemTime::now());
-        let keys = shared.keys(&claim.key);
         let suffix = shared.suffixes.take(keys.base());
         let txns = ClaimTxns::new(keys, &claim, &suffix.name(), value);
         Self {

@@ -13,13 +13,15 @@
 //! The suffix only makes concurrent claims distinct, and is reused. A claim is identified by its
 //! create revision and by the claim token in its value.
 //!
-//! Encoded names contain no slash, so the keys of one lock are never under the base of another.
+//! Encoded names contain no slash, so the keys of one lock are never under the base of another. Raw
+//! names can nest: the claims of `a/b` are under the base of `a`, where they count as exclusive
+//! claims, as they do for Go's mutex. A claim belongs to the name before its last slash.
 
 use std::num::NonZeroU32;
 use std::ops::Range;
 use std::sync::Arc;
 
-use lockkit_core::{Key, Mode, Prefix};
+use lockkit_core::{Error, Key, Mode, Prefix, Result};
 
 /// A byte that never occurs in a name, whether or not it is encoded.
 const RESERVED_BYTE: u8 = 0xFF;
@@ -42,8 +44,29 @@ pub(crate) struct Keys {
 
 impl Keys {
     pub(crate) fn new(prefix: &Prefix, key: &Key) -> Self {
-        let base = [prefix.as_bytes(), key.encoded().as_bytes(), b"/"].concat();
-        Self { base: base.into() }
+        Self::of_stored_name(prefix, &key.encoded())
+    }
+
+    /// Uses `key` unchanged. Fails if its claims would look like readers or permits of another lock.
+    pub(crate) fn raw(prefix: &Prefix, key: &Key) -> Result<Self> {
+        let has = |marker: &&str| key.as_str().split('/').skip(1).any(|s| s.starts_with(marker));
+        match [SHARED_MARKER, PERMIT_MARKER].into_iter().find(has) {
+            Some(marker) => Err(Error::configuration(format!(
+                "cannot store `{key}` in etcd with `names=raw`: `/{marker}` marks the mode of a \
+                 claim on the name before it"
+            ))),
+            None => Ok(Self::of_stored_name(prefix, key.as_str())),
+        }
+    }
+
+    fn of_stored_name(prefix: &Prefix, name: &str) -> Self {
+        Self { base: [prefix.as_bytes(), name.as_bytes(), b"/"].concat().into() }
+    }
+
+    /// Whether `key` belongs to this lock, and not to a nested name or a longer prefix.
+    pub(crate) fn owns(&self, key: &[u8]) -> bool {
+        let suffix = key.strip_prefix(&*self.base);
+        suffix.is_some_and(|suffix| !suffix.contains(&b'/') && !suffix.contains(&RESERVED_BYTE))
     }
 
     fn with_suffix(&self, suffix: &str) -> Vec<u8> {
@@ -80,7 +103,7 @@ impl Keys {
         match mode {
             Mode::Permit { .. } => self.without(&marker(mode)),
             // Permits of any limit.
-            _ => vec![self.with_suffix("~p")..self.with_suffix("~q")],
+            _ => vec![self.with_suffix(PERMIT_MARKER)..self.with_suffix("~q")],
         }
     }
 
@@ -109,11 +132,12 @@ impl Keys {
 }
 
 const SHARED_MARKER: &str = "~s-";
+const PERMIT_MARKER: &str = "~p";
 
 fn marker(mode: Mode) -> String {
     match mode {
         Mode::Shared => SHARED_MARKER.to_owned(),
-        Mode::Permit { limit } => format!("~p{limit}-"),
+        Mode::Permit { limit } => format!("{PERMIT_MARKER}{limit}-"),
         _ => String::new(),
     }
 }

@@ -10,6 +10,10 @@ use lockkit_etcd::EtcdLock;
 
 pub(crate) const PREFIX: &str = "t:";
 
+/// Names that encoding would change.
+pub(crate) const RAW_NAMES: [&str; 6] =
+    ["/locks/orders/42", "order:{42}", "user@example.com", "订单:1", "night ly", "/my-lock/"];
+
 /// Starts a server, and a fault-injecting proxy in front of it.
 pub(crate) fn proxied_server() -> (Etcd, Proxy) {
     let etcd = Etcd::start().unwrap();
@@ -20,6 +24,11 @@ pub(crate) fn proxied_server() -> (Etcd, Proxy) {
 pub(crate) fn client(servers: &[SocketAddr], params: &str) -> EtcdLock {
     let servers: Vec<_> = servers.iter().map(ToString::to_string).collect();
     let url = format!("etcd://{}?prefix={PREFIX}&{params}", servers.join(","));
+    EtcdLock::from_url(&ConnectUrl::parse(&url).unwrap()).unwrap()
+}
+
+pub(crate) fn unprefixed_client(server: &Etcd, params: &str) -> EtcdLock {
+    let url = format!("etcd://{}?prefix=&{params}", server.address());
     EtcdLock::from_url(&ConnectUrl::parse(&url).unwrap()).unwrap()
 }
 

@@ -1,31 +1,27 @@
 //! Sharing a lock with `etcdctl lock`, which uses Go's `concurrency.Mutex`.
 
+mod go;
+
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use crate::clients::*;
 use conformance_tests::servers::Etcd;
-use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, Key, LockExt, Mode, Request, Which};
-use lockkit_etcd::EtcdLock;
 
 const NAME: &str = "order:lock:1001";
+const LONG_TTL: &str = "ttl=60s";
 const TIMEOUT: Duration = Duration::from_secs(10);
-
-fn unprefixed_client(server: &Etcd) -> EtcdLock {
-    let url = format!("etcd://{}?prefix=&ttl=60s", server.address());
-    EtcdLock::from_url(&ConnectUrl::parse(&url).unwrap()).unwrap()
-}
 
 /// An `etcdctl lock` process, which is killed on drop.
 struct Etcdctl(Child);
 
 impl Etcdctl {
-    fn lock(server: &Etcd) -> Self {
+    fn lock(server: &Etcd, name: &str) -> Self {
         let child = Command::new("etcdctl")
             .env("ETCDCTL_API", "3")
             .args(["--endpoints", &server.address().to_string()])
-            .args(["lock", "--ttl", "5", NAME])
+            .args(["lock", "--ttl", "5", name])
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
@@ -56,12 +52,13 @@ async fn wait_for_queue_len(server: &Etcd, count: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lockkit_and_etcdctl_share_one_queue() {
     let server = Etcd::start().unwrap();
-    let lock = unprefixed_client(&server);
+    let lock = unprefixed_client(&server, LONG_TTL);
     let ours = must_acquire(&lock, NAME).await;
-    let theirs = Etcdctl::lock(&server);
+    let theirs = Etcdctl::lock(&server, NAME);
     wait_for_queue_len(&server, 2).await;
-    let next =
-        tokio::spawn(unprefixed_client(&server).acquire(Request::new(NAME).timeout(TIMEOUT * 5)));
+    let next = tokio::spawn(
+        unprefixed_client(&server, LONG_TTL).acquire(Request::new(NAME).timeout(TIMEOUT * 5)),
+    );
     wait_for_queue_len(&server, 3).await;
     let order: Vec<_> = server.keys(NAME).unwrap().into_iter().map(|key| key.key).collect();
     ours.release().await.unwrap();
@@ -81,8 +78,8 @@ async fn lockkit_and_etcdctl_share_one_queue() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_lock_excludes_every_mode() {
     let server = Etcd::start().unwrap();
-    let lock = unprefixed_client(&server);
-    let _theirs = Etcdctl::lock(&server);
+    let lock = unprefixed_client(&server, LONG_TTL);
+    let _theirs = Etcdctl::lock(&server, NAME);
     wait_for_queue_len(&server, 1).await;
     let brief = || Request::new(NAME).timeout(Duration::from_millis(100));
     assert!(lock.acquire(brief()).await.unwrap_err().is_not_acquired());
@@ -95,11 +92,24 @@ async fn etcdctl_lock_excludes_every_mode() {
     must_acquire(&lock, NAME).await.release().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn etcdctl_lock_excludes_a_raw_name() {
+    let server = Etcd::start().unwrap();
+    let lock = unprefixed_client(&server, "names=raw");
+    for name in RAW_NAMES {
+        let theirs = Etcdctl::lock(&server, name);
+        eventually(TIMEOUT, "etcdctl holds", || server.keys(name).unwrap().len() == 1).await;
+        assert!(lock.try_acquire(name).await.unwrap().is_none(), "{name}");
+        theirs.release();
+        must_acquire(&lock, Request::new(name).timeout(TIMEOUT)).await.release().await.unwrap();
+    }
+}
+
 /// A new permit must fail immediately instead of overtaking the foreign waiter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn foreign_waiter_blocks_new_permits() {
     let server = Etcd::start().unwrap();
-    let lock = unprefixed_client(&server);
+    let lock = unprefixed_client(&server, LONG_TTL);
     let three = std::num::NonZeroU32::new(3).unwrap();
     let ours = lock.permit(NAME, three).await.unwrap();
     let foreign_key = format!("{NAME}/694d77aa9e38260f");

@@ -17,6 +17,8 @@ mod latency;
 mod moves;
 mod outage;
 mod permissions;
+mod raw_names;
 mod read_only;
 mod repeated_try;
 mod tls;
+mod watermarks;

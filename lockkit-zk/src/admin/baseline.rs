@@ -8,6 +8,7 @@ use zookeeper_client::{CreateMode, Error as ZkError};
 
 use crate::client::pipelined;
 use crate::error::classify;
+use crate::format::queue::parse_claims;
 use crate::store::Store;
 
 pub(crate) async fn cycle(store: Arc<Store>, lock: String, runtime: Option<Handle>) -> Result<()> {
@@ -29,7 +30,9 @@ async fn send_requests(store: &Arc<Store>, lock: String, runtime: Option<Handle>
         let (created, listed) = pipelined(created, zk.list_children(&lock)).await;
         match created {
             Ok((_, sequence)) => {
-                let uncontended = listed.map_err(to_error)?.len() == 1;
+                // The other children may be the nodes of nested names.
+                let children = listed.map_err(to_error)?;
+                let uncontended = children.len() == 1 || parse_claims(children).len() == 1;
                 zk.delete(&format!("{path_prefix}{sequence}"), None).await.map_err(to_error)?;
                 return if uncontended { Ok(()) } else { Err(Bare::busy()) };
             }

@@ -11,15 +11,21 @@ use crate::session::Session;
 use crate::store::{Store, nodes};
 
 impl Store {
+    /// Fails if the queue is empty but a recipe that ignores lockkit's claims uses the lock node,
+    /// because the lock is then not free.
     async fn read_queue(&self, lock: &str) -> RequestResult<(Arc<Session>, WaitQueue)> {
         let session = self.default_session().await?;
         let children = nodes::children(&session, lock).await?;
+        let recipe = nodes::foreign_recipe(&session, lock, &children).await?;
         let queue = nodes::sort_queue(&session, lock, queue::parse_claims(children)).await?;
-        Ok((session, queue))
+        match recipe {
+            Some(recipe) if queue.head().is_none() => Err(recipe.error(lock)),
+            _ => Ok((session, queue)),
+        }
     }
 
     pub(crate) async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        let lock = self.namespace.lock_path(key);
+        let lock = self.lock_path(key)?;
         self.with_retries(|| self.inspect_once(&lock)).await
     }
 
@@ -37,7 +43,7 @@ impl Store {
     }
 
     pub(crate) async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
-        let lock = self.namespace.lock_path(key);
+        let lock = self.lock_path(key)?;
         let Some(which) = self.core.settings().fence_offset.remove_from(which) else {
             return Ok(false);
         };

@@ -9,10 +9,14 @@ use crate::store::{Store, nodes};
 
 /// The number of locks checked per page. ZooKeeper has no pagination, so every page fetches the
 /// names of all locks.
-const PAGE_SIZE: usize = 100;
+pub(super) const PAGE_SIZE: usize = 100;
 
 impl Store {
     pub(crate) async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
+        if self.has_raw_names() {
+            let from = from.map_or(&[][..], Cursor::as_bytes);
+            return self.with_retries(|| self.read_raw_page(prefix, from)).await;
+        }
         let from = from.map_or(prefix.as_bytes(), Cursor::as_bytes);
         self.with_retries(|| self.read_page(prefix, from)).await
     }

@@ -3,6 +3,7 @@
 pub(crate) mod baseline;
 mod inspect;
 mod list;
+mod list_raw;
 mod members;
 mod preflight;
 mod servers;

@@ -6,7 +6,7 @@ mod options;
 use std::time::Duration;
 
 use lockkit_core::url::{Address, Authority, ConnectUrl, Login, Params, TlsFiles};
-use lockkit_core::{Error, Prefix, Result, Settings};
+use lockkit_core::{Error, Names, Prefix, Result, Settings};
 use zookeeper_client::Acls;
 
 pub use options::{Layout, ZkOptions};
@@ -118,6 +118,7 @@ fn parse_options(params: &mut Params) -> Result<ZkOptions> {
         Prefix::new(&prefix)?;
         options.prefix = prefix;
     }
+    options.names = Names::read(params)?;
     let layouts = [("lock", Layout::Lock), ("rw", Layout::ReadWrite)];
     options.layout = params.choice("layout", &layouts)?.unwrap_or_default();
     match params.text("acl")?.as_deref() {
@@ -211,6 +212,7 @@ mod tests {
             ("zks://h?tls_insecure=true", "always verifies"),
             ("zk://h?acl=bob", "world:anyone:cdrwa"),
             ("zk://h?layout=x", "`lock`, `rw`"),
+            ("zk://h?names=plain", "`encoded`, `raw`"),
             ("zk://h?prefix=/x", "locks/"),
             ("zk://h?tls_ca=/x", "zks:"),
             ("zks://h", "tls_ca"),

@@ -1,6 +1,6 @@
 //! Public options of the ZooKeeper backend.
 
-use lockkit_core::Prefix;
+use lockkit_core::{Names, Prefix};
 use zookeeper_client::{Acl, Acls};
 
 /// ZooKeeper-specific options. Each field has a URL parameter of the same name.
@@ -10,6 +10,10 @@ pub struct ZkOptions {
     /// The prefix of every key, at most 128 bytes. Each slash adds a level of parent nodes. Leave
     /// it empty to share locks with other libraries. Default: `lockkit:`.
     pub prefix: String,
+    /// How names are stored. With [`Names::Raw`] and an empty prefix, a name such as
+    /// `/locks/orders/42` is the path that Curator and kazoo take. The default, `None`, encodes
+    /// names, and warns if that changes one while the prefix is empty.
+    pub names: Option<Names>,
     /// The naming scheme of claim nodes. Default: [`Layout::Lock`].
     pub layout: Layout,
     /// The ACL of the nodes that this client creates. Default: `world:anyone:cdrwa`.
@@ -19,7 +23,7 @@ pub struct ZkOptions {
 impl Default for ZkOptions {
     fn default() -> Self {
         let acl = Acls::anyone_all().to_vec();
-        Self { prefix: Prefix::DEFAULT.to_owned(), layout: Layout::default(), acl }
+        Self { prefix: Prefix::DEFAULT.to_owned(), names: None, layout: Layout::default(), acl }
     }
 }
 

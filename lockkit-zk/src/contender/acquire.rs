@@ -10,8 +10,8 @@ use zookeeper_client::{CreateMode, Error as ZkError};
 use super::{Node, ZkContender, busy};
 use crate::client::{pipelined, retry_delay};
 use crate::error::{RequestError, RequestResult, classify, classify_create};
-use crate::format::encode_label;
 use crate::format::queue::{self, Predecessor, WaitQueue};
+use crate::format::{encode_label, foreign};
 use crate::session::Session;
 use crate::store::{Retries, nodes};
 
@@ -167,7 +167,8 @@ impl ZkContender {
         self.snapshot(session, Some(proof.sent), children).await
     }
 
-    /// Builds the queue from `children`, and deletes any duplicate nodes of this claim.
+    /// Builds the queue from `children`, and deletes any duplicate nodes of this claim. Leaves the
+    /// queue and fails if a recipe that ignores lockkit's claims uses the lock node.
     async fn snapshot(
         &mut self,
         session: &Arc<Session>,
@@ -175,6 +176,11 @@ impl ZkContender {
         children: Vec<String>,
     ) -> RequestResult<Option<Snapshot>> {
         let Some(node) = &self.node else { return Ok(None) };
+        if let Some(recipe) = nodes::foreign_recipe(session, &self.paths.lock, &children).await? {
+            self.dequeue(session).await?;
+            return Err(recipe.error(&self.paths.lock));
+        }
+        self.idle_semaphore = foreign::has_leases(&children);
         let mut claims = queue::parse_claims(children);
         // Duplicates come from a delayed request, or from an old session that has yet to expire.
         let own = claims.extract_if(.., |n| n.name != node.name && self.paths.owns(&n.name));
@@ -227,7 +233,10 @@ impl ZkContender {
                     return Ok(None);
                 };
                 let fence = u64::try_from(node.czxid).ok();
-                node.uncontended_sequence = (queue.len() == 1).then_some(sequence);
+                // A semaphore's new lease is not a child of the lock node, so it takes no sequence
+                // number, and the fast path would miss it.
+                let alone = queue.len() == 1 && !self.idle_semaphore;
+                node.uncontended_sequence = alone.then_some(sequence);
                 self.finish_waiting(session);
                 Ok(Some(Attempt::Granted { fence, lease: session.lease(sent) }))
             }

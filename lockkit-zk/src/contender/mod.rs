@@ -44,6 +44,8 @@ pub(crate) struct ZkContender {
     watch: Option<PredecessorWatch>,
     /// Whether the claim has had to wait for a predecessor.
     waited: bool,
+    /// Whether the last listing showed the nodes of a Curator semaphore, which was not in use.
+    idle_semaphore: bool,
     /// The name of the queue's head if its mode is incompatible, and when it was first seen there.
     incompatible_head: Option<(String, Instant)>,
 }
@@ -68,8 +70,8 @@ impl Node {
 }
 
 impl ZkContender {
-    pub(crate) fn new(store: Arc<Store>, claim: Claim) -> Self {
-        let paths = store.namespace.claim_paths(&claim);
+    pub(crate) fn new(store: Arc<Store>, claim: Claim, lock: String) -> Self {
+        let paths = store.namespace.claim_paths(lock, &claim);
         Self {
             store,
             claim,
@@ -83,6 +85,7 @@ impl ZkContender {
             predecessor: None,
             watch: None,
             waited: false,
+            idle_semaphore: false,
             incompatible_head: None,
         }
     }

@@ -1,7 +1,9 @@
 //! The stored format: node names, node data and queue order. Released versions depend on it.
 
+pub(crate) mod foreign;
 pub(crate) mod names;
 pub(crate) mod queue;
+pub(crate) mod raw;
 
 use lockkit_core::Holder;
 use zookeeper_client::Stat;

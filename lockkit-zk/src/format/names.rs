@@ -1,9 +1,9 @@
 //! Builds and parses the paths of lock nodes and claim nodes.
 //!
 //! **Do not change this format.** Mutual exclusion with other lockkit versions and with Curator
-//! depends on it. A lock is the node `root/prefix + encoded key`. Each claim is a child whose name
-//! holds the claim token as a UUID, its mode, and the sequence number `N` that the server
-//! appends:
+//! depends on it. A lock is the node `root/prefix + encoded key`; see [`super::raw`] for unencoded
+//! keys. Each claim is a child whose name holds the claim token as a UUID, its mode, and the sequence
+//! number `N` that the server appends:
 //!
 //! | claim | [`Layout::Lock`] | [`Layout::ReadWrite`] |
 //! | --- | --- | --- |
@@ -16,10 +16,11 @@
 
 use lockkit_core::{Claim, Error, Key, Mode, Prefix, Result, Token, encoding};
 
+use super::raw::RawNames;
 use crate::config::Layout;
 
 /// Not a valid escape sequence, so no encoded key ends with it.
-const WATERMARK_SUFFIX: &str = "%watermark";
+pub(super) const WATERMARK_SUFFIX: &str = "%watermark";
 
 /// Maps keys to paths under a client's root and prefix.
 #[derive(Debug, Clone)]
@@ -50,9 +51,14 @@ impl Namespace {
         Ok(Self { path_prefix, layout })
     }
 
-    /// The path of the lock node for `key`.
+    /// The path of the lock node for the encoded `key`.
     pub(crate) fn lock_path(&self, key: &Key) -> String {
         format!("{}{}", self.path_prefix, encoding::encode(key.as_str()))
+    }
+
+    /// Maps unencoded names to paths under the same root and prefix.
+    pub(crate) fn raw(&self) -> RawNames<'_> {
+        RawNames::new(&self.path_prefix)
     }
 
     /// The path of the node whose children record the watermark `name`.
@@ -72,8 +78,8 @@ impl Namespace {
         encoding::decode(child.strip_prefix(name_prefix)?)
     }
 
-    pub(crate) fn claim_paths(&self, claim: &Claim) -> ClaimPaths {
-        ClaimPaths::new(self.lock_path(&claim.key), self.layout, claim.token, claim.mode)
+    pub(crate) fn claim_paths(&self, lock: String, claim: &Claim) -> ClaimPaths {
+        ClaimPaths::new(lock, self.layout, claim.token, claim.mode)
     }
 }
 
@@ -136,9 +142,8 @@ pub(crate) struct ParsedName {
     pub(crate) token: Option<Token>,
 }
 
-/// Parses the name of a lock node's child, or returns `None` if it is not a claim. Also accepts
-/// kazoo's markers, `__lock__` and `__rlock__`.
-pub(crate) fn parse(child: &str) -> Option<ParsedName> {
+/// Splits the name of a sequential node into the part that its creator chose and its number.
+pub(super) fn split_sequence(child: &str) -> Option<(&str, i32)> {
     let digits = child.bytes().rev().take_while(u8::is_ascii_digit).count();
     // The sequence number has at least ten characters, including any minus sign.
     let split = child.len() - digits;
@@ -148,7 +153,13 @@ pub(crate) fn parse(child: &str) -> Option<ParsedName> {
         split
     };
     let (head, sequence) = child.split_at(split);
-    let sequence = (sequence.len() >= 10).then(|| sequence.parse().ok()).flatten()?;
+    Some((head, (sequence.len() >= 10).then(|| sequence.parse().ok()).flatten()?))
+}
+
+/// Parses the name of a lock node's child, or returns `None` if it is not a claim. Also accepts
+/// kazoo's markers, `__lock__` and `__rlock__`.
+pub(crate) fn parse(child: &str) -> Option<ParsedName> {
+    let (head, sequence) = split_sequence(child)?;
     let token = parse_token(head);
     let mode = if let Some(head) = head.strip_suffix("lock-") {
         if !(head.is_empty() || head.ends_with('-')) {
@@ -174,7 +185,7 @@ fn permit_or_exclusive(head: &str) -> Mode {
     limit.map_or(Mode::Exclusive, |limit| Mode::Permit { limit })
 }
 
-fn parse_token(head: &str) -> Option<Token> {
+pub(super) fn parse_token(head: &str) -> Option<Token> {
     let uuid = head.strip_prefix(PROTECTED_PREFIX)?.get(..UUID_LEN)?;
     uuid.parse().ok()
 }

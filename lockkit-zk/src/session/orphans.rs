@@ -105,7 +105,7 @@ mod tests {
         let session = lock.store.sessions.for_ttl(ttl).await.unwrap();
         let mut claim = Claim::new(Key::new("orphan").unwrap(), Mode::Exclusive, ttl);
         claim.token = token;
-        let names = lock.store.namespace.claim_paths(&claim);
+        let names = lock.store.namespace.claim_paths("/orphan".to_owned(), &claim);
         let node = CreateMode::EphemeralSequential.with_acls(Acls::anyone_all());
         session.zk.create(&names.node_prefix, &[], &node).await.unwrap();
         drop(session);

@@ -7,7 +7,7 @@ mod retries;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::{Core, Prefix, Result};
+use lockkit_core::{Core, Key, Names, Prefix, Result};
 use zookeeper_client::{Acls, CreateMode, CreateOptions, Error as ZkError};
 
 use self::containers::Containers;
@@ -41,6 +41,26 @@ impl Store {
         let namespace = Namespace::new(root, &Prefix::new(&options.prefix)?, options.layout)?;
         let (baseline_session, containers) = Default::default();
         Ok(Self { core, sessions, namespace, baseline_session, containers, options })
+    }
+
+    pub(crate) fn has_raw_names(&self) -> bool {
+        self.options.names == Some(Names::Raw)
+    }
+
+    /// The path of the lock node for `key`. Fails if a raw name cannot be stored.
+    pub(crate) fn lock_path(&self, key: &Key) -> Result<String> {
+        if self.has_raw_names() {
+            self.namespace.raw().lock_path(key)
+        } else {
+            Ok(self.namespace.lock_path(key))
+        }
+    }
+
+    /// Warns if the user probably means to share the lock `key` with another library, but does not.
+    pub(crate) fn warn_if_encoded(&self, key: &Key) {
+        if self.options.names.is_none() && self.options.prefix.is_empty() {
+            self.core.warn_if_encoded(key);
+        }
     }
 
     /// Returns the session for the default TTL, once it is connected.

@@ -7,6 +7,7 @@ use zookeeper_client::{Error as ZkError, Stat};
 use crate::client::pipelined;
 use crate::error::{RequestResult, classify, classify_delete};
 use crate::format::decode_holder;
+use crate::format::foreign::{self, Recipe};
 use crate::format::names::ClaimPaths;
 use crate::format::queue::{self, QueueNode, WaitQueue};
 use crate::session::Session;
@@ -41,6 +42,26 @@ pub(crate) async fn sort_queue(
         with_czxid.extend(stat.map(|stat| (stat.czxid, node)));
     }
     Ok(WaitQueue::by_czxid(with_czxid))
+}
+
+/// Returns the recipe that currently uses `lock`, if it is one that ignores lockkit's claims. Sends a
+/// request only if `children` includes the node that holds a semaphore's leases.
+pub(crate) async fn foreign_recipe(
+    session: &Session,
+    lock: &str,
+    children: &[String],
+) -> RequestResult<Option<Recipe>> {
+    let recipe = Recipe::find(children);
+    if recipe.is_some() || !foreign::has_leases(children) {
+        return Ok(recipe);
+    }
+    let path = format!("{lock}/{}", foreign::LEASES);
+    match session.zk.list_children(&path).await {
+        // A latch among these nodes belongs to the nested path.
+        Ok(leases) => Ok(Recipe::find(&leases).filter(|recipe| *recipe == Recipe::Semaphore)),
+        Err(ZkError::NoNode) => Ok(None),
+        Err(error) => Err(classify(&path, error)),
+    }
 }
 
 /// Deletes all nodes of a claim, and returns whether there were any.

@@ -1,12 +1,15 @@
 //! Interop with Debian's build of Apache Curator. `Curator.java` is run directly from source.
 
+use std::num::NonZeroU32;
 use std::path::Path;
 use std::process::Command;
 
-use conformance_tests::servers::{Program, Zookeeper};
+use conformance_tests::servers::{Program, Zookeeper, until};
 use lockkit_core::{LockExt, Request};
 
-use super::peer::{KEY, LOCK_PATH, Peer, assert_shared_queue, client};
+use super::peer::{
+    KEY, LOCK_PATH, Peer, TIMEOUT, assert_shared_queue, assert_shared_raw_names, client,
+};
 
 const JAVA: Program = Program { name: "java", package: "default-jre-headless" };
 
@@ -47,4 +50,73 @@ async fn shares_a_queue_with_the_curator_read_write_lock() {
     assert_eq!(peer.request("acquire write 10000"), "granted");
     assert!(lock.try_acquire(Request::new(KEY).shared()).await.unwrap().is_none());
     assert_eq!(peer.request("release write"), "released");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: interop"]
+async fn shares_raw_names_with_curator() {
+    let server = Zookeeper::start().unwrap();
+    let mut peer = curator(&server);
+    assert_shared_raw_names(&server, "", &mut peer, "mutex").await;
+    assert_shared_raw_names(&server, "&layout=rw", &mut peer, "write").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: interop"]
+async fn the_curator_mutex_waits_for_readers_and_permits() {
+    let server = Zookeeper::start().unwrap();
+    let (lock, mut peer) = (client(&server, ""), curator(&server));
+    assert_eq!(peer.request("acquire mutex 10000"), "granted");
+    assert!(lock.try_acquire(Request::new(KEY).shared()).await.unwrap().is_none());
+    assert_eq!(peer.request("release mutex"), "released");
+    for request in [Request::new(KEY).shared(), Request::new(KEY).permit(NonZeroU32::MAX)] {
+        let guard = lock.acquire(request).await.unwrap();
+        assert_eq!(peer.request("acquire mutex 300"), "refused");
+        guard.release().await.unwrap();
+    }
+}
+
+/// Curator sorts every child of the lock node, including that of a nested lock, by name.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: interop"]
+async fn a_nested_name_blocks_the_curator_mutex_if_it_sorts_first() {
+    let server = Zookeeper::start().unwrap();
+    let (lock, mut peer) = (client(&server, "&names=raw"), curator(&server));
+    let _last = lock.acquire(format!("/{KEY}/b")).await.unwrap();
+    assert_eq!(peer.request("acquire mutex 10000"), "granted");
+    assert_eq!(peer.request("release mutex"), "released");
+    let _first = lock.acquire(format!("/{KEY}/0")).await.unwrap();
+    assert_eq!(peer.request("acquire mutex 300"), "refused");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: interop"]
+async fn refuses_the_paths_of_the_curator_latch_and_semaphores() {
+    let server = Zookeeper::start().unwrap();
+    let (lock, mut peer) = (client(&server, ""), curator(&server));
+    for (kind, recipe) in [
+        ("latch", "LeaderLatch"),
+        ("semaphore", "InterProcessSemaphoreV2"),
+        ("semaphore-mutex", "InterProcessSemaphoreMutex"),
+    ] {
+        // Enables the fast path, where it applies.
+        for _ in 0..10 {
+            lock.acquire(KEY).await.unwrap().release().await.unwrap();
+        }
+        // The documented limit: these recipes do not wait for a lockkit holder.
+        let guard = lock.acquire(KEY).await.unwrap();
+        assert_eq!(peer.request(&format!("acquire {kind} 10000")), "granted");
+        guard.release().await.unwrap();
+
+        let tried = lock.try_acquire(KEY).await.unwrap_err();
+        for error in [tried, lock.acquire(KEY).await.unwrap_err()] {
+            assert!(error.to_string().contains(recipe), "{error}");
+        }
+        assert_eq!(peer.request(&format!("release {kind}")), "released");
+        // Curator deletes the node in the background.
+        until("Curator's node is deleted", TIMEOUT, || {
+            Ok(server.nodes(LOCK_PATH)?.iter().all(|path| !path.contains("_c_")))
+        })
+        .unwrap();
+    }
 }

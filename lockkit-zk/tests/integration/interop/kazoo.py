@@ -1,7 +1,6 @@
-"""A lock of kazoo, driven by lines on standard input; one line is answered with one line.
+"""Drives kazoo locks. Reads one command per line from standard input and prints one response.
 
-acquire mutex MILLISECONDS: waits so long at most
-release mutex
+Commands: "acquire mutex TIMEOUT_MS", "release mutex", and "path PATH", which selects the lock.
 """
 
 import sys
@@ -11,21 +10,27 @@ from kazoo.exceptions import LockTimeout
 
 client = KazooClient(hosts=sys.argv[1])
 client.start()
-# Without this it does not see the nodes of others.
-lock = client.Lock(sys.argv[2], extra_lock_patterns=["-lock-"])
 
 
-def obey(word, _kind, limit="0"):
-    if word == "release":
-        lock.release()
-        return "released"
-    try:
-        lock.acquire(timeout=float(limit) / 1000)
-    except LockTimeout:
-        return "refused"
-    return "granted"
+def lock_at(path):
+    # Without this pattern, kazoo ignores the nodes of other libraries.
+    return client.Lock(path, extra_lock_patterns=["-lock-"])
 
 
+lock = lock_at(sys.argv[2])
 print("ready", flush=True)
-for line in sys.stdin:
-    print(obey(*line.split()), flush=True)
+for line in sys.stdin.buffer:
+    command, argument = line.decode().rstrip("\n").split(" ", 1)
+    if command == "path":
+        lock = lock_at(argument)
+        response = "ready"
+    elif command == "release":
+        lock.release()
+        response = "released"
+    else:
+        try:
+            lock.acquire(timeout=float(argument.split()[1]) / 1000)
+            response = "granted"
+        except LockTimeout:
+            response = "refused"
+    print(response, flush=True)

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use conformance_tests::servers::Zookeeper;
 
-use super::peer::{LOCK_PATH, Peer, assert_shared_queue, client};
+use super::peer::{LOCK_PATH, Peer, assert_shared_queue, assert_shared_raw_names, client};
 
 fn run(program: &Path, args: &[&str]) {
     let output = Command::new(program).args(args).output().unwrap();
@@ -25,4 +25,5 @@ async fn shares_a_queue_with_the_kazoo_lock() {
     command.args(["-c", include_str!("kazoo.py"), &server.address().to_string(), LOCK_PATH]);
     let mut peer = Peer::start(&mut command);
     assert_shared_queue(&server, &client(&server, ""), &mut peer, "mutex").await;
+    assert_shared_raw_names(&server, "", &mut peer, "mutex").await;
 }

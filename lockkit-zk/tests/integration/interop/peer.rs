@@ -26,7 +26,8 @@ pub(crate) fn client(server: &Zookeeper, params: &str) -> ZkLock {
 }
 
 /// A child process with a line protocol. It responds to `acquire KIND TIMEOUT_MS` with `granted` or
-/// `refused`, and to `release KIND` with `released`. It is killed on drop.
+/// `refused`, to `release KIND` with `released`, and to `path PATH` with `ready`. It is killed on
+/// drop.
 pub(crate) struct Peer {
     process: Child,
     stdin: ChildStdin,
@@ -74,37 +75,62 @@ impl Drop for Peer {
     }
 }
 
-fn wait_for_queue_len(server: &Zookeeper, count: usize) {
-    until("the queue has the expected length", TIMEOUT, || {
-        Ok(server.nodes(LOCK_PATH)?.len() == count)
-    })
-    .unwrap();
+fn wait_for_queue_len(server: &Zookeeper, path: &str, count: usize) {
+    until("the queue has the expected length", TIMEOUT, || Ok(server.nodes(path)?.len() == count))
+        .unwrap();
 }
 
-/// Queues lockkit, the peer and lockkit again, and checks that they acquire in that order.
+/// Checks the queue of [`KEY`].
 pub(crate) async fn assert_shared_queue(
     server: &Zookeeper,
     lock: &ZkLock,
     peer: &mut Peer,
     kind: &str,
 ) {
-    let request = || Request::new(KEY).timeout(TIMEOUT);
+    assert_order(server, lock, peer, kind, (KEY, LOCK_PATH)).await;
+}
+
+/// Checks the queues of names that encoding would change.
+pub(crate) async fn assert_shared_raw_names(
+    server: &Zookeeper,
+    params: &str,
+    peer: &mut Peer,
+    kind: &str,
+) {
+    let url = format!("zk://{}?prefix=&names=raw&ttl=5s{params}", server.address());
+    let lock = ZkLock::from_url(&ConnectUrl::parse(&url).unwrap()).unwrap();
+    for key in ["/locks/orders/42", "order:{42}", "user@example.com", "/订单/night ly"] {
+        let path = format!("/{}", key.trim_start_matches('/'));
+        assert_eq!(peer.request(&format!("path {path}")), "ready");
+        assert_order(server, &lock, peer, kind, (key, &path)).await;
+    }
+}
+
+/// Queues lockkit, the peer and lockkit again, and checks that they acquire in that order.
+async fn assert_order(
+    server: &Zookeeper,
+    lock: &ZkLock,
+    peer: &mut Peer,
+    kind: &str,
+    (key, path): (&str, &str),
+) {
+    let request = || Request::new(key).timeout(TIMEOUT);
     let acquire = format!("acquire {kind} {}", TIMEOUT.as_millis());
     let first = lock.acquire(request()).await.unwrap();
     peer.send(&acquire);
-    wait_for_queue_len(server, 2);
+    wait_for_queue_len(server, path, 2);
     let next = tokio::spawn(lock.acquire(request()));
-    wait_for_queue_len(server, 3);
+    wait_for_queue_len(server, path, 3);
     peer.assert_blocked();
     first.release().await.unwrap();
     assert_eq!(peer.receive(), "granted");
     tokio::time::sleep(BLOCKED_FOR).await;
     assert!(!next.is_finished(), "acquired while the peer held the lock");
-    assert!(lock.try_acquire(KEY).await.unwrap().is_none());
+    assert!(lock.try_acquire(key).await.unwrap().is_none());
     assert_eq!(peer.request(&format!("release {kind}")), "released");
     let next = next.await.unwrap().unwrap();
     assert!(next.fence() > first.fence());
     assert_eq!(peer.request(&format!("acquire {kind} 300")), "refused");
     next.release().await.unwrap();
-    wait_for_queue_len(server, 0);
+    wait_for_queue_len(server, path, 0);
 }

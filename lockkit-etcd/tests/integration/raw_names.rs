@@ -1,0 +1,135 @@
+//! `names=raw`: unencoded names, which can be nested.
+
+use std::collections::BTreeSet;
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use conformance_tests::servers::Etcd;
+use lockkit_core::{DistributedLock, Error, Key, LockExt, Request, Which};
+use lockkit_etcd::EtcdLock;
+
+use crate::clients::*;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+fn key(name: &str) -> Key {
+    Key::new(name).unwrap()
+}
+
+async fn list(lock: &EtcdLock, prefix: &str) -> BTreeSet<String> {
+    let (mut names, mut from) = (BTreeSet::new(), None);
+    loop {
+        let page = lock.list(prefix, from.as_ref()).await.unwrap();
+        names.extend(page.keys.iter().map(|key| key.as_str().to_owned()));
+        let Some(next) = page.next else { return names };
+        from = Some(next);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_operation_uses_the_unencoded_name() {
+    let server = Etcd::start().unwrap();
+    let lock = unprefixed_client(&server, "names=raw&op_timeout=9s");
+    let lease = server.grant(TIMEOUT * 3).unwrap();
+    for name in RAW_NAMES {
+        let revision = server.put(format!("{name}/{lease:x}"), "", lease).unwrap();
+        assert!(lock.try_acquire(name).await.unwrap().is_none(), "{name}");
+        let holder = lock.inspect(&key(name)).await.unwrap().unwrap();
+        assert_eq!(holder.fence, u64::try_from(revision).ok());
+        assert_eq!(list(&lock, name).await, [name.to_owned()].into());
+        assert!(lock.force_release(&key(name), Which::Whoever).await.unwrap());
+        must_acquire(&lock, name).await.release().await.unwrap();
+        lock.bare(key(name)).await.unwrap();
+    }
+    assert!(lock.core().warnings().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_nested_claim_blocks_the_outer_name_but_is_not_its_holder() {
+    let server = Etcd::start().unwrap();
+    let lock = unprefixed_client(&server, "names=raw&op_timeout=9s");
+    let outer = must_acquire(&lock, "a").await;
+    let inner = must_acquire(&lock, "a/b").await;
+    assert_eq!(lock.inspect(&key("a")).await.unwrap().unwrap().waiting, Some(0));
+    assert_eq!(list(&lock, "a").await, ["a".to_owned(), "a/b".to_owned()].into());
+    outer.release().await.unwrap();
+
+    let waiter = tokio::spawn(lock.acquire(Request::new("a").timeout(TIMEOUT)));
+    eventually(TIMEOUT, "the waiter is queued", || server.keys("a/").unwrap().len() == 2).await;
+    for other in [&lock, &unprefixed_client(&server, "op_timeout=9s")] {
+        assert_eq!(other.inspect(&key("a")).await.unwrap(), None);
+        assert!(other.core().warnings()[0].contains("nested name"));
+        for which in [Which::Whoever, Which::Token(inner.token())] {
+            assert!(
+                !other.force_release(&key("a"), which).await.unwrap(),
+                "deleted a nested claim"
+            );
+        }
+    }
+    assert!(!waiter.is_finished());
+    inner.release().await.unwrap();
+    waiter.await.unwrap().unwrap().release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forced_release_deletes_only_claims_of_its_own_name() {
+    let server = Etcd::start().unwrap();
+    let lock = unprefixed_client(&server, "names=raw&op_timeout=9s");
+    let three = NonZeroU32::new(3).unwrap();
+    let _permit = must_acquire(&lock, Request::new("a").permit(three)).await;
+    let inner = must_acquire(&lock, "a/b").await;
+    assert!(lock.force_release(&key("a"), Which::Whoever).await.unwrap());
+    inner.release().await.expect("deleted a nested claim");
+
+    server.put("/config/port", "80", 0).unwrap();
+    assert!(!lock.force_release(&key("/config"), Which::Whoever).await.unwrap());
+    assert_eq!(server.keys("/config").unwrap().len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_page_boundary_skips_no_nested_name() {
+    let server = Etcd::start().unwrap();
+    let lease = server.grant(TIMEOUT * 30).unwrap();
+    let mut etcd =
+        etcd_client::Client::connect([server.address().to_string()], None).await.unwrap();
+    let names: BTreeSet<_> = (0..1100).map(|n| format!("/locks/{n}")).collect();
+    let on_lease = etcd_client::PutOptions::new().with_lease(lease);
+    let put = |name| etcd_client::TxnOp::put(format!("{name}/1"), "", Some(on_lease.clone()));
+    for puts in names.iter().map(put).collect::<Vec<_>>().chunks(100) {
+        etcd.txn(etcd_client::Txn::new().and_then(puts)).await.unwrap();
+    }
+    assert_eq!(list(&unprefixed_client(&server, "names=raw&op_timeout=9s"), "").await, names);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_name_that_contains_a_mode_marker_is_refused() {
+    let server = Etcd::start().unwrap();
+    let lock = unprefixed_client(&server, "names=raw");
+    for name in ["a/~s-1", "a/~p3-1/b"] {
+        for error in [
+            lock.acquire(name).await.unwrap_err(),
+            lock.inspect(&key(name)).await.unwrap_err(),
+            lock.force_release(&key(name), Which::Whoever).await.unwrap_err(),
+            lock.bare(key(name)).await.unwrap_err(),
+        ] {
+            assert!(matches!(error, Error::Configuration(_)), "{error:?}");
+            assert!(error.to_string().contains("marks the mode"), "{error}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn encoding_warns_once_if_the_prefix_is_empty_and_names_is_not_set() {
+    let server = Etcd::start().unwrap();
+    for (lock, expected) in [
+        (unprefixed_client(&server, ""), 1),
+        (unprefixed_client(&server, "names=encoded"), 0),
+        (client(&[server.address()], ""), 0),
+    ] {
+        for name in ["a/b", "c d"] {
+            must_acquire(&lock, name).await.release().await.unwrap();
+        }
+        let warnings = lock.core().warnings();
+        assert_eq!(warnings.iter().filter(|text| text.contains("names=raw")).count(), expected);
+    }
+}

@@ -1,0 +1,47 @@
+//! The stored form of watermarks, and the permissions that they need.
+
+use conformance_tests::servers::Etcd;
+use lockkit_core::{DistributedLock, Error, Key, Which};
+
+use crate::clients::*;
+
+const STORED: &[u8] = b"t:\xFFwatermark:cut%2Fover";
+
+fn name() -> Key {
+    Key::new("cut/over").unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_role_for_the_prefix_covers_watermarks() {
+    let server = Etcd::builder().user("app", "secret", PREFIX).start().unwrap();
+    let lock = client(&[server.address()], "username=app&password=secret&op_timeout=9s&names=raw");
+    assert_eq!(lock.watermark(&name()).await.unwrap(), 0);
+    // As text without padding, 9 would be the highest.
+    for (value, expected) in [(0, 0), (9, 9), (10, 10), (9, 10), (0, 10)] {
+        lock.raise_watermark(&name(), value).await.unwrap();
+        assert_eq!(lock.watermark(&name()).await.unwrap(), expected);
+    }
+    let stored = server.keys(PREFIX).unwrap().remove(0);
+    // Frozen: other versions of lockkit read this format.
+    assert_eq!((&stored.key[..], &stored.value[..]), (STORED, &b"0000000000000000010"[..]));
+    assert_eq!((stored.lease, lock.list("", None).await.unwrap().keys), (0, Vec::new()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_foreign_value_is_an_error() {
+    let server = Etcd::start().unwrap();
+    let lock = client(&[server.address()], "op_timeout=9s");
+    server.put(STORED, "x", 0).unwrap();
+    let read = lock.watermark(&name()).await.unwrap_err();
+    for error in [read, lock.raise_watermark(&name(), 1).await.unwrap_err()] {
+        assert!(matches!(error, Error::Configuration(_)), "{error:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forced_release_of_the_prefix_keeps_a_watermark() {
+    let server = Etcd::start().unwrap();
+    server.put([b"app/", STORED].concat(), "0000000000000000010", 0).unwrap();
+    let lock = unprefixed_client(&server, "op_timeout=9s");
+    assert!(!lock.force_release(&Key::new("app").unwrap(), Which::Whoever).await.unwrap());
+}
