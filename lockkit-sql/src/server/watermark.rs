@@ -1,5 +1,6 @@
 //! Reads and raises watermarks, and creates their table on the first raise.
 
+use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -208,11 +209,11 @@ impl Watermarks {
         let text =
             format!("cannot {operation} the watermark: {cause}; {}", self.instructions(place));
         let explained = SqlError::new(class, outcome, text);
-        match error.into() {
-            Error::Permission(failure) | Error::Configuration(failure) => {
-                explained.with_source(failure).into()
-            }
-            _ => explained.into(),
+        let original = Error::from(error);
+        // The last source is the server's own message.
+        match std::iter::successors(original.source(), |&cause| cause.source()).last() {
+            Some(cause) => explained.with_source(cause.to_string()).into(),
+            None => explained.into(),
         }
     }
 }

@@ -188,7 +188,7 @@ mod tests {
             ("sqlite::memory:", "`memory:`"),
             ("sqlite://:memory:", "`memory:`"),
             ("sqlite:file:x.db", "without `file:`"),
-            ("sqlite:x.db?journal=wal", "`migrate`, `mode`, `op_timeout`"),
+            ("sqlite:x.db?journal=wal", "`migrate`, `mode`, `names`, `op_timeout`"),
             ("sqlite:x%00.db", "zero byte"),
             ("sqlite:dir/", "is a directory"),
             ("sqlite:x.db?migrate=no", "`true`, `false`"),

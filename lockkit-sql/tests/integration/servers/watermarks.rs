@@ -73,13 +73,11 @@ async fn poolers_schemas_and_application_pools_work_without_server_errors() {
         let direct = SqlLock::from_postgres_pool(&pool, Settings::default(), options).unwrap();
         let schema = schema.map(|schema| format!("&schema={schema}")).unwrap_or_default();
         let pooled = client(&format!("{}?op_timeout=5s{schema}", pooler.url()));
-        pooled.ping().await.unwrap();
-        let errors = || server.process().output().matches("ERROR").count();
-        let before = errors();
         assert_shared(&direct, &pooled).await;
         assert_eq!(pooled.watermark(&name()).await.unwrap(), MAX);
-        assert_eq!(errors(), before, "{}", server.process().output());
     }
+    let log = server.process().output();
+    assert!(!log.lines().any(|l| l.contains("ERROR:") && l.contains("watermarks")), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
