@@ -52,7 +52,7 @@ async fn check_every_operation(url: &str, servers: &[Redis]) {
         readers.push(must_try_acquire(&lock, long_lived(name).shared().label(name), name).await);
         let stores =
             |server: &Redis| server.command(&["EXISTS", name]).is_ok_and(|n| n.number() == Some(1));
-        assert!(servers.iter().any(stores), "{name}");
+        assert!(servers.iter().any(stores), "`{name}` is not stored under its name");
     }
     for prefix in ["", "a*", "a[", "a\\", "a{", "a%", "订", "."] {
         let mut expected: Vec<_> = NAMES.into_iter().filter(|n| n.starts_with(prefix)).collect();

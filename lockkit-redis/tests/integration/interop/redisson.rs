@@ -1,10 +1,10 @@
 //! Interoperability with Redisson's lock format: a hash with one field per thread, and a TTL.
+//! `redisson_client.rs` tests with the library itself.
 
-use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
-use conformance_tests::servers::{Redis, Reply, Resp};
+use conformance_tests::servers::Redis;
 use conformance_tests::stood_still;
 use lockkit_core::{DistributedLock, Key, LockExt, Request, Token, Which};
 
@@ -106,8 +106,7 @@ async fn a_waiter_acquires_after_a_redisson_lock_is_released_or_expires() {
         let lock = client(&server, &format!("prefix=&{params}"));
         for request in requests() {
             let context = format!("{params}: {request:?}");
-            // Redisson publishes releases on its own channel, so the waiter detects this one by
-            // polling.
+            // This deletion publishes nothing, so the waiter detects it by polling.
             store_redisson_lock(&server, 60_000);
             let waiter = tokio::spawn(lock.acquire(request.clone()));
             wait_for_waiters(&lock, NAME, 1).await;
@@ -125,82 +124,6 @@ async fn a_waiter_acquires_after_a_redisson_lock_is_released_or_expires() {
             guard.release().await.unwrap();
         }
     }
-}
-
-/// A subscriber to the channel that Redisson's waiters use.
-struct ReleaseSubscriber(Resp);
-
-impl ReleaseSubscriber {
-    fn new(server: &Redis) -> Self {
-        let mut connection = server.connect().unwrap();
-        let channel = format!("redisson_lock__channel:{{{NAME}}}");
-        connection.call(&["SUBSCRIBE", &channel]).unwrap();
-        Self(connection)
-    }
-
-    /// Blocks until the next message arrives.
-    fn next(&mut self) -> String {
-        let message = self.0.read().unwrap();
-        message.members().last().map(Reply::text).unwrap_or_default()
-    }
-
-    /// Counts the pending messages by publishing an end marker and reading up to it.
-    fn count_pending(mut self, server: &Redis) -> usize {
-        run_command(server, &["PUBLISH", &format!("redisson_lock__channel:{{{NAME}}}"), "end"]);
-        (0..).find(|_| self.next() == "end").unwrap_or_default()
-    }
-}
-
-#[tokio::test]
-async fn the_hash_layout_excludes_redisson_and_notifies_it_on_release() {
-    for params in ["layout=hash", "layout=hash&fair=true", "layout=hash&fences=false"] {
-        let server = Redis::start().unwrap();
-        let lock = client(&server, &format!("prefix=&{params}"));
-        for request in [long_lived(NAME), long_lived(NAME).owner("job-7")] {
-            let mut releases = ReleaseSubscriber::new(&server);
-            let guard = must_acquire(&lock, request.clone()).await;
-            assert_eq!(run_command(&server, &["TYPE", NAME]).text(), "hash");
-            let before = dump(&server, NAME);
-            let left = redisson_try_lock(&server, THREAD).expect("the lock is held");
-            assert!((1..=60_000).contains(&left), "Redisson would wait {left} ms");
-            assert_eq!(dump(&server, NAME), before, "Redisson's attempt modified the claim");
-            // Owner fields have a prefix. Otherwise Redisson could mistake an owner for one of its
-            // threads.
-            let fields = run_command(&server, &["HKEYS", NAME]).texts();
-            let fields: BTreeSet<_> = fields.iter().map(String::as_str).collect();
-            assert!(!fields.contains("job-7"), "{fields:?}");
-
-            guard.release().await.unwrap();
-            assert_eq!(releases.next(), "0", "Redisson's waiters wait for a `0`");
-            assert_eq!(releases.count_pending(&server), 0, "one release, one message");
-            assert_eq!(redisson_try_lock(&server, THREAD), None, "the lock should be free");
-            assert_busy(&lock, request, "Redisson holds the lock").await;
-            run_command(&server, &["DEL", NAME]);
-        }
-    }
-}
-
-#[tokio::test]
-async fn redisson_is_notified_of_an_owners_last_release_and_of_a_forced_release() {
-    let server = Redis::start().unwrap();
-    let (one, two) =
-        (client(&server, "prefix=&layout=hash"), client(&server, "prefix=&layout=hash"));
-    let request = || long_lived(NAME).owner("job-7");
-    let releases = ReleaseSubscriber::new(&server);
-    let (first, second) =
-        (must_acquire(&one, request()).await, must_acquire(&two, request()).await);
-    first.release().await.unwrap();
-    assert_eq!(releases.count_pending(&server), 0, "the owner still holds the lock");
-    assert!(redisson_try_lock(&server, THREAD).is_some());
-    let mut releases = ReleaseSubscriber::new(&server);
-    second.release().await.unwrap();
-    assert_eq!(releases.next(), "0");
-
-    let mut releases = ReleaseSubscriber::new(&server);
-    let guard = must_acquire(&one, long_lived(NAME)).await;
-    assert!(one.force_release(&Key::new(NAME).unwrap(), Which::Whoever).await.unwrap());
-    assert_eq!(releases.next(), "0");
-    assert!(guard.release().await.is_err());
 }
 
 #[tokio::test]
