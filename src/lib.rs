@@ -28,6 +28,7 @@
 //! - [`Guard`] represents a held claim. Dropping it releases the lock in the background.
 //! - [`Capabilities`] describes a backend's guarantees. Pass [`Require`] to [`connect_with`] to
 //!   reject an unsuitable backend at start-up.
+//! - [`migration`] moves locks to another store without downtime.
 //! - [`backend`] contains the types for implementing another backend.
 //!
 //! # Features
@@ -53,6 +54,7 @@
 
 // This crate re-exports `lockkit-core` and the backends, and adds:
 //   connect           backend selection by URL scheme
+//   migration/        a client that holds each key in two stores
 //   blocking          synchronous versions of the connect functions
 //   config/           named locks
 //   metrics, traces   event subscribers
@@ -65,6 +67,7 @@ pub mod config;
 mod connect;
 #[cfg(feature = "metrics")]
 mod metrics;
+pub mod migration;
 #[cfg(feature = "tracing")]
 mod traces;
 

@@ -10,6 +10,7 @@ use super::named::NamedLock;
 const PREFIX: &str = "LOCKKIT_LOCK_";
 const URL: &str = "_URL";
 const REQUIRE: &str = "_REQUIRE";
+const MIGRATE_FROM: &str = "_MIGRATE_FROM";
 
 /// Returns the lock overrides in the process environment.
 pub(super) fn process_overrides() -> Result<Vec<(String, String)>> {
@@ -32,7 +33,7 @@ pub(super) fn process_overrides() -> Result<Vec<(String, String)>> {
 fn is_override(variable: &str) -> bool {
     let rest = variable.strip_prefix(PREFIX);
     rest.is_some_and(|rest| {
-        [URL, REQUIRE].iter().any(|end| rest.len() > end.len() && rest.ends_with(end))
+        [URL, REQUIRE, MIGRATE_FROM].iter().any(|end| rest.len() > end.len() && rest.ends_with(end))
     })
 }
 
@@ -42,13 +43,14 @@ pub(super) fn apply(
     entries: Vec<Entry>,
     variables: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Vec<NamedLock>> {
-    let applies =
-        |name: &str, value: &str| is_override(name) && (name.ends_with(URL) || !value.is_empty());
+    let applies = |name: &str, value: &str| {
+        is_override(name) && !(name.ends_with(REQUIRE) && value.is_empty())
+    };
     let mut variables: BTreeMap<String, String> =
         variables.into_iter().filter(|(name, value)| applies(name, value)).collect();
     let mut stems: BTreeMap<String, String> = BTreeMap::new();
     let mut locks = Vec::new();
-    for Entry { name, url, require } in entries {
+    for Entry { name, url, migrate_from, require } in entries {
         let stem = format!("{PREFIX}{}", name.to_ascii_uppercase().replace('-', "_"));
         if let Some(other) = stems.insert(stem.clone(), name.clone()) {
             return Err(Error::configuration(format!(
@@ -57,12 +59,7 @@ pub(super) fn apply(
             )));
         }
         let variable = format!("{stem}{URL}");
-        if variables.get(&variable).is_some_and(|url| url.trim().is_empty()) {
-            return Err(Error::configuration(format!(
-                "environment variable `{variable}` is empty; give it a value or unset it"
-            )));
-        }
-        let url = variables.remove(&variable).or(url).ok_or_else(|| {
+        let url = take_url(&mut variables, &variable)?.or(url).ok_or_else(|| {
             Error::configuration(format!(
                 "the lock `{name}` has no `url` in the configuration file, and environment \
                  variable `{variable}` is not set"
@@ -73,7 +70,13 @@ pub(super) fn apply(
             Some(list) => parse_requirements(&variable, &list)?,
             None => require,
         };
-        locks.push(NamedLock::new(name, &url, require));
+        let lock = NamedLock::new(name, &url, require);
+        let migrate_from =
+            take_url(&mut variables, &format!("{stem}{MIGRATE_FROM}"))?.or(migrate_from);
+        locks.push(match migrate_from.filter(|old| old.trim() != "none") {
+            Some(old) => lock.migrating_from(&old),
+            None => lock,
+        });
     }
     match variables.iter().find(|(_, value)| !value.is_empty()) {
         None => Ok(locks),
@@ -85,6 +88,16 @@ pub(super) fn apply(
                 known.join(", ")
             )))
         }
+    }
+}
+
+/// An empty value usually means that a secret is missing, and skipping it would select other stores.
+fn take_url(variables: &mut BTreeMap<String, String>, variable: &str) -> Result<Option<String>> {
+    match variables.remove(variable) {
+        Some(url) if url.trim().is_empty() => Err(Error::configuration(format!(
+            "environment variable `{variable}` is empty; give it a value or unset it"
+        ))),
+        url => Ok(url),
     }
 }
 

@@ -12,6 +12,7 @@ use toml::de::{DeTable, DeValue};
 pub(super) struct Entry {
     pub(super) name: String,
     pub(super) url: Option<String>,
+    pub(super) migrate_from: Option<String>,
     pub(super) require: Require,
 }
 
@@ -78,25 +79,25 @@ fn parse_entry(
         return Err(source.error_at(offset, text));
     }
     let table_name = format!("`lock.{name}`");
-    let mut entry = Entry { name, url: None, require: Require::nothing() };
+    let mut entry = Entry { name, url: None, migrate_from: None, require: Require::nothing() };
     for (key, value) in expect_table(source, value, &table_name)? {
-        let offset = value.span().start;
+        let parse_url = || {
+            let url = value.get_ref().as_str().filter(|url| !url.trim().is_empty());
+            url.map(str::to_owned).ok_or_else(|| {
+                let text =
+                    format!("`{}` of {table_name} must be a non-empty string", key.get_ref());
+                source.error_at(value.span().start, text)
+            })
+        };
         match &**key.get_ref() {
-            "url" => {
-                let url = value.get_ref().as_str();
-                let url = url.filter(|url| !url.trim().is_empty()).ok_or_else(|| {
-                    source.error_at(
-                        offset,
-                        format!("`url` of {table_name} must be a non-empty string"),
-                    )
-                })?;
-                entry.url = Some(url.to_owned());
-            }
+            "url" => entry.url = Some(parse_url()?),
+            "migrate_from" => entry.migrate_from = Some(parse_url()?),
             "require" => entry.require = parse_require(source, value, &table_name)?,
             other => {
                 let other = other.escape_debug();
-                let text =
-                    format!("unknown key `{other}` in {table_name}; expected `url` or `require`");
+                let text = format!(
+                    "unknown key `{other}` in {table_name}; expected `url`, `require` or `migrate_from`"
+                );
                 return Err(source.error_at(key.span().start, text));
             }
         }

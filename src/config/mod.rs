@@ -12,17 +12,19 @@
 //! ```
 //!
 //! `url` is any URL that [`connect`](crate::connect()) accepts. `require` lists capabilities by
-//! [name](crate::Capability::name). Environment variables override the file:
+//! [name](crate::Capability::name). `migrate_from` is the URL of the old store during a
+//! [migration](crate::migration). Environment variables override the file:
 //!
 //! | Variable | Overrides |
 //! | --- | --- |
 //! | `LOCKKIT_LOCK_PAYMENTS_URL` | `url`, which the file may then omit. Use it for URLs with passwords |
 //! | `LOCKKIT_LOCK_PAYMENTS_REQUIRE` | `require`, as a list such as `cp,fenced`, or `none` |
+//! | `LOCKKIT_LOCK_PAYMENTS_MIGRATE_FROM` | `migrate_from`, as a URL or `none` |
 //! | `LOCKKIT_CONFIG` | The path `lockkit.toml`, for [`Config::load`] |
 //!
 //! Variable names contain the lock's name in upper case, with `-` replaced by `_`. A variable that
-//! matches no lock in the file is an error. So is an empty `_URL` variable, because falling back to
-//! the file would select a different store. An empty `_REQUIRE` variable is ignored.
+//! matches no lock in the file is an error. So is an empty `_URL` or `_MIGRATE_FROM` variable,
+//! because falling back to the file would select a different store. An empty `_REQUIRE` variable is ignored.
 //!
 //! A relative SQLite path is resolved against the working directory, not the file's directory, and
 //! causes a [warning](lockkit_core::Core::warnings).

@@ -7,6 +7,9 @@ use lockkit_core::{DistributedLock, Require, Result};
 
 use super::depends_on_working_directory;
 
+const RELATIVE_PATH: &str = "the SQLite path is relative, so processes in different working \
+                             directories can hold the same key at the same time; use an absolute path";
+
 /// The URL and requirements of one lock, after environment overrides.
 #[derive(Clone)]
 pub struct NamedLock {
@@ -18,14 +21,13 @@ pub struct NamedLock {
 
 impl NamedLock {
     pub(super) fn new(name: String, url: &str, require: Require) -> Self {
-        let mut lock = Self { name, url: url.trim().to_owned(), require, warnings: Vec::new() };
-        if depends_on_working_directory(url) {
-            lock.add_warning(
-                "the SQLite path is relative, so processes in different working directories can hold \
-                 the same key at the same time; use an absolute path",
-            );
-        }
-        lock
+        Self { name, url: url.trim().to_owned(), require, warnings: Vec::new() }
+    }
+
+    /// Makes the lock a [migration](crate::migration) from the URL `old`, as `migrate_from` does.
+    #[must_use]
+    pub fn migrating_from(self, old: &str) -> Self {
+        Self { url: crate::migration::url::join(old, &self.url), ..self }
     }
 
     /// Adds a warning that every client of this lock reports.
@@ -38,7 +40,8 @@ impl NamedLock {
         &self.name
     }
 
-    /// Returns the backend URL. It may contain a password, so do not log it.
+    /// Returns the backend URL, or `migrate:OLD|NEW` with `migrate_from`. It may contain a password,
+    /// so do not log it.
     pub fn url(&self) -> &str {
         &self.url
     }
@@ -61,7 +64,8 @@ impl NamedLock {
         });
         let lock = opened.map_err(|error| error.about(&self.message_prefix()))?;
         lock.core().set_name(&self.name);
-        for warning in &self.warnings {
+        let relative = depends_on_working_directory(&self.url).then_some(&RELATIVE_PATH);
+        for warning in relative.into_iter().chain(&self.warnings) {
             lock.core().warn(format!("{}: {warning}", self.message_prefix()));
         }
         Ok(lock)

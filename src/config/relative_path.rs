@@ -4,12 +4,17 @@ use std::path::Path;
 
 use lockkit_core::url::{ConnectUrl, decode};
 
-/// Returns whether `url` is a `sqlite:` URL with a relative path. Processes that share such a URL
-/// respect each other's locks only if they have the same working directory.
+/// Returns whether `url` is a `sqlite:` URL with a relative path, or a migration with one.
+/// Processes that share such a URL respect each other's locks only if they have the same working
+/// directory.
 ///
 /// [`NamedLock::open`](super::NamedLock::open) warns about these URLs. Use this function to check
 /// URLs from other configuration sources. It returns `false` for a malformed URL.
 pub fn depends_on_working_directory(url: &str) -> bool {
+    crate::migration::url::stores(url).into_iter().any(is_relative_sqlite_url)
+}
+
+fn is_relative_sqlite_url(url: &str) -> bool {
     let Ok(url) = ConnectUrl::parse(url) else { return false };
     let path = url.rest().strip_prefix("//").unwrap_or(url.rest());
     url.scheme() == "sqlite"

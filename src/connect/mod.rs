@@ -1,15 +1,20 @@
 //! Creates a client from a URL.
 
 mod hints;
+mod migration;
 mod schemes;
 mod warnings;
 
 use std::sync::Arc;
 
-use lockkit_core::url::ConnectUrl;
+use lockkit_core::url::{ConnectUrl, Params};
 use lockkit_core::{CredentialsProvider, DistributedLock, Error, Require, Result};
 
-/// Creates a client for `url` and pings the backend.
+use crate::migration::Migration;
+use crate::migration::url::ID_PARAMETER;
+
+/// Creates a client for `url` and pings the backend. `migrate:OLD|NEW` selects a
+/// [migration](crate::migration) between two URLs.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -100,17 +105,36 @@ pub async fn connect_with_credentials(
 /// Cargo feature. For a connection string in another format, such as JDBC, the message shows the
 /// equivalent URL with placeholders.
 pub fn open(url: &str) -> Result<Arc<dyn DistributedLock>> {
+    match crate::migration::url::split(url)? {
+        Some(_) => Ok(Arc::new(Migration::open(url)?)),
+        None => open_store(url, |_| Ok(())),
+    }
+}
+
+/// Opens one store. `take` removes the parameters that are not meant for its backend.
+fn open_store(
+    url: &str,
+    take: impl FnOnce(&mut Params) -> Result<()>,
+) -> Result<Arc<dyn DistributedLock>> {
     let text = url.trim_start_matches('\u{feff}').trim();
     let warnings = warnings::for_url(text);
-    let lock = open_checked(url).map_err(|error| explain(error, text, &warnings))?;
+    let lock = open_checked(url, take).map_err(|error| explain(error, text, &warnings))?;
     for warning in warnings {
         lock.core().warn(warning);
     }
     Ok(lock)
 }
 
-fn open_checked(url: &str) -> Result<Arc<dyn DistributedLock>> {
-    let lock = schemes::open(&ConnectUrl::parse(url)?)?;
+fn open_checked(
+    url: &str,
+    take: impl FnOnce(&mut Params) -> Result<()>,
+) -> Result<Arc<dyn DistributedLock>> {
+    let mut url = ConnectUrl::parse(url)?;
+    take(url.params_mut())?;
+    let params = url.params_mut();
+    params.refuse(&["migrate_from"], "write the migration as `migrate:OLD_URL|NEW_URL`")?;
+    params.refuse(&[ID_PARAMETER], "it belongs in the new URL of a migration")?;
+    let lock = schemes::open(&url)?;
     lock.core().check_settings()?;
     Ok(lock)
 }

@@ -98,6 +98,10 @@ impl Subject for EtcdBackend {
         true
     }
 
+    fn supports_migration(&self) -> bool {
+        true
+    }
+
     async fn connect(&self, url: &ConnectUrl) -> lockkit_core::Result<Arc<dyn DistributedLock>> {
         Ok(Arc::new(EtcdLock::from_url(url)?))
     }

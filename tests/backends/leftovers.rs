@@ -12,15 +12,18 @@ use lockkit_core::url::ConnectUrl;
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Polls `find` until it returns nothing or the timeout elapses. Returns one line per remaining
-/// item.
+/// item, except for watermarks, which are permanent.
 pub(crate) async fn poll_leftovers<F, E: Display>(find: impl Fn() -> F) -> Vec<String>
 where
     F: Future<Output = Result<Vec<String>, E>>,
 {
     let start = Instant::now();
     loop {
-        let leftovers =
-            find().await.unwrap_or_else(|error| vec![format!("cannot list leftovers: {error}")]);
+        let mut leftovers = match find().await {
+            Ok(lines) => lines,
+            Err(error) => vec![format!("cannot list leftovers: {error}")],
+        };
+        leftovers.retain(|line| !line.contains("watermark"));
         if leftovers.is_empty() || start.elapsed() > CLEANUP_TIMEOUT {
             return leftovers;
         }

@@ -11,6 +11,7 @@ mod etcd;
 mod faults;
 mod leftovers;
 mod memory;
+mod migration;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 mod pinned;
 #[cfg(feature = "redis")]
@@ -28,12 +29,16 @@ use conformance_tests::{Plan, Subject};
 
 /// What runs outside the full tier, in addition to the safety cases on every configuration.
 const PLAN: Plan<'_> = Plan {
-    all_cases: &["memory", "sqlite"],
+    all_cases: &["memory", "sqlite", "migration-memory"],
     store_cases: &["redis", "etcd", "zookeeper", "postgres", "mariadb"],
     chaos: &["sqlite", "redis", "etcd-cluster", "zookeeper-ensemble", "postgres", "mariadb"],
 };
 
 fn main() -> ExitCode {
+    conformance_tests::main_with_plan(&[single_stores(), migration::available()].concat(), PLAN)
+}
+
+fn single_stores() -> Vec<&'static dyn Subject> {
     let subjects = [
         erase(&memory::ALL),
         #[cfg(feature = "sqlite")]
@@ -49,7 +54,7 @@ fn main() -> ExitCode {
         #[cfg(any(feature = "postgres", feature = "mysql"))]
         erase(&sql::ALL),
     ];
-    conformance_tests::main_with_plan(&subjects.concat(), PLAN)
+    subjects.concat()
 }
 
 fn erase(subjects: &[impl Subject]) -> Vec<&dyn Subject> {

@@ -26,6 +26,10 @@ impl Subject for InMemory {
         self.url
     }
 
+    fn supports_migration(&self) -> bool {
+        true
+    }
+
     async fn connect(&self, url: &ConnectUrl) -> Result<Arc<dyn DistributedLock>> {
         Ok(Arc::new(Memory::from_url(url)?))
     }

@@ -93,6 +93,10 @@ impl Subject for SqlBackend {
         true
     }
 
+    fn supports_migration(&self) -> bool {
+        true
+    }
+
     async fn connect(&self, url: &ConnectUrl) -> lockkit_core::Result<Arc<dyn DistributedLock>> {
         Ok(Arc::new(SqlLock::from_url(url)?))
     }

@@ -31,6 +31,10 @@ impl Subject for Sqlite {
         self.url
     }
 
+    fn supports_migration(&self) -> bool {
+        true
+    }
+
     async fn connect(&self, url: &ConnectUrl) -> Result<Arc<dyn DistributedLock>> {
         Ok(Arc::new(SqliteLock::from_url(url)?))
     }

@@ -111,6 +111,10 @@ impl Subject for ZookeeperBackend {
         true
     }
 
+    fn supports_migration(&self) -> bool {
+        true
+    }
+
     async fn connect(&self, url: &ConnectUrl) -> lockkit_core::Result<Arc<dyn DistributedLock>> {
         Ok(Arc::new(ZkLock::from_url(url)?))
     }

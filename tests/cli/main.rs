@@ -14,6 +14,7 @@ mod generate;
 mod input;
 mod keys;
 mod loss;
+mod migrate;
 mod requirements;
 mod sandbox;
 mod selection;

@@ -108,6 +108,7 @@ impl Sandbox {
             .current_dir(self.dir.path())
             .env_remove("LOCKKIT_URL")
             .env_remove("LOCKKIT_CONFIG")
+            .env_remove("LOCKKIT_MIGRATE_FROM")
             .env_remove("LOCKKIT_URL_FILE");
         command
     }

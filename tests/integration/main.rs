@@ -9,6 +9,7 @@ mod config;
 mod connect;
 mod full_disk;
 mod layering;
+mod migration;
 #[cfg(all(feature = "tracing", feature = "blocking"))]
 mod traces;
 mod url_forms;

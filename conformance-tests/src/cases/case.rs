@@ -46,6 +46,8 @@ pub enum Need {
     StoredReentrancy,
     /// The URL parameter `connect_timeout`.
     ConnectTimeout,
+    /// Watermarks and the URL parameter `fence_offset`.
+    Migration,
 }
 
 impl Need {
@@ -83,6 +85,10 @@ impl Need {
             }
             Self::ConnectTimeout => {
                 return (!subject.has_connect_timeout()).then(|| "no `connect_timeout`".to_owned());
+            }
+            Self::Migration => {
+                let missing = "no watermarks or `fence_offset`";
+                return (!subject.supports_migration()).then(|| missing.to_owned());
             }
             Self::Processes => return subject.processes().err().map(str::to_owned),
             Self::LocalReentrancy => {

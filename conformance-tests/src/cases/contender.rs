@@ -176,7 +176,7 @@ async fn end_of_lease(
     };
     // Allow 1 ms, because stores round to whole milliseconds. This is safe: a holder's local
     // deadline is at least 2 ms before the end of its lease.
-    Some((key, lease.sent + (lease.ttl - Duration::from_millis(1))))
+    Some((key, lease.sent + lease.ttl.saturating_sub(Duration::from_millis(1))))
 }
 
 async fn pause_after_polls<T>(t: &Test, request: impl Future<Output = T>, polls: usize) -> T {

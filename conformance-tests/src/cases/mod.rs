@@ -23,6 +23,7 @@ mod inspection;
 mod lead;
 mod listing;
 mod lost;
+mod migration;
 mod mixed_ttls;
 mod multi_key;
 mod names;
@@ -65,6 +66,7 @@ pub fn all() -> Vec<Case> {
         lead::cases(),
         listing::cases(),
         lost::cases(),
+        migration::cases(),
         mixed_ttls::cases(),
         multi_key::cases(),
         names::cases(),

@@ -30,6 +30,8 @@ pub(super) struct Acquiring {
     in_turn_at: BootInstant,
     /// When the next attempt is due if it is not this waiter's turn.
     out_of_turn_at: BootInstant,
+    /// When the next attempt is due at the latest, if this claim can block the waiters ahead of it.
+    fallback_poll_at: BootInstant,
     /// No attempt is sent before this time, except after a direct notification.
     not_before: BootInstant,
     /// Whether a notification has arrived since the last busy response.
@@ -60,6 +62,7 @@ impl Acquiring {
             has_turn: !options.queues_locally(),
             in_turn_at: now,
             out_of_turn_at: now,
+            fallback_poll_at: NEVER,
             not_before: now,
             notified: false,
             stalled_at: NEVER,
@@ -71,7 +74,8 @@ impl Acquiring {
     }
 
     pub(super) fn next_attempt_at(&self) -> BootInstant {
-        self.not_before.max(if self.has_turn { self.in_turn_at } else { self.out_of_turn_at })
+        let out_of_turn_at = self.out_of_turn_at.min(self.fallback_poll_at);
+        self.not_before.max(if self.has_turn { self.in_turn_at } else { out_of_turn_at })
     }
 
     pub(super) fn attempt(
@@ -80,6 +84,7 @@ impl Acquiring {
         options: &Options,
         history: &mut AttemptHistory,
     ) -> Operation {
+        self.fallback_poll_at = NEVER;
         if !std::mem::take(&mut self.subscribing) {
             history.attempts = history.attempts.saturating_add(1);
         }
@@ -216,18 +221,16 @@ impl Machine {
         let Phase::Acquiring(acquiring) = &mut self.phase else { return };
         acquiring.stalled_at = NEVER;
         acquiring.in_turn_at = at;
-        acquiring.out_of_turn_at =
-            if self.history.last_error.is_some() || self.history.blocks_others {
-                // What this claim has stored may block the waiters ahead. A failed attempt may even have
-                // taken the lock.
-                at
-            } else if self.options.reentrant_in_store {
-                // The owner may hold the lock through another client, so waiting for a turn could deadlock.
-                let delay = acquiring.poll.backoff.next_delay_with(self.rng.f64());
-                at + delay.min(self.acquire_deadline.since(at) / 2).max(Duration::from_millis(5))
-            } else {
-                NEVER
-            };
+        acquiring.out_of_turn_at = if self.history.last_error.is_some() {
+            // The failed attempt may have taken the lock, which would block the waiters ahead.
+            at
+        } else if self.options.reentrant_in_store {
+            // The owner may hold the lock through another client, so waiting for a turn could deadlock.
+            let delay = acquiring.poll.backoff.next_delay_with(self.rng.f64());
+            at + delay.min(self.acquire_deadline.since(at) / 2).max(Duration::from_millis(5))
+        } else {
+            NEVER
+        };
     }
 
     pub(super) fn on_attempt_result(&mut self, now: BootInstant, result: Result<AttemptOutcome>) {
@@ -255,7 +258,9 @@ impl Machine {
                     Phase::Granted { grant, collect_by: grant.lease.deadline().min(limit) };
             }
             Ok(AttemptOutcome::Busy { holder, free_in, blocks_others }) => {
-                self.history.blocks_others = blocks_others;
+                if blocks_others {
+                    self.schedule_fallback_poll(now, stage, free_in);
+                }
                 self.history.refused_at = Some(sent);
                 self.on_busy(now, stage, holder, free_in);
             }
@@ -265,6 +270,21 @@ impl Machine {
         if left_nothing {
             self.phase = Phase::Finished;
         }
+    }
+
+    /// A claim that can block others is notified directly, and polls out of turn in case that
+    /// notification is lost. The interval is long, because every waiter of a client may poll.
+    fn schedule_fallback_poll(
+        &mut self,
+        now: BootInstant,
+        stage: Stage,
+        free_in: Option<Duration>,
+    ) {
+        let Phase::Acquiring(acquiring) = &mut self.phase else { return };
+        let interval = free_in.unwrap_or(Duration::MAX).min(self.options.poll.1 * 2);
+        // The attempt after the first one subscribes to notifications.
+        let delay = if stage == Stage::First { Duration::ZERO } else { interval + timing::TICK };
+        acquiring.fallback_poll_at = now + delay;
     }
 
     fn on_busy(

@@ -14,8 +14,6 @@ pub(super) struct AttemptHistory {
     pub(super) has_waited: bool,
     /// Whether the key was ever found held or awaited by another claim.
     pub(super) seen_busy: bool,
-    /// Whether the last busy attempt stored something that can block other waiters.
-    pub(super) blocks_others: bool,
     /// Set if the most recent attempt failed.
     pub(super) last_error: Option<Arc<Error>>,
     /// The send time and the duration of the successful attempt.
@@ -32,7 +30,6 @@ impl AttemptHistory {
             attempts: 0,
             has_waited: false,
             seen_busy: false,
-            blocks_others: false,
             last_error: None,
             granted: (started, Duration::ZERO),
             refused_at: None,

@@ -11,6 +11,7 @@ use crate::commands::doctor::args::DoctorArgs;
 use crate::commands::generate::args::{CompletionsArgs, ManArgs, SchemaArgs};
 use crate::commands::inspect::args::InspectArgs;
 use crate::commands::list::args::ListArgs;
+use crate::commands::migrate::args::MigrateArgs;
 use crate::commands::release::args::ReleaseArgs;
 use crate::commands::run::args::RunArgs;
 use crate::commands::watch::args::WatchArgs;
@@ -34,6 +35,7 @@ pub(crate) enum Command {
     Watch(WatchArgs),
     Release(ReleaseArgs),
     Doctor(DoctorArgs),
+    Migrate(MigrateArgs),
     Compare(CompareArgs),
     Schema(SchemaArgs),
     Completions(CompletionsArgs),

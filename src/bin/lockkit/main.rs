@@ -23,7 +23,7 @@ use tokio::runtime::Builder;
 
 use crate::cli::Command;
 use crate::commands::compare::measure::holder;
-use crate::commands::{compare, doctor, generate, inspect, list, release, run, watch};
+use crate::commands::{compare, doctor, generate, inspect, list, migrate, release, run, watch};
 use crate::output::exit::{self, Exit};
 use crate::output::{stderr, warnings};
 use crate::process::{exec_shim, signals, supervisor};
@@ -69,6 +69,7 @@ async fn dispatch(command: Command) -> Exit {
         Command::Release(args) => release::release(args).await,
         Command::Compare(args) => compare::compare(args).await,
         Command::Doctor(args) => doctor::doctor(args).await,
+        Command::Migrate(args) => migrate::migrate(args).await,
         Command::Schema(args) => generate::schema(&args),
         Command::Completions(args) => generate::completions(&args, cli::definition()),
         Command::Man(args) => generate::man(&args, cli::definition()),

@@ -105,6 +105,10 @@ impl Subject for RedisBackend {
         true
     }
 
+    fn supports_migration(&self) -> bool {
+        true
+    }
+
     async fn connect(&self, url: &ConnectUrl) -> Result<Arc<dyn DistributedLock>> {
         Ok(Arc::new(RedisLock::from_url(url)?))
     }

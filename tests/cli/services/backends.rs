@@ -243,3 +243,20 @@ fn sqlite() {
         Service { url: &url, ..DEFAULTS }.check_all_commands();
     }
 }
+
+#[test]
+fn migration_after_its_cut_over() {
+    let (old, new) = (Redis::start().unwrap(), Etcd::start().unwrap());
+    let url = format!("migrate:redis://{}|etcd://{}", old.address(), new.address());
+    Cli::new(&url).expect(0, &["migrate", "--cut-over"]);
+    Service { url: &url, warns: true, ..DEFAULTS }.check_all_commands();
+}
+
+#[test]
+fn commands_with_their_own_keys_accept_raw_advisory_names() {
+    let server = Postgres::start().unwrap();
+    let url = format!("{}?strategy=advisory&names=raw", server.url());
+    let service = Service { url: &url, warns: true, work_unit: " bytes of log", ..DEFAULTS };
+    doctor(&Cli::new(&url), &service);
+    compare(&Cli::new(&url), &service);
+}

@@ -5,6 +5,7 @@ mod baseline;
 mod compatibility;
 mod doctor;
 mod failover;
+mod migration;
 mod outages;
 mod schema;
 mod warnings;

@@ -5,6 +5,7 @@ pub(crate) mod doctor;
 pub(crate) mod generate;
 pub(crate) mod inspect;
 pub(crate) mod list;
+pub(crate) mod migrate;
 mod parsers;
 pub(crate) mod release;
 pub(crate) mod run;

@@ -30,6 +30,13 @@ pub(crate) struct StoreArgs {
     #[arg(long, value_name = "FILE", requires = "name")]
     pub(crate) config: Option<PathBuf>,
 
+    /// Also hold each key in the lock service at this URL, while moving away from it (see `lockkit
+    /// migrate`).
+    ///
+    /// If the new URL comes from the environment, so can this one: LOCKKIT_MIGRATE_FROM.
+    #[arg(long, value_name = "URL", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) migrate_from: Option<String>,
+
     /// Read environment variables such as LOCKKIT_URL from a file of NAME=value lines. The process
     /// environment takes precedence. `lockkit run` does not pass the file's variables to its
     /// command.

@@ -3,7 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use lockkit::Require;
+use lockkit::backend::Core;
+use lockkit::backend::url::ConnectUrl;
 use lockkit::config::{Config, NamedLock, depends_on_working_directory};
+use lockkit::migration;
 
 use super::LockClient;
 use super::args::{Requirements, StoreArgs};
@@ -15,12 +18,15 @@ use crate::output::exit::Exit;
 const URL: &str = "LOCKKIT_URL";
 const URL_FILE: &str = "LOCKKIT_URL_FILE";
 const CONFIG: &str = "LOCKKIT_CONFIG";
+const MIGRATE_FROM: &str = "LOCKKIT_MIGRATE_FROM";
 
 /// The selected store and the requirements for its clients.
 pub(crate) struct SelectedStore {
     source: Source,
+    /// Replaces the URL of `source`.
+    adapted_url: Option<String>,
     require: Require,
-    warning: Option<String>,
+    warnings: Vec<String>,
 }
 
 enum Source {
@@ -34,7 +40,12 @@ type Resolved = (Source, Option<String>);
 impl SelectedStore {
     /// Selects a URL that was given as a positional argument.
     pub(crate) fn from_url(url: &str, requirements: &Requirements) -> Self {
-        Self { source: Source::Url(url.to_owned()), require: requirements.all(), warning: None }
+        Self {
+            source: Source::Url(url.to_owned()),
+            require: requirements.all(),
+            warnings: Vec::new(),
+            adapted_url: None,
+        }
     }
 
     /// Selects the store. Flags take precedence, so that a forgotten environment variable cannot
@@ -50,35 +61,85 @@ impl SelectedStore {
         } else {
             from_variables(&variables)?
         };
-        Ok(Self { source, require: store.requirements.all(), warning })
+        let (old, old_warning) = old_url(store, &variables)?;
+        let source = match (source, old) {
+            (source, None) => source,
+            (Source::Url(new), Some(old)) => Source::Url(migration::url::join(&old, &new)),
+            (Source::Named(lock), Some(old)) => Source::Named(lock.migrating_from(&old)),
+        };
+        let warnings = warning.into_iter().chain(old_warning).collect();
+        Ok(Self { source, require: store.requirements.all(), warnings, adapted_url: None })
+    }
+
+    /// Adapts the selection for a command that locks keys of its own. They are not numbers, as raw
+    /// names must be for PostgreSQL's advisory locks, and no other library uses them.
+    pub(crate) fn for_test_keys(self) -> Self {
+        let adapt = |url: &str| match url.to_ascii_lowercase().starts_with("postgres") {
+            true => {
+                url.replace("?names=raw", "?names=encoded").replace("&names=raw", "&names=encoded")
+            }
+            false => url.to_owned(),
+        };
+        let adapted = match migration::url::split(self.url().trim()) {
+            Ok(Some([old, new])) => migration::url::join(&adapt(old), &adapt(new)),
+            _ => adapt(self.url().trim()),
+        };
+        Self { adapted_url: (adapted != self.url().trim()).then_some(adapted), ..self }
     }
 
     /// The URL, which may contain a password.
     pub(crate) fn url(&self) -> &str {
-        match &self.source {
-            Source::Url(url) => url,
-            Source::Named(lock) => lock.url(),
+        match (&self.adapted_url, &self.source) {
+            (Some(url), _) | (None, Source::Url(url)) => url,
+            (None, Source::Named(lock)) => lock.url(),
         }
     }
 
     /// Creates a client that enforces the requirements. Does not connect.
     pub(crate) fn open(&self) -> Result<LockClient, Exit> {
-        let opened = match &self.source {
-            Source::Url(url) => lockkit::open(url),
-            Source::Named(lock) => lock.open(),
-        };
-        let lock = opened?;
-        self.require.enforce(lock.core())?;
-        if lock.core().capabilities().name == "memory" {
+        let lock = match &self.source {
+            Source::Named(lock) if self.adapted_url.is_none() => lock.open(),
+            _ => lockkit::open(self.url()),
+        }?;
+        self.prepare(lock.core())?;
+        Ok(lock)
+    }
+
+    /// Applies the requirements and warnings to a new client of [`url`](Self::url).
+    pub(crate) fn prepare(&self, core: &Core) -> Result<(), Exit> {
+        self.require.enforce(core)?;
+        if let Source::Named(lock) = &self.source {
+            lock.require().enforce(core)?;
+        }
+        let is_memory = |url| ConnectUrl::parse(url).is_ok_and(|url| url.scheme() == "memory");
+        if migration::url::stores(self.url()).into_iter().any(is_memory) {
             return Err(Exit::usage(
                 "`memory:` is not shared between processes; use `sqlite:` or a server",
             ));
         }
-        if let Some(warning) = &self.warning {
-            lock.core().warn(warning.as_str());
-        }
-        Ok(lock)
+        self.warnings.iter().for_each(|warning| core.warn(warning.as_str()));
+        Ok(())
     }
+}
+
+/// Returns the URL of the store to migrate from, and a warning. The variable describes the store in
+/// the environment, so it does not apply to one that a flag selects.
+fn old_url(
+    store: &StoreArgs,
+    variables: &Variables,
+) -> Result<(Option<String>, Option<String>), Exit> {
+    let variable = variables.first([MIGRATE_FROM]).filter(|variable| variable.value != "none");
+    let Some(variable) = variable.filter(|_| store.migrate_from.is_none()) else {
+        return Ok((store.migrate_from.clone(), None));
+    };
+    if store.name.is_some() || store.url_file.is_some() || store.url.is_some() {
+        let warning = format!(
+            "{variable} is ignored because a flag selects the store; add --migrate-from if this \
+             store is being migrated"
+        );
+        return Ok((None, Some(warning)));
+    }
+    url_in(&variable).map(|(url, warning)| (Some(url), warning))
 }
 
 fn from_config(
@@ -125,16 +186,20 @@ fn from_variables(variables: &Variables) -> Result<Resolved, Exit> {
 }
 
 fn from_variable(variable: &Variable<'_>) -> Result<Resolved, Exit> {
+    if variable.name == URL_FILE && !variable.is_blank() {
+        return from_url_file(Path::new(&variable.value));
+    }
+    url_in(variable).map(|(url, warning)| (Source::Url(url), warning))
+}
+
+fn url_in(variable: &Variable<'_>) -> Result<(String, Option<String>), Exit> {
     if variable.is_blank() {
         return Err(Exit::usage(format!("{variable} is empty; give it a value or unset it")));
-    }
-    if variable.name == URL_FILE {
-        return from_url_file(Path::new(&variable.value));
     }
     let url = variable.value.to_str();
     let url = url.ok_or_else(|| Exit::usage(format!("{variable} is not UTF-8")))?;
     let warning = variable.file.and_then(|path| relative_path_warning(url, path));
-    Ok((Source::Url(url.to_owned()), warning))
+    Ok((url.to_owned(), warning))
 }
 
 fn relative_path_warning(url: &str, file: &Path) -> Option<String> {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use lockkit::Capabilities;
 use lockkit::backend::url::ConnectUrl;
+use lockkit::migration;
 
 use super::args::CompareArgs;
 use crate::output::exit::Exit;
@@ -53,13 +54,13 @@ pub(crate) async fn connect_all(args: &CompareArgs) -> Result<Vec<Candidate>, Ex
 }
 
 async fn connect(name: String, url: &str, args: &CompareArgs) -> Result<Candidate, Exit> {
-    let selection = SelectedStore::from_url(url, &args.requirements);
+    let selection = SelectedStore::from_url(url, &args.requirements).for_test_keys();
     let mut clients = Vec::new();
     for _ in 0..args.tasks {
         let client = store::connect(&selection, CONNECT_RETRY_TIME).await;
         clients.push(client.map_err(|exit| exit.context(&name))?);
     }
-    Ok(Candidate { name, url: url.to_owned(), clients })
+    Ok(Candidate { name, url: selection.url().to_owned(), clients })
 }
 
 /// Splits `NAME=URL`. The name is optional. Other text with a `=`, such as a libpq keyword string,
@@ -76,6 +77,9 @@ fn split_name(arg: &str) -> (Option<&str>, &str) {
 /// Returns the scheme and the [`NAME_PARAMS`]. The address and credentials are omitted, because
 /// reports are published and a baseline must still match after a port changes.
 fn default_name(url: &str) -> String {
+    if let Ok(Some([old, new])) = migration::url::split(url) {
+        return format!("{} to {}", default_name(old), default_name(new));
+    }
     let Ok(url) = ConnectUrl::parse(url) else { return "?".to_owned() };
     let scheme = url.scheme().to_owned();
     let mut params = url.into_params();
@@ -100,5 +104,6 @@ mod tests {
         assert_eq!(split_name("redis://h?fair=true"), (None, "redis://h?fair=true"));
         assert_eq!(default_name("redis://u:s3cret@h:1/0?fair=true&ttl=5s"), "redis?fair=true");
         assert_eq!(default_name("sqlite:/tmp/x.db"), "sqlite");
+        assert_eq!(default_name("migrate:redis://h?fair=true|etcd://e"), "redis?fair=true to etcd");
     }
 }

@@ -35,6 +35,6 @@ pub(crate) struct DoctorArgs {
     pub(crate) json: bool,
 
     /// The lock service, as an alternative to --url or LOCKKIT_URL.
-    #[arg(value_name = "URL", conflicts_with_all = ["url", "url_file", "name"])]
+    #[arg(value_name = "URL", conflicts_with_all = ["url", "url_file", "name", "migrate_from"])]
     pub(crate) service: Option<String>,
 }

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use lockkit::backend::url::{Authority, ConnectUrl};
+use lockkit::migration::url::stores;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -16,7 +17,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Probes every server. A client needs only some of them, so locking does not reveal which are
 /// down.
 pub(super) async fn check(url: &str, lock: &LockClient, findings: &mut Vec<Finding>) {
-    let from_url = spawn_probes(url_addresses(url).unwrap_or_default());
+    let addresses = stores(url).into_iter().filter_map(url_addresses).flatten();
+    let from_url = spawn_probes(addresses.collect());
     // If the member list is denied or unavailable, still report the servers in the URL.
     let members = lock.members().await.unwrap_or_default();
     let members: Vec<_> =

@@ -48,6 +48,7 @@ pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Exit> {
         Some(url) => SelectedStore::from_url(url, &args.store.requirements),
         None => SelectedStore::resolve(&args.store)?,
     };
+    let selection = selection.for_test_keys();
     let clients = [selection.open()?, selection.open()?];
     let (mut signals, mut findings) = (Signals::register()?, Vec::new());
     let result = tokio::select! {

@@ -6,6 +6,7 @@ use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use lockkit::backend::url::ConnectUrl;
+use lockkit::migration;
 use lockkit::{Error, Guard, Key, LockExt, Request};
 use tokio::time::sleep;
 
@@ -107,7 +108,9 @@ fn request(args: &RunArgs, key: &Key, url: &str) -> Request {
     }
 }
 
+/// A migration has the settings of its new URL.
 fn url_sets_timeout(url: &str) -> bool {
+    let url = migration::url::stores(url).pop().unwrap_or(url);
     ConnectUrl::parse(url)
         .is_ok_and(|url| url.into_params().text("timeout").is_ok_and(|limit| limit.is_some()))
 }

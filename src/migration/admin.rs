@@ -1,0 +1,91 @@
+//! Inspection, listing and forced release across both stores.
+
+use lockkit_core::{Cursor, Error, Holder, Key, Page, Result, Which};
+
+use super::stores::Stores;
+use super::tokens::{Side, TokenSource};
+
+impl Stores {
+    async fn optional_source(&self) -> Result<Option<TokenSource>> {
+        if self.has_tokens() { self.read_source().await.map(Some) } else { Ok(None) }
+    }
+
+    /// Prefers the store that issues the fencing tokens, because every client holds the key there.
+    pub(super) async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
+        let (holders, source) =
+            tokio::try_join!(self.on_both(|client| client.inspect(key)), self.optional_source())?;
+        let side = source.map_or(Side::New, |source| source.store);
+        let [mut preferred, other] = [side, side.other()].map(|side| side.of(holders.clone()));
+        let fence = source.zip(preferred.as_ref().and_then(|holder| holder.fence));
+        let fence = fence.and_then(|(source, fence)| {
+            source.offset.apply(fence.checked_sub(self.configured_offset(side).get())?).ok()
+        });
+        if let (Some(holder), Some(other)) = (&mut preferred, &other) {
+            holder.expires_in = holder.expires_in.max(other.expires_in);
+            // A waiter is in the queue of only one of the stores.
+            holder.waiting =
+                [holder.waiting, other.waiting].into_iter().flatten().reduce(usize::saturating_add);
+        }
+        Ok(preferred.or(other).map(|mut holder| {
+            holder.fence = fence;
+            holder.waiting = holder.waiting.filter(|_| self.capabilities.fair);
+            holder
+        }))
+    }
+
+    /// Lists the old store and then the new one, so most keys appear twice. A cursor is `o` or `n`
+    /// followed by the cursor of that store, or `-` for the first page of the new store.
+    pub(super) async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
+        let (side, from) = match from.map(Cursor::as_bytes) {
+            None => (Side::Old, None),
+            Some([b'o', rest @ ..]) => (Side::Old, Some(Cursor::new(rest))),
+            Some([b'n', rest @ ..]) => (Side::New, Some(Cursor::new(rest))),
+            Some([b'-']) => (Side::New, None),
+            Some(_) => return Err(Error::configuration("the cursor is not from a migration")),
+        };
+        let page = side.context(self.client(side).list(prefix, from.as_ref()).await)?;
+        let next = match page.next {
+            Some(next) => Some([side.of([b"o", b"n"]), next.as_bytes()].concat()),
+            None => (side == Side::Old).then(|| b"-".to_vec()),
+        };
+        Ok(Page::new(page.keys, next.map(Cursor::new)))
+    }
+
+    pub(super) async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
+        if let Which::Fence(fence) = which {
+            return self.force_release_by_fence(key, fence).await;
+        }
+        // In the other order, the next waiter could take both stores between the two requests.
+        let new = self.force_release_in(Side::New, key, which).await?;
+        Ok(self.force_release_in(Side::Old, key, which).await? || new)
+    }
+
+    /// Only one store knows a holder by its fencing token. The other one needs its claim token, which
+    /// inspection reports for the oldest holder. Any other holder leaves that store by itself, when
+    /// it detects the loss.
+    async fn force_release_by_fence(&self, key: &Key, fence: u64) -> Result<bool> {
+        let Some(source) = self.optional_source().await? else {
+            return Err(Error::unsupported(self.capabilities.name, "fencing tokens"));
+        };
+        let (side, fence) = match fence.checked_sub(source.offset.get()) {
+            Some(stored) => {
+                (source.store, stored.saturating_add(self.configured_offset(source.store).get()))
+            }
+            // It was issued before the cut-over.
+            None => (Side::Old, fence),
+        };
+        let oldest = side.context(self.client(side).inspect(key).await)?;
+        match oldest.filter(|holder| holder.fence == Some(fence)).and_then(|holder| holder.token) {
+            Some(token) => {
+                let found = self.force_release_in(side, key, Which::Fence(fence)).await?;
+                self.force_release_in(side.other(), key, Which::Token(token)).await?;
+                Ok(found)
+            }
+            None => self.force_release_in(side, key, Which::Fence(fence)).await,
+        }
+    }
+
+    async fn force_release_in(&self, side: Side, key: &Key, which: Which) -> Result<bool> {
+        side.context(self.client(side).force_release(key, which).await)
+    }
+}

@@ -1,0 +1,195 @@
+//! Attempts, renews and releases the claim of a migrating client.
+//!
+//! A claim takes the key in the old store and keeps it while it waits in the new one, so migrating
+//! clients cannot deadlock each other. If it cannot keep it, it *withdraws*: it leaves both stores
+//! and starts again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use lockkit_core::{Attempt, Claim, Contender, Holder, Released, Renewal, Result, Stage, Token};
+use tokio::time::{Instant, timeout_at};
+
+use super::pair::{Pair, Progress, remaining, timed_out};
+use super::stores::Stores;
+use super::tokens::Side;
+
+/// After this many consecutive failures, a claim stops keeping the key in the old store between
+/// attempts. Otherwise an outage of the new store would block the clients that do not use it.
+const MAX_FAILURES: u32 = 2;
+
+#[derive(Debug)]
+pub(super) struct MigratingContender {
+    stores: Arc<Stores>,
+    claim: Claim,
+    pair: Pair,
+    withdrawn: Vec<Withdrawn>,
+    /// Consecutive attempts that failed while the key was held in the old store.
+    failures: u32,
+    /// Whether the new store has been found available since the claim was refused by the old one.
+    checked_new: bool,
+    granted: bool,
+}
+
+/// A pair that has been given up, but may still have a claim in a store.
+#[derive(Debug)]
+struct Withdrawn {
+    pair: Pair,
+    released: bool,
+    /// Until when a failed request can re-create the claim.
+    in_doubt_until: Instant,
+}
+
+impl MigratingContender {
+    pub(super) fn new(stores: Arc<Stores>, mut claim: Claim) -> Self {
+        // Re-entry in only one of the stores would let the claim wait for its own owner.
+        claim.owner = claim.owner.filter(|_| stores.capabilities.stored_reentrancy);
+        let pair = Pair::new(&stores, &claim);
+        let withdrawn = Vec::new();
+        Self { stores, claim, pair, withdrawn, failures: 0, checked_new: false, granted: false }
+    }
+
+    async fn acquire(&mut self, stage: Stage, deadline: Instant) -> Result<Attempt> {
+        loop {
+            self.release_withdrawn(deadline).await?;
+            match self.pair.attempt(stage, deadline).await? {
+                Progress::Granted { fences, lease } => {
+                    let fence = fencing_token(&self.stores, fences, deadline).await?;
+                    self.granted = true;
+                    return Ok(Attempt::Granted { fence, lease });
+                }
+                Progress::Busy { side, mut wake, holder, free_in } => {
+                    if side == Side::New && stage == Stage::Try {
+                        self.withdraw();
+                        self.release_withdrawn(deadline).await?;
+                    }
+                    if side == Side::Old && !self.checked_new {
+                        // The key may be held only by a claim that is waiting for an unavailable new
+                        // store. Reporting it as busy would make the caller skip its work.
+                        within(deadline, self.stores.probe()).await?;
+                        self.checked_new = true;
+                    }
+                    // The claim holds the key in the old store, or is in that store's queue.
+                    if side == Side::New || self.stores.client(side).core().capabilities().fair {
+                        wake = wake.blocking_others();
+                    }
+                    let holder = holder.map(|holder| self.describe(side, holder));
+                    return Ok(Attempt::Busy { wake, holder, free_in });
+                }
+                // Its place in the new store's queue would block the next holder in the old store.
+                Progress::Lost => self.withdraw(),
+            }
+        }
+    }
+
+    fn describe(&self, side: Side, mut holder: Holder) -> Holder {
+        match self.stores.known_source() {
+            Ok(source) if self.stores.has_tokens() && source.store == side => {
+                source.offset.apply_to(holder)
+            }
+            _ => {
+                holder.fence = None;
+                holder
+            }
+        }
+    }
+
+    /// Replaces the pair. The next one has a new claim token, because a delayed release of this one
+    /// must not delete it.
+    fn withdraw(&mut self) {
+        self.claim.token = Token::new();
+        let pair = std::mem::replace(&mut self.pair, Pair::new(&self.stores, &self.claim));
+        let late_effects = if pair.is_in_doubt() { pair.late_effects() } else { Duration::ZERO };
+        let in_doubt_until = Instant::now() + late_effects.min(self.claim.ttl);
+        self.withdrawn.push(Withdrawn { pair, released: false, in_doubt_until });
+        self.granted = false;
+    }
+
+    /// Releases each withdrawn pair once, and again when no failed request can re-create its claim.
+    async fn release_withdrawn(&mut self, deadline: Instant) -> Result<()> {
+        let now = Instant::now();
+        for withdrawn in &mut self.withdrawn {
+            if !withdrawn.released || withdrawn.in_doubt_until <= now {
+                withdrawn.pair.release(remaining(deadline)?).await?;
+                withdrawn.released = true;
+            }
+        }
+        self.withdrawn.retain(|withdrawn| now < withdrawn.in_doubt_until);
+        Ok(())
+    }
+
+    /// Runs `request` on the current pair, and concurrently repeats the release of withdrawn ones.
+    async fn finish<T>(
+        withdrawn: &mut [Withdrawn],
+        timeout: Duration,
+        request: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let deadline = Instant::now() + timeout;
+        let clean_up = async {
+            for withdrawn in withdrawn.iter_mut().rev() {
+                withdrawn.pair.release(remaining(deadline)?).await?;
+            }
+            Ok(())
+        };
+        let (result, cleaned_up): (_, Result<()>) = tokio::join!(request, clean_up);
+        cleaned_up.and(result)
+    }
+}
+
+/// The record is read while the key is held in both stores, so each holder of a key sees at least
+/// the record that the previous one saw.
+async fn fencing_token(
+    stores: &Stores,
+    fences: [Option<u64>; 2],
+    deadline: Instant,
+) -> Result<Option<u64>> {
+    if !stores.has_tokens() {
+        return Ok(None);
+    }
+    let source = within(deadline, stores.confirm_source()).await?;
+    source.store.of(fences).map(|stored| source.offset.apply(stored)).transpose()
+}
+
+async fn within<T>(deadline: Instant, request: impl Future<Output = Result<T>>) -> Result<T> {
+    timeout_at(deadline, request).await.map_err(|_| timed_out())?
+}
+
+#[async_trait]
+impl Contender for MigratingContender {
+    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
+        let deadline = Instant::now() + timeout;
+        let result = self.acquire(stage, deadline).await;
+        if result.is_ok() {
+            self.failures = 0;
+        } else if self.pair.holds_old() {
+            self.failures = self.failures.saturating_add(1);
+            if self.failures >= MAX_FAILURES {
+                self.withdraw();
+                // If this fails, the next attempt or the release repeats it.
+                let _ = self.release_withdrawn(deadline).await;
+            }
+        }
+        result
+    }
+
+    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
+        self.pair.renew(timeout).await
+    }
+
+    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+        let released =
+            Self::finish(&mut self.withdrawn, timeout, self.pair.release(timeout)).await?;
+        // The engine takes `Freed` as proof that a failed attempt is no longer pending. A claim that
+        // was not granted may have been found because of a later attempt.
+        Ok(if self.granted { released } else { Released::NotFound })
+    }
+
+    fn late_effects(&self) -> Duration {
+        self.pair.late_effects()
+    }
+
+    async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
+        Self::finish(&mut self.withdrawn, timeout, self.pair.linger(remaining, timeout)).await
+    }
+}

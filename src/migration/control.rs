@@ -1,0 +1,99 @@
+//! The operator's side of a migration: the check, the cut-over and the rollback.
+
+use std::time::Duration;
+
+use lockkit_core::{DistributedLock, Error, Guard, LockExt, Request, Result};
+
+use super::lock::Migration;
+use super::tokens::{Side, TokenSource};
+
+/// The key that is locked to sample the fencing tokens and to exclude other operators. It is a
+/// number, because PostgreSQL's advisory locks accept no other raw names.
+const PROBE_KEY: &str = "7813573191592274292";
+
+/// How long to wait for the key in the new store, which is free unless a release is under way.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Migration {
+    /// Checks that this client can hold a key in both stores and write the cut-over record, and
+    /// returns the current source of fencing tokens. The result is `None` unless both stores issue
+    /// them.
+    ///
+    /// # Errors
+    /// [`Error::Configuration`] if both clients use the same locks, or if the new client has a
+    /// `fence_offset` that has not been recorded. Otherwise any error of an acquire or of
+    /// [`raise_watermark`](DistributedLock::raise_watermark).
+    ///
+    /// # Cancel safety
+    /// Cancel-safe.
+    pub async fn check(&self) -> Result<Option<TokenSource>> {
+        self.switch_to(None).await
+    }
+
+    /// Makes all migrating clients issue the new store's fencing tokens, plus an offset that exceeds
+    /// every earlier token. Returns that source, or `None` unless both stores issue tokens. Calling
+    /// it again changes nothing.
+    ///
+    /// Call it only when no client uses the old store alone: such a client would issue lower tokens.
+    /// The offset is the new client's `fence_offset`, if it has one that is high enough.
+    ///
+    /// # Errors
+    /// Any error of [`check`](Self::check). After [`Error::Unavailable`], the cut-over may have taken
+    /// effect, so call it again.
+    ///
+    /// # Cancel safety
+    /// If cancelled, the cut-over may still take effect.
+    pub async fn cut_over(&self) -> Result<Option<TokenSource>> {
+        self.switch_to(Some(Side::New)).await
+    }
+
+    /// Undoes [`cut_over`](Self::cut_over): all migrating clients issue the old store's fencing
+    /// tokens again, with a higher offset. Call it only when no client uses the new store alone.
+    ///
+    /// # Errors
+    /// Same as [`cut_over`](Self::cut_over).
+    ///
+    /// # Cancel safety
+    /// If cancelled, the rollback may still take effect.
+    pub async fn roll_back(&self) -> Result<Option<TokenSource>> {
+        self.switch_to(Some(Side::Old)).await
+    }
+
+    async fn switch_to(&self, target: Option<Side>) -> Result<Option<TokenSource>> {
+        self.stores.on_both(DistributedLock::ping).await?;
+        let guards = self.lock_probe_key().await?;
+        let stored = Side::BOTH.map(|side| {
+            let issued = side.of(guards.each_ref()).fence().unwrap_or_default();
+            issued.saturating_sub(self.stores.configured_offset(side).get())
+        });
+        let result = match self.stores.has_tokens() {
+            true => self.stores.switch_to(target, stored).await.map(Some),
+            false => Ok(None),
+        };
+        for guard in guards.iter().rev() {
+            // The result does not depend on the release, which is retried in the background.
+            let _ = guard.release().await;
+        }
+        result
+    }
+
+    /// Acquires the key through each store's own client, which reports that store's fencing token.
+    async fn lock_probe_key(&self) -> Result<[Guard; 2]> {
+        let request = Request::new(PROBE_KEY).label("lockkit migrate");
+        let old = Side::Old.context(self.store(Side::Old).acquire(request.clone()).await)?;
+        match self.store(Side::New).acquire(request.timeout(PROBE_TIMEOUT)).await {
+            Ok(new) => Ok([old, new]),
+            Err(error) => {
+                let _ = old.release().await;
+                Err(match error {
+                    Error::NotAcquired(busy) if busy.last_error.is_none() => Error::configuration(
+                        "a key that is locked in the old store is busy in the new one, so both URLs \
+                         appear to name the same locks; a migration needs another server, prefix, \
+                         table or strategy",
+                    ),
+                    error => error.about(Side::New.label()),
+                })
+            }
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! One claim in both stores, under one claim token.
+
+use std::time::Duration;
+
+use lockkit_core::{
+    Attempt, Claim, Contender, Error, Holder, Lease, Released, Renewal, Result, Stage, Wake,
+};
+use tokio::time::Instant;
+
+use super::stores::Stores;
+use super::tokens::Side;
+
+#[derive(Debug)]
+pub(super) struct Pair {
+    old: Part,
+    new: Part,
+}
+
+/// The claim in one store.
+#[derive(Debug)]
+struct Part {
+    side: Side,
+    contender: Box<dyn Contender>,
+    state: State,
+    /// The attempts that failed or were cancelled, and may therefore still take effect.
+    unanswered: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    Unsent,
+    Attempted,
+    Granted,
+    /// The store keeps the claim until `min_hold` ends. A renewal would replace that expiry.
+    Lingering,
+}
+
+/// The result of [`Pair::attempt`].
+pub(super) enum Progress {
+    /// Both stores have granted the claim. `fences` are their own fencing tokens.
+    Granted { fences: [Option<u64>; 2], lease: Lease },
+    /// `side` responded with `Attempt::Busy`.
+    Busy { side: Side, wake: Wake, holder: Option<Holder>, free_in: Option<Duration> },
+    /// The old store dropped the claim while it was waiting for the new store.
+    Lost,
+}
+
+impl Pair {
+    pub(super) fn new(stores: &Stores, claim: &Claim) -> Self {
+        let [old, new] = Side::BOTH.map(|side| Part {
+            side,
+            contender: stores.client(side).contend(claim.clone()),
+            state: State::Unsent,
+            unanswered: 0,
+        });
+        Self { old, new }
+    }
+
+    /// Whether the old store has granted the claim, which blocks other clients.
+    pub(super) fn holds_old(&self) -> bool {
+        self.old.holds()
+    }
+
+    /// Whether an attempt may still reach a store after the release.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.old.unanswered > 0 || self.new.unanswered > 0
+    }
+
+    /// Acquires the key in the old store, and then in the new one.
+    ///
+    /// A claim that already holds the old store repeats the attempt, which resets its TTL. A renewal
+    /// would not reveal that a delayed attempt has re-created the claim with another fencing token.
+    pub(super) async fn attempt(&mut self, stage: Stage, deadline: Instant) -> Result<Progress> {
+        let (old_fence, old_lease) = match self.old.attempt(stage, deadline).await? {
+            Ok(grant) => grant,
+            Err(_) if self.new.state != State::Unsent => return Ok(Progress::Lost),
+            Err(busy) => return Ok(busy),
+        };
+        Ok(match self.new.attempt(stage, deadline).await? {
+            Ok((fence, lease)) => {
+                Progress::Granted { fences: [old_fence, fence], lease: old_lease.intersect(lease) }
+            }
+            Err(mut busy) => {
+                if let Progress::Busy { free_in, .. } = &mut busy {
+                    // The next attempt must come in time to extend the claim in the old store.
+                    let renew_in = old_lease.ttl / 3;
+                    *free_in = Some(free_in.map_or(renew_in, |free_in| free_in.min(renew_in)));
+                }
+                busy
+            }
+        })
+    }
+
+    pub(super) async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
+        let (old, new) = tokio::join!(self.old.renew(timeout), self.new.renew(timeout));
+        if [&old, &new].iter().any(|result| matches!(result, Ok(Some(Renewal::Gone)))) {
+            return Ok(Renewal::Gone);
+        }
+        let leases = both(old, new)?.into_iter().filter_map(|renewal| match renewal? {
+            Renewal::Extended(lease) => Some(lease),
+            Renewal::Gone => None,
+        });
+        Ok(leases.reduce(Lease::intersect).map_or(Renewal::Gone, Renewal::Extended))
+    }
+
+    /// The requests are concurrent, so that an unresponsive store does not keep the key locked in
+    /// the other one.
+    pub(super) async fn release(&mut self, timeout: Duration) -> Result<Released> {
+        let (old, new) = tokio::join!(self.old.release(timeout), self.new.release(timeout));
+        let freed = both(old, new)? == [Released::Freed; 2];
+        Ok(if freed { Released::Freed } else { Released::NotFound })
+    }
+
+    /// Returns `None` if the claim must be renewed in at least one store.
+    pub(super) async fn linger(
+        &mut self,
+        remaining: Duration,
+        timeout: Duration,
+    ) -> Result<Option<Released>> {
+        let (old, new) =
+            tokio::join!(self.old.linger(remaining, timeout), self.new.linger(remaining, timeout));
+        Ok(match both(old, new)? {
+            [Some(Released::Freed), Some(Released::Freed)] => Some(Released::Freed),
+            [Some(Released::NotFound), None] | [None, Some(Released::NotFound)] => {
+                // The engine sends nothing after a loss, and a session would keep its claim.
+                let kept = if self.old.holds() { &mut self.old } else { &mut self.new };
+                kept.release(timeout).await?;
+                Some(Released::NotFound)
+            }
+            [None, _] | [_, None] => None,
+            [Some(_), Some(_)] => Some(Released::NotFound),
+        })
+    }
+
+    pub(super) fn late_effects(&self) -> Duration {
+        self.old.contender.late_effects().max(self.new.contender.late_effects())
+    }
+}
+
+impl Part {
+    fn holds(&self) -> bool {
+        self.state == State::Granted
+    }
+
+    /// Returns the fencing token and the lease, or else [`Progress::Busy`].
+    async fn attempt(
+        &mut self,
+        stage: Stage,
+        deadline: Instant,
+    ) -> Result<Result<(Option<u64>, Lease), Progress>> {
+        let timeout = remaining(deadline)?;
+        if self.state == State::Unsent {
+            self.state = State::Attempted;
+        }
+        self.unanswered = self.unanswered.saturating_add(1);
+        let attempt = self.side.context(self.contender.attempt(stage, timeout).await)?;
+        self.unanswered -= 1;
+        Ok(match attempt {
+            Attempt::Granted { fence, lease } => {
+                self.state = State::Granted;
+                Ok((fence, lease))
+            }
+            Attempt::Busy { wake, holder, free_in } => {
+                self.state = State::Attempted;
+                Err(Progress::Busy { side: self.side, wake, holder, free_in })
+            }
+        })
+    }
+
+    /// Returns `None` if the claim needs no renewal.
+    async fn renew(&mut self, timeout: Duration) -> Result<Option<Renewal>> {
+        match self.state {
+            State::Lingering => Ok(None),
+            State::Unsent => Ok(Some(Renewal::Gone)),
+            _ => self.side.context(self.contender.renew(timeout).await).map(Some),
+        }
+    }
+
+    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+        match self.state {
+            State::Unsent => Ok(Released::NotFound),
+            _ => self.side.context(self.contender.release(timeout).await),
+        }
+    }
+
+    async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
+        if self.state == State::Unsent {
+            return Ok(Some(Released::NotFound));
+        }
+        let result = self.side.context(self.contender.linger(remaining, timeout).await)?;
+        match result {
+            Some(Released::Freed) => self.state = State::Lingering,
+            Some(Released::NotFound) => self.state = State::Attempted,
+            None => {}
+        }
+        Ok(result)
+    }
+}
+
+/// Prefers a retryable error, so that the engine keeps trying the store that may recover.
+fn both<T>(old: Result<T>, new: Result<T>) -> Result<[T; 2]> {
+    match (old, new) {
+        (Err(_), Err(error)) if error.is_retryable() => Err(error),
+        (old, new) => Ok([old?, new?]),
+    }
+}
+
+/// The timeout for the next request of an attempt, whose requests share one `op_timeout`.
+pub(super) fn remaining(deadline: Instant) -> Result<Duration> {
+    Some(deadline.saturating_duration_since(Instant::now()))
+        .filter(|left| !left.is_zero())
+        .ok_or_else(timed_out)
+}
+
+pub(super) fn timed_out() -> Error {
+    Error::unavailable("the requests to the two stores of the migration exceeded `op_timeout`")
+}

@@ -1,0 +1,299 @@
+//! A migrating client beside clients of only one store, and with faults in only one store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lockkit::migration::{Migration, Side};
+use lockkit::{
+    Capability, DistributedLock, Error, EventKind, Key, LockExt, LossReason, Memory, Request, Which,
+};
+use lockkit_core::Stage;
+use lockkit_core::testing::{Fault, Faulty, Op};
+
+const TTL: Duration = Duration::from_millis(900);
+const LIMIT: Duration = Duration::from_secs(20);
+
+type Client = Arc<dyn DistributedLock>;
+
+/// A client of each store alone. It also keeps the store alive.
+struct Stores {
+    old: Memory,
+    new: Memory,
+}
+
+impl Stores {
+    fn new() -> Self {
+        Self { old: Memory::new(), new: Memory::fair() }
+    }
+
+    fn migration(&self) -> Migration {
+        self.faulty().0
+    }
+
+    fn faulty(&self) -> (Migration, [Arc<Faulty>; 2]) {
+        let parts =
+            [&self.old, &self.new].map(|store| Faulty::new(Arc::new(store.another_client())));
+        let [old, new] = parts.clone().map(|part| part as Client);
+        (Migration::new(old, new, None).unwrap(), parts)
+    }
+}
+
+fn key() -> Key {
+    Key::new("k").unwrap()
+}
+
+fn request() -> Request {
+    Request::new("k").ttl(TTL).op_timeout(TTL).timeout(LIMIT)
+}
+
+async fn fence(lock: &dyn DistributedLock) -> u64 {
+    lock.with(request(), async |guard| guard.fence().unwrap()).await.unwrap()
+}
+
+async fn wait_until_held(store: &Memory) {
+    let held = async {
+        while store.inspect(&key()).await.unwrap().is_none() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(LIMIT, held).await.unwrap();
+}
+
+#[tokio::test]
+async fn it_excludes_the_clients_of_either_store() {
+    let stores = Stores::new();
+    let migration = stores.migration();
+    for (store, other) in [(&stores.old, &stores.new), (&stores.new, &stores.old)] {
+        let guard = migration.acquire(request()).await.unwrap();
+        assert!(store.try_acquire("k").await.unwrap().is_none());
+        guard.release().await.unwrap();
+
+        let guard = store.acquire("k").await.unwrap();
+        assert!(migration.try_acquire(request()).await.unwrap().is_none());
+        assert_eq!(other.entries(), 0, "the failed try left a claim behind");
+        assert_eq!(migration.inspect(&key()).await.unwrap().unwrap().token, Some(guard.token()));
+        guard.release().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_loss_in_either_store_loses_the_guard() {
+    let stores = Stores::new();
+    for store in [&stores.old, &stores.new] {
+        let migration = stores.migration();
+        let guard = migration.acquire(request()).await.unwrap();
+        assert!(store.force_release(&key(), Which::Whoever).await.unwrap());
+        let lost = tokio::time::timeout(LIMIT, guard.lost()).await.unwrap();
+        assert!(matches!(lost.reason, LossReason::Gone), "{lost}");
+        assert!(migration.close(LIMIT).await);
+        assert_eq!(stores.old.entries() + stores.new.entries(), 0);
+    }
+}
+
+#[tokio::test]
+async fn an_outage_of_either_store_ends_the_guard_at_its_deadline() {
+    for (index, name) in ["the old store", "the new store"].into_iter().enumerate() {
+        let stores = Stores::new();
+        let (migration, parts) = stores.faulty();
+        let guard = migration.acquire(request()).await.unwrap();
+        parts[index].every(Op::Renew, Fault::Refuse);
+        let rival = [&stores.old, &stores.new][index].acquire(request()).await.unwrap();
+        let lost = guard.loss().expect("two holders");
+        assert!(lost.to_string().contains(name), "{lost}");
+        drop(rival);
+    }
+}
+
+#[tokio::test]
+async fn a_waiter_keeps_the_old_store_for_longer_than_a_ttl() {
+    let stores = Stores::new();
+    // Its polls alone would be too rare to renew the claim.
+    let new = lockkit::open("memory:keeps?poll_min=1h").unwrap();
+    let blocker = lockkit::open("memory:keeps").unwrap().acquire("k").await.unwrap();
+    let migration = Migration::new(Arc::new(stores.old.another_client()), new, None).unwrap();
+    let waiter = tokio::spawn(migration.acquire(request()));
+    wait_until_held(&stores.old).await;
+    let rival = stores.old.acquire(request().timeout(TTL * 2)).await;
+    assert!(matches!(rival, Err(Error::NotAcquired(_))), "{rival:?}");
+    drop(blocker);
+    waiter.await.unwrap().unwrap().release().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_waiter_that_loses_the_old_store_leaves_the_queue_of_the_new_one() {
+    let stores = Stores::new();
+    let (first, second) = (stores.migration(), stores.migration());
+    let holder = stores.new.acquire("k").await.unwrap();
+    let first = tokio::spawn(async move { fence(&first).await });
+    wait_until_held(&stores.old).await;
+    let second = tokio::spawn(async move { fence(&second).await });
+    assert!(stores.old.force_release(&key(), Which::Whoever).await.unwrap());
+    // The second now holds the old store, and is queued after the first in the new one.
+    wait_until_held(&stores.old).await;
+    holder.release().await.unwrap();
+    assert_ne!(first.await.unwrap(), second.await.unwrap());
+}
+
+#[tokio::test]
+async fn a_waiter_that_holds_the_old_store_polls_out_of_turn() {
+    // Neither store has a queue, so the client orders its waiters. The new one sends no notification
+    // when a claim expires.
+    let stores = Stores { old: Memory::new(), new: Memory::new() };
+    let (migration, [old, _]) = stores.faulty();
+    let _expiring = stores.new.acquire(request().renew(false)).await.unwrap();
+    old.next(Op::Attempt(Stage::First), Fault::Delay(Duration::from_millis(100)));
+    old.next(Op::Attempt(Stage::First), Fault::DelayAnswer(Duration::from_millis(200)));
+    // The first joins the local queue first, but the second gets the old store. Its long TTL would
+    // block the first until the timeout.
+    let [first, second] = [(); 2].map(|()| {
+        let acquire = migration.acquire(request().ttl(LIMIT * 3).op_timeout(LIMIT));
+        async { acquire.await?.release().await }
+    });
+    let (first, second) = tokio::join!(first, second);
+    first.unwrap();
+    second.unwrap();
+}
+
+#[tokio::test]
+async fn an_outage_of_the_new_store_does_not_block_the_clients_of_the_old_one() {
+    let stores = Stores::new();
+    let (migration, [_, new]) = stores.faulty();
+    new.all(&Fault::Refuse);
+    let waiter = tokio::spawn(migration.acquire(request().ttl(LIMIT * 3).wait_forever()));
+    wait_until_held(&stores.old).await;
+    stores.old.acquire(request()).await.unwrap().release().await.unwrap();
+    new.all(&Fault::None);
+    waiter.await.unwrap().unwrap().release().await.unwrap();
+    assert_eq!(stores.old.entries() + stores.new.entries(), 0);
+}
+
+#[tokio::test]
+async fn tokens_increase_through_cut_over_and_rollback() {
+    let [old, new] = ["memory:phases-old", "memory:phases-new"];
+    let url = lockkit::migration::url::join(old, new);
+    let (client, operator) =
+        (lockkit::connect(&url).await.unwrap(), Migration::open(&url).unwrap());
+    let alone = |url: &str, offset| lockkit::open(&format!("{url}?fence_offset={offset}")).unwrap();
+    let mut tokens = Vec::new();
+    let mut source = operator.check().await.unwrap().unwrap();
+    for (side, url) in [(Side::Old, old), (Side::New, new), (Side::Old, old), (Side::New, new)] {
+        if source.store != side {
+            let switch = || async {
+                if side == Side::New {
+                    operator.cut_over().await
+                } else {
+                    operator.roll_back().await
+                }
+            };
+            source = switch().await.unwrap().unwrap();
+            assert_eq!(switch().await.unwrap(), Some(source), "repeating it changed the offset");
+        }
+        assert_eq!(source.store, side);
+        for lock in [&client, &alone(url, source.offset), &client] {
+            tokens.push(fence(&**lock).await);
+        }
+    }
+    assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
+}
+
+#[tokio::test]
+async fn a_store_that_lost_the_record_gets_it_back() {
+    let stores = Stores::new();
+    let offset = stores.migration().cut_over().await.unwrap().unwrap().offset.get();
+    let restarted = Stores { old: Memory::new(), new: stores.new };
+    assert!(fence(&restarted.migration()).await > offset);
+    let restarted = Stores { old: restarted.old, new: Memory::new() };
+    assert!(fence(&restarted.migration()).await > offset);
+}
+
+#[tokio::test]
+async fn an_offset_without_a_record_is_an_error_until_it_is_recorded_again() {
+    let offset = 500_000_000_000_000;
+    let url = format!("migrate:memory:unrecorded-old|memory:unrecorded-new?fence_offset={offset}");
+    let migration = Migration::open(&url).unwrap();
+    for error in
+        [lockkit::connect(&url).await.unwrap_err(), migration.acquire("k").await.unwrap_err()]
+    {
+        assert!(
+            matches!(error, Error::Configuration(_)) && error.to_string().contains("--cut-over")
+        );
+    }
+    assert_eq!(migration.cut_over().await.unwrap().unwrap().offset.get(), offset);
+    assert!(fence(&migration).await > offset);
+}
+
+#[tokio::test]
+async fn migrations_with_different_ids_cut_over_separately() {
+    let open =
+        |id| Migration::open(&format!("migrate:memory:ids-old|memory:ids-new?migration_id={id}"));
+    let (orders, billing) = (open("orders").unwrap(), open("billing").unwrap());
+    orders.cut_over().await.unwrap();
+    assert_eq!(billing.check().await.unwrap().unwrap().store, Side::Old);
+    assert_eq!(open("orders").unwrap().check().await.unwrap().unwrap().store, Side::New);
+}
+
+#[tokio::test]
+async fn a_holder_from_before_the_cut_over_can_be_released_by_its_token() {
+    let stores = Stores::new();
+    let migration = stores.migration();
+    let guard = migration.acquire("k").await.unwrap();
+    migration.cut_over().await.unwrap();
+    assert!(migration.force_release(&key(), Which::Fence(guard.fence().unwrap())).await.unwrap());
+    assert_eq!(stores.old.entries() + stores.new.entries(), 0);
+}
+
+#[tokio::test]
+async fn the_check_rejects_two_urls_for_the_same_locks() {
+    let migration = Migration::open("migrate:memory:same|memory:same?ttl=10s").unwrap();
+    let error = migration.check().await.unwrap_err().to_string();
+    assert!(error.contains("the same locks"), "{error}");
+}
+
+#[tokio::test]
+async fn capabilities_and_warnings_come_from_both_stores() {
+    let fair = |url| lockkit::open(url).unwrap().core().capabilities().has(Capability::Fair);
+    assert!(fair("migrate:memory:a?fair=true|memory:b?fair=true"));
+    assert!(
+        !fair("migrate:memory:a|memory:b?fair=true")
+            && !fair("migrate:memory:a?fair=true|memory:b")
+    );
+
+    let migration = Migration::open("migrate:memory:a?timeout=1M|memory:b").unwrap();
+    let mut events = migration.core().events();
+    migration.store(Side::New).core().warn("later");
+    let event = events.recv().await.unwrap();
+    assert!(
+        matches!(event.kind, EventKind::Warning { message } if &*message == "the new store: later")
+    );
+    assert!(migration.core().warnings()[0].starts_with("the old store: in `timeout`"));
+}
+
+#[test]
+fn errors_name_the_store_and_omit_passwords() {
+    for (url, expected) in [
+        ("migrate:redis://:s3cret@h?nope=1|memory:", "the old store: "),
+        ("migrate:memory:|redis://:s3cret@h?ttl=x", "the new store: "),
+        ("memory:?migrate_from=redis://:s3cret@h", "migrate:OLD_URL|NEW_URL"),
+        ("memory:?migration_id=a", "the new URL of a migration"),
+    ] {
+        let error = lockkit::open(url).unwrap_err();
+        let text = format!("{error} {error:?}");
+        assert!(text.contains(expected) && !text.contains("s3cret"), "{text}");
+    }
+}
+
+#[cfg(feature = "config")]
+#[test]
+fn the_configuration_file_and_the_environment_select_a_migration() {
+    let url = |value: Option<&str>| {
+        let text = "[lock.stock]\nurl = \"memory:new\"\nmigrate_from = \"memory:old\"";
+        let variable = value.map(|value| ("LOCKKIT_LOCK_STOCK_MIGRATE_FROM".into(), value.into()));
+        let config = lockkit::config::Config::parse(text, variable)?;
+        config.check()?;
+        Ok::<_, Error>(config.lock("stock")?.url().to_owned())
+    };
+    assert_eq!(url(None).unwrap(), "migrate:memory:old|memory:new");
+    assert_eq!(url(Some("memory:other\n")).unwrap(), "migrate:memory:other|memory:new");
+    assert_eq!(url(Some("none")).unwrap(), "memory:new");
+    assert!(url(Some("")).unwrap_err().to_string().contains("is empty"));
+}
