@@ -75,7 +75,7 @@ impl Channels {
         self.core.warn(
             "waiters detect Redisson's releases only by polling, because the ACL denied a \
              subscription; allow `&redisson_lock__channel:* &redisson_rwlock:*` and, in a cluster, \
-             `+ssubscribe +sunsubscribe`",
+             `+ssubscribe`",
         );
     }
 

@@ -9,15 +9,23 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use crate::client::connector::OpenConnection;
 use crate::client::request::command;
 
+/// The number of abandoned sharded subscriptions that a connection may always keep.
+const MAX_ABANDONED: usize = 256;
+
 pub(super) enum Connection {
     Classic(PubSubSink, PubSubStream),
     /// The `redis` crate supports sharded channels only as RESP3 pushes.
-    Sharded(OpenConnection, UnboundedReceiver<PushInfo>),
+    Sharded {
+        connection: OpenConnection,
+        pushes: UnboundedReceiver<PushInfo>,
+        /// How many subscriptions are no longer needed.
+        abandoned: usize,
+    },
 }
 
 pub(super) enum Incoming {
     Message(Msg),
-    /// A sharded subscription has ended, either on request or because its slot has moved.
+    /// The server has ended a sharded subscription, because its slot has moved.
     Unsubscribed(Vec<u8>),
 }
 
@@ -30,21 +38,28 @@ impl Connection {
     pub(super) async fn subscribe(&mut self, channels: &[Vec<u8>]) -> RedisResult<()> {
         match self {
             Self::Classic(sink, _) => sink.subscribe(channels).await,
-            Self::Sharded(connection, _) => send_each(connection, b"SSUBSCRIBE", channels).await,
+            Self::Sharded { connection, .. } => subscribe_each(connection, channels).await,
         }
     }
 
-    pub(super) async fn unsubscribe(&mut self, channels: &[Vec<u8>]) -> RedisResult<()> {
+    /// Ends the subscriptions to `channels`, of a `total` that includes them. Returns `None` if the
+    /// connection must be replaced.
+    pub(super) async fn unsubscribe(&mut self, channels: &[Vec<u8>], total: usize) -> Option<()> {
         match self {
-            Self::Classic(sink, _) => sink.unsubscribe(channels).await,
-            Self::Sharded(connection, _) => send_each(connection, b"SUNSUBSCRIBE", channels).await,
+            Self::Classic(sink, _) => sink.unsubscribe(channels).await.ok(),
+            // The `redis` crate discards the reply to `SUNSUBSCRIBE`, and then matches later replies
+            // to the wrong requests. These subscriptions therefore end with the connection.
+            Self::Sharded { abandoned, .. } => {
+                *abandoned += channels.len();
+                (*abandoned <= MAX_ABANDONED.max(total - channels.len())).then_some(())
+            }
         }
     }
 
     pub(super) async fn ping(&mut self) -> RedisResult<Value> {
         match self {
             Self::Classic(sink, _) => sink.ping().await,
-            Self::Sharded(connection, _) => {
+            Self::Sharded { connection, .. } => {
                 connection.multiplexed.send_packed_command(&command(&[b"PING"])).await
             }
         }
@@ -54,7 +69,7 @@ impl Connection {
     pub(super) async fn next(&mut self) -> Option<Incoming> {
         let pushes = match self {
             Self::Classic(_, messages) => return messages.next().await.map(Incoming::Message),
-            Self::Sharded(_, pushes) => pushes,
+            Self::Sharded { pushes, .. } => pushes,
         };
         loop {
             let push = pushes.recv().await?;
@@ -71,13 +86,10 @@ impl Connection {
 }
 
 /// Sends one command per channel, because the channels of a command must share a slot.
-async fn send_each(
-    connection: &OpenConnection,
-    name: &[u8],
-    channels: &[Vec<u8>],
-) -> RedisResult<()> {
+async fn subscribe_each(connection: &OpenConnection, channels: &[Vec<u8>]) -> RedisResult<()> {
     let send = |channel: &Vec<u8>| {
-        let (mut connection, command) = (connection.multiplexed.clone(), command(&[name, channel]));
+        let (mut connection, command) =
+            (connection.multiplexed.clone(), command(&[b"SSUBSCRIBE", channel]));
         async move { connection.send_packed_command(&command).await?.extract_error() }
     };
     try_join_all(channels.iter().map(send)).await.map(drop)

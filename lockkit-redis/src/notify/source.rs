@@ -54,7 +54,7 @@ impl Source {
         if let Some(node) = &self.shard {
             let (sender, pushes) = unbounded_channel();
             let connection = self.connector.push_subscriber(node.address(), sender).await?;
-            return Ok(Connection::Sharded(connection, pushes));
+            return Ok(Connection::Sharded { connection, pushes, abandoned: 0 });
         }
         let node = self.client.topology.pubsub_node().await?;
         *self.selected.lock() = Some((Arc::clone(&node), Instant::now()));

@@ -193,7 +193,9 @@ impl Subscriber {
             subscribed.extend(add);
         }
         if !remove.is_empty() {
-            timeout(RESPONSE_TIMEOUT, connection.unsubscribe(&remove)).await.ok()?.ok()?;
+            timeout(RESPONSE_TIMEOUT, connection.unsubscribe(&remove, subscribed.len()))
+                .await
+                .ok()??;
             subscribed.retain(|channel| !remove.contains(channel));
         }
         Some(())

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use conformance_tests::servers::{Cluster, Redis};
-use lockkit_core::{DistributedLock, LockExt};
+use futures_util::future::join_all;
+use lockkit_core::{DistributedLock, Key, LockExt, Which};
 
 use crate::helpers::multi_server::{PROMPTLY, SLOW_POLLS};
 use crate::helpers::single_server::*;
@@ -25,8 +26,8 @@ async fn wait_for_subscriber(server: &Redis, subcommand: &str) {
 #[tokio::test]
 async fn a_user_without_some_of_redissons_channels_keeps_the_other_notifications() {
     let server = Redis::builder()
-        .user("none on >pw ~lockkit:* &lockkit:* +@all")
-        .user("some on >pw ~lockkit:* &lockkit:* &redisson_lock__channel:* +@all -lrange")
+        .user("none on >pw resetchannels ~lockkit:* &lockkit:* +@all")
+        .user("some on >pw resetchannels ~lockkit:* &lockkit:* &redisson_lock__channel:* +@all -lrange")
         .start()
         .unwrap();
     for user in ["none", "some"] {
@@ -44,8 +45,8 @@ async fn a_user_without_some_of_redissons_channels_keeps_the_other_notifications
             run_command(&server, &["PUBLISH", CHANNEL, "0"]);
         } else {
             tokio::time::sleep(Duration::from_millis(100)).await;
-            let key = lockkit_core::Key::new("k").unwrap();
-            assert!(other.force_release(&key, lockkit_core::Which::Whoever).await.unwrap());
+            let key = Key::new("k").unwrap();
+            assert!(other.force_release(&key, Which::Whoever).await.unwrap());
         }
         within(PROMPTLY, user, waiter).await.unwrap().unwrap().release().await.unwrap();
         assert_eq!(lock.core().warnings().len(), 2, "{user}");
@@ -88,4 +89,31 @@ async fn a_sharded_subscription_follows_its_slot_and_ends_with_the_wait() {
     let is_idle = |node| !run_command(node, &["CLIENT", "LIST"]).text().contains("resp=3");
     eventually(TEST_TIMEOUT, "the connections close", || cluster.nodes().iter().all(is_idle)).await;
     assert!(lock.core().warnings().is_empty(), "{:?}", lock.core().warnings());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiters_that_give_up_do_not_delay_a_sharded_notification() {
+    let cluster = Cluster::start().unwrap();
+    let owner = &cluster.nodes()[cluster.owner(cluster.slot("lockkit:k").unwrap()).unwrap()];
+    let params = "prefix=&names=raw&layout=hash&poll_min=9s&poll_max=9s";
+    let lock = client_at(&format!("redis+cluster://{}?{params}", cluster.hosts()));
+    // The second round abandons so many channels that the connection is replaced.
+    for count in [1, 150] {
+        store_redisson_lock(owner);
+        let waiter = tokio::spawn(lock.acquire(long_lived("lockkit:k")));
+        wait_for_subscriber(owner, "SHARDCHANNELS").await;
+        let give_up = (0..count).map(|n| {
+            let name = format!("{{lockkit:k}}{n}");
+            run_command(owner, &["HSET", &name, "client:1", "1"]);
+            lock.acquire(long_lived(&name).timeout(Duration::from_secs(1)))
+        });
+        assert!(join_all(give_up).await.iter().all(Result::is_err));
+        // Unused channels are dropped after 200 ms.
+        tokio::time::sleep(Duration::from_millis(400)).await;
+        let channels = || run_command(owner, &["PUBSUB", "SHARDCHANNELS"]).members().len();
+        eventually(TEST_TIMEOUT, "few channels remain", || channels() < 260).await;
+        run_command(owner, &["DEL", "lockkit:k"]);
+        run_command(owner, &["SPUBLISH", CHANNEL, "0"]);
+        within(PROMPTLY, "the waiter", waiter).await.unwrap().unwrap().release().await.unwrap();
+    }
 }

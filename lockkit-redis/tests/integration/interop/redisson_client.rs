@@ -84,7 +84,9 @@ impl Fixture {
     async fn wait_for_subscriber(&self, name: &str) {
         let list = if self.cluster.is_some() { "SHARDCHANNELS" } else { "CHANNELS" };
         let listens = |server: &Redis| {
-            let channels = run_command(server, &["PUBSUB", list, "redisson_*"]).texts();
+            let channels = |list| server.command(&["PUBSUB", list, "redisson_*"]);
+            // Before Redis 7 there are no sharded channels.
+            let channels = channels(list).or_else(|_| channels("CHANNELS")).unwrap().texts();
             channels.iter().any(|channel| channel.contains(name))
         };
         let servers = || self.server.iter().chain(self.cluster.iter().flat_map(Cluster::nodes));
