@@ -61,7 +61,7 @@ def target_and_filter(test):
     if not found:
         return (COPY.name, "backends"), test
     package = path.split("/")[0]
-    return (COPY.name if package == "tests" else package, Path(path).stem), name
+    return (COPY.name if package in ("src", "tests") else package, Path(path).stem), name
 
 
 def suite():

@@ -44,7 +44,9 @@ impl OperationMeter {
     async fn read(&mut self, client: &LockClient) -> Option<u64> {
         let servers = client.servers().await.ok()?;
         let counters: Vec<_> = servers.iter().filter_map(|server| server.work).collect();
-        self.unit = counters.first().map(|work| work.what);
+        // The two stores of a migration may count different things.
+        let is_common = |unit: &&str| counters.iter().all(|work| work.what == *unit);
+        self.unit = counters.first().map(|work| work.what).filter(is_common);
         self.unit.map(|_| counters.iter().map(|work| work.done).sum())
     }
 
