@@ -11,7 +11,7 @@ use lockkit_core::url::{ConnectUrl, Params};
 use lockkit_core::{CredentialsProvider, DistributedLock, Error, Require, Result};
 
 use crate::migration::Migration;
-use crate::migration::url::ID_PARAMETER;
+use crate::migration::url::{ID_PARAMETER, PROVIDER_PARAMETER};
 
 /// Creates a client for `url` and pings the backend. `migrate:OLD|NEW` selects a
 /// [migration](crate::migration) between two URLs.
@@ -134,6 +134,7 @@ fn open_checked(
     let params = url.params_mut();
     params.refuse(&["migrate_from"], "write the migration as `migrate:OLD_URL|NEW_URL`")?;
     params.refuse(&[ID_PARAMETER], "it belongs in the new URL of a migration")?;
+    params.refuse(&[PROVIDER_PARAMETER], "it belongs in a URL of a migration")?;
     let lock = schemes::open(&url)?;
     lock.core().check_settings()?;
     Ok(lock)

@@ -12,7 +12,7 @@ use lockkit_core::{Attempt, Claim, Contender, Holder, Released, Renewal, Result,
 use tokio::time::{Instant, timeout_at};
 
 use super::pair::{Pair, Progress, remaining, timed_out};
-use super::stores::Stores;
+use super::stores::{Stores, same_locks};
 use super::tokens::Side;
 
 /// After this many consecutive failures, a claim stops keeping the key in the old store between
@@ -60,6 +60,10 @@ impl MigratingContender {
                     return Ok(Attempt::Granted { fence, lease });
                 }
                 Progress::Busy { side, mut wake, holder, free_in } => {
+                    let blocker = holder.as_ref().and_then(|holder| holder.token);
+                    if side == Side::New && blocker == Some(self.claim.token) {
+                        return Err(same_locks());
+                    }
                     if side == Side::New && stage == Stage::Try {
                         self.withdraw();
                         self.release_withdrawn(deadline).await?;
@@ -180,8 +184,8 @@ impl Contender for MigratingContender {
     async fn release(&mut self, timeout: Duration) -> Result<Released> {
         let released =
             Self::finish(&mut self.withdrawn, timeout, self.pair.release(timeout)).await?;
-        // The engine takes `Freed` as proof that a failed attempt is no longer pending. A claim that
-        // was not granted may have been found because of a later attempt.
+        // For a claim that was never granted, the engine infers from `Freed` that a failed attempt has
+        // taken effect, and stops repeating the release. With two stores, that does not follow.
         Ok(if self.granted { released } else { Released::NotFound })
     }
 

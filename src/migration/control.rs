@@ -5,6 +5,7 @@ use std::time::Duration;
 use lockkit_core::{DistributedLock, Error, Guard, LockExt, Request, Result};
 
 use super::lock::Migration;
+use super::stores::same_locks;
 use super::tokens::{Side, TokenSource};
 
 /// The key that is locked to sample the fencing tokens and to exclude other operators. It is a
@@ -20,8 +21,8 @@ impl Migration {
     /// them.
     ///
     /// # Errors
-    /// [`Error::Configuration`] if both clients use the same locks, or if the new client has a
-    /// `fence_offset` that has not been recorded. Otherwise any error of an acquire or of
+    /// [`Error::Configuration`] if both clients use the same locks, only one store has the record,
+    /// or the new client has a `fence_offset` that has not been recorded. Otherwise any error of an acquire or of
     /// [`raise_watermark`](DistributedLock::raise_watermark).
     ///
     /// # Cancel safety
@@ -38,7 +39,7 @@ impl Migration {
     /// The offset is the new client's `fence_offset`, if it has one that is high enough.
     ///
     /// # Errors
-    /// Any error of [`check`](Self::check). After [`Error::Unavailable`], the cut-over may have taken
+    /// Same as [`check`](Self::check), except for a missing record, which it writes. After [`Error::Unavailable`], the cut-over may have taken
     /// effect, so call it again.
     ///
     /// # Cancel safety
@@ -51,7 +52,8 @@ impl Migration {
     /// tokens again, with a higher offset. Call it only when no client uses the new store alone.
     ///
     /// # Errors
-    /// Same as [`cut_over`](Self::cut_over).
+    /// [`Error::Configuration`] if no cut-over is recorded, or any error of
+    /// [`cut_over`](Self::cut_over).
     ///
     /// # Cancel safety
     /// If cancelled, the rollback may still take effect.
@@ -62,19 +64,33 @@ impl Migration {
     async fn switch_to(&self, target: Option<Side>) -> Result<Option<TokenSource>> {
         self.stores.on_both(DistributedLock::ping).await?;
         let guards = self.lock_probe_key().await?;
-        let stored = Side::BOTH.map(|side| {
-            let issued = side.of(guards.each_ref()).fence().unwrap_or_default();
-            issued.saturating_sub(self.stores.configured_offset(side).get())
-        });
-        let result = match self.stores.has_tokens() {
-            true => self.stores.switch_to(target, stored).await.map(Some),
-            false => Ok(None),
+        let result = match target {
+            _ if !self.stores.has_tokens() => Ok(None),
+            Some(target) => self.update_record(target, &guards).await.map(Some),
+            None => self.stores.check_record().await.map(Some),
         };
         for guard in guards.iter().rev() {
             // The result does not depend on the release, which is retried in the background.
             let _ = guard.release().await;
         }
         result
+    }
+
+    async fn update_record(&self, target: Side, guards: &[Guard; 2]) -> Result<TokenSource> {
+        let stores = &self.stores;
+        // Reporting success would send the operator back to tokens that may be too low.
+        if target == Side::Old && !stores.is_recorded(stores.read_source().await?) {
+            return Err(Error::configuration(format!(
+                "there is no cut-over record `{}` to roll back; if the cut-over has taken place, \
+                 check `migration_id` and both URLs, and otherwise just roll out the old URL",
+                stores.record_name(Side::Old)
+            )));
+        }
+        let stored = Side::BOTH.map(|side| {
+            let issued = side.of(guards.each_ref()).fence().unwrap_or_default();
+            issued.saturating_sub(stores.configured_offset(side).get())
+        });
+        stores.switch_to(target, stored).await
     }
 
     /// Acquires the key through each store's own client, which reports that store's fencing token.
@@ -86,11 +102,7 @@ impl Migration {
             Err(error) => {
                 let _ = old.release().await;
                 Err(match error {
-                    Error::NotAcquired(busy) if busy.last_error.is_none() => Error::configuration(
-                        "a key that is locked in the old store is busy in the new one, so both URLs \
-                         appear to name the same locks; a migration needs another server, prefix, \
-                         table or strategy",
-                    ),
+                    Error::NotAcquired(busy) if busy.last_error.is_none() => same_locks(),
                     error => error.about(Side::New.label()),
                 })
             }

@@ -27,7 +27,7 @@ impl Migration {
     ///
     /// Migrations with the same `id` share a cut-over record if they share the namespace (prefix,
     /// path or table) of either store. Set it if several applications use one namespace, but migrate
-    /// at different times.
+    /// at different times. Clients from [`open`](Self::open) need it only for the old namespace.
     ///
     /// # Errors
     /// [`Error::Configuration`] if `id` is too long, or the new client's default TTL is too short
@@ -37,10 +37,19 @@ impl Migration {
         new: Arc<dyn DistributedLock>,
         id: Option<&str>,
     ) -> Result<Self> {
+        Self::with_origin([old, new], id, None)
+    }
+
+    /// `origin` identifies the old store's location.
+    pub(crate) fn with_origin(
+        [old, new]: [Arc<dyn DistributedLock>; 2],
+        id: Option<&str>,
+        origin: Option<u64>,
+    ) -> Result<Self> {
         let mut settings = new.core().settings().clone();
         // The cut-over record determines the offset.
         settings.fence_offset = FenceOffset::ZERO;
-        let stores = Arc::new(Stores::new([old, new], id)?);
+        let stores = Arc::new(Stores::new([old, new], id, origin)?);
         let parts = Side::BOTH.map(|side| (side.label(), stores.client(side).core()));
         let core = Core::combined(stores.capabilities.clone(), settings, &parts);
         core.check_settings()?;

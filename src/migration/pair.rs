@@ -184,8 +184,10 @@ impl Part {
     }
 
     async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
-        if self.state == State::Unsent {
-            return Ok(Some(Released::NotFound));
+        match self.state {
+            State::Unsent => return Ok(Some(Released::NotFound)),
+            State::Lingering => return Ok(Some(Released::Freed)),
+            _ => {}
         }
         let result = self.side.context(self.contender.linger(remaining, timeout).await)?;
         match result {

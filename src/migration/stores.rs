@@ -8,25 +8,41 @@ use lockkit_core::{Capabilities, DistributedLock, Error, FenceOffset, Fencing, K
 use super::capabilities;
 use super::tokens::{Side, TokenSource};
 
+pub(super) fn same_locks() -> Error {
+    Error::configuration(
+        "a key that is locked in the old store is busy in the new one, so both URLs appear to name the \
+         same locks; a migration needs another server, prefix, table or strategy",
+    )
+}
+
 #[derive(Debug)]
 pub(super) struct Stores {
     clients: [Arc<dyn DistributedLock>; 2],
     pub(super) capabilities: Capabilities,
-    /// The name of the watermark that holds the cut-over record in both stores.
-    record_name: Key,
+    /// The name of the watermark that holds the cut-over record, in each store.
+    record_names: [Key; 2],
     /// The highest record that this client has seen. It is a third copy, in case both stores lose
     /// theirs.
     known_record: AtomicU64,
 }
 
 impl Stores {
-    pub(super) fn new(clients: [Arc<dyn DistributedLock>; 2], id: Option<&str>) -> Result<Self> {
+    /// Several old stores may be migrating into one new store, so its copy of the record is named
+    /// after the `origin`. Clients that disagree on it still share the old store's copy.
+    pub(super) fn new(
+        clients: [Arc<dyn DistributedLock>; 2],
+        id: Option<&str>,
+        origin: Option<u64>,
+    ) -> Result<Self> {
         let name = id.map_or_else(|| "migration".to_owned(), |id| format!("migration:{id}"));
+        let copy = origin.map_or_else(|| name.clone(), |origin| format!("{name}@{origin:016x}"));
+        let [name, copy] =
+            [name, copy].map(|name| Key::new(name).map_err(|e| e.about("`migration_id`")));
         let [old, new] = clients.each_ref().map(|client| client.core().capabilities());
         Ok(Self {
             capabilities: capabilities::common(old, new),
             clients,
-            record_name: Key::new(name).map_err(|error| error.about("`migration_id`"))?,
+            record_names: [name?, copy?],
             known_record: AtomicU64::new(0),
         })
     }
@@ -45,7 +61,14 @@ impl Stores {
         &'a self,
         request: impl Fn(&'a dyn DistributedLock) -> F,
     ) -> Result<[T; 2]> {
-        let [old, new] = self.clients.each_ref().map(|client| request(&**client));
+        self.on_each(|side| request(&**self.client(side))).await
+    }
+
+    async fn on_each<T, F: Future<Output = Result<T>>>(
+        &self,
+        request: impl Fn(Side) -> F,
+    ) -> Result<[T; 2]> {
+        let [old, new] = Side::BOTH.map(request);
         let (old, new) = tokio::join!(old, new);
         Ok([Side::Old.context(old)?, Side::New.context(new)?])
     }
@@ -80,8 +103,7 @@ impl Stores {
     pub(super) async fn confirm_source(&self) -> Result<TokenSource> {
         let (record, in_both) = self.read_record().await?;
         let source = self.source(record)?;
-        let is_earlier_migration = source.offset == self.configured_offset(Side::Old);
-        if !in_both && !is_earlier_migration {
+        if !in_both && self.is_recorded(source) {
             self.write_record(record).await?;
         }
         self.check_configured_offset(source)?;
@@ -102,38 +124,58 @@ impl Stores {
         )))
     }
 
+    /// Checks that the record can be written and that the stores agree on it, without changing it.
+    pub(super) async fn check_record(&self) -> Result<TokenSource> {
+        self.write_record(0).await?;
+        let (record, in_both) = self.read_record().await?;
+        let source = self.source(record)?;
+        if !in_both && self.is_recorded(source) {
+            return Err(Error::configuration(format!(
+                "only one of the stores has the cut-over record `{}`; if this application has not \
+                 been cut over, the record is another one's, so add `migration_id=NAME` to the new \
+                 URL; otherwise repeat the last `--cut-over` or `--roll-back`",
+                self.record_name(Side::Old)
+            )));
+        }
+        self.check_configured_offset(source)?;
+        Ok(source)
+    }
+
     /// Records that `target` issues the fencing tokens, unless it already does. `fences` are the
     /// stores' own latest tokens.
-    pub(super) async fn switch_to(
-        &self,
-        target: Option<Side>,
-        fences: [u64; 2],
-    ) -> Result<TokenSource> {
+    pub(super) async fn switch_to(&self, target: Side, fences: [u64; 2]) -> Result<TokenSource> {
         let current = self.read_source().await?;
-        let record = match target.filter(|target| *target != current.store) {
-            Some(target) => {
-                let latest = current.offset.apply(current.store.of(fences))?;
-                let configured = target.of([FenceOffset::ZERO, self.configured_offset(Side::New)]);
-                TokenSource::above(latest, target, configured)?.record()
-            }
-            // This changes nothing, but needs the permission to write the record.
-            None => 0,
-        };
-        self.write_record(record).await?;
+        let configured = target.of([FenceOffset::ZERO, self.configured_offset(Side::New)]);
+        if target != current.store || configured > current.offset {
+            let latest = current.offset.apply(current.store.of(fences))?;
+            self.write_record(TokenSource::above(latest, target, configured)?.record()).await?;
+        }
         self.confirm_source().await
     }
 
     /// Raises the record in both stores.
     async fn write_record(&self, record: u64) -> Result<()> {
-        self.on_both(|client| client.raise_watermark(&self.record_name, record)).await.map(drop)
+        self.on_each(|side| self.client(side).raise_watermark(self.record_name(side), record))
+            .await
+            .map(drop)
     }
 
     /// Returns the latest record, and whether both stores have it.
     async fn read_record(&self) -> Result<(u64, bool)> {
-        let [old, new] = self.on_both(|client| client.watermark(&self.record_name)).await?;
+        let [old, new] =
+            self.on_each(|side| self.client(side).watermark(self.record_name(side))).await?;
         let stored = old.max(new);
         let latest = self.known_record.fetch_max(stored, Ordering::AcqRel).max(stored);
         Ok((latest, old.min(new) == latest))
+    }
+
+    /// Whether `source` results from a cut-over or rollback of this migration.
+    pub(super) fn is_recorded(&self, source: TokenSource) -> bool {
+        source.offset != self.configured_offset(Side::Old)
+    }
+
+    pub(super) fn record_name(&self, side: Side) -> &Key {
+        side.of(self.record_names.each_ref())
     }
 
     fn source(&self, record: u64) -> Result<TokenSource> {

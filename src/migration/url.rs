@@ -9,6 +9,9 @@ const SCHEME: &str = "migrate:";
 /// The parameter of the new URL that distinguishes independent migrations of one namespace.
 pub const ID_PARAMETER: &str = "migration_id";
 
+/// The parameter of either URL that selects whether the credentials provider applies to that store.
+pub const PROVIDER_PARAMETER: &str = "use_credentials_provider";
+
 /// Returns the URL of the migration from `old` to `new`.
 pub fn join(old: &str, new: &str) -> String {
     let [old, new] = [old, new].map(|url| trim(url).replace('|', "%7C"));

@@ -73,8 +73,8 @@ fn every_way_to_configure_it_waits_for_a_holder_in_the_old_store() {
 
     run(0, &["--env-file", "env"], &[("LOCKKIT_MIGRATE_FROM", "none")]);
     run(64, &["--env-file", "env"], &[("LOCKKIT_MIGRATE_FROM", "")]);
-    let ignored = run(0, &["--url", &new], &[("LOCKKIT_MIGRATE_FROM", &old)]);
-    assert_eq!(ignored.warnings_with("LOCKKIT_MIGRATE_FROM is ignored"), 1, "{ignored:?}");
+    run(64, &["--url", &new], &[("LOCKKIT_MIGRATE_FROM", &old)]);
+    run(0, &["--url", &new, "--migrate-from", "none"], &[("LOCKKIT_MIGRATE_FROM", &old)]);
 }
 
 #[test]
@@ -83,6 +83,8 @@ fn unusable_migrations_are_rejected() {
     let (old, new) = (sandbox.url(), new_url(&sandbox));
     for (args, expected) in [
         (&["--url", &new][..], "no migration is configured"),
+        (&["--migrate-from", &old, "--cut-over"], "needs the new store too"),
+        (&["--url", &new, "--migrate-from", &old, "--roll-back"], "no cut-over record"),
         (&["--url", &new, "--migrate-from", "memory:"], "not shared between processes"),
         (&["--url", &new, "--migrate-from", &old, "--require", "shared"], "no shared mode"),
         (&["--url", &format!("{old}?ttl=9s"), "--migrate-from", &old], "the same locks"),

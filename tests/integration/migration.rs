@@ -120,18 +120,19 @@ async fn a_waiter_keeps_the_old_store_for_longer_than_a_ttl() {
 }
 
 #[tokio::test]
-async fn a_waiter_that_loses_the_old_store_leaves_the_queue_of_the_new_one() {
+async fn a_waiter_that_loses_the_old_store_leaves_the_new_one() {
     let stores = Stores::new();
-    let (first, second) = (stores.migration(), stores.migration());
+    let (migration, [_, new]) = stores.faulty();
     let holder = stores.new.acquire("k").await.unwrap();
-    let first = tokio::spawn(async move { fence(&first).await });
-    wait_until_held(&stores.old).await;
-    let second = tokio::spawn(async move { fence(&second).await });
+    let waiter = tokio::spawn(migration.acquire(request().ttl(LIMIT * 3)));
+    new.logged(|log| log.iter().any(|entry| entry.op == Op::Attempt(Stage::Wait))).await;
     assert!(stores.old.force_release(&key(), Which::Whoever).await.unwrap());
-    // The second now holds the old store, and is queued after the first in the new one.
-    wait_until_held(&stores.old).await;
-    holder.release().await.unwrap();
-    assert_ne!(first.await.unwrap(), second.await.unwrap());
+    // This stands for another migrating client, which needs the new store next.
+    let rival = stores.old.acquire("k").await.unwrap();
+    let left = new.logged(|log| log.iter().any(|entry| entry.op == Op::Release));
+    tokio::time::timeout(LIMIT / 4, left).await.expect("the waiter still blocks the new store");
+    drop((holder, rival));
+    waiter.await.unwrap().unwrap().release().await.unwrap();
 }
 
 #[tokio::test]
@@ -230,6 +231,40 @@ async fn migrations_with_different_ids_cut_over_separately() {
     orders.cut_over().await.unwrap();
     assert_eq!(billing.check().await.unwrap().unwrap().store, Side::Old);
     assert_eq!(open("orders").unwrap().check().await.unwrap().unwrap().store, Side::New);
+}
+
+#[tokio::test]
+async fn another_applications_record_is_not_adopted() {
+    let open = |old, new| Migration::open(&format!("migrate:memory:{old}|memory:{new}")).unwrap();
+    let first = open("apps-a", "apps-b");
+    first.cut_over().await.unwrap();
+
+    let same_new_store = open("apps-c", "apps-b");
+    assert_eq!(same_new_store.check().await.unwrap().unwrap().store, Side::Old);
+    assert_eq!(fence(&same_new_store).await, 2, "the token is not the old store's");
+
+    let same_old_store = open("apps-a", "apps-d");
+    for _ in 0..2 {
+        let error = same_old_store.check().await.unwrap_err().to_string();
+        assert!(error.contains("migration_id"), "{error}");
+    }
+}
+
+#[cfg(all(feature = "redis", feature = "etcd"))]
+#[test]
+fn the_credentials_provider_skips_a_store_with_its_own_password() {
+    for (url, expected) in [
+        ("migrate:redis://user@a|etcd://b", [true, true]),
+        ("migrate:redis://a|etcd://user:pw@b", [true, false]),
+        ("migrate:redis://a?use_credentials_provider=false|etcd://b", [false, true]),
+        ("migrate:redis://:pw@a?use_credentials_provider=true|etcd://b", [true, true]),
+    ] {
+        let migration = Migration::open(url).unwrap();
+        let provider = || async { Ok(lockkit::Credentials::from_password("token")) };
+        migration.core().set_credentials_provider(provider);
+        let uses = |side| migration.store(side).core().has_credentials_provider();
+        assert_eq!([Side::Old, Side::New].map(uses), expected, "{url}");
+    }
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! The core of a client that is built from other clients.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use super::core::{Core, Inner};
@@ -36,6 +37,12 @@ impl Core {
             core.0.warnings.lock().extend(earlier);
         }
         core
+    }
+
+    /// Keeps this core from receiving the credentials provider of a [combined](Self::combined) core.
+    /// Call it before that provider is set.
+    pub fn keep_own_credentials(&self) {
+        self.0.own_credentials.store(true, Ordering::Release);
     }
 
     pub(super) fn parts(&self) -> &[Self] {

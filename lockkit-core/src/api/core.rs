@@ -41,6 +41,8 @@ pub(super) struct Inner {
     failover_risk: OnceLock<Box<str>>,
     pub(super) connect_timeout: OnceLock<Duration>,
     credentials: Mutex<Option<Arc<CredentialsCache>>>,
+    /// Whether this part ignores the credentials provider of its parent.
+    pub(super) own_credentials: AtomicBool,
     pub(super) parts: OnceLock<Vec<Core>>,
     pub(super) parent: OnceLock<Parent>,
 }
@@ -67,6 +69,7 @@ impl Core {
             failover_risk: OnceLock::new(),
             connect_timeout: OnceLock::new(),
             credentials: Mutex::default(),
+            own_credentials: AtomicBool::new(false),
             parts: OnceLock::new(),
             parent: OnceLock::new(),
         }))
@@ -127,7 +130,9 @@ impl Core {
     /// backends, and with an application's own etcd or ZooKeeper client.
     pub fn set_credentials_provider(&self, provider: impl CredentialsProvider) {
         let cache = Arc::new(CredentialsCache::new("the credentials provider", provider, None));
-        for core in self.parts().iter().chain([self]) {
+        let parts =
+            self.parts().iter().filter(|part| !part.0.own_credentials.load(Ordering::Acquire));
+        for core in parts.chain([self]) {
             let previous = core.0.credentials.lock().replace(Arc::clone(&cache));
             drop(previous);
         }
@@ -232,7 +237,8 @@ impl Core {
         if stored != key.as_str() && !warned.swap(true, Ordering::Relaxed) {
             self.warn(format!(
                 "`{key}` is stored as `{stored}`, so it does not exclude another library's lock of \
-                 the same name; set `names=raw` to share such locks, or `names=encoded` to silence \
+                 the same name; set `names=raw` to share such locks (on all lockkit clients at once, \
+                 because the two forms do not exclude each other), or `names=encoded` to silence \
                  this warning"
             ));
         }

@@ -71,7 +71,7 @@ impl Fleet {
         loop {
             let fences = self.stores.each_ref().map(|store| store.state.lock().last_fence);
             let stores = self.migration(offsets).stores;
-            match stores.switch_to(Some(target), fences).await {
+            match stores.switch_to(target, fences).await {
                 Ok(source) if source.store == target => return source.offset,
                 Ok(source) => panic!("the command succeeded, but the source is {source:?}"),
                 Err(error) => assert!(error.is_retryable(), "{error}"),

@@ -253,6 +253,14 @@ fn migration_after_its_cut_over() {
 }
 
 #[test]
+fn a_migration_between_the_same_locks_does_not_skip_the_job() {
+    let server = Etcd::start().unwrap();
+    let url = format!("migrate:etcd://{0}|etcd://{0}?ttl=10s", server.address());
+    let output = Cli::new(&url).expect(64, &["run", "--on-busy", "skip", "job", "--", "true"]);
+    assert!(output.stderr.contains("the same locks"), "{}", output.stderr);
+}
+
+#[test]
 fn commands_with_their_own_keys_accept_raw_advisory_names() {
     let server = Postgres::start().unwrap();
     let url = format!("{}?strategy=advisory&names=raw", server.url());

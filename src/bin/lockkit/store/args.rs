@@ -33,7 +33,8 @@ pub(crate) struct StoreArgs {
     /// Also hold each key in the lock service at this URL, while moving away from it (see `lockkit
     /// migrate`).
     ///
-    /// If the new URL comes from the environment, so can this one: LOCKKIT_MIGRATE_FROM.
+    /// If the new URL comes from the environment, so can this one: LOCKKIT_MIGRATE_FROM. The value
+    /// `none` ignores that variable.
     #[arg(long, value_name = "URL", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) migrate_from: Option<String>,
 

@@ -122,24 +122,31 @@ impl SelectedStore {
     }
 }
 
-/// Returns the URL of the store to migrate from, and a warning. The variable describes the store in
-/// the environment, so it does not apply to one that a flag selects.
+/// Returns the URL of the store to migrate from, and a warning.
 fn old_url(
     store: &StoreArgs,
     variables: &Variables,
 ) -> Result<(Option<String>, Option<String>), Exit> {
+    let has_flag = store.name.is_some() || store.url_file.is_some() || store.url.is_some();
     let variable = variables.first([MIGRATE_FROM]).filter(|variable| variable.value != "none");
-    let Some(variable) = variable.filter(|_| store.migrate_from.is_none()) else {
-        return Ok((store.migrate_from.clone(), None));
+    let (url, warning) = match (&store.migrate_from, variable) {
+        (Some(url), _) if url != "none" => (url.clone(), None),
+        // Ignoring the variable could give two holders, and using it could involve the wrong store.
+        (None, Some(variable)) if has_flag => {
+            return Err(Exit::usage(format!(
+                "{variable} is set, but a flag selects the store; add `--migrate-from URL` if this \
+                 store is being migrated, or else `--migrate-from none`"
+            )));
+        }
+        (None, Some(variable)) => url_in(&variable)?,
+        _ => return Ok((None, None)),
     };
-    if store.name.is_some() || store.url_file.is_some() || store.url.is_some() {
-        let warning = format!(
-            "{variable} is ignored because a flag selects the store; add --migrate-from if this \
-             store is being migrated"
-        );
-        return Ok((None, Some(warning)));
+    if !has_flag && variables.first([URL_FILE, URL]).is_none() {
+        return Err(Exit::usage(format!(
+            "a migration needs the new store too; set --url or {URL}"
+        )));
     }
-    url_in(&variable).map(|(url, warning)| (Some(url), warning))
+    Ok((Some(url), warning))
 }
 
 fn from_config(

@@ -44,7 +44,7 @@ impl Ledger {
     fn handle(&mut self, connection: usize, line: &str) -> Option<u64> {
         let (verb, numbers) = line.split_once(' ').unwrap();
         let numbers: Vec<u64> = numbers.split(' ').map(|n| n.parse().unwrap()).collect();
-        let [pid, fence, deadline, stock] = numbers[..] else { panic!("malformed: {line}") };
+        let [pid, fence, deadline, stock] = numbers.try_into().unwrap();
         let now = BootInstant::now().as_nanos();
         let (is_read, is_valid) = (verb == "read", now < deadline);
         self.open_sale.take_if(|(open, _)| *open == connection);

@@ -83,7 +83,10 @@ impl fmt::Display for Diagnosis {
             };
             writeln!(f, "{severity:<8} {check:<9} {}", escaped(text))?;
         }
-        writeln!(f, "\nCapabilities of `{}:`", self.backend)?;
+        match self.backend {
+            "migration" => writeln!(f, "\nCapabilities of the migration")?,
+            scheme => writeln!(f, "\nCapabilities of `{scheme}:`")?,
+        }
         for (name, value) in self.capabilities.entries() {
             writeln!(f, "  {name:<26} {value}")?;
         }

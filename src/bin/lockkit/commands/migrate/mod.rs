@@ -41,7 +41,7 @@ pub(crate) async fn migrate(args: MigrateArgs) -> Result<Exit, Exit> {
         signal = signals.next() => Err(Exit::signal(signal, "contacting the stores")),
         result = request => result.map_err(Exit::from),
     };
-    let report = result.map(|tokens| Report::new(&migration, urls, tokens, args.roll_back));
+    let report = result.map(|tokens| Report::new(&migration, urls, tokens, &args));
     // Each store's own client holds the test key, and must finish releasing it.
     let clients = [Side::Old, Side::New].map(|side| Arc::clone(migration.store(side)));
     warnings::print_new();

@@ -1,7 +1,7 @@
 //! Prints a store's URL for the next step of a migration, without its secrets.
 
 use lockkit::FenceOffset;
-use lockkit::migration::url::ID_PARAMETER;
+use lockkit::migration::url::{ID_PARAMETER, PROVIDER_PARAMETER};
 use lockkit_core::url::decode;
 
 /// A parameter whose name contains one of these may hold a secret.
@@ -17,7 +17,7 @@ pub(super) fn masked(url: &str) -> String {
 /// Like [`masked`], for a client that uses this store alone with `offset`.
 pub(super) fn standalone(url: &str, offset: FenceOffset) -> String {
     let offset = (offset != FenceOffset::ZERO).then(|| format!("fence_offset={offset}"));
-    rebuild(url, &["fence_offset", ID_PARAMETER], offset)
+    rebuild(url, &["fence_offset", ID_PARAMETER, PROVIDER_PARAMETER], offset)
 }
 
 fn rebuild(url: &str, remove: &[&str], add: Option<String>) -> String {

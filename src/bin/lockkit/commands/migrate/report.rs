@@ -7,6 +7,7 @@ use lockkit::migration::{Migration, Side, TokenSource};
 use lockkit::{Capabilities, Capability, Failover, FenceOffset};
 use serde::Serialize;
 
+use super::args::MigrateArgs;
 use super::next_url::{masked, standalone};
 
 /// The JSON field names are stable.
@@ -29,7 +30,7 @@ impl Report {
         migration: &Migration,
         urls: [&str; 2],
         tokens: Option<TokenSource>,
-        rolling_back: bool,
+        args: &MigrateArgs,
     ) -> Self {
         let cores = [Side::Old, Side::New].map(|side| migration.store(side).core());
         let [old, new] = cores.map(Core::capabilities);
@@ -42,7 +43,7 @@ impl Report {
             tokens_from: tokens.map(|tokens| if tokens.store == Side::Old { "old" } else { "new" }),
             fence_offset: tokens.map(|tokens| tokens.offset.get()),
             notes: notes(old, new),
-            next_step: next_step(urls, offsets, tokens, rolling_back),
+            next_step: next_step(urls, offsets, tokens, args),
         }
     }
 }
@@ -77,7 +78,7 @@ fn next_step(
     [old_url, new_url]: [&str; 2],
     [old_offset, new_offset]: [FenceOffset; 2],
     tokens: Option<TokenSource>,
-    rolling_back: bool,
+    args: &MigrateArgs,
 ) -> String {
     let roll_out = |url, offset| {
         format!(
@@ -85,17 +86,25 @@ fn next_step(
             standalone(url, offset)
         )
     };
+    // A check cannot tell whose record it has found.
+    let next = match args.cut_over || args.roll_back {
+        true => "Next,",
+        false => {
+            "If that was done for another application, stop here and add `migration_id=NAME` to the \
+             new URL.\nOtherwise,"
+        }
+    };
     match tokens {
-        None if rolling_back => format!("Next, {}", roll_out(old_url, old_offset)),
+        None if args.roll_back => format!("Next, {}", roll_out(old_url, old_offset)),
         None => format!(
             "No cut-over is needed. When every instance has `migrate_from`, {}",
             roll_out(new_url, new_offset)
         ),
         Some(TokenSource { store: Side::New, offset, .. }) => {
-            format!("The cut-over is recorded. Next, {}", roll_out(new_url, offset))
+            format!("The cut-over is recorded. {next} {}", roll_out(new_url, offset))
         }
-        Some(TokenSource { offset, .. }) if rolling_back || offset != old_offset => {
-            format!("The migration is rolled back. Next, {}", roll_out(old_url, offset))
+        Some(TokenSource { offset, .. }) if offset != old_offset => {
+            format!("The migration is rolled back. {next} {}", roll_out(old_url, offset))
         }
         Some(_) => format!(
             "The cut-over has not taken place. Give every instance this configuration, and then run \
