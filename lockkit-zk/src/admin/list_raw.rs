@@ -81,7 +81,7 @@ impl Walk<'_> {
     fn into_page(self) -> Page {
         let next = self.nodes.keys().nth(PAGE_SIZE).map(|tail| Cursor::new(tail.as_bytes()));
         let held = self.nodes.iter().take(PAGE_SIZE).filter(|(_, held)| **held == Some(true));
-        let names = held.map(|(tail, _)| self.raw.name(tail));
+        let names = held.map(|(tail, _)| self.raw.name(tail, self.prefix));
         let keys = names.filter(|name| name.starts_with(self.prefix)).flat_map(Key::new);
         Page::new(keys.collect(), next)
     }

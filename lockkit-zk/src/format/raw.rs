@@ -1,8 +1,7 @@
 //! Maps unencoded names (`names=raw`) to paths, in which each slash adds a level.
 //!
 //! A path is the client's root and prefix, followed by the name. If those end with a slash, `a/b`
-//! and `/a/b` would spell the same path, so only one form is valid: a single segment has no leading
-//! slash, like an encoded name, and several segments have one, like the paths of other libraries.
+//! and `/a/b` are the same lock. All of a client's state is therefore keyed by path, not by name.
 
 use lockkit_core::{Error, Key, Result};
 
@@ -23,12 +22,7 @@ impl<'a> RawNames<'a> {
     /// The path of the lock node for `key`, or the reason why it cannot be stored.
     pub(crate) fn lock_path(self, key: &Key) -> Result<String> {
         let tail = self.tail(key.as_str());
-        let reason = self.find_problem(tail).or_else(|| {
-            let name = self.name(tail);
-            (name != key.as_str())
-                .then(|| format!("it has the same path as `{name}`; use that name"))
-        });
-        match reason {
+        match self.find_problem(tail) {
             Some(reason) => Err(Error::configuration(format!(
                 "cannot store `{key}` in ZooKeeper with `names=raw`: {reason}"
             ))),
@@ -45,9 +39,12 @@ impl<'a> RawNames<'a> {
         name.strip_prefix('/').filter(|_| self.path_prefix.ends_with('/')).unwrap_or(name)
     }
 
-    /// The only valid name with this tail.
-    pub(crate) fn name(self, tail: &str) -> String {
-        let is_absolute = self.path_prefix.ends_with('/') && tail.contains('/');
+    /// The name with this tail, spelled like `start`, the start of a name. If that is empty, only a
+    /// name with several segments has a leading slash.
+    pub(crate) fn name(self, tail: &str, start: &str) -> String {
+        let wants_slash =
+            if start.is_empty() { tail.contains('/') } else { start.starts_with('/') };
+        let is_absolute = self.path_prefix.ends_with('/') && wants_slash;
         if is_absolute { format!("/{tail}") } else { tail.to_owned() }
     }
 
@@ -115,6 +112,8 @@ mod tests {
     fn golden_paths() {
         for (path_prefix, name, expected) in [
             ("/", "/locks/orders/42", "/locks/orders/42"),
+            ("/", "/mylock", "/mylock"),
+            ("/", "jobs/nightly", "/jobs/nightly"),
             ("/", "order:{42}", "/order:{42}"),
             ("/app/", "/a/b c", "/app/a/b c"),
             ("/app/", "zookeeper", "/app/zookeeper"),
@@ -127,15 +126,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_path_has_only_one_name(
+        fn names_of_one_path_differ_only_in_a_leading_slash(
             path_prefix in "/(x/)?[.x]?",
             one in "[/.a]{1,4}",
             other in "[/.a]{1,4}",
         ) {
             if let Ok(stored) = path(&path_prefix, &one) {
                 let names = RawNames::new(&path_prefix);
-                prop_assert_eq!(&names.name(&stored[path_prefix.len()..]), &one);
-                prop_assert_eq!(path(&path_prefix, &other).is_ok_and(|p| p == stored), one == other);
+                prop_assert_eq!(&names.name(&stored[path_prefix.len()..], &one), &one);
+                let differ_in_slash = one == format!("/{other}") || other == format!("/{one}");
+                if let Ok(other_path) = path(&path_prefix, &other) {
+                    let same = one == other || (path_prefix.ends_with('/') && differ_in_slash);
+                    prop_assert_eq!(other_path == stored, same);
+                }
             }
         }
     }

@@ -1,9 +1,10 @@
 //! `names=raw`: unencoded names, whose lock nodes form a tree.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use conformance_tests::servers::Zookeeper;
-use lockkit_core::{DistributedLock, Error, Key, LockExt, Which};
+use lockkit_core::{DistributedLock, Error, Key, LockExt, Request, Which};
 use lockkit_zk::ZkLock;
 
 use super::fixture::*;
@@ -80,7 +81,14 @@ async fn listing_walks_the_tree_in_pages() {
         for start in ["", "a", "/", "/x", "/a/1", "/a/1/", "a/1", "/a-", "none"] {
             let mut listed = list(&lock, start).await;
             listed.sort_unstable();
-            let expected: Vec<_> = names.iter().filter(|n| n.starts_with(start)).cloned().collect();
+            let spell = |name: &String| match name.trim_start_matches('/') {
+                _ if start.is_empty() || !prefix.is_empty() => name.clone(),
+                tail if start.starts_with('/') => format!("/{tail}"),
+                tail => tail.to_owned(),
+            };
+            let mut expected: Vec<_> =
+                names.iter().map(spell).filter(|name| name.starts_with(start)).collect();
+            expected.sort_unstable();
             assert_eq!(listed, expected, "`{start}` under `{root}`");
         }
     }
@@ -112,8 +120,6 @@ async fn a_name_that_cannot_be_stored_safely_is_refused() {
         ("/a/./b", "`.` is not allowed"),
         ("zookeeper", "reserved for the server"),
         ("/zookeeper/quota", "reserved for the server"),
-        ("/a", "same path as `a`"),
-        ("a/b", "same path as `/a/b`"),
         ("/a/lock-0000000001", "node of a claim"),
         ("/a/x__lock__0000000001/b", "node of a claim"),
         ("/a/latch-0000000001", "node of a claim"),
@@ -143,5 +149,37 @@ async fn encoding_warns_once_if_the_prefix_is_empty_and_names_is_not_set() {
         }
         let warnings = lock.core().warnings();
         assert_eq!(warnings.iter().filter(|text| text.contains("names=raw")).count(), expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_name_with_and_without_a_leading_slash_is_one_lock() {
+    let address = server().address();
+    let slow_polls = "poll_min=60s&poll_max=60s";
+    let lock =
+        open(&format!("zk://{address}/slash?prefix=&names=raw&{slow_polls}&{LONG_TIMEOUTS}"));
+    for (one, other) in [("/mylock", "mylock"), ("jobs/nightly", "/jobs/nightly")] {
+        // The later cycles use the fast path.
+        for name in [one, other].repeat(4) {
+            must_acquire(&lock, name).await.release().await.unwrap();
+        }
+        let first = must_acquire(&lock, one).await;
+        assert!(lock.try_acquire(other).await.unwrap().is_none(), "{other}");
+        let brief = Request::new(other).timeout(Duration::from_millis(100));
+        assert!(lock.acquire(brief).await.unwrap_err().is_not_acquired());
+        for name in [one, other] {
+            assert_eq!(list(&lock, &name[..3]).await, [name]);
+        }
+
+        let waiter =
+            tokio::spawn(lock.acquire(Request::new(other).timeout(Duration::from_secs(20))));
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        // Cleaning up after the failed attempts must leave the holder's node in place.
+        assert_eq!(lock.inspect(&key(other)).await.unwrap().unwrap().token, Some(first.token()));
+        assert!(!waiter.is_finished());
+        first.release().await.unwrap();
+        let second = waiter.await.unwrap().unwrap();
+        assert!(second.fence() > first.fence());
+        assert!(lock.force_release(&key(one), Which::Token(second.token())).await.unwrap());
     }
 }
