@@ -8,10 +8,11 @@ use lockkit_core::{Bare, Error, Key, Result};
 use tokio::runtime::Handle;
 
 use crate::error::from_driver;
+use crate::format::claim::BASELINE_SUFFIX;
 use crate::shared::Shared;
 
 pub(crate) fn cycle(shared: &Arc<Shared>, key: &Key) -> Bare {
-    let name = shared.keys(key).map(|keys| [keys.base(), &b"bare"[..]].concat());
+    let name = shared.keys(key).map(|keys| [keys.base(), BASELINE_SUFFIX].concat());
     let (owned, runtime) = (Arc::clone(shared), Handle::try_current().ok());
     Bare::new(&shared.core, async move { run(owned, name?, runtime).await })
 }

@@ -6,8 +6,9 @@ use std::time::Duration;
 use etcd_client::{
     Compare, CompareOp, DeleteOptions, GetOptions, KeyValue, SortOrder, SortTarget, Txn, TxnOp,
 };
-use lockkit_core::{Holder, Key, Mode, Names, Result, Which};
+use lockkit_core::{Error, Holder, Key, Mode, Result, Which};
 
+use crate::format::claim::is_claim;
 use crate::format::{Keys, holder, value};
 use crate::shared::Shared;
 
@@ -36,6 +37,24 @@ fn count_holders(modes: impl Iterator<Item = Mode>) -> usize {
     }
 }
 
+/// Returns the claims in `queue` that hold the lock.
+fn holders<'a>(keys: &Keys, queue: &'a [KeyValue]) -> Vec<&'a KeyValue> {
+    let count = count_holders(queue.iter().map(|kv| keys.mode(kv.key())));
+    queue.iter().take(count).filter(|kv| is_claim(keys, kv)).collect()
+}
+
+/// The error for a lock that has no holder, but cannot be acquired because of `blocker`.
+fn blocked(key: &Key, blocker: &KeyValue) -> Error {
+    let blocker = match std::str::from_utf8(blocker.key()) {
+        Ok(text) => text.escape_debug().to_string(),
+        Err(_) => blocker.key().escape_ascii().to_string(),
+    };
+    Error::configuration(format!(
+        "`{key}` has no holder, but is blocked by the etcd key `{blocker}`, which is a claim on a \
+         nested name or other data; lockkit does not delete it"
+    ))
+}
+
 impl Shared {
     /// Returns the oldest claims in order, and the total number of claims.
     async fn read_queue(&self, keys: &Keys, timeout: Duration) -> Result<(Vec<KeyValue>, usize)> {
@@ -53,28 +72,14 @@ impl Shared {
         Ok((response.take_kvs(), count))
     }
 
-    /// Whether `kv` is a claim on this lock. Other keys in its range block the lock too, but a forced
-    /// release must not delete them.
-    fn is_claim(&self, keys: &Keys, kv: &KeyValue) -> bool {
-        // A raw name may be the parent of an application's own keys. Every claim has a lease.
-        keys.owns(kv.key()) && (kv.lease() != 0 || self.names() != Names::Raw)
-    }
-
-    /// Returns the claims in `queue` that hold the lock. Warns if an unrelated key blocks it instead.
-    fn holders<'a>(&self, keys: &Keys, queue: &'a [KeyValue]) -> Vec<&'a KeyValue> {
-        if queue.first().is_some_and(|first| !self.is_claim(keys, first)) {
-            self.core.warn(BLOCKED_BY_UNRELATED_KEY);
-        }
-        let count = count_holders(queue.iter().map(|kv| keys.mode(kv.key())));
-        queue.iter().take(count).filter(|kv| self.is_claim(keys, kv)).collect()
-    }
-
     pub(crate) async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
         let (keys, timeout) = (self.keys(key)?, self.core.op_timeout());
         let (queue, count) = self.read_queue(&keys, timeout).await?;
-        let holders = self.holders(&keys, &queue);
-        let Some(first) = holders.first() else { return Ok(None) };
-        let unrelated = queue.iter().filter(|kv| !self.is_claim(&keys, kv)).count();
+        let holders = holders(&keys, &queue);
+        let Some(first) = holders.first() else {
+            return queue.first().map_or(Ok(None), |blocker| Err(blocked(key, blocker)));
+        };
+        let unrelated = queue.iter().filter(|kv| !is_claim(&keys, kv)).count();
         let mut holder = holder(&keys, first);
         holder.holders = holders.len();
         holder.waiting = Some(count.saturating_sub(holders.len() + unrelated));
@@ -91,7 +96,7 @@ impl Shared {
         let mut leases: Vec<i64> = holders.map(KeyValue::lease).collect();
         leases.sort_unstable();
         leases.dedup();
-        if leases.contains(&0) || leases.len() > MAX_LEASE_LOOKUPS {
+        if leases.len() > MAX_LEASE_LOOKUPS {
             return Ok(None);
         }
         let mut last = None;
@@ -112,13 +117,16 @@ impl Shared {
         };
         let (keys, timeout) = (self.keys(key)?, self.core.op_timeout());
         let (queue, _) = self.read_queue(&keys, timeout).await?;
+        if queue.first().is_some_and(|first| !is_claim(&keys, first)) {
+            self.core.warn(BLOCKED_BY_UNRELATED_KEY);
+        }
         let selected = |kv: &&KeyValue| match which {
             Which::Fence(fence) => u64::try_from(kv.create_revision()) == Ok(fence),
             Which::Token(token) => value::has_token(kv.value(), token),
             _ => true,
         };
         let selected: Vec<&KeyValue> =
-            self.holders(&keys, &queue).into_iter().filter(selected).collect();
+            holders(&keys, &queue).into_iter().filter(selected).collect();
         let mut deleted = false;
         for part in selected.chunks(DELETES_PER_TXN) {
             deleted |= self.delete_unchanged(part, timeout).await?;

@@ -6,12 +6,17 @@ use std::sync::Arc;
 
 use etcd_client::{GetOptions, KeyValue, SortOrder, SortTarget};
 use lockkit_core::listing::behind;
-use lockkit_core::{Cursor, Key, Names, Page, Result};
+use lockkit_core::{Cursor, Error, Key, Names, Page, Result};
+use tokio::task::JoinSet;
 
+use crate::format::{Keys, claim};
 use crate::shared::Shared;
 
 /// How many keys one page scans, including those of waiters.
 const PAGE_SIZE: i64 = 1000;
+
+/// How many locks are looked up concurrently.
+const CONCURRENT_LOOKUPS: usize = 32;
 
 impl Shared {
     pub(crate) async fn list(&self, name_prefix: &str, from: Option<&Cursor>) -> Result<Page> {
@@ -38,7 +43,48 @@ impl Shared {
         } else {
             None
         };
-        Ok(Page::new(keys.into_iter().filter_map(|name| Key::new(name).ok()).collect(), next))
+        let candidates = keys.into_iter().filter_map(|name| Key::new(name).ok()).collect();
+        Ok(Page::new(self.retain_held(candidates, &page).await?, next))
+    }
+
+    /// Keeps the names whose oldest key is a claim. Reads that key unless `page` proves it.
+    async fn retain_held(&self, mut names: Vec<Key>, page: &[KeyValue]) -> Result<Vec<Key>> {
+        names.retain(|name| self.keys(name).is_ok());
+        let with_keys = names.iter().filter_map(|name| Some((name.clone(), self.keys(name).ok()?)));
+        let unproven: Vec<_> = with_keys.filter(|(_, keys)| !proves_held(page, keys)).collect();
+        let mut not_held = HashSet::new();
+        for part in unproven.chunks(CONCURRENT_LOOKUPS) {
+            let mut lookups = JoinSet::new();
+            for (name, keys) in part.iter().cloned() {
+                let is_held = self.oldest_is_claim(keys);
+                lookups.spawn(async move { (name, is_held.await) });
+            }
+            while let Some(joined) = lookups.join_next().await {
+                let (name, is_held) =
+                    joined.map_err(|_| Error::unavailable("the listing was interrupted"))?;
+                if !is_held? {
+                    not_held.insert(name);
+                }
+            }
+        }
+        names.retain(|name| !not_held.contains(name));
+        Ok(names)
+    }
+
+    fn oldest_is_claim(&self, keys: Keys) -> impl Future<Output = Result<bool>> + use<> {
+        let (endpoints, timeout) = (Arc::clone(&self.endpoints), self.core.op_timeout());
+        async move {
+            let send = |client: Arc<etcd_client::Client>| {
+                let all = keys.all();
+                let options = GetOptions::new()
+                    .with_range(all.end)
+                    .with_sort(SortTarget::Create, SortOrder::Ascend)
+                    .with_limit(1);
+                async move { client.kv_client().get(all.start, Some(options)).await }
+            };
+            let response = endpoints.call(timeout, send).await?.value;
+            Ok(response.kvs().first().is_some_and(|oldest| claim::is_claim(&keys, oldest)))
+        }
     }
 
     /// Reads the keys of `page` again if it has no leases, which etcd 3.7 omits from keys-only
@@ -62,12 +108,21 @@ impl Shared {
     }
 }
 
-/// The name of the lock that `kv` belongs to, or `None` if it is not a claim.
+/// Whether the sorted `page` contains all keys of the lock, and the oldest is a claim of lockkit.
+fn proves_held(page: &[KeyValue], keys: &Keys) -> bool {
+    let all = keys.all();
+    let [start, end] = [all.start, all.end].map(|at| page.partition_point(|kv| kv.key() < &at[..]));
+    let oldest = page[start..end].iter().min_by_key(|kv| kv.create_revision());
+    let is_complete = start > 0 && end < page.len();
+    is_complete && oldest.is_some_and(|kv| keys.owns(kv.key()) && claim::has_lockkit_suffix(kv))
+}
+
+/// The name of the lock that `kv` belongs to, or `None` if it is not named like a claim.
 fn lock_name(prefix: &[u8], names: Names, kv: &KeyValue) -> Option<String> {
     let rest = kv.key().strip_prefix(prefix)?;
     let slash = rest.iter().rposition(|byte| *byte == b'/')?;
-    // Every claim has a lease. With an empty prefix, the range also contains unrelated keys.
-    let claim = kv.lease() != 0;
+    // With an empty prefix, the range also contains unrelated keys.
+    let claim = claim::has_lockkit_suffix(kv) || claim::has_lease_suffix(kv);
     claim.then(|| names.decode(std::str::from_utf8(&rest[..slash]).ok()?)).flatten()
 }
 

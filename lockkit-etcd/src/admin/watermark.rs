@@ -16,6 +16,8 @@ impl Shared {
     }
 
     pub(crate) async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
+        // Fails on an invalid value, which the transaction would overwrite if it sorts lower.
+        self.watermark(name).await?;
         let (key, value) = (watermark_key(&self.prefix, name), value::encode_watermark(value));
         // A comparison with the value of a missing key is false.
         let txn = Txn::new()

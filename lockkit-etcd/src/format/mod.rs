@@ -1,5 +1,6 @@
 //! The stored format of claims. It is frozen, because different versions of lockkit share a server.
 
+pub(crate) mod claim;
 mod keys;
 pub(crate) mod value;
 

@@ -57,14 +57,16 @@ async fn a_nested_claim_blocks_the_outer_name_but_is_not_its_holder() {
     let waiter = tokio::spawn(lock.acquire(Request::new("a").timeout(TIMEOUT)));
     eventually(TIMEOUT, "the waiter is queued", || server.keys("a/").unwrap().len() == 2).await;
     for other in [&lock, &unprefixed_client(&server, "op_timeout=9s")] {
-        assert_eq!(other.inspect(&key("a")).await.unwrap(), None);
-        assert!(other.core().warnings()[0].contains("nested name"));
+        let error = other.inspect(&key("a")).await.unwrap_err();
+        assert!(error.to_string().contains("`a/b/"), "{error}");
+        assert!(!list(other, "a").await.contains("a"));
         for which in [Which::Whoever, Which::Token(inner.token())] {
             assert!(
                 !other.force_release(&key("a"), which).await.unwrap(),
                 "deleted a nested claim"
             );
         }
+        assert!(other.core().warnings()[0].contains("nested name"));
     }
     assert!(!waiter.is_finished());
     inner.release().await.unwrap();
@@ -94,7 +96,8 @@ async fn a_page_boundary_skips_no_nested_name() {
         etcd_client::Client::connect([server.address().to_string()], None).await.unwrap();
     let names: BTreeSet<_> = (0..1100).map(|n| format!("/locks/{n}")).collect();
     let on_lease = etcd_client::PutOptions::new().with_lease(lease);
-    let put = |name| etcd_client::TxnOp::put(format!("{name}/1"), "", Some(on_lease.clone()));
+    let put =
+        |name| etcd_client::TxnOp::put(format!("{name}/{lease:x}"), "", Some(on_lease.clone()));
     for puts in names.iter().map(put).collect::<Vec<_>>().chunks(100) {
         etcd.txn(etcd_client::Txn::new().and_then(puts)).await.unwrap();
     }
@@ -131,5 +134,37 @@ async fn encoding_warns_once_if_the_prefix_is_empty_and_names_is_not_set() {
         }
         let warnings = lock.core().warnings();
         assert_eq!(warnings.iter().filter(|text| text.contains("names=raw")).count(), expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn application_data_is_reported_as_blocking_and_never_listed_or_deleted() {
+    let server = Etcd::start().unwrap();
+    let lease = server.grant(TIMEOUT * 3).unwrap();
+    let (hex, claim) = (format!("{lease:x}"), format!("{}:1:", "a".repeat(32)));
+    let data = [
+        ("registry", "10.0.0.7", r#"{"port":80}"#, lease),
+        ("presence", "node\u{1b}1", "", lease),
+        ("election", &hex, "leader", lease),
+        ("config", "0", "", 0),
+        ("copy", "0123456789abcdef-0", &claim, 0),
+    ];
+    for (name, suffix, value, lease) in data {
+        server.put(format!("{name}/{suffix}"), value, lease).unwrap();
+    }
+    for params in ["names=raw&op_timeout=9s", "op_timeout=9s"] {
+        let lock = unprefixed_client(&server, params);
+        for (name, suffix, ..) in data {
+            let deleted = lock.force_release(&key(name), Which::Whoever).await.unwrap();
+            assert!(!deleted, "deleted the data of `{name}`");
+            assert_eq!(server.keys(name).unwrap().len(), 1, "{name}");
+            let error = lock.inspect(&key(name)).await.unwrap_err();
+            assert!(matches!(error, Error::Configuration(_)), "{error:?}");
+            let blocker = format!("`{name}/{}`", suffix.escape_debug());
+            assert!(error.to_string().contains(&blocker), "{error}");
+        }
+        let guard = must_acquire(&lock, "job").await;
+        assert_eq!(list(&lock, "").await, ["job".to_owned()].into());
+        guard.release().await.unwrap();
     }
 }

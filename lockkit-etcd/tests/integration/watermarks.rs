@@ -28,13 +28,17 @@ async fn a_role_for_the_prefix_covers_watermarks() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_foreign_value_is_an_error() {
+async fn an_invalid_value_is_reported_and_kept() {
     let server = Etcd::start().unwrap();
     let lock = client(&[server.address()], "op_timeout=9s");
-    server.put(STORED, "x", 0).unwrap();
-    let read = lock.watermark(&name()).await.unwrap_err();
-    for error in [read, lock.raise_watermark(&name(), 1).await.unwrap_err()] {
-        assert!(matches!(error, Error::Configuration(_)), "{error:?}");
+    // These sort before and after the new value.
+    for value in ["-1", "", "x"] {
+        server.put(STORED, value, 0).unwrap();
+        let read = lock.watermark(&name()).await.unwrap_err();
+        for error in [read, lock.raise_watermark(&name(), 1).await.unwrap_err()] {
+            assert!(matches!(error, Error::Configuration(_)), "{error:?}");
+        }
+        assert_eq!(server.keys(PREFIX).unwrap()[0].value, value.as_bytes());
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use conformance_tests::servers::{Etcd, Toward};
-use lockkit_core::{DistributedLock, Key, LockExt, Mode, Request, Which};
+use lockkit_core::{DistributedLock, Key, LockExt, Request, Which};
 
 use super::{KEY, PROMPTLY, RARE_POLLS, long_wait, wait_for_queue_len};
 use crate::clients::*;
@@ -136,7 +136,7 @@ async fn waiter_is_notified_however_the_holder_is_removed() {
 
 /// Covers ZK-22.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn foreign_key_without_a_lease_can_be_inspected_and_force_released() {
+async fn foreign_key_without_a_lease_blocks_the_lock_and_is_kept() {
     let server = Etcd::start().unwrap();
     let lock = client(&[server.address()], "ttl=6s");
     // Keys with similar names are outside the lock's range and do not block it.
@@ -150,8 +150,9 @@ async fn foreign_key_without_a_lease_can_be_inspected_and_force_released() {
     assert!(error.is_not_acquired(), "{error}");
     assert!(start.elapsed() < limit + PROMPTLY, "{:?}", start.elapsed());
     let key = Key::new(KEY).unwrap();
-    let holder = lock.inspect(&key).await.unwrap().unwrap();
-    assert_eq!((holder.mode, holder.token), (Mode::Exclusive, None), "expected a foreign holder");
-    assert!(lock.force_release(&key, Which::Whoever).await.unwrap());
+    let error = lock.inspect(&key).await.unwrap_err();
+    assert!(error.to_string().contains(&format!("`{PREFIX}{KEY}/1`")), "{error}");
+    assert!(!lock.force_release(&key, Which::Whoever).await.unwrap());
+    assert!(server.delete(format!("{PREFIX}{KEY}/1")).unwrap());
     must_acquire(&lock, KEY).await.release().await.unwrap();
 }

@@ -1,0 +1,38 @@
+//! Distinguishes claims from the other keys in a lock's range. Those block the lock too, but belong
+//! to a nested name or to an application, so they are never listed or deleted.
+
+use etcd_client::KeyValue;
+
+use super::{Keys, value};
+
+/// The suffix of the benchmark baseline's key, which has an empty value.
+pub(crate) const BASELINE_SUFFIX: &[u8] = b"bare";
+
+/// Whether `kv` is a claim on this lock by lockkit, Go's `concurrency.Mutex` or `etcdctl lock`.
+pub(crate) fn is_claim(keys: &Keys, kv: &KeyValue) -> bool {
+    let has_claim_form = match kv.value() {
+        [] => has_lease_suffix(kv) || suffix(kv) == BASELINE_SUFFIX,
+        text => value::decode(text).is_some(),
+    };
+    keys.owns(kv.key()) && kv.lease() != 0 && has_claim_form
+}
+
+/// Whether `kv` has a lease and a suffix that lockkit generates. Does not need the value.
+pub(crate) fn has_lockkit_suffix(kv: &KeyValue) -> bool {
+    let is_hex = |part: &[u8]| !part.is_empty() && part.iter().all(u8::is_ascii_hexdigit);
+    let mut parts = suffix(kv).rsplit(|byte| *byte == b'-');
+    let has_number = parts.next().is_some_and(is_hex);
+    let has_series = parts.next().is_some_and(|series| series.len() == 16 && is_hex(series));
+    kv.lease() != 0 && has_number && has_series
+}
+
+/// Whether `kv` has a lease, whose hexadecimal ID is its suffix. Does not need the value.
+pub(crate) fn has_lease_suffix(kv: &KeyValue) -> bool {
+    // Go formats a negative number with a sign.
+    let sign = if kv.lease() < 0 { "-" } else { "" };
+    kv.lease() != 0 && suffix(kv) == format!("{sign}{:x}", kv.lease().unsigned_abs()).as_bytes()
+}
+
+fn suffix(kv: &KeyValue) -> &[u8] {
+    kv.key().rsplit(|byte| *byte == b'/').next().unwrap_or_default()
+}
