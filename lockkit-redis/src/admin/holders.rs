@@ -27,6 +27,16 @@ const MAX_HOLDERS: usize = 8;
 /// The reply of `force_release.lua` if the holder's fencing token has not been stored yet.
 const FENCE_UNKNOWN: i64 = -3;
 
+/// The reply of `force_release.lua` if it kept a foreign key that has no expiry.
+const NO_EXPIRY: i64 = -4;
+
+fn no_expiry_error(key: &Key) -> Error {
+    Error::configuration(format!(
+        "cannot force the release of `{key}`: lockkit did not write its Redis key, which has no \
+         expiry and may be application data; if it is a lock, delete it with `DEL`"
+    ))
+}
+
 impl SinglePrimaryBackend {
     pub(crate) async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
         let (keys, timeout) = (self.keys(key), self.core.op_timeout());
@@ -66,7 +76,8 @@ impl SinglePrimaryBackend {
             return Ok(false);
         };
         let (keys, timeout) = (self.keys(key), self.core.op_timeout());
-        let args = scripts::force_release_args(&keys, which, self.redisson);
+        let args =
+            scripts::force_release_args(&keys, which, self.redisson, self.namespace.is_raw());
         let request = Request::script(&scripts::FORCE_RELEASE, &keys, args);
         let deadline = BootInstant::now() + FENCE_WAIT.min(timeout);
         loop {
@@ -78,6 +89,7 @@ impl SinglePrimaryBackend {
             match reply::number(Some(&response.first()))? {
                 FENCE_UNKNOWN if BootInstant::now() >= deadline => break,
                 FENCE_UNKNOWN => sleep(FENCE_WRITE_DELAY).await,
+                NO_EXPIRY => return Err(no_expiry_error(key)),
                 ..=0 if sent_twice => {
                     return Err(Error::unavailable(format!(
                         "the connection failed during the forced release of `{key}`: no matching \
@@ -122,10 +134,15 @@ impl RedlockBackend {
             return Err(fencing_unsupported(&self.core));
         }
         let keys = self.keys(key);
-        let args = scripts::force_release_args(&keys, which, Redisson::Off);
+        let args =
+            scripts::force_release_args(&keys, which, Redisson::Off, self.namespace.is_raw());
         let request = Request::script(&scripts::FORCE_RELEASE, &keys, args);
-        let (replies, failed) = self.send_to_all(request, reply::applied).await?;
-        let removed = replies.into_iter().filter(|removed| *removed).count();
+        let (replies, failed) =
+            self.send_to_all(request, |value| reply::number(Some(value))).await?;
+        let removed = replies.iter().filter(|removed| **removed > 0).count();
+        if removed < self.majority() && replies.contains(&NO_EXPIRY) {
+            return Err(no_expiry_error(key));
+        }
         // As in `inspect`, entries on a minority do not count as a holder: a release may still be
         // removing them.
         Ok(removed + failed >= self.majority())

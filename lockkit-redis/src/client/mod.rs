@@ -43,16 +43,19 @@ pub(crate) struct Client {
     pub(crate) topology: Topology,
     replica_wait_pool: ReplicaWaitPool,
     closed: AtomicBool,
+    /// Whether every denied notification to or from Redisson deserves a warning.
+    pub(crate) expects_redisson: bool,
     warned_of_redisson: AtomicBool,
 }
 
 impl Client {
-    pub(crate) fn new(core: Core, topology: Topology) -> Arc<Self> {
+    pub(crate) fn new(core: Core, topology: Topology, expects_redisson: bool) -> Arc<Self> {
         Arc::new(Self {
             core,
             topology,
             replica_wait_pool: ReplicaWaitPool::new(),
             closed: AtomicBool::new(false),
+            expects_redisson,
             warned_of_redisson: AtomicBool::new(false),
         })
     }
@@ -92,18 +95,21 @@ impl Client {
     }
 
     /// Returns the error of a notification to lockkit's waiters. A denied notification to Redisson
-    /// causes only a single warning, because the user may not run Redisson at all.
+    /// causes at most one warning, because the user may not run Redisson at all.
     fn take_publish_error(&self, response: &mut Response) -> Option<ServerError> {
         let error = response.take_publish_error()?;
         if error.code() != redisson::DENIED {
             return Some(error);
         }
-        if !self.warned_of_redisson.swap(true, Ordering::Relaxed) {
+        let denied = error.details().unwrap_or_default();
+        let matters = self.expects_redisson || denied == redisson::DENIED_PLAIN_LOCK;
+        if matters && !self.warned_of_redisson.swap(true, Ordering::Relaxed) {
+            let (command, target) = denied.split_once(' ').unwrap_or((denied, ""));
             self.core.warn(format!(
                 "Redisson's waiters may sleep for a whole TTL after a release, because the ACL \
-                 denied `{}`; allow it and `&redisson_lock__channel:* &redisson_rwlock:* \
-                 ~redisson_lock_queue:* ~redisson_lock_timeout:*`",
-                error.details().unwrap_or_default()
+                 denied `{command}` on `{target}`; notifying all of them requires \
+                 `&redisson_lock__channel:* &redisson_rwlock:* ~redisson_lock_queue:* \
+                 ~redisson_lock_timeout:* +lrange` and, in a cluster, `+spublish`"
             ));
         }
         None

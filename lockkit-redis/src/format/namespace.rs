@@ -21,6 +21,15 @@ impl Namespace {
         self.names.unwrap_or_default()
     }
 
+    pub(crate) fn is_raw(&self) -> bool {
+        self.names() == Names::Raw
+    }
+
+    /// Whether the settings suggest that locks are shared with another library.
+    pub(crate) fn suggests_sharing(&self) -> bool {
+        self.is_raw() || self.prefix.as_str().is_empty()
+    }
+
     pub(crate) fn keys(&self, key: &Key) -> Keys {
         Keys::new(&self.prefix, &self.names().encode(key.as_str()))
     }

@@ -15,10 +15,13 @@ pub(crate) enum Redisson {
 }
 
 /// The start of the channel of `RLock`, and that of `RReadWriteLock`.
-const CHANNELS: [&str; 2] = ["redisson_lock__channel:", "redisson_rwlock:"];
+pub(crate) const CHANNELS: [&str; 2] = ["redisson_lock__channel:", "redisson_rwlock:"];
 
 /// The code of the error that a script reports if the ACL prevents it from notifying Redisson.
 pub(crate) const DENIED: &str = "REDISSON";
+
+/// The details of a [`DENIED`] error that affects the waiters of the plain `RLock`.
+pub(crate) const DENIED_PLAIN_LOCK: &str = "PUBLISH redisson_lock__channel:*";
 
 impl Redisson {
     /// The channels of one lock, in the order of [`CHANNELS`]. Returns `None` if Redisson cannot be

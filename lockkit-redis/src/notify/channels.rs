@@ -71,12 +71,14 @@ impl Channels {
         }
     }
 
-    pub(super) fn warn_of_denied_redisson_channel(&self) {
-        self.core.warn(
-            "waiters detect Redisson's releases only by polling, because the ACL denied a \
-             subscription; allow `&redisson_lock__channel:* &redisson_rwlock:*` and, in a cluster, \
-             `+ssubscribe`",
-        );
+    /// `kind` is the result of [`redisson::channel_kind`].
+    pub(super) fn warn_of_denied_redisson_channel(&self, kind: usize, is_sharded: bool) {
+        let command = if is_sharded { "SSUBSCRIBE" } else { "SUBSCRIBE" };
+        self.core.warn(format!(
+            "waiters may detect Redisson's releases only by polling, because the ACL denied \
+             `{command}` on `{}*`",
+            redisson::CHANNELS[kind]
+        ));
     }
 
     pub(super) fn has_subscriber(&self) -> bool {

@@ -46,6 +46,10 @@ impl Source {
         })
     }
 
+    pub(super) fn expects_redisson(&self) -> bool {
+        self.client.expects_redisson
+    }
+
     pub(super) fn is_sharded(&self) -> bool {
         self.shard.is_some()
     }

@@ -172,20 +172,22 @@ impl Subscriber {
         for (redisson_kind, add) in by_kind {
             if let Err(error) = timeout(RESPONSE_TIMEOUT, connection.subscribe(&add)).await.ok()? {
                 let mut error = driver_error(&"the server", error);
-                if redisson_kind.is_none() {
+                let Some(kind) = redisson_kind else {
                     if error.is_retryable() && subscribed.is_empty() {
                         error =
                             self.source.probe_subscribe(RESPONSE_TIMEOUT).await.unwrap_or(error);
                     }
                     channels.warn_if_denied(&error);
                     return None;
-                }
+                };
                 // Redisson's channels are optional. After a permanent error they count as
                 // subscribed, so that they are not requested again.
                 match error.class {
-                    ErrorClass::Permission => channels.warn_of_denied_redisson_channel(),
+                    ErrorClass::Permission if self.source.expects_redisson() => {
+                        channels.warn_of_denied_redisson_channel(kind, self.source.is_sharded());
+                    }
                     _ if error.is_retryable() => return None,
-                    // Before Redis 7 there are no sharded channels, so Redisson does not use them.
+                    // Redisson is not expected, or the server predates sharded channels.
                     _ => {}
                 }
             }

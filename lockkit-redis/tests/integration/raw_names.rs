@@ -1,7 +1,7 @@
 //! Lock names that are stored unchanged (`names=raw`).
 
 use conformance_tests::servers::{Cluster, Redis};
-use lockkit_core::{DistributedLock, Key, LockExt, Which};
+use lockkit_core::{DistributedLock, Error, Key, LockExt, Which};
 use lockkit_redis::RedisLock;
 
 use crate::helpers::multi_server::{PROMPTLY, SLOW_POLLS};
@@ -100,5 +100,26 @@ async fn an_encoded_name_warns_once_without_a_prefix_and_a_choice() {
             must_acquire(&lock, long_lived(name)).await.release().await.unwrap();
         }
         assert_eq!(lock.core().warnings().len(), count, "{params}");
+    }
+}
+
+#[tokio::test]
+async fn a_forced_release_keeps_foreign_keys_without_an_expiry() {
+    let servers = [(); 3].map(|()| Redis::start().unwrap());
+    let [a, b, c] = servers.each_ref().map(Redis::address);
+    for url in [format!("redis://{a}"), format!("redlock://{a},{b},{c}")] {
+        let lock = client_at(&format!("{url}?prefix=&names=raw"));
+        let on_all =
+            |command: &[&str]| servers.each_ref().map(|s| run_command(s, command).number());
+        for write in [&["HSET", "user:1", "name", "x"][..], &["INCR", "counter"]] {
+            on_all(write);
+            let key = Key::new(write[1]).unwrap();
+            let error = lock.force_release(&key, Which::Whoever).await.unwrap_err();
+            assert!(matches!(error, Error::Configuration(_)), "{error:?}");
+            assert!(error.to_string().contains("has no expiry"), "{error}");
+            assert_eq!(on_all(&["PEXPIRE", write[1], "60000"]), [Some(1); 3], "deleted user data");
+            assert!(lock.force_release(&key, Which::Whoever).await.unwrap());
+            on_all(&["DEL", write[1]]);
+        }
     }
 }

@@ -52,7 +52,7 @@ impl Instance {
         let node = Node::new(address, Arc::clone(connector));
         Arc::new(Self {
             index,
-            client: Client::new(core.clone(), Topology::Single(Arc::clone(&node))),
+            client: Client::new(core.clone(), Topology::Single(Arc::clone(&node)), false),
             node,
             pending_releases: PendingReleases::default(),
             run_ids: Arc::clone(run_ids),

@@ -50,7 +50,7 @@ impl SinglePrimaryBackend {
             Layout::Hash if topology.is_cluster() => Redisson::Sharded,
             Layout::Hash => Redisson::Classic,
         };
-        let client = Client::new(core.clone(), topology);
+        let client = Client::new(core.clone(), topology, namespace.suggests_sharing());
         let source = Source::new(&client, connector);
         let notifier = Notifier::new(core.clone(), vec![Arc::clone(&source)], 1);
         let shard_notifiers = ShardNotifiers::new(core.clone(), source);

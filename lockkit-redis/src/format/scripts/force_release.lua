@@ -1,7 +1,8 @@
 -- Removes all claims of a key, or those that match a selector. The behaviour is FROZEN.
 -- ARGV: 1 channel, 2 selector (any, token, fence), 3 value to match, 4 Redisson's channel or '',
---       5 sharded (0, 1)
--- Reply: the number of removed claims, or -3 if the holder's fencing token is not stored yet
+--       5 sharded (0, 1), 6 keep a foreign key that has no expiry (0, 1)
+-- Reply: the number of removed claims, -3 if the holder's fencing token is not stored yet, or -4 if
+--        a foreign key was kept
 local channel, selector, wanted = ARGV[1], ARGV[2], ARGV[3]
 local lock = read_lock()
 if lock.kind == 'other' then
@@ -16,6 +17,9 @@ end
 local removed = 0
 if lock.kind == 'foreign' then
   if selector == 'any' then
+    if ARGV[6] == '1' and redis.call('PTTL', base) == -1 then
+      return -4
+    end
     redis.call('DEL', base)
     removed = 1
   end

@@ -120,15 +120,21 @@ pub(crate) fn linger_args(
     vec![token.to_string().into(), millis(remaining).to_string().into(), channel, sharded]
 }
 
-/// The arguments of [`FORCE_RELEASE`].
-pub(crate) fn force_release_args(keys: &Keys, which: Which, redisson: Redisson) -> Vec<Vec<u8>> {
+/// The arguments of [`FORCE_RELEASE`]. A raw name can be any key of the application, so with
+/// `is_raw` the script keeps a foreign key that has no expiry.
+pub(crate) fn force_release_args(
+    keys: &Keys,
+    which: Which,
+    redisson: Redisson,
+    is_raw: bool,
+) -> Vec<Vec<u8>> {
     let (selector, value) = match which {
         Which::Fence(fence) => ("fence", fence.to_string()),
         Which::Token(token) => ("token", token.to_string()),
         _ => ("any", String::new()),
     };
     let [channel, sharded] = redisson.script_args(keys);
-    vec![keys.channel(), selector.into(), value.into(), channel, sharded]
+    vec![keys.channel(), selector.into(), value.into(), channel, sharded, encode_flag(is_raw)]
 }
 
 fn encode_mode(mode: Mode) -> Vec<u8> {

@@ -14,15 +14,22 @@ local function watch_for_redisson(channel, sharded)
   local commands = sharded == '1' and redis.REDIS_VERSION_NUM and { 'PUBLISH', 'SPUBLISH' } or { 'PUBLISH' }
   local name = string.sub(channel, #'redisson_lock__channel:' + 1)
 
-  -- Only an ACL denial is reported. Other failures, as during a slot migration, are temporary.
-  local function try(command, ...)
-    local result = redis.pcall(command, ...)
-    local message = type(result) == 'table' and result.err
-    if not message then
-      return result
-    elseif string.find(message, 'ACL') or string.find(message, 'user executing') then
-      publish_error = publish_error or { err = 'REDISSON ' .. command }
+  -- Only an ACL denial is reported, as the command and the ACL pattern of its channel or key. Other
+  -- failures, as during a slot migration, are temporary.
+  local function try(command, target, ...)
+    -- Since Redis 7.0, a script can check a permission without adding to `ACL LOG`.
+    local checked, allowed = pcall(redis.acl_check_cmd, command, target, ...)
+    if allowed or not checked then
+      local result = redis.pcall(command, target, ...)
+      local message = type(result) == 'table' and result.err
+      if not message then
+        return result
+      elseif not string.find(message, 'ACL') and not string.find(message, 'user executing') then
+        return
+      end
     end
+    local pattern = string.match(target, '^[^:]*') .. ':*'
+    publish_error = publish_error or { err = 'REDISSON ' .. command .. ' ' .. pattern }
   end
 
   -- The message 0 wakes one waiter of each client, even one that is about to sleep. The message 1

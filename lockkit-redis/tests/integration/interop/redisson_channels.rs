@@ -31,14 +31,20 @@ async fn a_user_without_some_of_redissons_channels_keeps_the_other_notifications
         .start()
         .unwrap();
     for user in ["none", "some"] {
-        let url = format!("redis://{user}:pw@{}?layout=hash&{SLOW_POLLS}", server.address());
+        let address = server.address();
+        let url = format!("redis://{user}:pw@{address}?layout=hash&names=raw&{SLOW_POLLS}");
         let (lock, other) = (client_at(&url), client_at(&url));
         lock.ping().await.unwrap();
         store_redisson_lock(&server);
         let waiter = tokio::spawn(lock.acquire(long_lived("k")));
-        eventually(TEST_TIMEOUT, "two warnings", || lock.core().warnings().len() == 2).await;
+        // One for the release, and one for each denied subscription.
+        let count = if user == "some" { 2 } else { 3 };
+        eventually(TEST_TIMEOUT, "the warnings", || lock.core().warnings().len() == count).await;
         let warnings = lock.core().warnings();
         assert!(warnings[0].contains("Redisson's waiters") && warnings[1].contains("polling"));
+        let denied = if user == "some" { "redisson_rwlock:*" } else { "redisson_lock__channel:*" };
+        assert!(warnings[0].contains(&format!("denied `PUBLISH` on `{denied}`")), "{warnings:?}");
+        assert!(warnings[1].contains(&format!("denied `SUBSCRIBE` on `{denied}`")), "{warnings:?}");
         if user == "some" {
             wait_for_subscriber(&server, "CHANNELS").await;
             run_command(&server, &["DEL", "lockkit:k"]);
@@ -49,8 +55,37 @@ async fn a_user_without_some_of_redissons_channels_keeps_the_other_notifications
             assert!(other.force_release(&key, Which::Whoever).await.unwrap());
         }
         within(PROMPTLY, user, waiter).await.unwrap().unwrap().release().await.unwrap();
-        assert_eq!(lock.core().warnings().len(), 2, "{user}");
+        assert_eq!(lock.core().warnings().len(), count, "{user}");
     }
+}
+
+#[tokio::test]
+async fn with_a_prefix_only_the_channel_of_the_plain_lock_is_required() {
+    let server = Redis::builder()
+        .user("none on >pw resetchannels ~lockkit:* &lockkit:* +@all")
+        .user("plain on >pw resetchannels ~lockkit:* &lockkit:* &redisson_lock__channel:* +@all")
+        .start()
+        .unwrap();
+    let connect = |user| {
+        client_at(&format!("redis://{user}:pw@{}?layout=hash&{SLOW_POLLS}", server.address()))
+    };
+    let lock = connect("plain");
+    lock.ping().await.unwrap();
+    must_acquire(&lock, long_lived("k")).await.release().await.unwrap();
+    assert!(lock.core().warnings().is_empty(), "{:?}", lock.core().warnings());
+    assert!(run_command(&server, &["ACL", "LOG"]).members().is_empty());
+
+    store_redisson_lock(&server);
+    let waiter = tokio::spawn(lock.acquire(long_lived("k")));
+    wait_for_subscriber(&server, "CHANNELS").await;
+    run_command(&server, &["DEL", "lockkit:k"]);
+    run_command(&server, &["PUBLISH", CHANNEL, "0"]);
+    within(PROMPTLY, "the waiter", waiter).await.unwrap().unwrap().release().await.unwrap();
+    assert!(lock.core().warnings().is_empty(), "{:?}", lock.core().warnings());
+
+    let lock = connect("none");
+    lock.ping().await.unwrap();
+    assert!(lock.core().warnings()[0].contains("`PUBLISH` on `redisson_lock__channel:*`"));
 }
 
 #[tokio::test]
