@@ -32,7 +32,9 @@ enum State {
     Attempted,
     Granted,
     /// The store keeps the claim until `min_hold` ends. A renewal would replace that expiry.
-    Lingering,
+    Lingering {
+        until: Instant,
+    },
 }
 
 /// The result of [`Pair::attempt`].
@@ -170,7 +172,7 @@ impl Part {
     /// Returns `None` if the claim needs no renewal.
     async fn renew(&mut self, timeout: Duration) -> Result<Option<Renewal>> {
         match self.state {
-            State::Lingering => Ok(None),
+            State::Lingering { .. } => Ok(None),
             State::Unsent => Ok(Some(Renewal::Gone)),
             _ => self.side.context(self.contender.renew(timeout).await).map(Some),
         }
@@ -184,14 +186,16 @@ impl Part {
     }
 
     async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
+        let now = Instant::now();
         match self.state {
             State::Unsent => return Ok(Some(Released::NotFound)),
-            State::Lingering => return Ok(Some(Released::Freed)),
+            // The call is being repeated for the other store.
+            State::Lingering { until } if now < until => return Ok(Some(Released::Freed)),
             _ => {}
         }
         let result = self.side.context(self.contender.linger(remaining, timeout).await)?;
         match result {
-            Some(Released::Freed) => self.state = State::Lingering,
+            Some(Released::Freed) => self.state = State::Lingering { until: now + remaining },
             Some(Released::NotFound) => self.state = State::Attempted,
             None => {}
         }

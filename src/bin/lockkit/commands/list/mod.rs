@@ -5,7 +5,7 @@ pub(crate) mod args;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use lockkit::{Cursor, Key};
+use lockkit::{Cursor, Error, Key};
 use tokio::task::JoinSet;
 
 use self::args::ListArgs;
@@ -61,6 +61,8 @@ async fn fetch_holders(
             requests.spawn(async move { (KeyState::fetch(&lock, &key).await, key) });
         }
         match requests.join_next().await {
+            // It was released, and data that is not a claim now blocks it.
+            Some(Ok((Err(Error::Configuration(_)), _))) => {}
             Some(Ok((state, key))) => {
                 let state = state?;
                 held.extend(state.holder().is_some().then_some((key, state)));
