@@ -3,6 +3,8 @@
 //! A case's URL is that of the new store, so the suite's parameters and proxies apply to that store.
 //! The old store's URL is its parameter `old`.
 
+#![allow(clippy::expect_used)]
+
 use std::sync::Arc;
 use std::time::Duration;
 
