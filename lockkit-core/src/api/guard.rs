@@ -44,8 +44,8 @@ impl Guard {
     /// Returns the random token that identifies the claim. For the fencing token, see
     /// [`fence`](Self::fence).
     ///
-    /// With Redlock or `wait_replicas`, Redis stores a different token if an earlier attempt had to
-    /// be rolled back.
+    /// With Redlock, `wait_replicas` or a migration, the store has a different token if an earlier
+    /// attempt had to be rolled back.
     pub fn token(&self) -> Token {
         self.0.live.claim.token
     }
