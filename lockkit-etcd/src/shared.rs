@@ -48,9 +48,7 @@ impl Shared {
 
     /// Warns if the user probably means to share the lock `key` with another library, but does not.
     pub(crate) fn warn_if_encoded(&self, key: &Key) {
-        if self.names.is_none() && self.prefix.as_str().is_empty() {
-            self.core.warn_if_encoded(key);
-        }
+        self.core.warn_if_encoded(key, self.prefix.as_str(), self.names);
     }
 
     /// The longest time between two acquire attempts of a waiter.

@@ -24,7 +24,8 @@
 //!
 //! Variable names contain the lock's name in upper case, with `-` replaced by `_`. A variable that
 //! matches no lock in the file is an error. So is an empty `_URL` or `_MIGRATE_FROM` variable,
-//! because falling back to the file would select a different store. An empty `_REQUIRE` variable is ignored.
+//! because falling back to the file would select a different store. An empty `_REQUIRE` variable is
+//! ignored.
 //!
 //! A relative SQLite path is resolved against the working directory, not the file's directory, and
 //! causes a [warning](lockkit_core::Core::warnings).

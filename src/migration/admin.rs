@@ -75,14 +75,13 @@ impl Stores {
             None => (Side::Old, fence),
         };
         let oldest = side.context(self.client(side).inspect(key).await)?;
-        match oldest.filter(|holder| holder.fence == Some(fence)).and_then(|holder| holder.token) {
-            Some(token) => {
-                let found = self.force_release_in(side, key, Which::Fence(fence)).await?;
-                self.force_release_in(side.other(), key, Which::Token(token)).await?;
-                Ok(found)
-            }
-            None => self.force_release_in(side, key, Which::Fence(fence)).await,
+        let token =
+            oldest.filter(|holder| holder.fence == Some(fence)).and_then(|holder| holder.token);
+        let found = self.force_release_in(side, key, Which::Fence(fence)).await?;
+        if let Some(token) = token {
+            self.force_release_in(side.other(), key, Which::Token(token)).await?;
         }
+        Ok(found)
     }
 
     async fn force_release_in(&self, side: Side, key: &Key, which: Which) -> Result<bool> {

@@ -22,8 +22,8 @@ impl Migration {
     ///
     /// # Errors
     /// [`Error::Configuration`] if both clients use the same locks, only one store has the record,
-    /// or the new client has a `fence_offset` that has not been recorded. Otherwise any error of an acquire or of
-    /// [`raise_watermark`](DistributedLock::raise_watermark).
+    /// or the new client has a `fence_offset` that has not been recorded. Otherwise any error of an
+    /// acquire or of [`raise_watermark`](DistributedLock::raise_watermark).
     ///
     /// # Cancel safety
     /// Cancel-safe.
@@ -39,8 +39,8 @@ impl Migration {
     /// The offset is the new client's `fence_offset`, if it has one that is high enough.
     ///
     /// # Errors
-    /// Same as [`check`](Self::check), except for a missing record, which it writes. After [`Error::Unavailable`], the cut-over may have taken
-    /// effect, so call it again.
+    /// Same as [`check`](Self::check), except for a missing record, which it writes. After
+    /// [`Error::Unavailable`], the cut-over may have taken effect, so call it again.
     ///
     /// # Cancel safety
     /// If cancelled, the cut-over may still take effect.

@@ -8,7 +8,8 @@ use super::combined::Parent;
 use super::{Acquire, resolve};
 use crate::backend::url::Login;
 use crate::backend::{
-    Claim, Contender, Credentials, CredentialsCache, CredentialsProvider, FenceOffset, Settings,
+    Claim, Contender, Credentials, CredentialsCache, CredentialsProvider, FenceOffset, Names,
+    Settings,
 };
 use crate::driver::{Client, LiveClaim};
 use crate::events::{Events, Subscriber};
@@ -225,12 +226,12 @@ impl Core {
         self.0.client.events.emit(|| (None, EventKind::Warning { message }));
     }
 
-    /// Warns, once per client, if the [`encoding`](crate::encoding) changes `key`. Backends call it
-    /// if the prefix is empty and `names` is not set, which suggests that the locks are shared with
-    /// another library.
-    pub fn warn_if_encoded(&self, key: &Key) {
+    /// Warns, once per client, if the [`encoding`](crate::encoding) changes `key`. It applies only
+    /// if the client's `prefix` is empty and `names` is not set, which suggests that the locks are
+    /// shared with another library.
+    pub fn warn_if_encoded(&self, key: &Key, prefix: &str, names: Option<Names>) {
         let warned = &self.0.warned_of_encoding;
-        if warned.load(Ordering::Relaxed) {
+        if names.is_some() || !prefix.is_empty() || warned.load(Ordering::Relaxed) {
             return;
         }
         let stored = key.encoded();

@@ -36,9 +36,7 @@ impl Namespace {
 
     /// Warns if `key` is probably meant to be shared with another library, but is encoded.
     pub(crate) fn warn_if_encoded(&self, core: &Core, key: &Key) {
-        if self.names.is_none() && self.prefix.as_str().is_empty() {
-            core.warn_if_encoded(key);
-        }
+        core.warn_if_encoded(key, self.prefix.as_str(), self.names);
     }
 
     /// A `SCAN` pattern that matches the base key of every name that starts with `name_prefix`.

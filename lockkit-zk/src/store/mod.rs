@@ -58,9 +58,7 @@ impl Store {
 
     /// Warns if the user probably means to share the lock `key` with another library, but does not.
     pub(crate) fn warn_if_encoded(&self, key: &Key) {
-        if self.options.names.is_none() && self.options.prefix.is_empty() {
-            self.core.warn_if_encoded(key);
-        }
+        self.core.warn_if_encoded(key, &self.options.prefix, self.options.names);
     }
 
     /// Returns the session for the default TTL, once it is connected.
