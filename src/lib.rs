@@ -23,7 +23,8 @@
 //!
 //! # Where to start
 //! - [`connect()`] creates a [`DistributedLock`] client from a URL.
-//! - [`LockExt`] provides exclusive and shared locks, semaphores and leader election.
+//! - [`LockExt`] provides exclusive and shared locks, semaphores, scheduled jobs, cache fills and
+//!   leader election.
 //! - [`Request`] sets the options of a *claim* (one acquisition of a key), such as its TTL.
 //! - [`Guard`] represents a held claim. Dropping it releases the lock in the background.
 //! - [`Capabilities`] describes a backend's guarantees. Pass [`Require`] to [`connect_with`] to
@@ -50,6 +51,7 @@
 //! | `config` | The `config` module: named locks from a TOML file and environment variables |
 //! | `metrics` | `Metrics`, a [`Subscriber`] for the `metrics` crate |
 //! | `tracing` | `Traces`, a [`Subscriber`] for the `tracing` crate |
+//! | `testing` | The `testing` module: a lock for your own tests, which follows tokio's paused time |
 //! | `cli` | The `lockkit` command-line tool |
 
 // This crate re-exports `lockkit-core` and the backends, and adds:
@@ -77,7 +79,7 @@ pub use lockkit_core::tower;
 pub use lockkit_core::{
     Acquire, AcquireAll, BootInstant, Capabilities, Capability, Consistency, Credentials,
     CredentialsError, CredentialsProvider, Cursor, DistributedLock, Error, Event, EventKind,
-    Events, Failover, Failure, FenceOffset, Fencing, Guard, Guards, Holder, Interrupted, Key,
+    Events, Failover, Failure, FenceOffset, Fencing, Guard, Guards, Holder, Interrupted, JobOutcome, Key,
     LeaseKind, LockExt, LossReason, Lost, Member, Memory, Mode, Names, NotAcquired, Observer,
     Owner, Page, Reading, Request, Require, Result, Server, Settings, Subject, Subscriber, Token,
     TryAcquire, Wait, Which, Work, all,
@@ -100,10 +102,16 @@ pub use crate::metrics::Metrics;
 #[cfg(feature = "tracing")]
 pub use crate::traces::Traces;
 
+/// Utilities for testing code that uses locks.
+#[cfg(feature = "testing")]
+pub mod testing {
+    pub use lockkit_core::testing::TestLock;
+}
+
 /// Types for implementing a backend. Start with [`Contender`](backend::Contender).
 pub mod backend {
     pub use lockkit_core::{
-        Attempt, Bell, Claim, Clock, Contender, Core, Lease, Released, Renewal, SharedLease, Stage,
+        Attempt, Bell, Claim, Clock, Contender, Core, Lease, Released, Renewal, Resumption, SharedLease, Stage,
         Wake, encoding, listing, url,
     };
 }

@@ -48,10 +48,10 @@ pub use crate::api::{
 };
 pub use crate::backend::{
     Attempt, Bell, Claim, Contender, Credentials, CredentialsError, CredentialsProvider,
-    FenceOffset, Lease, Names, Renewal, Settings, SharedLease, Wake, url,
+    FenceOffset, Lease, Names, Renewal, Resumption, Settings, SharedLease, Wake, url,
 };
 pub use crate::events::{Events, Subscriber};
-pub use crate::ext::{AcquireAll, LockExt, Observer, all};
+pub use crate::ext::{AcquireAll, JobOutcome, LockExt, Observer, all};
 pub use crate::memory::Memory;
 pub use crate::runtime::{PerRuntime, on_lock_thread, runs_tasks, until_taken_over};
 pub use crate::types::{

@@ -1,8 +1,10 @@
-//! Building blocks that backends share. Applications do not need them.
+//! Building blocks for backends and the command-line tool. Applications do not need them.
 
 pub use crate::backend::{
     BackendError, Disconnect, ErrorClass, Outcome, Reconnect, RenewBatch, RenewalBatcher,
     check_watermark, keep_connected, rejected,
 };
+pub use crate::ext::job::JobRun;
+pub use crate::ext::job::record::copy_job_records;
 pub use crate::runtime::{CallerRuntime, can_drive_connections, unless_stalled};
 pub use crate::util::{Backoff, Mutex, jitter};

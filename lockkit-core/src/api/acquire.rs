@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::Guard;
 use crate::driver::LiveClaim;
 use crate::machine::{Input, Status};
+use crate::runtime::Scheduler;
 use crate::types::{Error, Key, Result, Wait};
 
 /// The future returned by [`acquire`](crate::LockExt::acquire). It is `'static` and `Unpin`.
@@ -45,6 +46,11 @@ impl Acquire {
 
     pub(crate) fn wait(&self) -> Option<Wait> {
         self.live().map(|live| live.wait())
+    }
+
+    /// The clock of the claim's client.
+    pub(crate) fn scheduler(&self) -> Option<Scheduler> {
+        self.live().map(|live| live.client.scheduler.clone())
     }
 
     /// Limits the wait to `limit` from now. Must be called before the first poll.

@@ -13,8 +13,8 @@ use crate::backend::{
 };
 use crate::driver::{Client, LiveClaim};
 use crate::events::{Events, Subscriber};
-use crate::machine::timing;
-use crate::runtime::{PendingWork, background};
+use crate::machine::{Options, timing};
+use crate::runtime::{PendingWork, Scheduler, background};
 use crate::types::{
     BootInstant, Capabilities, Clock, Error, EventKind, Fencing, Key, Request, Result,
 };
@@ -55,13 +55,21 @@ impl Core {
     }
 
     /// Like [`Core::new`], but reads the time from `clock`.
-    pub fn with_clock(capabilities: Capabilities, mut settings: Settings, clock: Clock) -> Self {
+    pub fn with_clock(capabilities: Capabilities, settings: Settings, clock: Clock) -> Self {
+        Self::with_scheduler(capabilities, settings, Scheduler::Background(clock))
+    }
+
+    pub(crate) fn with_scheduler(
+        capabilities: Capabilities,
+        mut settings: Settings,
+        scheduler: Scheduler,
+    ) -> Self {
         // The lower bound prevents a busy loop, and the upper bound prevents overflow.
         let (min, max) = settings.poll;
         let min = min.clamp(Duration::from_millis(1), MAX_POLL_INTERVAL);
         settings.poll = (min, max.clamp(min, MAX_POLL_INTERVAL));
         Self(Arc::new(Inner {
-            client: Arc::new(Client::new(capabilities.name, clock)),
+            client: Arc::new(Client::new(&capabilities, scheduler)),
             capabilities,
             settings,
             warnings: Mutex::default(),
@@ -283,6 +291,14 @@ impl Core {
         self.0.client.queue.len()
     }
 
+    pub(crate) fn client(&self) -> &Client {
+        &self.0.client
+    }
+
+    pub(crate) fn scheduler(&self) -> &Scheduler {
+        &self.0.client.scheduler
+    }
+
     pub(crate) fn cleanups(&self) -> &PendingWork {
         &self.0.client.cleanups
     }
@@ -362,12 +378,27 @@ impl Core {
         request: Request,
         contend: impl FnOnce(Claim) -> Box<dyn Contender>,
     ) -> Acquire {
-        let resolved = resolve::resolve(request, &self.0.settings, &self.0.capabilities);
-        Acquire::new(resolved.map(|(claim, mut options)| {
-            options.connect_timeout = self.connect_timeout();
-            let contender = self.0.settings.fence_offset.wrap(contend(claim.clone()));
-            LiveClaim::new(Arc::clone(&self.0.client), claim, options, contender)
+        Acquire::new(self.resolve(request).map(|(claim, options)| {
+            let contender = contend(claim.clone());
+            self.start_claim(claim, options, contender)
         }))
+    }
+
+    pub(super) fn resolve(&self, request: Request) -> Result<(Claim, Options)> {
+        let (claim, mut options) =
+            resolve::resolve(request, &self.0.settings, &self.0.capabilities)?;
+        options.connect_timeout = self.connect_timeout();
+        Ok((claim, options))
+    }
+
+    pub(super) fn start_claim(
+        &self,
+        claim: Claim,
+        options: Options,
+        contender: Box<dyn Contender>,
+    ) -> Arc<LiveClaim> {
+        let contender = self.0.settings.fence_offset.wrap(contender);
+        LiveClaim::new(Arc::clone(&self.0.client), claim, options, contender)
     }
 
     /// Rejects new claims and waits up to `deadline` for background cleanup. Returns whether the
@@ -377,6 +408,6 @@ impl Core {
     /// Cancel-safe. The client remains closed.
     pub async fn close(&self, deadline: Duration) -> bool {
         self.0.client.close();
-        self.0.client.cleanups.idle(self.0.client.clock.now() + deadline).await
+        self.cleanups().idle(self.scheduler(), self.scheduler().now() + deadline).await
     }
 }

@@ -7,7 +7,6 @@ use std::task::Poll;
 use std::time::Duration;
 
 use crate::driver::ClaimHandle;
-use crate::runtime::sleep_until;
 use crate::types::{BootInstant, Error, Key, LossReason, Lost, Mode, Result, Token};
 
 /// An RAII guard for a held lock. All backends return this type.
@@ -26,11 +25,6 @@ use crate::types::{BootInstant, Error, Key, LossReason, Lost, Mode, Result, Toke
 pub struct Guard(pub(super) ClaimHandle);
 
 impl Guard {
-    /// Records that no work was done under this guard, so that it does not trigger `min_hold`.
-    pub(crate) fn mark_unused(&self) {
-        self.0.mark_unused();
-    }
-
     /// Returns the locked key.
     pub fn key(&self) -> &Key {
         &self.0.live.claim.key
@@ -64,7 +58,7 @@ impl Guard {
     /// This compares the deadline with the local clock and performs no I/O. If the store loses the
     /// claim early, the next renewal detects it.
     pub fn is_held(&self) -> bool {
-        !self.0.is_released() && self.0.live.is_held()
+        self.0.is_held()
     }
 
     /// Returns the time until which the lease is valid without another renewal, or `None` if the
@@ -84,10 +78,7 @@ impl Guard {
     /// # Errors
     /// [`Error::Lost`] after a loss, [`Error::NotHeld`] after a release.
     pub fn ensure_held(&self) -> Result<()> {
-        if self.is_held() {
-            return Ok(());
-        }
-        Err(self.0.live.loss().map_or_else(|| Error::NotHeld(self.key().clone()), Error::Lost))
+        self.0.ensure_held()
     }
 
     /// Returns why the lock was lost, or `None` if it has not been lost.
@@ -149,7 +140,7 @@ impl Guard {
                     return;
                 }
                 tokio::select! {
-                    () = sleep_until(at) => {}
+                    () = live.client.scheduler.sleep_until(at) => {}
                     () = changed => {}
                 }
             }
@@ -178,6 +169,46 @@ impl Guard {
     pub(crate) fn already_released(&self) -> Option<Lost> {
         let released = self.0.is_released() && self.loss().is_none();
         released.then(|| Lost::new(self.key().clone(), LossReason::Released))
+    }
+
+    /// Renews the lease now, for another TTL. Use it with [`renew(false)`](crate::Request::renew) to
+    /// keep the lock only while the work makes progress. It does not postpone `max_hold`.
+    ///
+    /// # Errors
+    /// - [`Error::Lost`] or [`Error::NotHeld`]: the lock is no longer held.
+    /// - [`Error::Unavailable`]: no renewal succeeded within `op_timeout`. The previous deadline
+    ///   still applies, and the renewal is retried in the background until then.
+    ///
+    /// # Cancel safety
+    /// If cancelled after the first poll, the renewal continues in the background.
+    pub async fn extend(&self) -> Result<()> {
+        self.ensure_held()?;
+        self.0.live.extend().await
+    }
+
+    /// Gives up this guard but keeps the key locked, and returns a *ticket* with which any client of
+    /// the same store can [`resume`](crate::LockExt::resume) the lock.
+    ///
+    /// A detached lock is not renewed, so it expires unless it is resumed within one TTL. The ticket
+    /// is printable ASCII, and contains the key but no credentials.
+    ///
+    /// # Errors
+    /// - [`Error::Unsupported`] without the [`detach`](crate::Capabilities::detach) capability, or
+    ///   [`Error::Configuration`] if the request had an `owner`, `min_hold` or `max_hold`. The guard
+    ///   still holds the lock.
+    /// - [`Error::NotHeld`], or any error of [`release`](Self::release). The key is free after one
+    ///   TTL at the latest.
+    ///
+    /// # Cancel safety
+    /// If cancelled after the first poll, the lock may be detached without a ticket, and then expires.
+    pub async fn detach(&self) -> Result<String> {
+        Ok(self.0.detach().await?.to_string())
+    }
+
+    /// Makes the release of this guard ignore [`min_hold`](crate::Request::min_hold), so that failed
+    /// work can be retried at once. Call it before the release.
+    pub fn skip_min_hold(&self) {
+        self.0.mark_unused();
     }
 
     /// Releases the lock. Later calls wait for the outcome of the first one. A re-entrant lock

@@ -125,7 +125,7 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// A *watermark* is a number in the store that only increases and does not expire. Watermarks
     /// belong to the client's prefix or table, and are independent of locks with the same name. The
     /// result reflects every [`raise_watermark`](Self::raise_watermark) that has returned, as far as
-    /// the store is durable. A migration records its cut-over in one.
+    /// the store is durable. lockkit reserves the names that start with `migration`, `job:` or `job@`.
     ///
     /// # Errors
     /// [`Error::Unsupported`] if the backend does not store watermarks, or any error of
@@ -149,6 +149,31 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// If cancelled after the first poll, the write may still take effect.
     async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
         let _ = (name, value);
+        Err(Error::unsupported(self.core().capabilities().name, "watermarks"))
+    }
+
+    /// Deletes the [watermark](Self::watermark) `name`, and returns whether it existed.
+    ///
+    /// # Errors
+    /// Same as [`watermark`](Self::watermark).
+    ///
+    /// # Cancel safety
+    /// If cancelled after the first poll, the deletion may still take effect.
+    async fn remove_watermark(&self, name: &Key) -> Result<bool> {
+        let _ = name;
+        Err(Error::unsupported(self.core().capabilities().name, "watermarks"))
+    }
+
+    /// Returns the names of the [watermarks](Self::watermark) that start with `prefix`, in any order.
+    /// On Redis this scans all keys, so it is meant for administration.
+    ///
+    /// # Errors
+    /// Same as [`watermark`](Self::watermark).
+    ///
+    /// # Cancel safety
+    /// Cancel-safe.
+    async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
+        let _ = prefix;
         Err(Error::unsupported(self.core().capabilities().name, "watermarks"))
     }
 

@@ -1,14 +1,17 @@
 //! The lock trait, its futures and its guards.
 
 mod acquire;
+mod arc;
 mod bare;
 mod combined;
 mod core;
 mod guard;
 mod guards;
+mod label;
 mod lock;
 mod require;
 mod resolve;
+mod resume;
 
 pub use self::acquire::{Acquire, TryAcquire};
 pub use self::bare::Bare;

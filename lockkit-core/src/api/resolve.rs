@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::label::default_label;
 use crate::backend::{Claim, Settings};
 use crate::machine::{Options, timing};
 use crate::types::{Capabilities, Error, Key, Mode, Request, Result};
@@ -56,7 +57,7 @@ pub(crate) fn resolve(
         return Err(Error::configuration("`min_hold` must not exceed 366 days"));
     }
     let mut claim = Claim::new(key, request.mode, ttl);
-    claim.label = request.label;
+    claim.label = Some(request.label.unwrap_or_else(default_label)).filter(|l| !l.is_empty());
     claim.owner = request.owner;
     let options = Options {
         key: claim.key.clone(),
@@ -73,6 +74,7 @@ pub(crate) fn resolve(
         poll: settings.poll,
         store_has_queue: capabilities.fair,
         reentrant_in_store: claim.owner.is_some() && capabilities.stored_reentrancy,
+        resumes: false,
         late_effects: ttl,
     };
     Ok((claim, options))

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 
 use super::{SharedLease, Wake};
 use crate::machine::LeaseTimes;
-use crate::types::{BootInstant, Holder, Key, Mode, Owner, Released, Result, Stage, Token};
+use crate::types::{BootInstant, Error, Holder, Key, Mode, Owner, Released, Result, Stage, Token};
 
 /// One caller's use of a lock, from its first attempt to its release. The fields never change.
 #[derive(Debug, Clone)]
@@ -47,7 +47,7 @@ impl Claim {
 ///   correct in either case.
 ///
 /// # Errors
-/// - Return [`Error::Unavailable`](crate::Error::Unavailable) when `timeout` elapses.
+/// - Return [`Error::Unavailable`] when `timeout` elapses.
 /// - Do not return `Unavailable` for errors that a retry cannot fix, such as missing permissions, a
 ///   wrong schema or an incompatible mode on the key.
 /// - A busy key is not an error.
@@ -92,6 +92,25 @@ pub trait Contender: Debug + Send + 'static {
         let _ = (remaining, timeout);
         Ok(None)
     }
+
+    /// Returns the token under which each store has the held claim, for the ticket of a
+    /// [detached](crate::Guard::detach) lock. The default, an empty list, stands for [`Claim::token`].
+    fn stored_tokens(&self) -> Vec<Token> {
+        Vec::new()
+    }
+
+    /// Takes over a detached claim. The engine calls this instead of `attempt`, with the
+    /// [`stored_tokens`](Self::stored_tokens) of that claim. A backend with the
+    /// [`detach`](crate::Capabilities::detach) capability must implement this method and
+    /// [`linger`](Self::linger).
+    ///
+    /// If that claim holds the key, one atomic step must replace its token with this claim's and
+    /// reset its TTL. The fencing token stays the same, and no request with the old token may have
+    /// an effect afterwards. Like `attempt`, this must be idempotent, but it never creates a claim.
+    async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
+        let _ = (from, timeout);
+        Err(Error::configuration("the backend declares `detach`, but does not implement `resume`"))
+    }
 }
 
 /// The result of [`Contender::attempt`].
@@ -123,6 +142,20 @@ pub enum Renewal {
     /// The claim is still held, with this new lease.
     Extended(Lease),
     /// The store no longer has the claim.
+    Gone,
+}
+
+/// The result of [`Contender::resume`].
+#[derive(Debug)]
+pub enum Resumption {
+    /// This claim now holds the key.
+    Resumed {
+        /// The fencing token, if the backend issues them.
+        fence: Option<u64>,
+        /// The new lease.
+        lease: Lease,
+    },
+    /// The detached claim has expired, or another claim has taken it over.
     Gone,
 }
 

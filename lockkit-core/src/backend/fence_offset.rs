@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::{Attempt, Contender, Renewal};
-use crate::types::{Error, Holder, Released, Result, Stage, Which};
+use super::{Attempt, Contender, Renewal, Resumption};
+use crate::types::{Error, Holder, Released, Result, Stage, Token, Which};
 
 /// A constant that a client adds to the store's fencing tokens. The URL parameter `fence_offset`
 /// sets it.
@@ -120,6 +120,18 @@ impl Contender for WithOffset {
 
     async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
         self.0.linger(remaining, timeout).await
+    }
+
+    fn stored_tokens(&self) -> Vec<Token> {
+        self.0.stored_tokens()
+    }
+
+    async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
+        let mut resumption = self.0.resume(from, timeout).await?;
+        if let Resumption::Resumed { fence: Some(fence), .. } = &mut resumption {
+            *fence = self.1.apply(*fence)?;
+        }
+        Ok(resumption)
     }
 }
 

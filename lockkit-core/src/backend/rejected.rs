@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::{Attempt, BackendError, Contender, Outcome, Renewal};
-use crate::types::{Error, Released, Result, Stage};
+use super::{Attempt, BackendError, Contender, Outcome, Renewal, Resumption};
+use crate::types::{Error, Released, Result, Stage, Token};
 
 /// Returns a [`Contender`] whose attempts fail with `error`, without a request to the store.
 pub fn rejected(error: &Error) -> Box<dyn Contender> {
@@ -18,6 +18,10 @@ struct Rejected(BackendError<()>);
 #[async_trait]
 impl Contender for Rejected {
     async fn attempt(&mut self, _stage: Stage, _timeout: Duration) -> Result<Attempt> {
+        Err(self.0.clone().into())
+    }
+
+    async fn resume(&mut self, _from: &[Token], _timeout: Duration) -> Result<Resumption> {
         Err(self.0.clone().into())
     }
 

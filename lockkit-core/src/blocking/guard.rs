@@ -13,7 +13,7 @@ use crate::types::{Error, Result};
 /// `ensure_held`, `remaining` and `loss`.
 #[derive(Debug)]
 #[must_use = "the lock is released immediately unless the guard is bound to a named variable"]
-pub struct Guard(Arc<crate::Guard>);
+pub struct Guard(pub(super) Arc<crate::Guard>);
 
 impl Guard {
     pub(super) fn new(guard: crate::Guard) -> Self {
@@ -27,6 +27,25 @@ impl Guard {
     pub fn release(&self) -> Result<()> {
         let guard = Arc::clone(&self.0);
         wait(async move { guard.release().await })?
+    }
+
+    /// Renews the lease now. See [`Guard::extend`](crate::Guard::extend).
+    ///
+    /// # Errors
+    /// Same as [`Guard::extend`](crate::Guard::extend).
+    pub fn extend(&self) -> Result<()> {
+        let guard = Arc::clone(&self.0);
+        wait(async move { guard.extend().await })?
+    }
+
+    /// Keeps the key locked, and returns a ticket for [`Lock::resume`](super::Lock::resume). See
+    /// [`Guard::detach`](crate::Guard::detach).
+    ///
+    /// # Errors
+    /// Same as [`Guard::detach`](crate::Guard::detach).
+    pub fn detach(&self) -> Result<String> {
+        let guard = Arc::clone(&self.0);
+        wait(async move { guard.detach().await })?
     }
 
     /// Runs `work`, then releases the lock. Like the async version, fails only if the lock was

@@ -22,20 +22,16 @@
 mod driver;
 mod guard;
 mod observer;
+mod recipes;
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api::{DistributedLock, TryAcquire};
+use crate::api::DistributedLock;
 use crate::ext::LockExt;
 use crate::ext::all as all_of;
-use crate::ext::lead::Campaign;
-use crate::ext::once::for_period;
-use crate::runtime::sleep_until;
-use crate::types::{
-    BootInstant, Cursor, Error, Holder, Key, Member, Page, Request, Result, Server, Which,
-};
+use crate::types::{Cursor, Holder, Key, Member, Page, Request, Result, Server, Which};
 
 pub use guard::{Guard, Guards};
 pub use observer::Observer;
@@ -129,81 +125,13 @@ impl Lock {
         all(requests.into_iter().map(|request| (self, request)))
     }
 
-    /// Runs `work` while holding a lock, then releases the lock, even if `work` panics.
+    /// Takes over a detached lock. See [`LockExt::resume`].
     ///
     /// # Errors
-    /// Same as [`LockExt::with`], except that a loss does not interrupt `work` and is reported
-    /// after it returns.
-    pub fn with<T>(
-        &self,
-        request: impl Into<Request>,
-        work: impl FnOnce(&Guard) -> T,
-    ) -> Result<T> {
-        self.acquire(request)?.work(work)
-    }
-
-    /// Runs a periodic job on only one of the instances that schedule it. See [`LockExt::once`].
-    ///
-    /// # Errors
-    /// Same as [`LockExt::once`], except that a hung job is not cancelled.
-    pub fn once<T>(
-        &self,
-        request: impl Into<Request>,
-        period: Duration,
-        job: impl FnOnce(&Guard) -> T,
-    ) -> Result<Option<T>> {
-        let request = for_period(request.into(), period)?;
-        let acquire = move |lock: Arc<dyn DistributedLock>| async move {
-            TryAcquire::new(lock.acquire_with(request)).await
-        };
-        let guard = self.wait(acquire)??.map(Guard::new);
-        guard.map(|guard| guard.work(job)).transpose()
-    }
-
-    /// Takes part in a leader election and calls `work` each time this instance becomes the leader.
-    /// The guard's fencing token is the term number. See [`LockExt::lead`].
-    ///
-    /// `work` cannot be cancelled when leadership is lost. It must check
-    /// [`is_held`](crate::Guard::is_held) regularly and return when that is `false`. This instance
-    /// then campaigns again.
-    ///
-    /// ```
-    /// # use std::sync::Arc;
-    /// # use lockkit_core::{Memory, Request, blocking::Lock};
-    /// # let lock = Lock::new(Arc::new(Memory::new()));
-    /// # let mut jobs = 3;
-    /// # let mut next_job = || { jobs -= 1; (jobs > 0).then_some(jobs) };
-    /// let candidate = Request::new("scheduler:lock:leader").label("node-3");
-    /// lock.lead(candidate, |term| {
-    ///     while term.is_held() {
-    ///         let Some(job) = next_job() else { return }; // resigns
-    ///         println!("job {job} of term {:?}", term.fence());
-    ///     }
-    /// })?;
-    /// # Ok::<(), lockkit_core::Error>(())
-    /// ```
-    ///
-    /// # Errors
-    /// Same as [`LockExt::lead`].
-    pub fn lead<T>(
-        &self,
-        request: impl Into<Request>,
-        mut work: impl FnMut(&Guard) -> T,
-    ) -> Result<T> {
-        let mut campaign = Campaign::new(self.0.core(), request.into())?;
-        loop {
-            let term = match self.acquire(campaign.request()) {
-                Err(error) if campaign.is_missed_grant(&error) => continue,
-                term => term?,
-            };
-            let started = BootInstant::now();
-            match term.work(&mut work) {
-                Err(Error::Lost(_)) => {}
-                ended => return ended,
-            }
-            let next = campaign.next_attempt_at(started);
-            driver::wait(async move { sleep_until(next).await })?;
-        }
+    /// Same as [`LockExt::resume`].
+    pub fn resume(&self, ticket: &str) -> Result<Guard> {
+        let ticket = ticket.to_owned();
+        self.wait(move |lock| async move { lock.resume(&ticket).await })?.map(Guard::new)
     }
 
     /// Watches the holder of `key`. See [`LockExt::observe`].

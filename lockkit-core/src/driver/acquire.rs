@@ -42,7 +42,14 @@ impl LiveClaim {
             None => self.update(collect),
         });
         self.drop_span();
-        Poll::Ready(result.map(|handle| self.register_owner(handle)))
+        Poll::Ready(result.map(|handle| self.register_owner(handle)).map_err(|e| self.explain(e)))
+    }
+
+    fn explain(&self, mut error: Error) -> Error {
+        if let Error::NotAcquired(busy) = &mut error {
+            busy.held_by_this_client = self.client.held.contains(&self.claim.key);
+        }
+        error
     }
 
     /// Called when the acquire future is dropped before it has returned a result.
@@ -65,7 +72,7 @@ impl LiveClaim {
 
     /// Decides whether the claim makes an attempt now or queues behind this client's other waiters.
     fn first_input(&self, options: &Options) -> Input {
-        let Some(first) = self.client.queue.first(&options.key) else {
+        let Some(first) = self.client.queue.first(&options.key).filter(|_| !options.resumes) else {
             return Input::Start { behind_waiters: false };
         };
         if !first.mode.same_family(options.mode) {

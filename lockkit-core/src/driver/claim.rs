@@ -21,7 +21,7 @@ use crate::util::Mutex;
 pub(crate) struct LiveClaim {
     pub(crate) client: Arc<Client>,
     pub(crate) claim: Claim,
-    /// Notified when the status changes or the deadline moves closer.
+    /// Notified when the status changes, the deadline moves closer, or an extension succeeds.
     pub(crate) changed: Notify,
     pub(super) state: Mutex<State>,
     /// A copy of the machine's deadline in nanoseconds, or zero, for reading without the mutex.
@@ -99,7 +99,7 @@ impl LiveClaim {
     }
 
     pub(crate) fn now(&self) -> BootInstant {
-        self.client.clock.now()
+        self.client.scheduler.now()
     }
 
     pub(crate) fn status(&self) -> Status {
@@ -133,6 +133,26 @@ impl LiveClaim {
     /// Checks the deadline and returns the loss, if any.
     pub(crate) fn loss(self: &Arc<Self>) -> Option<Lost> {
         if self.is_held() { None } else { self.state.lock().machine.loss() }
+    }
+
+    /// Waits until `read` returns a result, or returns `None` at `deadline`.
+    pub(super) async fn wait_for<T>(
+        &self,
+        deadline: BootInstant,
+        read: impl Fn(&Machine) -> Option<T>,
+    ) -> Option<T> {
+        loop {
+            let changed = self.changed.notified();
+            if let Some(result) = read(&self.state.lock().machine) {
+                return Some(result);
+            }
+            tokio::select! {
+                () = changed => {}
+                () = self.client.scheduler.sleep_until(deadline) => {
+                    return read(&self.state.lock().machine);
+                }
+            }
+        }
     }
 
     pub(super) fn emit(&self, kind: EventKind) {

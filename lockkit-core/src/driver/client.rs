@@ -6,28 +6,33 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::Notify;
 
 use super::backlog::RenewalBacklog;
+use super::flights::Flights;
+use super::held::HeldClaims;
 use super::owners::Owners;
 use super::queue::LocalQueue;
 use super::slices::TimeSlices;
 use crate::events::Emitter;
-use crate::runtime::PendingWork;
-use crate::types::{BootInstant, Clock, Error, EventKind};
+use crate::runtime::{PendingWork, Scheduler};
+use crate::types::{BootInstant, Capabilities, Error, EventKind};
 use crate::util::Mutex;
 
 #[derive(Debug)]
 pub(crate) struct Client {
-    pub(crate) clock: Clock,
+    pub(crate) scheduler: Scheduler,
     pub(crate) events: Emitter,
     /// The releases that `close` waits for.
     pub(crate) cleanups: PendingWork,
     pub(crate) queue: LocalQueue,
+    pub(crate) held: HeldClaims,
+    pub(crate) flights: Flights,
     pub(super) owners: Owners,
     pub(super) slices: TimeSlices,
     pub(super) renewals: RenewalBacklog,
     /// Notified when the client is closed.
     pub(super) closing: Notify,
     closed: AtomicBool,
-    backend: &'static str,
+    pub(super) backend: &'static str,
+    pub(super) can_detach: bool,
     name: OnceLock<Box<str>>,
     /// The first and last failure of the current outage. Locked while its events are emitted, to keep
     /// them in order.
@@ -39,18 +44,22 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn new(backend: &'static str, clock: Clock) -> Self {
+    pub(crate) fn new(capabilities: &Capabilities, scheduler: Scheduler) -> Self {
+        let backend = capabilities.name;
         Self {
-            clock,
+            scheduler,
             events: Emitter::new(backend),
             cleanups: PendingWork::default(),
             queue: LocalQueue::default(),
+            held: HeldClaims::default(),
+            flights: Flights::default(),
             owners: Owners::default(),
             slices: TimeSlices::default(),
             renewals: RenewalBacklog::default(),
             closing: Notify::new(),
             closed: AtomicBool::new(false),
             backend,
+            can_detach: capabilities.detach,
             name: OnceLock::new(),
             outage: Mutex::default(),
             in_outage: AtomicBool::new(false),
@@ -94,8 +103,13 @@ impl Client {
         self.closed.load(Ordering::Acquire)
     }
 
+    /// Whether the latest request of a claim found the store unavailable.
+    pub(crate) fn is_in_outage(&self) -> bool {
+        self.in_outage.load(Ordering::Relaxed)
+    }
+
     pub(super) fn record_unavailable(&self) {
-        let (mut outage, now) = (self.outage.lock(), self.clock.now());
+        let (mut outage, now) = (self.outage.lock(), self.scheduler.now());
         if let Some((_, last)) = &mut *outage {
             *last = now;
             return;
@@ -106,7 +120,7 @@ impl Client {
     }
 
     pub(super) fn record_available(&self) {
-        if !self.in_outage.load(Ordering::Relaxed) {
+        if !self.is_in_outage() {
             return;
         }
         let mut outage = self.outage.lock();

@@ -27,7 +27,19 @@ impl ClaimHandle {
         self.released.load(Ordering::Acquire)
     }
 
-    /// Records that no work was done under this handle, so that it does not trigger `min_hold`.
+    pub(crate) fn is_held(&self) -> bool {
+        !self.is_released() && self.live.is_held()
+    }
+
+    pub(crate) fn ensure_held(&self) -> Result<()> {
+        if self.is_held() {
+            return Ok(());
+        }
+        let not_held = || Error::NotHeld(self.live.claim.key.clone());
+        Err(self.live.loss().map_or_else(not_held, Error::Lost))
+    }
+
+    /// Keeps this handle from triggering `min_hold`.
     pub(crate) fn mark_unused(&self) {
         self.unused.store(true, Ordering::Relaxed);
     }

@@ -10,7 +10,10 @@ mod acquire;
 mod backlog;
 mod claim;
 mod client;
+mod flights;
 mod handle;
+mod held;
+mod hold;
 mod inline;
 mod owners;
 mod queue;
@@ -22,4 +25,5 @@ mod update;
 
 pub(crate) use claim::LiveClaim;
 pub(crate) use client::Client;
+pub(crate) use flights::{FlightMember, Turn};
 pub(crate) use handle::ClaimHandle;

@@ -12,8 +12,8 @@ use tokio::task::unconstrained;
 use super::LiveClaim;
 use super::claim::State;
 use super::request::PendingRequest;
-use crate::machine::{Input, Status};
-use crate::runtime::{background, sleep_until};
+use crate::machine::{Input, Machine, Status};
+use crate::runtime::background;
 use crate::types::Result;
 
 /// How many times to poll a release request so that it is sent. One poll is not enough, because a
@@ -32,18 +32,8 @@ impl LiveClaim {
             }
         }
         let deadline = started + self.state.lock().machine.options().op_timeout;
-        loop {
-            let changed = self.changed.notified();
-            if let Some(result) = self.state.lock().machine.release_result() {
-                return result;
-            }
-            tokio::select! {
-                () = changed => {}
-                () = sleep_until(self.client.clock.to_real(deadline)) => {
-                    return current_result(&self.state.lock());
-                }
-            }
-        }
+        let result = self.wait_for(deadline, Machine::release_result).await;
+        result.unwrap_or_else(|| current_result(&self.state.lock()))
     }
 
     /// Releases the claim without waiting.

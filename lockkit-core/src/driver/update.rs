@@ -44,6 +44,7 @@ impl LiveClaim {
         // The rest can run application or backend code, so it happens after unlocking.
         let State { machine, caller, reentry, cleanup, handoff_at, .. } = &mut *state;
         let status = machine.status();
+        self.client.held.update(self, old_status, status);
         let is_acquiring = matches!(status, Status::Attempting | Status::Waiting);
         let caller_waits = !machine.can_collect() && (is_acquiring || handoff_at.is_some());
         let caller = caller.take_if(|_| !caller_waits);
@@ -61,8 +62,8 @@ impl LiveClaim {
             self.drop_contender();
         }
         deferred.into_iter().for_each(|effect| self.apply_deferred(effect));
-        if needs_task && let Some(background) = background::running() {
-            background.spawn(task::run(Arc::clone(self)));
+        if needs_task {
+            self.client.scheduler.spawn(task::run(Arc::clone(self)));
         }
         drop((reentry, cleanup));
         wake(caller);
@@ -111,7 +112,7 @@ impl LiveClaim {
                     CallerSpan::attribute(state.span.clone(), || self.emit(Waiting));
                 }
                 Effect::Emit(event @ Acquired { .. }) => self.emit(event),
-                Effect::Emit(_) | Effect::NotifyQueue => return Some(effect),
+                Effect::Emit(_) | Effect::NotifyQueue | Effect::Extended => return Some(effect),
                 Effect::Stalled(stalled) => {
                     state.queue_entry.iter().for_each(|guard| guard.entry().set_stalled(stalled));
                 }
@@ -131,6 +132,7 @@ impl LiveClaim {
                 self.emit(event);
             }
             Effect::NotifyQueue => self.client.queue.notify(&self.claim.key),
+            Effect::Extended => notify_all(&self.changed),
             Effect::Stalled(_) | Effect::Used(_) => {}
         }
     }
@@ -138,7 +140,9 @@ impl LiveClaim {
     /// Sets the timer and wakes the background task. Returns `true` if that task must be spawned.
     fn sync_background(self: &Arc<Self>, state: &mut State, now: BootInstant) -> bool {
         // A forked child has no background threads, and must not release the parent's claims.
-        let Some(background) = background::running() else { return false };
+        if background::running().is_none() {
+            return false;
+        }
         let (status, request_at) = (state.machine.status(), state.machine.next_request_at());
         if delays_close(status) {
             state.cleanup.get_or_insert_with(|| self.client.cleanups.begin());
@@ -158,9 +162,9 @@ impl LiveClaim {
         let times = [state.handoff_at, Some(request_at).filter(|at| *at > now)];
         let at = times.into_iter().flatten().fold(state.machine.next_timeout(), Ord::min);
         if at == BootInstant::FAR_FUTURE {
-            background.timers().cancel(&self.timer);
+            self.client.scheduler.cancel(&self.timer);
         } else {
-            background.timers().schedule(self, self.client.clock.to_real(at));
+            self.client.scheduler.schedule(self, at);
         }
         needs_task
     }
@@ -180,10 +184,7 @@ impl TimerHandler for LiveClaim {
     fn on_timer(self: Arc<Self>) {
         // A thread that is paused while it holds this mutex must not delay other claims.
         let Some(state) = self.state.try_lock() else {
-            if let Some(background) = background::running() {
-                background.timers().schedule(&self, BootInstant::now() + LOCKED_RETRY);
-            }
-            return;
+            return self.client.scheduler.schedule(&self, self.now() + LOCKED_RETRY);
         };
         if state.is_being_polled() {
             return;

@@ -7,7 +7,7 @@ use tokio::sync::broadcast;
 
 use super::subscription::Subscription;
 use super::{Events, Subscriber};
-use crate::runtime::{CallerSpan, PendingWork, background};
+use crate::runtime::{CallerSpan, PendingWork, Scheduler, background};
 use crate::types::{BootInstant, Event, EventKind, Subject};
 
 /// How many events a stream may lag behind.
@@ -92,7 +92,8 @@ impl Emitter {
         // Waiting with a deadline needs the watchdog thread, which may not be running yet if the
         // client has only emitted warnings.
         self.undelivered.count() == 0
-            || (background::get_or_start().is_ok() && self.undelivered.idle(deadline).await)
+            || (background::get_or_start().is_ok()
+                && self.undelivered.idle(&Scheduler::default(), deadline).await)
     }
 }
 

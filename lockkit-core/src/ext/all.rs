@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use crate::api::{Acquire, Guard, Guards};
-use crate::types::{BootInstant, Error, Result, Wait};
+use crate::types::{Error, Result, Wait};
 
 /// Acquires all of several locks or none, possibly from different lock services.
 ///
@@ -69,12 +69,13 @@ async fn acquire_in_order(mut acquires: Vec<Acquire>) -> Result<Guards> {
     if let Some(twice) = acquires.windows(2).find(|pair| pair[0].target() == pair[1].target()) {
         return Err(duplicate_key_error(&twice[0]));
     }
-    let (started, limit) = (BootInstant::now(), shortest_timeout(&acquires));
+    let clock = acquires.first().and_then(Acquire::scheduler).unwrap_or_default();
+    let (started, limit) = (clock.now(), shortest_timeout(&acquires));
     let mut partial = PartialGuards(Guards::default());
     let guards = &mut partial.0;
     for acquire in acquires {
         if let Some(limit) = limit {
-            acquire.end_within(limit.saturating_sub(BootInstant::now().since(started)));
+            acquire.end_within(limit.saturating_sub(clock.now().since(started)));
         }
         let guard = tokio::select! {
             biased;
@@ -93,7 +94,7 @@ struct PartialGuards(Guards);
 
 impl Drop for PartialGuards {
     fn drop(&mut self) {
-        self.0.iter().for_each(Guard::mark_unused);
+        self.0.iter().for_each(Guard::skip_min_hold);
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::with::with;
 use crate::api::{Core, DistributedLock, Guard};
-use crate::runtime::sleep_until;
+use crate::runtime::Scheduler;
 use crate::types::{BootInstant, Error, Request, Result, Wait};
 use crate::util::Backoff;
 
@@ -28,13 +28,13 @@ where
             Err(error) if campaign.is_missed_grant(&error) => continue,
             term => term?,
         };
-        let started = BootInstant::now();
+        let started = campaign.now();
         // If `work` returns while the lock is held, the leader resigns. If the lock was lost,
         // `work` may have returned only because of the loss, so run for election again.
         if let Ok(output) = with(term, &mut work).await {
             return Ok(output);
         }
-        sleep_until(campaign.next_attempt_at(started)).await;
+        campaign.back_off(started).await;
     }
 }
 
@@ -44,6 +44,7 @@ pub(crate) struct Campaign {
     request: Request,
     ttl: Duration,
     backoff: Backoff,
+    scheduler: Scheduler,
 }
 
 impl Campaign {
@@ -58,7 +59,11 @@ impl Campaign {
         let settings = core.settings();
         let ttl = request.ttl.unwrap_or(settings.ttl);
         let backoff = Backoff::between(settings.poll.0, MAX_BACKOFF.max(settings.poll.0));
-        Ok(Self { request, ttl, backoff })
+        Ok(Self { request, ttl, backoff, scheduler: core.scheduler().clone() })
+    }
+
+    pub(crate) fn now(&self) -> BootInstant {
+        self.scheduler.now()
     }
 
     pub(crate) fn request(&self) -> Request {
@@ -72,13 +77,14 @@ impl Campaign {
         error.is_not_acquired() && request.wait == Some(Wait::Forever) && request.attempts.is_none()
     }
 
-    /// Returns when to campaign again after losing a term that began at `started`. The delay lets
+    /// Waits before campaigning again after losing a term that began at `started`. The delay lets
     /// another candidate win, which is usually the purpose of a forced release.
-    pub(crate) fn next_attempt_at(&mut self, started: BootInstant) -> BootInstant {
-        let now = BootInstant::now();
+    pub(crate) fn back_off(&mut self, started: BootInstant) -> impl Future<Output = ()> + use<> {
+        let now = self.now();
         if now.since(started) > self.ttl {
             self.backoff.reset();
         }
-        now + self.backoff.next_delay()
+        let (scheduler, at) = (self.scheduler.clone(), now + self.backoff.next_delay());
+        async move { scheduler.sleep_until(at).await }
     }
 }

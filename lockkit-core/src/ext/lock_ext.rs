@@ -2,29 +2,30 @@
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use super::job::{JobOutcome, once_per, record};
 use super::lead::lead;
 use super::once::once;
+use super::single_flight::single_flight;
 use super::with::with;
 use super::{AcquireAll, Observer, all};
 use crate::api::{Acquire, DistributedLock, Guard, TryAcquire};
 use crate::events::Subscriber;
-use crate::runtime::sleep_until;
-use crate::types::{BootInstant, Key, Request, Result};
+use crate::types::{Error, Key, Request, Result};
 
 /// The locking methods that applications call, available on every [`DistributedLock`].
 pub trait LockExt: DistributedLock {
     /// Acquires a lock, waiting up to the request's timeout (5 s by default).
     ///
     /// # Errors
-    /// - [`Error::NotAcquired`](crate::Error::NotAcquired): the key stayed busy. If `last_error` is
+    /// - [`Error::NotAcquired`]: the key stayed busy. If `last_error` is
     ///   set, the last attempt failed instead, and the state of the key is unknown.
-    /// - [`Error::Unavailable`](crate::Error::Unavailable): the timeout is zero and the store did
+    /// - [`Error::Unavailable`]: the timeout is zero and the store did
     ///   not respond.
-    /// - [`Error::Permission`](crate::Error::Permission),
-    ///   [`Error::Configuration`](crate::Error::Configuration) and
-    ///   [`Error::Unsupported`](crate::Error::Unsupported) are returned immediately, without a
+    /// - [`Error::Permission`],
+    ///   [`Error::Configuration`] and
+    ///   [`Error::Unsupported`] are returned immediately, without a
     ///   retry.
     ///
     /// # Cancel safety
@@ -112,7 +113,7 @@ pub trait LockExt: DistributedLock {
     /// ```
     ///
     /// # Errors
-    /// Any error of [`acquire`](Self::acquire), or [`Error::Lost`](crate::Error::Lost) if the lock
+    /// Any error of [`acquire`](Self::acquire), or [`Error::Lost`] if the lock
     /// was lost. In that case, `work` was either cancelled or completed before the loss was
     /// detected.
     ///
@@ -133,7 +134,159 @@ pub trait LockExt: DistributedLock {
         async move { Ok(with(acquire.await?, work).await?) }
     }
 
-    /// Runs a periodic job on only one of the instances that schedule it.
+    /// Runs `job` unless it has already succeeded in the current period or is running elsewhere.
+    ///
+    /// Any number of instances may call this, as often as they like. A success is recorded in the
+    /// store. After an error, panic, cancellation, crash or lost lock, the next call runs the job
+    /// again, so the job should be safe to repeat. If the lock is lost, `job` is cancelled at its
+    /// next await point.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// use std::time::Duration;
+    /// use lockkit_core::{Error, JobOutcome, LockExt, Memory};
+    ///
+    /// let (lock, day) = (Memory::new(), Duration::from_secs(24 * 3600));
+    /// let report = || lock.once_per("nightly:lock:report", day, |_guard| async { Ok::<_, Error>(7) });
+    /// assert_eq!(report().await?, JobOutcome::Ran(7));
+    /// assert!(matches!(report().await?, JobOutcome::AlreadyDone { .. }));
+    /// # Ok::<(), Error>(())
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// Periods are counted from the job's first attempt, so late runs do not shift them. Each opens
+    /// a tenth of a period early, which is the tolerance for clock skew between instances. A run
+    /// counts for the period in which it starts, and missed periods are not made up.
+    ///
+    /// The request's timeout defaults to zero. With a timeout, the call waits for a running job and
+    /// takes over if that fails. Set `max_hold` to limit a job that can hang.
+    ///
+    /// The record has a fixed size and stays until [`forget_job`](Self::forget_job), so do not put a
+    /// date in the key.
+    ///
+    /// # Errors
+    /// The error of `job`, or one of these, converted to `E`:
+    /// - Any error of [`acquire`](Self::acquire), except that a busy key is not an error.
+    /// - [`Error::Lost`]. The success is recorded only if the job completed before the loss was
+    ///   detected.
+    /// - [`Error::Unavailable`] if the record cannot be read or written. Writing a success is retried
+    ///   for one TTL, and the message then states that the job may run again.
+    /// - [`Error::Configuration`] if the request is not exclusive or has an `owner` or `min_hold`, if
+    ///   the key exceeds 508 bytes, or if the last success is both more than a period and more than a
+    ///   minute in the future.
+    ///
+    /// # Cancel safety
+    /// Dropping the future cancels `job` and releases the lock in the background. If `job` has just
+    /// completed, its success may not be recorded.
+    fn once_per<T: Send, E: From<Error> + Send, W>(
+        &self,
+        request: impl Into<Request> + Send,
+        period: Duration,
+        job: impl FnOnce(Arc<Guard>) -> W + Send,
+    ) -> impl Future<Output = Result<JobOutcome<T>, E>> + Send
+    where
+        W: Future<Output = Result<T, E>> + Send,
+    {
+        async move { once_per(self, request.into(), period, job).await }
+    }
+
+    /// Returns when the last successful run of a [job](Self::once_per) started, if there was one.
+    ///
+    /// # Errors
+    /// Same as [`watermark`](DistributedLock::watermark).
+    ///
+    /// # Cancel safety
+    /// Cancel-safe.
+    fn last_success(&self, key: &Key) -> impl Future<Output = Result<Option<SystemTime>>> + Send {
+        record::last_success(self, key)
+    }
+
+    /// Deletes the record of a [job](Self::once_per), and returns whether there was one. The next call
+    /// runs the job, and its periods are counted from then.
+    ///
+    /// # Errors
+    /// Same as [`remove_watermark`](DistributedLock::remove_watermark).
+    ///
+    /// # Cancel safety
+    /// If cancelled after the first poll, part of the record may be deleted. It is safe to repeat.
+    fn forget_job(&self, key: &Key) -> impl Future<Output = Result<bool>> + Send {
+        record::forget(self, key)
+    }
+
+    /// Returns a cached value. If it is missing, one caller among all processes runs `fill`, while
+    /// the others wait and then repeat their `lookup`.
+    ///
+    /// `fill` must store the value where `lookup` finds it. If it fails, is cancelled or its process
+    /// dies, another caller takes over. A hit sends no request to the lock's store, and on a miss,
+    /// only one task per client contends for the lock.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// use std::sync::OnceLock;
+    /// use lockkit_core::{Error, LockExt, Memory};
+    ///
+    /// let (lock, cache) = (Memory::new(), OnceLock::new());
+    /// let lookup = || async { Ok::<_, Error>(cache.get().copied()) };
+    /// let fill = |_guard| async { Ok(*cache.get_or_init(|| 42)) };
+    /// assert_eq!(lock.single_flight("price:lock:7", lookup, fill).await?, 42);
+    /// # Ok::<(), Error>(())
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// The request's timeout limits the wait, but not this caller's own `fill`. It defaults to the
+    /// client's timeout plus the TTL, which outlasts the lock of a crashed filler.
+    ///
+    /// # Errors
+    /// The error of this caller's `lookup` or `fill`, or any error of [`with`](Self::with), converted
+    /// to `E`. [`Error::Configuration`] if the request is not exclusive or has an `owner`.
+    ///
+    /// # Cancel safety
+    /// Dropping the future cancels `lookup` or `fill`, and releases the lock in the background.
+    fn single_flight<T: Send, E: From<Error> + Send, Lookup, Fill>(
+        &self,
+        request: impl Into<Request> + Send,
+        lookup: impl FnMut() -> Lookup + Send,
+        fill: impl FnOnce(Arc<Guard>) -> Fill + Send,
+    ) -> impl Future<Output = Result<T, E>> + Send
+    where
+        Lookup: Future<Output = Result<Option<T>, E>> + Send,
+        Fill: Future<Output = Result<T, E>> + Send,
+    {
+        async move { single_flight(self, request.into(), lookup, fill).await }
+    }
+
+    /// Takes over a lock from the `ticket` that [`Guard::detach`] returned, usually in another
+    /// process. The guard has the original mode, TTL and fencing token, and is renewed automatically.
+    ///
+    /// A ticket can be used once. Of several concurrent calls, at most one succeeds.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// use lockkit_core::{LockExt, Memory};
+    ///
+    /// let web = Memory::new();
+    /// let worker = web.another_client();
+    /// let ticket = web.acquire("export:lock:7").await?.detach().await?;
+    /// let guard = worker.resume(&ticket).await?;
+    /// assert!(worker.resume(&ticket).await.is_err_and(|error| error.is_lost()));
+    /// guard.release().await
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// - [`Error::Lost`]: the ticket has been used or has expired. A later holder is not affected.
+    /// - [`Error::Configuration`]: the ticket is malformed, or from another kind of backend.
+    /// - Any error of [`try_acquire`](Self::try_acquire).
+    ///
+    /// # Cancel safety
+    /// If the call is cancelled or fails after the store has executed it, the lock is released in the
+    /// background and the ticket is spent.
+    fn resume(&self, ticket: &str) -> Acquire {
+        self.core().resume(ticket, |claim| self.contend(claim))
+    }
+
+    /// Runs a periodic job on only one of the instances that schedule it, by keeping the key locked.
+    /// A failed run also counts as done, so prefer [`once_per`](Self::once_per).
     ///
     /// Each instance calls this method once per `period`, at about the same time. It returns `None`
     /// if another instance is running the job or has already run it.
@@ -161,10 +314,10 @@ pub trait LockExt: DistributedLock {
     ///
     /// If a process crashes during the job, the lock expires after its TTL. If the lease is tied to
     /// a session or connection (see [`LeaseKind`](crate::LeaseKind)), `min_hold` cannot outlast the
-    /// process.
+    /// process, and the client emits a warning.
     ///
     /// # Errors
-    /// Any error of [`with`](Self::with), or [`Error::Configuration`](crate::Error::Configuration)
+    /// Any error of [`with`](Self::with), or [`Error::Configuration`]
     /// if the request has an owner or does not satisfy `timeout < min_hold < period`. Such options
     /// could run the job twice in one period or skip the next.
     ///
@@ -249,15 +402,16 @@ pub trait LockExt: DistributedLock {
     /// Cancel-safe. The client remains closed.
     fn close(&self, deadline: Duration) -> impl Future<Output = bool> + Send {
         async move {
-            let end = BootInstant::now() + deadline;
+            let scheduler = self.core().scheduler();
+            let end = scheduler.now() + deadline;
             let clean = self.core().close(deadline).await;
             tokio::select! {
                 biased;
                 () = self.disconnect() => {}
                 // Work that `disconnect` has spawned continues in the background.
-                () = sleep_until(end) => {}
+                () = scheduler.sleep_until(end) => {}
             }
-            let remaining = end.since(BootInstant::now());
+            let remaining = end.since(scheduler.now());
             self.core().flush_events(remaining.min(Duration::from_secs(1))).await;
             clean
         }

@@ -1,12 +1,27 @@
 //! [`LockExt`] and the recipes that it builds on `acquire`.
 
 mod all;
+pub(crate) mod job;
 pub(crate) mod lead;
 mod lock_ext;
 pub(crate) mod observer;
 pub(crate) mod once;
+pub(crate) mod single_flight;
 pub(crate) mod with;
 
 pub use self::all::{AcquireAll, all};
+pub use self::job::JobOutcome;
 pub use self::lock_ext::LockExt;
 pub use self::observer::Observer;
+use crate::types::{Error, Key, Mode, Request, Result};
+
+/// Returns the key of a request for `recipe`, whose work must have only one caller at a time.
+fn exclusive_key(request: &Request, recipe: &str) -> Result<Key> {
+    if request.owner.is_some() || request.mode != Mode::Exclusive {
+        return Err(Error::configuration(format!(
+            "`{recipe}` needs an exclusive lock without an `owner`; otherwise several callers could \
+             run the work at the same time"
+        )));
+    }
+    Key::from_arc(request.key.clone())
+}

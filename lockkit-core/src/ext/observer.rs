@@ -1,7 +1,9 @@
 //! Watches the holder of a key.
 
+use std::sync::Arc;
+
 use crate::api::DistributedLock;
-use crate::runtime::{background, sleep_until};
+use crate::runtime::background;
 use crate::types::{BootInstant, Holder, Key, Result};
 
 /// Reports changes of a key's holder. Created by [`LockExt::observe`](crate::LockExt::observe).
@@ -33,6 +35,15 @@ impl<'a, L: DistributedLock + ?Sized> Observer<'a, L> {
     }
 }
 
+impl dyn DistributedLock {
+    // This takes precedence over `LockExt::observe` for an `Arc<dyn DistributedLock>`, whose callers
+    // rely on getting an observer of the trait object and not of the `Arc`.
+    #[doc(hidden)]
+    pub fn observe(self: &Arc<Self>, key: Key) -> Observer<'_, Self> {
+        Observer::new(&**self, key)
+    }
+}
+
 /// The state of an async or blocking observer.
 #[derive(Debug, Clone)]
 pub(crate) struct ObserverState {
@@ -54,9 +65,10 @@ impl ObserverState {
     {
         // Without the background threads, `sleep_until` would never return.
         background::get_or_start()?;
+        let scheduler = lock.core().scheduler();
         loop {
-            sleep_until(self.next).await;
-            self.next = BootInstant::now() + lock.core().settings().poll.1;
+            scheduler.sleep_until(self.next).await;
+            self.next = scheduler.now() + lock.core().settings().poll.1;
             let holder = lock.inspect(&self.key).await?;
             if self
                 .last_reported

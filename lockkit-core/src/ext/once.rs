@@ -7,7 +7,7 @@ use humantime::format_duration;
 
 use super::with::with;
 use crate::api::{DistributedLock, Guard, TryAcquire};
-use crate::types::{Error, Request, Result, Wait};
+use crate::types::{Error, LeaseKind, Request, Result, Wait};
 
 /// See [`LockExt::once`](crate::LockExt::once).
 pub(crate) async fn once<L, T, W>(
@@ -20,14 +20,29 @@ where
     L: DistributedLock + ?Sized,
     W: Future<Output = T>,
 {
-    match TryAcquire::new(lock.acquire_with(for_period(request, period)?)).await? {
+    match begin(lock, request, period).await? {
         Some(guard) => Ok(Some(with(guard, job).await?)),
         None => Ok(None),
     }
 }
 
+/// Returns the guard under which to run the job, or `None` if the key is busy.
+pub(crate) async fn begin<L>(lock: &L, request: Request, period: Duration) -> Result<Option<Guard>>
+where
+    L: DistributedLock + ?Sized,
+{
+    let request = for_period(request, period)?;
+    if lock.core().capabilities().lease != LeaseKind::Expires {
+        lock.core().warn(
+            "`once` cannot outlive the process on this backend, whose locks end with their session \
+             or connection, so the job runs again after this process exits; use `once_per`",
+        );
+    }
+    TryAcquire::new(lock.acquire_with(request)).await
+}
+
 /// Derives the unset options of `request` from `period` and validates them.
-pub(crate) fn for_period(mut request: Request, period: Duration) -> Result<Request> {
+fn for_period(mut request: Request, period: Duration) -> Result<Request> {
     if request.owner.is_some() {
         return Err(Error::configuration(
             "`once` does not accept an `owner`: an owner makes the lock re-entrant, so all \

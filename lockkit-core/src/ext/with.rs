@@ -22,7 +22,9 @@ pub(crate) async fn with<T, W: Future<Output = T>>(
     }
 }
 
-struct ReleaseOnDrop(Arc<Guard>);
+/// Releases the lock when dropped, even if clones of the guard remain.
+#[derive(Debug)]
+pub(super) struct ReleaseOnDrop(pub(super) Arc<Guard>);
 
 impl Drop for ReleaseOnDrop {
     fn drop(&mut self) {

@@ -89,6 +89,7 @@ impl AttemptHistory {
             last_error: self.last_error.clone(),
             holder: self.holder.clone(),
             at_once: options.is_try(),
+            held_by_this_client: false,
         }))
     }
 }

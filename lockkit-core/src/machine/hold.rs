@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::release::Failure;
-use super::{LeaseTimes, Machine, NEVER, Operation, Options, Phase, timing};
+use super::{Effect, LeaseTimes, Machine, NEVER, Operation, Options, Phase, timing};
 use crate::types::{BootInstant, Error, EventKind, LossReason, Released, Result};
 
 /// The lease and time limits of a claim whose guard has been returned to the caller.
@@ -14,6 +14,10 @@ pub(super) struct Held {
     pub(super) min_hold_end: BootInstant,
     max_hold_end: BootInstant,
     pub(super) renew_at: BootInstant,
+    /// When the caller last asked for a renewal that has not succeeded yet.
+    extension_due: Option<BootInstant>,
+    /// The send time of the last successful renewal.
+    renewed_at: Option<BootInstant>,
     /// Set if the most recent renewal failed.
     last_error: Option<Arc<Error>>,
     /// If set, a release that does not find the claim in the store is not reported as a loss. Set
@@ -47,6 +51,8 @@ impl Machine {
             min_hold_end: now + self.options.min_hold,
             max_hold_end: self.options.max_hold.map_or(NEVER, |max_hold| now + max_hold),
             renew_at: NEVER,
+            extension_due: None,
+            renewed_at: None,
             last_error: None,
             may_be_absent: false,
         };
@@ -59,6 +65,38 @@ impl Machine {
     /// Whether the next renewal has been due for long enough to suggest an overloaded store.
     pub(crate) fn is_renewal_late(&self, now: BootInstant) -> bool {
         matches!(&self.phase, Phase::Held(held) if now.since(held.renew_at) > held.lease.ttl / 20)
+    }
+
+    pub(super) fn extend(&mut self, now: BootInstant) {
+        if let Phase::Held(held) = &mut self.phase {
+            held.extension_due = Some(now);
+            held.renew_at = now;
+        }
+    }
+
+    /// The result of the extension that was `requested` at that time, or `None` if it is not known
+    /// yet.
+    pub(crate) fn extension_result(&self, requested: BootInstant) -> Option<Result<()>> {
+        let Phase::Held(held) = &self.phase else {
+            let not_held = || Error::NotHeld(self.options.key.clone());
+            return Some(Err(self.loss().map_or_else(not_held, Error::Lost)));
+        };
+        (held.renewed_at >= Some(requested)).then_some(Ok(()))
+    }
+
+    /// The error for a caller that stops waiting for [`extension_result`](Self::extension_result).
+    pub(crate) fn extension_pending_error(&self) -> Error {
+        let error = Error::unavailable(format!(
+            "the extension of `{}` was not acknowledged (timeout {:?}) and is retried in the \
+             background until the lease expires",
+            self.options.key, self.options.op_timeout
+        ));
+        match &self.phase {
+            Phase::Held(Held { last_error: Some(cause), .. }) => {
+                error.with_source(Arc::clone(cause))
+            }
+            _ => error,
+        }
     }
 
     pub(super) fn on_renewal_result(
@@ -78,7 +116,17 @@ impl Machine {
             Ok(Some(lease)) => {
                 held.lease = lease;
                 held.last_error = None;
-                held.schedule_renewal();
+                held.renewed_at = Some(sent);
+                if held.extension_due.is_some() {
+                    self.effects.push(Effect::Extended);
+                }
+                // A renewal that was already in flight does not count as the extension.
+                held.extension_due.take_if(|requested| *requested <= sent);
+                match held.extension_due {
+                    Some(_) => held.renew_at = now,
+                    None if self.options.renew || is_lingering => held.schedule_renewal(),
+                    None => held.renew_at = NEVER,
+                }
                 self.emit(EventKind::Renewed);
             }
             Ok(None) if is_lingering => self.finish_release(now, sent, Ok(Released::NotFound)),
@@ -103,6 +151,15 @@ impl Machine {
             LossReason::Expired { last_error: held.last_error.clone() }
         };
         self.lose(now, reason);
+    }
+
+    /// The store no longer has the claim, so its release need not wait for the end of the lease.
+    #[cfg(feature = "testing")]
+    pub(super) fn expire(&mut self, now: BootInstant) {
+        if let Phase::Held(_) = self.phase {
+            self.lose(now, LossReason::Expired { last_error: None });
+            self.start_release(now, None);
+        }
     }
 
     /// Ends a held claim permanently and schedules its removal from the store.

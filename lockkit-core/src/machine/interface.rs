@@ -29,6 +29,8 @@ pub(crate) struct Options {
     pub(crate) store_has_queue: bool,
     /// Whether the store grants the lock if the same owner holds it through another client.
     pub(crate) reentrant_in_store: bool,
+    /// Whether the claim takes over a detached one, which already holds the key.
+    pub(crate) resumes: bool,
     /// How long after its timeout a request can still take effect.
     pub(crate) late_effects: Duration,
 }
@@ -123,6 +125,13 @@ pub(crate) enum Input {
     Release {
         used: bool,
     },
+    /// The caller wants a renewal now.
+    Extend,
+    /// Before `Release`: the claim is to stay in the store for one more TTL.
+    Detach,
+    /// A test has removed the claim from the store, to simulate its expiry.
+    #[cfg(feature = "testing")]
+    Expire,
     /// The session, shared lease or connection of the claim ended, for the given reason.
     SessionEnded(Arc<str>),
     ClientClosed,
@@ -155,6 +164,8 @@ pub(crate) enum Effect {
     Stalled(bool),
     /// The release has ended, so the first local waiter should try now.
     NotifyQueue,
+    /// The renewal that [`Input::Extend`] requested has succeeded.
+    Extended,
     /// The release has begun. The usage counts towards the client's time slice of the key.
     Used(Usage),
 }

@@ -106,6 +106,10 @@ impl Machine {
             Input::Reject(error) => self.reject(now, error),
             Input::Cancel => self.cancel(now),
             Input::Release { used } => self.release(now, used),
+            Input::Extend => self.extend(now),
+            Input::Detach => self.detach(now),
+            #[cfg(feature = "testing")]
+            Input::Expire => self.expire(now),
             Input::SessionEnded(detail) => self.lose(now, LossReason::SessionEnded { detail }),
             Input::ClientClosed => self.stop_sweeping(),
             Input::Timeout => {

@@ -88,10 +88,18 @@ impl Machine {
         error.with_source(Arc::clone(cause))
     }
 
+    /// A detached claim lingers for one TTL, during which another client can resume it.
+    pub(super) fn detach(&mut self, now: BootInstant) {
+        if let Phase::Held(held) = &mut self.phase {
+            held.min_hold_end = now + self.options.ttl;
+        }
+    }
+
     pub(super) fn release(&mut self, now: BootInstant, used: bool) {
         let Phase::Held(held) = &self.phase else { return };
         let mut held = held.clone();
-        if !used {
+        // A detached claim has no `min_hold` of its own, and lingers in any case.
+        if !used && !self.options.min_hold.is_zero() {
             held.min_hold_end = now;
         }
         if self.options.takes_turns() {

@@ -23,6 +23,7 @@ fn started(timeout: Duration, poll: Duration, seed: u64) -> Machine {
         poll: (poll, poll),
         store_has_queue: false,
         reentrant_in_store: false,
+        resumes: false,
         late_effects: Duration::ZERO,
     };
     let mut machine = Machine::new(options, seed);

@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::backend::{Attempt, Claim, Contender, Lease, Renewal};
-use crate::memory::store::{AttemptResult, Store, WaitPolicy};
-use crate::types::{BootInstant, Released, Result, Stage};
-use crate::util::Mutex;
+use crate::backend::{Attempt, Claim, Contender, Lease, Renewal, Resumption};
+use crate::memory::shared::SharedStore;
+use crate::memory::store::{AttemptResult, WaitPolicy};
+use crate::types::{Released, Result, Stage, Token};
 
 #[derive(Debug)]
 pub(super) struct MemoryContender {
-    store: Arc<Mutex<Store>>,
+    store: Arc<SharedStore>,
     claim: Claim,
     fair: bool,
 }
 
 impl MemoryContender {
-    pub(super) fn new(store: Arc<Mutex<Store>>, claim: Claim, fair: bool) -> Self {
+    pub(super) fn new(store: Arc<SharedStore>, claim: Claim, fair: bool) -> Self {
         Self { store, claim, fair }
     }
 }
@@ -30,13 +30,13 @@ impl Contender for MemoryContender {
     }
 
     async fn attempt(&mut self, stage: Stage, _timeout: Duration) -> Result<Attempt> {
-        let now = BootInstant::now();
+        let (mut store, now) = self.store.access()?;
         let policy = match stage {
             Stage::Try => WaitPolicy::NoWait,
             Stage::First | Stage::Wait if self.fair => WaitPolicy::Fifo,
             Stage::First | Stage::Wait => WaitPolicy::Unordered,
         };
-        match self.store.lock().attempt(&self.claim, policy, now)? {
+        match store.attempt(&self.claim, policy, now)? {
             AttemptResult::Granted { fence } => {
                 Ok(Attempt::Granted { fence: Some(fence), lease: Lease::new(now, self.claim.ttl) })
             }
@@ -47,9 +47,9 @@ impl Contender for MemoryContender {
     }
 
     async fn renew(&mut self, _timeout: Duration) -> Result<Renewal> {
-        let now = BootInstant::now();
+        let (mut store, now) = self.store.access()?;
         let ttl = self.claim.ttl;
-        Ok(if self.store.lock().extend(&self.claim, now + ttl, now) {
+        Ok(if store.extend(&self.claim, now + ttl, now) {
             Renewal::Extended(Lease::new(now, ttl))
         } else {
             Renewal::Gone
@@ -57,7 +57,8 @@ impl Contender for MemoryContender {
     }
 
     async fn release(&mut self, _timeout: Duration) -> Result<Released> {
-        let freed = self.store.lock().release(&self.claim, BootInstant::now());
+        let (mut store, now) = self.store.access()?;
+        let freed = store.release(&self.claim, now);
         Ok(if freed { Released::Freed } else { Released::NotFound })
     }
 
@@ -66,8 +67,16 @@ impl Contender for MemoryContender {
         remaining: Duration,
         _timeout: Duration,
     ) -> Result<Option<Released>> {
-        let now = BootInstant::now();
-        let kept = self.store.lock().extend(&self.claim, now + remaining, now);
+        let (mut store, now) = self.store.access()?;
+        let kept = store.extend(&self.claim, now + remaining, now);
         Ok(Some(if kept { Released::Freed } else { Released::NotFound }))
+    }
+
+    async fn resume(&mut self, from: &[Token], _timeout: Duration) -> Result<Resumption> {
+        let (mut store, now) = self.store.access()?;
+        let fence = from.first().and_then(|from| store.resume(&self.claim, *from, now));
+        let lease = Lease::new(now, self.claim.ttl);
+        Ok(fence
+            .map_or(Resumption::Gone, |fence| Resumption::Resumed { fence: Some(fence), lease }))
     }
 }

@@ -1,7 +1,10 @@
 //! The in-memory backend, for tests and examples. It is also the reference model of a store.
 
 mod contender;
+mod shared;
 mod store;
+#[cfg(feature = "testing")]
+pub(crate) mod test_lock;
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock, Weak};
@@ -13,18 +16,18 @@ use crate::api::{Core, DistributedLock};
 use crate::backend::url::{ConnectUrl, decode};
 use crate::backend::{Claim, Contender, Settings, check_watermark};
 use crate::types::{
-    BootInstant, Capabilities, Clock, Consistency, Cursor, Failover, Fencing, Holder, Key,
-    LeaseKind, Page, Result, Server, Which,
+    Capabilities, Consistency, Cursor, Failover, Fencing, Holder, Key, LeaseKind, Page, Result,
+    Server, Which,
 };
 use crate::util::Mutex;
 use contender::MemoryContender;
-use store::Store;
+use shared::SharedStore;
 
 /// An in-memory lock service for clients within one process.
 #[derive(Debug)]
 pub struct Memory {
     core: Core,
-    store: Arc<Mutex<Store>>,
+    store: Arc<SharedStore>,
 }
 
 /// The number of keys that `list` scans per page.
@@ -41,13 +44,14 @@ const CAPABILITIES: Capabilities = {
     c.inspection = true;
     c.forced_release = true;
     c.push = true;
+    c.detach = true;
     c
 };
 
 impl Memory {
     /// Creates a client of a new, private store.
     pub fn new() -> Self {
-        Self::from_store(Arc::default(), false, Settings::default(), Clock::default())
+        Self::from_store(Arc::default(), false, Settings::default())
     }
 
     /// Creates a client from a `memory:` or `memory:NAME` URL.
@@ -64,43 +68,38 @@ impl Memory {
         let settings = Settings::default().read(&mut params)?;
         let fair = params.flag("fair")?.unwrap_or(false);
         params.finish("memory")?;
-        Ok(Self::from_store(named_store(name, fair), fair, settings, Clock::default()))
+        Ok(Self::from_store(named_store(name, fair), fair, settings))
     }
 
     /// Creates another client of the same store.
     #[must_use]
     pub fn another_client(&self) -> Self {
         let fair = self.core.capabilities().fair;
-        Self::from_store(
-            Arc::clone(&self.store),
-            fair,
-            self.core.settings().clone(),
-            Clock::default(),
-        )
+        Self::from_store(Arc::clone(&self.store), fair, self.core.settings().clone())
     }
 
     /// Creates a client of a new store, with the given settings and clock.
     #[cfg(feature = "testing")]
-    pub fn with(settings: Settings, clock: Clock) -> Self {
-        Self::from_store(Arc::default(), false, settings, clock)
+    pub fn with(settings: Settings, clock: crate::Clock) -> Self {
+        Self { core: Core::with_clock(CAPABILITIES, settings, clock), store: Arc::default() }
     }
 
     /// Creates a client of a new store that serves waiters in FIFO order.
     #[must_use]
     pub fn fair() -> Self {
-        Self::from_store(Arc::default(), true, Settings::default(), Clock::default())
+        Self::from_store(Arc::default(), true, Settings::default())
     }
 
-    fn from_store(store: Arc<Mutex<Store>>, fair: bool, settings: Settings, clock: Clock) -> Self {
+    fn from_store(store: Arc<SharedStore>, fair: bool, settings: Settings) -> Self {
         let mut capabilities = CAPABILITIES.clone();
         capabilities.fair = fair;
-        Self { core: Core::with_clock(capabilities, settings, clock), store }
+        Self { core: Core::with_scheduler(capabilities, settings, store.clock.clone()), store }
     }
 
     /// Returns the number of holders and registered waiters across all keys.
     #[cfg(feature = "testing")]
     pub fn entries(&self) -> usize {
-        self.store.lock().entries(BootInstant::now())
+        self.store.store.lock().entries(self.store.clock.now())
     }
 }
 
@@ -110,8 +109,8 @@ impl Default for Memory {
     }
 }
 
-fn named_store(name: String, fair: bool) -> Arc<Mutex<Store>> {
-    type Stores = Mutex<HashMap<(String, bool), Weak<Mutex<Store>>>>;
+fn named_store(name: String, fair: bool) -> Arc<SharedStore> {
+    type Stores = Mutex<HashMap<(String, bool), Weak<SharedStore>>>;
     static STORES: OnceLock<Stores> = OnceLock::new();
     let mut stores = STORES.get_or_init(Stores::default).lock();
     stores.retain(|_, store| store.strong_count() > 0);
@@ -135,11 +134,12 @@ impl DistributedLock for Memory {
     }
 
     async fn ping(&self) -> Result<()> {
-        Ok(())
+        self.store.access().map(drop)
     }
 
     async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        let mut holder = self.store.lock().inspect(key, BootInstant::now());
+        let (mut store, now) = self.store.access()?;
+        let mut holder = store.inspect(key, now);
         if let Some(holder) = holder.as_mut().filter(|_| self.core.capabilities().fair) {
             holder.waiting.get_or_insert(0);
         }
@@ -148,7 +148,8 @@ impl DistributedLock for Memory {
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
         let from = from.map_or(prefix.as_bytes(), Cursor::as_bytes);
-        let scanned = self.store.lock().names(prefix, from, PAGE_SIZE, BootInstant::now());
+        let (store, now) = self.store.access()?;
+        let scanned = store.names(prefix, from, PAGE_SIZE, now);
         Ok(Page::in_order(scanned, PAGE_SIZE))
     }
 
@@ -158,19 +159,33 @@ impl DistributedLock for Memory {
 
     async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
         let which = self.core.settings().fence_offset.remove_from(which);
-        Ok(which
-            .is_some_and(|which| self.store.lock().force_release(key, which, BootInstant::now())))
+        let (mut store, now) = self.store.access()?;
+        Ok(which.is_some_and(|which| store.force_release(key, which, now)))
     }
 
     async fn watermark(&self, name: &Key) -> Result<u64> {
-        Ok(self.store.lock().watermarks.get(name).copied().unwrap_or(0))
+        Ok(self.store.access()?.0.watermarks.get(name).copied().unwrap_or(0))
     }
 
     async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
         check_watermark(value)?;
-        let mut store = self.store.lock();
+        let (mut store, _) = self.store.access()?;
         let watermark = store.watermarks.entry(name.clone()).or_default();
         *watermark = value.max(*watermark);
         Ok(())
+    }
+
+    async fn remove_watermark(&self, name: &Key) -> Result<bool> {
+        Ok(self.store.access()?.0.watermarks.remove(name).is_some())
+    }
+
+    async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
+        let (store, _) = self.store.access()?;
+        Ok(store
+            .watermarks
+            .keys()
+            .filter(|name| name.as_str().starts_with(prefix))
+            .cloned()
+            .collect())
     }
 }

@@ -113,6 +113,18 @@ impl Store {
         true
     }
 
+    /// Gives the held claim with the token `from` to `claim`, and returns its fencing token.
+    pub(super) fn resume(&mut self, claim: &Claim, from: Token, now: BootInstant) -> Option<u64> {
+        let held = self.keys.get_mut(&claim.key)?.held.iter_mut().find(|held| {
+            [from, claim.token].contains(&held.token)
+                && held.mode == claim.mode
+                && held.expires > now
+        })?;
+        (held.token, held.label, held.expires) =
+            (claim.token, claim.label.clone(), now + claim.ttl);
+        Some(held.fence)
+    }
+
     /// Removes the claim as a holder and as a waiter. Returns whether it was held.
     pub(super) fn release(&mut self, claim: &Claim, now: BootInstant) -> bool {
         self.remove(&claim.key, now, |held| held.token == claim.token, Some(claim.token))
@@ -150,6 +162,12 @@ impl Store {
         keys.sort_unstable();
         let is_held = |key| self.keys[key].held.iter().any(|held| held.expires > now);
         keys.into_iter().take(limit).map(|key| (key.as_str().to_owned(), is_held(key))).collect()
+    }
+
+    #[cfg(feature = "testing")]
+    pub(super) fn holders(&self, key: &Key, now: BootInstant) -> Vec<Token> {
+        let held = self.keys.get(key).into_iter().flat_map(|entry| &entry.held);
+        held.filter(|held| held.expires > now).map(|held| held.token).collect()
     }
 
     /// The number of holders and registered waiters.

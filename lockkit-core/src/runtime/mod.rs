@@ -9,8 +9,11 @@ mod in_flight;
 pub(crate) mod logging;
 mod pending;
 mod per_runtime;
+mod scheduler;
 mod sleep;
 mod timers;
+#[cfg(feature = "testing")]
+mod tokio_time;
 
 pub use self::background::{on_lock_thread, until_taken_over};
 pub use self::caller::{CallerRuntime, unless_stalled};
@@ -19,5 +22,8 @@ pub(crate) use self::in_flight::InFlight;
 pub(crate) use self::logging::CallerSpan;
 pub(crate) use self::pending::{PendingGuard, PendingWork};
 pub use self::per_runtime::{PerRuntime, runs_tasks};
-pub(crate) use self::sleep::sleep_until;
+pub(crate) use self::scheduler::Scheduler;
+use self::sleep::sleep_until;
 pub(crate) use self::timers::{TimerHandler, TimerSlot};
+#[cfg(feature = "testing")]
+pub(crate) use self::tokio_time::TokioTime;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::Notify;
 
-use super::{background, sleep_until};
+use super::{Scheduler, background};
 use crate::types::BootInstant;
 use crate::util::waker::notify_all;
 
@@ -31,7 +31,7 @@ impl PendingWork {
     }
 
     /// Waits until the count is zero. Returns `false` if `deadline` comes first.
-    pub(crate) async fn idle(&self, deadline: BootInstant) -> bool {
+    pub(crate) async fn idle(&self, scheduler: &Scheduler, deadline: BootInstant) -> bool {
         loop {
             let mut idle = std::pin::pin!(self.0.idle.notified());
             idle.as_mut().enable();
@@ -44,7 +44,7 @@ impl PendingWork {
             }
             tokio::select! {
                 () = idle => {}
-                () = sleep_until(deadline) => return self.count() == 0,
+                () = scheduler.sleep_until(deadline) => return self.count() == 0,
             }
         }
     }

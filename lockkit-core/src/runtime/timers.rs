@@ -25,7 +25,7 @@ pub(crate) trait TimerHandler: Send + Sync + 'static {
 /// A handler's position in the queue.
 #[derive(Debug)]
 pub(crate) struct TimerSlot {
-    id: u64,
+    pub(super) id: u64,
     /// The scheduled time, or zero if not queued. Written only under the queue's mutex.
     at: AtomicU64,
 }

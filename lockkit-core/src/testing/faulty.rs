@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use tokio::sync::Notify;
 
 use crate::api::{Core, DistributedLock};
-use crate::backend::{Attempt, Claim, Contender, Renewal};
+use crate::backend::{Attempt, Claim, Contender, Renewal, Resumption};
 use crate::types::{
     BootInstant, Cursor, Error, Holder, Key, Member, Page, Released, Result, Server, Stage, Token,
     Which,
@@ -51,6 +51,8 @@ pub enum Op {
     Release,
     /// `linger`, which keeps a released claim in the store until `min_hold` has elapsed.
     Linger,
+    /// `resume`.
+    Resume,
 }
 
 /// The outcome of a logged request.
@@ -130,7 +132,7 @@ impl Faulty {
         for stage in [Stage::Try, Stage::First, Stage::Wait] {
             self.every(Op::Attempt(stage), fault.clone());
         }
-        for op in [Op::Renew, Op::Release, Op::Linger] {
+        for op in [Op::Renew, Op::Release, Op::Linger, Op::Resume] {
             self.every(op, fault.clone());
         }
     }
@@ -216,6 +218,14 @@ impl DistributedLock for Faulty {
 
     async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
         self.inner.raise_watermark(name, value).await
+    }
+
+    async fn remove_watermark(&self, name: &Key) -> Result<bool> {
+        self.inner.remove_watermark(name).await
+    }
+
+    async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
+        self.inner.list_watermarks(prefix).await
     }
 
     async fn disconnect(&self) {
@@ -346,5 +356,14 @@ impl Contender for FaultyContender {
     async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
         let kept = |response: &Option<Released>| *response == Some(Released::Freed);
         self.injector.run(Op::Linger, self.inner.linger(remaining, timeout), kept).await
+    }
+
+    fn stored_tokens(&self) -> Vec<Token> {
+        self.inner.stored_tokens()
+    }
+
+    async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
+        let resumed = |response: &Resumption| matches!(response, Resumption::Resumed { .. });
+        self.injector.run(Op::Resume, self.inner.resume(from, timeout), resumed).await
     }
 }

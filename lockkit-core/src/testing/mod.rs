@@ -4,6 +4,7 @@ mod faulty;
 
 pub use faulty::{Exchanged, Fault, Faulty, Op, Outcome};
 
+pub use crate::memory::test_lock::TestLock;
 use crate::runtime::background;
 
 /// Returns the number of tasks on the background runtime. Each waiter, in-flight renewal and

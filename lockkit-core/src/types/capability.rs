@@ -43,6 +43,8 @@ pub struct Capabilities {
     pub least_version: Option<&'static str>,
     /// Whether held locks survive a failover.
     pub failover: Failover,
+    /// Whether a held lock can be [detached](crate::Guard::detach) and resumed by another client.
+    pub detach: bool,
 }
 
 impl Capabilities {
@@ -63,6 +65,7 @@ impl Capabilities {
             push: false,
             least_version: None,
             failover: Failover::Unsafe,
+            detach: false,
         }
     }
 
@@ -81,6 +84,7 @@ impl Capabilities {
             Capability::ForcedRelease => self.forced_release,
             Capability::Push => self.push,
             Capability::FailoverSafe => self.failover == Failover::Safe,
+            Capability::Detach => self.detach,
         }
     }
 }
@@ -111,11 +115,12 @@ pub enum Capability {
     Push,
     /// A failover cannot lose a held lock. See [`Failover`].
     FailoverSafe,
+    /// Handing a held lock to another process. See [`Guard::detach`](crate::Guard::detach).
+    Detach,
 }
 
 impl Capability {
-    /// The capabilities that do not depend on the deployment, in the order of the capability table.
-    /// [`all`](Self::all) lists every capability.
+    /// A fixed subset of the capabilities. [`all`](Self::all) lists every capability.
     pub const ALL: [Self; 10] = [
         Self::Cp,
         Self::Fenced,
@@ -132,7 +137,7 @@ impl Capability {
     /// Every capability.
     pub fn all() -> impl Iterator<Item = Self> {
         // The length of `ALL` is part of its public type, so it cannot grow.
-        Self::ALL.into_iter().chain([Self::FailoverSafe])
+        Self::ALL.into_iter().chain([Self::FailoverSafe, Self::Detach])
     }
 
     /// Returns the name used on the command line and in configuration files, such as `cp` or
@@ -150,6 +155,7 @@ impl Capability {
             Self::ForcedRelease => "forced-release",
             Self::Push => "push",
             Self::FailoverSafe => "failover-safe",
+            Self::Detach => "detach",
         }
     }
 }
@@ -185,6 +191,7 @@ impl fmt::Display for Capability {
             Self::ForcedRelease => "forced release",
             Self::Push => "release notifications",
             Self::FailoverSafe => "failover safety",
+            Self::Detach => "support for detaching locks",
         })
     }
 }

@@ -189,6 +189,9 @@ pub struct NotAcquired {
     pub holder: Option<Holder>,
     /// Whether the request had a zero timeout, as in `try_acquire`.
     pub at_once: bool,
+    /// Whether another claim of the same client held the key. If that claim belongs to the caller,
+    /// the acquire was waiting for itself.
+    pub held_by_this_client: bool,
 }
 
 impl fmt::Display for NotAcquired {
@@ -203,6 +206,9 @@ impl fmt::Display for NotAcquired {
         }
         if let Some(holder) = &self.holder {
             write!(f, ", {holder}")?;
+        }
+        if self.held_by_this_client {
+            write!(f, "; this client itself holds it (re-entry needs an `owner`)")?;
         }
         if let Some(error) = &self.last_error {
             write!(f, "; the last error was: {error}")?;

@@ -40,7 +40,7 @@ pub enum LossReason {
         last_error: Option<Arc<Error>>,
     },
     /// The claim disappeared before its deadline: it was deleted or forcibly released, or the
-    /// server lost its data.
+    /// server lost its data. Also the result of resuming a ticket that is used or expired.
     Gone,
     /// The claim's session, shared lease or connection ended.
     SessionEnded {
@@ -88,7 +88,9 @@ impl fmt::Display for LossReason {
             Self::Expired { last_error: Some(e) } => {
                 write!(f, "the lease expired; the last renewal failed with: {e}")
             }
-            Self::Gone => f.write_str("the store no longer has it (deleted or released by force)"),
+            Self::Gone => f.write_str(
+                "the store no longer has it (deleted or released by force, or the ticket is stale)",
+            ),
             Self::SessionEnded { detail } => write!(f, "its session ended: {detail}"),
             Self::MaxHold => f.write_str("the `max_hold` limit was reached"),
             Self::Overtaken { fence, by } => {

@@ -14,6 +14,7 @@ mod operation;
 mod prefix;
 mod request;
 mod server;
+mod ticket;
 mod token;
 
 pub use self::capability::{Capabilities, Capability, Consistency, Failover, Fencing, LeaseKind};
@@ -29,4 +30,5 @@ pub use self::operation::{Released, Stage};
 pub use self::prefix::Prefix;
 pub use self::request::{Owner, Request, Wait};
 pub use self::server::{Member, Reading, Server, Work};
+pub(crate) use self::ticket::Ticket;
 pub use self::token::Token;

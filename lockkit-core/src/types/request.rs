@@ -169,21 +169,21 @@ impl Request {
     }
 
     /// Sets a description that inspection shows. Labels do not affect locking and need not be
-    /// unique.
+    /// unique. Default: `process PID on HOST`. An empty label stores none.
     pub fn label(mut self, label: impl AsRef<str>) -> Self {
         self.label = Some(Arc::from(label.as_ref()));
         self
     }
 
-    /// Sets whether the lease is renewed automatically. Default: `true`.
+    /// Sets whether the lease is renewed automatically. Default: `true`. Otherwise only
+    /// [`Guard::extend`](crate::Guard::extend) renews it.
     pub fn renew(mut self, renew: bool) -> Self {
         self.renew = renew;
         self
     }
 
     /// Keeps the key locked for at least this long after the grant, even if the guard is released
-    /// earlier. This prevents duplicate runs of a job that several instances start at about the
-    /// same time. Default: zero.
+    /// earlier. Default: zero. For scheduled jobs, prefer [`once_per`](crate::LockExt::once_per).
     pub fn min_hold(mut self, min_hold: Duration) -> Self {
         self.min_hold = min_hold;
         self

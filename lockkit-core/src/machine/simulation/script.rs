@@ -76,6 +76,7 @@ fn options(rng: &mut Rng, modes: [Mode; 2]) -> Options {
         poll: (MS(100), MS(500)),
         store_has_queue: rng.bool(),
         reentrant_in_store: rng.u8(..8) == 0,
+        resumes: false,
         late_effects: TTL,
     }
 }

@@ -1,0 +1,43 @@
+//! Resumes a detached claim from its ticket.
+
+use std::time::Duration;
+
+use super::{Acquire, Core};
+use crate::backend::{Claim, Contender, Resuming};
+use crate::types::{Capability, Error, Request, Result, Ticket};
+
+impl Core {
+    /// See [`LockExt::resume`](crate::LockExt::resume).
+    pub(crate) fn resume(
+        &self,
+        ticket: &str,
+        contend: impl FnOnce(Claim) -> Box<dyn Contender>,
+    ) -> Acquire {
+        Acquire::new(self.parse_ticket(ticket).and_then(|ticket| {
+            let request = Request::from(&ticket.key)
+                .mode(ticket.mode)
+                .ttl(ticket.ttl)
+                .timeout(Duration::ZERO);
+            let (claim, mut options) = self.resolve(request)?;
+            options.resumes = true;
+            let contender = Resuming { inner: contend(claim.clone()), ticket };
+            Ok(self.start_claim(claim, options, Box::new(contender)))
+        }))
+    }
+
+    fn parse_ticket(&self, text: &str) -> Result<Ticket> {
+        let backend = self.capabilities().name;
+        if !self.capabilities().detach {
+            return Err(Error::unsupported(backend, &Capability::Detach.to_string()));
+        }
+        let ticket: Ticket = text.parse()?;
+        if ticket.backend != backend {
+            return Err(Error::configuration(format!(
+                "the ticket for `{}` is from a `{}` client, and cannot be resumed by a `{backend}` client",
+                ticket.key,
+                ticket.backend.escape_debug()
+            )));
+        }
+        Ok(ticket)
+    }
+}

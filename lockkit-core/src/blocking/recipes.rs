@@ -1,0 +1,160 @@
+//! The blocking recipes. The caller's closures run on its own thread.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use super::{Guard, Lock, driver};
+use crate::ext::job::JobRun;
+use crate::ext::lead::Campaign;
+use crate::ext::single_flight::Flight;
+use crate::ext::{JobOutcome, LockExt, once};
+use crate::types::{Error, Key, Request, Result};
+
+impl Lock {
+    /// Runs `work` while holding a lock, then releases the lock, even if `work` panics.
+    ///
+    /// # Errors
+    /// Same as [`LockExt::with`], except that a loss does not interrupt `work` and is reported
+    /// after it returns.
+    pub fn with<T>(
+        &self,
+        request: impl Into<Request>,
+        work: impl FnOnce(&Guard) -> T,
+    ) -> Result<T> {
+        self.acquire(request)?.work(work)
+    }
+
+    /// Runs `job` unless it has already succeeded in the current period or is running elsewhere. See
+    /// [`LockExt::once_per`].
+    ///
+    /// # Errors
+    /// Same as [`LockExt::once_per`], except that a loss does not interrupt `job` and is reported
+    /// after it returns.
+    pub fn once_per<T, E: From<Error>>(
+        &self,
+        request: impl Into<Request>,
+        period: Duration,
+        job: impl FnOnce(&Guard) -> Result<T, E>,
+    ) -> Result<JobOutcome<T>, E> {
+        let request = request.into();
+        let outcome =
+            self.wait(move |lock| async move { JobRun::begin(&*lock, request, period).await })??;
+        let run = match outcome.into_ran() {
+            Ok(run) => run,
+            Err(skipped) => return Ok(skipped),
+        };
+        let result = job(&Guard(Arc::clone(run.guard())));
+        let succeeded = result.is_ok();
+        let finished = self.wait(move |lock| async move { run.finish(&*lock, succeeded).await });
+        let value = result?;
+        finished??;
+        Ok(JobOutcome::Ran(value))
+    }
+
+    /// Returns when the last successful run of a job started. See [`LockExt::last_success`].
+    ///
+    /// # Errors
+    /// Same as [`LockExt::last_success`].
+    pub fn last_success(&self, key: &Key) -> Result<Option<SystemTime>> {
+        let key = key.clone();
+        self.wait(move |lock| async move { lock.last_success(&key).await })?
+    }
+
+    /// Deletes the record of a job. See [`LockExt::forget_job`].
+    ///
+    /// # Errors
+    /// Same as [`LockExt::forget_job`].
+    pub fn forget_job(&self, key: &Key) -> Result<bool> {
+        let key = key.clone();
+        self.wait(move |lock| async move { lock.forget_job(&key).await })?
+    }
+
+    /// Returns a cached value, which one caller among all processes fills if it is missing. See
+    /// [`LockExt::single_flight`].
+    ///
+    /// # Errors
+    /// Same as [`LockExt::single_flight`], except that a loss does not interrupt `fill` and is
+    /// reported after it returns.
+    pub fn single_flight<T, E: From<Error>>(
+        &self,
+        request: impl Into<Request>,
+        mut lookup: impl FnMut() -> Result<Option<T>, E>,
+        fill: impl FnOnce(&Guard) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let mut flight = Flight::join(self.0.core(), request.into())?;
+        let guard = loop {
+            if let Some(value) = lookup()? {
+                return Ok(flight.share(value));
+            }
+            let guard;
+            (guard, flight) =
+                self.wait(move |lock| async move { (flight.wait(&*lock).await, flight) })?;
+            if let Some(guard) = guard? {
+                break Guard::new(guard);
+            }
+        };
+        // The previous holder may have filled the entry.
+        guard.work(|guard| Ok(flight.share(lookup()?.map_or_else(|| fill(guard), Ok)?)))?
+    }
+
+    /// Runs a periodic job on only one of the instances that schedule it. See [`LockExt::once`].
+    ///
+    /// # Errors
+    /// Same as [`LockExt::once`], except that a hung job is not cancelled.
+    pub fn once<T>(
+        &self,
+        request: impl Into<Request>,
+        period: Duration,
+        job: impl FnOnce(&Guard) -> T,
+    ) -> Result<Option<T>> {
+        let request = request.into();
+        let guard =
+            self.wait(move |lock| async move { once::begin(&*lock, request, period).await })??;
+        guard.map(|guard| Guard::new(guard).work(job)).transpose()
+    }
+
+    /// Takes part in a leader election and calls `work` each time this instance becomes the leader.
+    /// The guard's fencing token is the term number. See [`LockExt::lead`].
+    ///
+    /// `work` cannot be cancelled when leadership is lost. It must check
+    /// [`is_held`](crate::Guard::is_held) regularly and return when that is `false`. This instance
+    /// then campaigns again.
+    ///
+    /// ```
+    /// # use std::sync::Arc;
+    /// # use lockkit_core::{Memory, Request, blocking::Lock};
+    /// # let lock = Lock::new(Arc::new(Memory::new()));
+    /// # let mut jobs = 3;
+    /// # let mut next_job = || { jobs -= 1; (jobs > 0).then_some(jobs) };
+    /// let candidate = Request::new("scheduler:lock:leader").label("node-3");
+    /// lock.lead(candidate, |term| {
+    ///     while term.is_held() {
+    ///         let Some(job) = next_job() else { return }; // resigns
+    ///         println!("job {job} of term {:?}", term.fence());
+    ///     }
+    /// })?;
+    /// # Ok::<(), lockkit_core::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Same as [`LockExt::lead`].
+    pub fn lead<T>(
+        &self,
+        request: impl Into<Request>,
+        mut work: impl FnMut(&Guard) -> T,
+    ) -> Result<T> {
+        let mut campaign = Campaign::new(self.0.core(), request.into())?;
+        loop {
+            let term = match self.acquire(campaign.request()) {
+                Err(error) if campaign.is_missed_grant(&error) => continue,
+                term => term?,
+            };
+            let started = campaign.now();
+            match term.work(&mut work) {
+                Err(Error::Lost(_)) => {}
+                ended => return ended,
+            }
+            driver::wait(campaign.back_off(started))?;
+        }
+    }
+}

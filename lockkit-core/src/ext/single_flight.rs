@@ -1,0 +1,163 @@
+//! Fills a cache entry once, however many tasks and processes miss it at the same time.
+//!
+//! The tasks of one client take turns, and only the task whose turn it is contends for the lock. When
+//! it has the value, the others look it up together, without a request to the lock's store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::exclusive_key;
+use super::with::with;
+use crate::api::{Acquire, Core, DistributedLock, Guard};
+use crate::driver::{FlightMember, Turn};
+use crate::runtime::background;
+use crate::types::{BootInstant, Error, NotAcquired, Request, Result, Wait};
+use crate::util::Backoff;
+
+/// See [`LockExt::single_flight`](crate::LockExt::single_flight).
+pub(crate) async fn single_flight<L, T, E, Lookup, Fill>(
+    lock: &L,
+    request: Request,
+    mut lookup: impl FnMut() -> Lookup,
+    fill: impl FnOnce(Arc<Guard>) -> Fill,
+) -> Result<T, E>
+where
+    L: DistributedLock + ?Sized,
+    Lookup: Future<Output = Result<Option<T>, E>>,
+    Fill: Future<Output = Result<T, E>>,
+    E: From<Error>,
+{
+    let mut flight = Flight::join(lock.core(), request)?;
+    let guard = loop {
+        if let Some(value) = lookup().await? {
+            return Ok(flight.share(value));
+        }
+        if let Some(guard) = flight.wait(lock).await? {
+            break guard;
+        }
+    };
+    let flight = &flight;
+    let work = move |guard| async move {
+        // The previous holder may have filled the entry.
+        if let Some(value) = lookup().await? {
+            return Ok(flight.share(value));
+        }
+        Ok(flight.share(fill(guard).await?))
+    };
+    with(guard, work).await.map_err(Error::from)?
+}
+
+/// The state of an async or blocking call between its lookups.
+#[derive(Debug)]
+pub(crate) struct Flight {
+    request: Request,
+    started: BootInstant,
+    /// `None` if the wait is unlimited.
+    timeout: Option<Duration>,
+    lookup_interval: Backoff,
+    /// Set once it is this call's turn. The acquire stays pending during lookups.
+    contending: Option<(Acquire, Turn)>,
+    /// The error to return if the last lookup misses too.
+    timed_out: Option<Error>,
+    member: FlightMember,
+}
+
+impl Flight {
+    /// Must precede the first lookup, so that a fill during that lookup is noticed.
+    pub(crate) fn join(core: &Core, request: Request) -> Result<Self> {
+        let (key, settings) = (exclusive_key(&request, "single_flight")?, core.settings());
+        let timeout = match (request.wait, settings.wait) {
+            (Some(Wait::Within(timeout)), _) => Some(timeout),
+            // Long enough for the lock of a crashed filler to expire.
+            (None, Wait::Within(timeout)) => {
+                Some(timeout.saturating_add(request.ttl.unwrap_or(settings.ttl)))
+            }
+            (Some(Wait::Forever), _) | (None, Wait::Forever) => None,
+        };
+        Ok(Self {
+            request,
+            started: core.scheduler().now(),
+            timeout,
+            lookup_interval: Backoff::between(settings.poll.0, settings.poll.1),
+            contending: None,
+            timed_out: None,
+            member: core.client().flights.join(&key),
+        })
+    }
+
+    /// Returns the guard, or `None` when it is time for another lookup.
+    pub(crate) async fn wait<L>(&mut self, lock: &L) -> Result<Option<Guard>>
+    where
+        L: DistributedLock + ?Sized,
+    {
+        if let Some(error) = self.timed_out.take() {
+            return Err(error);
+        }
+        // Without the background threads, `sleep_until` would never return.
+        background::get_or_start()?;
+        if self.contending.is_none() {
+            self.wait_for_turn(lock).await;
+        }
+        let Some((acquire, _)) = &mut self.contending else { return Ok(None) };
+        let scheduler = lock.core().scheduler();
+        // Periodic lookups let all processes leave together, instead of through the lock one by one.
+        let next_lookup = scheduler.now() + self.lookup_interval.next_delay();
+        tokio::select! {
+            biased;
+            result = acquire => match result {
+                Err(error) if error.is_not_acquired() => self.timed_out = Some(error),
+                result => return result.map(Some),
+            },
+            () = scheduler.sleep_until(next_lookup) => {}
+        }
+        Ok(None)
+    }
+
+    /// Starts the acquire, unless the entry is filled or the timeout elapses first.
+    async fn wait_for_turn<L: DistributedLock + ?Sized>(&mut self, lock: &L) {
+        let scheduler = lock.core().scheduler();
+        let deadline = self.timeout.map_or(BootInstant::FAR_FUTURE, |t| self.started + t);
+        let turn = tokio::select! {
+            biased;
+            turn = self.member.turn() => match turn {
+                Some(turn) => Some(turn),
+                None if scheduler.now() < deadline => return,
+                None => None,
+            },
+            () = scheduler.sleep_until(deadline) => None,
+        };
+        let Some(turn) = turn else {
+            self.timed_out = Some(self.timeout_error(lock.core()));
+            return;
+        };
+        let request = match self.timeout {
+            Some(_) => self.request.clone().timeout(deadline.since(scheduler.now())),
+            None => self.request.clone().wait_forever(),
+        };
+        self.contending = Some((lock.acquire_with(request), turn));
+    }
+
+    /// The error of a call that timed out before its turn.
+    fn timeout_error(&self, core: &Core) -> Error {
+        let outage = core.client().is_in_outage().then(|| {
+            Arc::new(Error::unavailable("this client's latest request to the store failed"))
+        });
+        Error::NotAcquired(Box::new(NotAcquired {
+            key: self.member.key().clone(),
+            waited: core.scheduler().now().since(self.started),
+            attempts: 0,
+            last_error: outage,
+            holder: None,
+            at_once: self.timeout == Some(Duration::ZERO),
+            held_by_this_client: core.client().held.contains(self.member.key()),
+        }))
+    }
+
+    /// Returns `value`. If it is this call's turn, the client's other calls look up the entry again.
+    pub(crate) fn share<T>(&self, value: T) -> T {
+        if self.contending.is_some() {
+            self.member.announce_filled();
+        }
+        value
+    }
+}

@@ -1,0 +1,142 @@
+//! An in-memory lock for the tests of applications.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use async_trait::async_trait;
+
+use super::Memory;
+use super::shared::SharedStore;
+use crate::api::{Core, DistributedLock};
+use crate::backend::{Claim, Contender, Settings};
+use crate::runtime::{Scheduler, TokioTime};
+use crate::types::{Cursor, Holder, Key, Page, Result, Server, Which};
+use crate::util::Mutex;
+
+/// An in-memory lock that follows tokio's clock, and whose failures a test controls.
+///
+/// Timeouts, leases, renewals and the periods of jobs all use the time of the runtime in which the
+/// lock was created, so with paused time they take no real time. Clones refer to the same client.
+///
+/// ```
+/// # tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap().block_on(async {
+/// use lockkit_core::LockExt;
+/// use lockkit_core::testing::TestLock;
+///
+/// let lock = TestLock::new();
+/// let guard = lock.acquire("stock:lock:7").await?;
+/// lock.expire("stock:lock:7");
+/// assert!(!guard.is_held());
+/// # Ok::<(), lockkit_core::Error>(())
+/// # }).unwrap();
+/// ```
+///
+/// Let time pass with `tokio::time::sleep`. `tokio::time::advance` skips the renewals in between, like
+/// a paused process.
+#[derive(Debug, Clone)]
+pub struct TestLock {
+    client: Arc<Memory>,
+    /// All clients of the store.
+    clients: Arc<Mutex<Vec<Core>>>,
+}
+
+impl TestLock {
+    /// Creates a client of a new store. The current runtime must have timers enabled. Outside a
+    /// runtime, the lock uses real time, which suits tests of the blocking API.
+    pub fn new() -> Self {
+        Self::with_settings(Settings::default())
+    }
+
+    /// Like [`new`](Self::new), with other defaults for requests.
+    pub fn with_settings(settings: Settings) -> Self {
+        let time = TokioTime::current();
+        let clock = time.map(|time| Scheduler::Tokio(Arc::new(time))).unwrap_or_default();
+        let store = Arc::new(SharedStore { clock, ..SharedStore::default() });
+        Self::register(Memory::from_store(store, false, settings), Arc::default())
+    }
+
+    /// Creates another client of the same store, which stands for another process.
+    #[must_use]
+    pub fn another_client(&self) -> Self {
+        Self::register(self.client.another_client(), Arc::clone(&self.clients))
+    }
+
+    fn register(client: Memory, clients: Arc<Mutex<Vec<Core>>>) -> Self {
+        clients.lock().push(client.core.clone());
+        Self { client: Arc::new(client), clients }
+    }
+
+    /// Expires all leases on `key` now, and returns whether it was held. Its holders have lost the
+    /// lock with [`LossReason::Expired`](crate::LossReason::Expired) when this returns.
+    pub fn expire(&self, key: &str) -> bool {
+        let Ok(key) = Key::new(key) else { return false };
+        let shared = &self.client.store;
+        let tokens = shared.store.lock().holders(&key, shared.clock.now());
+        // Holders are notified first, as they are when a real lease expires.
+        let clients = self.clients.lock().clone();
+        clients.iter().for_each(|core| core.client().held.expire(&key));
+        for token in &tokens {
+            shared.store.lock().force_release(&key, Which::Token(*token), shared.clock.now());
+        }
+        !tokens.is_empty()
+    }
+
+    /// Sets whether the store responds. While it does not, the requests of all its clients fail with
+    /// [`Error::Unavailable`](crate::Error::Unavailable), and held locks expire after their TTL.
+    pub fn set_available(&self, available: bool) {
+        self.client.store.unavailable.store(!available, Ordering::Release);
+    }
+}
+
+impl Default for TestLock {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+#[async_trait]
+impl DistributedLock for TestLock {
+    fn core(&self) -> &Core {
+        self.client.core()
+    }
+
+    fn contend(&self, claim: Claim) -> Box<dyn Contender> {
+        self.client.contend(claim)
+    }
+
+    async fn ping(&self) -> Result<()> {
+        self.client.ping().await
+    }
+
+    async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
+        self.client.inspect(key).await
+    }
+
+    async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
+        self.client.list(prefix, from).await
+    }
+
+    async fn servers(&self) -> Result<Vec<Server>> {
+        self.client.servers().await
+    }
+
+    async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
+        self.client.force_release(key, which).await
+    }
+
+    async fn watermark(&self, name: &Key) -> Result<u64> {
+        self.client.watermark(name).await
+    }
+
+    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
+        self.client.raise_watermark(name, value).await
+    }
+
+    async fn remove_watermark(&self, name: &Key) -> Result<bool> {
+        self.client.remove_watermark(name).await
+    }
+
+    async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
+        self.client.list_watermarks(prefix).await
+    }
+}
