@@ -26,6 +26,7 @@ pub(super) fn common(old: &Capabilities, new: &Capabilities) -> Capabilities {
     common.stored_reentrancy = old.stored_reentrancy && new.stored_reentrancy;
     common.inspection = old.inspection && new.inspection;
     common.forced_release = old.forced_release && new.forced_release;
+    common.detach = old.detach && new.detach;
     common.push = old.push && new.push;
     common
 }

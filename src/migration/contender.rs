@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::{Attempt, Claim, Contender, Holder, Released, Renewal, Result, Stage, Token};
+use lockkit_core::{
+    Attempt, Claim, Contender, Holder, Released, Renewal, Result, Resumption, Stage, Token,
+};
 use tokio::time::{Instant, timeout_at};
 
 use super::pair::{Pair, Progress, remaining, timed_out};
@@ -195,5 +197,19 @@ impl Contender for MigratingContender {
 
     async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
         Self::finish(&mut self.withdrawn, timeout, self.pair.linger(remaining, timeout)).await
+    }
+
+    fn stored_tokens(&self) -> Vec<Token> {
+        self.pair.stored_tokens()
+    }
+
+    async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
+        let deadline = Instant::now() + timeout;
+        let Some((fences, lease)) = self.pair.resume(from, deadline).await? else {
+            return Ok(Resumption::Gone);
+        };
+        let fence = fencing_token(&self.stores, fences, deadline).await?;
+        self.granted = true;
+        Ok(Resumption::Resumed { fence, lease })
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use lockkit_core::support::copy_job_records;
 use lockkit_core::{DistributedLock, Error, Guard, LockExt, Request, Result};
 
 use super::lock::Migration;
@@ -35,6 +36,8 @@ impl Migration {
     /// every earlier token. Returns that source, or `None` unless both stores issue tokens. Calling
     /// it again changes nothing.
     ///
+    /// It also copies the records of [jobs](LockExt::once_per) to the new store, even without tokens.
+    ///
     /// Call it only when no client uses the old store alone: such a client would issue lower tokens.
     /// The offset is the new client's `fence_offset`, if it has one that is high enough.
     ///
@@ -49,7 +52,8 @@ impl Migration {
     }
 
     /// Undoes [`cut_over`](Self::cut_over): all migrating clients issue the old store's fencing
-    /// tokens again, with a higher offset. Call it only when no client uses the new store alone.
+    /// tokens again, with a higher offset, and job records are copied to the old store. Call it only
+    /// when no client uses the new store alone.
     ///
     /// # Errors
     /// [`Error::Configuration`] if no cut-over is recorded, or any error of
@@ -63,6 +67,11 @@ impl Migration {
 
     async fn switch_to(&self, target: Option<Side>) -> Result<Option<TokenSource>> {
         self.stores.on_both(DistributedLock::ping).await?;
+        if let Some(target) = target {
+            // Migrating clients write both stores, so only earlier records can be missing.
+            let [from, to] = [target.other(), target].map(|side| &**self.store(side));
+            copy_job_records(from, to).await.map_err(|e| e.about("cannot copy the job records"))?;
+        }
         let guards = self.lock_probe_key().await?;
         let result = match target {
             _ if !self.stores.has_tokens() => Ok(None),

@@ -117,6 +117,18 @@ impl DistributedLock for Migration {
         self.stores.on_both(|client| client.raise_watermark(name, value)).await.map(drop)
     }
 
+    async fn remove_watermark(&self, name: &Key) -> Result<bool> {
+        Ok(self.stores.on_both(|client| client.remove_watermark(name)).await?.contains(&true))
+    }
+
+    async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
+        let mut names =
+            self.stores.on_both(|client| client.list_watermarks(prefix)).await?.concat();
+        names.sort_unstable();
+        names.dedup();
+        Ok(names)
+    }
+
     async fn disconnect(&self) {
         tokio::join!(self.store(Side::Old).disconnect(), self.store(Side::New).disconnect());
     }

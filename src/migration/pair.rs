@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use lockkit_core::{
-    Attempt, Claim, Contender, Error, Holder, Lease, Released, Renewal, Result, Stage, Wake,
+    Attempt, Claim, Contender, Error, Holder, Lease, Released, Renewal, Result, Resumption, Stage,
+    Token, Wake,
 };
 use tokio::time::Instant;
 
@@ -14,6 +15,7 @@ use super::tokens::Side;
 pub(super) struct Pair {
     old: Part,
     new: Part,
+    token: Token,
 }
 
 /// The claim in one store.
@@ -55,7 +57,7 @@ impl Pair {
             state: State::Unsent,
             unanswered: 0,
         });
-        Self { old, new }
+        Self { old, new, token: claim.token }
     }
 
     /// Whether the old store has granted the claim, which blocks other clients.
@@ -91,6 +93,24 @@ impl Pair {
                 busy
             }
         })
+    }
+
+    pub(super) fn stored_tokens(&self) -> Vec<Token> {
+        let token = |part: &Part| part.contender.stored_tokens().first().copied();
+        [&self.old, &self.new].map(|part| token(part).unwrap_or(self.token)).into()
+    }
+
+    /// Takes over a detached claim, and returns the stores' fencing tokens and the lease. The old
+    /// store decides between concurrent calls, so that they cannot each win one store.
+    pub(super) async fn resume(
+        &mut self,
+        from: &[Token],
+        deadline: Instant,
+    ) -> Result<Option<([Option<u64>; 2], Lease)>> {
+        let &[in_old, in_new] = from else { return Ok(None) };
+        let Some(old) = self.old.resume(in_old, deadline).await? else { return Ok(None) };
+        let new = self.new.resume(in_new, deadline).await?;
+        Ok(new.map(|new| ([old.0, new.0], old.1.intersect(new.1))))
     }
 
     pub(super) async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
@@ -166,6 +186,23 @@ impl Part {
                 self.state = State::Attempted;
                 Err(Progress::Busy { side: self.side, wake, holder, free_in })
             }
+        })
+    }
+
+    /// Returns the fencing token and the lease, or `None` if the detached claim is gone.
+    async fn resume(
+        &mut self,
+        from: Token,
+        deadline: Instant,
+    ) -> Result<Option<(Option<u64>, Lease)>> {
+        let timeout = remaining(deadline)?;
+        self.state = State::Attempted;
+        Ok(match self.side.context(self.contender.resume(&[from], timeout).await)? {
+            Resumption::Resumed { fence, lease } => {
+                self.state = State::Granted;
+                Some((fence, lease))
+            }
+            Resumption::Gone => None,
         })
     }
 

@@ -36,8 +36,8 @@ pub(crate) struct MigrateArgs {
     #[command(flatten)]
     pub(crate) store: StoreArgs,
 
-    /// Make migrating instances issue the new store's fencing tokens. No instance may still use the
-    /// old URL alone.
+    /// Make migrating instances issue the new store's fencing tokens, and copy the job records to
+    /// it. No instance may still use the old URL alone.
     #[arg(long)]
     pub(crate) cut_over: bool,
 

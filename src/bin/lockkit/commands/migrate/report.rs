@@ -96,8 +96,10 @@ fn next_step(
     };
     match tokens {
         None if args.roll_back => format!("Next, {}", roll_out(old_url, old_offset)),
+        None if args.cut_over => format!("Next, {}", roll_out(new_url, new_offset)),
         None => format!(
-            "No cut-over is needed. When every instance has `migrate_from`, {}",
+            "No cut-over is needed for fencing tokens. When every instance has `migrate_from`, run \
+             `lockkit migrate --cut-over` if there are job records to copy, and {}",
             roll_out(new_url, new_offset)
         ),
         Some(TokenSource { store: Side::New, offset, .. }) => {
