@@ -130,9 +130,14 @@ mod guides {
     mod connecting {}
     #[doc = include_str!("../docs/operations.md")]
     mod operations {}
+    #[doc = include_str!("../docs/recipes.md")]
+    mod recipes {}
     #[cfg(feature = "postgres")]
     #[doc = include_str!("../docs/sql-connections.md")]
     mod sql_connections {}
+    #[cfg(feature = "testing")]
+    #[doc = include_str!("../docs/testing-your-code.md")]
+    mod testing_your_code {}
     #[doc = include_str!("../docs/usage.md")]
     mod usage {}
 }

@@ -24,7 +24,8 @@ if grep -E '^(sqlx|libsqlite3|redis|rustls|etcd|tonic|zookeeper)' <<<"$tree"; th
     fail "the facade without features depends on a database driver"
 fi
 
-{ subsets 2 "" "${backends[@]}" && subsets 3 "" "${others[@]}"; } | sort -u | while read -r features; do
+{ subsets 2 "" "${backends[@]}" && subsets 3 "" "${others[@]}" && subsets 2 "" blocking testing; } |
+    sort -u | while read -r features; do
     say "features: ${features:-none}"
     cargo clippy --quiet --locked -p lockkit --no-default-features --features "$features" -- "$@"
 done

@@ -67,11 +67,23 @@ part_conformance() { run_suite --skip ::torture; }
 
 part_chaos() { run_suite ::torture; }
 
+check_recipe_examples() {
+    local examples=$target/debug/examples store=$target/tmp/recipe-examples
+    rm -rf "$store" && mkdir -p "$store"
+    local url=sqlite:$store/locks.db
+    "$examples/job" "$url" | grep '^sent'
+    "$examples/job" "$url" | grep '^already sent'
+    "$examples/cache_fill" "$url" | grep 'queries: 1$'
+    timeout --foreground --preserve-status 2 "$examples/leader" "$url" | grep '^leading'
+    "$target/debug/lockkit" run --url "$url" --no-wait scheduler:lock:leader -- true
+}
+
 part_examples() {
     cargo build --quiet "${workspace[@]}" --bins --examples
     for program in examples/released_before_commit examples/late_writer pitfalls; do
         "$target/debug/$program"
     done
+    check_recipe_examples
     scripts/check-alerts.sh
     cargo run --quiet --locked --release -p oversell -- --json
 }

@@ -3,6 +3,7 @@
 #![cfg(test)] // Lets clippy treat helper functions as test code.
 
 mod any_executor;
+mod arc_dyn;
 mod capabilities;
 #[cfg(feature = "config")]
 mod config;
@@ -10,6 +11,8 @@ mod connect;
 mod full_disk;
 mod layering;
 mod migration;
+#[cfg(feature = "testing")]
+mod test_lock;
 #[cfg(all(feature = "tracing", feature = "blocking"))]
 mod traces;
 mod url_forms;

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use lockkit::migration::{Migration, Side};
 use lockkit::{
-    Capability, DistributedLock, Error, EventKind, Key, LockExt, LossReason, Memory, Request, Which,
+    Capability, DistributedLock, Error, EventKind, JobOutcome, Key, LockExt, LossReason, Memory,
+    Request, Which,
 };
 use lockkit_core::Stage;
 use lockkit_core::testing::{Fault, Faulty, Op};
@@ -331,4 +332,38 @@ fn the_configuration_file_and_the_environment_select_a_migration() {
     assert_eq!(url(Some("memory:other\n")).unwrap(), "migrate:memory:other|memory:new");
     assert_eq!(url(Some("none")).unwrap(), "memory:new");
     assert!(url(Some("")).unwrap_err().to_string().contains("is empty"));
+}
+
+async fn runs_job(lock: &dyn DistributedLock, key: &str) -> bool {
+    let day = Duration::from_secs(24 * 3600);
+    lock.once_per(key, day, |_| async { Ok::<_, Error>(()) }).await.unwrap() == JobOutcome::Ran(())
+}
+
+#[tokio::test]
+async fn a_job_is_done_in_every_phase_wherever_it_ran() {
+    let stores = Stores::new();
+    let migration = stores.migration();
+    assert!(runs_job(&stores.old, "before").await && runs_job(&migration, "during").await);
+    assert!(runs_job(&stores.old, "idle during the migration").await);
+    assert!(!runs_job(&migration, "before").await && !runs_job(&stores.old, "during").await);
+
+    migration.cut_over().await.unwrap();
+    for key in ["before", "during", "idle during the migration"] {
+        assert!(!runs_job(&stores.new, key).await, "{key}");
+    }
+
+    assert!(runs_job(&stores.new, "after").await && !runs_job(&migration, "after").await);
+    migration.roll_back().await.unwrap();
+    assert!(!runs_job(&stores.old, "after").await);
+}
+
+#[tokio::test]
+async fn a_ticket_is_refused_unspent_in_another_phase() {
+    let stores = Stores::new();
+    let migration = stores.migration();
+    let ticket = migration.acquire("k").await.unwrap().detach().await.unwrap();
+    assert!(matches!(stores.new.resume(&ticket).await, Err(Error::Configuration(_))));
+    migration.resume(&ticket).await.unwrap().release().await.unwrap();
+    assert!(stores.old.inspect(&key()).await.unwrap().is_none());
+    assert!(stores.new.inspect(&key()).await.unwrap().is_none());
 }

@@ -1,4 +1,4 @@
-//! Demonstrates eight common distributed locking mistakes and their fixes. `docs/pitfalls.md`
+//! Demonstrates nine common distributed locking mistakes and their fixes. `docs/pitfalls.md`
 //! explains them.
 //!
 //! ```sh
@@ -20,7 +20,7 @@ use lockkit::{Error, Result};
 use crate::clients::Clients;
 
 #[derive(Debug, Parser)]
-#[command(about = "Demonstrates eight common distributed locking mistakes and their fixes.")]
+#[command(about = "Demonstrates nine common distributed locking mistakes and their fixes.")]
 struct Args {
     /// Lock backend URL.
     #[arg(default_value = "memory:pitfalls")]
@@ -37,7 +37,7 @@ struct Outcome {
 
 type Demo = for<'a> fn(&'a Clients) -> BoxFuture<'a, Result<Outcome>>;
 
-const ALL: [(&str, Demo); 8] = [
+const ALL: [(&str, Demo); 9] = [
     ("no expiry", |clients| Box::pin(pitfalls::no_expiry::demonstrate(clients))),
     ("delete without compare", |clients| {
         Box::pin(pitfalls::delete_without_compare::demonstrate(clients))
@@ -50,6 +50,7 @@ const ALL: [(&str, Demo); 8] = [
     ("lock too coarse", |clients| Box::pin(pitfalls::too_coarse::demonstrate(clients))),
     ("unbounded wait", |clients| Box::pin(pitfalls::unbounded_wait::demonstrate(clients))),
     ("nested acquire", |clients| Box::pin(pitfalls::nested_acquire::demonstrate(clients))),
+    ("guard dropped", |clients| Box::pin(pitfalls::guard_dropped::demonstrate(clients))),
 ];
 
 #[tokio::main(flavor = "current_thread")]

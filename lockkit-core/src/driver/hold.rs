@@ -1,6 +1,7 @@
 //! The caller's side of extending and detaching a held claim.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::{ClaimHandle, LiveClaim};
 use crate::machine::Input;
@@ -43,6 +44,8 @@ impl ClaimHandle {
         background::get_or_start()?;
         let stored = live.contender.lock().await.as_ref().map(|c| c.stored_tokens());
         self.ensure_held()?;
+        // Only a used claim lingers.
+        live.used.store(true, Ordering::Release);
         live.handle(Input::Detach);
         self.release().await?;
         Ok(Ticket {

@@ -98,8 +98,7 @@ impl Machine {
     pub(super) fn release(&mut self, now: BootInstant, used: bool) {
         let Phase::Held(held) = &self.phase else { return };
         let mut held = held.clone();
-        // A detached claim has no `min_hold` of its own, and lingers in any case.
-        if !used && !self.options.min_hold.is_zero() {
+        if !used {
             held.min_hold_end = now;
         }
         if self.options.takes_turns() {
