@@ -4,3 +4,4 @@ pub(crate) mod snapshot;
 pub(crate) mod strategy;
 pub(crate) mod table;
 pub(crate) mod version;
+pub(crate) mod watermark;

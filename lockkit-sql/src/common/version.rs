@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::{Attempt, Holder, Lease, Mode, Token, Wake};
+use lockkit_core::{Attempt, Holder, Lease, Mode, Token, Wake, Which};
 
 /// A snapshot of a key's row. It describes the latest claim, which may have ended.
 #[derive(Debug)]
@@ -58,6 +58,15 @@ impl Decision {
             Some(row) if row.token == Some(token) => Self::Renew(row.version),
             Some(row) => Self::Busy(row),
         }
+    }
+}
+
+/// The claim token that a forced release of `which` must still find in the row. The version alone
+/// does not identify it, because resuming a claim changes its token and keeps its version.
+pub(crate) fn required_token(which: Which) -> Option<Token> {
+    match which {
+        Which::Token(token) => Some(token),
+        _ => None,
     }
 }
 

@@ -56,6 +56,7 @@ pub(crate) fn capabilities(dialect: Dialect, strategy: Strategy, relaxed: bool) 
             }
         }
     }
+    capabilities.detach = capabilities.lease == LeaseKind::Expires;
     if !relaxed && capabilities.lease == LeaseKind::Expires {
         capabilities.failover = Failover::IfSynchronous;
     }

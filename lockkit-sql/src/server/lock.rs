@@ -14,6 +14,7 @@ use lockkit_core::{
 
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
+use crate::common::watermark::list_names;
 use crate::server::admin::Admin;
 use crate::server::baseline::Baseline;
 use crate::server::capabilities::capabilities;
@@ -288,6 +289,24 @@ impl DistributedLock for SqlLock {
         self.run_repeatable(|timeout| {
             let (watermarks, name) = (Arc::clone(&self.watermarks), name.clone());
             async move { watermarks.raise(&name, value, timeout).await }
+        })
+        .await
+    }
+
+    async fn remove_watermark(&self, name: &Key) -> Result<bool> {
+        self.run_repeatable(|timeout| {
+            let (watermarks, name) = (Arc::clone(&self.watermarks), name.clone());
+            async move { watermarks.remove(&name, timeout).await }
+        })
+        .await
+    }
+
+    async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
+        list_names(prefix, |range| {
+            self.run_repeatable(move |timeout| {
+                let (watermarks, range) = (Arc::clone(&self.watermarks), range.clone());
+                async move { watermarks.list(&range, timeout).await }
+            })
         })
         .await
     }

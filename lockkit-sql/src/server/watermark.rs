@@ -1,6 +1,7 @@
-//! Reads and raises watermarks, and creates their table on the first raise.
+//! Reads, lists, raises and removes watermarks, and creates their table on the first raise.
 
 use std::error::Error as _;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,10 +10,11 @@ use lockkit_core::{Error, Key, Result};
 
 use crate::common::table::TableName;
 use crate::server::client::Client;
-use crate::server::client::connection::{QueryResult, Request};
+use crate::server::client::connection::{QueryResult, Request, Row};
 use crate::server::config::options::SqlOptions;
 use crate::server::error::{Code, SqlError, malformed, read_only};
 use crate::server::format::dialect::{Dialect, WRITABLE};
+use crate::server::format::hex::decode_bytes;
 use crate::server::format::statement::Statement;
 use crate::server::format::watermark as sql;
 
@@ -44,24 +46,45 @@ impl Watermarks {
     }
 
     pub(crate) async fn read(&self, name: &Key, timeout: Duration) -> Result<u64> {
-        let result = match self.client.dialect {
-            Dialect::Postgres => self.read_postgres(name, timeout).await?,
-            Dialect::MySql => self.read_mysql(name, timeout).await?,
-        };
-        // The first row belongs to the check of the server.
-        let Some(row) = result.rows.get(1) else { return Ok(0) };
+        let rows =
+            self.select(|table| sql::read(self.client.dialect, table, name), timeout).await?;
+        let Some(row) = rows.first() else { return Ok(0) };
         self.lock_table.decode_watermark(row.int(0).ok())
     }
 
-    async fn read_postgres(&self, name: &Key, timeout: Duration) -> Result<QueryResult> {
+    /// Returns one page of the names in `range`.
+    pub(crate) async fn list(
+        &self,
+        range: &Range<Vec<u8>>,
+        timeout: Duration,
+    ) -> Result<Vec<Vec<u8>>> {
+        let rows =
+            self.select(|table| sql::list(self.client.dialect, table, range), timeout).await?;
+        let decode = |row: &Row| Ok(decode_bytes(&row.ascii(0)?).unwrap_or_default());
+        rows.iter().map(decode).collect::<Result<_, _>>().map_err(malformed)
+    }
+
+    /// Runs the query that `query` builds from the table's identifier, on a server that accepts
+    /// writes. A missing table has no rows.
+    async fn select(&self, query: impl Fn(&str) -> String, timeout: Duration) -> Result<Vec<Row>> {
+        let result = match self.client.dialect {
+            Dialect::Postgres => self.select_postgres(query, timeout).await?,
+            Dialect::MySql => self.select_mysql(query, timeout).await?,
+        };
+        // The first row belongs to the check of the server.
+        Ok(result.rows.into_iter().skip(1).collect())
+    }
+
+    async fn select_postgres(
+        &self,
+        query: impl Fn(&str) -> String,
+        timeout: Duration,
+    ) -> Result<QueryResult> {
         let mut expected = self.last_found.lock().clone().unwrap_or_default();
         loop {
             let mut text = sql::locate(&self.lock_table);
             if expected.has_table {
-                text = format!(
-                    "{text}; {}",
-                    sql::read(Dialect::Postgres, &self.table(&expected), name)
-                );
+                text = format!("{text}; {}", query(&self.table(&expected)));
             }
             let result = match self.send(&text, timeout).await {
                 Ok(result) => result,
@@ -88,9 +111,13 @@ impl Watermarks {
 
     /// MySQL reports a missing table only to a user who could read it. Any other user is denied
     /// access whether or not the table exists.
-    async fn read_mysql(&self, name: &Key, timeout: Duration) -> Result<QueryResult> {
+    async fn select_mysql(
+        &self,
+        query: impl Fn(&str) -> String,
+        timeout: Duration,
+    ) -> Result<QueryResult> {
         let place = Place::default();
-        let read = sql::read(Dialect::MySql, &self.table(&place), name);
+        let read = query(&self.table(&place));
         // The guard comes first, because a former primary may also lack the table.
         match self.send(&format!("SELECT {WRITABLE}; {read}"), timeout).await {
             Err(error) if error.code == Some(Code::MissingTable) => Ok(QueryResult::default()),
@@ -101,9 +128,7 @@ impl Watermarks {
     pub(crate) async fn raise(&self, name: &Key, value: i64, timeout: Duration) -> Result<()> {
         let (client, dialect) = (&self.client, self.client.dialect);
         let raise = async |place: &Place| {
-            let text = sql::raise(dialect, &self.table(place), name, value);
-            let statement = Statement::unprepared(dialect, &text);
-            client.execute_on_other_table(Request::Statement(&statement, &[]), timeout).await
+            self.write(&sql::raise(dialect, &self.table(place), name, value), timeout).await
         };
         let mut place = self.locate(timeout).await?;
         if place.has_table {
@@ -130,10 +155,27 @@ impl Watermarks {
         raise(&place).await.map(drop).map_err(|e| self.explain("raise", &place, e))
     }
 
+    /// Returns whether the watermark existed.
+    pub(crate) async fn remove(&self, name: &Key, timeout: Duration) -> Result<bool> {
+        let place = self.locate(timeout).await?;
+        if !place.has_table {
+            return Ok(false);
+        }
+        let remove = sql::remove(self.client.dialect, &self.table(&place), name);
+        match self.write(&remove, timeout).await {
+            Ok(result) => Ok(result.affected > 0),
+            // A read fails on a former primary, which may lack a table that the new one has.
+            Err(error) if error.code == Some(Code::MissingTable) => {
+                self.read(name, timeout).await.map(|_| false)
+            }
+            Err(error) => Err(self.explain("remove", &place, error)),
+        }
+    }
+
     async fn create(&self, place: &Place, timeout: Duration) -> Result<(), SqlError> {
         let create = sql::create(self.client.dialect, &self.table(place));
         let text = match self.client.dialect {
-            Dialect::Postgres => format!("{create}; {}", sql::grant_to_readers(&self.lock_table)),
+            Dialect::Postgres => format!("{create}; {}", sql::copy_privileges(&self.lock_table)),
             Dialect::MySql => format!("SELECT {WRITABLE}; {create}"),
         };
         match self.send(&text, timeout).await {
@@ -167,6 +209,12 @@ impl Watermarks {
         self.client.execute_on_other_table(Request::Text(text), timeout).await
     }
 
+    /// Like [`send`](Self::send), but keeps [`WRITABLE`] out of a statement-based binary log.
+    async fn write(&self, text: &str, timeout: Duration) -> Result<QueryResult, SqlError> {
+        let statement = Statement::unprepared(self.client.dialect, text);
+        self.client.execute_on_other_table(Request::Statement(&statement, &[]), timeout).await
+    }
+
     /// The table's identifier in a statement.
     fn table(&self, place: &Place) -> String {
         match self.schema {
@@ -190,7 +238,8 @@ impl Watermarks {
         let table = self.qualified_table(place).replace(char::is_control, "\u{fffd}");
         format!(
             "as an administrator, run `{}` unless the table exists, and `GRANT SELECT, INSERT, \
-             UPDATE ON {table} TO user_name` (SELECT is enough for users that only read watermarks)",
+             UPDATE, DELETE ON {table} TO user_name` (reading needs only SELECT, and only removal \
+             needs DELETE)",
             sql::create(self.client.dialect, &table)
         )
     }

@@ -10,7 +10,7 @@ use sqlx::sqlite::SqliteRow;
 use crate::common::snapshot::is_selected;
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
-use crate::common::version::VersionRow;
+use crate::common::version::{VersionRow, required_token};
 use crate::sqlite::client::Client;
 use crate::sqlite::format::Statement;
 
@@ -69,8 +69,10 @@ impl Client {
                 return Ok(false);
             };
             let statement = &self.db.versions.force_release;
+            let token = required_token(which).map(|token| token.as_bytes().to_vec());
             let query = |now| {
-                sqlx::query(statement.sql()).bind(name).bind(row.version).bind(boot).bind(now)
+                let query = sqlx::query(statement.sql()).bind(name).bind(row.version);
+                query.bind(boot).bind(now).bind(token.clone())
             };
             return self.write(timeout, query).await;
         }

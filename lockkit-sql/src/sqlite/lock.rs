@@ -16,6 +16,7 @@ use sqlx::ConnectOptions;
 use sqlx::sqlite::{SqliteConnectOptions, SqlitePool};
 
 use crate::common::strategy::Strategy;
+use crate::common::watermark::list_names;
 use crate::sqlite::admin::Baseline;
 use crate::sqlite::client::Client;
 use crate::sqlite::client::database::Database;
@@ -155,6 +156,7 @@ fn capabilities(strategy: Strategy) -> Capabilities {
     capabilities.permits = strategy == Strategy::Table;
     capabilities.inspection = true;
     capabilities.forced_release = true;
+    capabilities.detach = true;
     capabilities.push = SUPPORTS_NOTIFICATIONS;
     capabilities
 }
@@ -263,6 +265,20 @@ impl DistributedLock for SqliteLock {
         let (client, name, timeout) =
             (Arc::clone(&self.client), name.clone(), self.core.op_timeout());
         self.run_bounded(async move { client.raise_watermark(&name, value, timeout).await }).await
+    }
+
+    async fn remove_watermark(&self, name: &Key) -> Result<bool> {
+        let (client, name, timeout) =
+            (Arc::clone(&self.client), name.clone(), self.core.op_timeout());
+        self.run_bounded(async move { client.remove_watermark(&name, timeout).await }).await
+    }
+
+    async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
+        list_names(prefix, |range| {
+            let (client, timeout) = (Arc::clone(&self.client), self.core.op_timeout());
+            self.run_bounded(async move { client.list_watermarks(range, timeout).await })
+        })
+        .await
     }
 
     async fn disconnect(&self) {

@@ -1,5 +1,6 @@
-//! Reads and raises watermarks, and creates their table on the first raise.
+//! Reads, lists, raises and removes watermarks, and creates their table on the first raise.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use lockkit_core::{Error, Key, Result};
@@ -7,31 +8,49 @@ use sqlx::sqlite::SqliteRow;
 use sqlx::{AssertSqlSafe, Row};
 
 use crate::sqlite::client::Client;
-use crate::sqlite::client::dedicated::ConnectionGuard;
+use crate::sqlite::client::dedicated::{BoundQuery, ConnectionGuard};
+use crate::sqlite::error::explain;
 
 impl Client {
     pub(super) async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
-        let mut conn = self.reader.acquire(&self.db, timeout).await?;
-        loop {
-            match self.try_read_watermark(&mut conn, name).await {
-                Ok(_) if !conn.is_current().await? => conn.refresh().await?,
-                Ok(None) => return Ok(0),
-                Ok(Some(row)) => return self.db.table.decode_watermark(row.try_get(0).ok()),
-                Err(error) => conn.prepare_retry(error).await?,
-            }
+        let read = || sqlx::query(self.db.watermarks.read.sql()).bind(name.as_str().as_bytes());
+        match self.select_watermarks(read, timeout).await?.first() {
+            Some(row) => self.db.table.decode_watermark(row.try_get(0).ok()),
+            None => Ok(0),
         }
     }
 
-    async fn try_read_watermark(
+    /// Returns one page of the names in `range`.
+    pub(super) async fn list_watermarks(
         &self,
-        conn: &mut ConnectionGuard<'_>,
-        name: &Key,
-    ) -> sqlx::Result<Option<SqliteRow>> {
-        if !self.has_watermark_table(conn).await? {
-            return Ok(None);
+        range: Range<Vec<u8>>,
+        timeout: Duration,
+    ) -> Result<Vec<Vec<u8>>> {
+        let list = &self.db.watermarks.list;
+        let query = || sqlx::query(list.sql()).bind(&range.start[..]).bind(&range.end[..]);
+        let rows = self.select_watermarks(query, timeout).await?;
+        let names = rows.iter().map(|row| row.try_get(0)).collect::<sqlx::Result<_>>();
+        names.map_err(|error| explain(&self.db.path, error))
+    }
+
+    /// Runs the statement that `query` builds. A missing table has no rows.
+    async fn select_watermarks(
+        &self,
+        query: impl Fn() -> BoundQuery,
+        timeout: Duration,
+    ) -> Result<Vec<SqliteRow>> {
+        let mut conn = self.reader.acquire(&self.db, timeout).await?;
+        loop {
+            let rows = match self.has_watermark_table(&mut conn).await {
+                Ok(true) => conn.rows(query()).await,
+                missing => missing.map(|_| Vec::new()),
+            };
+            match rows {
+                Ok(_) if !conn.is_current().await? => conn.refresh().await?,
+                Ok(rows) => return Ok(rows),
+                Err(error) => conn.prepare_retry(error).await?,
+            }
         }
-        let read = sqlx::query(self.db.watermarks.read.sql()).bind(name.as_str().as_bytes());
-        Ok(conn.rows(read).await?.pop())
     }
 
     pub(super) async fn raise_watermark(
@@ -78,6 +97,34 @@ impl Client {
         let raise = sqlx::query(statements.raise.sql()).bind(name.as_str().as_bytes()).bind(value);
         conn.execute(raise).await?;
         Ok(true)
+    }
+
+    /// Returns whether the watermark existed.
+    pub(super) async fn remove_watermark(&self, name: &Key, timeout: Duration) -> Result<bool> {
+        let mut conn = self.writer.acquire(&self.db, timeout).await?;
+        loop {
+            let removed = self.try_remove_watermark(&mut conn, name).await;
+            let restored = conn.force_sync(false).await;
+            match removed.and_then(|removed| restored.map(|()| removed)) {
+                Ok(_) if !conn.is_current().await? => conn.refresh().await?,
+                Ok(removed) => return Ok(removed),
+                Err(error) => conn.prepare_retry(error).await?,
+            }
+        }
+    }
+
+    /// May leave `fsync` forced.
+    async fn try_remove_watermark(
+        &self,
+        conn: &mut ConnectionGuard<'_>,
+        name: &Key,
+    ) -> sqlx::Result<bool> {
+        if !self.has_watermark_table(conn).await? {
+            return Ok(false);
+        }
+        conn.force_sync(true).await?;
+        let remove = sqlx::query(self.db.watermarks.remove.sql()).bind(name.as_str().as_bytes());
+        Ok(conn.execute(remove).await?.rows_affected() > 0)
     }
 
     async fn has_watermark_table(&self, conn: &mut ConnectionGuard<'_>) -> sqlx::Result<bool> {

@@ -8,6 +8,7 @@ mod common;
 mod files;
 mod pinned;
 mod processes;
+mod resume;
 mod servers;
 mod sqlite_batches;
 mod sqlite_fencing;

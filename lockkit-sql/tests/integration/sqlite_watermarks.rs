@@ -31,6 +31,35 @@ async fn a_reader_follows_a_new_table_and_a_new_file() {
 }
 
 #[tokio::test]
+async fn concurrent_first_raises_keep_the_highest_value() {
+    let (db, name) = (TempDb::new(), Key::new("job").unwrap());
+    let mut raises = tokio::task::JoinSet::new();
+    for value in 1..=8 {
+        let (lock, name) = (client(&db, "strategy=table"), name.clone());
+        raises.spawn(async move { lock.raise_watermark(&name, value).await.unwrap() });
+    }
+    raises.join_all().await;
+    assert_eq!(db.lock().watermark(&name).await.unwrap(), 8);
+}
+
+#[tokio::test]
+async fn watermarks_are_listed_across_pages_and_removed() {
+    let (db, name) = (TempDb::new(), Key::new("job;").unwrap());
+    let lock = client(&db, "strategy=table");
+    assert_eq!(lock.list_watermarks("").await.unwrap(), []);
+    assert!(!lock.remove_watermark(&name).await.unwrap());
+    lock.raise_watermark(&name, 1).await.unwrap();
+    let fill = "WITH RECURSIVE s (n) AS (SELECT 1000 UNION ALL SELECT n + 1 FROM s WHERE n < 2099) \
+                INSERT INTO lockkit_claims_watermarks SELECT CAST('job:' || n AS BLOB), 1 FROM s";
+    db.raw().await.execute(fill).await.unwrap();
+    let expected: Vec<_> = (1000..2100).map(|n| Key::new(format!("job:{n}")).unwrap()).collect();
+    assert_eq!(lock.list_watermarks("job:").await.unwrap(), expected);
+    assert!(lock.remove_watermark(&name).await.unwrap());
+    assert!(!lock.remove_watermark(&name).await.unwrap());
+    assert_eq!(lock.list_watermarks("").await.unwrap(), expected);
+}
+
+#[tokio::test]
 async fn without_migrate_the_error_gives_the_statement_to_run() {
     let (db, name) = (TempDb::new(), Key::new("cut-over").unwrap());
     db.lock().ping().await.unwrap();

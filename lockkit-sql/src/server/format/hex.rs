@@ -16,10 +16,15 @@ pub(crate) fn decode_hex(label: &str) -> Option<String> {
     if label.is_empty() {
         return None;
     }
-    let bytes = label.as_bytes().chunks_exact(2).map(|pair| {
+    String::from_utf8(decode_bytes(label)?).ok()
+}
+
+/// Decodes pairs of hexadecimal digits. Returns `None` for any other pair.
+pub(crate) fn decode_bytes(hex: &str) -> Option<Vec<u8>> {
+    let bytes = hex.as_bytes().chunks_exact(2).map(|pair| {
         std::str::from_utf8(pair).ok().and_then(|pair| u8::from_str_radix(pair, 16).ok())
     });
-    String::from_utf8(bytes.collect::<Option<Vec<u8>>>()?).ok()
+    bytes.collect()
 }
 
 /// Appends the bytes as lower-case hexadecimal digits.

@@ -7,7 +7,7 @@ use super::statement::Statement;
 use crate::common::table::TableName;
 
 /// The statements for one table. The placeholders are `key`, `token`, `label`, `version` (as last
-/// read) and `ttl` (microseconds).
+/// read), `ttl` (microseconds) and `from` (the claim token to resume).
 #[derive(Debug)]
 pub(crate) struct VersionStatements {
     /// Returns the row and the server's time.
@@ -23,14 +23,17 @@ pub(crate) struct VersionStatements {
     pub(crate) renew: Statement,
     /// Sets an unexpired claim to expire exactly `ttl` from now.
     pub(crate) linger: Statement,
+    /// Like `renew`, for the claim whose token is `token` or `from`. Also stores `token` and
+    /// `label`, and returns the version.
+    pub(crate) resume: Statement,
     pub(crate) release: Statement,
-    /// Releases the current claim if the version is unchanged.
+    /// Releases the current claim if the version is unchanged, and `token` is its token or empty.
     pub(crate) force_release: Statement,
     /// Checks the write privilege without changing a row.
     pub(crate) probe: Statement,
 }
 
-const PLACEHOLDERS: [&str; 5] = ["key", "token", "label", "version", "ttl"];
+const PLACEHOLDERS: [&str; 6] = ["key", "token", "label", "version", "ttl", "from"];
 
 /// The SQL fragments that differ between the dialects.
 struct Fragments {
@@ -99,13 +102,20 @@ impl VersionStatements {
                         WHERE {guard} = 1 AND name = {key} AND token = {token} AND ends > {now}"),
             linger: new("UPDATE {t} SET ends = {now} + {ttl} \
                          WHERE {guard} = 1 AND name = {key} AND token = {token} AND ends > {now}"),
+            resume: new(&format!(
+                "UPDATE {{t}} SET version = {capture}(version), token = {{token}}, \
+                 label = {{label}}, ends = greatest(ends + 1, {{now}} + {{ttl}}) \
+                 WHERE {{guard}} = 1 AND name = {{key}} AND token IN ({{token}}, {{from}}) \
+                 AND ends > {{now}}{returning}"
+            )),
             release: new(&format!(
                 "UPDATE {{t}} SET ends = 0, token = '' \
                  WHERE {{guard}} = 1 AND name = {{key}} AND token = {{token}}{}",
                 dialect.async_commit()
             )),
             force_release: new("UPDATE {t} SET ends = 0, token = '' WHERE {guard} = 1 \
-                        AND name = {key} AND version = {version} AND ends > {now}"),
+                        AND name = {key} AND version = {version} AND ends > {now} \
+                        AND {token} IN ('', token)"),
             probe: new("UPDATE {t} SET ends = 0 WHERE {guard} = 1 AND name = ''"),
         }
     }

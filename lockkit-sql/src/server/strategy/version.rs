@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use lockkit_core::support::RenewalBatcher;
 use lockkit_core::{
-    Attempt, Claim, Contender, Holder, Key, Lease, Released, Renewal, Result, Stage, Wake, Which,
+    Attempt, Claim, Contender, Holder, Key, Lease, Released, Renewal, Result, Resumption, Stage,
+    Token, Wake, Which,
 };
 
 use super::LockStrategy;
@@ -15,7 +16,7 @@ use super::renewal::BatchRenewer;
 use crate::common::snapshot::is_selected;
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
-use crate::common::version::{Decision, VersionRow, granted_or_busy};
+use crate::common::version::{Decision, VersionRow, granted_or_busy, required_token};
 use crate::server::client::connection::{QueryResult, Row};
 use crate::server::client::pool::Pool;
 use crate::server::client::{Client, RequestOrder, Response};
@@ -99,8 +100,12 @@ impl LockStrategy for VersionStrategy {
         if !row.is_held || !is_selected(which, row.version, row.token) {
             return Ok(false);
         }
-        let version = Value::Int(row.version);
-        let args = [("key", Value::Bytes(key.as_str().as_bytes())), ("version", version)];
+        let token = required_token(which).map(|token| token.to_string()).unwrap_or_default();
+        let args = [
+            ("key", Value::Bytes(key.as_str().as_bytes())),
+            ("version", Value::Int(row.version)),
+            ("token", Value::Ascii(&token)),
+        ];
         let client = &self.client;
         let response = client
             .execute(&client.requests, &self.statements.force_release, &args, timeout)
@@ -119,6 +124,8 @@ struct VersionContender {
     claim: Claim,
     token: String,
     label: String,
+    /// The token of the detached claim that this one resumes, or empty.
+    resumed_from: String,
     outcome: OutcomeTracker,
     order: RequestOrder,
 }
@@ -131,6 +138,7 @@ impl VersionContender {
             claim,
             token,
             label,
+            resumed_from: String::new(),
             outcome: OutcomeTracker::default(),
             order: RequestOrder::new(),
         }
@@ -147,6 +155,7 @@ impl VersionContender {
             ("key", Value::Bytes(self.claim.key.as_str().as_bytes())),
             ("token", Value::Ascii(&self.token)),
             ("label", Value::Ascii(&self.label)),
+            ("from", Value::Ascii(&self.resumed_from)),
             ("version", Value::Int(version)),
             ("ttl", Value::Int(i64::try_from(time.as_micros()).unwrap_or(i64::MAX))),
         ];
@@ -154,7 +163,7 @@ impl VersionContender {
         Ok(client.execute_in_order(pool, statement, &args, timeout, Some(&self.order)).await?)
     }
 
-    /// Sends a conditional write that grants the claim. Returns `None` if it affected no row.
+    /// Sends a conditional write that grants or resumes the claim. Returns `None` if it affected no row.
     async fn try_grant(
         &mut self,
         statement: &Statement,
@@ -237,6 +246,20 @@ impl Contender for VersionContender {
             }
             attempt => Ok(attempt),
         }
+    }
+
+    async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
+        let Some(from) = from.first() else { return Ok(Resumption::Gone) };
+        self.resumed_from = from.to_string();
+        let strategy = Arc::clone(&self.strategy);
+        strategy.client.renewals.warm_up();
+        Ok(match self.try_grant(&strategy.statements.resume, 0, timeout).await? {
+            Some(Response { result, sent }) => Resumption::Resumed {
+                fence: u64::try_from(result.number()).ok(),
+                lease: Lease::new(sent, self.claim.ttl),
+            },
+            None => Resumption::Gone,
+        })
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {

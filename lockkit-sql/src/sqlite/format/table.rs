@@ -26,6 +26,9 @@ pub(crate) struct TableStatements {
     pub(crate) recover: Statement,
     /// Like `renew`, but sets the expiry to exactly `?5`.
     pub(crate) linger: Statement,
+    /// Like `recover`, for the claim with the mode `?8` whose token is `?2` or `?7`. Also stores
+    /// the token `?2` and the label `?6`.
+    pub(crate) resume: Statement,
     /// `?1` key, `?2` token: deletes the claim's rows.
     pub(crate) release: Statement,
     /// Like `release`, and returns the mode of each deleted row.
@@ -99,6 +102,9 @@ impl TableStatements {
             renew: extend("max(expires, ?5)", ""),
             recover: extend("max(expires, ?5)", " RETURNING id"),
             linger: extend("?5", ""),
+            resume: one("UPDATE \"{t}\" SET token = ?2, label = ?6, expires = max(expires, ?5) \
+                 WHERE key = ?1 AND token IN (?2, ?7) AND mode = ?8 AND boot = ?3 \
+                 AND expires > ?4 RETURNING id"),
             release: one("DELETE FROM \"{t}\" WHERE key = ?1 AND token = ?2"),
             release_all: one("DELETE FROM \"{t}\" WHERE key = ?1 AND token = ?2 RETURNING mode"),
             set_intent: one("INSERT INTO \"{t}\" (key, token, mode, boot, since, expires) \
@@ -191,6 +197,7 @@ mod tests {
             &s.find_boot,
             &s.record_boot,
             &s.counter,
+            &s.resume,
         ];
         let text: String = all.iter().map(|s| format!("{};\n", s.0)).collect();
         assert_eq!(text, include_str!("golden/statements.sql"));

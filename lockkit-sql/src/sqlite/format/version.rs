@@ -25,10 +25,12 @@ pub(crate) struct VersionStatements {
     pub(crate) renew: Statement,
     /// Sets an unexpired claim to expire exactly at `?5`.
     pub(crate) linger: Statement,
+    /// As [`TableStatements::resume`](super::table::TableStatements::resume).
+    pub(crate) resume: Statement,
     pub(crate) release: Statement,
     /// As [`TableStatements::list`](super::table::TableStatements::list).
     pub(crate) list: Statement,
-    /// `?2` is the expected version.
+    /// `?2` is the expected version, and `?5` the expected claim token or null.
     pub(crate) force_release: Statement,
     pub(crate) probe: Statement,
 }
@@ -52,10 +54,14 @@ impl VersionStatements {
                         WHERE key = ?1 AND token = ?2 AND boot = ?3 AND expires > ?4"),
             linger: new("UPDATE \"{t}\" SET expires = ?5 \
                          WHERE key = ?1 AND token = ?2 AND boot = ?3 AND expires > ?4"),
+            resume: new("UPDATE \"{t}\" SET token = ?2, label = ?6, expires = max(expires, ?5) \
+                         WHERE key = ?1 AND token IN (?2, ?7) AND ?8 = 0 AND boot = ?3 \
+                         AND expires > ?4 RETURNING version"),
             release: new("UPDATE \"{t}\" SET token = x'', expires = 0 \
                           WHERE key = ?1 AND token = ?2"),
             force_release: new("UPDATE \"{t}\" SET token = x'', expires = 0 \
-                        WHERE key = ?1 AND version = ?2 AND boot = ?3 AND expires > ?4"),
+                        WHERE key = ?1 AND version = ?2 AND boot = ?3 AND expires > ?4 \
+                        AND token = coalesce(?5, token)"),
             list: new("SELECT key, boot = ?1 AND expires > ?2 FROM \"{t}\" \
                        WHERE key >= ?3 AND key < ?4 ORDER BY key LIMIT ?5"),
             probe: new("UPDATE \"{t}\" SET expires = 0 WHERE key = x''"),

@@ -2,6 +2,7 @@
 
 use super::Statement;
 use crate::common::table::TableName;
+use crate::common::watermark::PAGE_SIZE;
 
 #[derive(Debug)]
 pub(crate) struct WatermarkStatements {
@@ -14,6 +15,10 @@ pub(crate) struct WatermarkStatements {
     pub(crate) read: Statement,
     /// Raises the watermark `?1` to `?2`.
     pub(crate) raise: Statement,
+    /// Deletes the watermark `?1`.
+    pub(crate) remove: Statement,
+    /// Returns the first [`PAGE_SIZE`] names in `?1..?2`.
+    pub(crate) list: Statement,
 }
 
 impl WatermarkStatements {
@@ -30,6 +35,10 @@ impl WatermarkStatements {
             raise: Statement::new(format!(
                 "INSERT INTO {table} (name, value) VALUES (?1, ?2) \
                  ON CONFLICT (name) DO UPDATE SET value = max(value, excluded.value)"
+            )),
+            remove: Statement::new(format!("DELETE FROM {table} WHERE name = ?1")),
+            list: Statement::new(format!(
+                "SELECT name FROM {table} WHERE name >= ?1 AND name < ?2 ORDER BY name LIMIT {PAGE_SIZE}"
             )),
         }
     }

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Lease, Mode, Released, Renewal, Result, Stage, Wake,
+    Attempt, BootInstant, Claim, Contender, Lease, Mode, Released, Renewal, Result, Resumption,
+    Stage, Token, Wake,
 };
 use sqlx::Row;
 use sqlx::sqlite::SqliteRow;
@@ -16,6 +17,7 @@ use sqlx::sqlite::SqliteRow;
 use super::LATE_EFFECTS;
 use super::intent::Intent;
 use super::renewal::{HeldClaim, Renewals};
+use super::resume::resume;
 use crate::common::snapshot::KeySnapshot;
 use crate::common::table::{INTENT, INTENT_TTL, encode_mode};
 use crate::sqlite::client::Client;
@@ -238,6 +240,16 @@ impl Contender for TableContender {
             }
             read_first = false;
         }
+    }
+
+    async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
+        let Some(&from) = from.first() else { return Ok(Resumption::Gone) };
+        self.may_be_held = true;
+        let Some(resumed) = resume(&self.client, &self.claim, from, timeout).await? else {
+            return Ok(Resumption::Gone);
+        };
+        (self.file, self.row_id) = (resumed.file, Some(resumed.fence));
+        Ok(resumed.into())
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {

@@ -4,11 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::{Attempt, Claim, Contender, Lease, Released, Renewal, Result, Stage, Wake};
+use lockkit_core::{
+    Attempt, Claim, Contender, Lease, Released, Renewal, Result, Resumption, Stage, Token, Wake,
+};
 use sqlx::Row;
 
 use super::LATE_EFFECTS;
 use super::renewal::{HeldClaim, Renewals};
+use super::resume::resume;
 use crate::common::version::{Decision, granted_or_busy};
 use crate::sqlite::client::Client;
 use crate::sqlite::client::boot::ClockSample;
@@ -132,6 +135,16 @@ impl Contender for VersionContender {
                 Err(error) => conn.prepare_retry(error).await?,
             }
         }
+    }
+
+    async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
+        let Some(&from) = from.first() else { return Ok(Resumption::Gone) };
+        self.may_be_held = true;
+        let Some(resumed) = resume(&self.client, &self.claim, from, timeout).await? else {
+            return Ok(Resumption::Gone);
+        };
+        self.file = resumed.file;
+        Ok(resumed.into())
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {

@@ -12,6 +12,8 @@ mod failover_risks;
 mod faults;
 mod fencing;
 mod hosts;
+mod jobs;
+mod labels;
 mod long_polls;
 mod privileges;
 mod rows;

@@ -25,6 +25,12 @@ fn instructions(error: &Error) -> String {
 /// Checks that `reader` notices a table that `writer` creates later.
 async fn assert_shared(reader: &SqlLock, writer: &SqlLock) {
     assert_eq!(reader.watermark(&name()).await.unwrap(), 0);
+    assert_eq!(reader.list_watermarks("").await.unwrap(), []);
+    assert!(!writer.remove_watermark(&name()).await.unwrap());
+    writer.raise_watermark(&name(), 9).await.unwrap();
+    assert_eq!(reader.list_watermarks("cut-over 'é").await.unwrap(), [name()]);
+    assert!(writer.remove_watermark(&name()).await.unwrap());
+    assert!(!writer.remove_watermark(&name()).await.unwrap());
     for (value, expected) in [(0, 0), (7, 7), (3, 7), (MAX, MAX)] {
         writer.raise_watermark(&name(), value).await.unwrap();
         assert_eq!(reader.watermark(&name()).await.unwrap(), expected);
@@ -62,6 +68,22 @@ async fn concurrent_first_raises_keep_the_highest_value() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_listing_spans_pages_of_the_longest_names() {
+    for db in Db::start_both() {
+        let lock = db.client("op_timeout=10s");
+        for other in ["job", "job;"] {
+            lock.raise_watermark(&Key::new(other).unwrap(), 1).await.unwrap();
+        }
+        let cast = if matches!(db, Db::Postgres(_)) { "::bytea" } else { "" };
+        let row = |n| format!("(rpad('job:{n}', 512, 'x'){cast}, 1)");
+        let rows: Vec<_> = (1000..2100).map(row).collect();
+        db.sql(&format!("INSERT INTO lockkit_claims_watermarks VALUES {}", rows.join(",")));
+        let expected = (1000..2100).map(|n| Key::new(format!("job:{n:x<508}")).unwrap());
+        assert!(lock.list_watermarks("job:").await.unwrap().into_iter().eq(expected));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn poolers_schemas_and_application_pools_work_without_server_errors() {
     let server = Postgres::start().unwrap();
     let pooler = PgBouncer::start(&server, "pool_mode = transaction").unwrap();
@@ -81,17 +103,20 @@ async fn poolers_schemas_and_application_pools_work_without_server_errors() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_table_is_created_beside_the_lock_table_and_for_its_readers() {
+async fn the_table_is_created_beside_the_lock_table_and_with_its_privileges() {
     let server = Postgres::start().unwrap();
     let owner = client(&format!("{}?op_timeout=5s", server.url()));
     owner.ping().await.unwrap();
     // The owner's search path now starts with a schema that the application does not search.
-    let setup = "CREATE SCHEMA postgres; CREATE USER app; GRANT ALL ON lockkit_claims TO app";
+    let setup = "CREATE SCHEMA postgres; CREATE USER app; \
+                 GRANT SELECT, INSERT, UPDATE ON lockkit_claims TO app";
     server.sql(setup).unwrap();
     let app = client(&format!("{}?op_timeout=5s", server.url().replace("postgres@", "app@")));
     assert_shared(&app, &owner).await;
-    let error = app.raise_watermark(&name(), 1).await.unwrap_err();
+    app.raise_watermark(&name(), 1).await.unwrap();
+    let error = app.remove_watermark(&name()).await.unwrap_err();
     assert!(matches!(error, Error::Permission(_)), "{error:?}");
+    assert!(instructions(&error).contains("DELETE"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -129,7 +154,7 @@ async fn errors_give_the_statements_to_run_and_an_unreadable_table_is_not_zero()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_raise_waits_for_the_disk_with_relaxed_durability() {
+async fn a_raise_and_a_removal_wait_for_the_disk_with_relaxed_durability() {
     let server = Postgres::start().unwrap();
     let lock = client(&format!("{}?durability=relaxed&pool=1&op_timeout=5s", server.url()));
     lock.raise_watermark(&name(), 1).await.unwrap();
@@ -137,30 +162,36 @@ async fn a_raise_waits_for_the_disk_with_relaxed_durability() {
     let record = "CREATE TABLE commits (n serial, setting text); \
          CREATE FUNCTION record() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN INSERT INTO commits \
          (setting) VALUES (current_setting('synchronous_commit')); RETURN NULL; END$$; \
-         CREATE CONSTRAINT TRIGGER t AFTER UPDATE ON lockkit_claims_watermarks \
+         CREATE CONSTRAINT TRIGGER t AFTER UPDATE OR DELETE ON lockkit_claims_watermarks \
          INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION record(); \
          CREATE CONSTRAINT TRIGGER t AFTER INSERT ON lockkit_claims \
          INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION record()";
     server.sql(record).unwrap();
     lock.raise_watermark(&name(), 2).await.unwrap();
+    assert!(lock.remove_watermark(&name()).await.unwrap());
     let _guard = grant(&lock, KEY).await;
-    assert_eq!(server.sql("SELECT setting FROM commits ORDER BY n").unwrap(), ["on", "off"]);
+    let settings = server.sql("SELECT setting FROM commits ORDER BY n").unwrap();
+    assert_eq!(settings, ["on", "on", "off"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_demoted_primary_is_neither_read_nor_written() {
     let server = MariaDb::start().unwrap();
     for table_exists in [false, true] {
-        let [reader, writer] = [(); 2].map(|()| client(&format!("{}?op_timeout=2s", server.url())));
+        let clients = [(); 4].map(|()| client(&format!("{}?op_timeout=2s", server.url())));
+        let [reader, writer, lister, remover] = &clients;
         if table_exists {
             writer.raise_watermark(&name(), 1).await.unwrap();
         }
-        reader.ping().await.unwrap();
-        writer.ping().await.unwrap();
+        for client in &clients {
+            client.ping().await.unwrap();
+        }
         server.sql("SET GLOBAL read_only = 1").unwrap();
         let read = reader.watermark(&name()).await.unwrap_err();
         let raised = writer.raise_watermark(&name(), 2).await.unwrap_err();
-        for error in [read, raised] {
+        let listed = lister.list_watermarks("").await.unwrap_err();
+        let removed = remover.remove_watermark(&Key::new("absent").unwrap()).await.unwrap_err();
+        for error in [read, raised, listed, removed] {
             assert!(error.to_string().contains("read-only"), "{error}");
         }
         server.sql("SET GLOBAL read_only = 0").unwrap();

@@ -15,7 +15,8 @@ use super::statement::Statement;
 use crate::common::table::TableName;
 
 /// The SQL of one dialect. The placeholders are `key`, `token`, `mode`, `label` and `ttl`
-/// (microseconds), and for `rewrite` also `old`, `claims` and `ends`. `{t}` is the table name.
+/// (microseconds), for `resume` also `from`, and for `rewrite` also `old`, `claims` and `ends`.
+/// `{t}` is the table name.
 pub(crate) struct Templates {
     /// These three grant the claim unless another one blocks it. A claim that is already held is
     /// granted again with a new lease.
@@ -29,6 +30,10 @@ pub(crate) struct Templates {
     pub(crate) renew: String,
     /// Sets an unexpired claim to expire exactly `ttl` from now.
     pub(crate) linger: String,
+    /// Like `renew`, for the claim of this mode whose token is `token` or else `from`. Also stores
+    /// `token` and `label` in its record, and returns its fencing token. `from` comes from a ticket,
+    /// so it must match only at the start of a record and never inside a label.
+    pub(crate) resume: String,
     /// Removes a claim's record.
     pub(crate) release: String,
     /// A cheaper release for an exclusive claim, which is the row's only record.
@@ -58,6 +63,7 @@ pub(crate) struct TableStatements {
     acquire_existing: Option<Statement>,
     pub(crate) renew: Statement,
     pub(crate) linger: Statement,
+    pub(crate) resume: Statement,
     release: Statement,
     release_exclusive: Statement,
     pub(crate) set_intent: Statement,
@@ -69,7 +75,8 @@ pub(crate) struct TableStatements {
     pub(crate) probe: Statement,
 }
 
-const PLACEHOLDERS: [&str; 8] = ["key", "token", "mode", "label", "ttl", "old", "claims", "ends"];
+const PLACEHOLDERS: [&str; 9] =
+    ["key", "token", "mode", "label", "ttl", "from", "old", "claims", "ends"];
 
 impl TableStatements {
     pub(crate) fn new(dialect: Dialect, table: &TableName) -> Self {
@@ -85,6 +92,7 @@ impl TableStatements {
                 .then(|| new(templates.acquire_existing)),
             renew: new(templates.renew),
             linger: new(templates.linger),
+            resume: new(templates.resume),
             release: new(templates.release),
             release_exclusive: new(templates.release_exclusive),
             set_intent: new(templates.set_intent),

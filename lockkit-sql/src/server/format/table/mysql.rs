@@ -56,6 +56,24 @@ fn update_expiry(end: &str, ends: &str) -> String {
     )
 }
 
+/// Builds [`Templates::resume`]. The assignment to `fence` only returns the record's fencing token,
+/// which never exceeds that column. The 38 characters after the expiry are the grant time and the
+/// fencing token, with their separators.
+fn resume(ends: &str) -> String {
+    let start = "COALESCE(NULLIF(LOCATE({token}, claims), 0), \
+                 LOCATE(CONCAT(';', {from}, ' '), CONCAT(';', claims)))";
+    let end = format!("SUBSTRING(claims, {start} + 33, 16)");
+    format!(
+        "UPDATE `{{t}}` SET ends = {ends}, \
+         fence = GREATEST(fence, LAST_INSERT_ID(CAST(SUBSTRING(claims, {start} + 67, 19) AS SIGNED))), \
+         claims = CONCAT(LEFT(claims, {start} - 1), {{token}}, ' ', \
+         GREATEST({end}, LPAD({NOW} + {{ttl}}, 16, '0')), SUBSTRING(claims, {start} + 49, 38), \
+         {{label}}, SUBSTRING(claims, LOCATE(';', claims, {start}))) \
+         WHERE {WRITABLE} AND name = {{key}} AND mode = {{mode}} AND ends > {NOW} \
+         AND {start} > 0 AND {end} > LPAD({NOW}, 16, '0')"
+    )
+}
+
 pub(crate) fn templates() -> Templates {
     let has_record = "LOCATE({token}, claims) > 0";
     let already_held = format!("LOCATE({TOKEN}, claims) > 0");
@@ -88,6 +106,7 @@ pub(crate) fn templates() -> Templates {
         ),
         renew: update_expiry(&format!("GREATEST({old_end}, {new_end})"), &later),
         linger: update_expiry(&new_end, &format!("IF(mode = 0, {NOW} + {{ttl}}, {later})")),
+        resume: resume(&later),
         release: format!(
             "UPDATE `{{t}}` SET ends = IF({OTHERS} = '', 0, ends), claims = {OTHERS}, \
              closed = IF(closer = {{token}}, 0, closed) WHERE {WRITABLE} AND name = {{key}} AND {has_record}"

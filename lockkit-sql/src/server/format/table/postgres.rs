@@ -50,6 +50,24 @@ WHERE t.name = {{key}} AND strpos(t.claims, {{token}}) > 0
     )
 }
 
+/// Builds [`Templates::resume`]. The 38 characters after the expiry are the grant time and the
+/// fencing token, with their separators.
+fn resume() -> String {
+    let start = "coalesce(nullif(strpos(t.claims, {token}), 0), \
+                 strpos(';' || t.claims, ';' || {from} || ' '))";
+    let end = format!("substr(t.claims, {start} + 33, 16)");
+    format!(
+        r#"UPDATE "{{t}}" AS t SET ends = greatest(t.ends, n.now + {{ttl}}),
+  claims = overlay(t.claims PLACING {{token}} || ' '
+    || greatest({end}, lpad((n.now + {{ttl}})::text, 16, '0'))
+    || substr(t.claims, {start} + 49, 38) || {{label}} || ';'
+    FROM {start} FOR strpos(substr(t.claims, {start}), ';'))
+FROM {CLOCK} WHERE t.name = {{key}} AND t.mode = {{mode}} AND t.ends > n.now
+  AND {start} > 0 AND {end} > lpad(n.now::text, 16, '0')
+RETURNING substr(t.claims, strpos(t.claims, {{token}}) + 67, 19)::bigint"#
+    )
+}
+
 pub(crate) fn templates() -> Templates {
     let async_commit = Dialect::Postgres.async_commit();
     let has_record = "strpos(t.claims, {token}) > 0";
@@ -87,6 +105,7 @@ pub(crate) fn templates() -> Templates {
              claims = {}",
             own.replace("{end}", new_end)
         )),
+        resume: resume(),
         release: format!(
             r#"UPDATE "{{t}}" AS t SET claims = {OTHERS},
   ends = CASE {OTHERS} WHEN '' THEN 0 ELSE t.ends END,

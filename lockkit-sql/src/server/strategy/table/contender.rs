@@ -1,11 +1,12 @@
-//! Acquires, renews and releases one claim of the `table` strategy.
+//! Acquires, resumes, renews and releases one claim of the `table` strategy.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use lockkit_core::{
-    Attempt, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result, Stage, Wake,
+    Attempt, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result, Resumption, Stage,
+    Token, Wake,
 };
 
 use super::TableStrategy;
@@ -35,6 +36,8 @@ pub(super) struct TableContender {
     claim: Claim,
     token: String,
     label: String,
+    /// The token of the detached claim that this one resumes, or empty.
+    resumed_from: String,
     outcome: OutcomeTracker,
     /// Whether the row may contain this claim's intent marker.
     may_have_intent: bool,
@@ -49,6 +52,7 @@ impl TableContender {
             claim,
             token,
             label,
+            resumed_from: String::new(),
             outcome: OutcomeTracker::default(),
             may_have_intent: false,
             order: RequestOrder::new(),
@@ -67,6 +71,7 @@ impl TableContender {
             ("token", Value::Ascii(&self.token)),
             ("mode", Value::Int(encode_mode(self.claim.mode)?)),
             ("label", Value::Ascii(&self.label)),
+            ("from", Value::Ascii(&self.resumed_from)),
             ("ttl", Value::Int(i64::try_from(time.as_micros()).unwrap_or(i64::MAX))),
         ];
         Ok(self
@@ -191,6 +196,22 @@ impl Contender for TableContender {
         Box::pin(self.read_and_retry(stage, deadline)).await
     }
 
+    async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
+        let Some(from) = from.first() else { return Ok(Resumption::Gone) };
+        self.resumed_from = from.to_string();
+        let (table, ttl) = (Arc::clone(&self.table), self.claim.ttl);
+        table.client.renewals.warm_up();
+        let before = self.outcome.begin();
+        let response =
+            self.send(&table.client.requests, &table.statements.resume, ttl, timeout).await;
+        self.outcome.finish(before, response.as_ref().map(|response| response.result.affected > 0));
+        let Response { result, sent } = response?;
+        Ok(match table.fence(&result)? {
+            None => Resumption::Gone,
+            fence => Resumption::Resumed { fence, lease: Lease::new(sent, ttl) },
+        })
+    }
+
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
         let (this, ttl) = (&*self, self.claim.ttl);
         let individually = |timeout| async move {
@@ -226,7 +247,7 @@ impl Contender for TableContender {
 }
 
 impl TableStrategy {
-    /// The fencing token of a grant, or `None` if the key was busy.
+    /// The fencing token of a granted or resumed claim, or `None` if the statement refused it.
     fn fence(&self, result: &QueryResult) -> Result<Option<u64>> {
         match self.client.dialect {
             Dialect::Postgres => {
