@@ -20,7 +20,7 @@
 //
 // lock         the public type and its capabilities
 // admin/       ping, inspect, list, force release, watermarks, server information, benchmark baseline
-// contender/   acquire, renew and release one claim
+// contender/   acquire, renew, release and resume one claim
 // shared       the state that all claims of a client share
 // notify/      release notifications, through watches
 // session/     leases, keep-alives, batched renewals and reusable key suffixes

@@ -168,6 +168,22 @@ impl DistributedLock for EtcdLock {
         .await
     }
 
+    async fn remove_watermark(&self, name: &Key) -> Result<bool> {
+        self.query(|shared| {
+            let name = name.clone();
+            async move { shared.remove_watermark(&name).await }
+        })
+        .await
+    }
+
+    async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
+        self.query(|shared| {
+            let prefix = prefix.to_owned();
+            async move { shared.list_watermarks(&prefix).await }
+        })
+        .await
+    }
+
     async fn disconnect(&self) {
         let shared = Arc::clone(&self.shared);
         let close = async move {
@@ -192,6 +208,7 @@ fn capabilities() -> Capabilities {
     capabilities.inspection = true;
     capabilities.forced_release = true;
     capabilities.push = true;
+    capabilities.detach = true;
     capabilities.least_version = Some("3.4");
     capabilities
 }

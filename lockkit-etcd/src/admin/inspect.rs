@@ -6,9 +6,9 @@ use std::time::Duration;
 use etcd_client::{
     Compare, CompareOp, DeleteOptions, GetOptions, KeyValue, SortOrder, SortTarget, Txn, TxnOp,
 };
-use lockkit_core::{Error, Holder, Key, Mode, Result, Which};
+use lockkit_core::{Error, Holder, Key, Result, Which};
 
-use crate::format::claim::is_claim;
+use crate::format::claim::{has_moved, holders_in, is_claim};
 use crate::format::{Keys, holder, value};
 use crate::shared::Shared;
 
@@ -24,23 +24,9 @@ const MAX_LEASE_LOOKUPS: usize = 8;
 const BLOCKED_BY_UNRELATED_KEY: &str = "a lock has no holder, but is blocked by another etcd key \
     under `NAME/`, such as a claim on a nested name; list them with `etcdctl get --prefix`";
 
-/// Counts the holders in a queue, given the modes of its claims from oldest to newest.
-fn count_holders(modes: impl Iterator<Item = Mode>) -> usize {
-    let mut modes = modes.peekable();
-    match modes.peek().copied() {
-        None => 0,
-        Some(Mode::Shared) => modes.take_while(|mode| *mode == Mode::Shared).count(),
-        Some(Mode::Permit { limit }) => {
-            modes.count().min(usize::try_from(limit.get()).unwrap_or(usize::MAX))
-        }
-        Some(_) => 1,
-    }
-}
-
 /// Returns the claims in `queue` that hold the lock.
 fn holders<'a>(keys: &Keys, queue: &'a [KeyValue]) -> Vec<&'a KeyValue> {
-    let count = count_holders(queue.iter().map(|kv| keys.mode(kv.key())));
-    queue.iter().take(count).filter(|kv| is_claim(keys, kv)).collect()
+    holders_in(keys, queue).iter().filter(|kv| is_claim(keys, kv)).collect()
 }
 
 /// The error for a lock that has no holder, but cannot be acquired because of `blocker`.
@@ -129,17 +115,28 @@ impl Shared {
             holders(&keys, &queue).into_iter().filter(selected).collect();
         let mut deleted = false;
         for part in selected.chunks(DELETES_PER_TXN) {
-            deleted |= self.delete_unchanged(part, timeout).await?;
+            deleted |= self.delete_unchanged(part, which, timeout).await?;
+            self.delete_linger_records(&keys, part, timeout).await;
         }
         Ok(deleted)
     }
 
     /// Deletes the keys whose create revision is unchanged. Returns whether any was deleted.
-    async fn delete_unchanged(&self, kvs: &[&KeyValue], timeout: Duration) -> Result<bool> {
+    async fn delete_unchanged(
+        &self,
+        kvs: &[&KeyValue],
+        which: Which,
+        timeout: Duration,
+    ) -> Result<bool> {
         let deletes = kvs.iter().map(|kv| {
             let same = Compare::create_revision(kv.key(), CompareOp::Equal, kv.create_revision());
+            let mut unchanged = vec![same];
+            if let Which::Token(_) = which {
+                // A resume changes the token, but not the create revision.
+                unchanged.push(Compare::value(kv.key(), CompareOp::Equal, kv.value()));
+            }
             let delete = TxnOp::delete(kv.key(), None::<DeleteOptions>);
-            TxnOp::txn(Txn::new().when([same]).and_then([delete]))
+            TxnOp::txn(Txn::new().when(unchanged).and_then([delete]))
         });
         let response = self
             .endpoints
@@ -152,26 +149,18 @@ impl Shared {
         // If the request was sent twice, the other copy may have deleted the keys.
         Ok(deleted || response.in_doubt)
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use std::num::NonZeroU32;
-
-    use super::*;
-
-    #[test]
-    fn holders_are_at_the_front_of_the_queue() {
-        let permit = Mode::Permit { limit: NonZeroU32::new(2).unwrap() };
-        let (x, s, p) = (Mode::Exclusive, Mode::Shared, permit);
-        for (queue, expected) in [
-            (vec![], 0),
-            (vec![x, x, s], 1),
-            (vec![s, s, x, s], 2),
-            (vec![p], 1),
-            (vec![p, p, p], 2),
-        ] {
-            assert_eq!(count_holders(queue.clone().into_iter()), expected, "{queue:?}");
+    /// Deletes the linger records of deleted claims. After a failure, they expire with their leases.
+    async fn delete_linger_records(&self, keys: &Keys, claims: &[&KeyValue], timeout: Duration) {
+        let moved = claims.iter().filter(|kv| has_moved(kv));
+        let deletes = moved.map(|kv| {
+            let delete = TxnOp::delete(keys.linger_record(kv.key()), None);
+            let is_deleted = Compare::version(kv.key(), CompareOp::Equal, 0);
+            TxnOp::txn(Txn::new().when([is_deleted]).and_then([delete]))
+        });
+        let deletes: Vec<_> = deletes.collect();
+        if !deletes.is_empty() {
+            let _ = self.endpoints.txn(None, Txn::new().and_then(deletes), timeout).await;
         }
     }
 }

@@ -1,12 +1,16 @@
-//! Reads and raises watermarks.
+//! Reads, raises, removes and lists watermarks.
 
 use std::sync::Arc;
 
-use etcd_client::{Client, Compare, CompareOp, GetResponse, Txn, TxnOp, TxnOpResponse};
-use lockkit_core::{Error, Key, Result};
+use etcd_client::{Client, Compare, CompareOp, GetOptions, GetResponse, Txn, TxnOp, TxnOpResponse};
+use lockkit_core::listing::{behind, stored_prefix};
+use lockkit_core::{Error, Key, Result, encoding};
 
-use crate::format::{value, watermark_key};
+use crate::format::{value, watermark_key, watermark_prefix};
 use crate::shared::Shared;
+
+/// How many names one request of a listing reads.
+const PAGE_SIZE: i64 = 1000;
 
 impl Shared {
     pub(crate) async fn watermark(&self, name: &Key) -> Result<u64> {
@@ -29,6 +33,41 @@ impl Shared {
             // Text that is not a number can compare as greater too.
             [TxnOpResponse::Get(higher)] => parse(name, higher).map(drop),
             _ => Ok(()),
+        }
+    }
+
+    pub(crate) async fn remove_watermark(&self, name: &Key) -> Result<bool> {
+        let key = &watermark_key(&self.prefix, name)[..];
+        let delete =
+            |client: Arc<Client>| async move { client.kv_client().delete(key, None).await };
+        let response = self.endpoints.call(self.core.op_timeout(), delete).await?;
+        // If the request was sent twice, the other copy may have deleted the key.
+        Ok(response.value.deleted() > 0 || response.in_doubt)
+    }
+
+    pub(crate) async fn list_watermarks(&self, name_prefix: &str) -> Result<Vec<Key>> {
+        let prefix = watermark_prefix(&self.prefix);
+        let mut from = [&prefix, stored_prefix(name_prefix).as_bytes()].concat();
+        let end = behind(&from);
+        let mut names = Vec::new();
+        loop {
+            let get = |client: Arc<Client>| {
+                let options = GetOptions::new()
+                    .with_range(end.clone())
+                    .with_keys_only()
+                    .with_limit(PAGE_SIZE);
+                let from = from.clone();
+                async move { client.kv_client().get(from, Some(options)).await }
+            };
+            let page = self.endpoints.call(self.core.op_timeout(), get).await?.value;
+            let decoded = page.kvs().iter().filter_map(|kv| {
+                encoding::decode(std::str::from_utf8(kv.key().strip_prefix(&prefix[..])?).ok()?)
+            });
+            names.extend(decoded.filter(|name| name.starts_with(name_prefix)).flat_map(Key::new));
+            match page.kvs().last().filter(|_| page.more()) {
+                Some(last) => from = [last.key(), &[0]].concat(),
+                None => return Ok(names),
+            }
         }
     }
 }

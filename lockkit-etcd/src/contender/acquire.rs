@@ -48,6 +48,12 @@ impl EtcdContender {
                     None => continue,
                 },
             };
+            if view.own.is_none() || matches!(view.position, Position::Blocked(_)) {
+                self.stored = view.own;
+                if self.delete_overdue_in(&view, deadline).await? {
+                    continue;
+                }
+            }
             if view.own.is_none()
                 && let Some(other) = self.incompatible_mode(&view)
             {
@@ -57,7 +63,6 @@ impl EtcdContender {
             if stage == Stage::First && matches!(view.position, Position::Blocked(_)) {
                 // `lockkit-core` retries immediately with `Stage::Wait`, which creates the watch.
                 let holder = self.holder(view.oldest.as_ref());
-                self.stored = view.own;
                 self.cached_view = Some((view, Instant::now()));
                 return Ok(busy(Wake::never(), holder));
             }
@@ -127,6 +132,17 @@ impl EtcdContender {
                 },
             };
             self.stored = view.own;
+            let deleted_overdue = match (&view.position, view.own, self.claim.mode) {
+                (Position::Unblocked, ..) => false,
+                // Counting the permits reads only the oldest one.
+                (_, None, Mode::Permit { .. }) => {
+                    Box::pin(self.delete_overdue(&view, deadline)).await?
+                }
+                _ => self.delete_overdue_in(&view, deadline).await?,
+            };
+            if deleted_overdue {
+                continue;
+            }
             let holder = || self.holder(view.oldest.as_ref());
             if view.own.is_none() {
                 match (self.incompatible_mode(&view), holder()) {

@@ -112,7 +112,7 @@ impl EtcdContender {
         }
     }
 
-    fn on_create_error(
+    pub(super) fn on_create_error(
         &mut self,
         error: CallError,
         lease: &Arc<ServerLease>,
@@ -130,7 +130,7 @@ impl EtcdContender {
     }
 
     /// Sends a transaction that may create the key on `lease`.
-    async fn send_create(
+    pub(super) async fn send_create(
         &mut self,
         txn: Txn,
         lease: &Arc<ServerLease>,

@@ -1,11 +1,14 @@
-//! Acquires, renews and releases one claim.
+//! Acquires, renews, releases and resumes one claim.
 //!
 //! A claim is one etcd key, attached to a shared lease. The keys of a lock form a queue in order of
 //! their create revisions.
 
 mod acquire;
 mod create;
+mod linger;
 mod migrate;
+mod overdue;
+mod resume;
 mod txn;
 
 use std::sync::Arc;
@@ -15,7 +18,8 @@ use async_trait::async_trait;
 use etcd_client::{Txn, TxnResponse};
 use lockkit_core::support::CallerRuntime;
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Error, Mode, Released, Renewal, Result, Stage,
+    Attempt, BootInstant, Claim, Contender, Error, Mode, Released, Renewal, Result, Resumption,
+    Stage, Token,
 };
 use tokio::time::Instant;
 
@@ -25,6 +29,7 @@ use crate::notify::WatchHandle;
 use crate::session::{Acknowledgement, HeldKey, KeySuffix, LeaseRef, ServerLease};
 use crate::shared::Shared;
 use acquire::Refusal;
+use overdue::LingerCheck;
 use txn::{ClaimTxns, QueueView, StoredKey};
 
 #[derive(Debug)]
@@ -33,11 +38,13 @@ pub(crate) struct EtcdContender {
     claim: Claim,
     caller: CallerRuntime,
     txns: ClaimTxns,
-    /// Always `Some` until `drop`.
+    /// `None` if the claim uses the key of a claim that it resumes.
     suffix: Option<KeySuffix>,
     /// Set if the key name must not be reused: a delete may still arrive, or the key outlives this
-    /// claim because of `min_hold`.
+    /// claim because it lingers.
     suffix_tainted: bool,
+    /// Set if the key may belong to another claim, so that a delete must compare its value.
+    hand_off: Option<HandOff>,
     /// The last known state of the claim's key.
     stored: Option<StoredKey>,
     /// Every lease that the key may be attached to.
@@ -51,6 +58,16 @@ pub(crate) struct EtcdContender {
     cached_view: Option<(QueueView, Instant)>,
     /// The result of a `try_acquire` that has yet to delete its key.
     refusal: Option<Refusal>,
+    linger_check: LingerCheck,
+}
+
+/// Why two claims may use the same key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum HandOff {
+    /// This claim has resumed another, or has tried to.
+    Resumed,
+    /// This claim may be lingering, so another can resume it at any time.
+    Lingering,
 }
 
 impl EtcdContender {
@@ -65,6 +82,7 @@ impl EtcdContender {
             txns,
             suffix: Some(suffix),
             suffix_tainted: false,
+            hand_off: None,
             stored: None,
             lease_refs: Vec::new(),
             in_doubt: false,
@@ -72,6 +90,7 @@ impl EtcdContender {
             watch: None,
             cached_view: None,
             refusal: None,
+            linger_check: LingerCheck::default(),
         }
     }
 
@@ -93,6 +112,7 @@ impl EtcdContender {
         Ok(value
             .kvs()
             .first()
+            .filter(|kv| value::has_token(kv.value(), self.claim.token))
             .map(|kv| StoredKey { created: kv.create_revision(), lease: kv.lease() }))
     }
 
@@ -152,7 +172,9 @@ impl EtcdContender {
 
     /// The claim's key and the TTL of its lease, unless the key has to move or may have moved.
     fn batchable_key(&self) -> Option<(HeldKey, Duration)> {
-        let stored = self.stored.filter(|_| self.lease_refs.len() == 1)?;
+        let may_have_moved =
+            self.lease_refs.len() != 1 || self.hand_off == Some(HandOff::Lingering);
+        let stored = self.stored.filter(|_| !may_have_moved)?;
         let lease = Arc::clone(self.lease(stored.lease).filter(|lease| !lease.is_retired())?);
         let (key, ttl) = (self.txns.own_key.clone(), lease.ttl());
         Some((HeldKey { key, created: stored.created, lease }, ttl))
@@ -185,16 +207,11 @@ impl EtcdContender {
     async fn delete_key(&mut self, timeout: Duration) -> Result<Released> {
         // Set before the request, in case this future is dropped.
         let was_tainted = std::mem::replace(&mut self.suffix_tainted, true);
-        let key = &self.txns.own_key[..];
-        let delete = |etcd: Arc<etcd_client::Client>| async move {
-            etcd.kv_client().delete(key, None).await
-        };
-        let call = self.shared.endpoints.call_from(self.caller.for_request(), timeout, delete);
-        let deleted = match call.await {
+        let deleted = match self.send_delete(timeout).await {
             Ok(response) => {
                 self.suffix_tainted = was_tainted || response.in_doubt;
                 // If the request was sent twice, the other copy may have deleted the key.
-                response.value.deleted() > 0 || response.in_doubt
+                response.value || response.in_doubt
             }
             Err(error) => {
                 self.suffix_tainted = was_tainted || error.in_doubt;
@@ -206,6 +223,22 @@ impl EtcdContender {
         self.cached_view = None;
         self.lease_refs.clear();
         Ok(if deleted { Released::Freed } else { Released::NotFound })
+    }
+
+    /// The response is whether the request deleted the key.
+    async fn send_delete(&self, timeout: Duration) -> Result<Response<bool>, CallError> {
+        let (key, txns, must_compare) =
+            (&self.txns.own_key[..], &self.txns, self.hand_off.is_some());
+        let delete = |etcd: Arc<etcd_client::Client>| async move {
+            let mut kv = etcd.kv_client();
+            if must_compare {
+                // Boxed, because this rarely used future would enlarge that of every release.
+                Ok(Box::pin(kv.txn(txns.delete_if_own())).await?.succeeded())
+            } else {
+                Ok(kv.delete(key, None).await?.deleted() > 0)
+            }
+        };
+        self.shared.endpoints.call_from(self.caller.for_request(), timeout, delete).await
     }
 }
 
@@ -241,28 +274,13 @@ impl Contender for EtcdContender {
 
     async fn linger(&mut self, rest: Duration, timeout: Duration) -> Result<Option<Released>> {
         self.check_cancelled_create();
-        let deadline = Instant::now() + timeout;
-        let Some(mut stored) = self.stored else { return Ok(Some(Released::NotFound)) };
-        // To keep the lock for the rest of `min_hold`, move the key to a dedicated lease that is
-        // never extended.
-        let lease = self.shared.leases.grant_dedicated(rest, remaining(deadline)).await?;
-        let moved = loop {
-            let moved =
-                self.txn(self.txns.move_to_lease(stored, lease), remaining(deadline)).await?;
-            match self.txns.parse_move(&moved.value, stored, lease)? {
-                // A delayed earlier move was applied first.
-                Some(current) if current.lease != lease => {
-                    stored = current;
-                    self.stored = Some(current);
-                }
-                moved => break moved.is_some(),
-            }
-        };
-        // The name stays occupied until that lease expires.
-        self.suffix_tainted = true;
-        self.stored = None;
-        self.lease_refs.clear();
-        Ok(Some(if moved { Released::Freed } else { Released::NotFound }))
+        self.linger_for(rest, Instant::now() + timeout).await.map(Some)
+    }
+
+    async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
+        self.check_cancelled_create();
+        let Some(from) = from.first() else { return Ok(Resumption::Gone) };
+        self.resume_from(*from, Instant::now() + timeout).await
     }
 }
 

@@ -4,13 +4,14 @@ use std::num::NonZeroU32;
 use std::ops::Range;
 
 use etcd_client::{
-    Compare, CompareOp, GetOptions, GetResponse, KeyValue, PutOptions, ResponseHeader, SortOrder,
-    SortTarget, Txn, TxnOp, TxnOpResponse, TxnResponse,
+    Compare, CompareOp, GetOptions, KeyValue, PutOptions, SortOrder, SortTarget, Txn, TxnOp,
+    TxnOpResponse, TxnResponse,
 };
 use lockkit_core::{Claim, Mode, Token};
 
 use crate::error::{BackendError, missing_field};
-use crate::format::{Keys, value};
+use crate::format::claim::has_moved;
+use crate::format::{Keys, LingerRecord, value};
 use crate::notify::WatchTarget;
 
 /// The transactions of one claim.
@@ -45,11 +46,34 @@ pub(crate) enum Position {
 #[derive(Debug)]
 pub(crate) struct QueueView {
     pub(crate) revision: i64,
+    /// The Raft term of the response, or 0 if the server reported none.
+    pub(crate) term: u64,
+    /// The highest mod revision of the keys that were read and may be lingering.
+    pub(crate) last_move: Option<i64>,
     /// The claim's own key, if it exists.
     pub(crate) own: Option<StoredKey>,
     pub(crate) position: Position,
     /// The oldest key in the queue, if there is one and it was read.
     pub(crate) oldest: Option<KeyValue>,
+}
+
+impl QueueView {
+    /// A view that has only what all responses provide. `results` are those of `response`.
+    fn new(response: &TxnResponse, results: &[TxnOpResponse]) -> Result<Self, BackendError> {
+        let header = response.header().filter(|header| header.revision() > 0);
+        let header = header.ok_or_else(|| missing_field("a revision"))?;
+        Ok(Self {
+            revision: header.revision(),
+            term: header.raft_term(),
+            last_move: read_keys(results)
+                .filter(|kv| has_moved(kv))
+                .map(KeyValue::mod_revision)
+                .max(),
+            own: None,
+            position: Position::Unknown,
+            oldest: None,
+        })
+    }
 }
 
 /// Options for [`ClaimTxns::create_if_free`].
@@ -70,6 +94,11 @@ impl ClaimTxns {
     pub(crate) fn new(keys: Keys, claim: &Claim, suffix: &str, value: Vec<u8>) -> Self {
         let own_key = keys.claim(claim.mode, suffix);
         Self { keys, mode: claim.mode, token: claim.token, own_key, value }
+    }
+
+    /// Uses the key of another claim from now on, with this value.
+    pub(crate) fn adopt(&mut self, key: &[u8], value: Vec<u8>) {
+        (self.own_key, self.value) = (key.to_vec(), value);
     }
 
     /// Atomically joins the queue and reads the predecessors. If the claim's key already exists, it
@@ -134,17 +163,47 @@ impl ClaimTxns {
     }
 
     /// Attaches the claim's key to another lease, which keeps its create revision. The comparisons
-    /// stop a delayed request from re-creating the key or undoing a later move.
+    /// stop a delayed request from re-creating the key, undoing a later move, or moving the key
+    /// after another claim has resumed it.
     pub(crate) fn move_to_lease(&self, stored: StoredKey, lease: i64) -> Txn {
-        let put = PutOptions::new().with_lease(lease).with_ignore_value();
+        self.move_to_lease_with(stored, lease, None)
+    }
+
+    /// Like [`move_to_lease`](Self::move_to_lease), and writes `record` at the same revision.
+    pub(crate) fn move_to_lease_with(
+        &self,
+        stored: StoredKey,
+        lease: i64,
+        record: Option<LingerRecord>,
+    ) -> Txn {
         let key = || self.own_key.clone();
+        let on_lease = || PutOptions::new().with_lease(lease);
+        let mut puts = vec![TxnOp::put(key(), Vec::new(), Some(on_lease().with_ignore_value()))];
+        puts.extend(record.map(|record| {
+            TxnOp::put(self.keys.linger_record(&self.own_key), record.encode(), Some(on_lease()))
+        }));
         Txn::new()
             .when([
                 Compare::create_revision(key(), CompareOp::Equal, stored.created),
                 Compare::lease(key(), CompareOp::Equal, stored.lease),
+                self.has_own_value(),
             ])
-            .and_then([TxnOp::put(key(), Vec::new(), Some(put))])
+            .and_then(puts)
             .or_else([self.get_own_key()])
+    }
+
+    /// Writes the [adopted](Self::adopt) key, if it has been lingering since revision `modified`.
+    pub(crate) fn take_over(&self, modified: i64, lease: i64) -> Txn {
+        let record = self.keys.linger_record(&self.own_key);
+        let unchanged = |key: &[u8]| Compare::mod_revision(key, CompareOp::Equal, modified);
+        Txn::new()
+            .when([unchanged(&self.own_key), unchanged(&record)])
+            .and_then([self.put(lease), TxnOp::delete(record, None)])
+    }
+
+    /// Deletes the claim's key unless it belongs to another claim.
+    pub(crate) fn delete_if_own(&self) -> Txn {
+        Txn::new().when([self.has_own_value()]).and_then([TxnOp::delete(&self.own_key[..], None)])
     }
 
     /// Returns the claim's key after [`move_to_lease`](Self::move_to_lease), if it still exists.
@@ -161,7 +220,7 @@ impl ClaimTxns {
             [TxnOpResponse::Get(own)] => Ok(own
                 .kvs()
                 .first()
-                .filter(|kv| kv.create_revision() == stored.created)
+                .filter(|kv| kv.create_revision() == stored.created && kv.value() == self.value)
                 .map(|kv| StoredKey { lease: kv.lease(), ..stored })),
             _ => Err(missing_field("an operation result")),
         }
@@ -170,6 +229,10 @@ impl ClaimTxns {
     fn put(&self, lease: i64) -> TxnOp {
         let options = PutOptions::new().with_lease(lease);
         TxnOp::put(self.own_key.clone(), self.value.clone(), Some(options))
+    }
+
+    fn has_own_value(&self) -> Compare {
+        Compare::value(self.own_key.clone(), CompareOp::Equal, self.value.clone())
     }
 
     fn get_own_key(&self) -> TxnOp {
@@ -229,12 +292,12 @@ impl ClaimTxns {
         response: &TxnResponse,
         lease: i64,
     ) -> Result<QueueView, BackendError> {
-        let revision = parse_revision(response)?;
         let results = response.op_responses();
         if !response.succeeded() {
-            return self.parse_view(revision, &results, None);
+            return self.parse_view(response, &results, None);
         }
-        let own = StoredKey { created: revision, lease };
+        let view = QueueView::new(response, &results)?;
+        let own = StoredKey { created: view.revision, lease };
         let (oldest, position) = match &results[..] {
             [_, TxnOpResponse::Get(oldest), rest @ ..] => {
                 (oldest.kvs().first().cloned(), self.parse_position(rest, own.created))
@@ -242,7 +305,7 @@ impl ClaimTxns {
             // `create_if_free` reads no predecessors: its success implies that none blocks.
             _ => (None, Position::Unblocked),
         };
-        Ok(QueueView { revision, own: Some(own), position, oldest })
+        Ok(QueueView { own: Some(own), position, oldest, ..view })
     }
 
     /// Parses the response to [`read_queue`](Self::read_queue).
@@ -252,7 +315,7 @@ impl ClaimTxns {
         created: i64,
     ) -> Result<QueueView, BackendError> {
         let created = response.succeeded().then_some(created);
-        self.parse_view(parse_revision(response)?, &response.op_responses(), created)
+        self.parse_view(response, &response.op_responses(), created)
     }
 
     /// Parses the response to [`count`](Self::count). The count is `None` if the queue contains a
@@ -262,7 +325,7 @@ impl ClaimTxns {
         response: &TxnResponse,
     ) -> Result<(QueueView, Option<i64>), BackendError> {
         let results = response.op_responses();
-        let view = self.parse_view(parse_revision(response)?, &results, None)?;
+        let view = self.parse_view(response, &results, None)?;
         match &results[..] {
             [.., TxnOpResponse::Get(count)] => {
                 Ok((view, response.succeeded().then(|| count.count())))
@@ -273,7 +336,7 @@ impl ClaimTxns {
 
     fn parse_view(
         &self,
-        revision: i64,
+        response: &TxnResponse,
         results: &[TxnOpResponse],
         created: Option<i64>,
     ) -> Result<QueueView, BackendError> {
@@ -293,15 +356,11 @@ impl ClaimTxns {
         let own = own.map(|kv| StoredKey { created: kv.create_revision(), lease: kv.lease() });
         let position =
             created.map_or(Position::Unknown, |created| self.parse_position(rest, created));
-        Ok(QueueView { revision, own, position, oldest })
+        Ok(QueueView { own, position, oldest, ..QueueView::new(response, results)? })
     }
 
     fn parse_position(&self, results: &[TxnOpResponse], created: i64) -> Position {
-        let gets = results.iter().filter_map(|result| match result {
-            TxnOpResponse::Get(get) => Some(get),
-            _ => None,
-        });
-        let older = gets.flat_map(GetResponse::kvs).filter(|kv| kv.create_revision() < created);
+        let older = read_keys(results).filter(|kv| kv.create_revision() < created);
         let older = older.map(|kv| (kv.create_revision(), kv.key().to_vec()));
         position_after(self.mode, older.collect(), created, &self.keys)
     }
@@ -360,12 +419,12 @@ fn absent(key: &[u8]) -> Compare {
     Compare::version(key, CompareOp::Equal, 0)
 }
 
-fn parse_revision(response: &TxnResponse) -> Result<i64, BackendError> {
-    response
-        .header()
-        .map(ResponseHeader::revision)
-        .filter(|revision| *revision > 0)
-        .ok_or_else(|| missing_field("a revision"))
+/// All keys that a transaction has read.
+fn read_keys(results: &[TxnOpResponse]) -> impl Iterator<Item = &KeyValue> {
+    results.iter().flat_map(|result| match result {
+        TxnOpResponse::Get(get) => get.kvs(),
+        _ => &[],
+    })
 }
 
 #[cfg(test)]
@@ -443,6 +502,29 @@ mod tests {
         assert!(server.delete(&txns.own_key).unwrap());
         let gone = client.txn(txns.move_to_lease(on_three, one)).await.unwrap();
         assert_eq!(txns.parse_move(&gone, on_three, one).unwrap(), None);
+    }
+
+    /// A client that resumes its own claim puts the key back on the lease that the move compares.
+    #[tokio::test]
+    async fn delayed_requests_do_not_affect_a_resumed_claim() {
+        let (server, mut client, old) = start_server(Mode::Exclusive).await;
+        let [shared, dedicated] = [0; 2].map(|_| server.grant(Duration::from_secs(60)).unwrap());
+        let response = client.txn(old.enqueue(shared)).await.unwrap();
+        let stored = old.parse_create(&response, shared).unwrap().own.unwrap();
+        let record = LingerRecord { term: 1, end: SystemTime::now() };
+        let linger = old.move_to_lease_with(stored, dedicated, Some(record));
+        let revision = client.txn(linger.clone()).await.unwrap().header().unwrap().revision();
+
+        let mut new = old.clone();
+        let claim = Claim::new(Key::new("a").unwrap(), Mode::Exclusive, Duration::from_secs(30));
+        new.adopt(&old.own_key, value::resumed(&claim, &old.value));
+        assert!(client.txn(new.take_over(revision, shared)).await.unwrap().succeeded());
+        let resumed = server.keys("p").unwrap();
+
+        let late = client.txn(linger).await.unwrap();
+        assert_eq!(old.parse_move(&late, stored, dedicated).unwrap(), None);
+        client.txn(old.delete_if_own()).await.unwrap();
+        assert_eq!(server.keys("p").unwrap(), resumed);
     }
 
     #[tokio::test]

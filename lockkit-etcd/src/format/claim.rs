@@ -2,6 +2,7 @@
 //! to a nested name or to an application, so they are never listed or deleted.
 
 use etcd_client::KeyValue;
+use lockkit_core::Mode;
 
 use super::{Keys, value};
 
@@ -35,4 +36,49 @@ pub(crate) fn has_lease_suffix(kv: &KeyValue) -> bool {
 
 fn suffix(kv: &KeyValue) -> &[u8] {
     kv.key().rsplit(|byte| *byte == b'/').next().unwrap_or_default()
+}
+
+/// Whether `kv` was written again after its creation, as every lingering claim was.
+pub(crate) fn has_moved(kv: &KeyValue) -> bool {
+    kv.mod_revision() > kv.create_revision()
+}
+
+/// The keys of `queue`, which is sorted by create revision, that no older key blocks.
+pub(crate) fn holders_in<'a>(keys: &Keys, queue: &'a [KeyValue]) -> &'a [KeyValue] {
+    &queue[..count_holders(queue.iter().map(|kv| keys.mode(kv.key())))]
+}
+
+/// Counts the holders in a queue, given the modes of its claims from oldest to newest.
+fn count_holders(modes: impl Iterator<Item = Mode>) -> usize {
+    let mut modes = modes.peekable();
+    match modes.peek().copied() {
+        None => 0,
+        Some(Mode::Shared) => modes.take_while(|mode| *mode == Mode::Shared).count(),
+        Some(Mode::Permit { limit }) => {
+            modes.count().min(usize::try_from(limit.get()).unwrap_or(usize::MAX))
+        }
+        Some(_) => 1,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU32;
+
+    use super::*;
+
+    #[test]
+    fn holders_are_at_the_front_of_the_queue() {
+        let permit = Mode::Permit { limit: NonZeroU32::new(2).unwrap() };
+        let (x, s, p) = (Mode::Exclusive, Mode::Shared, permit);
+        for (queue, expected) in [
+            (vec![], 0),
+            (vec![x, x, s], 1),
+            (vec![s, s, x, s], 2),
+            (vec![p], 1),
+            (vec![p, p, p], 2),
+        ] {
+            assert_eq!(count_holders(queue.clone().into_iter()), expected, "{queue:?}");
+        }
+    }
 }

@@ -33,13 +33,22 @@ pub(crate) fn probe_key(prefix: &Prefix) -> Vec<u8> {
 
 /// The key of a watermark. It sorts after all claims, and is under the base of no lock.
 pub(crate) fn watermark_key(prefix: &Prefix, name: &Key) -> Vec<u8> {
-    [prefix.as_bytes(), &[RESERVED_BYTE], b"watermark:", name.encoded().as_bytes()].concat()
+    [&watermark_prefix(prefix), name.encoded().as_bytes()].concat()
 }
+
+/// The part of a watermark's key that precedes its encoded name.
+pub(crate) fn watermark_prefix(prefix: &Prefix) -> Vec<u8> {
+    [prefix.as_bytes(), &[RESERVED_BYTE], b"watermark:"].concat()
+}
+
+/// Follows the prefix in the key of a linger record.
+const LINGER_MARKER: &[u8] = b"\xFFlinger:";
 
 /// The keys of one lock.
 #[derive(Debug, Clone)]
 pub(crate) struct Keys {
     base: Arc<[u8]>,
+    prefix_len: usize,
 }
 
 impl Keys {
@@ -60,7 +69,8 @@ impl Keys {
     }
 
     fn of_stored_name(prefix: &Prefix, name: &str) -> Self {
-        Self { base: [prefix.as_bytes(), name.as_bytes(), b"/"].concat().into() }
+        let base = [prefix.as_bytes(), name.as_bytes(), b"/"].concat().into();
+        Self { base, prefix_len: prefix.as_bytes().len() }
     }
 
     /// Whether `key` belongs to this lock, and not to a nested name or a longer prefix.
@@ -89,6 +99,24 @@ impl Keys {
         end.pop();
         end.push(b'0');
         self.base.to_vec()..end
+    }
+
+    /// The key of the linger record of the claim with this key. It is under the base of no lock.
+    pub(crate) fn linger_record(&self, claim: &[u8]) -> Vec<u8> {
+        let rest = claim.get(self.prefix_len..).unwrap_or_default();
+        [&self.base[..self.prefix_len], LINGER_MARKER, rest].concat()
+    }
+
+    /// The inverse of [`linger_record`](Self::linger_record).
+    pub(crate) fn claim_of_linger_record(&self, record: &[u8]) -> Vec<u8> {
+        let rest = record.get(self.prefix_len + LINGER_MARKER.len()..).unwrap_or_default();
+        [&self.base[..self.prefix_len], rest].concat()
+    }
+
+    /// The range that contains the linger records of all claims of the lock.
+    pub(crate) fn linger_records(&self) -> Range<Vec<u8>> {
+        let all = self.all();
+        self.linger_record(&all.start)..self.linger_record(&all.end)
     }
 
     /// The range of the keys with this mode marker.
@@ -174,6 +202,11 @@ mod tests {
         let all = keys.all();
         assert_eq!(all.start, base.as_bytes());
         assert_eq!(all.end, b"lockkit:order%2F1%20%C3%A90");
+        let claim = keys.claim(Mode::Shared, SUFFIX);
+        let record = keys.linger_record(&claim);
+        assert_eq!(record, b"lockkit:\xFFlinger:order%2F1%20%C3%A9/~s-0123456789abcdef-0");
+        assert!(keys.linger_records().contains(&record));
+        assert_eq!(keys.claim_of_linger_record(&record), claim);
     }
 
     #[test]

@@ -2,12 +2,14 @@
 
 pub(crate) mod claim;
 mod keys;
+mod linger;
 pub(crate) mod value;
 
 use etcd_client::KeyValue;
 use lockkit_core::Holder;
 
-pub(crate) use keys::{Keys, probe_key, watermark_key};
+pub(crate) use keys::{Keys, probe_key, watermark_key, watermark_prefix};
+pub(crate) use linger::LingerRecord;
 
 /// Describes the claim stored in `kv`.
 pub(crate) fn holder(keys: &Keys, kv: &KeyValue) -> Holder {

@@ -8,7 +8,18 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use lockkit_core::{Claim, Token};
 
 pub(crate) fn encode(claim: &Claim, now: SystemTime) -> Vec<u8> {
-    let millis = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+    encode_at(claim, now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis())
+}
+
+/// The value with which `claim` resumes the claim `previous`, whose creation time it keeps.
+pub(crate) fn resumed(claim: &Claim, previous: &[u8]) -> Vec<u8> {
+    match decode(previous) {
+        Some(value) if value.token == claim.token => previous.to_vec(),
+        value => encode_at(claim, value.and_then(|value| value.claimed_at).unwrap_or(0).into()),
+    }
+}
+
+fn encode_at(claim: &Claim, millis: u128) -> Vec<u8> {
     let label = claim.label.as_deref().unwrap_or_default();
     format!("{}:{millis}:{label}", claim.token).into_bytes()
 }

@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::LeaseGrantResponse;
+use etcd_client::{LeaseGrantResponse, ResponseHeader};
 use lockkit_core::support::{Mutex, RenewalBatcher};
 use lockkit_core::{BootInstant, Error, Result};
 use tokio::time;
@@ -71,9 +71,14 @@ impl Leases {
         }
     }
 
-    /// Returns the ID of a new lease that is neither shared nor extended.
-    pub(crate) async fn grant_dedicated(&self, ttl: Duration, timeout: Duration) -> Result<i64> {
-        Ok(self.request_grant(whole_seconds(ttl), timeout).await?.value.id())
+    /// Returns the ID of a new lease that is neither shared nor extended, and the current Raft term.
+    pub(crate) async fn grant_dedicated(
+        &self,
+        ttl: Duration,
+        timeout: Duration,
+    ) -> Result<(i64, u64)> {
+        let granted = self.request_grant(whole_seconds(ttl), timeout).await?.value;
+        Ok((granted.id(), granted.header().map_or(0, ResponseHeader::raft_term)))
     }
 
     async fn request_grant(

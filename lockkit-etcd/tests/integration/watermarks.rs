@@ -1,7 +1,10 @@
 //! The stored form of watermarks, and the permissions that they need.
 
-use conformance_tests::servers::Etcd;
-use lockkit_core::{DistributedLock, Error, Key, Which};
+use std::time::Duration;
+
+use conformance_tests::servers::{Data, Etcd};
+use etcd_client::{Client, Txn, TxnOp};
+use lockkit_core::{DistributedLock, Error, JobOutcome, Key, LockExt, Request, Which};
 
 use crate::clients::*;
 
@@ -25,6 +28,26 @@ async fn a_role_for_the_prefix_covers_watermarks() {
     // Frozen: other versions of lockkit read this format.
     assert_eq!((&stored.key[..], &stored.value[..]), (STORED, &b"0000000000000000010"[..]));
     assert_eq!((stored.lease, lock.list("", None).await.unwrap().keys), (0, Vec::new()));
+    assert_eq!(lock.list_watermarks("cut/").await.unwrap(), [name()]);
+    assert!(lock.remove_watermark(&name()).await.unwrap());
+    assert!(!lock.remove_watermark(&name()).await.unwrap());
+    assert_eq!(server.keys(PREFIX).unwrap(), []);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_listing_has_several_pages() {
+    let server = Etcd::start().unwrap();
+    let names: Vec<_> = (0..1100).map(|n| Key::new(format!("job@{n:04}")).unwrap()).collect();
+    let mut etcd = Client::connect([server.address().to_string()], None).await.unwrap();
+    for part in names.chunks(100) {
+        let key = |name: &Key| [b"t:\xFFwatermark:", name.encoded().as_bytes()].concat();
+        let puts = part.iter().map(|name| TxnOp::put(key(name), "0000000000000000001", None));
+        etcd.txn(Txn::new().and_then(puts.collect::<Vec<_>>())).await.unwrap();
+    }
+    let lock = client(&[server.address()], "op_timeout=9s");
+    lock.raise_watermark(&name(), 1).await.unwrap();
+    assert_eq!(lock.list_watermarks("job@").await.unwrap(), names);
+    assert_eq!(lock.list_watermarks("").await.unwrap().len(), names.len() + 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -48,4 +71,23 @@ async fn a_forced_release_of_the_prefix_keeps_a_watermark() {
     server.put([b"app/", STORED].concat(), "0000000000000000010", 0).unwrap();
     let lock = unprefixed_client(&server, "op_timeout=9s");
     assert!(!lock.force_release(&Key::new("app").unwrap(), Which::Whoever).await.unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_record_survives_its_client_and_a_restart() {
+    let server = Etcd::start().unwrap();
+    let run = async || {
+        let lock = client(&[server.address()], "op_timeout=9s");
+        let request = Request::new("daily").timeout(Duration::from_secs(20));
+        let period = Duration::from_secs(24 * 3600);
+        let outcome = lock.once_per(request, period, |_| async { Ok::<_, Error>(()) }).await;
+        assert!(lock.close(Duration::from_secs(20)).await);
+        outcome.unwrap()
+    };
+    assert_eq!(run().await, JobOutcome::Ran(()));
+    let done = run().await;
+    assert!(matches!(done, JobOutcome::AlreadyDone { .. }), "{done:?}");
+    server.process().kill().unwrap();
+    server.process().start_again(Data::Kept).unwrap();
+    assert_eq!(run().await, done);
 }

@@ -1,0 +1,46 @@
+//! Leaves a claim to expire, for `min_hold` or a detach.
+
+use std::time::{Duration, SystemTime};
+
+use lockkit_core::{Error, Released, Result};
+use tokio::time::Instant;
+
+use super::{EtcdContender, HandOff, remaining};
+use crate::format::LingerRecord;
+
+impl EtcdContender {
+    /// Moves the key to a dedicated lease that is never extended, and writes its linger record.
+    pub(super) async fn linger_for(
+        &mut self,
+        rest: Duration,
+        deadline: Instant,
+    ) -> Result<Released> {
+        let Some(mut stored) = self.stored else { return Ok(Released::NotFound) };
+        let end = SystemTime::now().checked_add(rest);
+        let (lease, term) = self.shared.leases.grant_dedicated(rest, remaining(deadline)).await?;
+        let mut record = end.map(|end| LingerRecord { term, end });
+        // Set before the request, which may take effect even if it fails. The name stays occupied
+        // until the lease expires, or for as long as another claim resumes this one.
+        self.suffix_tainted = true;
+        self.hand_off = Some(HandOff::Lingering);
+        let moved = loop {
+            let txn = self.txns.move_to_lease_with(stored, lease, record);
+            let response = match self.txn(txn, remaining(deadline)).await.map_err(Error::from) {
+                // `min_hold` also works for a role that covers only the lock's own range.
+                Err(Error::Permission(_)) if record.take().is_some() => continue,
+                response => response?,
+            };
+            match self.txns.parse_move(&response.value, stored, lease)? {
+                // A delayed earlier move was applied first.
+                Some(current) if current.lease != lease => {
+                    stored = current;
+                    self.stored = Some(current);
+                }
+                moved => break moved.is_some(),
+            }
+        };
+        self.stored = None;
+        self.lease_refs.clear();
+        Ok(if moved { Released::Freed } else { Released::NotFound })
+    }
+}
