@@ -184,6 +184,22 @@ impl DistributedLock for ZkLock {
         .await
     }
 
+    async fn remove_watermark(&self, name: &Key) -> Result<bool> {
+        self.query(|store| {
+            let name = name.clone();
+            async move { store.remove_watermark(&name).await }
+        })
+        .await
+    }
+
+    async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
+        self.query(|store| {
+            let prefix = prefix.to_owned();
+            async move { store.list_watermarks(&prefix).await }
+        })
+        .await
+    }
+
     async fn disconnect(&self) {
         let (store, timeout) = (Arc::clone(&self.store), self.core().op_timeout());
         let closed = self.store.sessions.close();

@@ -1,14 +1,17 @@
-//! Reads and raises watermarks.
+//! Reads, raises, removes and lists watermarks.
 //!
 //! A watermark is the highest number among the names of a node's children. Adding a child can never
 //! lower it, and unlike a change to the node's data, needs only the permissions that locks need.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lockkit_core::{Key, Result};
 use zookeeper_client::{Client, CreateMode, Error as ZkError};
 
-use crate::error::{RequestResult, classify_create};
+use super::list::PAGE_SIZE;
+use crate::error::{RequestResult, classify, classify_create, classify_delete};
+use crate::session::Session;
 use crate::store::{Store, nodes};
 
 impl Store {
@@ -19,10 +22,13 @@ impl Store {
 
     async fn read_watermark(&self, path: &str) -> RequestResult<u64> {
         let session = self.default_session().await?;
+        Ok(values(&self.current_children(&session, path).await?).max().unwrap_or(0))
+    }
+
+    async fn current_children(&self, session: &Session, path: &str) -> RequestResult<Vec<String>> {
         // A deposed leader still responds to `sync`, so only a quorum write rules out a stale read.
-        let barrier = self.quorum_write(&session, Duration::ZERO);
-        let (_, children) = nodes::list_after(barrier, &session, path).await?;
-        Ok(values(&children).max().unwrap_or(0))
+        let barrier = self.quorum_write(session, Duration::ZERO);
+        Ok(nodes::list_after(barrier, session, path).await?.1)
     }
 
     pub(crate) async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
@@ -52,6 +58,67 @@ impl Store {
                 Err(error) => return Err(classify_create(path, error)),
             }
         }
+    }
+
+    pub(crate) async fn remove_watermark(&self, name: &Key) -> Result<bool> {
+        let path = self.namespace.watermark_path(name);
+        // A retry may find nothing, because the response to a delete was lost.
+        let existed = AtomicBool::new(false);
+        self.with_retries(|| self.delete_values(&path, &existed)).await?;
+        Ok(existed.into_inner())
+    }
+
+    async fn delete_values(&self, path: &str, existed: &AtomicBool) -> RequestResult<()> {
+        let session = self.default_session().await?;
+        let mut stored: Vec<_> = values(&self.current_children(&session, path).await?).collect();
+        existed.fetch_or(!stored.is_empty(), Ordering::Relaxed);
+        // The highest goes last, so that no reader sees a lower one.
+        stored.sort_unstable();
+        for value in stored {
+            nodes::delete(&session, &format!("{path}/{value}")).await?;
+        }
+        match session.zk.delete(path, None).await {
+            // A concurrent raise may have added a child. Without permission, the server's clean-up
+            // deletes the empty container.
+            Ok(()) | Err(ZkError::NoNode | ZkError::NotEmpty | ZkError::NoAuth) => Ok(()),
+            Err(error) => Err(classify_delete(path, error)),
+        }
+    }
+
+    pub(crate) async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
+        let children = self.with_retries(|| self.read_parent()).await?;
+        let names = children.iter().filter_map(|child| self.namespace.watermark_name(child));
+        let names: Vec<_> = names.filter(|name| name.as_str().starts_with(prefix)).collect();
+        let mut existing = Vec::new();
+        for page in names.chunks(PAGE_SIZE) {
+            existing.extend(self.with_retries(|| self.filter_existing(page)).await?);
+        }
+        Ok(existing)
+    }
+
+    async fn read_parent(&self) -> RequestResult<Vec<String>> {
+        let (session, parent) = (self.default_session().await?, self.namespace.parent());
+        self.current_children(&session, if parent.is_empty() { "/" } else { parent }).await
+    }
+
+    /// Returns the names whose node has a value. An interrupted raise or removal leaves it empty.
+    async fn filter_existing(&self, names: &[Key]) -> RequestResult<Vec<Key>> {
+        let session = self.default_session().await?;
+        let paths: Vec<_> = names.iter().map(|name| self.namespace.watermark_path(name)).collect();
+        // This may be another session than the one that listed the names, on a server that lags.
+        let barrier = self.quorum_write(&session, Duration::ZERO);
+        // Pipeline the requests: the driver sends each one before it is awaited.
+        let requests: Vec<_> = paths.iter().map(|path| session.zk.list_children(path)).collect();
+        barrier.await.map_err(|error| classify(self.namespace.parent(), error))?;
+        let mut existing = Vec::new();
+        for ((name, path), request) in names.iter().zip(&paths).zip(requests) {
+            match request.await {
+                Ok(children) if values(&children).next().is_some() => existing.push(name.clone()),
+                Ok(_) | Err(ZkError::NoNode) => {}
+                Err(error) => return Err(classify(path, error)),
+            }
+        }
+        Ok(existing)
     }
 }
 

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use lockkit_core::{Attempt, Claim, Contender, Holder, Released, Renewal, Result, Stage, Wake};
+use lockkit_core::{
+    Attempt, BootInstant, Claim, Contender, Holder, Released, Renewal, Result, Stage, Wake,
+};
 use zookeeper_client::Stat;
 
 use crate::client::with_timeout;
@@ -28,6 +30,8 @@ pub(crate) struct ZkContender {
     paths: ClaimPaths,
     /// The claim's node, once the server has confirmed it.
     node: Option<Node>,
+    /// When the claim's latest lease started.
+    lease_start: Option<BootInstant>,
     /// The session of a create request whose outcome is unknown.
     in_doubt: Option<Arc<Session>>,
     /// Set when no node was found for an in-doubt create, which a paused server may still apply.
@@ -77,6 +81,7 @@ impl ZkContender {
             claim,
             paths,
             node: None,
+            lease_start: None,
             in_doubt: None,
             late_create_possible: false,
             registration: None,
@@ -104,11 +109,19 @@ impl ZkContender {
 #[async_trait]
 impl Contender for ZkContender {
     async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
-        with_timeout(timeout, self.attempt_with_retries(stage)).await
+        let attempt = with_timeout(timeout, self.attempt_with_retries(stage)).await?;
+        if let Attempt::Granted { lease, .. } = &attempt {
+            self.lease_start = Some(lease.sent);
+        }
+        Ok(attempt)
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        with_timeout(timeout, self.renew_in_batch(timeout)).await
+        let renewal = with_timeout(timeout, self.renew_in_batch(timeout)).await?;
+        if let Renewal::Extended(lease) = &renewal {
+            self.lease_start = Some(lease.sent);
+        }
+        Ok(renewal)
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {

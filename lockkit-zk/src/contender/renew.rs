@@ -13,10 +13,13 @@ use crate::session::quorum::SharedWrite;
 use crate::session::renewal::{MAX_BATCHED_LABEL_LEN, NodeCheck};
 use crate::store::Retries;
 
-/// A renewal reuses a quorum write younger than the session timeout divided by this value, which is
-/// half a renewal period. Claims that share a write are next renewed at the same time, so they
-/// converge on one write per period.
+/// A scheduled renewal reuses a quorum write younger than the session timeout divided by this value,
+/// which is half a renewal period. Claims that share a write are next renewed at the same time, so
+/// they converge on one write per period.
 const RENEWAL_REUSE_DIVISOR: u32 = 6;
+
+/// Times that differ by less than the session timeout divided by this value count as simultaneous.
+const TOLERANCE_DIVISOR: u32 = 32;
 
 impl ZkContender {
     /// Renews together with the session's other claims where possible.
@@ -71,6 +74,32 @@ impl ZkContender {
     }
 
     fn renewal_write(&self, session: &Session) -> SharedWrite {
-        self.store.quorum_write(session, session.timeout() / RENEWAL_REUSE_DIVISOR)
+        let lease_age = self.lease_start.map_or(Duration::MAX, |at| BootInstant::now().since(at));
+        self.store.quorum_write(session, max_write_age(session.timeout(), lease_age))
+    }
+}
+
+/// How old the quorum write of a renewal may be. Renewals are scheduled for a third of the timeout.
+/// One at another time may come from `Guard::extend`, whose lease must start about now.
+fn max_write_age(timeout: Duration, lease_age: Duration) -> Duration {
+    let tolerance = timeout / TOLERANCE_DIVISOR;
+    if lease_age.abs_diff(timeout / 3) < tolerance {
+        timeout / RENEWAL_REUSE_DIVISOR
+    } else {
+        // A write from before the current lease would shorten it.
+        tolerance.min(lease_age)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_scheduled_renewal_reuses_an_old_write() {
+        let seconds = Duration::from_secs;
+        for (lease_age, expected) in [(1, 1), (10, 3), (31, 16), (33, 16), (40, 3)] {
+            assert_eq!(max_write_age(seconds(96), seconds(lease_age)), seconds(expected));
+        }
     }
 }

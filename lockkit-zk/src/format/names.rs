@@ -66,6 +66,11 @@ impl Namespace {
         format!("{}{}{WATERMARK_SUFFIX}", self.path_prefix, name.encoded())
     }
 
+    /// Decodes the name of a watermark from the name of its node.
+    pub(crate) fn watermark_name(&self, child: &str) -> Option<Key> {
+        Key::new(self.key(child.strip_suffix(WATERMARK_SUFFIX)?)?).ok()
+    }
+
     /// The parent path of all lock nodes, which is empty for the server's root.
     pub(crate) fn parent(&self) -> &str {
         self.path_prefix.rsplit_once('/').map_or("", |(parent, _)| parent)

@@ -107,7 +107,7 @@ mod tests {
         RawNames::new(path_prefix).lock_path(&Key::new(name)?)
     }
 
-    /// Do not change these paths: other libraries and released versions use them.
+    /// Do not change these paths: other libraries use them.
     #[test]
     fn golden_paths() {
         for (path_prefix, name, expected) in [

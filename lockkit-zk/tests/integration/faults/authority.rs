@@ -78,6 +78,21 @@ async fn renewals_share_one_write_that_needs_no_write_permission() {
     assert_eq!(server.metric("zk_watch_count").unwrap(), 1, "the write triggered a watch");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_early_renewal_does_not_reuse_an_old_write() {
+    const TTL: Duration = Duration::from_secs(10);
+    let lock = client(&[server().address()], "ttl=10s&connect_timeout=5s");
+    let mut holder = holding(&lock, "early-renewal").await;
+    for pause in [Duration::ZERO, Duration::ZERO, TTL / 10] {
+        tokio::time::sleep(pause).await;
+        let requested = BootInstant::now();
+        let Renewal::Extended(lease) = holder.renew(TIMEOUT).await.unwrap() else {
+            panic!("the lock was lost")
+        };
+        assert!(lease.sent >= requested, "{:?} too early", requested.since(lease.sent));
+    }
+}
+
 /// A relay to the shared server that turns each reconnect into a request for a new session.
 async fn session_replacing_relay() -> SocketAddr {
     let upstream = server().address();

@@ -1,7 +1,9 @@
 //! The stored form of watermarks, their permissions, and stale servers.
 
-use conformance_tests::servers::{Zookeeper, ZookeeperEnsemble};
-use lockkit_core::{DistributedLock, Error, Key};
+use std::time::Duration;
+
+use conformance_tests::servers::{Data, Zookeeper, ZookeeperEnsemble};
+use lockkit_core::{DistributedLock, Error, JobOutcome, Key, LockExt, Request};
 
 use super::fixture::*;
 
@@ -22,6 +24,25 @@ async fn a_watermark_needs_only_the_permissions_of_a_lock() {
     let node = "/marks/x/p:cut%2Fover%watermark";
     assert_eq!(server().nodes("/marks/x").unwrap(), [node.to_owned(), format!("{node}/10")]);
     assert_eq!(lock.list("", None).await.unwrap().keys, []);
+    assert_eq!(lock.list_watermarks("cut/").await.unwrap(), [name()]);
+    assert!(lock.remove_watermark(&name()).await.unwrap());
+    assert!(!lock.remove_watermark(&name()).await.unwrap());
+    assert!(server().nodes("/marks/x").unwrap_or_default().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_listing_has_several_pages_and_omits_locks_and_empty_nodes() {
+    let lock = open(&format!("zk://{}/many-marks?{LONG_TIMEOUTS}", server().address()));
+    assert_eq!(lock.list_watermarks("").await.unwrap(), []);
+    let names: Vec<_> = (0..110).map(|n| Key::new(format!("job@{n:03}")).unwrap()).collect();
+    for name in names.iter().chain([&name()]) {
+        lock.raise_watermark(name, 1).await.unwrap();
+    }
+    assert!(server().create("/many-marks/lockkit:job%40empty%watermark", "").unwrap());
+    let _held = must_acquire(&lock, "job@lock").await;
+    let mut listed = lock.list_watermarks("job@").await.unwrap();
+    listed.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
+    assert_eq!(listed, names);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -54,4 +75,23 @@ async fn a_deposed_leader_returns_no_stale_watermark() {
     current.raise_watermark(&name(), 2).await.unwrap();
     let read = stale.watermark(&name()).await;
     assert!(matches!(read, Err(Error::Unavailable(_))), "a stale watermark: {read:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_record_survives_its_client_and_a_restart() {
+    let server = Zookeeper::start().unwrap();
+    let run = async || {
+        let lock = client(&[server.address()], LONG_TIMEOUTS);
+        let request = Request::new("daily").timeout(Duration::from_secs(20));
+        let period = Duration::from_secs(24 * 3600);
+        let outcome = lock.once_per(request, period, |_| async { Ok::<_, Error>(()) }).await;
+        assert!(lock.close(Duration::from_secs(20)).await);
+        outcome.unwrap()
+    };
+    assert_eq!(run().await, JobOutcome::Ran(()));
+    let done = run().await;
+    assert!(matches!(done, JobOutcome::AlreadyDone { .. }), "{done:?}");
+    server.process().kill().unwrap();
+    server.process().start_again(Data::Kept).unwrap();
+    assert_eq!(run().await, done);
 }
