@@ -35,6 +35,8 @@ fn a_busy_key_exits_with_the_conflict_code() {
         (&["--wait", "800ms"], 75, 800),
         (&["--no-wait", "--conflict-exit-code", "0"], 0, 0),
         (&["--wait", "0s", "--conflict-exit-code", "99"], 99, 0),
+        (&["-sn"], 75, 0),
+        (&["-w", "0.8", "-E", "1"], 1, 800),
     ] {
         let start = Instant::now();
         let output = sandbox.run(flags, "touch started").wait();
@@ -90,6 +92,26 @@ fn on_busy_skip_exits_silently() {
     assert_eq!(first.wait().code, Some(0));
     let output = sandbox.run(&["--on-busy", "skip"], "exit 4").wait();
     assert_eq!(output.code, Some(4), "{}", output.stderr);
+}
+
+#[test]
+fn verbose_reports_each_step_on_stderr() {
+    let sandbox = Sandbox::new();
+    let first = holder(&sandbox, &[]);
+    let output = sandbox.run(&["--verbose", "--on-busy", "skip"], "true").wait();
+    assert!(output.stderr.contains("skipped: `key` is busy"), "{output:?}");
+    let waiter = sandbox.run(&["--verbose"], "exit 3");
+    eventually("the wait is reported", || waiter.stderr().contains("waiting for `key`"));
+    sandbox.write("go", "");
+    assert_eq!(first.wait().code, Some(0));
+    let output = waiter.wait();
+    assert_eq!((output.code, output.stdout.as_str()), (Some(3), ""));
+    let steps =
+        ["connected to sqlite:", "waiting", "acquired `key` with", "exited with 3", "released"];
+    assert_eq!(output.stderr.lines().count(), steps.len(), "{output:?}");
+    for (line, step) in output.stderr.lines().zip(steps) {
+        assert!(line.contains(step), "{step}: {output:?}");
+    }
 }
 
 #[test]

@@ -54,3 +54,30 @@ fn the_supervisor_is_reaped() {
     assert_eq!(job.wait().code, Some(0));
     assert!(!std::fs::exists(format!("/proc/{}", supervisor.as_raw_nonzero())).unwrap());
 }
+
+/// The script waits until its orphans are gone, and then kills the supervisor, whose status must
+/// remain for lockkit to collect.
+#[cfg(target_os = "linux")]
+#[test]
+fn as_pid_1_lockkit_reaps_orphans_but_keeps_the_exit_code() {
+    let sandbox = Sandbox::new();
+    let script = r#"
+        [ $PPID = 1 ] || exit 1
+        orphans() {
+            for pid in $(for i in 1 2 3 4 5; do sleep 0.1 > /dev/null & echo $!; done); do
+                while [ -e /proc/$pid ]; do sleep 0.01; done
+            done
+        }
+        orphans
+        until name=$(grep -lx lk-warden /proc/[0-9]*/comm); do sleep 0.01; done
+        supervisor=$(echo $name | cut -d/ -f3)
+        kill -KILL $supervisor
+        orphans
+        [ -e /proc/$supervisor/comm ] && exit 7"#;
+    let mut command = std::process::Command::new("unshare");
+    command.args(["--map-root-user", "--pid", "--kill-child", "--mount-proc"]);
+    command.args([env!("CARGO_BIN_EXE_lockkit"), "run", "--url", &sandbox.url()]);
+    let output = sandbox.start(command.args(["key", "--", "sh", "-c", script])).wait();
+    assert_eq!(output.code, Some(7), "{output:?}");
+    assert_eq!(sandbox.claims(), 0);
+}

@@ -33,6 +33,9 @@ fn keys_are_escaped_but_json_keeps_their_value() {
         &["inspect", HOSTILE],
         &["run", "--no-wait", HOSTILE, "--", "true"],
         &["release", "--force", "--yes", HOSTILE],
+        &["forget", HOSTILE],
+        &["run", "--verbose", "--once-per", "1d", HOSTILE, "--", "true"],
+        &["forget", HOSTILE],
         &["list", "--url-file", HOSTILE],
     ] {
         let output = lockkit(&sandbox, args);

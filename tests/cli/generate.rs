@@ -48,9 +48,10 @@ fn each_command_has_a_manual_page() {
     assert_eq!(lockkit(&sandbox, &["man", "new/man1"]).code, Some(0));
     let run = sandbox.read("new/man1/lockkit-run.1");
     assert!(run.contains("on\\-busy") && run.contains("75  not acquired"), "{run}");
-    for name in ["lockkit", "lockkit-inspect", "lockkit-compare"] {
+    for name in ["lockkit", "lockkit-inspect", "lockkit-forget", "lockkit-compare"] {
         assert!(sandbox.exists(&format!("new/man1/{name}.1")), "{name}");
     }
+    assert!(!sandbox.exists("new/man1/lockkit-help.1"));
     let compare = sandbox.read("new/man1/lockkit-compare.1");
     assert!(
         compare.contains(".fi\n\\&A regression counts"),

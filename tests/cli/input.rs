@@ -98,6 +98,7 @@ fn every_duration_warns_about_months() {
     // `memory:` is refused, so none of these commands waits.
     for (command, flags, rest) in [
         ("run", &["--ttl", "--wait", "--heartbeat", "--min-hold", "--grace"][..], "k -- true"),
+        ("run", &["--once-per", "--max-hold"], "k -- true"),
         ("watch", &["--every"], "k"),
         ("compare", &["--duration"], "memory:"),
     ] {

@@ -33,12 +33,13 @@ fn inspect_prints_text_and_json() {
     let output = lockkit(&sandbox, "inspect", &["key"]);
     assert_eq!(
         (output.code, output.stdout.as_str()),
-        (Some(1), "`key` is free\n"),
+        (Some(1), format!("`key` is free\n  store     {}\n", sandbox.url()).as_str()),
         "{}",
         output.stderr
     );
     let free = json(&lockkit(&sandbox, "inspect", &["--json", "key"]).stdout);
     assert_eq!((&free["state"], &free["holder"]), (&"free".into(), &Value::Null));
+    assert_eq!((&free["store"], &free["last_success"]), (&sandbox.url().into(), &Value::Null));
 
     let (job, fence) = holder(&sandbox);
     let output = lockkit(&sandbox, "inspect", &["key"]);
@@ -58,6 +59,15 @@ fn inspect_prints_text_and_json() {
     assert!(holder["label"].as_str().unwrap().contains(&pid), "{holder}");
     assert!(holder["expires_in_ms"].as_u64().unwrap() <= 3000, "{holder}");
     assert!(holder["held_for_ms"].is_u64() && holder["token"].is_string(), "{holder}");
+}
+
+#[test]
+fn a_label_replaces_the_default_description() {
+    let sandbox = Sandbox::new();
+    let _job = sandbox.run(&["--label", "deploy 42"], "touch held; exec sleep 600");
+    sandbox.wait_for("held");
+    let held = json(&lockkit(&sandbox, "inspect", &["--json", "key"]).stdout);
+    assert_eq!(held["holder"]["label"], "deploy 42");
 }
 
 #[test]

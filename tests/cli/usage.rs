@@ -29,6 +29,9 @@ fn a_usage_error_exits_with_64_and_a_hint() {
     assert_usage_error(&sandbox, &["--permits", "0"], "--permits");
     assert_usage_error(&sandbox, &["--no-wait", "--wait", "1s"], "--no-wait");
     assert_usage_error(&sandbox, &["--shared", "--permits", "2"], "--permits");
+    assert_usage_error(&sandbox, &["--once-per", "1d", "--min-hold", "1h"], "--min-hold");
+    assert_usage_error(&sandbox, &["--release-on-failure"], "--min-hold");
+    assert_usage_error(&sandbox, &["--max-hold", "1h", "--min-hold", "1h"], "longer than");
     assert_usage_error(&sandbox, &["--frobnicate"], "--frobnicate");
     assert_usage_error(&sandbox, &["--on-busy", "dance"], "wait, fail, skip");
     assert_usage_error(&sandbox, &["--require", "cp,nice"], "strictly-fenced");
@@ -139,6 +142,11 @@ fn help_explains_every_flag_and_every_code() {
         "--shared",
         "--permits",
         "--min-hold",
+        "--release-on-failure",
+        "--max-hold",
+        "--once-per",
+        "--label",
+        "--verbose",
         "--key",
         "{env:NAME}",
         "--grace",
@@ -163,6 +171,22 @@ fn help_explains_every_flag_and_every_code() {
         assert!(output.stdout.contains(term), "{term} is not in:\n{}", output.stdout);
     }
     assert_eq!(lockkit(&sandbox, &["--version"]).code, Some(0));
+}
+
+#[test]
+fn the_help_subcommand_prints_the_help_of_every_command() {
+    let sandbox = Sandbox::new();
+    let overview = lockkit(&sandbox, &["help"]).stdout;
+    let table = overview.split_once("Commands:\n").unwrap().1.split_once("\n\n").unwrap().0;
+    let commands = table.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    let commands: Vec<_> = commands.filter(|name| !["", "help"].contains(name)).collect();
+    assert!(commands.contains(&"run") && commands.contains(&"forget"), "{overview}");
+    for command in commands {
+        let output = lockkit(&sandbox, &["help", command]);
+        let expected = lockkit(&sandbox, &[command, "--help"]).stdout;
+        assert_eq!((output.code, output.stdout), (Some(0), expected));
+    }
+    assert_eq!(lockkit(&sandbox, &["help", "walk"]).code, Some(64));
 }
 
 #[test]
@@ -326,6 +350,7 @@ fn a_password_is_never_shown() {
             &["run", "k", url, "--", "true"],
             &["run", "--ulr", url, "k", "--", "true"],
             &["--url", url],
+            &["help", url],
             &["run", "--url-file", url, "k", "--", "true"],
             &["run", "--env-file", url, "k", "--", "true"],
             &["run", "--config", "named.toml", "--lock", url, "k", "--", "true"],

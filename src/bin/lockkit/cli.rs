@@ -8,6 +8,7 @@ use lockkit_core::url::{months_warning, shown};
 
 use crate::commands::compare::args::CompareArgs;
 use crate::commands::doctor::args::DoctorArgs;
+use crate::commands::forget::args::ForgetArgs;
 use crate::commands::generate::args::{CompletionsArgs, ManArgs, SchemaArgs};
 use crate::commands::inspect::args::InspectArgs;
 use crate::commands::list::args::ListArgs;
@@ -21,7 +22,7 @@ use crate::process::exec_shim;
 
 /// Distributed locks on the command line.
 #[derive(Debug, Parser)]
-#[command(name = "lockkit", version, disable_help_subcommand = true)]
+#[command(name = "lockkit", version)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -34,6 +35,7 @@ pub(crate) enum Command {
     List(ListArgs),
     Watch(WatchArgs),
     Release(ReleaseArgs),
+    Forget(ForgetArgs),
     Doctor(DoctorArgs),
     Migrate(MigrateArgs),
     Compare(CompareArgs),

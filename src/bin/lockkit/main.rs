@@ -23,7 +23,9 @@ use tokio::runtime::Builder;
 
 use crate::cli::Command;
 use crate::commands::compare::measure::holder;
-use crate::commands::{compare, doctor, generate, inspect, list, migrate, release, run, watch};
+use crate::commands::{
+    compare, doctor, forget, generate, inspect, list, migrate, release, run, watch,
+};
 use crate::output::exit::{self, Exit};
 use crate::output::{stderr, warnings};
 use crate::process::{exec_shim, signals, supervisor};
@@ -67,6 +69,7 @@ async fn dispatch(command: Command) -> Exit {
         Command::List(args) => list::list(args).await,
         Command::Watch(args) => watch::watch(args).await.map(|never| match never {}),
         Command::Release(args) => release::release(args).await,
+        Command::Forget(args) => forget::forget(args).await,
         Command::Compare(args) => compare::compare(args).await,
         Command::Doctor(args) => doctor::doctor(args).await,
         Command::Migrate(args) => migrate::migrate(args).await,

@@ -9,7 +9,8 @@ use serde_json::Value;
 use super::Cli;
 use crate::sandbox::eventually;
 
-const COMMAND_CHECKS: [Check; 7] = [run, inspect, watch, list, release, doctor, compare];
+const COMMAND_CHECKS: [Check; 9] =
+    [run, once_per, release_on_failure, inspect, watch, list, release, doctor, compare];
 
 type Check = fn(&Cli, &Service);
 
@@ -74,6 +75,39 @@ fn run(cli: &Cli, service: &Service) {
     assert!(if service.fenced { first < second } else { first == 0 && second == 0 });
     job.signal(Signal::TERM);
     job.wait();
+}
+
+/// Each attempt is a short-lived process, so the record must outlive its session or connection.
+fn once_per(cli: &Cli, service: &Service) {
+    let attempt = |code, script| {
+        cli.expect(code, &["run", "--once-per", "1d", "job", "--", "sh", "-c", script]).stdout
+    };
+    assert_eq!(attempt(3, "echo ran; exit 3"), "ran\n");
+    let script = "trap 'exit 0' TERM; touch running; sleep 600 & wait";
+    let job = cli.start(&["run", "--once-per", "1d", "job", "--", "sh", "-c", script]);
+    eventually("the job runs", || cli.sandbox.exists("running"));
+    assert_eq!(attempt(0, "echo ran"), "");
+    job.signal(Signal::TERM);
+    assert_eq!(job.wait().code, Some(128 + 15));
+    assert_eq!([attempt(0, "echo ran"), attempt(0, "echo ran")], ["ran\n", ""]);
+
+    let (code, state) = if service.inspectable { (1, "free") } else { (64, "unknown") };
+    let text = cli.expect(code, &["inspect", "job"]).stdout;
+    assert!(text.contains(state) && text.contains("last success started at "), "{text}");
+    let report = cli.expect(code, &["inspect", "--json", "job"]).stdout;
+    let report: Value = serde_json::from_str(&report).unwrap();
+    assert!(report["state"] == state && report["last_success"].is_string(), "{report}");
+
+    cli.expect(0, &["forget", "job"]);
+    assert_eq!(attempt(0, "echo ran"), "ran\n");
+    cli.expect(0, &["forget", "job"]);
+    cli.expect(1, &["forget", "job"]);
+}
+
+/// lockkit must exit at once, even if it would otherwise stay alive to keep its session.
+fn release_on_failure(cli: &Cli, _: &Service) {
+    cli.expect(1, &["run", "--min-hold", "1h", "--release-on-failure", "retry", "--", "false"]);
+    cli.expect(0, &["run", "--no-wait", "retry", "--", "true"]);
 }
 
 fn inspect(cli: &Cli, service: &Service) {
@@ -250,6 +284,38 @@ fn migration_after_its_cut_over() {
     let url = format!("migrate:redis://{}|etcd://{}", old.address(), new.address());
     Cli::new(&url).expect(0, &["migrate", "--cut-over"]);
     Service { url: &url, warns: true, ..DEFAULTS }.check_all_commands();
+}
+
+#[test]
+fn a_killed_job_is_retried_where_the_lock_ends_with_its_process() {
+    let (zookeeper, postgres) = (Zookeeper::start().unwrap(), Postgres::start().unwrap());
+    let advisory = format!("{}?strategy=advisory", postgres.url());
+    for url in [format!("zk://{}?ttl=4s", zookeeper.address()), advisory] {
+        let cli = Cli::new(&url);
+        let run = ["run", "--once-per", "1d", "--wait", "25s", "job", "--", "sh", "-c"];
+        let job = cli.start(&[&run[..], &["touch running; exec sleep 600"]].concat());
+        cli.sandbox.wait_for("running");
+        job.signal(Signal::KILL);
+        for expected in ["ran\n", ""] {
+            assert_eq!(cli.expect(0, &[&run[..], &["echo ran"]].concat()).stdout, expected);
+        }
+    }
+}
+
+#[test]
+fn the_store_is_named_without_its_password() {
+    let server = Redis::builder().password("s3cret").start().unwrap();
+    let url = format!("redis://:s3cret@{}?prefix=app", server.address());
+    let store = format!("redis://{}?prefix=app", server.address());
+    for (code, args) in [
+        (1, &["inspect", "key"][..]),
+        (1, &["inspect", "--json", "key"]),
+        (0, &["run", "--verbose", "key", "--", "true"]),
+    ] {
+        let output = Cli::new(&url).expect(code, args);
+        let text = output.stdout + &output.stderr;
+        assert!(text.contains(&store) && !text.contains("s3cret"), "{text}");
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 pub(crate) mod compare;
 pub(crate) mod doctor;
+pub(crate) mod forget;
 pub(crate) mod generate;
 pub(crate) mod inspect;
 pub(crate) mod list;
@@ -11,7 +12,7 @@ pub(crate) mod release;
 pub(crate) mod run;
 pub(crate) mod watch;
 
-/// The exit codes in the help of `inspect`, `list`, `release` and `watch`.
+/// The exit codes in the help of `forget`, `inspect`, `list`, `release` and `watch`.
 // A line continuation after the opening quote would strip the indentation.
 const COMMON_EXIT_CODES: &str = "   64  usage or configuration error, or unsupported operation
    69  the lock service is unavailable

@@ -23,6 +23,9 @@ pub(crate) struct CapabilityReport {
     /// Missing in reports from version 0.1.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) failover: Option<String>,
+    /// Missing in reports from version 0.1.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) detach: Option<bool>,
 }
 
 /// A capability as a table column.
@@ -62,7 +65,7 @@ pub(crate) const GUARANTEES: [Field; 5] = [
 ];
 
 /// The optional features.
-pub(crate) const FEATURES: [Field; 7] = [
+pub(crate) const FEATURES: [Field; 8] = [
     Field {
         name: "fair",
         description: "waiters acquire in arrival order",
@@ -93,6 +96,11 @@ pub(crate) const FEATURES: [Field; 7] = [
         name: "push",
         description: "a release notifies waiters, so they do not depend on polling",
         value: |report| yes_no(report.push),
+    },
+    Field {
+        name: "detach",
+        description: "a holder can hand its lock to another process",
+        value: |report| report.detach.map_or_else(|| "?".to_owned(), yes_no),
     },
 ];
 
@@ -150,6 +158,7 @@ impl From<&Capabilities> for CapabilityReport {
             forced_release: capabilities.forced_release,
             push: capabilities.push,
             failover: Some(failover.to_owned()),
+            detach: Some(capabilities.detach),
         }
     }
 }

@@ -9,6 +9,8 @@ use rustix::process::Signal;
 
 /// `inspect` and `release`: the key has no matching holder.
 pub(crate) const NOT_HELD: u8 = 1;
+/// `forget`: the key has no job record.
+pub(crate) const NO_RECORD: u8 = 1;
 /// `doctor`: locking works, but there are warnings.
 pub(crate) const WARNINGS: u8 = 1;
 /// `compare`: a regression against the baseline.
@@ -23,7 +25,7 @@ pub(crate) const UNAVAILABLE: u8 = 69;
 pub(crate) const INTERNAL: u8 = 70;
 /// Another client holds the key.
 pub(crate) const BUSY: u8 = 75;
-/// The lock was lost while the command ran.
+/// The lock was lost while the command ran, or `--max-hold` was reached.
 pub(crate) const LOST: u8 = 76;
 /// The store or the file system denied permission.
 pub(crate) const PERMISSION: u8 = 77;

@@ -5,6 +5,7 @@ mod escape;
 pub(crate) mod exit;
 pub(crate) mod stderr;
 pub(crate) mod stdout;
+pub(crate) mod time;
 pub(crate) mod warnings;
 
 pub(crate) use self::escape::escaped;

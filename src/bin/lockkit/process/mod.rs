@@ -2,6 +2,7 @@
 
 pub(crate) mod child;
 pub(crate) mod exec_shim;
+pub(crate) mod orphans;
 pub(crate) mod signals;
 pub(crate) mod supervisor;
 pub(crate) mod terminal;

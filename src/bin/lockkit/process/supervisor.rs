@@ -62,6 +62,10 @@ impl Supervisor {
         Some(Self { process, pipe, last_deadline: BootInstant::FAR_FUTURE })
     }
 
+    pub(crate) fn pid(&self) -> Pid {
+        Pid::from_child(&self.process)
+    }
+
     /// Sets the process group to kill. Must be called once, before any deadline is sent.
     pub(crate) fn set_group(&mut self, group: Pid) {
         self.send(u64::from(group.as_raw_nonzero().get().unsigned_abs()));

@@ -50,7 +50,7 @@ impl KeyState {
         })
     }
 
-    /// The state of a key while the store is unavailable.
+    /// The state of a key if the store is unavailable or cannot report holders.
     pub(crate) fn unknown(lock: &LockClient, key: &Key, error: &Error) -> Self {
         Self { error: Some(error.to_string()), ..Self::new(lock, key, "unknown") }
     }
@@ -93,12 +93,12 @@ impl KeyState {
 impl fmt::Display for KeyState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let key = self.key.escape_debug();
+        if self.error.is_some() {
+            return write!(f, "the holder of `{key}` is unknown");
+        }
         let Some(holder) = &self.holder else { return write!(f, "`{key}` is free") };
         write!(f, "`{key}` is held")?;
-        let mut line = |name: &str, value: Option<String>| match value {
-            Some(value) => write!(f, "\n  {name:<9} {value}"),
-            None => Ok(()),
-        };
+        let mut line = |name: &str, value: Option<String>| write_field(f, name, value);
         line("by", holder.label.as_ref().map(|label| label.escape_debug().to_string()))?;
         line("mode", self.inspected.as_ref().map(|inspected| inspected.mode.to_string()))?;
         line("holders", (holder.holders > 1).then(|| holder.holders.to_string()))?;
@@ -111,6 +111,15 @@ impl fmt::Display for KeyState {
         line("free in", left.map(|left| left + " at the latest, unless renewed"))?;
         line("waiting", holder.waiting.filter(|n| *n > 0).map(|waiting| waiting.to_string()))
     }
+}
+
+/// Appends a line to the text form of a [`KeyState`], unless `value` is `None`.
+pub(crate) fn write_field(
+    f: &mut fmt::Formatter<'_>,
+    name: &str,
+    value: Option<String>,
+) -> fmt::Result {
+    value.map_or(Ok(()), |value| write!(f, "\n  {name:<9} {value}"))
 }
 
 impl From<&Holder> for HolderJson {

@@ -9,7 +9,8 @@ use crate::output::exit::Exit;
 #[derive(Debug)]
 pub(crate) struct TemplateContext<'a> {
     pub(crate) command: &'a Path,
-    pub(crate) now: SystemTime,
+    /// `None` for `--once-per`, whose key must not depend on the time.
+    pub(crate) now: Option<SystemTime>,
 }
 
 /// Expands a template. A placeholder with an empty value is an error: otherwise, machines that are
@@ -42,16 +43,23 @@ pub(crate) fn expand(template: &str, context: &TemplateContext<'_>) -> Result<St
 }
 
 fn value(name: &str, context: &TemplateContext<'_>) -> Result<String, String> {
-    let now = || humantime::format_rfc3339_seconds(context.now).to_string();
-    let truncate = |text: String, length| text.get(..length).unwrap_or_default().to_owned();
+    let time_prefix = |length| match context.now {
+        Some(now) => {
+            Ok(humantime::format_rfc3339_seconds(now).to_string().chars().take(length).collect())
+        }
+        None => Err(format!(
+            "cannot use `{{{name}}}` with --once-per: each new key would leave a job record \
+             behind; remove it, because --once-per already separates the periods"
+        )),
+    };
     match name {
         "host" => Ok(rustix::system::uname().nodename().to_string_lossy().into_owned()),
         "user" => Ok(rustix::process::geteuid().as_raw().to_string()),
         "command" => {
             Ok(context.command.file_name().unwrap_or_default().to_string_lossy().into_owned())
         }
-        "date" => Ok(truncate(now(), "2026-01-31".len())),
-        "hour" => Ok(truncate(now(), "2026-01-31T14".len())),
+        "date" => time_prefix("2026-01-31".len()),
+        "hour" => time_prefix("2026-01-31T14".len()),
         _ => match name.strip_prefix("env:") {
             Some(name) => match std::env::var(name) {
                 Ok(value) => Ok(value),
@@ -79,7 +87,7 @@ mod tests {
     use super::*;
 
     fn expanded(template: &str) -> Result<String, String> {
-        let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_769_868_000);
+        let now = Some(SystemTime::UNIX_EPOCH + Duration::from_secs(1_769_868_000));
         let context = TemplateContext { command: Path::new("/opt/bin/report.sh"), now };
         expand(template, &context).map_err(|exit| exit.reason.unwrap_or_default())
     }

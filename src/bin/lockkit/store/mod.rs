@@ -5,6 +5,7 @@ mod default_path;
 mod env_file;
 pub(crate) mod key_state;
 pub(crate) mod key_template;
+pub(crate) mod location;
 pub(crate) mod selection;
 pub(crate) mod text_file;
 
@@ -49,7 +50,12 @@ pub(crate) async fn connect(
 
 /// Connects without retrying, for interactive commands.
 pub(crate) async fn connect_once(store: &StoreArgs) -> Result<LockClient, Exit> {
-    let lock = connect(&SelectedStore::resolve(store)?, Duration::ZERO).await?;
+    connect_selected(&SelectedStore::resolve(store)?).await
+}
+
+/// Like [`connect_once`], for a caller that also needs the selection.
+pub(crate) async fn connect_selected(selection: &SelectedStore) -> Result<LockClient, Exit> {
+    let lock = connect(selection, Duration::ZERO).await?;
     warnings::follow(lock.core());
     Ok(lock)
 }

@@ -55,7 +55,9 @@ pub(crate) fn completions(args: &CompletionsArgs, mut lockkit: Command) -> Resul
 }
 
 /// Writes a page for lockkit and one for each of its commands.
-pub(crate) fn man(args: &ManArgs, mut lockkit: Command) -> Result<Exit, Exit> {
+pub(crate) fn man(args: &ManArgs, lockkit: Command) -> Result<Exit, Exit> {
+    // `lockkit help` needs no page of its own.
+    let mut lockkit = lockkit.disable_help_subcommand(true);
     lockkit.build();
     let write = |command: &Command| {
         let name = command.get_display_name().unwrap_or(command.get_name());

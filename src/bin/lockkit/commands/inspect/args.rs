@@ -9,8 +9,8 @@ const JSON_HELP: &str = "\
 With --json, prints one object on one line. Unavailable values are null.
   key, backend  the key and the name of the backend
   at            the time of the query, such as 2026-01-31T12:00:00.000Z
-  state         \"held\" or \"free\"
-  holder        null if the key is free, otherwise:
+  state         \"held\", \"free\" or, with the cause in `error`, \"unknown\"
+  holder        null unless the key is held, otherwise:
     mode            \"exclusive\", \"shared\" or \"permit\"
     limit           the number of permits
     label           the description that the holder supplied
@@ -19,9 +19,15 @@ With --json, prints one object on one line. Unavailable values are null.
     claimed_ago_ms  the time since its request, including any wait
     expires_in_ms   the maximum time until the key is free, unless renewed
     holders         the number of holders (several in shared and permit mode)
-    waiting         the number of waiters, if the lock service keeps a queue";
+    waiting         the number of waiters, if the lock service keeps a queue
+  store         the URL of the lock service, without credentials and tuning
+  last_success  the start of the last successful run of the job with this key
+  last_success_error  the cause, if the job's record cannot be read";
 
-/// Show the holder of a key and when its lease expires.
+/// Show the holder of a key, when its lease expires, and the last success of its job.
+///
+/// The SQL strategies `advisory` and `for-update` cannot report a holder, so the exit code is 64.
+/// The last success is still shown if there is one.
 #[derive(Debug, Args)]
 #[command(override_usage = "lockkit inspect [OPTIONS] <KEY>")]
 #[command(after_help = format!(

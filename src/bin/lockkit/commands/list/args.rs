@@ -14,7 +14,8 @@ use crate::store::args::StoreArgs;
 /// snapshot: keys that are acquired or released during the scan may or may not appear.
 #[derive(Debug, Args)]
 #[command(after_help = format!(
-    "With --json, prints one line per key, in the format of `lockkit inspect --json`.\n\n\
+    "With --json, prints one line per key, in the format of `lockkit inspect --json`, without the \
+     store and the last success.\n\n\
      Exit codes:\n    0  success, even if no key is held\n{COMMON_EXIT_CODES}"
 ))]
 pub(crate) struct ListArgs {

@@ -19,8 +19,9 @@ use crate::store::args::StoreArgs;
 #[command(override_usage = "lockkit release [OPTIONS] <--fence <N>|--token <TOKEN>|--force> <KEY>")]
 #[command(after_help = format!(
     "With --json, prints the state before the release in the format of `lockkit inspect --json`, \
-     plus `released`: true or false.\n\nExit codes:\n    0  the lock was released\n    1  no \
-     holder matched, or the prompt was declined\n{COMMON_EXIT_CODES}"
+     without the store and the last success, plus `released`: true or false.\n\n\
+     Exit codes:\n    0  the lock was released\n    1  no holder \
+     matched, or the prompt was declined\n{COMMON_EXIT_CODES}"
 ))]
 pub(crate) struct ReleaseArgs {
     #[command(flatten)]

@@ -2,15 +2,14 @@
 //! queue entry in the store.
 
 use std::convert::Infallible;
-use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
-use lockkit::backend::url::ConnectUrl;
-use lockkit::migration;
 use lockkit::{Error, Guard, Key, LockExt, Request};
+use lockkit_core::support::JobRun;
 use tokio::time::sleep;
 
 use super::args::{OnBusy, RunArgs};
+use super::job;
 use crate::output::exit::Exit;
 use crate::output::stderr;
 use crate::process::signals::Signals;
@@ -25,6 +24,22 @@ const CONNECT_RETRY_TIME: Duration = Duration::from_secs(5);
 
 /// How long to wait before printing the status message to a terminal.
 const STATUS_DELAY: Duration = Duration::from_secs(1);
+
+/// A held lock.
+pub(crate) enum Acquired {
+    Lock(Guard),
+    /// With `--once-per`: the job is due.
+    Job(JobRun),
+}
+
+impl Acquired {
+    pub(crate) fn guard(&self) -> &Guard {
+        match self {
+            Self::Lock(guard) => guard,
+            Self::Job(run) => run.guard(),
+        }
+    }
+}
 
 pub(crate) async fn connect(
     args: &RunArgs,
@@ -44,11 +59,23 @@ pub(crate) async fn acquire(
     lock: &LockClient,
     args: &RunArgs,
     key: &Key,
-    url: &str,
+    request: Request,
     signals: &mut Signals,
-) -> Result<Guard, Exit> {
-    let failure = match acquire_until_signal(lock, args, key, url, signals).await {
-        Ok(guard) => return Ok(guard),
+) -> Result<Acquired, Exit> {
+    let start = Instant::now();
+    let result = tokio::select! {
+        biased;
+        signal = signals.next() => Err(Exit::signal(signal, "waiting for the key")),
+        never = report_progress(lock, args, key) => match never {},
+        result = acquire_or_begin_job(lock, args, key, request) => result,
+    };
+    let failure = match result {
+        Ok(acquired) => {
+            let fence = acquired.guard().fence();
+            let fence = fence.map(|n| format!(" with fencing token {n}")).unwrap_or_default();
+            args.log(format_args!("acquired `{key}`{fence} after {:.1?}", start.elapsed()));
+            return Ok(acquired);
+        }
         Err(exit) => exit,
     };
     // Wait until the client has removed whatever the failed or cancelled acquire wrote to the
@@ -61,21 +88,17 @@ pub(crate) async fn acquire(
     Err(failure)
 }
 
-async fn acquire_until_signal(
+async fn acquire_or_begin_job(
     lock: &LockClient,
     args: &RunArgs,
     key: &Key,
-    url: &str,
-    signals: &mut Signals,
-) -> Result<Guard, Exit> {
-    tokio::select! {
-        biased;
-        signal = signals.next() => Err(Exit::signal(signal, "waiting for the key")),
-        never = report_progress(lock, args, key) => match never {},
-        guard = lock.acquire_with(request(args, key, url)) => {
-            guard.map_err(|error| exit_for_acquire_error(args, &error))
-        }
+    request: Request,
+) -> Result<Acquired, Exit> {
+    if let Some(period) = args.once_per {
+        return job::begin(lock, args, key, request, period).await.map(Acquired::Job);
     }
+    let guard = lock.acquire_with(request).await;
+    guard.map(Acquired::Lock).map_err(|error| exit_for_acquire_error(args, &error))
 }
 
 fn exit_for_acquire_error(args: &RunArgs, error: &Error) -> Exit {
@@ -83,50 +106,14 @@ fn exit_for_acquire_error(args: &RunArgs, error: &Error) -> Exit {
     if !busy || args.on_busy != Some(OnBusy::Skip) {
         return Exit::not_acquired(error, args.conflict_exit_code);
     }
-    // Print only on a terminal, because cron emails any output.
-    let reason = std::io::stderr().is_terminal().then(|| format!("skipped: {error}"));
-    Exit { code: 0, reason }
-}
-
-fn request(args: &RunArgs, key: &Key, url: &str) -> Request {
-    let mut request = Request::new(key.as_str()).label(label());
-    if let Some(ttl) = args.ttl {
-        request = request.ttl(ttl);
-    }
-    if let Some(limit) = args.permits {
-        request = request.permit(limit);
-    } else if args.shared {
-        request = request.shared();
-    }
-    if let Some(min_hold) = args.min_hold {
-        request = request.min_hold(min_hold);
-    }
-    match args.wait_timeout() {
-        Some(wait) => request.timeout(wait),
-        None if url_sets_timeout(url) => request,
-        None => request.wait_forever(),
-    }
-}
-
-/// A migration has the settings of its new URL.
-fn url_sets_timeout(url: &str) -> bool {
-    let url = migration::url::stores(url).pop().unwrap_or(url);
-    ConnectUrl::parse(url)
-        .is_ok_and(|url| url.into_params().text("timeout").is_ok_and(|limit| limit.is_some()))
-}
-
-/// The holder label that `inspect` shows. Omits the command's arguments, which may be secret.
-fn label() -> String {
-    let system = rustix::system::uname();
-    let host = system.nodename().to_string_lossy();
-    format!("lockkit run, process {} on {host}", std::process::id())
+    args.skipped(error)
 }
 
 /// While waiting, prints the current holder at the interval that `--heartbeat` sets. Without that
-/// flag, prints the holder once if stderr is a terminal.
+/// flag, prints the holder once, on a terminal or with `--verbose`.
 async fn report_progress(lock: &LockClient, args: &RunArgs, key: &Key) -> Infallible {
     let start = Instant::now();
-    if args.heartbeat.is_some() || std::io::stderr().is_terminal() {
+    if args.heartbeat.is_some() || args.shows_status() {
         loop {
             sleep(args.heartbeat.unwrap_or(STATUS_DELAY)).await;
             print_status(lock, key, start.elapsed()).await;

@@ -1,6 +1,8 @@
 //! The arguments of `lockkit run`.
 
 use std::ffi::{OsStr, OsString};
+use std::fmt::Display;
+use std::io::IsTerminal;
 use std::num::NonZeroU32;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -10,21 +12,24 @@ use lockkit::Key;
 
 use crate::commands::parsers;
 use crate::output::exit::{self, Exit};
+use crate::output::stderr;
 use crate::store::args::StoreArgs;
 use crate::store::key_template::{self, TemplateContext};
 
 const EXIT_CODES: &str = "\
 Exit codes:
   the command's exit code, 128+n if signal n terminated it, or:
+    0  skipped: see --once-per and --on-busy
    64  usage or configuration error
    69  the lock service is unavailable (connecting is retried for up to 5 s)
    70  internal or operating system error
    75  not acquired: the key is held (see --conflict-exit-code)
-   76  the lock was lost while the command ran
+   76  the lock was lost while the command ran, or --max-hold was reached
    77  permission denied by the lock service or the file system
   126  the command is not executable
   127  the command was not found
-  128+n  interrupted by signal n before the command started";
+  128+n  interrupted by signal n before the command started or, with --once-per,
+         before a success was recorded";
 
 const DETAILS: &str = "\
 The command:
@@ -35,6 +40,7 @@ The command:
   SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1 and SIGUSR2 are forwarded to the
   group. SIGTSTP (Ctrl-Z) is ignored while the command runs, because a suspended
   lockkit cannot renew the lock. The command can read from the terminal.
+  As PID 1 of a container, lockkit reaps orphaned processes.
 
 The lock:
   lockkit renews the lock every TTL/3 and releases it when the command exits.
@@ -49,16 +55,25 @@ The lock:
   that leave the group (daemons) or switch to another user, so write
   `sudo lockkit run`, not `lockkit run ... sudo`.
 
+Scheduled jobs:
+  lockkit run --once-per 1d --max-hold 2h nightly:report -- ./report.sh
+  runs the job on one machine, and not again that day once it has succeeded. It
+  succeeds if it exits with 0 while the lock is held, unless lockkit forwarded
+  SIGHUP, SIGINT, SIGQUIT or SIGTERM to it. Otherwise the next attempt runs it.
+  If the success cannot be recorded, lockkit exits with an error.
+  `lockkit inspect` shows the last success, and `lockkit forget` deletes it.
+
 Durations are numbers with units: 500ms, 30s, 5m, 1h 30m.";
 
 /// The action to take if the key is already held.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum OnBusy {
-    /// Wait for the lock (the default).
+    /// Wait for the lock (the default, except with --once-per).
     Wait,
     /// Exit with 75, like --no-wait.
     Fail,
-    /// Exit with 0 without running the command. Prints a message only on a terminal.
+    /// Exit with 0 without running the command. Prints a message only on a terminal or with
+    /// --verbose.
     Skip,
 }
 
@@ -71,18 +86,34 @@ pub(crate) struct RunArgs {
     #[command(flatten)]
     pub(crate) store: StoreArgs,
 
+    /// Run the command only if it has not yet succeeded in the current period of this length.
+    ///
+    /// The success is recorded in the lock service. Periods are counted from the job's first
+    /// attempt, and each opens a tenth of a period early to allow for clock skew.
+    ///
+    /// If the job is already done or is running elsewhere, lockkit exits with 0. With --wait, it
+    /// first waits for the other run, and takes over if that fails. With --no-wait or --on-busy
+    /// fail, a job that is running elsewhere gives the conflict exit code.
+    #[arg(long, value_name = "DURATION", value_parser = parsers::nonzero_duration)]
+    #[arg(conflicts_with_all = ["min_hold", "release_on_failure", "shared", "permits"])]
+    pub(crate) once_per: Option<Duration>,
+
     /// The time after which a crashed holder's lock expires [default: 30s, or the URL's `ttl`].
     ///
     /// This does not limit the command's run time, because the lock is renewed while it runs.
     #[arg(long, value_name = "DURATION", value_parser = parsers::nonzero_duration)]
     pub(crate) ttl: Option<Duration>,
 
-    /// How long to wait for the key [default: no limit, or the URL's `timeout`].
-    #[arg(long, value_name = "DURATION", value_parser = parsers::duration, conflicts_with = "no_wait")]
+    /// How long to wait for the key [default: no limit, or the URL's `timeout`; 0s with
+    /// --once-per].
+    ///
+    /// As in flock, a number without a unit means seconds: 10, 0.5.
+    #[arg(long, short, value_name = "DURATION", conflicts_with = "no_wait")]
+    #[arg(value_parser = parsers::seconds_or_duration)]
     pub(crate) wait: Option<Duration>,
 
     /// Exit with 75 immediately if the key is already held.
-    #[arg(long)]
+    #[arg(long, short)]
     pub(crate) no_wait: bool,
 
     /// The action to take if the key is already held.
@@ -92,12 +123,12 @@ pub(crate) struct RunArgs {
     pub(crate) on_busy: Option<OnBusy>,
 
     /// While waiting, print the current holder on stderr at this interval [default: once after 1s,
-    /// and only on a terminal].
+    /// and only on a terminal or with --verbose].
     #[arg(long, value_name = "DURATION", value_parser = parsers::nonzero_duration)]
     pub(crate) heartbeat: Option<Duration>,
 
     /// Acquire a shared (read) lock, which other --shared holders can hold at the same time.
-    #[arg(long, conflicts_with = "permits")]
+    #[arg(long, short, conflicts_with = "permits")]
     pub(crate) shared: bool,
 
     /// Acquire one of N semaphore permits. All users of the key must specify the same N.
@@ -108,24 +139,46 @@ pub(crate) struct RunArgs {
     ///
     /// With --on-busy skip, this keeps a short job from running twice when several machines start
     /// it at about the same time. The lock service keeps the lock after lockkit exits. If the lock
-    /// is tied to a session or connection, lockkit keeps running instead.
+    /// is tied to a session or connection, lockkit keeps running instead. For scheduled jobs,
+    /// prefer --once-per.
     #[arg(long, value_name = "DURATION", value_parser = parsers::duration)]
     pub(crate) min_hold: Option<Duration>,
 
-    /// The time between SIGTERM and SIGKILL when the lease is about to expire
-    /// [default: TTL/6, at most TTL/3].
+    /// Ignore --min-hold if the command fails, cannot start or is interrupted by a signal, so that
+    /// a retry can run at once.
+    #[arg(long, requires = "min_hold")]
+    pub(crate) release_on_failure: bool,
+
+    /// Stop the command after this long, and exit with 76 [default: no limit].
+    ///
+    /// The command receives SIGTERM at this time, and SIGKILL after --grace. lockkit releases the
+    /// lock once the command has exited.
+    #[arg(long, value_name = "DURATION", value_parser = parsers::nonzero_duration)]
+    pub(crate) max_hold: Option<Duration>,
+
+    /// The time between SIGTERM and SIGKILL when the lease is about to expire or --max-hold is
+    /// reached [default: TTL/6, at most TTL/3].
     #[arg(long, value_name = "DURATION", value_parser = parsers::duration)]
     pub(crate) grace: Option<Duration>,
 
     /// The exit code to use if the key is already held.
-    #[arg(long, value_name = "N", default_value_t = exit::BUSY)]
+    #[arg(long, short = 'E', value_name = "N", default_value_t = exit::BUSY)]
     pub(crate) conflict_exit_code: u8,
+
+    /// The description of this holder that `lockkit inspect` shows [default: `lockkit run, process
+    /// PID on HOST`].
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) label: Option<String>,
+
+    /// Report each step on stderr, including why the command was skipped.
+    #[arg(long)]
+    pub(crate) verbose: bool,
 
     /// Build the key from a template, for example `backup:{host}:{date}`.
     ///
     /// Placeholders: {host} is the host name, {date} and {hour} the date and hour in UTC, {command}
     /// the command's file name, {user} the user ID, and {env:NAME} an environment variable. Write
-    /// {{ and }} for literal braces.
+    /// {{ and }} for literal braces. {date} and {hour} cannot be used with --once-per.
     #[arg(long = "key", value_name = "TEMPLATE", conflicts_with = "key")]
     pub(crate) template: Option<String>,
 
@@ -144,10 +197,8 @@ impl RunArgs {
         let name = match (&self.template, &self.key) {
             (Some(template), _) => {
                 let command = Path::new(self.command.first().map_or(OsStr::new(""), |arg| arg));
-                key_template::expand(
-                    template,
-                    &TemplateContext { command, now: SystemTime::now() },
-                )?
+                let now = self.once_per.is_none().then(SystemTime::now);
+                key_template::expand(template, &TemplateContext { command, now })?
             }
             (None, name) => name.clone().unwrap_or_default(),
         };
@@ -156,8 +207,30 @@ impl RunArgs {
 
     /// The wait timeout, or `None` if no flag sets one.
     pub(crate) fn wait_timeout(&self) -> Option<Duration> {
-        let immediate = self.no_wait || matches!(self.on_busy, Some(OnBusy::Fail | OnBusy::Skip));
+        let immediate = self.fails_if_busy() || self.on_busy == Some(OnBusy::Skip);
         self.wait.or(immediate.then_some(Duration::ZERO))
+    }
+
+    /// Whether a flag explicitly requests the conflict exit code for a held key.
+    pub(crate) fn fails_if_busy(&self) -> bool {
+        self.no_wait || self.on_busy == Some(OnBusy::Fail)
+    }
+
+    /// Whether to report waiting and skipping. Not by default, because cron emails any output.
+    pub(crate) fn shows_status(&self) -> bool {
+        self.verbose || std::io::stderr().is_terminal()
+    }
+
+    /// The exit status if the command does not need to run.
+    pub(crate) fn skipped(&self, reason: impl Display) -> Exit {
+        Exit { code: 0, reason: self.shows_status().then(|| format!("skipped: {reason}")) }
+    }
+
+    /// Prints `message` if `--verbose` is set.
+    pub(crate) fn log(&self, message: impl Display) {
+        if self.verbose {
+            stderr::print(message);
+        }
     }
 }
 
@@ -200,6 +273,21 @@ mod tests {
     }
 
     #[test]
+    fn the_short_flags_match_flock() {
+        let args = run("run -sn -E 9 k -- cmd").unwrap();
+        assert_eq!((args.shared, args.no_wait, args.conflict_exit_code), (true, true, 9));
+        for (text, millis) in
+            [("0", 0), ("10", 10_000), ("1.5", 1500), (".25", 250), ("2m", 120_000)]
+        {
+            let wait = run(&format!("run -w {text} k -- cmd")).unwrap().wait;
+            assert_eq!(wait, Some(Duration::from_millis(millis)), "{text}");
+        }
+        for text in ["-1", "nan", "inf", ".", "1.2.3", &"9".repeat(30)] {
+            assert!(run(&format!("run -w={text} k -- cmd")).is_err(), "{text}");
+        }
+    }
+
+    #[test]
     fn only_the_key_flag_expands_placeholders() {
         let key = |args: &str| run(args).unwrap().key().unwrap().to_string();
         assert_eq!(key("run {command} -- a/cmd"), "{command}");
@@ -228,6 +316,13 @@ mod tests {
             "run --key x",
             "run --shared --permits 2 k -- cmd",
             "run --permits 0 k -- cmd",
+            "run --once-per 0s k -- cmd",
+            "run --once-per 1h --min-hold 1m k -- cmd",
+            "run --once-per 1h --release-on-failure k -- cmd",
+            "run --once-per 1h --shared k -- cmd",
+            "run --once-per 1h --permits 2 k -- cmd",
+            "run --release-on-failure k -- cmd",
+            "run --max-hold 0s k -- cmd",
             "run --ttl 0s k -- cmd",
             "run --ttl 5 k -- cmd",
             "run --conflict-exit-code 256 k -- cmd",

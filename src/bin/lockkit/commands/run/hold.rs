@@ -16,19 +16,31 @@ use crate::process::timing::ShutdownTiming;
 /// How long to wait after SIGKILL. A process in uninterruptible sleep may never exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The signals that ask a command to exit.
+const TERMINATION_SIGNALS: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
+
 /// The reason why the command exited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExitCause {
-    /// The command exited by itself or because of a forwarded signal.
+    /// The command exited without being asked to.
     Finished,
+    /// The command exited after lockkit had forwarded this termination signal.
+    Interrupted(Signal),
+    /// lockkit terminated the command because it had run for this `--max-hold`.
+    MaxHold(Duration),
     /// lockkit terminated the command because the lock was lost or about to expire.
     LockLost,
 }
 
-/// Waits for the command to exit, and terminates it if the lease is about to expire.
+/// Waits for the command to exit, and terminates it if the lease is about to expire or `max_hold`
+/// has elapsed.
+///
+/// `max_hold` is not part of the lock request, which would end the lease at that time. The lease is
+/// renewed until the command has exited, so the limit is independent of the TTL and grace period.
 pub(crate) async fn monitor(
     guard: &Guard,
     timing: ShutdownTiming,
+    max_hold: Option<Duration>,
     child: &mut Child,
     terminal: &mut Terminal,
     supervisor: &mut Option<Supervisor>,
@@ -37,14 +49,22 @@ pub(crate) async fn monitor(
     let mut expiring = std::pin::pin!(guard.expiring(timing.lead_time()));
     let mut tick = interval(timing.update_interval());
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut received_sigterm = false;
-    loop {
+    let mut max_hold_reached = std::pin::pin!(async {
+        let Some(limit) = max_hold else { return pending().await };
+        sleep(limit).await;
+        limit
+    });
+    let (mut received_sigterm, mut cause_of_exit) = (false, ExitCause::Finished);
+    let cause = loop {
         tokio::select! {
             biased;
             // Check signals first: the command may have received the same signal and already
             // exited.
             signal = signals.next() => {
                 received_sigterm |= signal == Signal::TERM;
+                if TERMINATION_SIGNALS.contains(&signal) {
+                    cause_of_exit = ExitCause::Interrupted(signal);
+                }
                 forward(signal, child);
             }
             state_change = child.wait_for_state_change() => match state_change {
@@ -56,19 +76,22 @@ pub(crate) async fn monitor(
                         };
                         drain_group(guard, timing, child, interrupt).await;
                     }
-                    return ExitCause::Finished;
+                    return cause_of_exit;
                 }
                 StateChange::Stopped(signal) => terminal.on_stopped(signal),
             },
-            () = &mut expiring => break,
+            () = &mut expiring => break ExitCause::LockLost,
+            limit = &mut max_hold_reached => break ExitCause::MaxHold(limit),
             _ = tick.tick() => {
                 send_deadline(supervisor, guard, timing);
                 terminal.foreground_if_needed();
             }
         }
-    }
+    };
+    // The supervisor must not cut the grace period short because of an outdated deadline.
+    send_deadline(supervisor, guard, timing);
     terminate(guard, timing, child).await;
-    ExitCause::LockLost
+    cause
 }
 
 fn forward(signal: Signal, child: &Child) {
@@ -76,7 +99,7 @@ fn forward(signal: Signal, child: &Child) {
         terminal::print_suspend_refusal();
     } else {
         child.signal(signal);
-        if [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM].contains(&signal) {
+        if TERMINATION_SIGNALS.contains(&signal) {
             // A suspended process does not handle these signals until it is resumed.
             child.signal(Signal::CONT);
         }

@@ -3,27 +3,30 @@
 mod acquire;
 pub(crate) mod args;
 mod hold;
+mod job;
+mod outcome;
+mod request;
 
-use std::ffi::OsString;
-use std::process::ExitStatus;
-use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit::{DistributedLock, Error, Guard, LockExt};
+use humantime::format_duration;
+use lockkit::{Guard, LockExt};
 use rustix::process::Signal;
 
+use self::acquire::Acquired;
 use self::args::RunArgs;
-use self::hold::ExitCause;
-use crate::output::exit::{self, Exit};
-use crate::output::stderr;
+use self::outcome::{Ending, Outcome};
+use crate::output::exit::Exit;
 use crate::output::warnings;
 use crate::process::child::{self, Child};
 use crate::process::exec_shim;
+use crate::process::orphans::OrphanReaper;
 use crate::process::signals::{self, Signals};
 use crate::process::supervisor::Supervisor;
 use crate::process::terminal::{self, Terminal};
 use crate::process::timing::ShutdownTiming;
 use crate::store::selection::SelectedStore;
+use crate::store::{LockClient, location};
 
 /// How long to wait before exiting if the store has not acknowledged the release.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,9 +34,29 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Runs the command under the lock.
 pub(crate) async fn run(args: RunArgs) -> Result<Exit, Exit> {
     let key = args.key()?;
-    // Validate the arguments before connecting.
+    validate(&args)?;
+    let mut signals = Signals::register()?;
+    let reaper = OrphanReaper::start()?;
+    let selection = SelectedStore::resolve(&args.store)?;
+    let lock = acquire::connect(&args, &selection, &mut signals).await?;
+    args.log(format_args!("connected to {}", location::describe(selection.url())));
+    warnings::follow(lock.core());
+    let timing = ShutdownTiming::new(args.ttl.unwrap_or(lock.core().settings().ttl), args.grace)?;
+    let request = request::build(&lock, &args, &key, selection.url());
+    let acquired = acquire::acquire(&lock, &args, &key, request, &mut signals).await?;
+    let guard = acquired.guard();
+    let timing = timing.fit_to_lease(guard.remaining());
+    let ending = run_command(guard, &lock, &args, timing, &reaper, &mut signals).await?;
+    Ok(finish(&acquired, &lock, &args, &ending, &mut signals).await)
+}
+
+/// Checks what can be checked without connecting.
+fn validate(args: &RunArgs) -> Result<(), Exit> {
     if let Some(ttl) = args.ttl {
         ShutdownTiming::new(ttl, args.grace)?;
+    }
+    if args.max_hold.is_some() && args.max_hold <= args.min_hold {
+        return Err(Exit::usage("--max-hold must be longer than --min-hold"));
     }
     if let Some(command) = args.command.first() {
         // Check that the command exists before acquiring. Otherwise a machine that lacks it would
@@ -42,59 +65,50 @@ pub(crate) async fn run(args: RunArgs) -> Result<Exit, Exit> {
             Exit::new(exec_shim::error_code(&error), exec_shim::error_message(command, &error))
         })?;
     }
-    let mut signals = Signals::register()?;
-    let selection = SelectedStore::resolve(&args.store)?;
-    let lock = acquire::connect(&args, &selection, &mut signals).await?;
-    warnings::follow(lock.core());
-    let timing = ShutdownTiming::new(args.ttl.unwrap_or(lock.core().settings().ttl), args.grace)?;
-    let guard = acquire::acquire(&lock, &args, &key, selection.url(), &mut signals).await?;
-    let timing = timing.fit_to_lease(guard.remaining());
-    let outcome = run_locked(&guard, &lock, &args, timing, &mut signals).await?;
-    if !outcome.lost {
-        close(&lock, args.min_hold.unwrap_or_default(), &mut signals).await;
-    }
-    Ok(outcome.exit)
+    Ok(())
 }
 
-/// The exit status, and whether the lock was lost and therefore needs no clean-up.
-struct Outcome {
-    exit: Exit,
-    lost: bool,
-}
-
-/// Runs the command while `guard` is held, and releases it.
-async fn run_locked(
+/// Runs the command while `guard` is held.
+async fn run_command(
     guard: &Guard,
-    lock: &Arc<dyn DistributedLock>,
+    lock: &LockClient,
     args: &RunArgs,
     timing: ShutdownTiming,
+    reaper: &OrphanReaper,
     signals: &mut Signals,
-) -> Result<Outcome, Exit> {
+) -> Result<Ending, Exit> {
     signals.add(Signal::TSTP)?;
     let sigchld = signals::listen(Signal::CHILD)?;
     let mut supervisor = Supervisor::start();
+    if let Some(supervisor) = &supervisor {
+        reaper.exclude(supervisor.pid());
+    }
     let mut child = match Child::start(&args.command, &environment(guard, lock), sigchld) {
         Ok(child) => child,
-        Err(error) => {
-            let released = guard.release().await;
-            return Ok(not_started(args, &error, released.err()));
-        }
+        Err(error) => return Ok(Ending::NotStarted(error)),
     };
+    reaper.exclude(child.group());
     child.resume(|group| hold::arm_supervisor(&mut supervisor, group, guard, timing)).await;
     let mut terminal = Terminal::open(child.group());
-    let cause =
-        hold::monitor(guard, timing, &mut child, &mut terminal, &mut supervisor, signals).await;
+    let cause = hold::monitor(
+        guard,
+        timing,
+        args.max_hold,
+        &mut child,
+        &mut terminal,
+        &mut supervisor,
+        signals,
+    )
+    .await;
     // Stop the supervisor first: once the command is reaped, the kernel may reuse its group ID.
     drop(supervisor);
     let status = child.reap();
     terminal.restore(status.is_none_or(|status| status.code().is_none()));
-    Ok(outcome(cause, status, guard.release().await))
+    args.log(child::describe(status));
+    Ok(Ending::Ran(cause, status))
 }
 
-fn environment(
-    guard: &Guard,
-    lock: &Arc<dyn DistributedLock>,
-) -> [(&'static str, Option<String>); 3] {
+fn environment(guard: &Guard, lock: &LockClient) -> [(&'static str, Option<String>); 3] {
     [
         ("LOCKKIT_KEY", Some(guard.key().as_str().to_owned())),
         ("LOCKKIT_FENCE", guard.fence().map(|fence| fence.to_string())),
@@ -102,51 +116,58 @@ fn environment(
     ]
 }
 
-fn not_started(args: &RunArgs, error: &std::io::Error, release: Option<Error>) -> Outcome {
-    if let Some(error) = release {
-        stderr::print(unacknowledged_release(&error));
+/// Records a job's success, releases the lock and closes the client.
+async fn finish(
+    acquired: &Acquired,
+    lock: &LockClient,
+    args: &RunArgs,
+    ending: &Ending,
+    signals: &mut Signals,
+) -> Exit {
+    let (guard, mut exit) = (acquired.guard(), ending.exit(args));
+    if let Acquired::Job(run) = acquired
+        && ending.is_success()
+    {
+        match job::record_success(lock, run, signals).await {
+            Ok(()) => args.log(format_args!("recorded the success of `{}`", guard.key())),
+            Err(failure) => exit = failure,
+        }
     }
-    let command = args.command.first().map(OsString::as_os_str).unwrap_or_default();
-    let reason = exec_shim::error_message(command, error);
-    Outcome { exit: Exit::new(exec_shim::error_code(error), reason), lost: false }
-}
-
-/// Combines the command's status with the result of the release. A lost lock takes precedence.
-fn outcome(cause: ExitCause, status: Option<ExitStatus>, release: Result<(), Error>) -> Outcome {
-    let description = child::describe(status);
-    let exit = match (cause, status, release) {
-        (_, _, Err(Error::Lost(lost))) => Exit::new(exit::LOST, format!("{lost}; {description}")),
-        (ExitCause::LockLost, _, _) => {
-            Exit::new(exit::LOST, format!("the lock was about to be lost; {description}"))
-        }
-        (ExitCause::Finished, status, release) => {
-            let exit = Exit {
-                code: status.map_or(exit::INTERNAL, child::exit_code),
-                reason: release.err().map(|error| unacknowledged_release(&error)),
-            };
-            return Outcome { exit, lost: false };
-        }
-    };
-    Outcome { exit, lost: true }
-}
-
-fn unacknowledged_release(error: &Error) -> String {
-    format!(
-        "the release was not acknowledged, so the key may stay locked for up to its TTL: {error}"
-    )
+    let mut min_hold = args.min_hold.unwrap_or_default();
+    if args.release_on_failure && !ending.is_success() {
+        guard.skip_min_hold();
+        min_hold = Duration::ZERO;
+    }
+    let released = guard.release().await;
+    if released.is_ok() && min_hold.is_zero() {
+        args.log(format_args!("released `{}`", guard.key()));
+    } else if released.is_ok() {
+        let (key, min_hold) = (guard.key(), format_duration(min_hold));
+        args.log(format_args!("`{key}` is released once it has been held for {min_hold}"));
+    }
+    let outcome = Outcome::new(ending, exit, released);
+    if !outcome.lost {
+        close(lock, min_hold, signals).await;
+    }
+    outcome.exit
 }
 
 /// Waits until the release is acknowledged and, if the lock depends on this process, until
 /// `min_hold` has elapsed. A signal ends the wait.
-async fn close(lock: &Arc<dyn DistributedLock>, min_hold: Duration, signals: &mut Signals) {
-    let signal = async {
-        // Suspending this process would let the lock expire.
-        while signals.next().await == Signal::TSTP {
-            terminal::print_suspend_refusal();
-        }
-    };
+async fn close(lock: &LockClient, min_hold: Duration, signals: &mut Signals) {
     tokio::select! {
-        () = signal => {}
+        _ = next_interruption(signals) => {}
         _ = lock.close(min_hold + RELEASE_TIMEOUT) => {}
+    }
+}
+
+/// Waits for a signal after the command has exited. Ignores SIGTSTP, because suspending this
+/// process would let the lock expire.
+async fn next_interruption(signals: &mut Signals) -> Signal {
+    loop {
+        match signals.next().await {
+            Signal::TSTP => terminal::print_suspend_refusal(),
+            signal => return signal,
+        }
     }
 }

@@ -16,8 +16,9 @@ use crate::store::args::StoreArgs;
 #[derive(Debug, Args)]
 #[command(override_usage = "lockkit watch [OPTIONS] <KEY>")]
 #[command(after_help = format!(
-    "With --json, prints one line per change, in the format of `lockkit inspect --json`. During an \
-     outage, `state` is \"unknown\" and `error` contains the cause.\n\n\
+    "With --json, prints one line per change, in the format of `lockkit inspect --json`, without \
+     the store and the last success. During an outage, `state` is \"unknown\" and `error` \
+     contains the cause.\n\n\
      Exit codes:\n{COMMON_EXIT_CODES}\n  128+n  interrupted by signal n, such as Ctrl-C"
 ))]
 pub(crate) struct WatchArgs {

@@ -1,0 +1,70 @@
+//! `--once-per`: decides whether the job is due, and records its success.
+
+use std::time::Duration;
+
+use lockkit::{Error, JobOutcome, Key, Request};
+use lockkit_core::support::JobRun;
+use tokio::time::sleep;
+
+use super::args::RunArgs;
+use super::next_interruption;
+use crate::output::exit::{self, Exit};
+use crate::output::time;
+use crate::process::signals::Signals;
+use crate::store::LockClient;
+
+/// How long to keep trying to record a success after a signal.
+const RECORD_TIMEOUT_AFTER_SIGNAL: Duration = Duration::from_secs(2);
+
+/// Acquires the lock if the job is due. Otherwise returns the exit status, which may be 0.
+pub(super) async fn begin(
+    lock: &LockClient,
+    args: &RunArgs,
+    key: &Key,
+    request: Request,
+    period: Duration,
+) -> Result<JobRun, Exit> {
+    match JobRun::begin(&**lock, request, period).await? {
+        JobOutcome::Ran(run) => Ok(run),
+        JobOutcome::AlreadyDone { last_success } => Err(args.skipped(format_args!(
+            "the job `{key}` is already done; its last success started at {}",
+            time::with_age(last_success)
+        ))),
+        JobOutcome::RunningElsewhere => {
+            let reason = format!("the job `{key}` is running elsewhere");
+            Err(match args.fails_if_busy() {
+                true => Exit::new(args.conflict_exit_code, reason),
+                false => args.skipped(reason),
+            })
+        }
+    }
+}
+
+/// Records that the command succeeded. A signal does not cancel this immediately, because the
+/// finished job would run again.
+pub(super) async fn record_success(
+    lock: &LockClient,
+    run: &JobRun,
+    signals: &mut Signals,
+) -> Result<(), Exit> {
+    let record = async {
+        // Detect a forced release since the last renewal. `record_success` reports the loss.
+        let _ = run.guard().extend().await;
+        run.record_success(&**lock).await
+    };
+    let interrupted = async {
+        let signal = next_interruption(signals).await;
+        sleep(RECORD_TIMEOUT_AFTER_SIGNAL).await;
+        Exit::signal(signal, "recording the success, so the job may run again")
+    };
+    tokio::select! {
+        result = record => result.map_err(|error| match error {
+            Error::Lost(lost) => Exit::new(
+                exit::LOST,
+                format!("{lost}; the command exited with 0, but no success was recorded"),
+            ),
+            error => error.into(),
+        }),
+        exit = interrupted => Err(exit),
+    }
+}

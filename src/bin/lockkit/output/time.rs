@@ -1,0 +1,39 @@
+//! Formats wall-clock times.
+
+use std::time::{Duration, SystemTime};
+
+use humantime::{format_duration, format_rfc3339_millis};
+
+/// The last millisecond of the year 9999, after which RFC 3339 has no representation.
+const LATEST: Duration = Duration::from_millis(253_402_300_799_999);
+
+/// Formats `time` as RFC 3339 in UTC. A store can contain any time, so it is clamped to the range
+/// that can be formatted.
+pub(crate) fn timestamp(time: SystemTime) -> String {
+    let time = time.clamp(SystemTime::UNIX_EPOCH, SystemTime::UNIX_EPOCH + LATEST);
+    format_rfc3339_millis(time).to_string()
+}
+
+/// Formats `time`, followed by its distance from the current time.
+pub(crate) fn with_age(time: SystemTime) -> String {
+    let (distance, direction) = match time.elapsed() {
+        Ok(age) => (age, "ago"),
+        Err(error) => (error.duration(), "in the future"),
+    };
+    let distance = format_duration(Duration::from_secs(distance.as_secs()));
+    format!("{}, {distance} {direction}", timestamp(time))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_time_can_be_formatted() {
+        let text = with_age(SystemTime::now() - Duration::from_secs(3600));
+        assert!(text.contains("Z, 1h ") && text.ends_with(" ago"), "{text}");
+        let text = with_age(SystemTime::UNIX_EPOCH + LATEST * 2);
+        assert!(text.starts_with("9999-12-31T23:59:59.999Z, "), "{text}");
+        assert!(text.ends_with(" in the future"), "{text}");
+    }
+}

@@ -1,0 +1,46 @@
+//! Describes where a store is, without its credentials.
+
+use lockkit::backend::url::ConnectUrl;
+use lockkit::migration;
+
+/// The URL parameters that select a server or a set of locks within it. Others may be secret.
+const LOCATING_PARAMETERS: [&str; 10] =
+    ["host", "port", "socket", "db", "dbname", "schema", "table", "prefix", "strategy", "names"];
+
+/// Returns `url` with only its scheme, hosts, path and locating parameters. Call it only after a
+/// client has accepted the URL: in a malformed one, a password can look like a host.
+pub(crate) fn describe(url: &str) -> String {
+    if let Ok(Some([old, new])) = migration::url::split(url) {
+        return migration::url::join(&describe(old), &describe(new));
+    }
+    let Ok(url) = ConnectUrl::parse(url) else { return "unknown".to_owned() };
+    let location = match url.rest().rsplit_once('@') {
+        Some((_, hosts)) if url.scheme() != "sqlite" => format!("{}://{hosts}", url.scheme()),
+        _ => format!("{}:{}", url.scheme(), url.rest()),
+    };
+    let mut params = url.into_params();
+    let params: Vec<_> = LOCATING_PARAMETERS
+        .into_iter()
+        .filter_map(|name| params.text_or_empty(name).map(|value| format!("{name}={value}")))
+        .collect();
+    if params.is_empty() { location } else { format!("{location}?{}", params.join("&")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_and_tuning_parameters_are_omitted() {
+        for (url, expected) in [
+            ("sqlite:/home/a@b/locks.db?ttl=5s\n", "sqlite:/home/a@b/locks.db"),
+            ("redis://user:s3@cret@h:1/2?prefix=app", "redis://h:1/2?prefix=app"),
+            ("redis+sentinel://a,b/main?sentinel_password=s3cret", "redis+sentinel://a,b/main"),
+            ("postgres://h/db?password=s3cret&table=t", "postgres://h/db?table=t"),
+            ("migrate:redis://:s3cret@h|etcd://u:s3cret@e", "migrate:redis://h|etcd://e"),
+            ("redis://:s3#cret@h", "unknown"),
+        ] {
+            assert_eq!(describe(url), expected);
+        }
+    }
+}
