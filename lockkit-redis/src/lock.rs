@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use lockkit_core::support::check_watermark;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
-    Bare, Claim, Contender, Core, Cursor, DistributedLock, Error, Holder, Key, Member, Page,
-    Result, Server, Settings, Which,
+    Bare, Claim, Contender, Core, Cursor, DistributedLock, Holder, Key, Member, Page, Result,
+    Server, Settings, Which,
 };
 
 use crate::client::connector::Connector;
@@ -62,7 +62,7 @@ impl RedisLock {
     /// common ones of redis-py, Celery, go-redis, ioredis and Lettuce.
     ///
     /// # Errors
-    /// [`Error::Configuration`] if the hosts or parameters are
+    /// [`Error::Configuration`](lockkit_core::Error::Configuration) if the hosts or parameters are
     /// invalid, or if a TLS file or password file cannot be read.
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
         Self::new(config::parse_url(url)?)
@@ -79,7 +79,7 @@ impl RedisLock {
     /// `CryptoProvider`. The first connection installs a provider if there is none.
     ///
     /// # Errors
-    /// [`Error::Configuration`] if the prefix contains a brace
+    /// [`Error::Configuration`](lockkit_core::Error::Configuration) if the prefix contains a brace
     /// or is too long.
     pub fn from_client(
         client: &redis::Client,
@@ -115,16 +115,6 @@ impl RedisLock {
         };
         let single = SinglePrimaryBackend::new(core, topology, connector, namespace, options);
         Ok(Self { backend: Backend::Single(Arc::new(single)) })
-    }
-
-    /// Redlock stores no watermarks, because it has no fencing tokens that would need one.
-    fn watermark_store(&self) -> Result<&Arc<SinglePrimaryBackend>> {
-        match &self.backend {
-            Backend::Single(single) => Ok(single),
-            Backend::Redlock(_) => {
-                Err(Error::unsupported(self.core().capabilities().name, "watermarks"))
-            }
-        }
     }
 }
 
@@ -239,21 +229,56 @@ impl DistributedLock for RedisLock {
     }
 
     async fn watermark(&self, name: &Key) -> Result<u64> {
-        let single = self.watermark_store()?;
         let read = || {
-            let (single, name) = (Arc::clone(single), name.clone());
-            async move { single.watermark(&name).await }
+            let (backend, name) = (self.backend.clone(), name.clone());
+            async move {
+                match &backend {
+                    Backend::Single(single) => single.watermark(&name).await,
+                    Backend::Redlock(redlock) => redlock.watermark(&name).await,
+                }
+            }
         };
         self.core().run_with_retry(read).await
     }
 
     async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
-        let (single, value) = (self.watermark_store()?, check_watermark(value)?);
+        let value = check_watermark(value)?;
         let raise = || {
-            let (single, name) = (Arc::clone(single), name.clone());
-            async move { single.raise_watermark(&name, value).await }
+            let (backend, name) = (self.backend.clone(), name.clone());
+            async move {
+                match &backend {
+                    Backend::Single(single) => single.raise_watermark(&name, value).await,
+                    Backend::Redlock(redlock) => redlock.raise_watermark(&name, value).await,
+                }
+            }
         };
         self.core().run_with_retry(raise).await
+    }
+
+    async fn remove_watermark(&self, name: &Key) -> Result<bool> {
+        let remove = || {
+            let (backend, name) = (self.backend.clone(), name.clone());
+            async move {
+                match &backend {
+                    Backend::Single(single) => single.remove_watermark(&name).await,
+                    Backend::Redlock(redlock) => redlock.remove_watermark(&name).await,
+                }
+            }
+        };
+        self.core().run_with_retry(remove).await
+    }
+
+    async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
+        let list = || {
+            let (backend, prefix) = (self.backend.clone(), prefix.to_owned());
+            async move {
+                match &backend {
+                    Backend::Single(single) => single.list_watermarks(&prefix).await,
+                    Backend::Redlock(redlock) => redlock.list_watermarks(&prefix).await,
+                }
+            }
+        };
+        self.core().run_with_retry(list).await
     }
 
     async fn disconnect(&self) {

@@ -3,19 +3,13 @@
 use std::time::Duration;
 
 use lockkit_core::{Cursor, Error, Key, Page, Result};
-use redis::Value;
 
+use super::scan::scan_page;
 use crate::client::node::Node;
-use crate::client::request::command;
 use crate::contender::redlock::RedlockBackend;
 use crate::contender::single::SinglePrimaryBackend;
-use crate::error::{BackendError, server_error};
+use crate::error::BackendError;
 use crate::format::namespace::Namespace;
-use crate::format::reply;
-
-/// The number of keys that the server examines per page, including unrelated keys. It is small
-/// enough not to delay other clients noticeably.
-const SCAN_COUNT: &[u8] = b"1000";
 
 /// The decoded form of a listing's [`Cursor`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -69,32 +63,13 @@ async fn scan(
     position: Position,
     timeout: Duration,
 ) -> Result<(Vec<Key>, u64), BackendError> {
-    let (scan_cursor, pattern) = (position.scan_cursor.to_string(), namespace.pattern(name_prefix));
-    let scan =
-        command(&[b"SCAN", scan_cursor.as_bytes(), b"MATCH", &pattern, b"COUNT", SCAN_COUNT]);
-    let replies = node.query(vec![scan], timeout).await?;
-    match replies.into_iter().next() {
-        Some(Value::ServerError(rejection)) => Err(server_error(node.address(), &rejection)),
-        Some(Value::Array(parts)) if parts.len() == 2 => {
-            let next = reply::text(&parts[0]).ok().and_then(|next| next.parse().ok());
-            let Value::Array(names) = &parts[1] else { return Ok((Vec::new(), 0)) };
-            let mut keys: Vec<_> =
-                names.iter().filter_map(|n| decode_key(namespace, name_prefix, n)).collect();
-            keys.sort_unstable();
-            keys.dedup();
-            Ok((keys, next.unwrap_or(0)))
-        }
-        _ => Err(BackendError::rejected(format!(
-            "{} sent a malformed reply to SCAN",
-            node.address()
-        ))),
-    }
-}
-
-/// Returns the lock name of a Redis key, if it has one that starts with `name_prefix`.
-fn decode_key(namespace: &Namespace, name_prefix: &str, stored: &Value) -> Option<Key> {
-    let Value::BulkString(stored) = stored else { return None };
-    namespace.name_of(stored).filter(|key| key.as_str().starts_with(name_prefix))
+    let pattern = namespace.pattern(name_prefix);
+    let (stored, next) = scan_page(node, &pattern, position.scan_cursor, timeout).await?;
+    let keys = stored.iter().filter_map(|stored| namespace.name_of(stored));
+    let mut keys: Vec<_> = keys.filter(|key| key.as_str().starts_with(name_prefix)).collect();
+    keys.sort_unstable();
+    keys.dedup();
+    Ok((keys, next))
 }
 
 impl SinglePrimaryBackend {

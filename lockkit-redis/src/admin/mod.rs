@@ -5,5 +5,6 @@ mod baseline;
 mod holders;
 mod list;
 mod preflight;
+mod scan;
 mod servers;
 mod watermark;

@@ -1,53 +1,176 @@
-//! Reads and raises watermarks on the primary.
+//! Reads, raises, removes and lists watermarks, on the primary or on a Redlock quorum.
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use lockkit_core::support::Outcome;
 use lockkit_core::{Error, Key, Result};
 use redis::Value;
+use tokio::time::timeout;
 
+use super::scan::scan_all;
 use crate::client::node::ConnectionRole;
 use crate::client::request::Request;
+use crate::contender::redlock::RedlockBackend;
+use crate::contender::redlock::fan_out::FanOut;
 use crate::contender::single::SinglePrimaryBackend;
-use crate::error::driver_error;
+use crate::error::{BackendError, driver_error};
 use crate::format::keys::Keys;
-use crate::format::{reply, scripts};
+use crate::format::namespace::Namespace;
+use crate::format::reply;
+use crate::format::scripts::{self, Script};
+
+/// The longest time that a raise waits for a slow minority of the Redlock instances.
+const MAX_MINORITY_WAIT: Duration = Duration::from_millis(500);
 
 impl SinglePrimaryBackend {
     pub(crate) async fn watermark(&self, name: &Key) -> Result<u64> {
-        let (keys, timeout) =
-            (Keys::watermark(&self.namespace.prefix, name), self.core.op_timeout());
-        let request = Request::Script {
-            script: &scripts::READ_WATERMARK,
-            keys: vec![keys.base().to_vec()],
-            args: Vec::new(),
-        };
+        let (slot, request) = request(&scripts::READ_WATERMARK, &self.namespace, name, None);
+        let timeout = self.core.op_timeout();
         let response =
-            self.client.send(keys.slot(), ConnectionRole::Background, &request, timeout).await?;
+            self.client.send(slot, ConnectionRole::Background, &request, timeout).await?;
         parse(name, &response.first())
     }
 
     pub(crate) async fn raise_watermark(&self, name: &Key, value: i64) -> Result<()> {
-        let (keys, timeout) =
-            (Keys::watermark(&self.namespace.prefix, name), self.core.op_timeout());
-        let request = Request::Script {
-            script: &scripts::RAISE_WATERMARK,
-            keys: vec![keys.base().to_vec()],
-            args: vec![value.to_string().into()],
-        };
+        let raise = request(&scripts::RAISE_WATERMARK, &self.namespace, name, Some(value));
+        self.write_watermark(name, "raised", raise, |reply| parse(name, reply).map(drop)).await
+    }
+
+    pub(crate) async fn remove_watermark(&self, name: &Key) -> Result<bool> {
+        let remove = request(&scripts::REMOVE_WATERMARK, &self.namespace, name, None);
+        self.write_watermark(name, "removed", remove, reply::applied).await
+    }
+
+    pub(crate) async fn list_watermarks(&self, name_prefix: &str) -> Result<Vec<Key>> {
+        // A replica, which may be stale, accepts `SCAN` but rejects this read.
+        self.watermark(&Key::new("preflight")?).await?;
+        let pattern = self.namespace.watermark_pattern(name_prefix);
+        let stored = scan_all(&self.client.topology, &pattern, self.core.op_timeout()).await?;
+        Ok(names(&self.namespace, name_prefix, &stored))
+    }
+
+    /// Sends a write and waits for `wait_replicas`. `verb` describes the write in an error.
+    async fn write_watermark<T>(
+        &self,
+        name: &Key,
+        verb: &str,
+        (slot, request): (u16, Request),
+        parse: impl FnOnce(&Value) -> Result<T>,
+    ) -> Result<T> {
+        let timeout = self.core.op_timeout();
         let request = self.replicated(request, self.options.wait_timeout.min(timeout * 3 / 4));
         let response =
-            self.client.send(keys.slot(), ConnectionRole::Background, &request, timeout).await?;
+            self.client.send(slot, ConnectionRole::Background, &request, timeout).await?;
         let mut replies = response.values.into_iter();
-        parse(name, &replies.next().unwrap_or(Value::Nil))?;
-        let Some(wait) = replies.next() else { return Ok(()) };
+        let result = parse(&replies.next().unwrap_or(Value::Nil))?;
+        let Some(wait) = replies.next() else { return Ok(result) };
         let wait = wait.extract_error().map_err(|error| driver_error(&"the server", error))?;
         let (confirmed, required) = (reply::number(Some(&wait))?, self.options.wait_replicas);
         if confirmed < i64::from(required) {
             return Err(Error::unavailable(format!(
-                "the watermark `{name}` was raised on the primary, but reached {confirmed} of the \
-                 {required} replicas that `wait_replicas` requires"
+                "the watermark `{name}` was {verb} on the primary, but the write reached \
+                 {confirmed} of the {required} replicas that `wait_replicas` requires"
             )));
         }
+        Ok(result)
+    }
+}
+
+/// Any two majorities overlap, so a read or listing reflects every raise that has returned.
+impl RedlockBackend {
+    pub(crate) async fn watermark(&self, name: &Key) -> Result<u64> {
+        let mut results = self.run_on_watermark(&scripts::READ_WATERMARK, name, None, parse);
+        let values = self.require(self.majority(), &mut results).await?;
+        Ok(values.into_iter().max().unwrap_or(0))
+    }
+
+    pub(crate) async fn raise_watermark(&self, name: &Key, value: i64) -> Result<()> {
+        let mut results =
+            self.run_on_watermark(&scripts::RAISE_WATERMARK, name, Some(value), parse);
+        self.require(self.majority(), &mut results).await?;
+        // Nothing repairs an instance that misses the raise, and a late raise could undo a removal.
+        let minority = async { while results.next().await.is_some() {} };
+        let _ = timeout(MAX_MINORITY_WAIT.min(self.core.op_timeout() / 4), minority).await;
         Ok(())
     }
+
+    /// Needs every instance, because a later read could find the value on any of them.
+    pub(crate) async fn remove_watermark(&self, name: &Key) -> Result<bool> {
+        let existed = |_: &Key, reply: &Value| reply::applied(reply);
+        let mut results = self.run_on_watermark(&scripts::REMOVE_WATERMARK, name, None, existed);
+        Ok(self.require(self.instances.len(), &mut results).await?.contains(&true))
+    }
+
+    pub(crate) async fn list_watermarks(&self, name_prefix: &str) -> Result<Vec<Key>> {
+        let timeout = self.core.op_timeout();
+        let mut results = FanOut::new(&self.instances, |_, instance| {
+            let pattern = self.namespace.watermark_pattern(name_prefix);
+            async move {
+                instance.verify(timeout).await?;
+                scan_all(&instance.client.topology, &pattern, timeout).await
+            }
+        });
+        let stored = self.require(self.majority(), &mut results).await?.concat();
+        Ok(names(&self.namespace, name_prefix, &stored))
+    }
+
+    /// Runs `script` on all instances. An invalid reply counts as a failure of its instance.
+    fn run_on_watermark<T: Send + 'static>(
+        &self,
+        script: &'static Script,
+        name: &Key,
+        value: Option<i64>,
+        parse: fn(&Key, &Value) -> Result<T>,
+    ) -> FanOut<T> {
+        let request = Arc::new(request(script, &self.namespace, name, value).1);
+        let timeout = self.core.op_timeout();
+        FanOut::new(&self.instances, |_, instance| {
+            let (request, name) = (Arc::clone(&request), name.clone());
+            async move {
+                let reply = instance.request_vote(&request, timeout).await?.first();
+                parse(&name, &reply).map_err(|e| BackendError::from_error(&e, Outcome::Unknown))
+            }
+        })
+    }
+
+    /// Returns the first `required` successful results.
+    async fn require<T: Send + 'static>(
+        &self,
+        required: usize,
+        results: &mut FanOut<T>,
+    ) -> Result<Vec<T>> {
+        let (mut values, mut failed) = (Vec::new(), Vec::new());
+        while values.len() < required {
+            match results.next().await {
+                Some((_, Ok(value))) => values.push(value),
+                Some((index, Err(error))) => failed.push((index, error)),
+                None => return Err(self.quorum_error(&failed, required)),
+            }
+        }
+        Ok(values)
+    }
+}
+
+/// The slot of the watermark `name`, and the request that runs `script` on it.
+fn request(
+    script: &'static Script,
+    namespace: &Namespace,
+    name: &Key,
+    value: Option<i64>,
+) -> (u16, Request) {
+    let keys = Keys::watermark(&namespace.prefix, name);
+    let args = value.iter().map(|value| value.to_string().into()).collect();
+    (keys.slot(), Request::Script { script, keys: vec![keys.base().to_vec()], args })
+}
+
+/// The distinct watermark names among the `stored` keys that start with `name_prefix`.
+fn names(namespace: &Namespace, name_prefix: &str, stored: &[Vec<u8>]) -> Vec<Key> {
+    let names = stored.iter().filter_map(|key| namespace.watermark_name_of(key));
+    let mut names: Vec<_> = names.filter(|name| name.as_str().starts_with(name_prefix)).collect();
+    names.sort_unstable();
+    names.dedup();
+    names
 }
 
 /// Accepts only the form that the script writes, because it compares values as text.

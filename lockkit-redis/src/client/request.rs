@@ -135,13 +135,13 @@ impl Request {
         }
     }
 
-    /// Whether the request can grant or renew a claim.
+    /// Whether the request can grant, resume or renew a claim.
     pub(crate) fn starts_lease(&self) -> bool {
         match self {
             Self::Set { .. } => true,
             Self::ReleasePlain { .. } | Self::Delete { .. } => false,
             Self::Script { script, .. } => {
-                [&scripts::ACQUIRE, &scripts::RENEW, &scripts::RENEW_BATCH]
+                [&scripts::ACQUIRE, &scripts::RESUME, &scripts::RENEW, &scripts::RENEW_BATCH]
                     .iter()
                     .any(|other| script.sha == other.sha)
             }
@@ -151,7 +151,8 @@ impl Request {
 
     /// Whether the response is valid only if it comes from the primary.
     pub(crate) fn requires_primary(&self) -> bool {
-        let watermarks = [&scripts::READ_WATERMARK, &scripts::RAISE_WATERMARK];
+        let watermarks =
+            [&scripts::READ_WATERMARK, &scripts::RAISE_WATERMARK, &scripts::REMOVE_WATERMARK];
         self.starts_lease()
             || self.runs().is_some_and(|script| watermarks.iter().any(|w| w.sha == script.sha))
     }

@@ -26,6 +26,7 @@ pub(crate) fn capabilities(servers: &Servers, options: &RedisOptions) -> Capabil
     capabilities.inspection = true;
     capabilities.forced_release = true;
     capabilities.push = true;
+    capabilities.detach = true;
     capabilities.least_version = Some("5.0");
     capabilities
 }

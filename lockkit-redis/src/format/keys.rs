@@ -37,9 +37,14 @@ impl Keys {
 
     /// The key of a watermark, which cannot collide with a lock.
     pub(crate) fn watermark(prefix: &Prefix, name: &Key) -> Self {
-        let name = name.encoded();
-        let base = [prefix.as_bytes(), &[HELPER_MARKER], b"watermark:", name.as_bytes()].concat();
+        let mut base = Self::watermark_prefix(prefix);
+        base.extend_from_slice(name.encoded().as_bytes());
         Self::with_base(prefix, base)
+    }
+
+    /// The bytes that precede the encoded name in the key of a watermark.
+    pub(crate) fn watermark_prefix(prefix: &Prefix) -> Vec<u8> {
+        [prefix.as_bytes(), &[HELPER_MARKER], b"watermark:"].concat()
     }
 
     fn with_base(prefix: &Prefix, base: Vec<u8>) -> Self {

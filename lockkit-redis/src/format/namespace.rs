@@ -1,4 +1,4 @@
-//! Maps lock names to base keys, and back.
+//! Maps the names of locks and watermarks to Redis keys, and back.
 
 use lockkit_core::{Core, Key, Names, Prefix};
 
@@ -41,25 +41,41 @@ impl Namespace {
 
     /// A `SCAN` pattern that matches the base key of every name that starts with `name_prefix`.
     pub(crate) fn pattern(&self, name_prefix: &str) -> Vec<u8> {
-        let mut pattern = Vec::new();
-        for byte in
-            self.prefix.as_str().bytes().chain(self.names().stored_prefix(name_prefix).bytes())
-        {
-            if b"*?[]^-\\".contains(&byte) {
-                pattern.push(b'\\');
-            }
-            pattern.push(byte);
-        }
-        pattern.push(b'*');
-        pattern
+        prefix_pattern(self.prefix.as_bytes(), self.names(), name_prefix)
+    }
+
+    /// Like [`pattern`](Self::pattern), for watermarks, whose names are always encoded.
+    pub(crate) fn watermark_pattern(&self, name_prefix: &str) -> Vec<u8> {
+        prefix_pattern(&Keys::watermark_prefix(&self.prefix), Names::Encoded, name_prefix)
     }
 
     /// The name whose base key is `stored`. Returns `None` for helper keys, watermarks and keys that
     /// no name maps to.
     pub(crate) fn name_of(&self, stored: &[u8]) -> Option<Key> {
-        let stored = str::from_utf8(stored.strip_prefix(self.prefix.as_bytes())?).ok()?;
-        Key::new(self.names().decode(stored)?).ok()
+        decode_name(self.prefix.as_bytes(), self.names(), stored)
     }
+
+    /// The name of the watermark whose key is `stored`, if it is one.
+    pub(crate) fn watermark_name_of(&self, stored: &[u8]) -> Option<Key> {
+        decode_name(&Keys::watermark_prefix(&self.prefix), Names::Encoded, stored)
+    }
+}
+
+fn prefix_pattern(key_prefix: &[u8], names: Names, name_prefix: &str) -> Vec<u8> {
+    let mut pattern = Vec::new();
+    for byte in key_prefix.iter().copied().chain(names.stored_prefix(name_prefix).bytes()) {
+        if b"*?[]^-\\".contains(&byte) {
+            pattern.push(b'\\');
+        }
+        pattern.push(byte);
+    }
+    pattern.push(b'*');
+    pattern
+}
+
+fn decode_name(key_prefix: &[u8], names: Names, stored: &[u8]) -> Option<Key> {
+    let stored = str::from_utf8(stored.strip_prefix(key_prefix)?).ok()?;
+    Key::new(names.decode(stored)?).ok()
 }
 
 #[cfg(test)]
@@ -79,6 +95,14 @@ mod tests {
         for other in [&b"p*:\xffinfo{p*:a}"[..], b"p*:\xffwatermark:a", b"q:a", b"p*:"] {
             assert_eq!((encoded.name_of(other), raw.name_of(other)), (None, None), "{other:?}");
         }
+    }
+
+    #[test]
+    fn watermark_names_are_encoded_even_if_lock_names_are_raw() {
+        let raw = namespace("p*:", Names::Raw);
+        assert_eq!(raw.watermark_pattern("job@"), b"p\\*:\xffwatermark:job%40*");
+        assert_eq!(raw.watermark_name_of(b"p*:\xffwatermark:job%40a").unwrap().as_str(), "job@a");
+        assert_eq!(raw.watermark_name_of(b"p*:job%40a"), None);
     }
 
     #[test]

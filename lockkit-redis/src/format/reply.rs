@@ -12,9 +12,9 @@ pub(crate) enum AcquireReply {
     Busy { holder: Option<Holder>, free_in: Option<Duration> },
 }
 
-/// Parses the reply of `acquire.lua`, which starts with a status: 1 (granted), 0 (busy), -1 (held
-/// in an incompatible mode) or -2 (the key is not a lock). `free_in` is the time until a busy key
-/// is expected to be free.
+/// Parses the reply of `acquire.lua` or `resume.lua`, which starts with a status: 1 (granted), 0
+/// (busy, or nothing to resume), -1 (held in an incompatible mode) or -2 (the key is not a lock).
+/// `free_in` is the time until a busy key is expected to be free.
 pub(crate) fn acquire(key: &Key, requested: Mode, reply: &Value) -> Result<AcquireReply> {
     let parts = array(reply)?;
     match (number(parts.first())?, &parts[1..]) {

@@ -1,6 +1,6 @@
-//! The stored form of watermarks, and their behaviour with replicas.
+//! The stored form of watermarks, and their behaviour with replicas and in a cluster.
 
-use conformance_tests::servers::Redis;
+use conformance_tests::servers::{Cluster, Redis};
 use lockkit_core::{DistributedLock, Error, Key};
 
 use crate::helpers::single_server::*;
@@ -47,15 +47,19 @@ async fn an_invalid_value_is_reported_and_kept() {
 }
 
 #[tokio::test]
-async fn a_raise_waits_for_replicas_and_a_replica_is_not_read() {
+async fn writes_wait_for_replicas_and_a_replica_is_not_read() {
     let primary = Redis::start().unwrap();
     let replica = Redis::builder().replica_of(&primary).start().unwrap();
     replica.wait_until_copying(&primary, TEST_TIMEOUT).unwrap();
     let connect = || client(&primary, "wait_replicas=1&wait_timeout=600ms");
     connect().raise_watermark(&name(), 7).await.unwrap();
     assert_eq!(on_stored_key(&replica, "HGET", &["value"]), "7");
-    let error = client(&replica, "").watermark(&name()).await.unwrap_err();
-    assert!(error.to_string().contains("is a replica"), "{error}");
+    let stale = client(&replica, "");
+    for error in
+        [stale.watermark(&name()).await.unwrap_err(), stale.list_watermarks("").await.unwrap_err()]
+    {
+        assert!(error.to_string().contains("is a replica"), "{error}");
+    }
 
     replica.process().stop().unwrap();
     // The second client finds the value already raised, but still not replicated.
@@ -63,4 +67,41 @@ async fn a_raise_waits_for_replicas_and_a_replica_is_not_read() {
         let error = connect().raise_watermark(&name(), 8).await.unwrap_err();
         assert!(error.to_string().contains("0 of the 1 replicas"), "{error}");
     }
+    for _ in 0..2 {
+        let error = connect().remove_watermark(&name()).await.unwrap_err();
+        assert!(error.to_string().contains("0 of the 1 replicas"), "{error}");
+    }
+    assert_eq!(run_command(&primary, &["DBSIZE"]).number(), Some(0));
+}
+
+#[tokio::test]
+async fn a_listing_covers_every_page_of_the_scan() {
+    let server = Redis::start().unwrap();
+    let fill = "for i = 1, 2500 do
+        redis.call('HSET', 'lockkit:\\255watermark:job:' .. i, 'value', 1)
+        redis.call('SET', 'lockkit:job:' .. i, 'foreign')
+    end";
+    run_command(&server, &["EVAL", fill, "0"]);
+    let lock = client(&server, "names=raw");
+    lock.raise_watermark(&name(), 1).await.unwrap();
+    assert_eq!(lock.list_watermarks("job:").await.unwrap().len(), 2500);
+    assert_eq!(lock.list_watermarks("cut{").await.unwrap(), [name()]);
+}
+
+#[tokio::test]
+async fn a_listing_fails_while_a_cluster_slot_migrates() {
+    let cluster = Cluster::start().unwrap();
+    let lock = client_at(&format!("redis+cluster://{}", cluster.hosts()));
+    let names: Vec<_> = (10..40).map(|n| Key::new(format!("job:{n}")).unwrap()).collect();
+    for name in &names {
+        lock.raise_watermark(name, 1).await.unwrap();
+    }
+    assert_eq!(lock.list_watermarks("").await.unwrap(), names);
+    let other_node = (cluster.owner(0).unwrap() + 1) % cluster.nodes().len();
+    let migration = cluster.begin_move(0, other_node).unwrap();
+    let error = lock.list_watermarks("").await.unwrap_err();
+    assert!(error.is_retryable() && error.to_string().contains("is migrating"), "{error}");
+    migration.move_keys().unwrap();
+    migration.finish().unwrap();
+    assert_eq!(lock.list_watermarks("").await.unwrap(), names);
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use lockkit_core::support::Outcome;
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result, Stage,
-    Token, Wake,
+    Attempt, BootInstant, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result,
+    Resumption, Stage, Token, Wake,
 };
 
 use super::RedlockBackend;
@@ -73,7 +73,7 @@ impl RedlockContender {
         let timeout = deadline.since(sent).max(MIN_TIMEOUT);
         let (round, targets) = self.state.start_round(stage == Stage::Wait);
         for index in targets {
-            self.send_attempt(index, round, stage, timeout);
+            self.request_vote(index, round, self.acquire_request(stage), timeout);
         }
         let majority = self.backend.majority();
         let votes_if = |enough: fn(&Votes) -> bool| {
@@ -109,33 +109,56 @@ impl RedlockContender {
         let _ = self.state.wait_for(self.minority_wait() / 4, finished).await;
     }
 
-    fn send_attempt(&self, index: usize, round: u32, stage: Stage, timeout: Duration) {
-        let (instance, state) =
-            (Arc::clone(&self.backend.instances[index]), Arc::clone(&self.state));
-        let (key, mode, ttl) = (self.claim.key.clone(), self.claim.mode, self.claim.ttl);
-        let label = self.claim.label.as_deref().unwrap_or_default();
+    /// Sends a resume to all instances, and collects votes until they show whether the claim is on a
+    /// majority. Unlike [`round`](Self::round), this must distinguish refusals from failures.
+    async fn resume_round(&self, from: Token, timeout: Duration) -> Votes {
+        let args = scripts::resume_args(from, self.state.token, &self.claim);
+        let request = Request::script(&scripts::RESUME, &self.state.keys, args);
+        let (round, targets) = self.state.start_round(false);
+        for index in targets {
+            self.request_vote(index, round, request.clone(), timeout);
+        }
+        let votes = |state: &QuorumState| Votes::new(state.votes(), self.backend.majority());
+        let is_final = |v: &Votes| v.has_quorum() || v.is_refused() || v.is_complete();
+        let _ = self.state.wait_for(timeout, |state| Some(votes(state)).filter(is_final)).await;
+        let mut votes = votes(&self.state);
+        votes.fail_missing(&BackendError::unknown(format!(
+            "resume request timed out after {timeout:?}: the Redis server did not respond"
+        )));
+        votes
+    }
+
+    fn acquire_request(&self, stage: Stage) -> Request {
+        let (keys, label) = (&self.state.keys, self.claim.label.as_deref().unwrap_or_default());
         let args = AcquireArgs {
-            token: state.token,
-            mode,
-            ttl,
+            token: self.state.token,
+            mode: self.claim.mode,
+            ttl: self.claim.ttl,
             waits: stage == Stage::Wait,
             fair: false,
             layout: Layout::String,
             owner: "",
             label,
         };
-        let request = Request::script(&scripts::ACQUIRE, &state.keys, args.encode(&state.keys));
+        Request::script(&scripts::ACQUIRE, keys, args.encode(keys))
+    }
+
+    /// Sends an acquire attempt or a resume to one instance in the background, and records its vote.
+    fn request_vote(&self, index: usize, round: u32, request: Request, timeout: Duration) {
+        let (instance, state) =
+            (Arc::clone(&self.backend.instances[index]), Arc::clone(&self.state));
+        let (key, mode, ttl) = (self.claim.key.clone(), self.claim.mode, self.claim.ttl);
         let task = instance.track_task();
         // Contenders are polled in the context of the background runtime.
         tokio::spawn(async move {
             let _task = task;
             let start = BootInstant::now();
-            let mut result = instance.acquire(&request, timeout).await;
+            let mut result = instance.request_vote(&request, timeout).await;
             // `lockkit-core` retries only if a majority fails, but every vote may be needed.
             if result.as_ref().is_err_and(|error| error.code == Some(Code::StaleConnection))
                 && state.start_resend(index, round)
             {
-                result = Box::pin(instance.acquire(&request, remaining(timeout, start))).await;
+                result = Box::pin(instance.request_vote(&request, remaining(timeout, start))).await;
             }
             let sent_twice = result.as_ref().is_ok_and(|response| response.sent_twice);
             let vote = match result.map(|response| reply::acquire(&key, mode, &response.first())) {
@@ -364,17 +387,21 @@ impl Contender for RedlockContender {
         Duration::ZERO
     }
 
-    /// Leaves the claim stored for the `remaining` part of `min_hold` instead of releasing it now.
-    async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
+    async fn linger(&mut self, time: Duration, timeout: Duration) -> Result<Option<Released>> {
         self.subscription = None;
-        let until = BootInstant::now() + remaining;
+        let start = BootInstant::now();
+        let until = start + time;
+        // A vote that arrives later would be missed by this request and by a resume.
+        let limit = self.minority_wait().min(timeout / 4).min(time / 4);
+        let _ = self.state.wait_for(limit, |state| state.attempts_finished().then_some(())).await;
+        let (time, timeout) = (remaining(time, start), remaining(timeout, start));
         let valid: Vec<_> = (0..self.backend.instances.len())
             .map(|index| self.state.is_vote_valid(index))
             .collect();
         self.schedule_releases(self.state.linger(until), timeout);
         let ttl = self.claim.ttl;
         let args =
-            scripts::linger_args(&self.state.keys, self.state.token, remaining, Redisson::Off);
+            scripts::linger_args(&self.state.keys, self.state.token, time, Redisson::Off, None);
         let results = FanOut::new(&self.backend.instances, |index, instance| {
             let state = Arc::clone(&self.state);
             let request = Request::script(&scripts::LINGER, &state.keys, args.clone());
@@ -397,6 +424,28 @@ impl Contender for RedlockContender {
         });
         let kept = self.exists_on_majority(results).await?;
         Ok(Some(if kept { Released::Freed } else { Released::NotFound }))
+    }
+
+    /// The token differs from the engine's after an unacknowledged rollback.
+    fn stored_tokens(&self) -> Vec<Token> {
+        vec![self.state.token]
+    }
+
+    /// Each instance gives its copy of the claim to one resume, so only one can reach a majority.
+    async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
+        let Some(&from) = from.first() else { return Ok(Resumption::Gone) };
+        self.reset_state_if_needed(timeout);
+        let sent = BootInstant::now();
+        let votes = self.resume_round(from, internal_timeout(timeout)).await;
+        if votes.has_quorum() {
+            Ok(Resumption::Resumed { fence: None, lease: Lease::new(sent, self.claim.ttl) })
+        } else if votes.is_refused() {
+            self.end(true, timeout);
+            Ok(Resumption::Gone)
+        } else {
+            // Keep the votes, because a retry could not obtain them again.
+            Err(self.backend.quorum_error(&votes.errors(), self.backend.majority()))
+        }
     }
 }
 

@@ -124,15 +124,15 @@ impl Instance {
         was_applied(self.send(role, request, timeout).await?)
     }
 
-    /// Sends an acquire attempt. Verifies the instance on first use.
-    pub(super) async fn acquire(
+    /// Sends a request whose response counts towards a quorum. Verifies the instance on first use.
+    pub(crate) async fn request_vote(
         &self,
         request: &Request,
         mut timeout: Duration,
     ) -> Result<Response, BackendError> {
         if !self.verified.load(Ordering::Acquire) {
             let start = BootInstant::now();
-            // Even if `INFO` goes unacknowledged, the acquire attempt itself has not been sent.
+            // Even if `INFO` goes unacknowledged, `request` itself has not been sent.
             let verified = self.verify(timeout).await;
             verified.map_err(|e| e.with_address(self.address()).with_outcome(Outcome::NotSent))?;
             timeout = remaining(timeout, start);

@@ -286,9 +286,9 @@ impl QuorumState {
             .collect()
     }
 
-    /// Ends the claim but leaves it stored until `until`, for `min_hold`. Returns deferred releases
-    /// for the instances with unacknowledged attempts. In-flight attempts are also released at that
-    /// time.
+    /// Ends the claim but leaves it stored until `until`, for `min_hold` or a resume. Returns
+    /// deferred releases for the instances with unacknowledged attempts. In-flight attempts are also
+    /// released at that time.
     pub(super) fn linger(&self, until: BootInstant) -> Vec<(usize, Cleanup)> {
         let mut state = self.state.lock();
         state.ended = Some(Ended { wake: true, not_before: until });
@@ -349,6 +349,10 @@ impl QuorumState {
         }
         drop(state);
         self.changed.notify_waiters();
+    }
+
+    pub(super) fn attempts_finished(&self) -> bool {
+        self.state.lock().instances.iter().all(|instance| instance.in_flight.is_none())
     }
 
     pub(super) fn releases_finished(&self) -> bool {

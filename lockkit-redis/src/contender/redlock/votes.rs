@@ -7,7 +7,8 @@ use lockkit_core::{Holder, Mode, Token};
 use super::fan_out::most_frequent;
 use crate::error::BackendError;
 
-/// One instance's response to an acquire attempt.
+/// One instance's response to an acquire attempt or a resume. An instance that has no claim to
+/// resume votes [`Busy`](Self::Busy).
 #[derive(Debug, Clone)]
 pub(super) enum Vote {
     Granted,
@@ -66,6 +67,15 @@ impl Votes {
         self.is_certain() && !may_become_permanent
     }
 
+    /// Whether the busy instances alone prevent a quorum.
+    pub(super) fn is_refused(&self) -> bool {
+        self.prevents_quorum(self.count(|vote| matches!(vote, Vote::Busy { .. })))
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.all.iter().all(Option::is_some)
+    }
+
     pub(super) fn majority_responded(&self) -> bool {
         self.count(|vote| !matches!(vote, Vote::Failed(_))) >= self.majority
     }
@@ -81,9 +91,14 @@ impl Votes {
         }
     }
 
+    /// The errors of the failed instances.
+    pub(super) fn errors(&self) -> Vec<(usize, BackendError)> {
+        self.all.iter().enumerate().filter_map(failure).collect()
+    }
+
     /// The errors of the failed instances, if these alone prevent a quorum.
     pub(super) fn failed(&self) -> Option<Vec<(usize, BackendError)>> {
-        let failed: Vec<_> = self.all.iter().enumerate().filter_map(failure).collect();
+        let failed = self.errors();
         self.prevents_quorum(failed.len()).then_some(failed)
     }
 
@@ -208,6 +223,13 @@ mod tests {
         // The failed instance may have the holder's second vote.
         assert!(!votes([held_by(a), Some(failed()), Some(Vote::Granted)]).are_split());
         assert!(!votes([Some(failed()), Some(failed()), Some(Vote::Granted)]).are_split());
+    }
+
+    #[test]
+    fn failures_do_not_count_as_refusals() {
+        let absent = || Some(Vote::Busy { holder: None, free_in: None });
+        assert!(votes([absent(), absent(), None]).is_refused());
+        assert!(!votes([absent(), Some(failed()), Some(Vote::Granted)]).is_refused());
     }
 
     #[test]

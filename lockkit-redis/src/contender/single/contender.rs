@@ -6,8 +6,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use lockkit_core::support::CallerRuntime;
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result, Stage,
-    Token, Wake,
+    Attempt, BootInstant, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result,
+    Resumption, Stage, Token, Wake,
 };
 use redis::Value;
 
@@ -40,7 +40,7 @@ pub(crate) struct SingleContender {
     /// Earlier claim tokens, whose delayed acquire attempts may still take effect.
     retired_tokens: Vec<Token>,
     attempted: bool,
-    /// How many replicas have confirmed the last attempt or renewal.
+    /// How many replicas have confirmed the last attempt, resume or renewal.
     replicas: u32,
     /// The permanent error, if any, with which the server rejected the last `WAIT`.
     wait_error: Option<Box<BackendError>>,
@@ -286,6 +286,19 @@ impl SingleContender {
         self.wait_error.take().map_or(Ok(()), |error| Err((*error).into()))
     }
 
+    /// Fails if too few replicas confirmed the last request, which `operation` names.
+    fn check_replicas(&mut self, operation: &str) -> Result<()> {
+        self.check_wait_error()?;
+        let (confirmed, required) = (self.replicas, self.backend.options.wait_replicas);
+        if confirmed < required {
+            return Err(Error::unavailable(format!(
+                "the {operation} reached {confirmed} of the {required} replicas that \
+                 `wait_replicas` requires"
+            )));
+        }
+        Ok(())
+    }
+
     /// Rolls back a grant that too few replicas confirmed.
     async fn require_replicas(&mut self, attempt: Attempt, timeout: Duration) -> Result<Attempt> {
         let (confirmed, required) = (self.replicas, self.backend.options.wait_replicas);
@@ -401,15 +414,8 @@ impl Contender for SingleContender {
         if !reply::applied(&reply)? {
             return Ok(Renewal::Gone);
         }
-        self.check_wait_error()?;
         // A replica that stops confirming may have been promoted.
-        let (confirmed, required) = (self.replicas, self.backend.options.wait_replicas);
-        if confirmed < required {
-            return Err(Error::unavailable(format!(
-                "the renewal reached {confirmed} of the {required} replicas that `wait_replicas` \
-                 requires"
-            )));
-        }
+        self.check_replicas("renewal")?;
         Ok(Renewal::Extended(Lease::new(sent, self.claim.ttl)))
     }
 
@@ -427,16 +433,36 @@ impl Contender for SingleContender {
         self.end_claim(&request, timeout).await
     }
 
-    /// Leaves the claim stored for the `remaining` part of `min_hold` instead of releasing it now.
     async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
-        // The claim may outlive this client, so its fencing token is stored now. Only inspection
-        // needs it, so a failure must not prevent the next request.
-        if let Some(write) = self.backend.pending_token_writes.remove(self.claim.token) {
-            let _ = self.send(Sender::Caller, &write.request(self.claim.token), timeout / 2).await;
-        }
-        let args =
-            scripts::linger_args(&self.keys, self.claim.token, remaining, self.backend.redisson);
+        // The script stores the fencing token itself, because a resume needs it even if the deferred
+        // write has failed or is still in flight.
+        let (token, redisson) = (self.claim.token, self.backend.redisson);
+        self.backend.pending_token_writes.remove(token);
+        let args = scripts::linger_args(&self.keys, token, remaining, redisson, self.fence);
         let request = Request::script(&scripts::LINGER, &self.keys, args);
         self.end_claim(&request, timeout).await.map(Some)
+    }
+
+    /// The token differs from the engine's after [`replace_token`](Self::replace_token).
+    fn stored_tokens(&self) -> Vec<Token> {
+        vec![self.claim.token]
+    }
+
+    async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
+        let Some(&from) = from.first() else { return Ok(Resumption::Gone) };
+        // The claim may come from a client with another `layout`, or with a fair queue.
+        self.needs_full_release = true;
+        let args = scripts::resume_args(from, self.claim.token, &self.claim);
+        let request = self.replicated(Request::script(&scripts::RESUME, &self.keys, args), timeout);
+        let sent = BootInstant::now();
+        let mut response = self.send(Sender::Caller, &request, timeout).await?;
+        self.count_replicas(&mut response.values);
+        let reply = reply::acquire(&self.claim.key, self.claim.mode, &response.first())?;
+        let AcquireReply::Granted { fence } = reply else { return Ok(Resumption::Gone) };
+        // Unlike a grant, this is not rolled back: a retry needs the claim, and if the engine gives
+        // up, it releases it.
+        self.check_replicas("resumed claim")?;
+        self.fence = Some(fence).filter(|_| self.backend.options.fences);
+        Ok(Resumption::Resumed { fence: self.fence, lease: Lease::new(sent, self.claim.ttl) })
     }
 }

@@ -61,7 +61,7 @@ pub(crate) struct FenceWrite {
 }
 
 impl FenceWrite {
-    pub(crate) fn request(&self, token: Token) -> Request {
+    fn request(&self, token: Token) -> Request {
         Request::Script {
             script: &scripts::RECORD_FENCE,
             keys: vec![self.base.to_vec()],
@@ -85,9 +85,9 @@ impl DeferredFenceWrites {
         }
     }
 
-    /// Cancels and returns the write for a claim that is being released.
-    pub(crate) fn remove(&self, token: Token) -> Option<FenceWrite> {
-        self.pending.lock().writes.remove(&token)
+    /// Cancels the write for a claim that is being released or detached.
+    pub(crate) fn remove(&self, token: Token) {
+        self.pending.lock().writes.remove(&token);
     }
 
     /// Removes and returns the writes that are due. Returns `None` if none is scheduled, and the

@@ -1,5 +1,6 @@
--- Sets a claim to expire when its minimum hold time ends. The behaviour is FROZEN.
--- ARGV: 1 token, 2 remaining time (ms), 3 Redisson's channel or '', 4 sharded (0, 1)
+-- Sets the expiry of a claim that is detached or kept for `min_hold`. The behaviour is FROZEN.
+-- ARGV: 1 token, 2 remaining time (ms), 3 Redisson's channel or '', 4 sharded (0, 1),
+--       5 fencing token (optional)
 -- Reply: 1, or 0 if there is no such claim
 -- The no-op deletions let the script run when the server is out of memory; see renew.lua.
 local token, remaining = ARGV[1], tonumber(ARGV[2])
@@ -7,6 +8,10 @@ local expires_at = now + remaining
 local lock = read_lock()
 if lock.kind == 'string' and lock.token == token then
   redis.call('PEXPIRE', base, remaining)
+  if lock.form == 't' and ARGV[5] then
+    -- The claim may outlive its client, which alone knows the fencing token.
+    redis.call('SET', base, token .. ':f:' .. ARGV[5] .. ':' .. lock.label, 'PX', remaining)
+  end
   return 1
 elseif lock.kind == 'hash' and lock.claims[token] then
   local claim, notify_redisson = lock.claims[token], watch_for_redisson(ARGV[3], ARGV[4])

@@ -5,7 +5,7 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use lockkit_core::{Mode, Token, Which};
+use lockkit_core::{Claim, Mode, Token, Which};
 
 use super::keys::Keys;
 use super::redisson::Redisson;
@@ -48,8 +48,10 @@ scripts! {
     RELEASE_PLAIN = "release_plain.lua";
     /// Releases any claim, including its queue entry and writer-intent marker.
     RELEASE = "common.lua" "redisson.lua" "release.lua";
-    /// Sets a claim to expire when its `min_hold` ends.
+    /// Sets the expiry of a claim that is detached or kept for `min_hold`.
     LINGER = "common.lua" "redisson.lua" "linger.lua";
+    /// Moves a claim to a new claim token.
+    RESUME = "common.lua" "resume.lua";
     /// Describes the holder of a key.
     INSPECT = "common.lua" "inspect.lua";
     /// Removes claims regardless of which client holds them.
@@ -60,6 +62,8 @@ scripts! {
     READ_WATERMARK = "read_watermark.lua";
     /// Raises a watermark.
     RAISE_WATERMARK = "raise_watermark.lua";
+    /// Deletes a watermark.
+    REMOVE_WATERMARK = "remove_watermark.lua";
 }
 
 /// The arguments of [`ACQUIRE`].
@@ -115,9 +119,25 @@ pub(crate) fn linger_args(
     token: Token,
     remaining: Duration,
     redisson: Redisson,
+    fence: Option<u64>,
 ) -> Vec<Vec<u8>> {
     let [channel, sharded] = redisson.script_args(keys);
-    vec![token.to_string().into(), millis(remaining).to_string().into(), channel, sharded]
+    let mut args =
+        vec![token.to_string().into(), millis(remaining).to_string().into(), channel, sharded];
+    args.extend(fence.map(|fence| fence.to_string().into_bytes()));
+    args
+}
+
+/// The arguments of [`RESUME`], which moves the claim `from` to the token `to`. The mode, TTL and
+/// label are those of `claim`.
+pub(crate) fn resume_args(from: Token, to: Token, claim: &Claim) -> Vec<Vec<u8>> {
+    vec![
+        from.to_string().into(),
+        to.to_string().into(),
+        encode_mode(claim.mode),
+        millis(claim.ttl).to_string().into(),
+        claim.label.as_deref().unwrap_or_default().into(),
+    ]
 }
 
 /// The arguments of [`FORCE_RELEASE`]. A raw name can be any key of the application, so with

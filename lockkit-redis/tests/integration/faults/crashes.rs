@@ -1,9 +1,10 @@
 //! A server that is killed and restarts with or without its data.
 
 use conformance_tests::servers::{Data, Redis, Rule};
-use lockkit_core::LossReason;
+use lockkit_core::{JobOutcome, LossReason};
 
 use super::*;
+use crate::helpers::run_daily_job;
 
 const KEY: &str = "order:lock:1001";
 
@@ -49,6 +50,18 @@ async fn a_claim_survives_a_restart_with_persistence() {
     guard.release().await.unwrap();
     let next = must_try_acquire(&other, long_lived(KEY), "it was released").await;
     assert!(next.fence().unwrap() > fence, "{next:?} after {fence}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_record_survives_a_restart_only_with_persistence() {
+    let server = durable_server();
+    let run = async || run_daily_job(&client(&server, ""), KEY).await.unwrap();
+    assert_eq!(run().await, JobOutcome::Ran(()));
+    server.process().kill().unwrap();
+    server.process().start_again(Data::Kept).unwrap();
+    assert!(matches!(run().await, JobOutcome::AlreadyDone { .. }));
+    server.process().restart(Data::Emptied).unwrap();
+    assert_eq!(run().await, JobOutcome::Ran(()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,6 +4,7 @@
 mod contention;
 mod crashes;
 mod demotion;
+mod detach;
 mod disconnects;
 mod latency;
 mod lifecycle;

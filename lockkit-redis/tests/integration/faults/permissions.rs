@@ -3,9 +3,16 @@
 use std::num::NonZeroU32;
 
 use conformance_tests::servers::Redis;
-use lockkit_core::Which;
+use lockkit_core::{JobOutcome, Key, Which};
 
 use super::*;
+use crate::helpers::run_daily_job;
+
+/// The commands that docs/redis.md requires, except `select`.
+fn documented_commands() -> Vec<&'static str> {
+    let docs = include_str!("../../../../docs/redis.md").split("commands `select ").nth(1).unwrap();
+    docs.split('`').next().unwrap().split_whitespace().collect()
+}
 
 /// RED-41: every key and channel has the prefix.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -63,6 +70,31 @@ async fn a_user_restricted_to_the_prefix_can_use_every_operation() {
     assert_eq!(denied.filter(|what| what != "info").collect::<Vec<_>>(), Vec::<String>::new());
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_documented_permissions_suffice_for_jobs_and_resumes() {
+    let commands: String = documented_commands().iter().map(|c| format!(" +{c}")).collect();
+    let user = format!("app on >pw ~lockkit:* &lockkit:*{commands}");
+    let server = Redis::builder().user(&user).start().unwrap();
+    let connect = |params| client_at(&format!("redis://app:pw@{}?{params}", server.address()));
+    for lock in ["", "layout=hash"].map(connect) {
+        assert_eq!(run_daily_job(&lock, "job").await.unwrap(), JobOutcome::Ran(()));
+        let again = run_daily_job(&lock, "job").await.unwrap();
+        assert!(matches!(again, JobOutcome::AlreadyDone { .. }), "{again:?}");
+        for existed in [true, false] {
+            assert_eq!(lock.forget_job(&Key::new("job").unwrap()).await.unwrap(), existed);
+        }
+        for request in [long_lived("key"), long_lived("key").shared()] {
+            let ticket = must_acquire(&lock, request).await.detach().await.unwrap();
+            lock.resume(&ticket).await.unwrap().release().await.unwrap();
+        }
+    }
+    wait_until_empty(&server).await;
+    let lock = connect("");
+    assert!(matches!(lock.list_watermarks("").await, Err(Error::Permission(_))));
+    run_command(&server, &["ACL", "SETUSER", "app", "+scan"]);
+    assert_eq!(lock.list_watermarks("").await.unwrap(), []);
+}
+
 /// A missing permission must not stay hidden until the first release.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_missing_permission_is_detected_on_connect() {
@@ -101,8 +133,7 @@ async fn a_missing_permission_is_detected_on_connect() {
 /// (needed only for a non-default database) and `subscribe` (causes only a warning).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_denied_command_is_detected_on_connect() {
-    let docs = include_str!("../../../../docs/redis.md").split("commands `select ").nth(1).unwrap();
-    let listed: Vec<_> = docs.split('`').next().unwrap().split_whitespace().collect();
+    let listed = documented_commands();
     let unused = ["subscribe", "unsubscribe", "ping"];
     let needed = || listed.iter().filter(|command| !unused.contains(command));
     assert!(needed().count() > 20, "{listed:?}");

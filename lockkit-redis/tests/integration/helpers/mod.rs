@@ -2,3 +2,13 @@
 
 pub(crate) mod multi_server;
 pub(crate) mod single_server;
+
+use std::time::Duration;
+
+use lockkit_core::{JobOutcome, LockExt, Result};
+use lockkit_redis::RedisLock;
+
+/// Runs an empty job that is due once a day.
+pub(crate) async fn run_daily_job(lock: &RedisLock, key: &str) -> Result<JobOutcome<()>> {
+    lock.once_per(key, Duration::from_secs(86_400), |_| async { Ok(()) }).await
+}

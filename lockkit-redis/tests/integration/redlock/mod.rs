@@ -2,6 +2,7 @@
 
 mod batches;
 mod contention;
+mod detach;
 mod failures;
 mod in_doubt;
 mod latency;
@@ -10,6 +11,7 @@ mod operations;
 mod setup;
 mod shutdown;
 mod split_votes;
+mod watermarks;
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};

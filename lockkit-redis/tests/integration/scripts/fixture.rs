@@ -17,12 +17,13 @@ macro_rules! with_common {
     };
 }
 
-pub(crate) const SCRIPTS: [(&str, &str); 8] = [
+pub(crate) const SCRIPTS: [(&str, &str); 9] = [
     ("acquire", with_common!("acquire")),
     ("renew", with_common!("renew")),
     ("release_plain", include_str!("../../../src/format/scripts/release_plain.lua")),
     ("release", with_common!("redisson", "release")),
     ("linger", with_common!("redisson", "linger")),
+    ("resume", with_common!("resume")),
     ("inspect", with_common!("inspect")),
     ("force_release", with_common!("redisson", "force_release")),
     ("record_fence", include_str!("../../../src/format/scripts/record_fence.lua")),
@@ -158,6 +159,17 @@ impl Fixture {
 
     pub(crate) fn linger(&self, n: usize, rest: i64) -> i64 {
         self.run_int("linger", &[token(n).as_bytes(), rest.to_string().as_bytes()])
+    }
+
+    /// Moves claim `from` to the token, TTL and label of `to`. Returns its fencing token.
+    pub(crate) fn resume(&self, from: usize, to: &Attempt) -> Option<i64> {
+        let (from, ttl) = (token(from), to.ttl.to_string());
+        let [from, token, mode, ttl] = [&from, &to.token, &to.mode, &ttl].map(String::as_bytes);
+        match AcquireReply::read(&self.run("resume", &[from, token, mode, ttl, &to.label])) {
+            AcquireReply::Granted(fence) => Some(fence),
+            AcquireReply::Busy(-1, None) => None,
+            other => panic!("resume returned {other:?}"),
+        }
     }
 
     pub(crate) fn force_release(&self, selector: &str, value: &str) -> i64 {

@@ -8,4 +8,5 @@ mod foreign;
 mod owners;
 mod plain;
 mod queue;
+mod resume;
 mod shared;

@@ -1,0 +1,41 @@
+//! Watermarks and job records on a majority of the instances.
+
+use conformance_tests::servers::Data;
+use lockkit_core::{Error, JobOutcome, Key};
+
+use super::*;
+use crate::helpers::run_daily_job;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_record_is_found_through_any_majority() {
+    let nodes = Nodes::start(3).unwrap();
+    nodes[0].process().kill().unwrap();
+    assert_eq!(run_daily_job(&redlock(&nodes, ""), "k").await.unwrap(), JobOutcome::Ran(()));
+    // The two majorities share only the last instance.
+    nodes[0].process().start_again(Data::Emptied).unwrap();
+    nodes[1].process().kill().unwrap();
+    let client = redlock(&nodes, "");
+    let again = run_daily_job(&client, "k").await.unwrap();
+    assert!(matches!(again, JobOutcome::AlreadyDone { .. }), "{again:?}");
+    let names = ["job:k", "job@k"].map(|name| Key::new(name).unwrap());
+    assert_eq!(client.list_watermarks("job").await.unwrap(), names);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removal_needs_every_instance_and_other_operations_a_majority() {
+    let nodes = Nodes::start(3).unwrap();
+    let (client, name) = (redlock(&nodes, ""), Key::new("mark").unwrap());
+    nodes[0].process().kill().unwrap();
+    client.raise_watermark(&name, 7).await.unwrap();
+    assert!(matches!(client.remove_watermark(&name).await, Err(Error::Unavailable(_))));
+    nodes[1].process().kill().unwrap();
+    assert!(matches!(client.raise_watermark(&name, 8).await, Err(Error::Unavailable(_))));
+    assert!(matches!(client.watermark(&name).await, Err(Error::Unavailable(_))));
+    assert!(matches!(client.list_watermarks("").await, Err(Error::Unavailable(_))));
+
+    nodes[..2].iter().for_each(|node| node.process().start_again(Data::Emptied).unwrap());
+    let client = redlock(&nodes, "");
+    assert!(client.remove_watermark(&name).await.unwrap(), "the failed raise reached one instance");
+    assert!(!client.remove_watermark(&name).await.unwrap());
+    wait_until_empty(&nodes).await;
+}
