@@ -99,6 +99,10 @@ impl Subject for Migrating {
         self.subjects()[1].has_connect_timeout()
     }
 
+    fn has_watermarks(&self) -> bool {
+        true
+    }
+
     async fn connect(&self, url: &ConnectUrl) -> Result<Arc<dyn DistributedLock>> {
         let ([old, new], [old_url, new_url]) = (self.subjects(), urls(url));
         let (old, new) = (old.connect(&old_url).await?, new.connect(&new_url).await?);

@@ -48,6 +48,10 @@ pub enum Need {
     ConnectTimeout,
     /// Watermarks and the URL parameter `fence_offset`.
     Migration,
+    /// Watermarks, which also record the runs of a job.
+    Watermarks,
+    /// Hand-off of a claim to another client.
+    Detach,
 }
 
 impl Need {
@@ -66,6 +70,7 @@ impl Need {
             Self::Inspection => Capability::Inspection,
             Self::ForcedRelease => Capability::ForcedRelease,
             Self::StoredReentrancy => Capability::StoredReentrancy,
+            Self::Detach => Capability::Detach,
             Self::Push => match subject.wakes() {
                 Ok(()) => Capability::Push,
                 Err(why) => return Some(why.to_owned()),
@@ -89,6 +94,9 @@ impl Need {
             Self::Migration => {
                 let missing = "no watermarks or `fence_offset`";
                 return (!subject.supports_migration()).then(|| missing.to_owned());
+            }
+            Self::Watermarks => {
+                return (!subject.has_watermarks()).then(|| "no watermarks".to_owned());
             }
             Self::Processes => return subject.processes().err().map(str::to_owned),
             Self::LocalReentrancy => {

@@ -18,6 +18,7 @@ case_group! { "inspection";
     refusal_names_the_holder [Inspection];
     does_not_affect_the_claim [Inspection];
     labels_round_trip [Inspection];
+    default_label_names_the_process [Inspection] engine;
 }
 
 async fn inspect_holder(client: &Client, key: &str) -> Option<Holder> {
@@ -122,4 +123,14 @@ async fn labels_round_trip(t: Test) {
         );
         release(&guard).await;
     }
+}
+
+async fn default_label_names_the_process(t: Test) {
+    let (key, client) = (t.key("a"), t.client().await);
+    let guard = must_acquire(&*client, t.request(&key)).await;
+    let label = inspect_holder(&client, &key).await.expect("no holder was reported").label;
+    let process = format!("process {} on ", std::process::id());
+    let host = label.as_deref().and_then(|label| label.strip_prefix(&process));
+    assert!(host.is_some_and(|host| !host.is_empty()), "wrong default label: {label:?}");
+    release(&guard).await;
 }

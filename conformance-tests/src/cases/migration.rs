@@ -8,9 +8,9 @@ use crate::fixture::context::{Client, Test};
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "migration";
-    a_watermark_only_increases [Migration Fenced] safety;
-    concurrent_raises_keep_the_highest_watermark [Migration Fenced] safety;
-    a_watermark_is_not_a_lock [Migration Fenced] safety;
+    a_watermark_only_increases [Watermarks] safety;
+    concurrent_raises_keep_the_highest_watermark [Watermarks] safety;
+    a_watermark_is_not_a_lock [Watermarks] safety;
     the_offset_is_added_to_grants [Migration Fenced] safety;
     the_offset_applies_to_inspection_and_forced_release [Migration Fenced Inspection ForcedRelease] safety;
 }

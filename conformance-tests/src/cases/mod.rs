@@ -11,15 +11,18 @@ pub(crate) mod case;
 mod close;
 mod connections;
 mod contender;
+mod detach;
 mod events;
 mod exclusion;
 mod expiry;
+mod extend;
 mod fairness;
 mod faults;
 mod fence;
 mod forced;
 mod handover;
 mod inspection;
+mod job;
 mod lead;
 mod listing;
 mod lost;
@@ -37,10 +40,12 @@ mod reentry;
 mod renewal;
 mod runtimes;
 mod shared;
+mod single_flight;
 mod stored_reentry;
 mod tower;
 mod unknown_outcome;
 mod waiting;
+mod watermarks;
 mod with;
 
 use crate::cases::case::Case;
@@ -54,15 +59,18 @@ pub fn all() -> Vec<Case> {
         cancel::cases(),
         close::cases(),
         contender::cases(),
+        detach::cases(),
         events::cases(),
         exclusion::cases(),
         expiry::cases(),
+        extend::cases(),
         fairness::cases(),
         faults::cases(),
         fence::cases(),
         forced::cases(),
         handover::cases(),
         inspection::cases(),
+        job::cases(),
         lead::cases(),
         listing::cases(),
         lost::cases(),
@@ -81,10 +89,12 @@ pub fn all() -> Vec<Case> {
         renewal::cases(),
         runtimes::cases(),
         shared::cases(),
+        single_flight::cases(),
         stored_reentry::cases(),
         tower::cases(),
         unknown_outcome::cases(),
         waiting::cases(),
+        watermarks::cases(),
         with::cases(),
     ]
     .concat()

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::{BootInstant, LockExt, LossReason, Request};
+use lockkit_core::{BootInstant, LeaseKind, LockExt, LossReason, Request};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{expect_lost, sleep_until, timed, within};
@@ -16,6 +16,7 @@ case_group! { "once";
     clocks_may_differ_by_less_than_half_a_period;
     waiter_does_not_repeat_the_job;
     waiter_takes_over_from_a_killed_instance [Processes];
+    warns_if_it_cannot_outlive_the_process;
     hanging_job_ends_with_its_period engine;
     cancelled_job_counts_for_its_period;
     panicked_job_counts_for_its_period engine;
@@ -124,6 +125,16 @@ async fn waiter_takes_over_from_a_killed_instance(t: Test) {
     let run = client.once(request, half_period * 2, |_guard| async {});
     let run = within(WAIT_LIMIT, "a waiter takes over from the killed instance", run).await;
     assert!(run.expect("once() failed").is_some(), "the waiter skipped the job");
+}
+
+async fn warns_if_it_cannot_outlive_the_process(t: Test) {
+    let (key, client) = (t.key("a"), t.client().await);
+    let request = job_request(&key).min_hold(Duration::from_millis(1));
+    let run = client.once(request, WAIT_LIMIT, |_guard| async {}).await;
+    assert!(run.expect("once() failed").is_some());
+    let warnings = client.core().warnings();
+    let warned = warnings.iter().any(|warning| warning.contains("`once`"));
+    assert_eq!(warned, t.capabilities().lease != LeaseKind::Expires, "{warnings:?}");
 }
 
 async fn hanging_job_ends_with_its_period(t: Test) {

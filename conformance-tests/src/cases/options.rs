@@ -22,6 +22,7 @@ case_group! { "options";
     min_hold_outlasts_the_process [Expires Processes];
     min_hold_longer_than_the_ttl [Expires];
     min_hold_shorter_than_the_work;
+    min_hold_can_be_skipped engine;
     attempts_are_limited;
     one_attempt_is_a_try;
     equal_labels_do_not_allow_reentry;
@@ -128,6 +129,14 @@ async fn min_hold_shorter_than_the_work(t: Test) {
     let (_, next) =
         poll_until_free(&*b, t.short_request(&key), limit, "min_hold has elapsed").await;
     release(&next).await;
+}
+
+async fn min_hold_can_be_skipped(t: Test) {
+    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let guard = must_acquire(&*a, t.request(&key).min_hold(t.long_ttl())).await;
+    guard.skip_min_hold();
+    release(&guard).await;
+    release(&acquire_within(&*b, t.request(&key), SLACK, "min_hold was skipped").await).await;
 }
 
 async fn attempts_are_limited(t: Test) {

@@ -18,6 +18,7 @@ case_group! { "waiting";
     returns_within_the_timeout(modes);
     zero_timeout_and_try_return_immediately;
     error_reports_wait_time_and_attempts;
+    error_reports_a_claim_of_the_same_client engine;
     waiter_acquires_after_a_release(modes);
     notification_wakes_a_waiter_without_polling [Push];
     waiter_that_loses_the_race_is_notified_again [Push];
@@ -233,5 +234,18 @@ async fn default_wait_from_the_url(t: Test) {
     let waited = refusal.waited;
     let (min, max) = (Duration::from_millis(200), Duration::from_secs(2));
     assert!(waited >= min && waited < max, "`timeout=200ms`, waited {waited:?}");
+    release(&guard).await;
+}
+
+async fn error_reports_a_claim_of_the_same_client(t: Test) {
+    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    release(&must_acquire(&*b, t.request(&key)).await).await;
+    let guard = must_acquire(&*a, t.request(&key)).await;
+    for (client, is_holder) in [(&a, true), (&b, false)] {
+        let refusal = client.acquire(t.request(&key).timeout(Duration::from_millis(200))).await;
+        let refusal = expect_not_acquired(refusal, "an acquire of a held key");
+        assert_eq!(refusal.held_by_this_client, is_holder, "{refusal:?}");
+        assert_eq!(refusal.to_string().contains("this client"), is_holder, "{refusal}");
+    }
     release(&guard).await;
 }

@@ -1,0 +1,307 @@
+//! `once_per`: a job succeeds once per period, and is retried until it does.
+//!
+//! Most cases use a long period and write the job's records to simulate the passage of time.
+
+use std::num::NonZeroU32;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use lockkit_core::blocking::Lock;
+use lockkit_core::{Error, JobOutcome, Key, LockExt, Request, Result};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+use super::runtimes::on_a_thread;
+use super::watermarks;
+use crate::cases::case::case_group;
+use crate::fixture::check::{assert_free, eventually, expect_error, expect_lost, has_waited};
+use crate::fixture::child::{Child, ChildRequest, Instruction};
+use crate::fixture::context::{Client, OP_TIMEOUT, SLACK, Test, WAIT_LIMIT};
+use crate::fixture::interruption::{InterruptedWork, Interruption};
+
+// `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
+case_group! { "job";
+    one_instance_runs_it_in_each_period [Watermarks] safety;
+    reports_each_outcome [Watermarks];
+    waiter_takes_over_an_interrupted_run [Watermarks];
+    killed_run_is_retried_and_success_outlives_the_process [Watermarks Processes];
+    records_do_not_accumulate [Watermarks];
+    periods_do_not_drift [Watermarks] engine;
+    tolerates_clock_skew [Watermarks Processes] engine faketime;
+    invalid_requests_are_rejected [Watermarks] engine;
+    works_in_the_blocking_api [Watermarks] engine;
+}
+
+/// A period that outlasts the case. One minute is one percent of it.
+const PERIOD: Duration = Duration::from_secs(100 * 60);
+
+/// Returns a request with the default timeout of `once_per`, which does not wait.
+fn job_request(t: &Test, key: &str) -> Request {
+    Request::new(key).ttl(t.normal_ttl()).op_timeout(OP_TIMEOUT)
+}
+
+async fn try_run(client: &Client, request: Request, period: Duration) -> Result<JobOutcome<()>> {
+    client.once_per(request, period, |_guard| async { Ok(()) }).await
+}
+
+async fn run(client: &Client, request: Request) -> JobOutcome<()> {
+    try_run(client, request, PERIOD).await.expect("once_per() failed")
+}
+
+fn spawn_run(client: &Client, request: Request) -> JoinHandle<JobOutcome<()>> {
+    let client = Client::clone(client);
+    tokio::spawn(async move { run(&client, request).await })
+}
+
+async fn last_success(client: &Client, key: &str) -> Option<SystemTime> {
+    client.last_success(&Key::new(key).expect("invalid key")).await.expect("last_success() failed")
+}
+
+async fn forget(client: &Client, key: &str) -> bool {
+    client.forget_job(&Key::new(key).expect("invalid key")).await.expect("forget_job() failed")
+}
+
+/// Returns the names of the watermarks that record the first attempt and the last success.
+fn record_names(key: &str) -> [String; 2] {
+    [format!("job@{key}"), format!("job:{key}")]
+}
+
+fn unix_millis(time: SystemTime) -> u64 {
+    let millis = time.duration_since(UNIX_EPOCH).expect("the time is before 1970").as_millis();
+    millis.try_into().expect("the time is out of range")
+}
+
+/// Moves the job's records into the past, as if `minutes` had elapsed.
+async fn advance(client: &Client, key: &str, minutes: u64) {
+    let mut records = Vec::new();
+    for name in record_names(key) {
+        records.push((watermarks::read(client, &name).await, name));
+    }
+    assert!(forget(client, key).await, "the job has no records");
+    for (time, name) in records.into_iter().filter(|(time, _)| *time > 0) {
+        watermarks::raise(client, &name, time - minutes * 60_000).await;
+    }
+}
+
+#[track_caller]
+fn assert_done(outcome: &JobOutcome<()>, why: &str) {
+    assert!(matches!(outcome, JobOutcome::AlreadyDone { .. }), "{why}, but got {outcome:?}");
+}
+
+async fn one_instance_runs_it_in_each_period(t: Test) {
+    let (key, clients) = (t.key("a"), t.clients(4).await);
+    for period in 0..3 {
+        // Concurrent attempts that do not wait can all fail on Redlock, so some instances wait.
+        let requests = [job_request(&t, &key), t.request(&key)].into_iter().cycle();
+        let instances = clients.iter().zip(requests).map(|(c, request)| spawn_run(c, request));
+        let mut outcomes = Vec::new();
+        for instance in instances.collect::<Vec<_>>() {
+            outcomes.push(instance.await.expect("task panicked"));
+        }
+        let ran = outcomes.iter().filter(|outcome| **outcome == JobOutcome::Ran(())).count();
+        assert_eq!(ran, 1, "exactly one instance must run in period {period}: {outcomes:?}");
+        assert_done(&run(&clients[0], job_request(&t, &key)).await, "the job has succeeded");
+        advance(&clients[0], &key, 100).await;
+    }
+}
+
+async fn reports_each_outcome(t: Test) {
+    let (key, a, logged) = (t.key("a"), t.client().await, t.faulty().await);
+    let b: Client = logged.clone();
+    let failure = |_guard| async { Err::<(), _>(Error::permission("deliberate failure")) };
+    let failed = a.once_per(job_request(&t, &key), PERIOD, failure).await;
+    assert!(matches!(failed, Err(Error::Permission(_))), "expected the job's error: {failed:?}");
+    assert_eq!(last_success(&b, &key).await, None, "a failure was recorded as a success");
+
+    let (before, (sender, started)) = (SystemTime::now(), oneshot::channel());
+    let retry = a.once_per(job_request(&t, &key), PERIOD, |_guard| async {
+        let start = SystemTime::now();
+        assert_eq!(run(&b, job_request(&t, &key)).await, JobOutcome::RunningElsewhere);
+        let waiter = spawn_run(&b, t.request(&key));
+        eventually(WAIT_LIMIT, "the other instance waits", || has_waited(&logged, &key)).await;
+        let _ = sender.send((start, waiter));
+        Ok::<_, Error>(42)
+    });
+    assert_eq!(retry.await.expect("once_per() failed"), JobOutcome::Ran(42));
+    let (start, waiter) = started.await.expect("the job did not run");
+
+    let recorded = last_success(&b, &key).await.expect("the success was not recorded");
+    let expected = unix_millis(before)..=unix_millis(start);
+    assert!(expected.contains(&unix_millis(recorded)), "{recorded:?} is not the run's start");
+    let done = JobOutcome::AlreadyDone { last_success: recorded };
+    assert_eq!(waiter.await.expect("task panicked"), done, "the waiter must skip the job");
+    assert!(a.close(WAIT_LIMIT).await, "the client did not close");
+    assert_eq!(run(&b, job_request(&t, &key)).await, done, "the record must outlive its client");
+    assert_free(&*b, t.request(&key), "a finished job does not keep its key").await;
+}
+
+async fn waiter_takes_over_an_interrupted_run(t: Test) {
+    let (a, logged) = (t.client().await, t.faulty().await);
+    let b: Client = logged.clone();
+    for interruption in Interruption::ALL {
+        let (key, work) = (t.key("a"), InterruptedWork::new(interruption));
+        let request = work.request(t.request(&key).ttl(t.long_ttl()));
+        let (client, job) = (Client::clone(&a), work.clone().run::<()>());
+        let first = tokio::spawn(async move { client.once_per(request, PERIOD, |_| job).await });
+        work.wait_for_start(&first).await;
+        let waiter = spawn_run(&b, t.request(&key));
+        let is_waiting = || has_waited(&logged, &key) || waiter.is_finished();
+        eventually(WAIT_LIMIT, "the other instance waits", is_waiting).await;
+        work.interrupt(first).await;
+        let outcome = waiter.await.expect("task panicked");
+        assert_eq!(outcome, JobOutcome::Ran(()), "the waiter must run after {interruption:?}");
+        assert_done(&run(&a, t.request(&key)).await, "the waiter has succeeded");
+    }
+}
+
+/// Runs a job that succeeds in `child`. Returns `ran`, `done`, `running` or an error message.
+async fn run_in_child(t: &Test, child: &mut Child, key: &str) -> String {
+    let request = ChildRequest { ttl: t.normal_ttl(), ..t.child_request(key) };
+    child.send(Instruction::Job { id: "job".into(), period: PERIOD, hangs: false, request }).await;
+    child.wait_for("job", "ended", WAIT_LIMIT).await.detail
+}
+
+async fn killed_run_is_retried_and_success_outlives_the_process(t: Test) {
+    let (key, client) = (t.key("a"), t.client().await);
+    let (mut first, mut second) = (t.child().await, t.child().await);
+    let request = t.child_request(&key);
+    first.send(Instruction::Job { id: "job".into(), period: PERIOD, hangs: true, request }).await;
+    first.wait_for("job", "running", WAIT_LIMIT).await;
+    first.kill().await;
+    assert_eq!(last_success(&client, &key).await, None, "a killed run was recorded as a success");
+    assert_eq!(run_in_child(&t, &mut second, &key).await, "ran");
+    second.kill().await;
+    assert_done(&run(&client, job_request(&t, &key)).await, "a dead process has run the job");
+}
+
+async fn records_do_not_accumulate(t: Test) {
+    let (key, client, period) = (t.key("a"), t.client().await, Duration::from_millis(100));
+    assert!(!forget(&client, &key).await, "a job that never ran has records");
+    let mut previous = None;
+    for _ in 0..3 {
+        let outcome = try_run(&client, t.request(&key), period).await.expect("once_per() failed");
+        assert_eq!(outcome, JobOutcome::Ran(()), "a whole period has elapsed");
+        let recorded = last_success(&client, &key).await;
+        assert!(recorded > previous, "the last success is {recorded:?} after {previous:?}");
+        previous = recorded;
+        tokio::time::sleep(period + Duration::from_millis(2)).await;
+    }
+    let mut names = record_names(&key);
+    names.sort();
+    assert_eq!(watermarks::list(&client, "job").await, names);
+    assert_done(&run(&client, job_request(&t, &key)).await, "the long period has not elapsed");
+    assert!(forget(&client, &key).await, "the job has no records");
+    assert!(watermarks::list(&client, "job").await.is_empty(), "forget_job() left a record");
+    assert_eq!(last_success(&client, &key).await, None);
+    assert_eq!(run(&client, t.request(&key)).await, JobOutcome::Ran(()), "it was forgotten");
+}
+
+/// Periods start every 100 minutes from the first attempt, and open 10 minutes early.
+async fn periods_do_not_drift(t: Test) {
+    let (key, client) = (t.key("a"), t.client().await);
+    let failure = |_guard| async { Err::<(), _>(Error::permission("deliberate failure")) };
+    expect_error(client.once_per(t.request(&key), PERIOD, failure).await, "a failing job");
+    let schedule = [
+        (60, true, "the first attempt failed"),
+        (85, false, "the retry succeeded in this period"),
+        (100, true, "a late retry does not delay the next period"),
+        (185, false, "the next period has not opened"),
+        (195, true, "the next period opens early"),
+        (205, false, "an early run counts for its period"),
+        (285, false, "an early run does not advance the next period"),
+        (780, true, "several periods were missed"),
+        (785, false, "missed periods are not made up"),
+        (800, true, "a late run does not delay the next period"),
+    ];
+    let mut elapsed = 0;
+    for (minute, is_due, why) in schedule {
+        advance(&client, &key, minute - elapsed).await;
+        elapsed = minute;
+        let outcome = run(&client, t.request(&key)).await;
+        assert_eq!(outcome == JobOutcome::Ran(()), is_due, "{outcome:?} at {minute} min: {why}");
+    }
+}
+
+async fn tolerates_clock_skew(t: Test) {
+    let (key, client) = (t.key("a"), t.client().await);
+    let (mut child, clock) = t.child_with_clock(0).await;
+    assert_eq!(run(&client, job_request(&t, &key)).await, JobOutcome::Ran(()));
+    for (minutes_ahead, expected) in [(-50, "done"), (-5, "done"), (50, "done"), (95, "ran")] {
+        clock.set(minutes_ahead * 60).expect("failed to set the clock");
+        let outcome = run_in_child(&t, &mut child, &key).await;
+        assert_eq!(outcome, expected, "with a clock that is {minutes_ahead} minutes ahead");
+    }
+    assert_done(&run(&client, job_request(&t, &key)).await, "a faster clock recorded a success");
+    advance(&client, &key, 100).await;
+    assert_done(&run(&client, job_request(&t, &key)).await, "the child ran early for this period");
+}
+
+async fn invalid_requests_are_rejected(t: Test) {
+    let (key, client) = (t.key("a"), t.faulty().await);
+    let (request, plain) = (|| job_request(&t, &key), t.client().await);
+    // A clock that was far ahead must not suppress the job silently.
+    let future_key = t.key("future");
+    for (name, time) in record_names(&future_key).iter().zip([Duration::ZERO, PERIOD * 3]) {
+        watermarks::raise(&plain, name, unix_millis(SystemTime::now() + time)).await;
+    }
+    let invalid = [
+        ("an owner", request().owner("job-7"), PERIOD),
+        ("min_hold", request().min_hold(SLACK), PERIOD),
+        ("shared mode", request().shared(), PERIOD),
+        ("a permit", request().permit(NonZeroU32::MIN), PERIOD),
+        ("a key of 509 bytes", job_request(&t, &"k".repeat(509)), PERIOD),
+        ("a period of zero", request(), Duration::ZERO),
+        ("a period under 1 ms", request(), Duration::from_micros(999)),
+        ("a success in the far future", job_request(&t, &future_key), PERIOD),
+    ];
+    for (what, request, period) in invalid {
+        let error = expect_error(try_run(&(client.clone() as Client), request, period).await, what);
+        assert!(matches!(error, Error::Configuration(_)), "{what}: {error:?}");
+    }
+    assert!(client.log().is_empty(), "an invalid request was sent to the store");
+    let longest = "k".repeat(508);
+    t.track_key(&longest);
+    for key in [&longest, &future_key] {
+        forget(&plain, key).await;
+        let outcome = try_run(&plain, t.request(key), Duration::MAX).await;
+        assert_eq!(outcome.expect("once_per() failed"), JobOutcome::Ran(()));
+    }
+}
+
+async fn works_in_the_blocking_api(t: Test) {
+    let (name, lock) = (t.key("a"), Lock::new(t.client().await));
+    let (key, request) = (Key::new(&name).expect("invalid key"), t.request(&name));
+    let no_wait = job_request(&t, &name);
+    on_a_thread(move || {
+        let run = |request: &Request| {
+            let outcome = lock.once_per(request.clone(), PERIOD, |_guard| Ok::<_, Error>(()));
+            outcome.expect("once_per() failed")
+        };
+        let failure = || Err::<(), _>(Error::permission("deliberate failure"));
+        let failed = lock.once_per(request.clone(), PERIOD, |_guard| failure());
+        assert!(matches!(failed, Err(Error::Permission(_))), "expected its error: {failed:?}");
+        let panics = || {
+            lock.once_per(request.clone(), PERIOD, |_guard| -> Result<()> {
+                panic!("deliberate panic")
+            })
+        };
+        assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(panics)).is_err());
+        let overran = lock.once_per(request.clone().max_hold(SLACK), PERIOD, |guard| {
+            while guard.is_held() {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+            Ok(())
+        });
+        expect_lost(overran, "a job that completes after a loss");
+        assert_eq!(lock.last_success(&key).expect("last_success() failed"), None);
+
+        let nested = lock.once_per(request.clone(), PERIOD, |_guard| Ok::<_, Error>(run(&no_wait)));
+        let nested = nested.expect("once_per() failed");
+        assert_eq!(nested, JobOutcome::Ran(JobOutcome::RunningElsewhere));
+        let recorded = lock.last_success(&key).expect("last_success() failed");
+        let last_success = recorded.expect("the success was not recorded");
+        assert_eq!(run(&request), JobOutcome::AlreadyDone { last_success });
+        assert!(lock.forget_job(&key).expect("forget_job() failed"));
+        assert_eq!(run(&request), JobOutcome::Ran(()), "the job was forgotten");
+    })
+    .await;
+}

@@ -1,0 +1,93 @@
+//! Listing and removing watermarks. The group `migration` covers reading and raising them.
+
+use lockkit_core::Key;
+
+use crate::cases::case::case_group;
+use crate::fixture::context::{Client, Test};
+
+// `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
+case_group! { "watermarks";
+    are_listed_by_prefix_and_removed [Watermarks];
+    listing_spans_several_pages [Watermarks] heavy;
+}
+
+fn key(name: &str) -> Key {
+    Key::new(name).expect("invalid name")
+}
+
+pub(super) async fn read(client: &Client, name: &str) -> u64 {
+    client.watermark(&key(name)).await.expect("failed to read the watermark")
+}
+
+pub(super) async fn raise(client: &Client, name: &str, value: u64) {
+    client.raise_watermark(&key(name), value).await.expect("failed to raise the watermark");
+}
+
+async fn remove(client: &Client, name: &str) -> bool {
+    client.remove_watermark(&key(name)).await.expect("failed to remove the watermark")
+}
+
+/// Returns the names that start with `prefix`, sorted.
+pub(super) async fn list(client: &Client, prefix: &str) -> Vec<String> {
+    let names = client.list_watermarks(prefix).await.expect("failed to list the watermarks");
+    let mut names: Vec<_> = names.iter().map(|name| name.as_str().to_owned()).collect();
+    names.sort();
+    names
+}
+
+async fn are_listed_by_prefix_and_removed(t: Test) {
+    let (writer, reader) = (t.client().await, t.client().await);
+    assert!(list(&reader, "w").await.is_empty(), "an unused store has watermarks");
+    assert!(!remove(&writer, "w").await, "an unused store has a watermark");
+    // The names contain the wildcards of SQL and Redis, and characters that backends encode.
+    let longest = format!("w{}x", "é".repeat(255));
+    let mut names = vec![
+        "w", "W", "w ", "w%", "w%2F", "w_", "w*", "w?", "w[a]", "w\\", "w/", "w/..", "w{a}", "w:a",
+        "w@a", "w\0", "w\n", "wa", "wé", "w🔒", "xw", &longest,
+    ];
+    names.sort_unstable();
+    for name in &names {
+        raise(&writer, name, 7).await;
+    }
+    for prefix in ["w", "W", "w ", "w%", "w_", "w*", "w?", "w[", "w\\", "w/", "w{", "wé", "y"] {
+        let expected: Vec<_> = names.iter().copied().filter(|n| n.starts_with(prefix)).collect();
+        assert_eq!(list(&reader, prefix).await, expected, "with the prefix {prefix:?}");
+    }
+    let elsewhere = t.in_fresh_namespace();
+    let other = elsewhere.client().await;
+    assert!(list(&other, "w").await.is_empty(), "another namespace has the same watermarks");
+    t.tracked(|tracked| tracked.clients.push(other));
+    // A migrating client also lists its cut-over record.
+    let mut all = list(&reader, "").await;
+    all.retain(|name| !name.starts_with("migration"));
+    assert_eq!(all, names);
+    for name in &names {
+        assert!(remove(&writer, name).await, "{name:?} was removed with another name");
+        assert_eq!(read(&reader, name).await, 0, "{name:?} was not removed");
+    }
+    assert!(!remove(&writer, "w").await, "a watermark was removed twice");
+    assert!(list(&reader, "w").await.is_empty(), "a removed watermark is listed");
+    raise(&writer, "w", 1).await;
+    assert_eq!(read(&reader, "w").await, 1, "a removed watermark kept its value");
+}
+
+async fn listing_spans_several_pages(t: Test) {
+    let client = t.client().await;
+    // More than the largest page of a built-in backend.
+    let names: Vec<_> = (0..1040).map(|index| format!("page:{index:04}")).collect();
+    raise(&client, "other", 1).await;
+    let writers = names.chunks(130).map(|chunk| {
+        let (client, chunk) = (Client::clone(&client), chunk.to_vec());
+        tokio::spawn(async move {
+            for name in chunk {
+                raise(&client, &name, 1).await;
+            }
+        })
+    });
+    for writer in writers.collect::<Vec<_>>() {
+        writer.await.expect("task panicked");
+    }
+    let listed = list(&client, "page:").await;
+    assert!(listed == names, "{} names were listed for {} watermarks", listed.len(), names.len());
+    assert_eq!(list(&client, "page:103").await, names[1030..]);
+}
