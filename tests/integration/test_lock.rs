@@ -108,6 +108,15 @@ async fn a_daily_job_that_is_polled_for_a_year_does_not_drift() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_failed_job_is_due_again() {
+    let lock = TestLock::new();
+    let failed =
+        lock.once_per("job", DAY, |_| async { Err::<(), _>(Error::unavailable("failed")) });
+    assert!(failed.await.is_err());
+    assert_eq!(run_job(&lock).await.unwrap(), JobOutcome::Ran(()), "the retry was skipped");
+}
+
+#[tokio::test(start_paused = true)]
 async fn recording_a_success_is_retried_for_one_ttl() {
     for (outage, is_recorded) in [(10 * SECOND, true), (40 * SECOND, false)] {
         let lock = TestLock::new();
@@ -144,6 +153,51 @@ async fn every_waiter_for_a_fill_reports_an_outage_as_unavailable() {
     let get = || lock.single_flight("k", || async { Ok::<_, Error>(None) }, |_| async { Ok(7) });
     let results: [_; 3] = tokio::join!(get(), get(), get()).into();
     assert_eq!(results.map(|result| result.unwrap_err().reason()), ["unavailable"; 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_whose_lookup_hangs_does_not_block_the_others() {
+    let (lock, cache) = (TestLock::new(), OnceLock::new());
+    let filler = lock.another_client().acquire("k").await.unwrap();
+    let mut lookups = 0;
+    let hangs_the_second_time = || {
+        lookups += 1;
+        let time = if lookups == 1 { Duration::ZERO } else { DAY };
+        async move {
+            sleep(time).await;
+            Ok::<_, Error>(None)
+        }
+    };
+    let other = async {
+        sleep(SECOND).await;
+        lock.single_flight(
+            "k",
+            || async { Ok::<_, Error>(cache.get().copied()) },
+            |_| async { Ok(0) },
+        )
+        .await
+    };
+    let fill = async {
+        sleep(2 * SECOND).await;
+        cache.set(7).unwrap();
+        filler.release().await.unwrap();
+    };
+    tokio::select! {
+        _ = lock.single_flight("k", hangs_the_second_time, |_| async { Ok(0) }) => unreachable!(),
+        (value, ()) = async { tokio::join!(timeout(5 * SECOND, other), fill) } => {
+            assert_eq!(value.unwrap().unwrap(), 7);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_detach_releases_the_lock() {
+    let lock = TestLock::new();
+    let guard = lock.acquire(Request::new("k").ttl(DAY)).await.unwrap();
+    lock.set_available(false);
+    assert!(matches!(guard.detach().await, Err(Error::Unavailable(_))));
+    lock.set_available(true);
+    assert!(lock.another_client().acquire("k").await.is_ok());
 }
 
 #[cfg(feature = "blocking")]

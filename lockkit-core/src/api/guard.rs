@@ -189,18 +189,20 @@ impl Guard {
     /// Gives up this guard but keeps the key locked, and returns a *ticket* with which any client of
     /// the same store can [`resume`](crate::LockExt::resume) the lock.
     ///
-    /// A detached lock is not renewed, so it expires unless it is resumed within one TTL. The ticket
+    /// A detached lock is not renewed, so it expires unless it is resumed within one TTL. Releasing or
+    /// dropping this guard no longer affects it. The ticket
     /// is printable ASCII, and contains the key but no credentials.
     ///
     /// # Errors
     /// - [`Error::Unsupported`] without the [`detach`](crate::Capabilities::detach) capability, or
     ///   [`Error::Configuration`] if the request had an `owner`, `min_hold` or `max_hold`. The guard
     ///   still holds the lock.
-    /// - [`Error::NotHeld`], or any error of [`release`](Self::release). The key is free after one
-    ///   TTL at the latest.
+    /// - [`Error::NotHeld`], or any error of [`release`](Self::release). The lock is then
+    ///   released in the background.
     ///
     /// # Cancel safety
-    /// If cancelled after the first poll, the lock may be detached without a ticket, and then expires.
+    /// If cancelled after the first poll, the lock is released in the background. If the store's
+    /// response has already arrived, it expires instead.
     pub async fn detach(&self) -> Result<String> {
         Ok(self.0.detach().await?.to_string())
     }

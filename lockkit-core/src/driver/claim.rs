@@ -14,7 +14,7 @@ use super::{ClaimHandle, Client};
 use crate::backend::{Claim, Contender, LossListener, Membership, SharedLease, Wake};
 use crate::machine::{Input, Machine, Options, Status};
 use crate::runtime::{CallerSpan, PendingGuard, TimerSlot, background};
-use crate::types::{BootInstant, EventKind, Lost, Subject, Wait};
+use crate::types::{BootInstant, Error, EventKind, Lost, Subject, Token, Wait};
 use crate::util::Mutex;
 
 /// A claim's state machine and the resources that it controls.
@@ -58,6 +58,8 @@ pub(super) struct State {
     /// `membership` replaces this field.
     pub(super) session: Option<SharedLease>,
     pub(super) membership: Option<Membership>,
+    /// The contender's `stored_tokens` after the last grant.
+    pub(super) stored_tokens: Vec<Token>,
     /// Makes `close` wait for this claim's release.
     pub(super) cleanup: Option<PendingGuard>,
 }
@@ -82,6 +84,7 @@ impl LiveClaim {
             reentry: None,
             session: None,
             membership: None,
+            stored_tokens: Vec::new(),
             cleanup: None,
         };
         Arc::new(Self {
@@ -133,6 +136,10 @@ impl LiveClaim {
     /// Checks the deadline and returns the loss, if any.
     pub(crate) fn loss(self: &Arc<Self>) -> Option<Lost> {
         if self.is_held() { None } else { self.state.lock().machine.loss() }
+    }
+
+    pub(super) fn not_held_error(self: &Arc<Self>) -> Error {
+        self.loss().map_or_else(|| Error::NotHeld(self.claim.key.clone()), Error::Lost)
     }
 
     /// Waits until `read` returns a result, or returns `None` at `deadline`.

@@ -1,46 +1,58 @@
 //! Groups the tasks of one client that need the same cache entry.
+//!
+//! One member of a group has the *turn*: it contends for the lock on behalf of the others. A turn
+//! expires unless it is renewed, so a task that hangs or is no longer polled cannot block the group.
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::sync::{OwnedMutexGuard, watch};
+use tokio::sync::{Notify, watch};
 
-use crate::types::Key;
+use crate::runtime::Scheduler;
+use crate::types::{BootInstant, Key};
 use crate::util::Mutex;
 
 /// The keys for which [`single_flight`](crate::LockExt::single_flight) calls are in progress.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Flights(Arc<Mutex<HashMap<Key, Group>>>);
+pub(crate) struct Flights(Arc<Mutex<HashMap<Key, Entry>>>);
+
+#[derive(Debug, Default)]
+struct Entry {
+    members: usize,
+    next_id: u64,
+    group: Arc<Group>,
+}
 
 #[derive(Debug, Default)]
 struct Group {
-    members: usize,
-    turn: Arc<tokio::sync::Mutex<()>>,
+    /// The member that has the turn, and when the turn expires.
+    turn: Mutex<Option<(u64, BootInstant)>>,
+    turn_ended: Notify,
     filled: watch::Sender<()>,
 }
 
-/// One call's place in the group of its key. The group is removed with its last member.
+/// One call's place in the group of its key. Dropping it passes on its turn, and the group is removed
+/// with its last member.
 #[derive(Debug)]
 pub(crate) struct FlightMember {
     flights: Flights,
     key: Key,
-    turn: Arc<tokio::sync::Mutex<()>>,
+    id: u64,
+    group: Arc<Group>,
     filled: watch::Receiver<()>,
-}
-
-/// The permission to contend for the lock on behalf of the group. Dropping it passes it on.
-#[derive(Debug)]
-pub(crate) struct Turn {
-    _guard: OwnedMutexGuard<()>,
+    turn_length: Duration,
 }
 
 impl Flights {
-    pub(crate) fn join(&self, key: &Key) -> FlightMember {
-        let mut groups = self.0.lock();
-        let group = groups.entry(key.clone()).or_default();
-        group.members += 1;
-        let (turn, filled) = (Arc::clone(&group.turn), group.filled.subscribe());
-        FlightMember { flights: self.clone(), key: key.clone(), turn, filled }
+    pub(crate) fn join(&self, key: &Key, turn_length: Duration) -> FlightMember {
+        let mut entries = self.0.lock();
+        let entry = entries.entry(key.clone()).or_default();
+        entry.members += 1;
+        entry.next_id += 1;
+        let (id, group) = (entry.next_id, Arc::clone(&entry.group));
+        let filled = group.filled.subscribe();
+        FlightMember { flights: self.clone(), key: key.clone(), id, group, filled, turn_length }
     }
 }
 
@@ -49,35 +61,58 @@ impl FlightMember {
         &self.key
     }
 
-    /// Waits for this member's turn. Returns `None` if the entry has been filled since the member
-    /// joined or this method last returned.
-    pub(crate) async fn turn(&mut self) -> Option<Turn> {
-        let turn = tokio::select! {
-            biased;
-            _ = self.filled.changed() => return None,
-            guard = Arc::clone(&self.turn).lock_owned() => Turn { _guard: guard },
-        };
-        // The previous turn may have ended between the polls of the two branches.
-        (!self.filled.borrow_and_update().has_changed()).then_some(turn)
+    /// Waits for this member's turn. Returns `false` instead if the entry has been filled since the
+    /// member joined or this method last returned.
+    pub(crate) async fn take_turn(&mut self, scheduler: &Scheduler) -> bool {
+        loop {
+            let expires = {
+                let (mut turn, now) = (self.group.turn.lock(), scheduler.now());
+                // Checked under the mutex, because a fill is announced before its turn ends.
+                if self.filled.borrow_and_update().has_changed() {
+                    return false;
+                }
+                match *turn {
+                    Some((_, expires)) if now < expires => expires,
+                    _ => {
+                        *turn = Some((self.id, now + self.turn_length));
+                        return true;
+                    }
+                }
+            };
+            tokio::select! {
+                biased;
+                _ = self.filled.changed() => return false,
+                () = self.group.turn_ended.notified() => {}
+                () = scheduler.sleep_until(expires) => {}
+            }
+        }
+    }
+
+    /// Does nothing if another member has taken the turn.
+    pub(crate) fn renew_turn(&self, now: BootInstant) {
+        if let Some((_, expires)) = self.group.turn.lock().as_mut().filter(|(id, _)| *id == self.id)
+        {
+            *expires = now + self.turn_length;
+        }
     }
 
     /// Makes all waiting members look up the entry again.
     pub(crate) fn announce_filled(&self) {
-        // Wakers run outside the mutex.
-        let filled = self.flights.0.lock().get(&self.key).map(|group| group.filled.clone());
-        if let Some(filled) = filled {
-            filled.send_replace(());
-        }
+        self.group.filled.send_replace(());
     }
 }
 
 impl Drop for FlightMember {
     fn drop(&mut self) {
-        let mut groups = self.flights.0.lock();
-        let Some(group) = groups.get_mut(&self.key) else { return };
-        group.members -= 1;
-        if group.members == 0 {
-            groups.remove(&self.key);
+        let turn = self.group.turn.lock().take_if(|(id, _)| *id == self.id);
+        if turn.is_some() {
+            self.group.turn_ended.notify_one();
+        }
+        let mut entries = self.flights.0.lock();
+        let Some(entry) = entries.get_mut(&self.key) else { return };
+        entry.members -= 1;
+        if entry.members == 0 {
+            entries.remove(&self.key);
         }
     }
 }
@@ -88,13 +123,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_fill_takes_precedence_over_a_turn_and_the_group_ends_with_its_members() {
-        let (flights, key) = (Flights::default(), Key::new("k").unwrap());
-        let (mut first, mut second) = (flights.join(&key), flights.join(&key));
-        let turn = first.turn().await.unwrap();
+        let (flights, key, scheduler) =
+            (Flights::default(), Key::new("k").unwrap(), Scheduler::default());
+        let [mut first, mut second] = [(); 2].map(|()| flights.join(&key, Duration::MAX));
+        assert!(first.take_turn(&scheduler).await);
         first.announce_filled();
-        drop((turn, first));
-        assert!(second.turn().await.is_none());
-        assert!(second.turn().await.is_some());
+        drop(first);
+        assert!(!second.take_turn(&scheduler).await);
+        assert!(second.take_turn(&scheduler).await);
         drop(second);
         assert!(flights.0.lock().is_empty());
     }

@@ -32,11 +32,7 @@ impl ClaimHandle {
     }
 
     pub(crate) fn ensure_held(&self) -> Result<()> {
-        if self.is_held() {
-            return Ok(());
-        }
-        let not_held = || Error::NotHeld(self.live.claim.key.clone());
-        Err(self.live.loss().map_or_else(not_held, Error::Lost))
+        if self.is_held() { Ok(()) } else { Err(self.live.not_held_error()) }
     }
 
     /// Keeps this handle from triggering `min_hold`.

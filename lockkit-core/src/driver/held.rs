@@ -15,7 +15,7 @@ pub(crate) struct HeldClaims(Mutex<BTreeMap<(Key, usize), Weak<LiveClaim>>>);
 impl HeldClaims {
     /// Adds or removes `live` after its status has changed.
     pub(super) fn update(&self, live: &Arc<LiveClaim>, old: Status, new: Status) {
-        let holds = |status| matches!(status, Status::Held | Status::Lingering);
+        let holds = |status| matches!(status, Status::Granted | Status::Held | Status::Lingering);
         let id = || (live.claim.key.clone(), Arc::as_ptr(live).addr());
         match (holds(old), holds(new)) {
             (false, true) => drop(self.0.lock().insert(id(), Arc::downgrade(live))),

@@ -1,10 +1,9 @@
 //! The caller's side of extending and detaching a held claim.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use super::{ClaimHandle, LiveClaim};
-use crate::machine::Input;
+use crate::machine::{Input, Status};
 use crate::runtime::background;
 use crate::types::{Capability, Error, Result, Ticket};
 
@@ -42,18 +41,32 @@ impl ClaimHandle {
         let live = &self.live;
         live.check_detachable()?;
         background::get_or_start()?;
-        let stored = live.contender.lock().await.as_ref().map(|c| c.stored_tokens());
         self.ensure_held()?;
-        // Only a used claim lingers.
-        live.used.store(true, Ordering::Release);
-        live.handle(Input::Detach);
+        let tokens = live.update(|state, now| {
+            state.machine.handle(now, Input::Timeout);
+            (state.machine.status() == Status::Held).then(|| {
+                state.machine.handle(now, Input::Detach);
+                std::mem::take(&mut state.stored_tokens)
+            })
+        });
+        let Some(tokens) = tokens else { return Err(live.not_held_error()) };
+        let _on_failure = AbandonOnDrop(live);
         self.release().await?;
         Ok(Ticket {
             backend: live.client.backend.to_owned(),
             key: live.claim.key.clone(),
             mode: live.claim.mode,
             ttl: live.claim.ttl,
-            tokens: stored.filter(|s| !s.is_empty()).unwrap_or_else(|| vec![live.claim.token]),
+            tokens: if tokens.is_empty() { vec![live.claim.token] } else { tokens },
         })
+    }
+}
+
+/// Turns a detach that is still pending into a release, because its ticket will never exist.
+struct AbandonOnDrop<'a>(&'a Arc<LiveClaim>);
+
+impl Drop for AbandonOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.handle(Input::AbandonDetach);
     }
 }

@@ -25,5 +25,5 @@ mod update;
 
 pub(crate) use claim::LiveClaim;
 pub(crate) use client::Client;
-pub(crate) use flights::{FlightMember, Turn};
+pub(crate) use flights::FlightMember;
 pub(crate) use handle::ClaimHandle;

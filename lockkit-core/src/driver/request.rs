@@ -8,7 +8,7 @@ use super::claim::State;
 use crate::backend::{Attempt, Contender, Lease, Renewal};
 use crate::machine::{AttemptOutcome, Grant, Input, LeaseTimes, Operation, Status};
 use crate::runtime::InFlight;
-use crate::types::{BootInstant, Error, Released, Result};
+use crate::types::{BootInstant, Error, Released, Result, Token};
 
 /// An operation whose result the machine is waiting for.
 pub(super) struct PendingRequest {
@@ -18,7 +18,8 @@ pub(super) struct PendingRequest {
 }
 
 pub(super) enum Response {
-    Attempt(Attempt),
+    /// With the contender's `stored_tokens`, if it was granted.
+    Attempt(Attempt, Vec<Token>),
     Renewal(Renewal),
     Release(Option<Released>),
 }
@@ -100,7 +101,12 @@ async fn call(
     timeout: Duration,
 ) -> Result<Response> {
     Ok(match operation {
-        Operation::Attempt(stage) => Response::Attempt(contender.attempt(stage, timeout).await?),
+        Operation::Attempt(stage) => match contender.attempt(stage, timeout).await? {
+            granted @ Attempt::Granted { .. } => {
+                Response::Attempt(granted, contender.stored_tokens())
+            }
+            busy => Response::Attempt(busy, Vec::new()),
+        },
         Operation::Renew { .. } => Response::Renewal(contender.renew(timeout).await?),
         Operation::Release => Response::Release(Some(contender.release(timeout).await?)),
         Operation::Linger(remaining) => {
@@ -113,11 +119,12 @@ impl State {
     /// Keeps the notification receiver and the session of `response`, and returns its plain data.
     fn unpack(&mut self, response: Response) -> Input {
         match response {
-            Response::Attempt(Attempt::Granted { fence, lease }) => {
+            Response::Attempt(Attempt::Granted { fence, lease }, tokens) => {
+                self.stored_tokens = tokens;
                 let grant = Grant { fence, lease: self.unpack_lease(lease) };
                 Input::Attempted(Ok(AttemptOutcome::Granted(grant)))
             }
-            Response::Attempt(Attempt::Busy { wake, holder, free_in }) => {
+            Response::Attempt(Attempt::Busy { wake, holder, free_in }, _) => {
                 let blocks_others = wake.blocks_others();
                 self.notifications = Some(wake);
                 Input::Attempted(Ok(AttemptOutcome::Busy { holder, free_in, blocks_others }))

@@ -137,8 +137,8 @@ pub trait LockExt: DistributedLock {
     /// Runs `job` unless it has already succeeded in the current period or is running elsewhere.
     ///
     /// Any number of instances may call this, as often as they like. A success is recorded in the
-    /// store. After an error, panic, cancellation, crash or lost lock, the next call runs the job
-    /// again, so the job should be safe to repeat. If the lock is lost, `job` is cancelled at its
+    /// store. After an error, panic, cancellation, crash or lost lock, the job is due again as soon
+    /// as its key is free, so it should be safe to repeat. If the lock is lost, `job` is cancelled at its
     /// next await point.
     ///
     /// ```
@@ -155,7 +155,8 @@ pub trait LockExt: DistributedLock {
     /// ```
     ///
     /// Periods are counted from the job's first attempt, so late runs do not shift them. Each opens
-    /// a tenth of a period early, which is the tolerance for clock skew between instances. A run
+    /// a tenth of a period early, which is the tolerance for clock skew and scheduling jitter if that
+    /// attempt was on schedule. Otherwise, call [`forget_job`](Self::forget_job). A run
     /// counts for the period in which it starts, and missed periods are not made up.
     ///
     /// The request's timeout defaults to zero. With a timeout, the call waits for a running job and
@@ -234,11 +235,12 @@ pub trait LockExt: DistributedLock {
     /// ```
     ///
     /// The request's timeout limits the wait, but not this caller's own `fill`. It defaults to the
-    /// client's timeout plus the TTL, which outlasts the lock of a crashed filler.
+    /// client's timeout plus the TTL, which covers a crash only if the fills are short.
     ///
     /// # Errors
     /// The error of this caller's `lookup` or `fill`, or any error of [`with`](Self::with), converted
-    /// to `E`. [`Error::Configuration`] if the request is not exclusive or has an `owner`.
+    /// to `E`. [`Error::Configuration`] if the request is not exclusive or has an `owner` or
+    /// `min_hold`.
     ///
     /// # Cancel safety
     /// Dropping the future cancels `lookup` or `fill`, and releases the lock in the background.

@@ -23,5 +23,10 @@ fn exclusive_key(request: &Request, recipe: &str) -> Result<Key> {
              run the work at the same time"
         )));
     }
+    if !request.min_hold.is_zero() {
+        return Err(Error::configuration(format!(
+            "`{recipe}` does not accept `min_hold`, which would block the retry of failed work"
+        )));
+    }
     Key::from_arc(request.key.clone())
 }

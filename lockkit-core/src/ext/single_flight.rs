@@ -9,10 +9,13 @@ use std::time::Duration;
 use super::exclusive_key;
 use super::with::with;
 use crate::api::{Acquire, Core, DistributedLock, Guard};
-use crate::driver::{FlightMember, Turn};
+use crate::driver::FlightMember;
 use crate::runtime::background;
 use crate::types::{BootInstant, Error, NotAcquired, Request, Result, Wait};
 use crate::util::Backoff;
+
+/// How long a lookup may take before another task of the client also contends for the lock.
+const LOOKUP_ALLOWANCE: Duration = Duration::from_secs(1);
 
 /// See [`LockExt::single_flight`](crate::LockExt::single_flight).
 pub(crate) async fn single_flight<L, T, E, Lookup, Fill>(
@@ -56,7 +59,7 @@ pub(crate) struct Flight {
     timeout: Option<Duration>,
     lookup_interval: Backoff,
     /// Set once it is this call's turn. The acquire stays pending during lookups.
-    contending: Option<(Acquire, Turn)>,
+    contending: Option<Acquire>,
     /// The error to return if the last lookup misses too.
     timed_out: Option<Error>,
     member: FlightMember,
@@ -81,7 +84,7 @@ impl Flight {
             lookup_interval: Backoff::between(settings.poll.0, settings.poll.1),
             contending: None,
             timed_out: None,
-            member: core.client().flights.join(&key),
+            member: core.client().flights.join(&key, settings.poll.1 * 2 + LOOKUP_ALLOWANCE),
         })
     }
 
@@ -98,13 +101,16 @@ impl Flight {
         if self.contending.is_none() {
             self.wait_for_turn(lock).await;
         }
-        let Some((acquire, _)) = &mut self.contending else { return Ok(None) };
+        let Some(acquire) = &mut self.contending else { return Ok(None) };
         let scheduler = lock.core().scheduler();
+        self.member.renew_turn(scheduler.now());
         // Periodic lookups let all processes leave together, instead of through the lock one by one.
         let next_lookup = scheduler.now() + self.lookup_interval.next_delay();
         tokio::select! {
             biased;
             result = acquire => match result {
+                // The grant expired during a slow lookup.
+                Err(error) if error.is_not_acquired() && self.timeout.is_none() && self.request.attempts.is_none() => self.contend(lock),
                 Err(error) if error.is_not_acquired() => self.timed_out = Some(error),
                 result => return result.map(Some),
             },
@@ -117,24 +123,25 @@ impl Flight {
     async fn wait_for_turn<L: DistributedLock + ?Sized>(&mut self, lock: &L) {
         let scheduler = lock.core().scheduler();
         let deadline = self.timeout.map_or(BootInstant::FAR_FUTURE, |t| self.started + t);
-        let turn = tokio::select! {
+        let has_turn = tokio::select! {
             biased;
-            turn = self.member.turn() => match turn {
-                Some(turn) => Some(turn),
-                None if scheduler.now() < deadline => return,
-                None => None,
-            },
-            () = scheduler.sleep_until(deadline) => None,
+            has_turn = self.member.take_turn(scheduler) => has_turn,
+            () = scheduler.sleep_until(deadline) => false,
         };
-        let Some(turn) = turn else {
+        if has_turn {
+            self.contend(lock);
+        } else if scheduler.now() >= deadline {
             self.timed_out = Some(self.timeout_error(lock.core()));
-            return;
-        };
+        }
+    }
+
+    fn contend<L: DistributedLock + ?Sized>(&mut self, lock: &L) {
+        let waited = lock.core().scheduler().now().since(self.started);
         let request = match self.timeout {
-            Some(_) => self.request.clone().timeout(deadline.since(scheduler.now())),
+            Some(timeout) => self.request.clone().timeout(timeout.saturating_sub(waited)),
             None => self.request.clone().wait_forever(),
         };
-        self.contending = Some((lock.acquire_with(request), turn));
+        self.contending = Some(lock.acquire_with(request));
     }
 
     /// The error of a call that timed out before its turn.
@@ -153,7 +160,7 @@ impl Flight {
         }))
     }
 
-    /// Returns `value`. If it is this call's turn, the client's other calls look up the entry again.
+    /// Returns `value`. If this call has had the turn, the client's other calls look up the entry again.
     pub(crate) fn share<T>(&self, value: T) -> T {
         if self.contending.is_some() {
             self.member.announce_filled();

@@ -379,7 +379,7 @@ impl Machine {
         }
     }
 
-    fn time_out(&mut self, now: BootInstant) {
+    pub(super) fn time_out(&mut self, now: BootInstant) {
         if let Phase::Granted { .. } = self.phase {
             self.history.record_uncollected_grant();
         }

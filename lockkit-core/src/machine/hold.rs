@@ -156,9 +156,13 @@ impl Machine {
     /// The store no longer has the claim, so its release need not wait for the end of the lease.
     #[cfg(feature = "testing")]
     pub(super) fn expire(&mut self, now: BootInstant) {
-        if let Phase::Held(_) = self.phase {
-            self.lose(now, LossReason::Expired { last_error: None });
-            self.start_release(now, None);
+        match self.phase {
+            Phase::Granted { .. } => self.time_out(now),
+            Phase::Held(_) => {
+                self.lose(now, LossReason::Expired { last_error: None });
+                self.start_release(now, None);
+            }
+            _ => {}
         }
     }
 

@@ -127,8 +127,10 @@ pub(crate) enum Input {
     },
     /// The caller wants a renewal now.
     Extend,
-    /// Before `Release`: the claim is to stay in the store for one more TTL.
+    /// Like `Release`, but the claim stays in the store for one more TTL.
     Detach,
+    /// The caller of a pending `Detach` will not get a ticket, so the claim should be released.
+    AbandonDetach,
     /// A test has removed the claim from the store, to simulate its expiry.
     #[cfg(feature = "testing")]
     Expire,

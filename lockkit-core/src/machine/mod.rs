@@ -108,6 +108,7 @@ impl Machine {
             Input::Release { used } => self.release(now, used),
             Input::Extend => self.extend(now),
             Input::Detach => self.detach(now),
+            Input::AbandonDetach => self.abandon_detach(now),
             #[cfg(feature = "testing")]
             Input::Expire => self.expire(now),
             Input::SessionEnded(detail) => self.lose(now, LossReason::SessionEnded { detail }),

@@ -92,6 +92,13 @@ impl Machine {
     pub(super) fn detach(&mut self, now: BootInstant) {
         if let Phase::Held(held) = &mut self.phase {
             held.min_hold_end = now + self.options.ttl;
+            self.release(now, true);
+        }
+    }
+
+    pub(super) fn abandon_detach(&mut self, now: BootInstant) {
+        if let Phase::Releasing(Releasing { held: Some(held), .. }) = &mut self.phase {
+            held.min_hold_end = now;
         }
     }
 
@@ -127,8 +134,15 @@ impl Machine {
     }
 
     pub(super) fn on_release_result(&mut self, now: BootInstant, result: Result<Option<Released>>) {
-        let Some((_, sent)) = self.in_flight.take() else { return };
+        let Some((operation, sent)) = self.in_flight.take() else { return };
+        let lingers_until = match operation {
+            Operation::Linger(remaining) => Some(sent + remaining),
+            _ => None,
+        };
         match (&mut self.phase, result) {
+            // The detach was abandoned while its request was in flight, so a release is due.
+            (Phase::Releasing(Releasing { held: Some(held), .. }), Ok(Some(Released::Freed)))
+                if lingers_until > Some(held.min_hold_end) => {}
             (Phase::Sweeping(sweeping), _) if sent < sweeping.until => {
                 sweeping.interval *= 2;
                 sweeping.send_at = (now + sweeping.interval).min(sweeping.until);

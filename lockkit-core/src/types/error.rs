@@ -208,7 +208,7 @@ impl fmt::Display for NotAcquired {
             write!(f, ", {holder}")?;
         }
         if self.held_by_this_client {
-            write!(f, "; this client itself holds it (re-entry needs an `owner`)")?;
+            write!(f, "; this client itself holds it")?;
         }
         if let Some(error) = &self.last_error {
             write!(f, "; the last error was: {error}")?;

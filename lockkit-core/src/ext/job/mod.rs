@@ -87,11 +87,6 @@ impl JobRun {
         period: Duration,
     ) -> Result<JobOutcome<Self>> {
         let key = exclusive_key(&request, "once_per")?;
-        if !request.min_hold.is_zero() {
-            return Err(Error::configuration(
-                "`once_per` does not accept `min_hold`, which would block the retry of a failed job",
-            ));
-        }
         request.wait.get_or_insert(Wait::Within(Duration::ZERO));
         let ttl = request.ttl.unwrap_or(lock.core().settings().ttl);
         let (names, period) = (RecordNames::new(&key)?, Period::new(period)?);

@@ -70,12 +70,11 @@ pub(crate) async fn forget<L: DistributedLock + ?Sized>(lock: &L, key: &Key) -> 
 /// # Cancel safety
 /// If cancelled, only some records may have been copied. It is safe to repeat.
 pub async fn copy_job_records(from: &dyn DistributedLock, to: &dyn DistributedLock) -> Result<()> {
+    if let Err(Error::Unsupported(_)) = from.watermark(&Key::new(SUCCESS_PREFIX)?).await {
+        return Ok(());
+    }
     for prefix in [ORIGIN_PREFIX, SUCCESS_PREFIX] {
-        let names = match from.list_watermarks(prefix).await {
-            Err(Error::Unsupported(_)) => return Ok(()),
-            names => names?,
-        };
-        for name in names {
+        for name in from.list_watermarks(prefix).await? {
             to.raise_watermark(&name, from.watermark(&name).await?).await?;
         }
     }
