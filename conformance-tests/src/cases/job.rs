@@ -221,11 +221,13 @@ async fn periods_do_not_drift(t: Test) {
     }
 }
 
+/// Only the child's clock is set, and only forward: TLS certificates would not be valid yet in the
+/// past. This process is the instance with the slow clock.
 async fn tolerates_clock_skew(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
     let (mut child, clock) = t.child_with_clock(0).await;
     assert_eq!(run(&client, job_request(&t, &key)).await, JobOutcome::Ran(()));
-    for (minutes_ahead, expected) in [(-50, "done"), (-5, "done"), (50, "done"), (95, "ran")] {
+    for (minutes_ahead, expected) in [(5, "done"), (50, "done"), (95, "ran")] {
         clock.set(minutes_ahead * 60).expect("failed to set the clock");
         let outcome = run_in_child(&t, &mut child, &key).await;
         assert_eq!(outcome, expected, "with a clock that is {minutes_ahead} minutes ahead");

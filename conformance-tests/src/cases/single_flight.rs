@@ -108,6 +108,8 @@ async fn waiters_time_out_or_find_the_value(t: Test) {
     let (key, holder, client) = (t.key("a"), t.client().await, t.faulty().await);
     let cache = FileCache(t.file("cache"));
     let read = |timeout| cache.clone().read(client.clone(), t.request(&key).timeout(timeout));
+    // Connect first, so that the short timeouts are spent waiting for the key.
+    release(&must_acquire(&*client, t.request(&key)).await).await;
     let guard = must_acquire(&*holder, t.request(&key)).await;
     // The first task contends for the lock, and the others wait for that task.
     let [first, patient, last] = [SLACK, WAIT_LIMIT, SLACK].map(read).map(tokio::spawn);
