@@ -79,10 +79,10 @@ pub use lockkit_core::tower;
 pub use lockkit_core::{
     Acquire, AcquireAll, BootInstant, Capabilities, Capability, Consistency, Credentials,
     CredentialsError, CredentialsProvider, Cursor, DistributedLock, Error, Event, EventKind,
-    Events, Failover, Failure, FenceOffset, Fencing, Guard, Guards, Holder, Interrupted, JobOutcome, Key,
-    LeaseKind, LockExt, LossReason, Lost, Member, Memory, Mode, Names, NotAcquired, Observer,
-    Owner, Page, Reading, Request, Require, Result, Server, Settings, Subject, Subscriber, Token,
-    TryAcquire, Wait, Which, Work, all,
+    Events, Failover, Failure, FenceOffset, Fencing, Guard, Guards, Holder, Interrupted,
+    JobOutcome, Key, LeaseKind, LockExt, LossReason, Lost, Member, Memory, Mode, Names,
+    NotAcquired, Observer, Owner, Page, Reading, Request, Require, Result, Server, Settings,
+    Subject, Subscriber, Token, TryAcquire, Wait, Which, Work, all,
 };
 #[cfg(feature = "etcd")]
 pub use lockkit_etcd::{self as etcd, EtcdLock};
@@ -111,8 +111,8 @@ pub mod testing {
 /// Types for implementing a backend. Start with [`Contender`](backend::Contender).
 pub mod backend {
     pub use lockkit_core::{
-        Attempt, Bell, Claim, Clock, Contender, Core, Lease, Released, Renewal, Resumption, SharedLease, Stage,
-        Wake, encoding, listing, url,
+        Attempt, Bell, Claim, Clock, Contender, Core, Lease, Released, Renewal, Resumption,
+        SharedLease, Stage, Wake, encoding, listing, url,
     };
 }
 

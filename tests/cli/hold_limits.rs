@@ -44,7 +44,8 @@ fn a_wait_that_can_outlast_min_hold_causes_a_warning() {
     for (parameters, flags, warnings) in [
         ("", &["--on-busy", "skip", "--wait", "2h"][..], 1),
         ("", &["--wait", "1h"], 1),
-        ("", &[], 1),
+        ("", &["--verbose"], 1),
+        ("", &[], 0),
         ("?timeout=2h", &[], 1),
         ("?timeout=1m", &[], 0),
         ("", &["--wait", "59m"], 0),

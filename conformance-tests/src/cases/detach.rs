@@ -34,6 +34,7 @@ case_group! { "detach";
     from_an_exited_process_to_one_that_is_killed [Detach Processes];
     resume_recovers_from_a_failed_request [Detach];
     cancelled_resume_leaves_no_claim [Detach];
+    cancelled_detach_releases_the_lock [Detach];
     refusal_keeps_the_lock;
     works_in_the_blocking_api [Detach] engine;
 }
@@ -270,6 +271,20 @@ async fn cancelled_resume_leaves_no_claim(t: Test) {
         }
     }
     panic!("not finished within {MAX_POLLS} polls");
+}
+
+/// The store has executed the detach, but there will be no ticket.
+async fn cancelled_detach_releases_the_lock(t: Test) {
+    let (a, b, key) = (t.faulty().await, t.client().await, t.key("a"));
+    let guard = must_acquire(&*a, t.request(&key).ttl(t.long_ttl())).await;
+    a.next(Op::Linger, Fault::DelayAnswer(Duration::from_millis(700)));
+    let sent = a.logged(|log| log.iter().any(|request| request.op == Op::Linger));
+    tokio::select! {
+        biased;
+        () = strictly_within(WAIT_LIMIT, "the detach is sent", sent) => {}
+        detached = guard.detach() => panic!("returned before its request: {detached:?}"),
+    }
+    assert_no_leftovers(&t, &b, &key, Mode::Exclusive, "a detach in flight is undone").await;
 }
 
 async fn refusal_keeps_the_lock(t: Test) {

@@ -152,7 +152,8 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
         Err(Error::unsupported(self.core().capabilities().name, "watermarks"))
     }
 
-    /// Deletes the [watermark](Self::watermark) `name`, and returns whether it existed.
+    /// Deletes the [watermark](Self::watermark) `name`, and returns whether it existed. If a response
+    /// was lost and the request repeated, that result may be wrong.
     ///
     /// # Errors
     /// Same as [`watermark`](Self::watermark).

@@ -72,7 +72,7 @@ pub trait Contender: Debug + Send + 'static {
     /// Deletes the claim, its queue entry and any related data from the store.
     ///
     /// Must be idempotent, must compare the claim token, and must work whether the claim is unsent,
-    /// waiting, held or already gone.
+    /// waiting, held, [lingering](Self::linger) or already gone.
     async fn release(&mut self, timeout: Duration) -> Result<Released>;
 
     /// Returns how long an abandoned request may still take effect. For that long, the engine
@@ -85,7 +85,7 @@ pub trait Contender: Debug + Send + 'static {
     }
 
     /// Makes the claim expire exactly `remaining` from now, even if this process exits. The engine
-    /// calls this instead of `release` to implement `min_hold`.
+    /// calls this instead of `release` to implement `min_hold` and `detach`.
     ///
     /// Returns `None`, the default, if the store's leases cannot outlive the process.
     async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
@@ -107,6 +107,7 @@ pub trait Contender: Debug + Send + 'static {
     /// If that claim holds the key, one atomic step must replace its token with this claim's and
     /// reset its TTL. The fencing token stays the same, and no request with the old token may have
     /// an effect afterwards. Like `attempt`, this must be idempotent, but it never creates a claim.
+    /// A backend may refuse a claim that is not lingering.
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
         let _ = (from, timeout);
         Err(Error::configuration("the backend declares `detach`, but does not implement `resume`"))

@@ -1,7 +1,8 @@
 //! Groups the tasks of one client that need the same cache entry.
 //!
 //! One member of a group has the *turn*: it contends for the lock on behalf of the others. A turn
-//! expires unless it is renewed, so a task that hangs or is no longer polled cannot block the group.
+//! expires unless it is renewed, so the group does not depend on a task that hangs or is no longer
+//! polled. Like any acquire that is not polled, that task's can still keep the key for one TTL.
 
 use std::collections::HashMap;
 use std::sync::Arc;

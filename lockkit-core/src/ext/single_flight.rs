@@ -109,9 +109,7 @@ impl Flight {
         tokio::select! {
             biased;
             result = acquire => match result {
-                // The grant expired during a slow lookup.
-                Err(error) if error.is_not_acquired() && self.timeout.is_none() && self.request.attempts.is_none() => self.contend(lock),
-                Err(error) if error.is_not_acquired() => self.timed_out = Some(error),
+                Err(error) if error.is_not_acquired() => self.on_not_acquired(lock, error),
                 result => return result.map(Some),
             },
             () = scheduler.sleep_until(next_lookup) => {}
@@ -119,10 +117,23 @@ impl Flight {
         Ok(None)
     }
 
+    fn deadline(&self) -> BootInstant {
+        self.timeout.map_or(BootInstant::FAR_FUTURE, |timeout| self.started + timeout)
+    }
+
+    fn on_not_acquired<L: DistributedLock + ?Sized>(&mut self, lock: &L, error: Error) {
+        if lock.core().scheduler().now() < self.deadline() && self.request.attempts.is_none() {
+            // The grant expired during a slow lookup.
+            self.contend(lock);
+        } else {
+            self.timed_out = Some(error);
+        }
+    }
+
     /// Starts the acquire, unless the entry is filled or the timeout elapses first.
     async fn wait_for_turn<L: DistributedLock + ?Sized>(&mut self, lock: &L) {
         let scheduler = lock.core().scheduler();
-        let deadline = self.timeout.map_or(BootInstant::FAR_FUTURE, |t| self.started + t);
+        let deadline = self.deadline();
         let has_turn = tokio::select! {
             biased;
             has_turn = self.member.take_turn(scheduler) => has_turn,

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use etcd_client::{Compare, CompareOp, Txn, TxnOp};
 use lockkit_core::{Error, Released, Result};
 use tokio::time::Instant;
 
@@ -42,5 +43,18 @@ impl EtcdContender {
         self.stored = None;
         self.lease_refs.clear();
         Ok(if moved { Released::Freed } else { Released::NotFound })
+    }
+
+    /// Deletes a claim that may be lingering, unless it has been resumed.
+    pub(super) async fn end_lingering(&mut self, deadline: Instant) -> Result<Released> {
+        let released = self.delete_key(remaining(deadline)).await?;
+        let key = &self.txns.own_key[..];
+        // A claim that has resumed this one may have a record of its own.
+        let txn = Txn::new()
+            .when([Compare::version(key, CompareOp::Equal, 0)])
+            .and_then([TxnOp::delete(self.txns.keys.linger_record(key), None)]);
+        // After a failure, the record expires with its lease.
+        let _ = self.txn(txn, remaining(deadline)).await;
+        Ok(released)
     }
 }

@@ -265,6 +265,9 @@ impl Contender for EtcdContender {
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {
         self.check_cancelled_create();
+        if self.hand_off == Some(HandOff::Lingering) {
+            return Box::pin(self.end_lingering(Instant::now() + timeout)).await;
+        }
         if self.stored.is_none() && self.lease_refs.is_empty() && !self.in_doubt {
             // The key was never created, or is known to be deleted.
             return Ok(Released::NotFound);

@@ -45,7 +45,7 @@ pub(crate) async fn inspect(args: InspectArgs) -> Result<Exit, Exit> {
         Ok(state) if state.holder().is_some() => (state, Exit::silent(0)),
         Ok(state) => (state, Exit::silent(NOT_HELD)),
         // The codes for "held" and "free" could both be wrong, so this remains an error.
-        Err(error) if last_success.is_some() => {
+        Err(error) if last_success.is_some() || last_success_error.is_some() => {
             (KeyState::unknown(&lock, &key, &error), Exit::from(error))
         }
         Err(error) => return Err(error.into()),

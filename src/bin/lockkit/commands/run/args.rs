@@ -57,7 +57,7 @@ The lock:
 
 Scheduled jobs:
   lockkit run --once-per 1d --max-hold 2h nightly:report -- ./report.sh
-  runs the job on one machine, and not again that day once it has succeeded. It
+  runs the job on one machine, and after a success not until the next period. It
   succeeds if it exits with 0 while the lock is held, unless lockkit forwarded
   SIGHUP, SIGINT, SIGQUIT or SIGTERM to it. Otherwise the next attempt runs it.
   If the success cannot be recorded, lockkit exits with an error.

@@ -59,11 +59,13 @@ fn repeated_job_warning(args: &RunArgs, timeout: Option<Duration>) -> Option<Str
     let wait = match timeout {
         Some(timeout) if timeout < min_hold => return None,
         Some(timeout) => format_duration(timeout).to_string(),
-        None => "unlimited".to_owned(),
+        None if args.shows_status() => "unlimited".to_owned(),
+        // Waiting in turn is a valid way to space out runs, and cron emails any output.
+        None => return None,
     };
     Some(format!(
         "the wait ({wait}) can outlast --min-hold {}, so a waiter runs the command again when that \
-         time ends; to run it only once, use --once-per, or a shorter --wait",
+         time ends; to run it only once, use --once-per, or --on-busy skip with a shorter wait",
         format_duration(min_hold)
     ))
 }
