@@ -197,7 +197,12 @@ async fn holder_after_failover(old: &Postgres, new: &Postgres, strategy: &str) -
     let proxy = Proxy::start_framed(old.address(), Framing::Raw).unwrap();
     let url = format!("postgres://postgres@{}/postgres", proxy.address());
     let holder = holders(&url, &[strategy]).await.remove(0);
-    holder.guard.release().await.unwrap();
+    // Renewal connections open in the background. Wait for those of both clients, so that the
+    // holder's release is the server's latest statement.
+    for guard in [&grant(&holder.spare, KEY).await, &holder.guard] {
+        guard.extend().await.unwrap();
+        guard.release().await.unwrap();
+    }
     proxy.set_server(new.address());
     // Closes only the connection that sent the release.
     let latest = "SELECT max(query_start) FROM pg_stat_activity \
