@@ -34,11 +34,13 @@ impl WallClock {
     }
 
     /// The environment variables that make libfaketime use this clock.
-    pub(crate) fn variables(&self) -> [(&'static str, OsString); 3] {
+    pub(crate) fn variables(&self) -> [(&'static str, OsString); 4] {
         [
             ("FAKETIME_TIMESTAMP_FILE", self.0.clone().into_os_string()),
             ("FAKETIME_NO_CACHE", "1".into()),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".into()),
+            // This workaround is on by default, and makes a JVM's timed waits spin.
+            ("FAKETIME_FORCE_MONOTONIC_FIX", "0".into()),
         ]
     }
 

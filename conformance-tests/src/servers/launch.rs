@@ -75,7 +75,11 @@ impl Launch {
 
     /// Preloads `library` and sets its `NAME=VALUE` environment variables, for the server only and
     /// not for wrapper programs.
-    pub(super) fn preload(mut self, library: &Path, variables: [OsString; 3]) -> Self {
+    pub(super) fn preload(
+        mut self,
+        library: &Path,
+        variables: impl IntoIterator<Item = OsString>,
+    ) -> Self {
         let mut load = OsString::from("LD_PRELOAD=");
         load.push(library);
         self.preloaded.push(load);

@@ -128,3 +128,18 @@ fn a_startup_error_includes_the_server_output() {
     let error = Zookeeper::builder().set("tickTime", "soon").start().unwrap_err().to_string();
     assert!(error.contains("soon"), "{error}");
 }
+
+/// A JVM whose timed waits return at once starves its own requests and the other tests.
+#[test]
+fn an_idle_server_with_a_fake_clock_does_not_spin() {
+    let server = Zookeeper::builder().own_clock().start().unwrap();
+    // User and system time, in units of 10 ms.
+    let cpu_time = || -> u64 {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", server.process().pid()));
+        stat.unwrap().split(' ').skip(13).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum()
+    };
+    let before = cpu_time();
+    std::thread::sleep(Duration::from_secs(2));
+    let used = Duration::from_millis((cpu_time() - before) * 10);
+    assert!(used < Duration::from_millis(500), "used {used:?} of CPU time in 2 s");
+}

@@ -2,14 +2,14 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use conformance_tests::do_not_nest;
 use conformance_tests::servers::{Cut, Framing, Proxy, Toward, Zookeeper};
 use lockkit_core::{LockExt, LossReason, Request, Settings};
 use lockkit_zk::{ZkLock, ZkOptions};
 use rustix::process::{Pid, Signal, kill_process};
-use zookeeper_client::Client;
+use zookeeper_client::{Acls, Client, CreateMode};
 
 use super::fixture::*;
 
@@ -59,6 +59,14 @@ async fn an_external_session_is_used_and_left_open() {
     client.check_stat("/external").await.unwrap().unwrap();
 }
 
+/// How many seconds the server's clock is ahead, according to the creation time of a new node.
+async fn clock_offset(server: &Zookeeper) -> i64 {
+    let client = Client::connect(&server.address().to_string()).await.unwrap();
+    let options = CreateMode::EphemeralSequential.with_acls(Acls::anyone_all());
+    let (stat, _) = client.create("/now", b"", &options).await.unwrap();
+    stat.ctime / 1000 - i64::try_from(UNIX_EPOCH.elapsed().unwrap().as_secs()).unwrap()
+}
+
 /// The server times sessions with a monotonic clock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locks_survive_server_clock_steps() {
@@ -68,6 +76,8 @@ async fn locks_survive_server_clock_steps() {
     let guard = must_acquire(&lock, "clock").await;
     for offset in [3600, -3600] {
         server.clock().unwrap().set(offset).unwrap();
+        let measured = clock_offset(&server).await;
+        assert!(measured.abs_diff(offset) < 60, "the server's clock is off by {measured} s");
         let lost = tokio::time::timeout(Duration::from_secs(4), guard.lost()).await;
         assert!(lost.is_err(), "{offset}: {lost:?}");
         assert!(
