@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::TryStreamExt;
 use lockkit_core::BootInstant;
 use sqlx::query::Query;
-use sqlx::{AssertSqlSafe, Either, Executor, Row as _};
+use sqlx::{AssertSqlSafe, Connection as _, Either, Executor, Row as _};
 use tokio::runtime::{Handle, Id};
 use tokio::sync::oneshot;
 
@@ -166,8 +166,15 @@ impl DriverConnection {
             (Self::Postgres { inner, .. }, BoundRequest::Postgres(query)) => {
                 collect_postgres(inner.fetch_many(query)).await
             }
-            (Self::Postgres { inner, .. }, BoundRequest::Text(text)) => {
-                collect_postgres(inner.fetch_many(sqlx::raw_sql(text))).await
+            (Self::Postgres { inner, pooled, .. }, BoundRequest::Text(text)) => {
+                let result = collect_postgres(inner.fetch_many(sqlx::raw_sql(text))).await;
+                // sqlx returns an error before the rest of the response arrives. If the caller
+                // disconnected now, the pooler would end the server session, which may hold another
+                // client's advisory lock. `flush` waits for the rest without sending a request.
+                if *pooled && matches!(result, Err(sqlx::Error::Database(_))) {
+                    let _ = inner.flush().await;
+                }
+                result
             }
             (Self::MySql(inner), BoundRequest::MySql(query)) => {
                 collect_mysql(inner.fetch_many(query)).await

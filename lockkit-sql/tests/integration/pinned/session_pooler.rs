@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use conformance_tests::servers::{Framing, PgBouncer, Postgres, Program, Proxy, until};
+use conformance_tests::servers::{Framing, PgBouncer, Postgres, Program, Proxy, Toward, until};
 use lockkit_core::{DistributedLock, Error, LockExt};
 use lockkit_sql::SqlLock;
 use sqlx::postgres::PgConnectOptions;
@@ -113,25 +113,68 @@ async fn a_false_declaration_is_refused() {
     }
 }
 
-/// The change comes after the client's test of the declaration.
+/// Two clients that have tested the declaration before the pooler changed to transaction mode.
+struct ChangedMode {
+    holder: SqlLock,
+    rival: SqlLock,
+    pooler: PgBouncer,
+    /// Between the pooler and the server.
+    proxy: Proxy,
+    server: Postgres,
+}
+
+impl ChangedMode {
+    /// Leaves the pooler with one server session, which `holder` has reserved. It returns to the
+    /// pool after the holder's next request, and then serves every client.
+    async fn start() -> Self {
+        let server = Postgres::start().unwrap();
+        // A client that creates the table occupies a second server session.
+        declared(&server.url()).ping().await.unwrap();
+        let proxy = Proxy::start_framed(server.address(), Framing::Raw).unwrap();
+        let settings = format!(
+            "{SESSION_MODE}\nadmin_users = postgres\n[databases]\npostgres = host=127.0.0.1 port={}",
+            proxy.port()
+        );
+        let pooler = PgBouncer::start(&server, &settings).unwrap();
+        let [holder, rival] = [(); 2].map(|()| declared(&pooler.url()));
+        holder.ping().await.unwrap();
+        rival.ping().await.unwrap();
+        pooler_command(&pooler, "SET pool_mode = 'transaction'");
+        // The rival's session returns to the pool, where the smaller limit closes it.
+        rival.ping().await.unwrap();
+        pooler_command(&pooler, "SET default_pool_size = 1");
+        proxy.wait_until_open(1, WAIT_TIMEOUT).unwrap();
+        Self { holder, rival, pooler, proxy, server }
+    }
+}
+
+/// The rival's requests fail in the holder's session. The pooler ends that session if the rival
+/// disconnects before the end of the response, which the proxy separates from the error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_to_transaction_mode_does_not_admit_a_second_holder() {
-    let server = Postgres::start().unwrap();
-    let pooler = PgBouncer::start(&server, "pool_mode = session\nadmin_users = postgres").unwrap();
-    let [holder, rival] = [(); 2].map(|()| declared(&pooler.url()));
-    holder.ping().await.unwrap();
-    rival.ping().await.unwrap();
-    pooler_command(&pooler, "SET pool_mode = 'transaction'");
-    // Both server sessions return to the pool, and the pooler then prefers the one used last.
-    let _ = rival.ping().await;
-    let guard = holder.try_acquire(request()).await.unwrap().expect("the key is free");
+    let changed = ChangedMode::start().await;
+    let request = contended_request(KEY).ttl(Duration::from_secs(120));
+    let _guard = changed.holder.try_acquire(request).await.unwrap().expect("the key is free");
 
-    let second = rival.try_acquire(contended_request(KEY)).await;
-    assert!(!matches!(second, Ok(Some(_))), "two holders");
-    assert!(matches!(second, Err(Error::Configuration(_))), "{second:?}");
-    // Another application now occupies the session that holds the lock.
-    let mut application = open(&pooler.url()).await;
+    changed.proxy.drip(Toward::Client, Duration::from_millis(2));
+    // The first call starts with a connection that has reserved another session.
+    for _ in 0..2 {
+        let second = changed.rival.try_acquire(contended_request(KEY)).await;
+        assert!(!matches!(second, Ok(Some(_))), "two holders");
+        let locks = changed.server.sql("SELECT 1 FROM pg_locks WHERE locktype = 'advisory'");
+        assert_eq!(locks.unwrap().len(), 1, "the rival ended the holder's session");
+        assert!(matches!(second, Err(Error::Configuration(_))), "{second:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_holder_loses_its_lock_when_a_renewal_runs_in_another_session() {
+    let changed = ChangedMode::start().await;
+    let guard = changed.holder.try_acquire(request()).await.unwrap().expect("the key is free");
+    // Another application occupies the session that holds the lock.
+    let mut application = open(&changed.pooler.url()).await;
     sqlx::raw_sql("BEGIN").execute(&mut application).await.unwrap();
+    pooler_command(&changed.pooler, "SET default_pool_size = 2");
     assert_lost_within(&guard, TTL).await;
 }
 
