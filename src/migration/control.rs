@@ -67,6 +67,9 @@ impl Migration {
 
     async fn switch_to(&self, target: Option<Side>) -> Result<Option<TokenSource>> {
         self.stores.on_both(DistributedLock::ping).await?;
+        if target == Some(Side::Old) && self.stores.has_tokens() {
+            self.require_cut_over().await?;
+        }
         if let Some(target) = target {
             // Migrating clients write both stores, so only earlier records can be missing.
             let [from, to] = [target.other(), target].map(|side| &**self.store(side));
@@ -85,16 +88,22 @@ impl Migration {
         result
     }
 
-    async fn update_record(&self, target: Side, guards: &[Guard; 2]) -> Result<TokenSource> {
+    /// A rollback that reported success without a cut-over record would send the operator back to
+    /// tokens that may be too low.
+    async fn require_cut_over(&self) -> Result<()> {
         let stores = &self.stores;
-        // Reporting success would send the operator back to tokens that may be too low.
-        if target == Side::Old && !stores.is_recorded(stores.read_source().await?) {
+        if !stores.is_recorded(stores.read_source().await?) {
             return Err(Error::configuration(format!(
                 "there is no cut-over record `{}` to roll back; if the cut-over has taken place, \
                  check `migration_id` and both URLs, and otherwise just roll out the old URL",
                 stores.record_name(Side::Old)
             )));
         }
+        Ok(())
+    }
+
+    async fn update_record(&self, target: Side, guards: &[Guard; 2]) -> Result<TokenSource> {
+        let stores = &self.stores;
         let stored = Side::BOTH.map(|side| {
             let issued = side.of(guards.each_ref()).fence().unwrap_or_default();
             issued.saturating_sub(stores.configured_offset(side).get())

@@ -357,6 +357,16 @@ async fn a_job_is_done_in_every_phase_wherever_it_ran() {
     assert!(!runs_job(&stores.old, "after").await);
 }
 
+/// The old URL may be that of another deployment, whose jobs must still run.
+#[tokio::test]
+async fn a_refused_rollback_copies_no_job_records() {
+    let stores = Stores::new();
+    assert!(runs_job(&stores.new, "k").await);
+    let error = stores.migration().roll_back().await.unwrap_err();
+    assert!(error.to_string().contains("no cut-over record"), "{error}");
+    assert!(runs_job(&stores.old, "k").await);
+}
+
 #[tokio::test]
 async fn a_ticket_is_refused_unspent_in_another_phase() {
     let stores = Stores::new();
