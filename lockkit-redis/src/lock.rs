@@ -48,6 +48,16 @@ enum Backend {
     Redlock(Arc<RedlockBackend>),
 }
 
+/// Awaits a method that both variants of [`Backend`] have.
+macro_rules! dispatch {
+    ($backend:ident.$method:ident($($argument:expr),*)) => {
+        match &$backend {
+            Backend::Single(single) => single.$method($($argument),*).await,
+            Backend::Redlock(redlock) => redlock.$method($($argument),*).await,
+        }
+    };
+}
+
 impl RedisLock {
     /// Creates a client from a URL, without connecting.
     ///
@@ -151,12 +161,7 @@ impl DistributedLock for RedisLock {
     async fn ping(&self) -> Result<()> {
         let ping = || {
             let backend = self.backend.clone();
-            async move {
-                match &backend {
-                    Backend::Single(single) => single.ping().await,
-                    Backend::Redlock(redlock) => redlock.ping().await,
-                }
-            }
+            async move { dispatch!(backend.ping()) }
         };
         self.core().run_with_retry(ping).await
     }
@@ -164,12 +169,7 @@ impl DistributedLock for RedisLock {
     async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
         let inspect = || {
             let (backend, key) = (self.backend.clone(), key.clone());
-            async move {
-                match &backend {
-                    Backend::Single(single) => single.inspect(&key).await,
-                    Backend::Redlock(redlock) => redlock.inspect(&key).await,
-                }
-            }
+            async move { dispatch!(backend.inspect(&key)) }
         };
         self.core().run_with_retry(inspect).await
     }
@@ -177,12 +177,7 @@ impl DistributedLock for RedisLock {
     async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
         let list = || {
             let (backend, prefix, from) = (self.backend.clone(), prefix.to_owned(), from.cloned());
-            async move {
-                match &backend {
-                    Backend::Single(single) => single.list(&prefix, from.as_ref()).await,
-                    Backend::Redlock(redlock) => redlock.list(&prefix, from.as_ref()).await,
-                }
-            }
+            async move { dispatch!(backend.list(&prefix, from.as_ref())) }
         };
         self.core().run_with_retry(list).await
     }
@@ -190,12 +185,7 @@ impl DistributedLock for RedisLock {
     async fn servers(&self) -> Result<Vec<Server>> {
         let query = || {
             let backend = self.backend.clone();
-            async move {
-                match &backend {
-                    Backend::Single(single) => single.servers().await,
-                    Backend::Redlock(redlock) => redlock.servers().await,
-                }
-            }
+            async move { dispatch!(backend.servers()) }
         };
         self.core().run_with_retry(query).await
     }
@@ -219,24 +209,14 @@ impl DistributedLock for RedisLock {
 
     async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
         let (backend, key) = (self.backend.clone(), key.clone());
-        let force_release = async move {
-            match &backend {
-                Backend::Single(single) => single.force_release(&key, which).await,
-                Backend::Redlock(redlock) => redlock.force_release(&key, which).await,
-            }
-        };
+        let force_release = async move { dispatch!(backend.force_release(&key, which)) };
         self.core().run(force_release).await
     }
 
     async fn watermark(&self, name: &Key) -> Result<u64> {
         let read = || {
             let (backend, name) = (self.backend.clone(), name.clone());
-            async move {
-                match &backend {
-                    Backend::Single(single) => single.watermark(&name).await,
-                    Backend::Redlock(redlock) => redlock.watermark(&name).await,
-                }
-            }
+            async move { dispatch!(backend.watermark(&name)) }
         };
         self.core().run_with_retry(read).await
     }
@@ -245,12 +225,7 @@ impl DistributedLock for RedisLock {
         let value = check_watermark(value)?;
         let raise = || {
             let (backend, name) = (self.backend.clone(), name.clone());
-            async move {
-                match &backend {
-                    Backend::Single(single) => single.raise_watermark(&name, value).await,
-                    Backend::Redlock(redlock) => redlock.raise_watermark(&name, value).await,
-                }
-            }
+            async move { dispatch!(backend.raise_watermark(&name, value)) }
         };
         self.core().run_with_retry(raise).await
     }
@@ -258,12 +233,7 @@ impl DistributedLock for RedisLock {
     async fn remove_watermark(&self, name: &Key) -> Result<bool> {
         let remove = || {
             let (backend, name) = (self.backend.clone(), name.clone());
-            async move {
-                match &backend {
-                    Backend::Single(single) => single.remove_watermark(&name).await,
-                    Backend::Redlock(redlock) => redlock.remove_watermark(&name).await,
-                }
-            }
+            async move { dispatch!(backend.remove_watermark(&name)) }
         };
         self.core().run_with_retry(remove).await
     }
@@ -271,12 +241,7 @@ impl DistributedLock for RedisLock {
     async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
         let list = || {
             let (backend, prefix) = (self.backend.clone(), prefix.to_owned());
-            async move {
-                match &backend {
-                    Backend::Single(single) => single.list_watermarks(&prefix).await,
-                    Backend::Redlock(redlock) => redlock.list_watermarks(&prefix).await,
-                }
-            }
+            async move { dispatch!(backend.list_watermarks(&prefix)) }
         };
         self.core().run_with_retry(list).await
     }

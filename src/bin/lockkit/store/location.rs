@@ -18,12 +18,17 @@ pub(crate) fn describe(url: &str) -> String {
         Some((_, hosts)) if url.scheme() != "sqlite" => format!("{}://{hosts}", url.scheme()),
         _ => format!("{}:{}", url.scheme(), url.rest()),
     };
+    with_params(location, url, &LOCATING_PARAMETERS)
+}
+
+/// Appends those parameters of `url` that are listed in `names` to `base`, as a query string.
+pub(crate) fn with_params(base: String, url: ConnectUrl, names: &[&'static str]) -> String {
     let mut params = url.into_params();
-    let params: Vec<_> = LOCATING_PARAMETERS
-        .into_iter()
+    let params: Vec<_> = names
+        .iter()
         .filter_map(|name| params.text_or_empty(name).map(|value| format!("{name}={value}")))
         .collect();
-    if params.is_empty() { location } else { format!("{location}?{}", params.join("&")) }
+    if params.is_empty() { base } else { format!("{base}?{}", params.join("&")) }
 }
 
 #[cfg(test)]

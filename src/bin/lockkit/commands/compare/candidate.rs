@@ -8,6 +8,7 @@ use lockkit::migration;
 
 use super::args::CompareArgs;
 use crate::output::exit::Exit;
+use crate::store::location::with_params;
 use crate::store::selection::SelectedStore;
 use crate::store::{self, LockClient};
 
@@ -81,13 +82,7 @@ fn default_name(url: &str) -> String {
         return format!("{} to {}", default_name(old), default_name(new));
     }
     let Ok(url) = ConnectUrl::parse(url) else { return "?".to_owned() };
-    let scheme = url.scheme().to_owned();
-    let mut params = url.into_params();
-    let pairs: Vec<_> = NAME_PARAMS
-        .into_iter()
-        .filter_map(|name| params.text_or_empty(name).map(|value| format!("{name}={value}")))
-        .collect();
-    if pairs.is_empty() { scheme } else { format!("{scheme}?{}", pairs.join("&")) }
+    with_params(url.scheme().to_owned(), url, &NAME_PARAMS)
 }
 
 fn same_default_name(url: &str, other: &str) -> bool {
