@@ -69,6 +69,8 @@ async fn handoff_cost_does_not_grow_with_the_number_of_waiters() {
             let request = generous_request(KEY).timeout(Duration::from_secs(60));
             let acquire = lock.acquire(request);
             waiting.spawn(async move { acquire.await.unwrap().release().await.unwrap() });
+            // Tasks that find no queue send their own first attempts, which would be counted below.
+            eventually(SHORT_TIMEOUT * 9, "a waiter is queued", || lock.core().waiting() > 0).await;
         }
         eventually(SHORT_TIMEOUT * 9, "all waiters are queued", || {
             lock.core().waiting() == waiters
