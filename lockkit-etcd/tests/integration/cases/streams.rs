@@ -68,14 +68,16 @@ async fn keep_alive_stream_is_reopened_after_every_disconnect() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revoked_lease_is_replaced() {
     let server = Etcd::start().unwrap();
-    let lock = client(&[server.address()], "ttl=6s");
+    // A slow lease request would be hedged, and each copy creates a lease.
+    let lock = client(&[server.address()], "ttl=6s&op_timeout=9s");
     for _ in 0..3 {
         must_acquire(&lock, "warm").await.release().await.unwrap();
         let [lease] = server.leases().unwrap()[..] else { panic!("expected exactly one lease") };
         server.revoke(lease).unwrap();
         let guard = must_acquire(&lock, KEY).await;
         let now = server.keys(format!("{PREFIX}{KEY}/")).unwrap().remove(0).lease;
-        assert!(now != lease && server.leases().unwrap() == [now]);
+        assert_ne!(now, lease);
+        assert_eq!(server.leases().unwrap(), [now]);
         guard.release().await.unwrap();
     }
     // A keep-alive for a revoked lease must not count as a renewal.
@@ -146,6 +148,10 @@ async fn waiters_keep_their_order_across_a_restart() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thousands_of_claims_share_leases_and_two_connections() {
     const CLAIMS: usize = 2_000;
+    // The burst would delay the other tests' requests on the shared background runtime.
+    if conformance_tests::passed_in_own_process() {
+        return;
+    }
     let ttl = Duration::from_secs(20);
     let (server, proxy) = proxied_server();
     // Thousands of concurrent requests can exceed the default timeout.
