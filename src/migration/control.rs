@@ -56,8 +56,8 @@ impl Migration {
     /// when no client uses the new store alone.
     ///
     /// # Errors
-    /// [`Error::Configuration`] if no cut-over is recorded, or any error of
-    /// [`cut_over`](Self::cut_over).
+    /// [`Error::Configuration`] if both stores issue tokens and no cut-over is recorded, or any
+    /// error of [`cut_over`](Self::cut_over).
     ///
     /// # Cancel safety
     /// If cancelled, the rollback may still take effect.
@@ -81,10 +81,7 @@ impl Migration {
             Some(target) => self.update_record(target, &guards).await.map(Some),
             None => self.stores.check_record().await.map(Some),
         };
-        for guard in guards.iter().rev() {
-            // The result does not depend on the release, which is retried in the background.
-            let _ = guard.release().await;
-        }
+        release(guards).await;
         result
     }
 
@@ -92,7 +89,11 @@ impl Migration {
     /// tokens that may be too low.
     async fn require_cut_over(&self) -> Result<()> {
         let stores = &self.stores;
-        if !stores.is_recorded(stores.read_source().await?) {
+        // Waits for a cut-over that is under way.
+        let guards = self.lock_probe_key().await?;
+        let source = stores.read_source().await;
+        release(guards).await;
+        if !stores.is_recorded(source?) {
             return Err(Error::configuration(format!(
                 "there is no cut-over record `{}` to roll back; if the cut-over has taken place, \
                  check `migration_id` and both URLs, and otherwise just roll out the old URL",
@@ -125,5 +126,12 @@ impl Migration {
                 })
             }
         }
+    }
+}
+
+/// Ignores errors: no result depends on the release, which is retried in the background.
+async fn release(guards: [Guard; 2]) {
+    for guard in guards.iter().rev() {
+        let _ = guard.release().await;
     }
 }
