@@ -170,7 +170,8 @@ impl DriverConnection {
                 let result = collect_postgres(inner.fetch_many(sqlx::raw_sql(text))).await;
                 // sqlx returns an error before the rest of the response arrives. If the caller
                 // disconnected now, the pooler would end the server session, which may hold another
-                // client's advisory lock. `flush` waits for the rest without sending a request.
+                // client's advisory lock. `flush`, which sqlx does not document, waits for the rest
+                // without sending a request.
                 if *pooled && matches!(result, Err(sqlx::Error::Database(_))) {
                     let _ = inner.flush().await;
                 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use conformance_tests::servers::{Framing, PgBouncer, Postgres, Program, Proxy, Toward, until};
-use lockkit_core::{DistributedLock, Error, LockExt};
+use lockkit_core::{DistributedLock, Error, LockExt, LossReason};
 use lockkit_sql::SqlLock;
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{ConnectOptions as _, Connection as _, PgConnection};
@@ -156,7 +156,7 @@ async fn a_change_to_transaction_mode_does_not_admit_a_second_holder() {
     let request = contended_request(KEY).ttl(Duration::from_secs(120));
     let _guard = changed.holder.try_acquire(request).await.unwrap().expect("the key is free");
 
-    changed.proxy.drip(Toward::Client, Duration::from_millis(2));
+    changed.proxy.drip(Toward::Client, Duration::from_micros(500));
     // The first call starts with a connection that has reserved another session.
     for _ in 0..2 {
         let second = changed.rival.try_acquire(contended_request(KEY)).await;
@@ -176,6 +176,8 @@ async fn a_holder_loses_its_lock_when_a_renewal_runs_in_another_session() {
     sqlx::raw_sql("BEGIN").execute(&mut application).await.unwrap();
     pooler_command(&changed.pooler, "SET default_pool_size = 2");
     assert_lost_within(&guard, TTL).await;
+    let lost = guard.lost().await;
+    assert!(!matches!(lost.reason, LossReason::Expired { .. }), "no renewal ran: {lost}");
 }
 
 fn pooler_command(pooler: &PgBouncer, command: &str) {
