@@ -9,7 +9,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{eventually, expect_not_acquired, must_acquire, release, within};
-use crate::fixture::context::{SLACK, Test, close};
+use crate::fixture::context::{Client, SLACK, Test, close};
 use crate::fixture::polls::{Polled, poll_times};
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
@@ -29,14 +29,32 @@ case_group! { "abandoned";
 
 const WAIT: Duration = Duration::from_millis(400);
 
-async fn assert_freed_within(t: &Test, key: &str, limit: Duration, why: &str) {
-    let client = t.client().await;
-    let next = client.acquire(t.request(key).ttl(t.long_ttl()));
-    release(&within(limit, why, next).await.expect("acquire failed")).await;
+/// Lets a request that is in flight reach the store before the rival's.
+const HEAD_START: Duration = Duration::from_millis(50);
+
+/// Another client. It connects in advance, so that time limits do not include its connection set-up.
+struct Rival<'a> {
+    t: &'a Test,
+    client: Client,
+}
+
+impl<'a> Rival<'a> {
+    async fn connect(t: &'a Test) -> Self {
+        Self { t, client: t.warm_client(t.long_ttl()).await }
+    }
+
+    async fn assert_freed_within(&self, key: &str, limit: Duration, why: &str) {
+        let next = async {
+            tokio::time::sleep(HEAD_START).await;
+            self.client.acquire(self.t.request(key).ttl(self.t.long_ttl())).await
+        };
+        release(&within(limit, why, next).await.expect("acquire failed")).await;
+    }
 }
 
 /// Leaks an acquire after each possible number of polls, so that it is never polled or dropped.
 async fn forgotten_acquire_of_a_free_key(t: Test) {
+    let rival = Rival::connect(&t).await;
     let client = t.client().await;
     for polls in 0..50 {
         let key = t.key("a");
@@ -46,12 +64,13 @@ async fn forgotten_acquire_of_a_free_key(t: Test) {
             Polled::Ready(result) => return release(&result.expect("acquire failed")).await,
         }
         let why = format!("the key is freed when an acquire is leaked after {polls} polls");
-        assert_freed_within(&t, &key, WAIT + t.max_wake_latency(), &why).await;
+        rival.assert_freed_within(&key, WAIT + t.max_wake_latency(), &why).await;
     }
     panic!("not granted within 50 polls");
 }
 
 async fn forgotten_acquire_of_a_held_key(t: Test) {
+    let rival = Rival::connect(&t).await;
     let (client, holder) = (t.client().await, t.client().await);
     for polls in 0..50 {
         let key = t.key("a");
@@ -67,12 +86,13 @@ async fn forgotten_acquire_of_a_held_key(t: Test) {
             }
         }
         let why = format!("the key is freed when a waiter is leaked after {polls} polls");
-        assert_freed_within(&t, &key, WAIT + t.max_wake_latency(), &why).await;
+        rival.assert_freed_within(&key, WAIT + t.max_wake_latency(), &why).await;
     }
     panic!("not finished within 50 polls");
 }
 
 async fn unpolled_grant_is_released_at_the_timeout(t: Test) {
+    let rival = Rival::connect(&t).await;
     let (key, client) = (t.key("a"), t.faulty().await);
     client.next(Op::Attempt(Stage::First), Fault::DelayAnswer(Duration::from_millis(50)));
     let acquire = client.acquire(t.request(&key).ttl(t.long_ttl()).timeout(WAIT));
@@ -80,18 +100,19 @@ async fn unpolled_grant_is_released_at_the_timeout(t: Test) {
         panic!("the acquire completed before its delayed response");
     };
     tokio::time::sleep(WAIT).await;
-    assert_freed_within(
-        &t,
-        &key,
-        t.max_wake_latency(),
-        "an uncollected grant is released at the timeout",
-    )
-    .await;
+    rival
+        .assert_freed_within(
+            &key,
+            t.max_wake_latency(),
+            "an uncollected grant is released at the timeout",
+        )
+        .await;
     let late = within(SLACK, "the acquire completes when polled again", unpolled).await;
     assert!(late.is_err(), "the acquire returned a grant that was already released: {late:?}");
 }
 
 async fn unpolled_grant_is_released_at_the_end_of_the_lease(t: Test) {
+    let rival = Rival::connect(&t).await;
     let (key, client) = (t.key("a"), t.faulty().await);
     client.next(Op::Attempt(Stage::First), Fault::DelayAnswer(Duration::from_millis(20)));
     let acquire = client.acquire(t.short_request(&key).timeout(Duration::from_secs(60)));
@@ -99,7 +120,7 @@ async fn unpolled_grant_is_released_at_the_end_of_the_lease(t: Test) {
         panic!("the acquire completed before its delayed response");
     };
     let limit = t.short_ttl() + t.granularity() + t.max_wake_latency();
-    assert_freed_within(&t, &key, limit, "an uncollected grant expires").await;
+    rival.assert_freed_within(&key, limit, "an uncollected grant expires").await;
     drop(unpolled);
 }
 
@@ -163,13 +184,14 @@ async fn shut_down_after(polls: usize, acquire: lockkit_core::Acquire) -> bool {
 }
 
 async fn runtime_shutdown_during_an_acquire(t: Test) {
+    let rival = Rival::connect(&t).await;
     let client = t.client().await;
     for polls in 1..50 {
         let key = t.key("a");
         let acquire = client.acquire(t.request(&key).ttl(t.long_ttl()));
         let done = shut_down_after(polls, acquire).await;
         let why = format!("cleanup when the runtime shuts down after {polls} polls of an acquire");
-        assert_freed_within(&t, &key, Duration::from_secs(2), &why).await;
+        rival.assert_freed_within(&key, Duration::from_secs(2), &why).await;
         if done {
             return;
         }
@@ -178,6 +200,7 @@ async fn runtime_shutdown_during_an_acquire(t: Test) {
 }
 
 async fn runtime_shutdown_during_a_wait(t: Test) {
+    let rival = Rival::connect(&t).await;
     let (client, holder) = (t.client().await, t.client().await);
     for polls in 1..4 {
         let key = t.key("a");
@@ -186,13 +209,14 @@ async fn runtime_shutdown_during_a_wait(t: Test) {
         shut_down_after(polls, acquire).await;
         release(&guard).await;
         let why = format!("cleanup when the runtime shuts down after {polls} polls of a waiter");
-        assert_freed_within(&t, &key, Duration::from_secs(2), &why).await;
+        rival.assert_freed_within(&key, Duration::from_secs(2), &why).await;
         let core = client.core().clone();
         eventually(Duration::from_secs(2), &why, || core.waiting() == 0).await;
     }
 }
 
 async fn forgotten_guard_with_max_hold(t: Test) {
+    let rival = Rival::connect(&t).await;
     let (key, client) = (t.key("a"), t.client().await);
     let guard = must_acquire(&*client, t.short_request(&key).max_hold(t.short_ttl() * 2)).await;
     let lost = guard.lost();
@@ -201,10 +225,11 @@ async fn forgotten_guard_with_max_hold(t: Test) {
         within(t.short_ttl() * 2 + SLACK, "max_hold ends the claim of a leaked guard", lost).await;
     assert!(matches!(lost.reason, LossReason::MaxHold), "{lost:?}");
     let limit = t.short_ttl() + t.granularity() + t.max_wake_latency();
-    assert_freed_within(&t, &key, limit, "the key is free after max_hold").await;
+    rival.assert_freed_within(&key, limit, "the key is free after max_hold").await;
 }
 
 async fn forgotten_release(t: Test) {
+    let rival = Rival::connect(&t).await;
     let (key, client) = (t.key("a"), t.faulty().await);
     let request = t.request(&key).ttl(t.long_ttl()).op_timeout(WAIT);
     let guard = Arc::new(must_acquire(&*client, request).await);
@@ -215,13 +240,13 @@ async fn forgotten_release(t: Test) {
         Polled::Pending(future) => std::mem::forget(future),
         Polled::Ready(result) => result.expect("release failed"),
     }
-    assert_freed_within(
-        &t,
-        &key,
-        Duration::from_secs(2),
-        "a leaked release completes in the background",
-    )
-    .await;
+    rival
+        .assert_freed_within(
+            &key,
+            Duration::from_secs(2),
+            "a leaked release completes in the background",
+        )
+        .await;
 }
 
 /// A request on a closed client must not leave a connection open, whatever its result. Dropping the
