@@ -61,7 +61,9 @@ async fn forgotten_acquire_of_a_free_key(t: Test) {
         let acquire = client.acquire(t.request(&key).ttl(t.long_ttl()).timeout(WAIT));
         match poll_times(acquire, polls).await {
             Polled::Pending(future) => std::mem::forget(future),
-            Polled::Ready(result) => return release(&result.expect("acquire failed")).await,
+            Polled::Ready(Ok(guard)) => return release(&guard).await,
+            // Connecting to a slow store can use up the timeout. The key must then be free too.
+            Polled::Ready(failed) => drop(expect_not_acquired(failed, "an acquire that timed out")),
         }
         let why = format!("the key is freed when an acquire is leaked after {polls} polls");
         rival.assert_freed_within(&key, WAIT + t.max_wake_latency(), &why).await;
