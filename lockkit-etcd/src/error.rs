@@ -62,7 +62,26 @@ pub(crate) fn missing_field(field: &str) -> BackendError {
 }
 
 pub(crate) fn from_driver(endpoint: impl Display, error: EtcdError) -> BackendError {
-    let classified = match &error {
+    classify(&error).context(endpoint).with_source(error)
+}
+
+/// Like [`from_driver`], for a TLS connection that has not yet received a response.
+///
+/// In TLS 1.3, the server rejects a client certificate after the client has finished the handshake.
+/// The client then often fails to write its request, and never reads the server's alert.
+pub(crate) fn from_new_tls_connection(endpoint: impl Display, error: EtcdError) -> BackendError {
+    let mut classified = classify(&error);
+    if classified.is_in_doubt() && is_transport_failure(&error) {
+        classified = BackendError::unknown(
+            "the connection broke before the first response (check that the server is etcd with \
+             TLS and, if it requires a client certificate, check `tls_cert` and `tls_key`)",
+        );
+    }
+    classified.context(endpoint).with_source(error)
+}
+
+fn classify(error: &EtcdError) -> BackendError {
+    match error {
         EtcdError::GRpcStatus(status) if is_connection_refused(status) => {
             BackendError::not_sent("connection failed")
         }
@@ -82,8 +101,7 @@ pub(crate) fn from_driver(endpoint: impl Display, error: EtcdError) -> BackendEr
         }
         EtcdError::TransportError(_) => BackendError::not_sent("connection failed"),
         _ => BackendError::unknown("request failed"),
-    };
-    classified.context(endpoint).with_source(error)
+    }
 }
 
 pub(crate) fn lease_not_found() -> BackendError {

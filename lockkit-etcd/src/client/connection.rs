@@ -13,7 +13,10 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::connector::Connector;
-use crate::error::{BackendError, Code, from_driver, has_driver_task_ended, is_transport_failure};
+use crate::error::{
+    BackendError, Code, from_driver, from_new_tls_connection, has_driver_task_ended,
+    is_transport_failure,
+};
 
 /// Manages one driver client, which owns one HTTP/2 connection.
 pub(crate) struct Connection {
@@ -154,6 +157,11 @@ impl Connection {
         matches!(self.source, ClientSource::External(_))
     }
 
+    /// Returns `false` for the application's client, whose settings are unknown.
+    fn uses_tls(&self) -> bool {
+        matches!(&self.source, ClientSource::Managed { connector, .. } if connector.uses_tls())
+    }
+
     pub(crate) fn is_runtime_unusable(&self) -> bool {
         self.state.lock().runtime_unusable
     }
@@ -182,7 +190,11 @@ impl Connection {
         generation: u64,
     ) -> BackendError {
         let (broke, task_ended) = (is_transport_failure(&error), has_driver_task_ended(&error));
-        let error = from_driver(endpoint, error);
+        let error = if self.uses_tls() && !self.has_responded() {
+            from_new_tls_connection(endpoint, error)
+        } else {
+            from_driver(endpoint, error)
+        };
         if task_ended && self.caller_runtime.is_some() {
             self.state.lock().runtime_unusable = true;
         }

@@ -11,7 +11,7 @@ use tonic::transport::Endpoint;
 
 use super::unverified;
 use crate::config::{ConnectConfig, NO_USER};
-use crate::error::{BackendError, connect_timeout, from_driver};
+use crate::error::{BackendError, connect_timeout, from_driver, from_new_tls_connection};
 
 #[derive(Debug)]
 pub(crate) struct Connector {
@@ -39,17 +39,21 @@ impl Connector {
         self.timeout
     }
 
+    pub(crate) fn uses_tls(&self) -> bool {
+        self.tls.is_some()
+    }
+
     /// Creates a client on the current runtime, with the current credentials and TLS files. Without
     /// credentials, the driver connects only when it sends the first request.
     pub(crate) async fn connect(&self, address: &Address) -> Result<Client, BackendError> {
         let (options, tls) = (self.options().await?, self.tls().await?);
-        let uses_tls = tls.is_some();
         match tokio::time::timeout(self.timeout, self.open(address, options, tls)).await {
             Ok(Ok(client)) => Ok(client),
             // A failed handshake is a gRPC status, so this error comes from parsing the files.
-            Ok(Err(etcd_client::Error::TransportError(_))) if uses_tls => {
+            Ok(Err(etcd_client::Error::TransportError(_))) if self.uses_tls() => {
                 Err(BackendError::configuration(TlsFiles::MALFORMED))
             }
+            Ok(Err(error)) if self.uses_tls() => Err(from_new_tls_connection(address, error)),
             Ok(Err(error)) => Err(from_driver(address, error)),
             Err(_) => Err(connect_timeout(address, self.timeout)),
         }

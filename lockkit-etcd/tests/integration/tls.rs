@@ -1,11 +1,12 @@
 //! TLS: trusted roots, rotated files, skipped verification and the crypto provider.
 
 use std::fs;
+use std::time::Duration;
 
-use conformance_tests::servers::{Certificates, Data, Etcd};
+use conformance_tests::servers::{Certificates, Data, Etcd, Framing, Proxy, Toward};
 use conformance_tests::tls_checks::{check_tls_files, private_system_roots};
 use lockkit_core::url::{ConnectUrl, TlsFiles};
-use lockkit_core::{DistributedLock, LockExt};
+use lockkit_core::{DistributedLock, Error, LockExt};
 use lockkit_etcd::EtcdLock;
 use rustls::crypto::CryptoProvider;
 
@@ -65,20 +66,27 @@ async fn tls_insecure_skips_verification_and_warns() {
     must_acquire(&lock, "k").await.release().await.unwrap();
 }
 
+/// Whether the client reads the server's TLS alert or first notices the closed connection is a race.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_client_certificate_is_named() {
     let server = Etcd::builder().tls().start().unwrap();
     let ca = server.certificates().unwrap().authority();
-    let url = format!("{}?{TIMES}&tls_ca={}", server.address(), ca.display());
-    // The server may reset the connection before the client has read the TLS alert.
-    let mut errors = Vec::new();
-    while errors.len() < 50 {
-        match open(&url).ping().await.unwrap_err() {
-            lockkit_core::Error::Permission(error) if error.message().contains("`tls_cert`") => {
-                return;
-            }
-            error => errors.push(error),
-        }
+    let url = format!("{}?op_timeout=9s&tls_ca={}", server.address(), ca.display());
+    // With a login, the first request is part of connecting.
+    for login in ["", "app:secret@"].repeat(25) {
+        let error = open(&format!("{login}{url}")).ping().await.unwrap_err();
+        assert!(error.to_string().contains("`tls_cert`"), "{error:#?}");
     }
-    panic!("{:#?}", &errors[..5]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn certificate_alert_is_a_permission_error() {
+    let server = Etcd::builder().tls().start().unwrap();
+    let ca = server.certificates().unwrap().authority();
+    // The delay lets the client finish writing, so that it reads the alert.
+    let proxy = Proxy::start_framed(server.address(), Framing::Raw).unwrap();
+    proxy.delay(Toward::Client, Duration::from_millis(300));
+    let lock = open(&format!("{}?op_timeout=20s&tls_ca={}", proxy.address(), ca.display()));
+    let error = lock.ping().await.unwrap_err();
+    assert!(matches!(error, Error::Permission(_)), "{error:#?}");
 }
