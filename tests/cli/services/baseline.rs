@@ -6,8 +6,9 @@ use conformance_tests::servers::{Action, Proxy, Redis, Rule, Toward};
 
 use super::Cli;
 
-/// The delay of each response, which is large enough to dominate scheduling noise.
-const LATENCY: Duration = Duration::from_millis(10);
+/// The delay of each response. On a busy machine, waiting for a CPU adds about 20 ms to every cycle,
+/// which would hide the doubling of a short one.
+const LATENCY: Duration = Duration::from_millis(60);
 
 /// A cycle takes two responses, so adding twice the latency doubles its cost.
 #[test]
@@ -17,7 +18,7 @@ fn a_doubled_cost_is_a_regression() {
     proxy.delay(Toward::Client, LATENCY);
     let cli = Cli::new("");
     let url = format!("redis://{}", proxy.address());
-    let args = ["compare", "--duration", "1500ms", "--tasks", "2", "--workload", "uncontended"];
+    let args = ["compare", "--duration", "900ms", "--tasks", "2", "--workload", "uncontended"];
     let compare = |code, flags: [&str; 2]| {
         cli.expect(code, &[&args[..], &flags, &[&*url]].concat());
     };
