@@ -35,7 +35,7 @@ impl Launch {
     /// # Errors
     /// If the directory cannot be created.
     pub fn new(program: Program) -> Result<Self> {
-        let directory = scratch::directory("lockkit-server-")?;
+        let directory = scratch::directory("server")?;
         std::fs::create_dir(directory.path().join("data"))?;
         let (args, variables, preloaded, files, sockets) = Default::default();
         let (template, account) = (None, None);

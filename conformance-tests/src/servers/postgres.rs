@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ const SERVER: Program = Program { name: "postgres", package: "postgresql" };
 const INSTALL: Program = Program { name: "initdb", package: "postgresql" };
 const BACKUP: Program = Program { name: "pg_basebackup", package: "postgresql-client" };
 const CLIENT: Program = Program { name: "psql", package: "postgresql-client" };
+const REMOVE_IPC: Program = Program { name: "ipcrm", package: "util-linux" };
 
 /// How long to wait for a change in replication.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -109,6 +110,8 @@ impl PostgresBuilder {
             ("fsync".to_owned(), "off".to_owned()),
             ("shared_buffers".to_owned(), "32MB".to_owned()),
             ("max_connections".to_owned(), "200".to_owned()),
+            // Keeps these segments in the data directory, so that they are removed with it.
+            ("dynamic_shared_memory_type".to_owned(), "mmap".to_owned()),
         ];
         if let Some(files) = certificates.as_deref() {
             let (certificate, key) = files.server();
@@ -136,7 +139,10 @@ impl PostgresBuilder {
         }
         let admin = Admin { directory: launch.data(), port };
         let ready = admin.clone();
-        let process = Process::start(launch, move || ready.run("SELECT 1").map(drop))?;
+        let process = Process::start(launch, move || {
+            ready.run("SELECT 1")?;
+            unlink_shared_memory(&ready.directory)
+        })?;
         Ok(Postgres { process, port, admin, certificates, clock })
     }
 
@@ -148,6 +154,16 @@ impl PostgresBuilder {
         };
         format!("local all all trust\nhost replication all 127.0.0.1/32 trust\n{tcp_rule}\n")
     }
+}
+
+/// Makes the kernel remove the server's System V segment when its last process exits. A killed
+/// server would leak the segment, and the system allows only a few thousand.
+fn unlink_shared_memory(data: &Path) -> Result<()> {
+    let text = std::fs::read_to_string(data.join("postmaster.pid"))?;
+    // The seventh line holds the segment's key and ID.
+    let id = text.lines().nth(6).and_then(|line| line.split_whitespace().nth(1));
+    let id = id.ok_or_else(|| Fault::new("`postmaster.pid` names no shared memory segment"))?;
+    REMOVE_IPC.run(&["--shmem-id", id]).map(drop)
 }
 
 /// The `application_name` of the standby that listens on `port`.

@@ -23,7 +23,7 @@ pub(super) fn template(
     }
     std::fs::create_dir_all(&cache)?;
     // The server's account may not have access to the cache directory.
-    let staging = scratch::directory("lockkit-template-")?;
+    let staging = scratch::directory("template")?;
     initialize(staging.path())?;
     let new = tempfile::Builder::new().prefix("new-").tempdir_in(&cache)?;
     copy(staging.path(), new.path())?;

@@ -1,6 +1,8 @@
 //! The PostgreSQL and `PgBouncer` fixtures.
 
-use conformance_tests::servers::{Data, PgBouncer, Postgres, Program, Result};
+use std::time::Duration;
+
+use conformance_tests::servers::{Data, PgBouncer, Postgres, Program, Result, until};
 
 const CLIENT: Program = Program { name: "psql", package: "postgresql-client" };
 
@@ -35,6 +37,24 @@ fn a_crash_closes_connections_but_keeps_commits() {
     server.shut_down().unwrap();
     server.process().start_again(Data::Emptied).unwrap();
     server.sql("SELECT n FROM t").unwrap_err();
+}
+
+/// Leaked System V segments add up to the system's limit, at which no server can start.
+#[test]
+fn a_killed_server_leaks_no_shared_memory() {
+    let server = Postgres::start().unwrap();
+    server.process().restart(Data::Emptied).unwrap();
+    let pid = server.process().pid().to_string();
+    let mappings = std::fs::read_to_string(format!("/proc/{pid}/maps")).unwrap();
+    assert!(!mappings.contains("/dev/shm/PostgreSQL."), "{mappings}");
+    // The fifth column is the process that created the segment.
+    let has_segment = || {
+        let segments = std::fs::read_to_string("/proc/sysvipc/shm").unwrap();
+        segments.lines().any(|line| line.split_whitespace().nth(4) == Some(&pid))
+    };
+    assert!(has_segment());
+    drop(server);
+    until("removal of the segment", Duration::from_secs(10), || Ok(!has_segment())).unwrap();
 }
 
 #[test]

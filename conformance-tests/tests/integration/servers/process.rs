@@ -125,8 +125,12 @@ fn a_server_does_not_outlive_a_killed_test() {
     test.wait().unwrap();
     let gone = || Ok(matches!(state(pid), None | Some('Z')));
     until("server exit", TIMEOUT, gone).unwrap();
-    // The killed test could not remove its directory.
-    std::fs::remove_dir_all(directory).unwrap();
+
+    // Creating a directory removes the one of the killed test, but not those of this process.
+    let (first, second) = (shell(""), shell(""));
+    let removed = || Ok(!std::fs::exists(directory)?);
+    until("removal of the directory", TIMEOUT, removed).unwrap();
+    assert!(first.data().exists() && second.data().exists());
 }
 
 #[test]
