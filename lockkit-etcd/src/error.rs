@@ -65,7 +65,7 @@ pub(crate) fn from_driver(endpoint: impl Display, error: EtcdError) -> BackendEr
     classify(&error).context(endpoint).with_source(error)
 }
 
-/// Like [`from_driver`], for a TLS connection that has not yet received a response.
+/// Like [`from_driver`], for a TLS connection on which no call has succeeded yet.
 ///
 /// In TLS 1.3, the server rejects a client certificate after the client has finished the handshake.
 /// The client then often fails to write its request, and never reads the server's alert.
@@ -73,8 +73,8 @@ pub(crate) fn from_new_tls_connection(endpoint: impl Display, error: EtcdError) 
     let mut classified = classify(&error);
     if classified.is_in_doubt() && is_transport_failure(&error) {
         classified = BackendError::unknown(
-            "the connection broke before the first response (check that the server is etcd with \
-             TLS and, if it requires a client certificate, check `tls_cert` and `tls_key`)",
+            "the TLS connection failed (check the address, that the server uses TLS and, if it \
+             requires a client certificate, `tls_cert` and `tls_key`)",
         );
     }
     classified.context(endpoint).with_source(error)

@@ -66,7 +66,7 @@ async fn tls_insecure_skips_verification_and_warns() {
     must_acquire(&lock, "k").await.release().await.unwrap();
 }
 
-/// Whether the client reads the server's TLS alert or first notices the closed connection is a race.
+/// The client may notice the closed connection before it reads the server's TLS alert.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_client_certificate_is_named() {
     let server = Etcd::builder().tls().start().unwrap();
