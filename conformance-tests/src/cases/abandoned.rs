@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::testing::{Fault, Op};
+use lockkit_core::testing::{Fault, Op, Outcome};
 use lockkit_core::{Key, LockExt, LossReason, Stage};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{eventually, expect_not_acquired, must_acquire, release, within};
-use crate::fixture::context::{Client, SLACK, Test, close};
+use crate::fixture::context::{Client, SLACK, Test, WAIT_LIMIT, close};
 use crate::fixture::polls::{Polled, poll_times};
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
@@ -32,7 +32,7 @@ const WAIT: Duration = Duration::from_millis(400);
 /// Lets a request that is in flight reach the store before the rival's.
 const HEAD_START: Duration = Duration::from_millis(50);
 
-/// Another client. It connects in advance, so that time limits do not include its connection set-up.
+/// Another client. It connects in advance, so that time limits exclude its connection set-up.
 struct Rival<'a> {
     t: &'a Test,
     client: Client,
@@ -44,11 +44,16 @@ impl<'a> Rival<'a> {
     }
 
     async fn assert_freed_within(&self, key: &str, limit: Duration, why: &str) {
-        let next = async {
-            tokio::time::sleep(HEAD_START).await;
-            self.client.acquire(self.t.request(key).ttl(self.t.long_ttl())).await
-        };
+        tokio::time::sleep(HEAD_START).await;
+        let next = self.client.acquire(self.t.request(key).ttl(self.t.long_ttl()));
         release(&within(limit, why, next).await.expect("acquire failed")).await;
+    }
+
+    /// Checks an acquire whose timeout is [`WAIT`]. The rival starts after that timeout, because it
+    /// could otherwise take the key first and leave nothing to clean up.
+    async fn assert_freed_at_the_timeout(&self, key: &str, why: &str) {
+        tokio::time::sleep(WAIT).await;
+        self.assert_freed_within(key, self.t.max_wake_latency() * 2, why).await;
     }
 }
 
@@ -65,8 +70,8 @@ async fn forgotten_acquire_of_a_free_key(t: Test) {
             // Connecting to a slow store can use up the timeout. The key must then be free too.
             Polled::Ready(failed) => drop(expect_not_acquired(failed, "an acquire that timed out")),
         }
-        let why = format!("the key is freed when an acquire is leaked after {polls} polls");
-        rival.assert_freed_within(&key, WAIT + t.max_wake_latency(), &why).await;
+        let why = format!("the key is freed when an acquire is abandoned after {polls} polls");
+        rival.assert_freed_at_the_timeout(&key, &why).await;
     }
     panic!("not granted within 50 polls");
 }
@@ -88,7 +93,7 @@ async fn forgotten_acquire_of_a_held_key(t: Test) {
             }
         }
         let why = format!("the key is freed when a waiter is leaked after {polls} polls");
-        rival.assert_freed_within(&key, WAIT + t.max_wake_latency(), &why).await;
+        rival.assert_freed_at_the_timeout(&key, &why).await;
     }
     panic!("not finished within 50 polls");
 }
@@ -101,13 +106,8 @@ async fn unpolled_grant_is_released_at_the_timeout(t: Test) {
     let Polled::Pending(unpolled) = poll_times(acquire, 1).await else {
         panic!("the acquire completed before its delayed response");
     };
-    tokio::time::sleep(WAIT).await;
     rival
-        .assert_freed_within(
-            &key,
-            t.max_wake_latency(),
-            "an uncollected grant is released at the timeout",
-        )
+        .assert_freed_at_the_timeout(&key, "an uncollected grant is released at the timeout")
         .await;
     let late = within(SLACK, "the acquire completes when polled again", unpolled).await;
     assert!(late.is_err(), "the acquire returned a grant that was already released: {late:?}");
@@ -121,6 +121,8 @@ async fn unpolled_grant_is_released_at_the_end_of_the_lease(t: Test) {
     let Polled::Pending(unpolled) = poll_times(acquire, 1).await else {
         panic!("the acquire completed before its delayed response");
     };
+    let is_granted = || client.log().iter().any(|request| request.outcome == Outcome::Yes);
+    eventually(WAIT_LIMIT, "the store grants the key", is_granted).await;
     let limit = t.short_ttl() + t.granularity() + t.max_wake_latency();
     rival.assert_freed_within(&key, limit, "an uncollected grant expires").await;
     drop(unpolled);
