@@ -6,8 +6,8 @@ use conformance_tests::servers::{Action, Proxy, Redis, Rule, Toward};
 
 use super::Cli;
 
-/// The delay of each response. On a busy machine, waiting for a CPU adds about 20 ms to every cycle,
-/// which would hide the doubling of a short one.
+/// The delay of each response. On a busy machine, waiting for a CPU adds about 20 ms to every
+/// cycle, which would hide the doubling of a short one.
 const LATENCY: Duration = Duration::from_millis(60);
 
 /// A cycle takes two responses, so adding twice the latency doubles its cost.

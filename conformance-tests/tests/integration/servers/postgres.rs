@@ -45,8 +45,8 @@ fn a_killed_server_leaks_no_shared_memory() {
     let server = Postgres::start().unwrap();
     server.process().restart(Data::Emptied).unwrap();
     let pid = server.process().pid().to_string();
-    let mappings = std::fs::read_to_string(format!("/proc/{pid}/maps")).unwrap();
-    assert!(!mappings.contains("/dev/shm/PostgreSQL."), "{mappings}");
+    let dynamic_segments = server.process().launch().data().join("pg_dynshmem");
+    assert_ne!(dynamic_segments.read_dir().unwrap().count(), 0, "they must not be in /dev/shm");
     // The fifth column is the process that created the segment.
     let has_segment = || {
         let segments = std::fs::read_to_string("/proc/sysvipc/shm").unwrap();

@@ -126,7 +126,7 @@ fn a_server_does_not_outlive_a_killed_test() {
     let gone = || Ok(matches!(state(pid), None | Some('Z')));
     until("server exit", TIMEOUT, gone).unwrap();
 
-    // Creating a directory removes the one of the killed test, but not those of this process.
+    // Creating a directory removes the killed test's directory, but not those of this process.
     let (first, second) = (shell(""), shell(""));
     let removed = || Ok(!std::fs::exists(directory)?);
     until("removal of the directory", TIMEOUT, removed).unwrap();

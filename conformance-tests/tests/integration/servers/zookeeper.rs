@@ -115,7 +115,8 @@ fn tls_requires_a_client_certificate() {
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()?;
-        std::io::Write::write_all(child.stdin.as_mut().unwrap(), b"ruok")?;
+        // The write fails if the server has already rejected the client.
+        let _ = std::io::Write::write_all(child.stdin.as_mut().unwrap(), b"ruok");
         Ok(String::from_utf8_lossy(&child.wait_with_output()?.stdout).into_owned())
     };
     assert_eq!(query_over_tls(&["-cert", &text(certificate), "-key", &text(key)]).unwrap(), "imok");

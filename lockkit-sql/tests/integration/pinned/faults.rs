@@ -92,7 +92,8 @@ async fn a_lock_lost_before_its_fencing_token_is_issued_is_not_granted() {
     let mut blocker = other.begin().await.unwrap();
     let lock_counter_row = "SELECT 1 FROM lockkit_rows WHERE part = 0 FOR UPDATE";
     sqlx::query(lock_counter_row).execute(&mut *blocker).await.unwrap();
-    // A grant that takes a twentieth of the TTL is checked again, which would also detect the loss.
+    // A grant that takes more than a twentieth of the TTL is checked again, which would also detect
+    // the loss.
     let acquiring = tokio::spawn(client.acquire(request().ttl(TTL * 40)));
     server.kill_holder_during_token_update();
     blocker.rollback().await.unwrap();
