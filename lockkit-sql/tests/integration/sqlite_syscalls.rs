@@ -22,7 +22,10 @@ fn traced_directory() -> Option<PathBuf> {
 fn trace() -> String {
     let dir = tempfile::tempdir().unwrap();
     let (log, databases) = (dir.path().join("log"), dir.path().join("databases"));
-    std::fs::create_dir(&databases).unwrap();
+    std::fs::create_dir_all(databases.join("corrupt")).unwrap();
+    for strategy in ["table", "version"] {
+        std::fs::write(databases.join("corrupt").join(strategy), [b'x'; 4096]).unwrap();
+    }
     let output = Command::new("strace")
         .args(["-f", "-y", "-e", "trace=%file,close,fsync,fdatasync,pwrite64", "-o"])
         .args([&log, &std::env::current_exe().unwrap()])
@@ -62,6 +65,11 @@ async fn use_every_operation(dir: &Path, strategy: &str) {
     other.close(OP_TIMEOUT).await;
     lock.close(OP_TIMEOUT).await;
     open(&dir.join("missing"), strategy).ping().await.unwrap_err();
+    // sqlx closes a connection whose set-up fails. Which thread does that is a race.
+    let corrupt = open(&dir.join("corrupt"), strategy);
+    for _ in 0..100 {
+        corrupt.ping().await.unwrap_err();
+    }
 }
 
 #[tokio::test]

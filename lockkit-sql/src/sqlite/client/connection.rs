@@ -1,9 +1,10 @@
-//! A connection that closes its file on the blocking pool.
+//! A connection that opens and closes its file on the blocking pool.
 //!
 //! sqlx runs statements on a worker thread, but may close the database on the thread that drops the
 //! connection. Closing checkpoints the log and waits for `fsync`.
 
-use sqlx::SqliteConnection;
+use sqlx::sqlite::SqliteConnectOptions;
+use sqlx::{ConnectOptions, SqliteConnection};
 use tokio::runtime::Handle;
 
 /// Holds a connection until it is closed or dropped.
@@ -11,8 +12,9 @@ use tokio::runtime::Handle;
 pub(crate) struct Connection(Option<SqliteConnection>);
 
 impl Connection {
-    pub(crate) fn new(conn: SqliteConnection) -> Self {
-        Self(Some(conn))
+    /// Must run on the blocking pool, because sqlx drops a connection whose set-up fails.
+    pub(crate) fn open_blocking(options: &SqliteConnectOptions) -> Result<Self, sqlx::Error> {
+        Handle::current().block_on(options.connect()).map(|conn| Self(Some(conn)))
     }
 
     pub(crate) fn get(&mut self) -> Result<&mut SqliteConnection, sqlx::Error> {

@@ -10,6 +10,7 @@ use sqlx::sqlite::{SqliteConnectOptions, SqliteSynchronous};
 
 use super::blocking::Blocking;
 use super::boot::BootClock;
+use super::connection::Connection;
 use super::file::FileId;
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
@@ -21,6 +22,8 @@ use crate::sqlite::format::watermark::WatermarkStatements;
 pub(crate) struct Database {
     pub(crate) path: PathBuf,
     pub(crate) blocking: Blocking,
+    /// Separate from `blocking`, so that slow connection attempts do not delay renewals.
+    connecting: Blocking,
     pub(crate) connect: SqliteConnectOptions,
     /// Whether to switch the file to write-ahead logging. An application's pool keeps its mode.
     pub(crate) wal: bool,
@@ -45,6 +48,7 @@ impl Database {
         Ok(Self {
             connect: required_options(connect.filename(&path), options.migrate),
             blocking: Blocking::new(&path),
+            connecting: Blocking::new(&path),
             path,
             wal,
             statements: TableStatements::new(&table),
@@ -54,6 +58,12 @@ impl Database {
             boot: BootClock::read(options.any_filesystem)?,
             options,
         })
+    }
+
+    /// Opens a connection. The outer error means that the blocking pool has shut down.
+    pub(crate) async fn connect(&self) -> Result<sqlx::Result<Connection>> {
+        let options = self.connect.clone();
+        self.connecting.run(move |_| Connection::open_blocking(&options)).await
     }
 
     /// The file that is currently at the path, if any.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use lockkit_core::support::jitter;
 use lockkit_core::{Error, Result};
-use sqlx::{AssertSqlSafe, ConnectOptions, Executor, Row, SqliteConnection};
+use sqlx::{AssertSqlSafe, Executor, Row, SqliteConnection};
 
 use super::connection::Connection;
 use super::database::Database;
@@ -83,7 +83,7 @@ impl From<sqlx::Error> for OpenError {
 
 async fn try_open(db: &Database) -> Result<Option<OpenFile>, OpenError> {
     let before = db.file().await.map_err(OpenError::Fatal)?;
-    let mut conn = Connection::new(db.connect.connect().await?);
+    let mut conn = db.connect().await.map_err(OpenError::Fatal)??;
     if db.wal {
         switch_to_wal(conn.get()?).await?;
     } else {
