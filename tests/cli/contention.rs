@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use conformance_tests::is_on_time;
+
 use crate::sandbox::{Job, Sandbox, eventually};
 
 /// Starts a process that holds the key until the file `go` exists.
@@ -53,7 +55,7 @@ fn a_busy_key_exits_with_the_conflict_code() {
             output.stderr
         );
         assert!(start.elapsed() >= Duration::from_millis(min_millis), "{flags:?}");
-        assert!(start.elapsed() < Duration::from_millis(min_millis + 2500), "{flags:?}");
+        assert!(is_on_time(start.elapsed(), Duration::from_millis(min_millis + 2500)), "{flags:?}");
     }
     assert!(!sandbox.exists("started"));
     assert_eq!(sandbox.claims(), 1);

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
+use conformance_tests::is_on_time;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::sandbox::{Job, Sandbox, eventually, is_running, supervisor_of};
@@ -28,7 +29,7 @@ fn killing_lockkit_kills_the_group_and_frees_the_key_within_the_ttl() {
     assert!(start.elapsed() < TTL, "{:?}", start.elapsed());
     let next = sandbox.run(&["--wait", "20s"], "true").wait();
     assert_eq!(next.code, Some(0), "{}", next.stderr);
-    assert!(start.elapsed() < TTL + Duration::from_secs(2), "{:?}", start.elapsed());
+    assert!(is_on_time(start.elapsed(), TTL + Duration::from_secs(2)), "{:?}", start.elapsed());
     assert_eq!(sandbox.claims(), 0);
 }
 

@@ -3,6 +3,7 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use conformance_tests::is_on_time;
 use rustix::process::Signal;
 
 use crate::sandbox::{Job, Sandbox, eventually, is_running};
@@ -145,7 +146,7 @@ fn a_signal_interrupts_the_wait_and_leaves_no_claim() {
         let took = start.elapsed();
         assert_eq!(output.code, Some(128 + signal.as_raw()), "{name}: {}", output.stderr);
         assert!(output.stderr.contains("while waiting for the key"), "{}", output.stderr);
-        assert!(took < Duration::from_millis(1500), "{name}: {took:?}");
+        assert!(is_on_time(took, Duration::from_millis(1500)), "{name}: {took:?}");
         assert_eq!(sandbox.claims(), 1, "only the holder's claim should remain");
         holder.signal(Signal::TERM);
         assert_eq!(holder.wait().code, Some(143));

@@ -10,6 +10,9 @@ use lockkit_etcd::EtcdLock;
 
 pub(crate) const PREFIX: &str = "t:";
 
+/// The timeout for a step whose latency is not the subject of the test.
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// Names that encoding would change.
 pub(crate) const RAW_NAMES: [&str; 6] =
     ["/locks/orders/42", "order:{42}", "user@example.com", "订单:1", "night ly", "/my-lock/"];

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::clients::*;
 use conformance_tests::servers::{Cut, Data, Etcd, Toward};
-use conformance_tests::stood_still;
+use conformance_tests::{is_on_time, stood_still};
 use lockkit_core::{BootInstant, DistributedLock, Error, LockExt, LossReason, Request};
 use lockkit_etcd::EtcdLock;
 
@@ -69,16 +69,20 @@ async fn claims_share_a_lease_and_waiters_a_stream() {
         async move { acquire.await.unwrap().release().await.unwrap() }
     };
     let waiters: Vec<_> = (0..5).map(|_| tokio::spawn(acquire_and_release())).collect();
-    server.wait_until_watchers(5, PROMPTLY).unwrap();
+    server.wait_until_watchers(5, TEST_TIMEOUT).unwrap();
     assert_eq!(server.messages_by_method().unwrap()["Watch"], 5, "expected one watch per waiter");
     let start = Instant::now();
     first.release().await.unwrap();
     for waiter in waiters {
         waiter.await.unwrap();
     }
-    assert!(start.elapsed() < PROMPTLY, "the grant waited for a poll: {:?}", start.elapsed());
+    assert!(
+        is_on_time(start.elapsed(), PROMPTLY),
+        "the grant waited for a poll: {:?}",
+        start.elapsed()
+    );
     drop(held);
-    assert!(lock.close(PROMPTLY).await);
+    assert!(lock.close(TEST_TIMEOUT).await);
     wait_until_empty(&server).await;
 }
 
@@ -92,7 +96,7 @@ async fn releasing_a_permit_wakes_only_the_next_waiter() {
     let mut waiters = Vec::new();
     for waiting in 1..=4 {
         waiters.push(tokio::spawn(lock.acquire(permit())));
-        server.wait_until_watchers(waiting, PROMPTLY).unwrap();
+        server.wait_until_watchers(waiting, TEST_TIMEOUT).unwrap();
     }
     let before = server.messages("Txn").unwrap();
     // Release the newer permit first: holders need not release in queue order.
@@ -133,7 +137,7 @@ async fn revoking_a_lease_affects_only_its_own_claims() {
     // This waiter for another lock shares the lease that is revoked.
     let blocker = must_acquire(&lock, Request::new("busy").ttl(Duration::from_secs(60))).await;
     let waiter = tokio::spawn(lock.acquire(long_wait("busy")));
-    eventually(PROMPTLY, "the lease has two keys", || {
+    eventually(TEST_TIMEOUT, "the lease has two keys", || {
         server.lease(lease).unwrap().unwrap().keys.len() == 2
     })
     .await;
@@ -145,7 +149,7 @@ async fn revoking_a_lease_affects_only_its_own_claims() {
     must_acquire(&lock, KEY).await.release().await.unwrap();
     // The waiter rejoins the queue with a new lease.
     let again = || server.keys(format!("{PREFIX}busy/")).unwrap().len() == 2;
-    eventually(PROMPTLY, "the waiter is queued again", again).await;
+    eventually(TEST_TIMEOUT, "the waiter is queued again", again).await;
     blocker.release().await.unwrap();
     waiter.await.unwrap().unwrap().release().await.unwrap();
 }
@@ -158,15 +162,15 @@ async fn claims_and_waiters_outlive_a_restart_of_the_server() {
     let guard = must_acquire(&lock, KEY).await;
     let fence = guard.fence();
     let waiter = tokio::spawn(lock.acquire(long_wait(KEY)));
-    server.wait_until_watchers(1, PROMPTLY).unwrap();
+    server.wait_until_watchers(1, TEST_TIMEOUT).unwrap();
     server.process().restart(Data::Kept).unwrap();
     let held = must_acquire(&lock, long_wait("another")).await;
     assert!(guard.is_held() && guard.fence() == fence);
-    server.wait_until_watchers(1, PROMPTLY * 3).unwrap();
+    server.wait_until_watchers(1, TEST_TIMEOUT).unwrap();
     guard.release().await.unwrap();
     let start = Instant::now();
     let next = waiter.await.unwrap().unwrap();
-    assert!(start.elapsed() < PROMPTLY, "{:?}", start.elapsed());
+    assert!(is_on_time(start.elapsed(), PROMPTLY), "{:?}", start.elapsed());
     assert!(next.fence() > fence);
     next.release().await.unwrap();
     held.release().await.unwrap();
@@ -179,10 +183,10 @@ async fn watch_survives_compaction_and_a_disconnect() {
     let holder = client(&[server.address()], "ttl=9s");
     let guard = must_acquire(&holder, KEY).await;
     let waiter = tokio::spawn(lock.acquire(long_wait(KEY)));
-    server.wait_until_watchers(1, PROMPTLY).unwrap();
+    server.wait_until_watchers(1, TEST_TIMEOUT).unwrap();
     proxy.refuse();
     assert!(proxy.cut(Cut::Reset) > 0);
-    server.wait_until_watchers(0, PROMPTLY).unwrap();
+    server.wait_until_watchers(0, TEST_TIMEOUT).unwrap();
     // Compaction removes the revision from which the watch would resume.
     must_acquire(&holder, "other").await.release().await.unwrap();
     server.compact().unwrap();
@@ -191,7 +195,11 @@ async fn watch_survives_compaction_and_a_disconnect() {
     let start = Instant::now();
     proxy.accept().unwrap();
     waiter.await.unwrap().unwrap().release().await.unwrap();
-    assert!(start.elapsed() < PROMPTLY * 2, "the grant waited for a poll: {:?}", start.elapsed());
+    assert!(
+        is_on_time(start.elapsed(), PROMPTLY * 2),
+        "the grant waited for a poll: {:?}",
+        start.elapsed()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -200,7 +208,7 @@ async fn client_fails_over_from_an_unresponsive_endpoint() {
     let lock = client(&[proxy.address(), server.address()], "ttl=6s&op_timeout=2s");
     let guard = must_acquire(&lock, KEY).await;
     let waiter = tokio::spawn(lock.acquire(long_wait(KEY)));
-    server.wait_until_watchers(1, PROMPTLY).unwrap();
+    server.wait_until_watchers(1, TEST_TIMEOUT).unwrap();
     proxy.swallow(Toward::Both);
     for n in 0..20 {
         must_acquire(&lock, format!("a{n}")).await.release().await.unwrap();
@@ -211,7 +219,7 @@ async fn client_fails_over_from_an_unresponsive_endpoint() {
     let start = Instant::now();
     guard.release().await.unwrap();
     waiter.await.unwrap().unwrap().release().await.unwrap();
-    assert!(start.elapsed() < PROMPTLY, "{:?}", start.elapsed());
+    assert!(is_on_time(start.elapsed(), PROMPTLY), "{:?}", start.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -225,7 +233,7 @@ async fn outage_delays_neither_loss_notification_nor_timeouts() {
     let limit = Duration::from_millis(700);
     let error = lock.acquire(Request::new("b").timeout(limit)).await.unwrap_err();
     let took = start.elapsed();
-    assert!(took < limit + TIMER_SLACK + stood_still(took), "{took:?}");
+    assert!(is_on_time(took, limit + TIMER_SLACK), "{took:?}");
     assert_eq!(error.reason(), "unavailable", "{error}");
     let lost = guard.lost();
     let notified = tokio::spawn(async move {
@@ -257,7 +265,7 @@ async fn a_client_that_is_dropped_or_closed_leaves_no_lease() {
     wait_until_empty(&server).await;
     let lock = client(&[server.address()], "ttl=60s");
     let guard = must_acquire(&lock, KEY).await;
-    assert!(lock.close(PROMPTLY).await);
+    assert!(lock.close(TEST_TIMEOUT).await);
     assert!(guard.is_held());
     assert_eq!(server.leases().unwrap().len(), 1, "a live guard must keep its lease");
     assert!(matches!(lock.acquire("b").await, Err(Error::Configuration(_))));
@@ -278,12 +286,12 @@ async fn locks_work_on_an_application_supplied_client() {
     let (lock, twin) = (new(), new());
     lock.ping().await.unwrap();
     conformance_tests::do_not_nest([&lock, &twin], KEY).await;
-    assert!(twin.close(PROMPTLY).await);
+    assert!(twin.close(TEST_TIMEOUT).await);
     drop(twin);
     let guard = must_acquire(&lock, KEY).await;
     let other = client(&[server.address()], "");
     assert!(other.try_acquire(KEY).await.unwrap().is_none());
     guard.release().await.unwrap();
-    assert!(lock.close(PROMPTLY).await && other.close(PROMPTLY).await);
+    assert!(lock.close(TEST_TIMEOUT).await && other.close(TEST_TIMEOUT).await);
     wait_until_empty(&server).await;
 }

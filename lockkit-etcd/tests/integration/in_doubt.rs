@@ -91,7 +91,7 @@ async fn retired_lease_is_revoked_after_its_claims_move() {
     let (fence, old) = (other.fence(), fixture.lease_of_oldest_key());
     // A waiter's key is on the same lease.
     let waiter = tokio::spawn(lock.acquire(Request::new("other").timeout(PROMPTLY * 20)));
-    eventually(PROMPTLY, "the waiter is queued", || fixture.claims() == 2).await;
+    eventually(TEST_TIMEOUT, "the waiter is queued", || fixture.claims() == 2).await;
     let (guard, delayed) = fixture.acquire_hedged(&lock).await;
     guard.release().await.unwrap();
     let moved = || fixture.lease_of_oldest_key() != old;

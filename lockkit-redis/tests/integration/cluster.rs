@@ -4,8 +4,8 @@ use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use crate::helpers::multi_server::*;
+use conformance_tests::is_on_time;
 use conformance_tests::servers::{Cluster, Data, Process, Redis};
-use conformance_tests::stood_still;
 use lockkit_core::{DistributedLock, Error, EventKind, LockExt, Request};
 use lockkit_redis::RedisLock;
 
@@ -159,7 +159,7 @@ async fn a_partly_migrated_lock_is_unavailable_until_the_migration_ends() {
     let start = Instant::now();
     let error = rival.shared(Request::new(&key).timeout(Duration::ZERO)).await.unwrap_err();
     assert!(matches!(error, Error::Unavailable(_)), "{error:?}");
-    assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
+    assert!(is_on_time(start.elapsed(), Duration::from_secs(1)), "{:?}", start.elapsed());
     let mut events = holder.core().events();
     let failed = |kind: &EventKind| matches!(kind, EventKind::RenewalFailed { .. });
     wait_for_event(&mut events, "a renewal that fails", failed).await;
@@ -256,8 +256,8 @@ async fn a_failed_node_affects_only_its_own_keys() {
         let (blocked, took) = blocked.await.unwrap();
         let blocked = blocked.unwrap_err();
         assert!(matches!(blocked, Error::NotAcquired(_)), "{blocked:?}");
-        let limit = wait + Duration::from_millis(150) + stood_still(start.elapsed());
-        assert!(took >= wait && took < limit, "{took:?}");
+        let limit = wait + Duration::from_millis(150);
+        assert!(took >= wait && is_on_time(took, limit), "{took:?}");
         bring_back(node, stop);
         let guard = lock.acquire(Request::new(&keys[0]).timeout(TEST_TIMEOUT)).await.unwrap();
         guard.release().await.unwrap();
@@ -278,7 +278,7 @@ async fn acquire_waits_for_an_unassigned_slot() {
         let start = Instant::now();
         let error = lock.try_acquire(&*key).await.unwrap_err();
         assert!(matches!(error, Error::Unavailable(_)), "{error:?}");
-        assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
+        assert!(is_on_time(start.elapsed(), Duration::from_secs(1)), "{:?}", start.elapsed());
     }
     // The waiters may acquire in either order.
     let waiting = [&lock, &fresh].map(|lock| {

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use crate::helpers::multi_server::*;
+use conformance_tests::is_on_time;
 use conformance_tests::servers::{Redis, Sentinels};
-use conformance_tests::stood_still;
 use lockkit_core::{DistributedLock, Error, Key, LockExt, LossReason, Request};
 use lockkit_redis::RedisLock;
 
@@ -156,6 +156,7 @@ async fn subscriptions_move_to_the_new_primary() {
     // Unless the client moves it, the subscription stays on the old primary for about ten seconds.
     let moved = || channel_count(new) == 1 && channel_count(old) == 0;
     eventually(Duration::from_secs(4), "a subscription at the new primary only", moved).await;
+    assert_eq!(old.role().unwrap(), "master", "the subscription moved only after the demotion");
     wait_for_switch(&holder, new).await;
     guard.release().await.unwrap();
     let guard = within(PROMPTLY, "the handover", waiting).await.unwrap();
@@ -313,19 +314,19 @@ async fn discovery_needs_one_sentinel_and_a_known_primary_needs_none() {
     let limit = Duration::from_millis(1500);
     let start = Instant::now();
     lock.acquire("k").await.unwrap().release().await.unwrap();
-    assert!(start.elapsed() < limit, "{:?}", start.elapsed());
+    assert!(is_on_time(start.elapsed(), limit), "{:?}", start.elapsed());
     third.process().stop().unwrap();
     lock.acquire("k").await.unwrap().release().await.unwrap();
     // No sentinel is reachable, so the client must reconnect to the last known primary.
     lock.disconnect().await;
     let start = Instant::now();
     lock.acquire("k").await.unwrap().release().await.unwrap();
-    assert!(start.elapsed() < limit, "{:?}", start.elapsed());
+    assert!(is_on_time(start.elapsed(), limit), "{:?}", start.elapsed());
     let fresh_acquire =
         client(&group).acquire(Request::new("k").timeout(Duration::from_millis(300)));
     let (error, took) = timed(fresh_acquire).await;
     assert!(matches!(error, Err(Error::NotAcquired(_) | Error::Unavailable(_))));
-    assert!(took < PROMPTLY + stood_still(took), "{took:?}");
+    assert!(is_on_time(took, PROMPTLY), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -5,6 +5,7 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use crate::common::*;
+use conformance_tests::is_on_time;
 use lockkit_core::{
     Attempt, BootInstant, DistributedLock, Error, Key, Mode, Released, Renewal, Stage, Which,
 };
@@ -294,7 +295,7 @@ async fn linger_frees_the_key_after_the_given_time() {
     })
     .await;
     let took = BootInstant::now().since(before);
-    assert!(took >= remaining && took < remaining + Duration::from_secs(3), "{took:?}");
+    assert!(took >= remaining && is_on_time(took, remaining + Duration::from_secs(3)), "{took:?}");
     assert_eq!(contender.linger(remaining, OP_TIMEOUT).await.unwrap(), Some(Released::NotFound));
 }
 
@@ -364,7 +365,8 @@ async fn a_waiting_writer_blocks_new_readers_for_two_seconds() {
     eventually(async || try_once(&mut contend(&three, "k", Mode::Shared, 30_000)).await.is_some())
         .await;
     let now = BootInstant::now();
-    assert!(now >= end && now.since(end) < Duration::from_millis(1500), "{:?}", now.since(end));
+    let late = now.since(end);
+    assert!(now >= end && is_on_time(late, Duration::from_millis(1500)), "{late:?}");
 
     assert!(matches!(writer.attempt(Stage::Wait, OP_TIMEOUT).await.unwrap(), Attempt::Busy { .. }));
     assert_eq!(intents().await, 1);

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::common::*;
-use conformance_tests::stood_still;
+use conformance_tests::{is_on_time, stood_still};
 use lockkit_core::{
     DistributedLock, Error, EventKind, LockExt, LossReason, Mode, Request, Require, Settings,
     Stage, Which,
@@ -103,7 +103,7 @@ async fn assert_timeout_on_locked_database(file: &TempDb, lock: &SqliteLock) {
     let error = result.unwrap_err();
     assert!(took >= timeout, "{took:?}");
     let limit = baseline.max(timeout) + Duration::from_millis(600);
-    assert!(took <= limit, "{took:?}, but a plain sleep took {baseline:?}");
+    assert!(is_on_time(took, limit), "{took:?}, but a plain sleep took {baseline:?}");
     let gap = Duration::from_millis(longest_gap.load(Ordering::Relaxed));
     assert!(gap < Duration::from_secs(1) + stood_still(took), "the runtime was blocked");
     // If the backend's error is more than 50 ms late, the engine reports its own timeout instead.
@@ -113,7 +113,7 @@ async fn assert_timeout_on_locked_database(file: &TempDb, lock: &SqliteLock) {
     blocker.execute("ROLLBACK").await.unwrap();
     let start = Instant::now();
     lock.acquire("k").await.unwrap().release().await.unwrap();
-    assert!(start.elapsed() < Duration::from_secs(3), "{:?}", start.elapsed());
+    assert!(is_on_time(start.elapsed(), Duration::from_secs(3)), "{:?}", start.elapsed());
     assert!(lock.close(OP_TIMEOUT).await);
     assert_eq!(file.rows().await, []);
 }
@@ -124,11 +124,12 @@ async fn acquire_times_out_on_a_locked_database() {
     assert_timeout_on_locked_database(&file, &file.lock()).await;
 }
 
-/// The pool has sqlx's default busy timeout of 5 s, which must not delay the lock's timeout.
+/// The pool's busy timeout must not delay the lock's timeout.
 #[tokio::test]
 async fn a_client_from_a_pool_times_out_on_a_locked_database() {
     let file = TempDb::new();
     let options = SqliteConnectOptions::new().filename(&file.path).create_if_missing(true);
+    let options = options.busy_timeout(Duration::from_secs(60));
     let pool = SqlitePoolOptions::new().connect_with(options).await.unwrap();
     let options = SqliteOptions::default();
     let lock = SqliteLock::from_pool(&pool, Settings::default(), options).unwrap();
@@ -148,10 +149,10 @@ async fn acquire_waits_for_a_briefly_locked_database() {
     acquire.await.unwrap().unwrap().release().await.unwrap();
 }
 
-/// Returns a client that polls every 10 s, so a faster grant must come from a notification.
+/// Returns a client that polls every 60 s, so a faster grant must come from a notification.
 fn slow_polling_client(file: &TempDb) -> SqliteLock {
     let mut settings = Settings::default();
-    settings.poll = (Duration::from_secs(10), Duration::from_secs(10));
+    settings.poll = (Duration::from_secs(60), Duration::from_secs(60));
     SqliteLock::open(&file.path, settings).unwrap()
 }
 
@@ -165,7 +166,7 @@ async fn handoff_latency(
     let waiter = {
         let lock = lock.clone();
         tokio::spawn(async move {
-            let request = Request::new("k").mode(mode).timeout(Duration::from_secs(8));
+            let request = Request::new("k").mode(mode).timeout(Duration::from_secs(20));
             let guard = lock.acquire(request).await.unwrap();
             let woken = Instant::now();
             guard.release().await.unwrap();
@@ -193,7 +194,7 @@ async fn a_release_wakes_waiters_of_other_clients() {
         slowest = slowest.max(took);
     }
     println!("slowest handoff between clients: {slowest:?}");
-    assert!(slowest < Duration::from_secs(2), "{slowest:?}");
+    assert!(is_on_time(slowest, Duration::from_secs(2)), "{slowest:?}");
 }
 
 /// The watched write-ahead log is next to the link's target, not next to the link.
@@ -210,7 +211,7 @@ async fn a_release_wakes_waiters_that_use_a_symlink() {
         let guard = lock.acquire("k").await.unwrap();
         let free = async { guard.release().await.unwrap() };
         let took = handoff_latency(&waiting, Mode::Exclusive, free).await;
-        assert!(took < Duration::from_secs(2), "{took:?}");
+        assert!(is_on_time(took, Duration::from_secs(2)), "{took:?}");
     }
 }
 
@@ -230,7 +231,7 @@ async fn a_slow_commit_wakes_waiters() {
             operator.execute("DELETE FROM lockkit_claims WHERE mode = 0").await.unwrap();
         };
         let took = handoff_latency(&waiting, Mode::Exclusive, free).await;
-        assert!(took < Duration::from_secs(4), "{took:?}");
+        assert!(is_on_time(took, Duration::from_secs(4)), "{took:?}");
     }
 }
 
@@ -286,7 +287,7 @@ async fn a_closed_client_has_no_file_open() {
     };
     let start = Instant::now();
     while !open().is_empty() {
-        assert!(start.elapsed() < Duration::from_secs(5), "{:?}", open());
+        assert!(is_on_time(start.elapsed(), Duration::from_secs(5)), "{:?}", open());
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     drop((lock, other));

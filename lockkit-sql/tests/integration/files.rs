@@ -5,8 +5,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::common::*;
+use conformance_tests::is_on_time;
 use lockkit_core::url::ConnectUrl;
-use lockkit_core::{DistributedLock, Error, LockExt, Mode, Renewal, Settings};
+use lockkit_core::{DistributedLock, Error, LockExt, Mode, Renewal, Request, Settings};
 use lockkit_sql::{SqliteLock, SqliteOptions, Strategy, sqlite_schema};
 use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqliteLockingMode, SqlitePoolOptions};
 use sqlx::{AssertSqlSafe, ConnectOptions, Executor};
@@ -19,9 +20,9 @@ fn from_url(url: &str) -> SqliteLock {
 /// it.
 async fn immediate_error(lock: &SqliteLock) -> Error {
     let start = Instant::now();
-    let error = lock.acquire("k").await.unwrap_err();
-    // An acquire that retried would take the default timeout of 5 s.
-    assert!(start.elapsed() < Duration::from_secs(4), "{:?}", start.elapsed());
+    // An acquire that retried would take the whole timeout.
+    let error = lock.acquire(Request::new("k").timeout(Duration::from_secs(20))).await.unwrap_err();
+    assert!(is_on_time(start.elapsed(), Duration::from_secs(4)), "{:?}", start.elapsed());
     let ping = lock.ping().await.unwrap_err();
     assert_eq!(ping.to_string(), error.to_string());
     error

@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::common::*;
+use conformance_tests::is_on_time;
 use lockkit_core::{DistributedLock, LockExt, Request, Settings};
 use lockkit_sql::SqliteLock;
 
@@ -126,9 +127,9 @@ async fn a_killed_process_frees_its_key_within_its_ttl() {
     assert!(lock.try_acquire("a").await.unwrap().is_none());
     holder.kill().unwrap();
     let killed = Instant::now();
-    let guard = lock.acquire("a").await.unwrap();
+    let guard = lock.acquire(Request::new("a").timeout(Duration::from_secs(20))).await.unwrap();
     let took = killed.elapsed();
-    assert!(took < Duration::from_millis(3200), "{took:?}");
+    assert!(is_on_time(took, Duration::from_millis(3200)), "{took:?}");
     guard.release().await.unwrap();
     holder.wait().unwrap();
 }
@@ -140,9 +141,9 @@ async fn a_release_in_another_process_wakes_the_waiter() {
     let mut holder = start("hold-long-ttl", &file.path);
     wait_for(&mut holder, "held");
     let mut settings = Settings::default();
-    settings.poll = (Duration::from_secs(4), Duration::from_secs(4));
+    settings.poll = (Duration::from_secs(60), Duration::from_secs(60));
     let lock = SqliteLock::open(&file.path, settings).unwrap();
-    // The 30 s lease outlasts the timeout, so expiry cannot wake the waiter.
+    // The poll interval and the 30 s lease outlast the timeout, so neither can wake the waiter.
     let waiter = tokio::spawn(async move {
         let guard = lock.acquire(Request::new("a").timeout(Duration::from_secs(20))).await.unwrap();
         let woken = Instant::now();
@@ -153,7 +154,7 @@ async fn a_release_in_another_process_wakes_the_waiter() {
     holder.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
     let sent = Instant::now();
     let woken = waiter.await.unwrap();
-    // Without a notification, the next poll would come 2.5 s after the release.
-    assert!(woken.saturating_duration_since(sent) < Duration::from_millis(1500));
+    let took = woken.saturating_duration_since(sent);
+    assert!(is_on_time(took, Duration::from_millis(1500)), "{took:?}");
     assert!(holder.wait().unwrap().success());
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use conformance_tests::is_on_time;
 use conformance_tests::servers::{Data, Etcd, EtcdCluster};
 use lockkit_core::{BootInstant, LockExt, LossReason, Request};
 use lockkit_etcd::EtcdLock;
@@ -72,7 +73,7 @@ async fn waiter_fails_over_from_a_partitioned_member() {
     let (holder, waiter) = (client_at(&cluster, leader), client_at(&cluster, isolated));
     let held = must_acquire(&holder, KEY).await;
     let waiting = tokio::spawn(waiter.acquire(long_wait(KEY)));
-    cluster.members()[isolated].wait_until_watchers(1, PROMPTLY * 5).unwrap();
+    cluster.members()[isolated].wait_until_watchers(1, TEST_TIMEOUT).unwrap();
     cluster.cut_off(isolated);
     held.release().await.unwrap();
     let within = tokio::time::timeout(Duration::from_secs(10), waiting).await;
@@ -92,7 +93,7 @@ async fn waiter_acquires_after_a_leader_crash() {
     let (holder, waiter) = (client_at(&cluster, leader), client_at(&cluster, leader));
     let held = must_acquire(&holder, KEY).await;
     let waiting = tokio::spawn(waiter.acquire(long_wait(KEY)));
-    cluster.members()[leader].wait_until_watchers(1, PROMPTLY * 5).unwrap();
+    cluster.members()[leader].wait_until_watchers(1, TEST_TIMEOUT).unwrap();
     cluster.members()[leader].process().kill().unwrap();
     // If the election outlasts `op_timeout`, the release is retried in the background.
     if let Err(error) = held.release().await {
@@ -118,7 +119,8 @@ async fn quorum_loss_prevents_grants_and_notifies_holders() {
         let start = BootInstant::now();
         let refused = other.acquire(Request::new(key).timeout(limit)).await;
         assert!(refused.is_err(), "`{key}` was granted without a majority");
-        assert!(BootInstant::now() < start + limit + PROMPTLY / 2, "`{key}`: timed out late");
+        let took = BootInstant::now().since(start);
+        assert!(is_on_time(took, limit + PROMPTLY / 2), "`{key}`: timed out late");
     }
     let lost = guard.lost().await;
     assert!(matches!(lost.reason, LossReason::Expired { .. }), "{lost}");

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use conformance_tests::is_on_time;
 use conformance_tests::servers::{Etcd, Toward};
 use lockkit_core::{DistributedLock, Key, LockExt, Request, Which};
 
@@ -115,7 +116,7 @@ async fn waiter_is_notified_however_the_holder_is_removed() {
             server.put(&key, "", lease).unwrap();
         }
         let waiting = tokio::spawn(waiter.acquire(long_wait(KEY)));
-        server.wait_until_watchers(1, PROMPTLY).unwrap();
+        server.wait_until_watchers(1, TEST_TIMEOUT).unwrap();
         match (cause, held) {
             (_, Some(guard)) => guard.release().await.unwrap(),
             ("deleted", _) => assert!(server.delete(&key).unwrap()),
@@ -148,7 +149,7 @@ async fn foreign_key_without_a_lease_blocks_the_lock_and_is_kept() {
     let (start, limit) = (Instant::now(), Duration::from_millis(500));
     let error = lock.acquire(Request::new(KEY).timeout(limit)).await.unwrap_err();
     assert!(error.is_not_acquired(), "{error}");
-    assert!(start.elapsed() < limit + PROMPTLY, "{:?}", start.elapsed());
+    assert!(is_on_time(start.elapsed(), limit + PROMPTLY), "{:?}", start.elapsed());
     let key = Key::new(KEY).unwrap();
     let error = lock.inspect(&key).await.unwrap_err();
     assert!(error.to_string().contains(&format!("`{PREFIX}{KEY}/1`")), "{error}");

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use conformance_tests::is_on_time;
 use conformance_tests::servers::{Cut, Data, Etcd, Toward};
 use lockkit_core::{BootInstant, DistributedLock, EventKind, Guard, LockExt, Request, Result};
 use lockkit_etcd::EtcdLock;
@@ -16,7 +17,7 @@ fn wait_behind_foreign_key(server: &Etcd, lock: &EtcdLock) -> (JoinHandle<Result
     let lease = server.grant(Duration::from_secs(60)).unwrap();
     server.put(format!("{PREFIX}{KEY}/foreign"), "", lease).unwrap();
     let waiter = tokio::spawn(lock.acquire(long_wait(KEY)));
-    server.wait_until_watchers(1, PROMPTLY).unwrap();
+    server.wait_until_watchers(1, TEST_TIMEOUT).unwrap();
     (waiter, lease)
 }
 
@@ -98,7 +99,11 @@ async fn waiter_detects_a_release_missed_while_disconnected() {
     proxy.accept().unwrap();
     let start = Instant::now();
     waiter.await.unwrap().unwrap().release().await.unwrap();
-    assert!(start.elapsed() < PROMPTLY * 5, "the grant waited for a poll: {:?}", start.elapsed());
+    assert!(
+        is_on_time(start.elapsed(), PROMPTLY * 5),
+        "the grant waited for a poll: {:?}",
+        start.elapsed()
+    );
 }
 
 /// The notification is consumed by a read that fails, and no other one follows.
@@ -130,7 +135,7 @@ async fn waiters_keep_their_order_across_a_restart() {
         waiters.push(tokio::spawn(lock.acquire(long_wait(KEY))));
         wait_for_queue_len(&server, ahead + 1).await;
     }
-    server.wait_until_watchers(10, PROMPTLY).unwrap();
+    server.wait_until_watchers(10, TEST_TIMEOUT).unwrap();
     server.process().restart(Data::Kept).unwrap();
     let (start, mut last) = (Instant::now(), held.fence());
     held.release().await.unwrap();
@@ -140,7 +145,11 @@ async fn waiters_keep_their_order_across_a_restart() {
         last = guard.fence();
         guard.release().await.unwrap();
     }
-    assert!(start.elapsed() < PROMPTLY * 5, "the grant waited for a poll: {:?}", start.elapsed());
+    assert!(
+        is_on_time(start.elapsed(), PROMPTLY * 5),
+        "the grant waited for a poll: {:?}",
+        start.elapsed()
+    );
 }
 
 /// Covers ETC-19. The deadlines must pass two TTLs, which requires renewing every claim. The
@@ -188,9 +197,13 @@ async fn expired_auth_token_is_refreshed() {
     eventually(ttl * 2, "the claim is renewed twice", renewed).await;
     let waiting = tokio::spawn(lock.acquire(long_wait(KEY)));
     wait_for_queue_len(&server, 2).await;
-    server.wait_until_watchers(1, PROMPTLY).unwrap();
+    server.wait_until_watchers(1, TEST_TIMEOUT).unwrap();
     let start = Instant::now();
     held.release().await.unwrap();
     waiting.await.unwrap().unwrap().release().await.unwrap();
-    assert!(start.elapsed() < PROMPTLY * 3, "the grant waited for a poll: {:?}", start.elapsed());
+    assert!(
+        is_on_time(start.elapsed(), PROMPTLY * 3),
+        "the grant waited for a poll: {:?}",
+        start.elapsed()
+    );
 }

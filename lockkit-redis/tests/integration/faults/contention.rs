@@ -63,7 +63,7 @@ async fn a_released_lock_is_acquired_within_one_poll_interval() {
     }
     assert!(waits > 100, "{waits} waits among {grants} grants");
     let allowed = MAX_POLL + SLACK + stood_still(start.elapsed());
-    assert!(longest < allowed, "a lock with a waiter stayed free for {longest:?}");
+    assert!(is_on_time(longest, allowed), "a lock with a waiter stayed free for {longest:?}");
     for lock in &clients {
         wait_until_idle(lock).await;
     }

@@ -22,7 +22,7 @@ async fn a_claim_lost_in_a_restart_is_reported_and_not_recreated() {
     server.process().restart(Data::Emptied).unwrap();
     assert!(is_free(&server, KEY), "the claim survived an empty restart");
     // The lease is renewed every two seconds.
-    let lost = within(ms(3_500), "the next renewal reports the loss", guard.lost()).await;
+    let lost = strictly_within(ms(3_500), "the next renewal reports the loss", guard.lost()).await;
     assert!(matches!(lost.reason, LossReason::Gone), "{lost}");
     assert!(!guard.is_held());
     wait_until_idle(&holder).await;
@@ -80,7 +80,7 @@ async fn a_release_interrupted_by_a_crash_fails_and_completes_later() {
         let sent = proxied.proxy.rule(Rule::requests(digest("RELEASE_PLAIN")));
         let releasing = std::sync::Arc::clone(&guard);
         let releasing = tokio::spawn(async move { releasing.release().await });
-        sent.wait(1, PROMPTLY).unwrap();
+        sent.wait(1, TEST_TIMEOUT).unwrap();
         process.kill().unwrap();
         let result = within(ms(1_500) + PROMPTLY, "the release returns", releasing).await.unwrap();
         let error = result.expect_err("the outcome of the release is unknown");
@@ -112,7 +112,7 @@ async fn a_waiter_acquires_after_a_restart_without_data() {
     server.process().start_again(Data::Emptied).unwrap();
     let next = within(ms(2_000), "the waiter acquires", waiting).await.unwrap();
     assert!(next.fence() > guard.fence());
-    within(ms(4_000), "the loss is reported", guard.lost()).await;
+    strictly_within(ms(4_000), "the loss is reported", guard.lost()).await;
     assert!(next.is_held() && stores_claim(&server, &next));
 }
 

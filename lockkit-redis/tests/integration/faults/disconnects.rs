@@ -27,7 +27,10 @@ async fn a_retried_acquire_recognizes_its_own_claim() {
         let hit = proxied.proxy.rule(Rule::requests("PX").act(fault).times(1));
         let (guard, took) = timed(must_acquire(&lock, long_lived(KEY))).await;
         assert_eq!(hit.count(), 1, "{fault:?}");
-        assert!(took < 5 * PROMPTLY, "{fault:?}: took {took:?}, probably blocked by its own claim");
+        assert!(
+            is_on_time(took, 5 * PROMPTLY),
+            "{fault:?}: took {took:?}, probably blocked by its own claim"
+        );
         assert!(stores_claim(&proxied.server, &guard), "{fault:?}");
         assert!(guard.fence() > last, "{fault:?}");
         last = guard.fence();

@@ -22,12 +22,13 @@ async fn an_acquire_cancelled_in_flight_leaves_no_claim() {
     let mut events = lock.core().events();
     let sent = count_attempts(&proxied);
     let acquiring = tokio::spawn(lock.acquire(long_lived(KEY).ttl(ms(3_000))));
-    sent.wait(1, PROMPTLY).unwrap();
+    sent.wait(1, TEST_TIMEOUT).unwrap();
     // Cancel after the server has stored the claim but before the response arrives.
     eventually(PROMPTLY, "the server stores the claim", || !is_free(&proxied.server, KEY)).await;
     acquiring.abort();
     let _ = acquiring.await;
-    eventually(ms(1_800), "released before it expires", || is_free(&proxied.server, KEY)).await;
+    let released = eventually(TEST_TIMEOUT, "released", || is_free(&proxied.server, KEY));
+    strictly_within(ms(1_800), "released before it expires", released).await;
     let other = client(&proxied.server, "");
     let guard = must_try_acquire(&other, long_lived(KEY), "the cancelled claim was released").await;
     wait_until_idle(&lock).await;
@@ -48,13 +49,13 @@ async fn an_acquire_that_times_out_in_flight_does_not_block_others() {
     let sent = count_attempts(&proxied);
     let acquiring = lock.acquire(with_op_timeout(KEY, 2_500).timeout(ms(300)));
     let acquiring = tokio::spawn(timed(acquiring));
-    sent.wait(1, PROMPTLY).unwrap();
+    sent.wait(1, TEST_TIMEOUT).unwrap();
     eventually(PROMPTLY, "the server stores the claim", || !is_free(&proxied.server, KEY)).await;
     let waiting = spawn_waiter(&other, long_lived(KEY));
     let (result, took) = acquiring.await.unwrap();
     let error = result.expect_err("the response arrives after the timeout");
     assert!(error.is_retryable(), "{error}");
-    assert!(took < ms(800) + stood_still(took), "{took:?}");
+    assert!(is_on_time(took, ms(800)), "{took:?}");
     let guard = within(ms(4_000), "the other client acquires", waiting).await.unwrap();
     proxied.proxy.delay(Toward::Client, Duration::ZERO);
     wait_until_idle(&lock).await;
@@ -74,23 +75,17 @@ async fn locks_work_at_low_and_high_latency() {
         must_acquire(&lock, long_lived("warm")).await.release().await.unwrap();
         let (guard, took) = timed(must_acquire(&lock, long_lived(KEY))).await;
         assert!(
-            took >= round_trip && took < 2 * round_trip + SLACK + stood_still(took),
+            took >= round_trip && is_on_time(took, 2 * round_trip + SLACK),
             "{one_way_ms}: an acquire took {took:?}"
         );
         assert_busy(&other, long_lived(KEY), "held").await;
         let (_, took) = timed(assert_busy(&other, long_lived(KEY), "held")).await;
-        assert!(
-            took < 2 * round_trip + SLACK + stood_still(took),
-            "{one_way_ms}: a try took {took:?}"
-        );
+        assert!(is_on_time(took, 2 * round_trip + SLACK), "{one_way_ms}: a try took {took:?}");
         let waiting = spawn_waiter(&other, long_lived(KEY));
         wait_for_channels(&proxied.server, 1).await;
         let (released, took) = timed(guard.release()).await;
         released.unwrap();
-        assert!(
-            took < 2 * round_trip + SLACK + stood_still(took),
-            "{one_way_ms}: a release took {took:?}"
-        );
+        assert!(is_on_time(took, 2 * round_trip + SLACK), "{one_way_ms}: a release took {took:?}");
         let limit = 4 * round_trip + MAX_POLL + PROMPTLY;
         let next = within(limit, "the handover", waiting).await.unwrap();
         assert!(next.fence() > guard.fence());

@@ -22,13 +22,13 @@ use std::time::{Duration, Instant};
 
 use crate::helpers::single_server::*;
 use conformance_tests::servers::{Proxy, Redis, Reply, Toward};
-use conformance_tests::stood_still;
+use conformance_tests::{is_on_time, stood_still};
 use lockkit_core::{DistributedLock, Error, EventKind, Events, Guard, LockExt, Request};
 use lockkit_redis::RedisLock;
 use tokio::task::JoinHandle;
 
 /// A poll interval so long that an acquisition within [`PROMPTLY`] proves a notification.
-const SLOW_POLLS: &str = "poll_min=8s&poll_max=8s";
+const SLOW_POLLS: &str = "poll_min=60s&poll_max=60s";
 
 /// A poll interval short enough to add no noticeable delay.
 const FAST_POLLS: &str = "poll_min=2ms&poll_max=20ms";
@@ -136,7 +136,7 @@ async fn wait_until_empty(server: &Redis) {
         if keys.is_empty() {
             return;
         }
-        assert!(start.elapsed() < Duration::from_secs(8), "leaked keys: {keys:?}");
+        assert!(is_on_time(start.elapsed(), Duration::from_secs(8)), "leaked keys: {keys:?}");
         tokio::time::sleep(ms(5)).await;
     }
 }

@@ -49,7 +49,7 @@ async fn holder_and_client_survive_a_three_second_outage() {
     proxied.proxy.cut(Cut::Reset);
     let (error, took) = timed(lock.acquire(long_lived("another").timeout(ms(500)))).await;
     let error = error.expect_err("the network is down");
-    assert!(error.is_retryable() && took < PROMPTLY + stood_still(took), "{error} after {took:?}");
+    assert!(error.is_retryable() && is_on_time(took, PROMPTLY), "{error} after {took:?}");
     assert_eq!(error.reason(), "unavailable", "{error}");
     let failed = |kind: &EventKind| matches!(kind, EventKind::RenewalFailed { .. });
     wait_for_event(&mut events, "a failed renewal", failed).await;
@@ -85,7 +85,7 @@ async fn a_connection_closed_while_idle_is_replaced_transparently() {
             _ => drop(proxied.proxy.cut(disconnects[round % 2])),
         }
         // Give the client time to notice the disconnect.
-        proxied.proxy.wait_until_open(0, PROMPTLY).unwrap();
+        proxied.proxy.wait_until_open(0, TEST_TIMEOUT).unwrap();
         tokio::time::sleep(ms(50)).await;
         guard.release().await.unwrap_or_else(|e| panic!("{round}: {e}"));
     }
@@ -99,7 +99,7 @@ async fn a_server_idle_timeout_causes_no_errors() {
     let lock = proxied.client("");
     warm_up(&lock).await;
     let opened = proxied.proxy.total();
-    proxied.proxy.wait_until_open(0, Duration::from_secs(5)).unwrap();
+    proxied.proxy.wait_until_open(0, TEST_TIMEOUT).unwrap();
     // Give the client time to notice the disconnect.
     tokio::time::sleep(ms(50)).await;
     let mut events = lock.core().events();

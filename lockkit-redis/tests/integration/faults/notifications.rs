@@ -7,7 +7,7 @@ use super::*;
 
 const KEY: &str = "order:lock:1001";
 
-/// Half the interval of [`SLOW_POLLS`], so an acquisition within this time proves a notification.
+/// Far shorter than [`SLOW_POLLS`], so an acquisition within this time proves a notification.
 /// The limit is generous because all tests share one background runtime.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -35,7 +35,7 @@ async fn try_acquire_does_not_depend_on_subscriptions() {
         while let Some(tried) = tries.join_next().await {
             let (result, took) = tried.unwrap();
             assert!(result.unwrap().is_none(), "{phase}");
-            assert!(took < PROMPTLY + stood_still(took), "{phase}: took {took:?}");
+            assert!(is_on_time(took, PROMPTLY), "{phase}: took {took:?}");
         }
         assert_eq!(subscribing.count(), before, "{phase}");
         assert_eq!(connections(&proxied.server, "pubsub"), 0, "{phase}");
@@ -61,7 +61,7 @@ async fn polling_recovers_from_a_lost_notification() {
     wait_for_channels(&proxied.server, 1).await;
     guard.release().await.unwrap();
     drop(within(MAX_POLL + PROMPTLY, "the waiter acquires by polling", waiting).await.unwrap());
-    lost.wait(1, PROMPTLY).unwrap();
+    lost.wait(1, TEST_TIMEOUT).unwrap();
 }
 
 /// Without fencing tokens, a claim keeps its initial value. Releasing such a claim publishes a
@@ -139,7 +139,7 @@ async fn a_release_before_the_subscription_is_confirmed_is_not_missed() {
         guard.release().await.unwrap();
         drop(within(TEST_TIMEOUT, "the waiter acquires", waiting).await.unwrap());
         let took = since.elapsed();
-        assert!(took < DELAY + NOTIFY_TIMEOUT + stood_still(took), "acquired after {took:?}");
+        assert!(is_on_time(took, DELAY + NOTIFY_TIMEOUT), "acquired after {took:?}");
     }
 }
 
@@ -196,7 +196,7 @@ async fn five_hundred_waiters_are_notified_after_two_reconnects() {
     let idle_since = Instant::now();
     wait_for_channels(&server, 0).await;
     eventually(ms(3_000), "unsubscribed", || connections(&server, "pubsub") == 0).await;
-    assert!(idle_since.elapsed() < ms(2_000) + SLACK, "{:?}", idle_since.elapsed());
+    assert!(is_on_time(idle_since.elapsed(), ms(2_000) + SLACK), "{:?}", idle_since.elapsed());
     wait_until_empty(&server).await;
 }
 
@@ -260,7 +260,7 @@ async fn the_subscriber_disconnects_after_the_last_waiter_leaves() {
     wait_for_channels(&server, 0).await;
     eventually(ms(3_000), "the subscriber disconnects", || connections(&server, "pubsub") == 0)
         .await;
-    assert!(idle_since.elapsed() < ms(2_000) + SLACK, "{:?}", idle_since.elapsed());
+    assert!(is_on_time(idle_since.elapsed(), ms(2_000) + SLACK), "{:?}", idle_since.elapsed());
 }
 
 /// The waiter detects the release at its next poll, at the latest.

@@ -66,7 +66,7 @@ async fn acquire_times_out_on_time_while_the_server_is_paused() {
         assert!(error.is_retryable(), "{error}");
         late.push(took.saturating_sub(slept.max(WAIT + stood_still(took))));
     }
-    assert!(late.iter().all(|late| *late <= ms(50)), "later than a sleep by {late:?}");
+    assert!(late.iter().all(|late| is_on_time(*late, ms(50))), "later than a sleep by {late:?}");
     server.process().resume().unwrap();
     must_acquire(&lock, long_lived("third")).await.release().await.unwrap();
     wait_until_empty(&server).await;

@@ -198,7 +198,7 @@ async fn passwords_with_special_characters_work_and_are_redacted() {
         (false, format!("redis://{address}/0?username=me%3Atoo&password={ENCODED}x")),
     ] {
         let lock = client_at(&url);
-        let output = match lock.acquire(long_lived("key").timeout(PROMPTLY)).await {
+        let output = match lock.acquire(long_lived("key")).await {
             Ok(guard) => {
                 assert!(valid, "a wrong password was accepted");
                 let output = format!("{guard:?} {lock:?} {:?}", lock.core());

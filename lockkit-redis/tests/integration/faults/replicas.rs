@@ -26,10 +26,10 @@ async fn an_unacknowledged_claim_is_rolled_back_and_blocks_nothing() {
         assert!(error.to_string().contains("0 of the 1 replicas"), "{error}");
         // Two rounds of `WAIT`, each of which Redis ends up to 100 ms late. A single connection
         // would need six.
-        assert!(took < 3 * TIMEOUT + SLACK + stood_still(took), "failed after {took:?}");
+        assert!(is_on_time(took, 3 * TIMEOUT + SLACK), "failed after {took:?}");
     }
     let (waited, took) = timed(lock.acquire(long_lived("key0").timeout(ms(300)))).await;
-    assert!(waited.unwrap_err().is_retryable() && took < ms(550) + stood_still(took), "{took:?}");
+    assert!(waited.unwrap_err().is_retryable() && is_on_time(took, ms(550)), "{took:?}");
     wait_until_idle(&lock).await;
     eventually(PROMPTLY, "the claim is cleaned up", || keys(&primary) == ["lockkit:confirmed"])
         .await;
@@ -37,7 +37,7 @@ async fn an_unacknowledged_claim_is_rolled_back_and_blocks_nothing() {
     // A release does not wait for replicas.
     let (released, took) = timed(guard.release()).await;
     released.unwrap();
-    assert!(took < ms(500) + stood_still(took), "{took:?}");
+    assert!(is_on_time(took, ms(500)), "{took:?}");
     replica.process().resume().unwrap();
     let again = within(
         ms(2_000),

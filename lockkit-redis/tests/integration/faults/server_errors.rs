@@ -11,7 +11,7 @@ const KEY: &str = "order:lock:1001";
 async fn acquire_errors(lock: &RedisLock) -> [Error; 2] {
     // The error names the cause only if a response arrives before the timeout.
     let waited = timed(lock.acquire(long_lived(KEY).timeout(ms(700)))).await;
-    assert!(waited.1 < ms(700) + SLACK + stood_still(waited.1), "{waited:?}");
+    assert!(is_on_time(waited.1, ms(700) + SLACK), "{waited:?}");
     // `try_acquire` does not overtake a queued waiter, so let the queue drain first.
     eventually(PROMPTLY, "no waiters", || lock.core().waiting() == 0).await;
     [waited.0.unwrap_err(), lock.try_acquire(long_lived(KEY)).await.unwrap_err()]
@@ -53,7 +53,7 @@ async fn an_evicted_claim_is_reported_lost() {
         }
         assert!(start.elapsed() < TEST_TIMEOUT, "never evicted");
     }
-    let lost = within(ms(1_800), "the next renewal reports the loss", guard.lost()).await;
+    let lost = strictly_within(ms(1_800), "the next renewal reports the loss", guard.lost()).await;
     assert!(matches!(lost.reason, LossReason::Gone), "{lost}");
     wait_until_idle(&lock).await;
     assert!(is_free(&server, KEY), "the claim was recreated");
@@ -163,7 +163,7 @@ async fn authentication_and_permission_errors_are_reported_immediately() {
                 }
                 other => panic!("{user}: expected a permission error: {other:?}"),
             }
-            assert!(took < PROMPTLY + stood_still(took), "{user}: failed after {took:?}");
+            assert!(is_on_time(took, PROMPTLY), "{user}: failed after {took:?}");
         }
     }
 }

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use conformance_tests::is_on_time;
 use conformance_tests::servers::Redis;
-use conformance_tests::stood_still;
 use lockkit_core::{DistributedLock, LockExt};
 use tokio::task::JoinSet;
 
@@ -107,7 +107,7 @@ async fn queue_entries_of_killed_waiters_expire_concurrently() {
     let took = start.elapsed();
     println!("acquired after {took:?}");
     assert!(
-        took < 2 * QUEUE_ENTRY_TTL + stood_still(took),
+        is_on_time(took, 2 * QUEUE_ENTRY_TTL),
         "five killed waiters blocked the lock for {took:?}"
     );
     next.release().await.unwrap();

@@ -2,6 +2,7 @@
 
 pub(crate) mod multi_server;
 pub(crate) mod single_server;
+mod time_limits;
 
 use std::time::Duration;
 

@@ -8,6 +8,8 @@ use lockkit_core::url::ConnectUrl;
 use lockkit_core::{EventKind, Events, Guard, LockExt, Request};
 use lockkit_redis::RedisLock;
 
+pub(crate) use super::time_limits::{eventually, strictly_within, within};
+
 /// The timeout for anything that a test expects to happen. It is long because sentinels wait six
 /// seconds to retry an election after a split vote.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(40);
@@ -16,28 +18,13 @@ pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(40);
 pub(crate) const TTL: Duration = Duration::from_secs(24);
 
 /// A poll interval so long that an acquisition within [`PROMPTLY`] proves a notification.
-pub(crate) const SLOW_POLLS: &str = "poll_min=5s&poll_max=5s";
+pub(crate) const SLOW_POLLS: &str = "poll_min=10s&poll_max=10s";
 
 /// The time limit for anything that should happen immediately, such as a handover.
 pub(crate) const PROMPTLY: Duration = Duration::from_secs(1);
 
 pub(crate) fn client_at(url: &str) -> RedisLock {
     RedisLock::from_url(&ConnectUrl::parse(url).unwrap()).unwrap()
-}
-
-/// Awaits `future`. Panics if it takes longer than `limit`.
-pub(crate) async fn within<T>(limit: Duration, what: &str, future: impl Future<Output = T>) -> T {
-    let result = tokio::time::timeout(limit, future).await;
-    result.unwrap_or_else(|_| panic!("{what}: not within {limit:?}"))
-}
-
-/// Polls `condition` until it is true. Panics after `limit`.
-pub(crate) async fn eventually(limit: Duration, what: &str, mut condition: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(start.elapsed() < limit, "{what}: not within {limit:?}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
 }
 
 pub(crate) fn spawn_waiter(

@@ -3,10 +3,13 @@
 
 use std::time::{Duration, Instant};
 
+use conformance_tests::is_on_time;
 use conformance_tests::servers::{Redis, Reply};
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, Error, Guard, Key, LockExt, Request};
 use lockkit_redis::RedisLock;
+
+pub(crate) use super::time_limits::{eventually, strictly_within, within};
 
 /// Allowance for scheduling delays on a loaded machine.
 pub const SLACK: Duration = Duration::from_millis(300);
@@ -68,29 +71,12 @@ pub async fn expect_config_error(lock: &RedisLock, request: Request, context: &s
     match lock.acquire(request).await {
         Err(Error::Configuration(failure)) => {
             assert!(
-                start.elapsed() < Duration::from_secs(1),
+                is_on_time(start.elapsed(), Duration::from_secs(1)),
                 "{context}: the error was reported late"
             );
             failure.to_string()
         }
         other => panic!("{context}: should be a configuration error, but: {other:?}"),
-    }
-}
-
-/// Awaits `future`. Panics if it takes longer than `limit`.
-pub async fn within<T>(limit: Duration, what: &str, future: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(limit, future).await {
-        Ok(value) => value,
-        Err(_) => panic!("not within {limit:?}: {what}"),
-    }
-}
-
-/// Polls `condition` until it is true. Panics after `limit`.
-pub async fn eventually(limit: Duration, what: &str, mut condition: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(start.elapsed() < limit, "not within {limit:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 

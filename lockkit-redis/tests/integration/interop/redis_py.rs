@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use conformance_tests::is_on_time;
 use conformance_tests::servers::Redis;
-use conformance_tests::stood_still;
 use lockkit_core::{
     Attempt, Claim, DistributedLock, Key, LockExt, Mode, Released, Renewal, Stage, Token, Which,
 };
@@ -138,10 +138,7 @@ async fn a_late_release_never_frees_the_other_librarys_lock() {
     let start = Instant::now();
     let second = must_acquire(&lock, long_lived(NAME)).await;
     let took = start.elapsed();
-    assert!(
-        took < Duration::from_millis(200) + SLACK + stood_still(took),
-        "acquired after {took:?}"
-    );
+    assert!(is_on_time(took, Duration::from_millis(200) + SLACK), "acquired after {took:?}");
     let before = dump(&server, NAME);
     assert_eq!(peer.call("extend 60").await, "LockNotOwnedError");
     assert_eq!(peer.call("release").await, "LockNotOwnedError");
@@ -159,7 +156,7 @@ async fn a_killed_redis_py_frees_the_key_within_its_ttl() {
     peer.process.kill().await.unwrap();
     let guard = must_acquire(&lock, long_lived(NAME)).await;
     let took = start.elapsed();
-    assert!(took < Duration::from_secs(1) + SLACK + stood_still(took), "it took {took:?}");
+    assert!(is_on_time(took, Duration::from_secs(1) + SLACK), "it took {took:?}");
     guard.release().await.unwrap();
 }
 

@@ -4,8 +4,8 @@
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
+use conformance_tests::is_on_time;
 use conformance_tests::servers::Redis;
-use conformance_tests::stood_still;
 use lockkit_core::{DistributedLock, Key, LockExt, Request, Token, Which};
 
 use crate::helpers::single_server::*;
@@ -119,8 +119,8 @@ async fn a_waiter_acquires_after_a_redisson_lock_is_released_or_expires() {
             let start = Instant::now();
             let guard = within(TEST_TIMEOUT, &context, lock.acquire(request)).await.unwrap();
             let took = start.elapsed();
-            let limit = Duration::from_millis(100) + SLACK + stood_still(took);
-            assert!(took < limit, "{context}: {took:?}");
+            let limit = Duration::from_millis(100) + SLACK;
+            assert!(is_on_time(took, limit), "{context}: {took:?}");
             guard.release().await.unwrap();
         }
     }

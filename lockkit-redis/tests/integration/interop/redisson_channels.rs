@@ -120,7 +120,8 @@ async fn a_sharded_subscription_follows_its_slot_and_ends_with_the_wait() {
     wait_for_subscriber(owner, "SHARDCHANNELS").await;
     run_command(owner, &["DEL", "lockkit:k"]);
     run_command(owner, &["SPUBLISH", CHANNEL, "0"]);
-    within(PROMPTLY, "the waiter", waiter).await.unwrap().unwrap().release().await.unwrap();
+    let guard = strictly_within(PROMPTLY, "the waiter", waiter).await.unwrap().unwrap();
+    guard.release().await.unwrap();
     let is_idle = |node| !run_command(node, &["CLIENT", "LIST"]).text().contains("resp=3");
     eventually(TEST_TIMEOUT, "the connections close", || cluster.nodes().iter().all(is_idle)).await;
     assert!(lock.core().warnings().is_empty(), "{:?}", lock.core().warnings());
@@ -130,7 +131,7 @@ async fn a_sharded_subscription_follows_its_slot_and_ends_with_the_wait() {
 async fn waiters_that_give_up_do_not_delay_a_sharded_notification() {
     let cluster = Cluster::start().unwrap();
     let owner = &cluster.nodes()[cluster.owner(cluster.slot("lockkit:k").unwrap()).unwrap()];
-    let params = "prefix=&names=raw&layout=hash&poll_min=9s&poll_max=9s";
+    let params = "prefix=&names=raw&layout=hash&poll_min=60s&poll_max=60s";
     let lock = client_at(&format!("redis+cluster://{}?{params}", cluster.hosts()));
     // The second round abandons so many channels that the connection is replaced.
     for count in [1, 150] {

@@ -77,7 +77,8 @@ impl Fixture {
     }
 
     async fn expect_woken(&mut self, context: &str) {
-        assert_eq!(self.peer.try_read_line(WOKEN).await.as_deref(), Some("granted"), "{context}");
+        let line = within(WOKEN, context, self.peer.read_line(TEST_TIMEOUT)).await;
+        assert_eq!(line, "granted", "{context}");
     }
 
     /// Waits until a client of either library listens on a Redisson channel of `name`.

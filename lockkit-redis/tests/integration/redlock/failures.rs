@@ -16,16 +16,13 @@ async fn locks_work_with_two_of_five_instances_killed() {
     let mut events = client.core().events();
     let (guard, took) = timed(client.acquire(Request::new("k").ttl(LONG_TTL / 20))).await;
     let guard = guard.unwrap();
-    assert!(took < NO_STALL_LIMIT + stood_still(took) && votes(alive, &guard) == 3, "{took:?}");
+    assert!(is_on_time(took, NO_STALL_LIMIT) && votes(alive, &guard) == 3, "{took:?}");
     wait_for_event(&mut events, "a renewal", renewed).await;
     wait_for_event(&mut events, "another renewal", renewed).await;
     assert!(guard.is_held());
     let (released, took) = timed(guard.release()).await;
     released.unwrap();
-    assert!(
-        took < NO_STALL_LIMIT + stood_still(took) && count_with_key(alive, "k") == 0,
-        "{took:?}"
-    );
+    assert!(is_on_time(took, NO_STALL_LIMIT) && count_with_key(alive, "k") == 0, "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -40,17 +37,17 @@ async fn two_of_five_paused_instances_cause_no_delay() {
         let mut events = client.core().events();
         let (guard, took) = timed(client.acquire(Request::new("k").ttl(LONG_TTL / 10))).await;
         let guard = guard.unwrap();
-        assert!(took < NO_STALL_LIMIT + stood_still(took), "{took:?} to acquire");
+        assert!(is_on_time(took, NO_STALL_LIMIT), "{took:?} to acquire");
         let (busy, took) = timed(rival.try_acquire("k")).await;
         assert!(
-            busy.unwrap().is_none() && took < NO_STALL_LIMIT + stood_still(took),
+            busy.unwrap().is_none() && is_on_time(took, NO_STALL_LIMIT),
             "{took:?} to report the lock as held"
         );
         wait_for_event(&mut events, "a renewal", renewed).await;
         assert!(guard.is_held());
         let (released, took) = timed(guard.release()).await;
         released.unwrap();
-        assert!(took < NO_STALL_LIMIT + stood_still(took), "{took:?} to release");
+        assert!(is_on_time(took, NO_STALL_LIMIT), "{took:?} to release");
     }
     nodes[1].process().resume().unwrap();
     nodes[2].process().resume().unwrap();
@@ -99,7 +96,8 @@ async fn a_lost_majority_is_reported_at_the_next_renewal() {
     nodes[2].process().start_again(Data::Emptied).unwrap();
     let second = rival.acquire(Request::new("k").ttl(ttl).timeout(until_renewal)).await.unwrap();
     assert!(second.is_held());
-    let lost = within(until_renewal + PROMPTLY, "the loss is reported", guard.lost()).await;
+    let lost =
+        strictly_within(until_renewal + PROMPTLY, "the loss is reported", guard.lost()).await;
     assert!(matches!(lost.reason, LossReason::Gone), "{lost}");
     // The first holder's cleanup must not affect its successor.
     assert!(!client.close(TEST_TIMEOUT).await || second.is_held());
@@ -117,7 +115,7 @@ async fn a_release_reaches_a_paused_instance_after_it_resumes() {
     nodes[2].process().stop().unwrap();
     let (released, took) = timed(guard.release()).await;
     released.unwrap();
-    assert!(took < NO_STALL_LIMIT + stood_still(took), "{took:?}");
+    assert!(is_on_time(took, NO_STALL_LIMIT), "{took:?}");
     // Let the initial release requests time out.
     tokio::time::sleep(Duration::from_secs(3)).await;
     nodes[2].process().resume().unwrap();
@@ -132,7 +130,7 @@ async fn an_attempt_executed_after_the_release_leaves_no_claim() {
         warm_up(&client).await;
         nodes[2].process().stop().unwrap();
         let (guard, took) = timed(client.acquire(Request::new("k").ttl(LONG_TTL))).await;
-        assert!(took < NO_STALL_LIMIT + stood_still(took), "{took:?}");
+        assert!(is_on_time(took, NO_STALL_LIMIT), "{took:?}");
         guard.unwrap().release().await.unwrap();
         assert!(client.try_acquire(Request::new("k").ttl(LONG_TTL)).await.unwrap().is_some());
         tokio::time::sleep(wait).await;
@@ -158,7 +156,8 @@ async fn quorum_errors_name_each_failed_instance() {
     );
     let text = client.ping().await.unwrap_err().to_string();
     assert!(names.iter().all(|name| text.contains(name)), "{text}");
-    let lost = within(LONG_TTL / 20 + PROMPTLY, "the loss is reported", guard.lost()).await;
+    let lost =
+        strictly_within(LONG_TTL / 20 + PROMPTLY, "the loss is reported", guard.lost()).await;
     assert!(matches!(lost.reason, LossReason::Expired { last_error: Some(_) }), "{lost}");
     nodes[1].process().resume().unwrap();
     within(TEST_TIMEOUT, "no keys", wait_until_empty(&nodes[1..])).await;

@@ -80,7 +80,7 @@ async fn a_renewal_confirmed_after_the_deadline_does_not_count() {
         proxy.delay(Toward::Client, ttl);
     }
     let deadline = guard.deadline().unwrap();
-    let lost = within(ttl + PROMPTLY, "the loss is reported", guard.lost()).await;
+    let lost = strictly_within(ttl + PROMPTLY, "the loss is reported", guard.lost()).await;
     let late = BootInstant::now().since(deadline);
     assert!(
         late < Duration::from_millis(50) + stood_still(late),

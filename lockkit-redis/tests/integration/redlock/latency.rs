@@ -224,7 +224,7 @@ async fn an_attempt_that_arrives_after_the_timeout_is_cleaned_up() {
     .await;
     let (guard, took) = timed(other.acquire(Request::new("k").timeout(TEST_TIMEOUT))).await;
     guard.unwrap().release().await.unwrap();
-    assert!(took < LONG_TTL / 6, "{took:?}");
+    assert!(is_on_time(took, LONG_TTL / 6), "{took:?}");
     for proxy in &proxied.proxies {
         proxy.delay(Toward::Server, Duration::ZERO);
     }

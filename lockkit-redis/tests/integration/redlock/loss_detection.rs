@@ -30,11 +30,11 @@ async fn without_a_majority_acquire_fails_and_the_lease_expires_on_time() {
     for node in &nodes[..3] {
         assert!(text.contains(&node.address().to_string()), "{text}");
     }
-    assert!(took < limit + Duration::from_millis(50) + stood_still(took), "{took:?}");
+    assert!(is_on_time(took, limit + Duration::from_millis(50)), "{took:?}");
     let error = client.try_acquire("third").await.unwrap_err();
     assert!(matches!(error, Error::Unavailable(_)), "{error}");
     let deadline = guard.deadline();
-    let lost = within(ttl + PROMPTLY, "the loss is reported", guard.lost()).await;
+    let lost = strictly_within(ttl + PROMPTLY, "the loss is reported", guard.lost()).await;
     assert!(!guard.is_held());
     if let Some(deadline) = deadline {
         let late = BootInstant::now().since(deadline);
@@ -74,7 +74,7 @@ async fn an_overlap_after_data_loss_ends_at_the_next_renewal() {
         overlap_start > emptied_at && older.is_held() && newer.is_held(),
         "the holders did not overlap"
     );
-    let lost = within(ttl / 2, "the loss is reported", &mut loss).await;
+    let lost = strictly_within(ttl / 2, "the loss is reported", &mut loss).await;
     let ended = Instant::now();
     println!("two holders for {:?} of a TTL of {ttl:?}", ended - overlap_start);
     assert!(matches!(lost.reason, LossReason::Gone), "{lost}");

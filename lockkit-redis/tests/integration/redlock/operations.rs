@@ -14,7 +14,7 @@ async fn releasing_a_lost_claim_returns_promptly_and_clears_all_instances() {
     within(TEST_TIMEOUT, "the loss is reported", guard.lost()).await;
     let (released, took) = timed(guard.release()).await;
     assert!(
-        matches!(released, Err(Error::Lost(_))) && took < NO_STALL_LIMIT + stood_still(took),
+        matches!(released, Err(Error::Lost(_))) && is_on_time(took, NO_STALL_LIMIT),
         "{took:?} {released:?}"
     );
     wait_until_empty(&nodes).await;
@@ -26,8 +26,7 @@ async fn releasing_a_lost_claim_returns_promptly_and_clears_all_instances() {
     delete_lock(&nodes[1], "k");
     let (released, took) = timed(guard.release()).await;
     assert!(
-        matches!(released, Ok(()) | Err(Error::Lost(_)))
-            && took < NO_STALL_LIMIT + stood_still(took),
+        matches!(released, Ok(()) | Err(Error::Lost(_))) && is_on_time(took, NO_STALL_LIMIT),
         "{took:?}"
     );
     wait_until_empty(&nodes).await;
@@ -92,7 +91,7 @@ async fn the_instances_enforce_min_hold() {
     drop((guard, client));
     let next = other.acquire(Request::new("k").timeout(TEST_TIMEOUT)).await.unwrap();
     let took = start.elapsed();
-    assert!(took >= min_hold && took < min_hold + PROMPTLY + stood_still(took), "{took:?}");
+    assert!(took >= min_hold && is_on_time(took, min_hold + PROMPTLY), "{took:?}");
     next.release().await.unwrap();
     wait_until_empty(&nodes).await;
 }
@@ -127,6 +126,6 @@ async fn inspect_and_force_release_use_a_majority() {
     let unknown_token = Which::Token(lockkit_core::Token::new());
     assert!(!other.force_release(&key, unknown_token).await.unwrap() && guard.is_held());
     assert!(other.force_release(&key, Which::Token(guard.token())).await.unwrap());
-    within(LONG_TTL / 30 + PROMPTLY, "the loss is reported", guard.lost()).await;
+    strictly_within(LONG_TTL / 30 + PROMPTLY, "the loss is reported", guard.lost()).await;
     assert_eq!(count_with_key(&nodes[..4], "k"), 1);
 }

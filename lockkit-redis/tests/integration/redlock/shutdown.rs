@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use conformance_tests::is_on_time;
 use conformance_tests::servers::{Action, Nodes, Proxy, Redis, Rule, Toward};
 use lockkit_core::testing::lock_thread_tasks;
 use lockkit_core::url::ConnectUrl;
@@ -15,7 +16,11 @@ const TTL: Duration = Duration::from_secs(60);
 fn eventually(limit: Duration, what: &str, condition: impl Fn() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < limit, "{what}: not within {limit:?}, {}", lock_thread_tasks());
+        assert!(
+            is_on_time(start.elapsed(), limit),
+            "{what}: not within {limit:?}, {}",
+            lock_thread_tasks()
+        );
         std::thread::sleep(Duration::from_millis(2));
     }
 }

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use conformance_tests::is_on_time;
+
 use super::fixture::*;
 
 #[test]
@@ -83,7 +85,7 @@ fn five_abandoned_entries_block_the_queue_for_at_most_two_seconds() {
         std::thread::sleep(Duration::from_millis(20));
     }
     let took = abandoned_at.elapsed();
-    assert!(took < Duration::from_millis(2_500), "{took:?}");
+    assert!(is_on_time(took, Duration::from_millis(2_500)), "{took:?}");
     assert_eq!(fixture.release(&exclusive(7).fair()), 1);
     fixture.assert_empty();
 }

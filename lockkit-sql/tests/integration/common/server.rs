@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use conformance_tests::is_on_time;
 use conformance_tests::servers::{Framing, MariaDb, Postgres, Process, Proxy, WallClock};
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, Guard, LockExt, Request};
@@ -177,11 +178,14 @@ pub(crate) async fn connect_error(url: &str) -> String {
     client(url).ping().await.unwrap_err().to_string()
 }
 
-/// Polls until `done` returns `true`. Panics after `limit`.
+/// Polls until `done` returns `true`. Panics if that misses the latency bound `limit`.
 pub(crate) async fn eventually(limit: Duration, what: &str, done: impl Fn() -> bool) {
     let start = Instant::now();
     while !done() {
-        assert!(start.elapsed() < limit, "timed out after {limit:?} waiting until: {what}");
+        assert!(
+            is_on_time(start.elapsed(), limit),
+            "timed out after {limit:?} waiting until: {what}"
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

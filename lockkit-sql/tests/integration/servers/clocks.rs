@@ -1,7 +1,8 @@
 //! Steps and drift of the server's clock, which determines when leases expire.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use conformance_tests::is_on_time;
 use conformance_tests::servers::{MariaDb, Postgres};
 use lockkit_core::{DistributedLock, LockExt, Request};
 
@@ -85,8 +86,11 @@ async fn locks_survive_clock_drift() {
             assert!(rival.is_err(), "two holders at drift rate {rate}");
         }
         held.release().await.unwrap();
-        let next =
-            tokio::time::timeout(SHORT_TIMEOUT * 3, waiting).await.expect("the key should be free");
+        let start = Instant::now();
+        let next = tokio::time::timeout(SHORT_TIMEOUT * 20, waiting)
+            .await
+            .expect("the key should be free");
+        assert!(is_on_time(start.elapsed(), SHORT_TIMEOUT * 3), "{:?}", start.elapsed());
         next.unwrap().unwrap().release().await.unwrap();
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use conformance_tests::is_on_time;
 use conformance_tests::servers::{Data, Postgres};
 use lockkit_core::{DistributedLock, Error, LockExt, Request};
 
@@ -52,7 +53,7 @@ async fn a_server_pause_ends_the_lock_only_when_the_lease_expires() {
             let start = Instant::now();
             let timeout = Duration::from_millis(500);
             let error = lock.acquire(Request::new("other").timeout(timeout)).await.unwrap_err();
-            assert!(start.elapsed() < timeout + SHORT_TIMEOUT, "{:?}", start.elapsed());
+            assert!(is_on_time(start.elapsed(), timeout + SHORT_TIMEOUT), "{:?}", start.elapsed());
             assert_eq!(error.reason(), "unavailable", "{error}");
             db.process().resume().unwrap();
             grant(&lock, KEY).await.release().await.unwrap();
@@ -101,10 +102,10 @@ async fn a_release_lost_in_a_crash_blocks_the_key_for_at_most_one_ttl() {
             db.process().kill().unwrap();
             db.process().start_again(Data::Kept).unwrap();
             let other = db.client(&format!("strategy={strategy}"));
-            let next =
-                tokio::time::timeout(Duration::from_secs(3) + SHORT_TIMEOUT, grant(&other, KEY))
-                    .await;
-            let next = next.expect("the key should be free");
+            let start = Instant::now();
+            let next = grant(&other, KEY).await;
+            let took = start.elapsed();
+            assert!(is_on_time(took, Duration::from_secs(3) + SHORT_TIMEOUT), "{took:?}");
             assert!(next.fence() > fence, "{strategy}");
             next.release().await.unwrap();
         }

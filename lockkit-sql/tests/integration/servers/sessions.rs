@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use conformance_tests::do_not_nest;
-use conformance_tests::servers::{MariaDb, Postgres, Toward};
+use conformance_tests::servers::{MariaDb, Postgres};
 use lockkit_core::{LockExt, Request, Settings};
 use lockkit_sql::{SqlLock, SqlOptions, Strategy};
 
@@ -151,12 +151,12 @@ async fn a_handshake_slower_than_the_timeout_eventually_completes() {
     // Create the table first, so that the slow client needs no round trips for it.
     grant(&client(&server.url()), KEY).await.release().await.unwrap();
     let (proxy, url) = server.start_proxy();
-    proxy.delay(Toward::Client, Duration::from_millis(80));
+    proxy.delay_handshakes(Duration::from_millis(700));
     let lock = client(&url);
     let mut failures = 0;
     let guard = loop {
-        // The timeout covers one round trip, but not a whole handshake.
-        let request = Request::new(KEY).timeout(Duration::from_millis(200));
+        // The timeout covers a request on an open connection, but not the handshake.
+        let request = Request::new(KEY).timeout(Duration::from_millis(500));
         match lock.acquire(request).await {
             Ok(guard) => break guard,
             Err(error) => {

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use conformance_tests::is_on_time;
 use conformance_tests::servers::Postgres;
 use lockkit_core::{DistributedLock, LockExt};
 
@@ -34,7 +35,7 @@ async fn a_release_wakes_the_waiter_even_after_the_listener_reconnects() {
         let start = Instant::now();
         held.release().await.unwrap();
         waiting.await.unwrap().unwrap().release().await.unwrap();
-        assert!(start.elapsed() < SHORT_TIMEOUT * 3, "{:?}", start.elapsed());
+        assert!(is_on_time(start.elapsed(), SHORT_TIMEOUT * 3), "{:?}", start.elapsed());
         server.sql("UPDATE lockkit_claims SET waited = 0").unwrap();
     }
 }
@@ -51,7 +52,7 @@ async fn polling_detects_a_release_without_a_notification() {
         db.sql("DELETE FROM lockkit_claims");
         let start = Instant::now();
         waiting.await.unwrap().unwrap().release().await.unwrap();
-        assert!(start.elapsed() < SHORT_TIMEOUT * 3, "{:?}", start.elapsed());
+        assert!(is_on_time(start.elapsed(), SHORT_TIMEOUT * 3), "{:?}", start.elapsed());
     }
 }
 
@@ -98,5 +99,7 @@ async fn the_listener_ends_with_its_client() {
     assert!(b.close(SHORT_TIMEOUT * 5).await);
     drop(b);
     let disconnected = || server.sql(query).unwrap() == ["0"];
-    eventually(SHORT_TIMEOUT * 2, "the listener disconnects", disconnected).await;
+    // The limit is strict because a leaked listener also ends at its next heartbeat, after 5 s.
+    let disconnects = eventually(SHORT_TIMEOUT * 2, "the listener disconnects", disconnected);
+    tokio::time::timeout(SHORT_TIMEOUT * 2, disconnects).await.expect("the listener disconnects");
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use conformance_tests::is_on_time;
 use conformance_tests::servers::{Cut, Framing, Proxy, Zookeeper};
 use lockkit_core::{LockExt, Request};
 use tokio::task::JoinSet;
@@ -75,7 +76,9 @@ async fn releasing_any_permit_notifies_the_next_waiter() {
     // Release the newest permit first, so that the release order differs from the queue order.
     while let Some(next) = waiters.pop_front() {
         held.pop().unwrap().release().await.unwrap();
-        let next = within(Duration::from_secs(3), "the next permit", next).await;
+        let start = Instant::now();
+        let next = within(TIMEOUT, "the next permit", next).await;
+        assert!(is_on_time(start.elapsed(), Duration::from_secs(3)), "{:?}", start.elapsed());
         held.insert(0, next.unwrap().unwrap());
         assert!(waiters.iter().all(|waiter| !waiter.is_finished()));
     }

@@ -1,0 +1,41 @@
+//! Waiting with a time limit.
+
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use conformance_tests::is_on_time;
+use tokio::time::{sleep, timeout};
+
+/// How often a condition or an exceeded limit is checked.
+const STEP: Duration = Duration::from_millis(2);
+
+/// Awaits `future`. Panics if it misses the latency bound `limit`, as defined by [`is_on_time`].
+pub(crate) async fn within<T>(limit: Duration, what: &str, future: impl Future<Output = T>) -> T {
+    let (start, mut future, mut wait) = (Instant::now(), pin!(future), limit);
+    loop {
+        if let Ok(value) = timeout(wait, &mut future).await {
+            return value;
+        }
+        assert!(is_on_time(start.elapsed(), limit), "{what}: not within {limit:?}");
+        wait = STEP;
+    }
+}
+
+/// Like [`within`], but enforces `limit` in every run. Use it for safety properties, and if the
+/// limit is the only thing that distinguishes the expected behaviour from a poll or an expiry.
+pub(crate) async fn strictly_within<T>(
+    limit: Duration,
+    what: &str,
+    future: impl Future<Output = T>,
+) -> T {
+    timeout(limit, future).await.unwrap_or_else(|_| panic!("{what}: not within {limit:?}"))
+}
+
+/// Polls `condition` until it is true. Panics if that misses the latency bound `limit`.
+pub(crate) async fn eventually(limit: Duration, what: &str, mut condition: impl FnMut() -> bool) {
+    let start = Instant::now();
+    while !condition() {
+        assert!(is_on_time(start.elapsed(), limit), "{what}: not within {limit:?}");
+        sleep(STEP).await;
+    }
+}
