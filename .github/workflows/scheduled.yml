@@ -40,7 +40,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # The released version is built from history.
+          fetch-depth: 0 # The releases are built from history.
       - uses: ./.github/actions/setup
       - if: matrix.part == 'mysql' || matrix.part == 'current-servers'
         uses: mamba-org/setup-micromamba@v2

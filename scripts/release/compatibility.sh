@@ -1,25 +1,49 @@
 #!/usr/bin/env bash
-# Runs the released CLI and the current one against the same stores.
+# Runs each release and the current version against the same stores.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . scripts/release/lib.sh
 
+ticket_client=$PWD/tests/cli/services/compatibility/ticket_client.rs
+
+# build_release REVISION FORMAT_VERSION DIRECTORY: puts the programs of a release in DIRECTORY,
+# unless they are up to date.
+build_release() (
+    revision=$1 format=$2 out=$3 programs=(lockkit)
+    if [ -d "$out" ] && { ((format < 2)) || cmp -s "$ticket_client" "$out/ticket_client.rs"; }; then
+        return 0
+    fi
+    say "building $revision"
+    export_release "$revision" "$SCRATCH/$revision"
+    cd "$SCRATCH/$revision"
+    rm -rf "$out" "$out.partial"
+    mkdir -p "$out.partial"
+    if ((format >= 2)); then
+        # As an example, it would need the dev-dependencies and a second build of the library.
+        programs+=(ticket_client)
+        cp "$ticket_client" src/bin
+        cp "$ticket_client" "$out.partial"
+    fi
+    clean_workspace_crates
+    unoptimized cargo build --locked --release --package lockkit --bins --all-features
+    mv "${programs[@]/#/$BUILD_DIR/release/}" "$out.partial"
+    mv "$out.partial" "$out"
+)
+
+# check_release REVISION FORMAT_VERSION
+check_release() {
+    export LOCKKIT_RELEASED_DIR=$CHECKS_DIR/programs/$1 LOCKKIT_RELEASED_FORMAT=$2
+    build_release "$1" "$2" "$LOCKKIT_RELEASED_DIR"
+    say "testing compatibility with $1"
+    cargo test --locked --workspace --all-features --test cli -- --ignored compatibility:: |
+        tee "$SCRATCH/results"
+    # scripts/test.sh counts the tests of all releases together, so it would miss a shortfall.
+    local tagged ran
+    tagged=$(git grep --untracked -F '"full tier: compatibility"' -- '*.rs' | wc -l)
+    ran=$(grep -c '^test .* \.\.\. ok' "$SCRATCH/results" || true)
+    ((ran > 0 && ran >= tagged)) || fail "only $ran of the $tagged tests ran against $1"
+}
+
 install_build_tools
 install_servers
-
-export LOCKKIT_RELEASED_CLI=$CHECKS_DIR/lockkit-$RELEASED_REVISION
-if [ ! -x "$LOCKKIT_RELEASED_CLI" ]; then
-    say "building the CLI of $RELEASED_REVISION"
-    export_release "$SCRATCH/source"
-    (
-        cd "$SCRATCH/source"
-        clean_workspace_crates
-        unoptimized cargo build --locked --release --package lockkit --bin lockkit --all-features
-    )
-    mv "$BUILD_DIR/release/lockkit" "$LOCKKIT_RELEASED_CLI"
-fi
-
-say "testing compatibility with $RELEASED_REVISION"
-cargo test --locked --workspace --all-features --test cli -- --ignored compatibility:: |
-    tee "$SCRATCH/results"
-grep -q ' [1-9][0-9]* passed' "$SCRATCH/results" || fail "no compatibility test ran"
+for_each_release check_release

@@ -4,8 +4,8 @@
 . scripts/lib.sh
 . scripts/test/setup.sh
 
-# The released version, whose API and stored formats must keep working.
-RELEASED_REVISION=0eca644
+# The releases whose API and stored formats must keep working, as REVISION:FORMAT_VERSION.
+RELEASES=(0eca644:1 d09be5b:2)
 CHECKS_DIR=$PWD/target/release-checks
 BUILD_DIR=$CHECKS_DIR/build
 
@@ -27,16 +27,21 @@ clean_workspace_crates() {
     unoptimized cargo clean --locked --quiet --release --workspace
 }
 
-# export_release DIRECTORY: writes the sources of the released version to DIRECTORY.
+# for_each_release COMMAND: runs `COMMAND REVISION FORMAT_VERSION` for each release.
+for_each_release() {
+    local release
+    for release in "${RELEASES[@]}"; do "$1" "${release%:*}" "${release#*:}"; done
+}
+
+# export_release REVISION DIRECTORY: writes the sources of a release to DIRECTORY.
 export_release() {
-    git cat-file -e "$RELEASED_REVISION^{commit}" ||
-        fail "commit $RELEASED_REVISION is missing; run \`git fetch --unshallow\`"
-    mkdir -p "$1"
-    git archive "$RELEASED_REVISION" | tar -x -C "$1"
-    if [ ! -f "$1/Cargo.lock" ]; then
+    git cat-file -e "$1^{commit}" || fail "commit $1 is missing; run \`git fetch --unshallow\`"
+    mkdir -p "$2"
+    git archive "$1" | tar -x -C "$2"
+    if [ ! -f "$2/Cargo.lock" ]; then
         # The release predates Cargo.lock. Use the current versions, and resolve only what differs.
-        cp Cargo.lock "$1"
-        cargo update --quiet --workspace --manifest-path "$1/Cargo.toml"
+        cp Cargo.lock "$2"
+        cargo update --quiet --workspace --manifest-path "$2/Cargo.toml"
     fi
 }
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Fails if a published crate breaks the public API of the released version.
+# Fails if a published crate breaks the public API of a release.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . scripts/release/lib.sh
@@ -25,38 +25,52 @@ describe_api() {
         jq -r '"crate \(.name)", "feature \(.name)/\(.features | keys[])",
             "default feature \(.name)/\(.features.default[]?)"' "$out/packages"
         jq -r -f "$scripts/reexports.jq" "$out"/*.json
-    } | sort -u >"$out/names"
+    } | LC_ALL=C sort -u >"$out/names"
+}
+
+# check_release REVISION: compares the current API with that of a release, and adds to `broken`.
+check_release() {
+    local revision=$1 released=$CHECKS_DIR/api/$1-$cache_key crate
+    if [ ! -d "$released" ]; then
+        say "documenting the API of $revision"
+        export_release "$revision" "$SCRATCH/$revision"
+        mkdir -p "$CHECKS_DIR/api"
+        rm -rf "$CHECKS_DIR/api/$revision"-*
+        (
+            cd "$SCRATCH/$revision"
+            describe_api "$released.partial"
+        )
+        mv "$released.partial" "$released"
+    fi
+
+    say "checking crates, features and re-exports against $revision"
+    LC_ALL=C comm -23 "$released/names" "$SCRATCH/current/names" >"$SCRATCH/removed"
+    if [ -s "$SCRATCH/removed" ]; then
+        sed 's/^/removed: /' "$SCRATCH/removed" >&2
+        broken+=("removed names ($revision)")
+    fi
+
+    while read -r crate; do
+        say "checking $crate against $revision"
+        # With a fixed release type, a new version number does not excuse a break.
+        cargo-semver-checks semver-checks --release-type minor \
+            --baseline-rustdoc "$released/${crate//-/_}.json" \
+            --current-rustdoc "$SCRATCH/current/${crate//-/_}.json" || broken+=("$crate ($revision)")
+    done <"$released/crates"
 }
 
 scripts=$PWD/scripts/release
 install_build_tools
 install_missing jq jq
-export_release "$SCRATCH/source"
 install_tool cargo-semver-checks 0.51.0
+# The description of a release also depends on rustdoc and on these scripts.
+cache_key=$(rustdoc --version | cat - "$scripts"/{semver.sh,rustdoc-json.sh,reexports.jq} |
+    cksum | cut -d ' ' -f 1)
 
-say "documenting the API of $RELEASED_REVISION"
-(
-    cd "$SCRATCH/source"
-    describe_api "$SCRATCH/released"
-)
 say "documenting the current API"
 describe_api "$SCRATCH/current"
 
 broken=()
-say "checking crates, features and re-exports"
-comm -23 "$SCRATCH/released/names" "$SCRATCH/current/names" >"$SCRATCH/removed"
-if [ -s "$SCRATCH/removed" ]; then
-    sed 's/^/removed: /' "$SCRATCH/removed" >&2
-    broken+=("(removed names)")
-fi
-
-while read -r crate; do
-    say "checking $crate"
-    # With a fixed release type, a new version number does not excuse a break.
-    cargo-semver-checks semver-checks --release-type minor \
-        --baseline-rustdoc "$SCRATCH/released/${crate//-/_}.json" \
-        --current-rustdoc "$SCRATCH/current/${crate//-/_}.json" || broken+=("$crate")
-done <"$SCRATCH/released/crates"
-
-[ ${#broken[@]} = 0 ] || fail "API check against $RELEASED_REVISION failed: ${broken[*]}"
-say "the API is compatible with $RELEASED_REVISION"
+for_each_release check_release
+[ ${#broken[@]} = 0 ] || fail "API check failed: ${broken[*]}"
+say "the API is compatible with every release"

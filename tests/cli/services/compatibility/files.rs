@@ -3,14 +3,14 @@
 use conformance_tests::servers::{MariaDb, Postgres};
 use serde_json::Value;
 
+use super::fixture::Fixture;
 use super::fixture::Version::{Current, Released};
-use super::fixture::{BUSY, Fixture};
 
 /// The released CLI leaves a claim behind. The current one respects, reads and removes it.
 fn check_stored_claim(fixture: &Fixture, args: &str) {
     let run = format!("run --min-hold 10m {args} -- printenv LOCKKIT_FENCE");
     let token: u64 = fixture.expect(0, Released, &run).trim().parse().unwrap();
-    fixture.expect(BUSY, Current, &format!("run --no-wait {args} -- true"));
+    fixture.assert_busy(Current, args);
 
     let state = fixture.expect(0, Current, &format!("inspect --json {args}"));
     let state: Value = serde_json::from_str(&state).unwrap();

@@ -1,13 +1,27 @@
 //! Runs either version of the CLI in a shared directory.
 
-use std::ffi::OsString;
 use std::io::Write;
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use crate::sandbox::{Job, Output, Sandbox, eventually};
 
 /// The exit code for a lock that is held by another process.
-pub(super) const BUSY: i32 = 75;
+const BUSY: i32 = 75;
+
+/// The orders in which the versions act. The released one starts, so it creates the tables.
+pub(super) const DIRECTIONS: [(Version, Version); 2] =
+    [(Version::Released, Version::Current), (Version::Current, Version::Released)];
+
+/// What a store supports, in addition to exclusive locks.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Feature {
+    Fencing,
+    Shared,
+    Permits,
+    /// From format version 2.
+    Tickets,
+}
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Version {
@@ -16,14 +30,43 @@ pub(super) enum Version {
 }
 
 impl Version {
-    #[allow(clippy::expect_used)]
-    fn program(self) -> OsString {
+    fn program(self) -> PathBuf {
         match self {
-            Self::Released => std::env::var_os("LOCKKIT_RELEASED_CLI")
-                .expect("LOCKKIT_RELEASED_CLI is not set; run scripts/release/compatibility.sh"),
+            Self::Released => released_program("lockkit"),
             Self::Current => env!("CARGO_BIN_EXE_lockkit").into(),
         }
     }
+}
+
+fn script_variable(name: &str) -> String {
+    let value = std::env::var(name);
+    assert!(value.is_ok(), "{name} is not set; run scripts/release/compatibility.sh");
+    value.unwrap()
+}
+
+pub(super) fn released_program(name: &str) -> PathBuf {
+    PathBuf::from(script_variable("LOCKKIT_RELEASED_DIR")).join(name)
+}
+
+/// The version of the stored formats that the release writes.
+pub(super) fn released_format() -> u32 {
+    script_variable("LOCKKIT_RELEASED_FORMAT").parse().unwrap()
+}
+
+/// Checks that the fencing tokens increase, or that there are none if the store has none.
+#[track_caller]
+pub(super) fn assert_ordered(
+    url: &str,
+    first: Version,
+    features: &[Feature],
+    tokens: &[Option<u64>],
+) {
+    let valid = if features.contains(&Feature::Fencing) {
+        tokens.is_sorted_by(|a, b| a.is_some() && a < b)
+    } else {
+        tokens.iter().all(Option::is_none)
+    };
+    assert!(valid, "fencing tokens on {url}, {first:?} first: {tokens:?}");
 }
 
 /// A store, and a directory that is both the working and the home directory of the CLI.
@@ -62,6 +105,11 @@ impl Fixture {
         let output = self.run(version, args);
         assert_eq!(output.code, Some(code), "{version:?} `{args}` on {:?}: {output:?}", self.url);
         output.stdout
+    }
+
+    #[track_caller]
+    pub(super) fn assert_busy(&self, version: Version, args: &str) {
+        self.expect(BUSY, version, &format!("run --no-wait {args} -- true"));
     }
 
     /// Starts `lockkit run ARGS` with a command that runs until [`Client::release`].

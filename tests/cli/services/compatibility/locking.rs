@@ -1,20 +1,12 @@
 //! The guarantees that hold between the two versions on every store.
 
 use super::fixture::Version::{self, Current, Released};
-use super::fixture::{BUSY, Fixture};
+use super::fixture::{DIRECTIONS, Feature, Fixture, assert_ordered};
 
-/// What the released version supports on a store, in addition to exclusive locks.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Feature {
-    Fencing,
-    Shared,
-    Permits,
-}
-
-/// Checks every mode in both directions. The released CLI goes first, so it creates the tables.
+/// Checks every mode in both directions.
 pub(super) fn check(url: &str, features: &[Feature]) {
     let fixture = &Fixture::new(Some(url));
-    for (first, second) in [(Released, Current), (Current, Released)] {
+    for (first, second) in DIRECTIONS {
         let pair = Pair { fixture, first, second, features, url };
         pair.exclusive();
         pair.hand_off();
@@ -62,25 +54,15 @@ struct Pair<'a> {
 
 impl Pair<'_> {
     #[track_caller]
-    fn assert_busy(&self, version: Version, args: &str) {
-        self.fixture.expect(BUSY, version, &format!("run --no-wait {args} -- true"));
-    }
-
-    #[track_caller]
     fn assert_ordered(&self, tokens: &[Option<u64>]) {
-        let valid = if self.features.contains(&Feature::Fencing) {
-            tokens.is_sorted_by(|a, b| a.is_some() && a < b)
-        } else {
-            tokens.iter().all(Option::is_none)
-        };
-        assert!(valid, "fencing tokens on {}, {:?} first: {tokens:?}", self.url, self.first);
+        assert_ordered(self.url, self.first, self.features, tokens);
     }
 
     fn exclusive(&self) {
         // The second key requires both versions to encode names in the same way.
         for key in ["exclusive", "Jobs/größe:{100%}"] {
             let holder = self.fixture.hold(self.first, key);
-            self.assert_busy(self.second, key);
+            self.fixture.assert_busy(self.second, key);
             holder.release();
         }
     }
@@ -91,7 +73,7 @@ impl Pair<'_> {
         waiter.wait_until_blocked();
         let token = holder.release();
         waiter.wait_until_held();
-        self.assert_busy(self.first, "hand-off");
+        self.fixture.assert_busy(self.first, "hand-off");
         self.assert_ordered(&[token, waiter.release()]);
     }
 
@@ -102,14 +84,14 @@ impl Pair<'_> {
 
     fn shared(&self) {
         let writer = self.fixture.hold(self.first, "rw");
-        self.assert_busy(self.second, "--shared rw");
+        self.fixture.assert_busy(self.second, "--shared rw");
         writer.release();
 
         let reader = self.fixture.hold(self.first, "--shared rw");
-        self.assert_busy(self.second, "rw");
+        self.fixture.assert_busy(self.second, "rw");
         self.fixture.hold(self.second, "--shared rw").release();
         // That release must leave the other reader's claim in place.
-        self.assert_busy(self.second, "rw");
+        self.fixture.assert_busy(self.second, "rw");
         reader.release();
     }
 
@@ -117,11 +99,11 @@ impl Pair<'_> {
         let args = "--permits 2 semaphore";
         let first = self.fixture.hold(self.first, args);
         let second = self.fixture.hold(self.second, args);
-        self.assert_busy(self.second, args);
+        self.fixture.assert_busy(self.second, args);
         first.release();
 
         let third = self.fixture.hold(self.second, args);
-        self.assert_busy(self.first, args);
+        self.fixture.assert_busy(self.first, args);
         second.release();
         third.release();
     }

@@ -1,8 +1,12 @@
-//! Runs the released CLI and the current one against the same stores and files.
+//! Runs a released version and the current one against the same stores and files.
 //!
-//! `scripts/release/compatibility.sh` builds the released CLI and runs these tests.
+//! `scripts/release/compatibility.sh` builds each release and runs these tests against it.
 
+mod cut_over;
 mod files;
 mod fixture;
+mod jobs;
 mod locking;
 mod stores;
+mod ticket_client;
+mod tickets;

@@ -4,22 +4,40 @@ use std::time::Duration;
 
 use conformance_tests::servers::{Cluster, Etcd, MariaDb, Postgres, Redis, Sentinels, Zookeeper};
 
-use super::locking::Feature::{self, Fencing, Permits, Shared};
-use super::locking::{check, check_counter_reset};
+use super::fixture::Feature::{self, Fencing, Permits, Shared, Tickets};
+use super::fixture::released_format;
+use super::locking::{self, check_counter_reset};
+use super::{cut_over, jobs, tickets};
+use crate::sandbox::Sandbox;
 
-const ALL: &[Feature] = &[Fencing, Shared, Permits];
+const ALL: &[Feature] = &[Fencing, Shared, Permits, Tickets];
+
+/// A claim that ends with its session or connection cannot be detached.
+const NO_TICKETS: &[Feature] = &[Fencing, Shared, Permits];
+
+/// Checks everything that the release can store at `url`.
+fn check(url: &str, features: &[Feature]) {
+    locking::check(url, features);
+    if released_format() >= 2 {
+        jobs::check(url);
+        cut_over::check(url, features);
+        if features.contains(&Tickets) {
+            tickets::check(url, features);
+        }
+    }
+}
 
 fn check_redis_layouts(url: &str) {
     for layout in ["string", "hash"] {
         check(&format!("{url}?layout={layout}"), ALL);
         check(&format!("{url}?layout={layout}&fair=true"), ALL);
-        check(&format!("{url}?layout={layout}&fences=false"), &[Shared, Permits]);
+        check(&format!("{url}?layout={layout}&fences=false"), &[Shared, Permits, Tickets]);
     }
 }
 
 fn check_table_strategies(url: &str) {
     check(&format!("{url}?strategy=table"), ALL);
-    check(&format!("{url}?strategy=version"), &[Fencing]);
+    check(&format!("{url}?strategy=version"), &[Fencing, Tickets]);
 }
 
 #[test]
@@ -48,7 +66,7 @@ fn redis_cluster() {
 fn redlock() {
     let servers: Vec<_> = (0..3).map(|_| Redis::start().unwrap()).collect();
     let hosts: Vec<_> = servers.iter().map(|server| server.address().to_string()).collect();
-    check(&format!("redlock://{}", hosts.join(",")), &[Shared]);
+    check(&format!("redlock://{}", hosts.join(",")), &[Shared, Tickets]);
 }
 
 #[test]
@@ -63,7 +81,7 @@ fn etcd() {
 fn zookeeper() {
     let server = Zookeeper::start().unwrap();
     for layout in ["lock", "rw"] {
-        check(&format!("zk://{}?layout={layout}", server.address()), ALL);
+        check(&format!("zk://{}?layout={layout}", server.address()), NO_TICKETS);
     }
 }
 
@@ -74,7 +92,7 @@ fn postgres() {
     let url = server.url();
     check_table_strategies(&url);
     check(&format!("{url}?durability=relaxed"), ALL);
-    check(&format!("{url}?strategy=for-update"), ALL);
+    check(&format!("{url}?strategy=for-update"), NO_TICKETS);
     check(&format!("{url}?strategy=advisory"), &[Fencing, Shared]);
 }
 
@@ -114,12 +132,13 @@ fn mariadb() {
     let server = MariaDb::start().unwrap();
     let url = server.url();
     check_table_strategies(&url);
-    check(&format!("{url}?strategy=for-update"), ALL);
+    check(&format!("{url}?strategy=for-update"), NO_TICKETS);
     check(&format!("{url}?strategy=advisory"), &[Fencing]);
 }
 
 #[test]
 #[ignore = "full tier: compatibility"]
 fn sqlite() {
-    check_table_strategies("sqlite:locks.db");
+    let sandbox = Sandbox::new();
+    check_table_strategies(&sandbox.url());
 }
