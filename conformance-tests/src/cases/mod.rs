@@ -36,6 +36,7 @@ mod options;
 mod ownership;
 mod permits;
 mod processes;
+mod races;
 mod reentry;
 mod renewal;
 mod runtimes;
@@ -85,6 +86,7 @@ pub fn all() -> Vec<Case> {
         ownership::cases(),
         permits::cases(),
         processes::cases(),
+        races::cases(),
         reentry::cases(),
         renewal::cases(),
         runtimes::cases(),

@@ -291,6 +291,16 @@ impl EventLoop {
         }
     }
 
+    pub(super) fn has_held_requests(&self) -> bool {
+        self.links.iter().any(|link| link.due(0).is_some())
+    }
+
+    pub(super) fn forward_held_requests(&mut self) {
+        for link in &mut self.links {
+            link.write(0, Instant::now());
+        }
+    }
+
     pub(super) fn set_delay(&mut self, toward: Toward, latency: Duration) {
         for &dir in toward.directions() {
             self.directions[dir].delay = latency;

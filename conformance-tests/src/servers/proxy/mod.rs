@@ -163,6 +163,17 @@ impl Proxy {
         self.execute(move |event_loop| event_loop.set_policy(toward, Policy::Pass));
     }
 
+    /// Whether data from a client is waiting to be forwarded, as it does during a
+    /// [`hold`](Self::hold).
+    pub(crate) fn has_held_requests(&self) -> bool {
+        self.execute(|event_loop| event_loop.has_held_requests())
+    }
+
+    /// Forwards the buffered data toward the server, without ending the [`hold`](Self::hold).
+    pub(crate) fn forward_held_requests(&self) {
+        self.execute(EventLoop::forward_held_requests);
+    }
+
     /// Adds the latency `by` to new traffic, preserving its order.
     pub fn delay(&self, toward: Toward, by: Duration) {
         self.execute(move |event_loop| event_loop.set_delay(toward, by));

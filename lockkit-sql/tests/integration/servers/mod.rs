@@ -16,6 +16,7 @@ mod jobs;
 mod labels;
 mod long_polls;
 mod privileges;
+mod races;
 mod rows;
 mod runtimes;
 mod schemas;

@@ -1,0 +1,49 @@
+//! Statements that are overtaken inside the server, where a proxy cannot delay them.
+
+use conformance_tests::servers::Postgres;
+use lockkit_core::{LockExt, Mode};
+use sqlx::{Connection, PgConnection};
+
+use crate::common::permit;
+use crate::common::server::*;
+
+/// Blocks the first upsert on advisory lock 1. A `BEFORE INSERT` trigger runs after the new row's
+/// values are computed and before the existing row is locked, so this simulates a long wait for
+/// the row lock.
+const PAUSE_FIRST_UPSERT: &str = "CREATE SEQUENCE calls; \
+    CREATE FUNCTION pause() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
+      IF nextval('calls') = 1 THEN \
+        SET LOCAL lock_timeout = 0; PERFORM pg_advisory_xact_lock(1); \
+      END IF; \
+      RETURN NEW; \
+    END $$; \
+    CREATE TRIGGER pause BEFORE INSERT ON lockkit_claims FOR EACH ROW EXECUTE FUNCTION pause()";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upsert_overtaken_before_its_row_lock_gets_a_higher_token() {
+    let db = Db::Postgres(Postgres::start().unwrap());
+    let (client, rival) = (db.client(""), db.client(""));
+    let request = |mode: Mode| contended_request(KEY).mode(mode);
+    // Creates the table and the key's row.
+    client.acquire(request(Mode::Exclusive)).await.unwrap().release().await.unwrap();
+    db.sql(PAUSE_FIRST_UPSERT);
+    let mut pause = PgConnection::connect(&db.url()).await.unwrap();
+    let is_paused = || !db.sql("SELECT 1 FROM pg_locks WHERE NOT granted").is_empty();
+
+    for [mode, rival_mode] in
+        [[Mode::Exclusive; 2], [Mode::Shared, Mode::Exclusive], [permit(1); 2]]
+    {
+        db.sql("SELECT setval('calls', 1, false)");
+        sqlx::query("SELECT pg_advisory_lock(1)").execute(&mut pause).await.unwrap();
+        let delayed = tokio::spawn(client.acquire(request(mode)));
+        eventually(SHORT_TIMEOUT * 20, "the upsert pauses", is_paused).await;
+
+        let first = rival.acquire(request(rival_mode)).await.unwrap();
+        first.release().await.unwrap();
+        sqlx::query("SELECT pg_advisory_unlock(1)").execute(&mut pause).await.unwrap();
+        let second = delayed.await.unwrap().unwrap();
+        let (earlier, later) = (first.fence().unwrap(), second.fence().unwrap());
+        assert!(later > earlier, "fencing token out of order: {later} ({mode}) after {earlier}");
+        second.release().await.unwrap();
+    }
+}
