@@ -145,8 +145,7 @@ mod tests {
     use super::*;
     use lockkit_core::Memory;
 
-    /// Long enough for every task to start on a busy machine.
-    const TIME: Duration = Duration::from_millis(600);
+    const TIME: Duration = Duration::from_millis(150);
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn correct_lock_has_no_violations_and_starves_no_task() {
@@ -171,24 +170,25 @@ mod tests {
         assert_eq!(round.shares, [1, 1]);
     }
 
-    /// Two independent stores simulate a lock that provides no mutual exclusion.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    /// Two independent stores simulate a lock that provides no mutual exclusion. On one thread,
+    /// each holder yields to the next task, so their first cycles overlap.
+    #[tokio::test]
     async fn detects_missing_mutual_exclusion() {
         let stores: [Arc<dyn DistributedLock>; 2] =
             [Arc::new(Memory::new()), Arc::new(Memory::new())];
         let workload = Workload::Contended { tasks: 4 };
         let mut witnesses = Witnesses::default();
-        let round = workload.on_lock(&stores, TIME, &mut witnesses).await.unwrap();
+        let round = workload.on_lock(&stores, Duration::ZERO, &mut witnesses).await.unwrap();
         assert!(round.faults.overlaps > 0 && round.faults.disorders > 0, "{:?}", round.faults);
     }
 
     /// A new store for each round simulates a restart that loses the fencing counter.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[tokio::test]
     async fn detects_fencing_token_reset_between_rounds() {
         let (workload, mut witnesses) = (Workload::Contended { tasks: 1 }, Witnesses::default());
         for expected in [false, true] {
             let store: Arc<dyn DistributedLock> = Arc::new(Memory::new());
-            let round = workload.on_lock(&[store], TIME, &mut witnesses).await.unwrap();
+            let round = workload.on_lock(&[store], Duration::ZERO, &mut witnesses).await.unwrap();
             assert_eq!(round.faults.disorders > 0, expected, "{:?}", round.faults);
         }
     }

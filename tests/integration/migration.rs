@@ -8,10 +8,11 @@ use lockkit::{
     Capability, DistributedLock, Error, EventKind, JobOutcome, Key, LockExt, LossReason, Memory,
     Request, Which,
 };
-use lockkit_core::Stage;
-use lockkit_core::testing::{Fault, Faulty, Op};
+use lockkit_core::testing::{Fault, Faulty, Op, TestLock, core_on_clock_of};
+use lockkit_core::{Acquire, Core, Settings, Stage};
 
-const TTL: Duration = Duration::from_millis(900);
+/// The TTL in tests on simulated time.
+const TTL: Duration = Duration::from_secs(3);
 const LIMIT: Duration = Duration::from_secs(20);
 
 type Client = Arc<dyn DistributedLock>;
@@ -32,11 +33,44 @@ impl Stores {
     }
 
     fn faulty(&self) -> (Migration, [Arc<Faulty>; 2]) {
-        let parts =
-            [&self.old, &self.new].map(|store| Faulty::new(Arc::new(store.another_client())));
-        let [old, new] = parts.clone().map(|part| part as Client);
-        (Migration::new(old, new, None).unwrap(), parts)
+        faulty_migration([&self.old, &self.new].map(Memory::another_client))
     }
+}
+
+/// A migrating client on simulated time, and a client of each store alone. Neither store has a
+/// queue.
+struct Simulated {
+    old: TestLock,
+    new: TestLock,
+    parts: [Arc<Faulty>; 2],
+    migration: Migration,
+    /// Replaces the core of `migration`, which uses real time.
+    core: Core,
+}
+
+impl Simulated {
+    fn new(settings: Settings) -> Self {
+        let (old, new) = (TestLock::new(), TestLock::with_settings(settings.clone()));
+        let (migration, parts) = faulty_migration([&old, &new].map(TestLock::another_client));
+        let core = core_on_clock_of(old.core(), migration.core().capabilities().clone(), settings);
+        Self { old, new, parts, migration, core }
+    }
+
+    fn acquire(&self, request: Request) -> Acquire {
+        self.core.acquire(request, |claim| self.migration.contend(claim))
+    }
+
+    async fn assert_free(&self) {
+        for store in [&self.old, &self.new] {
+            assert!(store.inspect(&key()).await.unwrap().is_none(), "a claim remains");
+        }
+    }
+}
+
+fn faulty_migration(clients: [impl DistributedLock; 2]) -> (Migration, [Arc<Faulty>; 2]) {
+    let parts = clients.map(|client| Faulty::new(Arc::new(client)));
+    let [old, new] = parts.clone().map(|part| part as Client);
+    (Migration::new(old, new, None).unwrap(), parts)
 }
 
 fn key() -> Key {
@@ -44,14 +78,14 @@ fn key() -> Key {
 }
 
 fn request() -> Request {
-    Request::new("k").ttl(TTL).op_timeout(TTL).timeout(LIMIT)
+    Request::new("k").op_timeout(LIMIT).timeout(LIMIT)
 }
 
 async fn fence(lock: &dyn DistributedLock) -> u64 {
     lock.with(request(), async |guard| guard.fence().unwrap()).await.unwrap()
 }
 
-async fn wait_until_held(store: &Memory) {
+async fn wait_until_held(store: &TestLock) {
     let held = async {
         while store.inspect(&key()).await.unwrap().is_none() {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -77,27 +111,26 @@ async fn it_excludes_the_clients_of_either_store() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_loss_in_either_store_loses_the_guard() {
-    let stores = Stores::new();
-    for store in [&stores.old, &stores.new] {
-        let migration = stores.migration();
-        let guard = migration.acquire(request()).await.unwrap();
+    for index in 0..2 {
+        let stores = Simulated::new(Settings::default());
+        let store = [&stores.old, &stores.new][index];
+        let guard = stores.acquire(request().ttl(TTL)).await.unwrap();
         assert!(store.force_release(&key(), Which::Whoever).await.unwrap());
         let lost = tokio::time::timeout(LIMIT, guard.lost()).await.unwrap();
         assert!(matches!(lost.reason, LossReason::Gone), "{lost}");
-        assert!(migration.close(LIMIT).await);
-        assert_eq!(stores.old.entries() + stores.new.entries(), 0);
+        assert!(stores.core.close(LIMIT).await);
+        stores.assert_free().await;
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_outage_of_either_store_ends_the_guard_at_its_deadline() {
     for (index, name) in ["the old store", "the new store"].into_iter().enumerate() {
-        let stores = Stores::new();
-        let (migration, parts) = stores.faulty();
-        let guard = migration.acquire(request()).await.unwrap();
-        parts[index].every(Op::Renew, Fault::Refuse);
+        let stores = Simulated::new(Settings::default());
+        let guard = stores.acquire(request().ttl(TTL)).await.unwrap();
+        stores.parts[index].every(Op::Renew, Fault::Refuse);
         let rival = [&stores.old, &stores.new][index].acquire(request()).await.unwrap();
         let lost = guard.loss().expect("two holders");
         assert!(lost.to_string().contains(name), "{lost}");
@@ -105,14 +138,14 @@ async fn an_outage_of_either_store_ends_the_guard_at_its_deadline() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_waiter_keeps_the_old_store_for_longer_than_a_ttl() {
-    let stores = Stores::new();
     // Its polls alone would be too rare to renew the claim.
-    let new = lockkit::open("memory:keeps?poll_min=1h").unwrap();
-    let blocker = lockkit::open("memory:keeps").unwrap().acquire("k").await.unwrap();
-    let migration = Migration::new(Arc::new(stores.old.another_client()), new, None).unwrap();
-    let waiter = tokio::spawn(migration.acquire(request()));
+    let mut settings = Settings::default();
+    settings.poll = (Duration::from_secs(3600), Duration::from_secs(3600));
+    let stores = Simulated::new(settings);
+    let blocker = stores.new.acquire("k").await.unwrap();
+    let waiter = tokio::spawn(stores.acquire(request().ttl(TTL)));
     wait_until_held(&stores.old).await;
     let rival = stores.old.acquire(request().timeout(TTL * 2)).await;
     assert!(matches!(rival, Err(Error::NotAcquired(_))), "{rival:?}");
@@ -131,42 +164,45 @@ async fn a_waiter_that_loses_the_old_store_leaves_the_new_one() {
     // This stands for another migrating client, which needs the new store next.
     let rival = stores.old.acquire("k").await.unwrap();
     let left = new.logged(|log| log.iter().any(|entry| entry.op == Op::Release));
-    tokio::time::timeout(LIMIT / 4, left).await.expect("the waiter still blocks the new store");
+    tokio::time::timeout(LIMIT / 2, left).await.expect("the waiter still blocks the new store");
     drop((holder, rival));
     waiter.await.unwrap().unwrap().release().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_waiter_that_holds_the_old_store_polls_out_of_turn() {
     // Neither store has a queue, so the client orders its waiters. The new one sends no notification
     // when a claim expires.
-    let stores = Stores { old: Memory::new(), new: Memory::new() };
-    let (migration, [old, _]) = stores.faulty();
-    let _expiring = stores.new.acquire(request().renew(false)).await.unwrap();
+    let stores = Simulated::new(Settings::default());
+    let [old, _] = &stores.parts;
+    let _expiring = stores.new.acquire(request().ttl(TTL).renew(false)).await.unwrap();
     old.next(Op::Attempt(Stage::First), Fault::Delay(Duration::from_millis(100)));
     old.next(Op::Attempt(Stage::First), Fault::DelayAnswer(Duration::from_millis(200)));
     // The first joins the local queue first, but the second gets the old store. Its long TTL would
     // block the first until the timeout.
-    let [first, second] = [(); 2].map(|()| {
-        let acquire = migration.acquire(request().ttl(LIMIT * 3).op_timeout(LIMIT));
-        async { acquire.await?.release().await }
+    let [first, second] = [0, 10].map(|delay| {
+        let acquire = stores.acquire(request().ttl(LIMIT * 3));
+        async move {
+            tokio::time::sleep(Duration::from_millis(delay)).await;
+            acquire.await?.release().await
+        }
     });
     let (first, second) = tokio::join!(first, second);
     first.unwrap();
     second.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_outage_of_the_new_store_does_not_block_the_clients_of_the_old_one() {
-    let stores = Stores::new();
-    let (migration, [_, new]) = stores.faulty();
+    let stores = Simulated::new(Settings::default());
+    let [_, new] = &stores.parts;
     new.all(&Fault::Refuse);
-    let waiter = tokio::spawn(migration.acquire(request().ttl(LIMIT * 3).wait_forever()));
+    let waiter = tokio::spawn(stores.acquire(request().ttl(LIMIT * 3).wait_forever()));
     wait_until_held(&stores.old).await;
     stores.old.acquire(request()).await.unwrap().release().await.unwrap();
     new.all(&Fault::None);
     waiter.await.unwrap().unwrap().release().await.unwrap();
-    assert_eq!(stores.old.entries() + stores.new.entries(), 0);
+    stores.assert_free().await;
 }
 
 #[tokio::test]

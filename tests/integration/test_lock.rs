@@ -37,7 +37,7 @@ async fn leases_and_timeouts_follow_paused_time() {
 
     let start = Instant::now();
     assert!(lock.another_client().all(["a", "k"]).await.unwrap_err().is_not_acquired());
-    assert_eq!(start.elapsed().as_secs(), 5);
+    assert_eq!(start.elapsed(), 5 * SECOND);
 
     advance(31 * SECOND).await;
     assert!(!guard.is_held());
@@ -55,7 +55,7 @@ async fn an_expiry_is_immediate_and_wakes_a_waiter() {
     assert!(lock.expire("k") && !lock.expire("other"));
     assert!(matches!(guard.loss().unwrap().reason, LossReason::Expired { .. }));
     assert!(waiter.await.unwrap().unwrap().fence() > guard.fence());
-    assert!(start.elapsed() < SECOND / 10);
+    assert_eq!(start.elapsed(), Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]
@@ -67,7 +67,7 @@ async fn an_outage_fails_requests_and_expires_held_locks() {
     assert!(matches!(guard.extend().await, Err(Error::Unavailable(_))));
     assert!(matches!(run_job(&lock).await, Err(Error::Unavailable(_))));
     guard.lost().await;
-    assert_eq!(start.elapsed().as_secs(), 29);
+    assert_eq!(start.elapsed(), Duration::from_millis(29_698));
 
     lock.set_available(true);
     assert!(lock.acquire("k").await.is_ok());

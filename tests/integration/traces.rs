@@ -112,9 +112,13 @@ async fn lock_spans_are_children_of_the_callers_span() {
     assert_eq!(exporter.spans_for("blocking")[1..], hold_and_wait_spans("job"));
 
     // A request that takes over 50 ms is handed off to the background runtime.
-    faulty.next(Op::Attempt(Stage::First), Fault::Delay(Duration::from_millis(200)));
+    faulty.next(Op::Attempt(Stage::First), Fault::Hold);
     let acquire = lock.acquire(Request::new("slow")).instrument(info_span!("slow request"));
-    acquire.await.unwrap().release().await.unwrap();
+    let (guard, ()) = tokio::join!(acquire, async {
+        until_waiting().await;
+        faulty.let_go();
+    });
+    guard.unwrap().release().await.unwrap();
     flush().await;
     assert_eq!(exporter.spans_for("slow"), hold_and_wait_spans("slow request"));
 }

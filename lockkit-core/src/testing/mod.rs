@@ -4,8 +4,23 @@ mod faulty;
 
 pub use faulty::{Exchanged, Fault, Faulty, Op, Outcome};
 
+use crate::api::Core;
+use crate::backend::Settings;
 pub use crate::memory::test_lock::TestLock;
 use crate::runtime::background;
+use crate::types::{BootInstant, Capabilities};
+
+/// Returns the time on the clock of `core`, which is simulated for a [`TestLock`].
+#[doc(hidden)]
+pub fn now(core: &Core) -> BootInstant {
+    core.scheduler().now()
+}
+
+/// Creates a core that shares the clock of `other`, which is simulated for a [`TestLock`].
+#[doc(hidden)]
+pub fn core_on_clock_of(other: &Core, capabilities: Capabilities, settings: Settings) -> Core {
+    Core::with_scheduler(capabilities, settings, other.scheduler().clone())
+}
 
 /// Returns the number of tasks on the background runtime. Each waiter, in-flight renewal and
 /// cleanup has one; an idle held lock has none.

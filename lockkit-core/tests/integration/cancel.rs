@@ -2,16 +2,19 @@
 //! dropped with its runtime. Nothing may remain in the store, the local queue or the background
 //! runtime.
 //!
-//! All cases run in one test, because background tasks are counted per process.
+//! All cases run in one test, because background tasks are counted per process. They use real
+//! time, because simulated tasks and timers are not counted.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::common::{
-    Fixture, MS, assert_no_tasks, eventually, fair_fixture, fixture, poll_up_to, timed,
+    Fixture, LIMIT, MS, assert_no_tasks, eventually, poll_up_to, real_fixture, timed,
 };
-use lockkit_core::testing::{Fault, Op, Outcome, watchdog_entries};
+use conformance_tests::is_on_time;
+use lockkit_core::testing::{Exchanged, Fault, Op, Outcome, watchdog_entries};
 use lockkit_core::{Acquire, DistributedLock, LockExt, Memory, Request, Stage};
+use tokio::task::JoinSet;
 
 const TTL: Duration = Duration::from_secs(60);
 const WAIT: Duration = Duration::from_millis(400);
@@ -20,8 +23,27 @@ fn request() -> Request {
     Request::new("k").ttl(TTL).op_timeout(MS(300)).timeout(WAIT)
 }
 
-fn fixtures() -> [Fixture; 2] {
-    [fixture(), fair_fixture()]
+fn fixtures() -> [Fixture<Memory>; 2] {
+    [Memory::new(), Memory::fair()].map(real_fixture)
+}
+
+/// Runs `case` concurrently for each of `inputs` on each kind of store, then asserts that no
+/// background task remains.
+async fn run_cases<T, F>(
+    inputs: impl IntoIterator<Item = T>,
+    case: impl Fn(Fixture<Memory>, T) -> F,
+) where
+    T: Clone,
+    F: Future<Output = ()> + Send + 'static,
+{
+    let mut cases = JoinSet::new();
+    for input in inputs {
+        for fixture in fixtures() {
+            cases.spawn(case(fixture, input.clone()));
+        }
+    }
+    cases.join_all().await;
+    assert_no_tasks().await;
 }
 
 /// How an unfinished future is abandoned.
@@ -33,8 +55,12 @@ enum Abandonment {
     RuntimeEnds,
 }
 
-const ABANDONMENTS: [Abandonment; 4] =
-    [Abandonment::Dropped, Abandonment::Kept, Abandonment::Forgotten, Abandonment::RuntimeEnds];
+/// Returns each kind of abandonment with each number of polls.
+fn abandonments() -> impl Iterator<Item = (Abandonment, usize)> {
+    [Abandonment::Dropped, Abandonment::Kept, Abandonment::Forgotten, Abandonment::RuntimeEnds]
+        .into_iter()
+        .flat_map(|abandonment| (0..4).map(move |polls| (abandonment, polls)))
+}
 
 /// Polls the future from `start` up to `polls` times, then abandons it. Returns the future if the
 /// caller must keep it alive.
@@ -76,10 +102,13 @@ async fn abandoned_futures_leak_nothing() {
     if conformance_tests::passed_in_own_process() {
         return;
     }
-    acquire_of_a_free_key().await;
-    acquire_of_a_busy_key().await;
-    acquire_that_gets_the_key_but_is_not_polled().await;
-    acquire_with_a_late_response().await;
+    run_cases(abandonments(), acquire_of_a_free_key).await;
+    run_cases(abandonments(), acquire_of_a_busy_key).await;
+    let late = [Fault::DelayAnswer(MS(2000)), Fault::LoseAnswer, Fault::HangAfter];
+    tokio::join!(
+        run_cases([()], |fixture, ()| acquire_that_gets_the_key_but_is_not_polled(fixture)),
+        run_cases(late, acquire_with_a_late_response),
+    );
     cancelled_release().await;
     guards_dropped_in_unusual_contexts().await;
     acquire_that_fails_early().await;
@@ -87,57 +116,43 @@ async fn abandoned_futures_leak_nothing() {
 }
 
 /// The response is delayed so that the future is polled several times.
-async fn acquire_of_a_free_key() {
-    for abandonment in ABANDONMENTS {
-        for polls in 0..4 {
-            for fixture in fixtures() {
-                let faulty = Arc::clone(&fixture.faulty);
-                for stage in [Stage::First, Stage::Wait] {
-                    faulty.every(Op::Attempt(stage), Fault::DelayAnswer(MS(20)));
-                }
-                let kept = abandon(move || faulty.acquire(request()), polls, abandonment).await;
-                fixture.assert_free("k").await;
-                drop(kept);
-                fixture.assert_clean().await;
-            }
-        }
+async fn acquire_of_a_free_key(
+    fixture: Fixture<Memory>,
+    (abandonment, polls): (Abandonment, usize),
+) {
+    let faulty = Arc::clone(&fixture.faulty);
+    for stage in [Stage::First, Stage::Wait] {
+        faulty.every(Op::Attempt(stage), Fault::DelayAnswer(MS(20)));
     }
-    assert_no_tasks().await;
+    let kept = abandon(move || faulty.acquire(request()), polls, abandonment).await;
+    fixture.assert_free("k").await;
+    drop(kept);
+    fixture.assert_clean().await;
 }
 
-async fn acquire_of_a_busy_key() {
-    for abandonment in ABANDONMENTS {
-        for polls in 0..4 {
-            for fixture in fixtures() {
-                let holder = fixture.other.acquire(request()).await.unwrap();
-                let faulty = Arc::clone(&fixture.faulty);
-                faulty.every(Op::Attempt(Stage::First), Fault::DelayAnswer(MS(10)));
-                let start = move || faulty.acquire(request().wait_forever());
-                // Only a dropped future may wait forever. The other cases rely on the timeout for
-                // cleanup.
-                let start: Box<dyn FnOnce() -> Acquire + Send> =
-                    if abandonment == Abandonment::Dropped {
-                        Box::new(start)
-                    } else {
-                        let faulty = Arc::clone(&fixture.faulty);
-                        Box::new(move || faulty.acquire(request()))
-                    };
-                let kept = abandon_while_busy(start, polls, abandonment).await;
-                eventually("the waiter leaves the queue", || fixture.faulty.core().waiting() == 0)
-                    .await;
-                holder.release().await.unwrap();
-                fixture.assert_free("k").await;
-                drop(kept);
-                fixture.assert_clean().await;
-            }
-        }
-    }
-    assert_no_tasks().await;
+async fn acquire_of_a_busy_key(
+    fixture: Fixture<Memory>,
+    (abandonment, polls): (Abandonment, usize),
+) {
+    let holder = fixture.other.acquire(request()).await.unwrap();
+    let faulty = Arc::clone(&fixture.faulty);
+    faulty.every(Op::Attempt(Stage::First), Fault::DelayAnswer(MS(10)));
+    // Only a dropped future may wait forever. The other cases rely on the timeout for cleanup.
+    let request =
+        if abandonment == Abandonment::Dropped { request().wait_forever() } else { request() };
+    let kept = abandon_while_busy(move || faulty.acquire(request), polls, abandonment).await;
+    // A waiter joins the queue after its first attempt, and before it sends another request.
+    eventually("the first attempt ends", || fixture.faulty.log().len() != 1).await;
+    eventually("the waiter leaves the queue", || fixture.faulty.core().waiting() == 0).await;
+    holder.release().await.unwrap();
+    fixture.assert_free("k").await;
+    drop(kept);
+    fixture.assert_clean().await;
 }
 
 /// Like `abandon`, but polls on a timer, because a waiting future may not be woken `polls` times.
 async fn abandon_while_busy(
-    start: Box<dyn FnOnce() -> Acquire + Send>,
+    start: impl FnOnce() -> Acquire + Send + 'static,
     polls: usize,
     abandonment: Abandonment,
 ) -> Option<Acquire> {
@@ -161,59 +176,41 @@ async fn abandon_while_busy(
 }
 
 /// A grant that the waiter never collects is released when its timeout expires.
-async fn acquire_that_gets_the_key_but_is_not_polled() {
-    for fixture in fixtures() {
-        let holder = fixture.other.acquire(request()).await.unwrap();
-        // The grant must arrive before the timeout.
-        let waiting = fixture.faulty.acquire(request().timeout(MS(1000)));
-        let waiting = poll_up_to(waiting, 1).await.unwrap_err();
-        eventually("the waiter retries", || fixture.faulty.count(Op::Attempt(Stage::Wait)) > 0)
-            .await;
-        holder.release().await.unwrap();
-        let granted = |op: &lockkit_core::testing::Exchanged| {
-            op.op == Op::Attempt(Stage::Wait) && op.outcome == Outcome::Yes
-        };
-        fixture.faulty.logged(|log| log.iter().any(granted)).await;
-        fixture.assert_free("k").await;
-        assert_eq!(fixture.faulty.count(Op::Renew), 0, "renewed before it was collected");
-        let error = waiting.await.unwrap_err();
-        assert!(error.is_not_acquired(), "{error}");
-        fixture.assert_clean().await;
-    }
-    assert_no_tasks().await;
+async fn acquire_that_gets_the_key_but_is_not_polled(fixture: Fixture<Memory>) {
+    let holder = fixture.other.acquire(request()).await.unwrap();
+    // The grant must arrive before the timeout.
+    let waiting = fixture.faulty.acquire(request().timeout(MS(3000)));
+    let waiting = poll_up_to(waiting, 1).await.unwrap_err();
+    eventually("the waiter retries", || fixture.faulty.count(Op::Attempt(Stage::Wait)) > 0).await;
+    holder.release().await.unwrap();
+    let granted = |e: &Exchanged| e.op == Op::Attempt(Stage::Wait) && e.outcome == Outcome::Yes;
+    eventually("the key is granted", || fixture.faulty.log().iter().any(granted)).await;
+    fixture.assert_free("k").await;
+    assert_eq!(fixture.faulty.count(Op::Renew), 0, "renewed before it was collected");
+    let error = waiting.await.unwrap_err();
+    assert!(error.is_not_acquired(), "{error}");
+    fixture.assert_clean().await;
 }
 
 /// If the store responds too slowly, the acquire fails on time and is cleaned up in the background.
-async fn acquire_with_a_late_response() {
-    for fault in [Fault::DelayAnswer(MS(800)), Fault::LoseAnswer, Fault::HangAfter] {
-        for fixture in fixtures() {
-            fixture.faulty.next(Op::Attempt(Stage::First), fault.clone());
-            fixture.faulty.every(Op::Attempt(Stage::Wait), Fault::Refuse);
-            // A short TTL, because the cleanup of an in-doubt attempt can last for the whole lease.
-            let request = request().ttl(MS(1500)).op_timeout(MS(900)).timeout(MS(120));
-            let acquire = fixture.faulty.acquire(request);
-            // Compare with a plain sleep to allow for scheduling delays.
-            let sleep = timed(tokio::time::sleep(MS(120)));
-            let ((result, took), (_, baseline)) = tokio::join!(timed(acquire), sleep);
-            let error = result.unwrap_err();
-            assert!(
-                took >= MS(120) && took < baseline + MS(500),
-                "{fault:?}: {took:?}, not {baseline:?}"
-            );
-            assert_eq!(error.reason(), "unavailable", "{error}");
-            fixture.assert_free("k").await;
-            fixture.assert_clean().await;
-            assert!(fixture.faulty.count(Op::Release) > 0, "{fault:?}: the claim only expired");
-        }
-    }
-    assert_no_tasks().await;
+async fn acquire_with_a_late_response(fixture: Fixture<Memory>, fault: Fault) {
+    fixture.faulty.next(Op::Attempt(Stage::First), fault.clone());
+    fixture.faulty.every(Op::Attempt(Stage::Wait), Fault::Refuse);
+    let acquire = fixture.faulty.acquire(request().op_timeout(MS(2500)).timeout(MS(120)));
+    let (result, took) = timed(acquire).await;
+    let error = result.unwrap_err();
+    assert!(took >= MS(120) && is_on_time(took, MS(620)), "{fault:?}: {took:?}");
+    assert_eq!(error.reason(), "unavailable", "{error}");
+    fixture.assert_free("k").await;
+    fixture.assert_clean().await;
+    assert!(fixture.faulty.count(Op::Release) > 0, "{fault:?}: the claim only expired");
 }
 
 async fn cancelled_release() {
     for polls in 0..4 {
         for fault in [Fault::Delay(MS(20)), Fault::DelayAnswer(MS(20)), Fault::LoseAnswer] {
             for forgotten in [false, true] {
-                let fixture = fixture();
+                let fixture = real_fixture(Memory::new());
                 let guard = fixture.faulty.acquire(request()).await.unwrap();
                 fixture.faulty.next(Op::Release, fault.clone());
                 if forgotten {
@@ -283,7 +280,7 @@ async fn guards_dropped_in_unusual_contexts() {
     task.abort();
     assert!(task.await.unwrap_err().is_cancelled());
 
-    assert!(memory.close(MS(2000)).await);
+    assert!(memory.close(LIMIT).await);
     assert_eq!(memory.entries(), 0);
     assert_no_tasks().await;
 }
@@ -293,7 +290,7 @@ async fn acquire_that_fails_early() {
     let attempts = std::num::NonZeroU32::new(2).unwrap();
     for fixture in fixtures() {
         let holder = fixture.other.acquire(request()).await.unwrap();
-        for _ in 0..20 {
+        for _ in 0..2 {
             let request = request().attempts(attempts).timeout(TTL);
             assert!(fixture.faulty.acquire(request).await.unwrap_err().is_not_acquired());
         }

@@ -8,11 +8,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::common::{MS, eventually, poll_up_to};
+use crate::common::{LIMIT, MS, eventually, poll_up_to};
 use lockkit_core::testing::{Fault, Faulty, Op, lock_thread_tasks, watchdog_entries};
 use lockkit_core::{DistributedLock, Guard, LockExt, Memory, Request, Stage};
 
 const KEYS: usize = 3;
+
+/// A meaningful run has more grants than this. A slow machine gets up to [`MAX_EXTENSION`] more
+/// time to reach it.
+const MIN_GRANTS: u64 = 50;
+const MAX_EXTENSION: Duration = Duration::from_secs(30);
 
 /// Checks mutual exclusion on one key by tracking its latest holder and highest fencing token.
 #[derive(Default)]
@@ -48,6 +53,10 @@ impl ExclusionChecker {
     }
 }
 
+fn total_grants(checkers: &[ExclusionChecker; KEYS]) -> u64 {
+    checkers.iter().map(|checker| checker.grants.load(Ordering::SeqCst)).sum()
+}
+
 fn fault(rng: &mut fastrand::Rng) -> Fault {
     match rng.u32(0..100) {
         0..8 => Fault::Refuse,
@@ -74,7 +83,8 @@ async fn worker(
         Op::Renew,
         Op::Release,
     ];
-    while Instant::now() < end {
+    let extension = || if total_grants(&checkers) > MIN_GRANTS { MS(0) } else { MAX_EXTENSION };
+    while Instant::now() < end + extension() {
         lock.next(ops[rng.usize(..ops.len())], fault(&mut rng));
         let at = rng.usize(..KEYS);
         let request = Request::new(format!("k{at}"))
@@ -108,6 +118,32 @@ async fn worker(
     }
 }
 
+async fn run(memory: Memory, seed: u64, end: Instant) {
+    let clients: Vec<_> = (0..3).map(|_| Faulty::new(Arc::new(memory.another_client()))).collect();
+    let checkers: Arc<[ExclusionChecker; KEYS]> = Arc::default();
+    let workers: Vec<_> = (0..18)
+        .map(|n| {
+            let lock = Arc::clone(&clients[n % clients.len()]);
+            tokio::spawn(worker(lock, Arc::clone(&checkers), seed ^ n as u64, end))
+        })
+        .collect();
+    for worker in workers {
+        worker.await.unwrap();
+    }
+    for client in &clients {
+        client.all(&Fault::None);
+        assert!(client.close(LIMIT).await, "the cleanup did not finish");
+        assert_eq!(client.core().waiting(), 0);
+    }
+    eventually("the store is empty", || memory.entries() == 0).await;
+    let grants = total_grants(&checkers);
+    println!(
+        "{grants} grants, last fencing tokens {:?}",
+        checkers.each_ref().map(|w| { w.fence.load(Ordering::SeqCst) })
+    );
+    assert!(grants > MIN_GRANTS, "too few grants for a meaningful test: {grants}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holders_never_overlap_under_random_faults() {
     if conformance_tests::passed_in_own_process() {
@@ -115,35 +151,9 @@ async fn holders_never_overlap_under_random_faults() {
     }
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let seed = number("CHAOS_SEED").unwrap_or_else(|| fastrand::u64(..));
-    let seconds = number("CHAOS_SECONDS").unwrap_or(5);
+    let end = Instant::now() + Duration::from_secs(number("CHAOS_SECONDS").unwrap_or(5));
     println!("CHAOS_SEED={seed}");
-    for memory in [Memory::new(), Memory::fair()] {
-        let end = Instant::now() + Duration::from_secs(seconds);
-        let clients: Vec<_> =
-            (0..3).map(|_| Faulty::new(Arc::new(memory.another_client()))).collect();
-        let checkers: Arc<[ExclusionChecker; KEYS]> = Arc::default();
-        let workers: Vec<_> = (0..18)
-            .map(|n| {
-                let lock = Arc::clone(&clients[n % clients.len()]);
-                tokio::spawn(worker(lock, Arc::clone(&checkers), seed ^ n as u64, end))
-            })
-            .collect();
-        for worker in workers {
-            worker.await.unwrap();
-        }
-        for client in &clients {
-            client.all(&Fault::None);
-            assert!(client.close(Duration::from_secs(5)).await, "the cleanup did not finish");
-            assert_eq!(client.core().waiting(), 0);
-        }
-        eventually("the store is empty", || memory.entries() == 0).await;
-        eventually("the background runtime has no task", || lock_thread_tasks() == 0).await;
-        eventually("the watchdog has no entry", || watchdog_entries() == 0).await;
-        let grants: u64 = checkers.iter().map(|w| w.grants.load(Ordering::SeqCst)).sum();
-        println!(
-            "{grants} grants, last fencing tokens {:?}",
-            checkers.each_ref().map(|w| { w.fence.load(Ordering::SeqCst) })
-        );
-        assert!(grants > 50, "too few grants for a meaningful test: {grants}");
-    }
+    tokio::join!(run(Memory::new(), seed, end), run(Memory::fair(), seed, end));
+    eventually("the background runtime has no task", || lock_thread_tasks() == 0).await;
+    eventually("the watchdog has no entry", || watchdog_entries() == 0).await;
 }

@@ -6,15 +6,15 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::testing::{Fault, Op};
+use lockkit_core::testing::{Fault, Op, TestLock};
 use lockkit_core::{
     Attempt, Contender, DistributedLock, Error, LockExt, Memory, Released, Renewal, Request,
     Result, Stage, Which,
 };
 
-use crate::common::{MS, eventually, fixture};
+use crate::common::{MS, eventually, fixture, timed};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_denied_release_keeps_returning_its_error() {
     let fixture = fixture();
     let guard = fixture.faulty.acquire("k").await.unwrap();
@@ -25,7 +25,7 @@ async fn a_denied_release_keeps_returning_its_error() {
 }
 
 /// An in-doubt attempt may take effect after the first release.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_release_is_repeated_after_in_doubt_attempts() {
     let fixture = fixture();
     fixture.faulty.set_late_effects(Duration::MAX);
@@ -35,14 +35,12 @@ async fn the_release_is_repeated_after_in_doubt_attempts() {
     fixture.faulty.every(Op::Attempt(Stage::Wait), Fault::Refuse);
     let request = Request::new("k").ttl(MS(1200)).op_timeout(MS(60)).timeout(MS(400));
     assert!(fixture.faulty.acquire(request).await.is_err());
-    eventually("the first release is sent", || fixture.faulty.count(Op::Release) > 0).await;
-    let released = fixture.faulty.count(Op::Release);
-    eventually("the release is repeated", || fixture.faulty.count(Op::Release) > released + 1)
-        .await;
+    eventually("the release is repeated", || fixture.faulty.count(Op::Release) == 4).await;
+    assert_eq!(fixture.sent_at(Op::Release), [400, 460, 580, 820].map(MS));
 }
 
 /// The first release fails, and its retry may still arrive before the attempt that it should undo.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_retried_release_is_still_repeated() {
     let fixture = fixture();
     fixture.faulty.set_late_effects(Duration::MAX);
@@ -51,16 +49,18 @@ async fn a_retried_release_is_still_repeated() {
     let request = Request::new("k").ttl(MS(1200)).op_timeout(MS(60));
     assert!(fixture.faulty.try_acquire(request).await.is_err());
     eventually("the release is repeated", || fixture.faulty.count(Op::Release) > 2).await;
+    let releases = fixture.sent_at(Op::Release);
+    assert_eq!(releases[2] - releases[1], MS(60));
 }
 
 /// A claim that the store has already deleted needs no cleanup.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn close_does_not_wait_for_a_deleted_claim() {
-    let memory = Memory::new();
+    let memory = TestLock::new();
     let guard = memory.acquire(Request::new("k").ttl(MS(3000))).await.unwrap();
     memory.force_release(guard.key(), Which::Whoever).await.unwrap();
     guard.lost().await;
-    assert!(memory.close(MS(1500)).await);
+    assert_eq!(timed(memory.close(MS(1500))).await, (true, MS(0)));
 }
 
 /// Records whether it was dropped inside a runtime, as a contender with connections must be.

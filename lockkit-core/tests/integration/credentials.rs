@@ -14,7 +14,7 @@ use lockkit_core::{
 };
 use tokio::sync::Notify;
 
-use crate::common::{MS, eventually, fixture};
+use crate::common::{MS, eventually, real_fixture};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -102,7 +102,7 @@ async fn a_failing_provider_falls_back_to_its_previous_result() {
 
 #[tokio::test]
 async fn the_rejection_of_outdated_credentials_is_retried() {
-    let lock = fixture().faulty;
+    let lock = real_fixture(Memory::new()).faulty;
     provide(lock.core(), |n| async move {
         if n == 0 { Ok(Credentials::from_password("one")) } else { Err("sealed".into()) }
     });
@@ -117,16 +117,19 @@ async fn the_rejection_of_outdated_credentials_is_retried() {
 #[tokio::test]
 async fn a_blocking_provider_does_not_delay_renewals() {
     let lock = Memory::new();
-    let guard = lock.acquire(Request::new("k").ttl(MS(1500))).await.unwrap();
+    let guard = lock.acquire(Request::new("k").ttl(MS(3000))).await.unwrap();
     let calls = provide(lock.core(), |_| async {
-        std::thread::sleep(MS(4000));
+        std::thread::sleep(TIMEOUT * 3);
         Ok(Credentials::default())
     });
     let core = lock.core().clone();
-    let fetch = async move { core.credentials(&url_login(), MS(2000)).await };
-    let error = lock.core().run(fetch).await.unwrap_err();
+    let fetch = async move { core.credentials(&url_login(), MS(100)).await };
+    let fetched = tokio::time::timeout(TIMEOUT, lock.core().run(fetch)).await;
+    let error = fetched.expect("the provider blocked the background runtime").unwrap_err();
     assert!(error.to_string().contains("raise `connect_timeout`"), "{error}");
     eventually("the provider is called", || calls.load(Ordering::SeqCst) == 1).await;
+    let deadline = guard.deadline();
+    eventually("the lease is renewed or lost", || guard.deadline() != deadline).await;
     assert!(guard.is_held(), "the provider blocked the renewals: {:?}", guard.loss());
 }
 

@@ -31,7 +31,7 @@ pub(crate) fn gauges(events: impl IntoIterator<Item = EventKind>) -> (i32, i32) 
     (waiting, held)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn gauges_return_to_zero() {
     let fixture = fixture();
     let lock = &fixture.faulty;

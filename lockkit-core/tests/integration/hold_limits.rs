@@ -2,43 +2,37 @@
 
 use std::time::Duration;
 
-use lockkit_core::testing::{Fault, Op};
-use lockkit_core::{DistributedLock, LockExt, Memory, Request, Stage, Which};
+use lockkit_core::testing::{Fault, Op, TestLock};
+use lockkit_core::{DistributedLock, LockExt, Request, Stage, Which};
 
-use crate::common::{MS, eventually, fixture};
+use crate::common::{MS, eventually, fixture, timed};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lost_response_does_not_shorten_min_hold() {
     let fixture = fixture();
-    let start = std::time::Instant::now();
     let request = Request::new("k").ttl(MS(300)).min_hold(MS(500));
     let guard = fixture.faulty.acquire(request).await.unwrap();
     fixture.faulty.next(Op::Linger, Fault::LoseAnswer);
     fixture.faulty.next(Op::Linger, Fault::Refuse);
     assert!(guard.release().await.is_err());
-    let next = fixture.other.acquire(Request::new("k").timeout(MS(3000))).await.unwrap();
-    assert!(start.elapsed() >= MS(500), "free after {:?}", start.elapsed());
-    next.release().await.unwrap();
+    fixture.assert_expires_in("k", MS(500)).await;
 }
 
 /// The engine normally repeats the release to undo an in-doubt attempt. That would also delete the
 /// claim kept for `min_hold`, which has the same token.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_in_doubt_attempt_does_not_shorten_min_hold() {
     let fixture = fixture();
     fixture.faulty.set_late_effects(Duration::MAX);
     let request = Request::new("k").ttl(MS(1200)).min_hold(MS(1500));
     fixture.faulty.next(Op::Attempt(Stage::First), Fault::Refuse);
-    let start = std::time::Instant::now();
     let guard = fixture.faulty.acquire(request).await.unwrap();
     guard.release().await.unwrap();
-    let next = fixture.other.acquire(Request::new("k").timeout(MS(5000))).await.unwrap();
-    assert!(start.elapsed() >= MS(1500), "free after {:?}", start.elapsed());
-    next.release().await.unwrap();
+    fixture.assert_expires_in("k", MS(1500)).await;
 }
 
 /// A renewal that arrives after the release would keep the key locked for another TTL.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_in_doubt_renewal_does_not_extend_min_hold() {
     let fixture = fixture();
     fixture.faulty.set_late_effects(Duration::MAX);
@@ -49,34 +43,38 @@ async fn an_in_doubt_renewal_does_not_extend_min_hold() {
     guard.release().await.unwrap();
     assert_eq!(fixture.faulty.count(Op::Release), 0, "released before `min_hold` elapsed");
     eventually("a release follows `min_hold`", || fixture.faulty.count(Op::Release) > 0).await;
+    assert_eq!(fixture.sent_at(Op::Release), [MS(1100)]);
 }
 
 /// Renewals must continue even if `max_hold` is shorter than the TTL, to detect a forced release.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn max_hold_does_not_disable_renewal() {
-    let memory = Memory::new();
+    let memory = TestLock::new();
     let request = Request::new("k").ttl(MS(3000)).max_hold(MS(2900));
     let guard = memory.acquire(request).await.unwrap();
     assert!(memory.force_release(guard.key(), Which::Whoever).await.unwrap());
-    let lost = tokio::time::timeout(MS(2500), guard.lost())
-        .await
-        .expect("the loss should precede `max_hold`");
+    let (lost, took) = timed(guard.lost()).await;
     assert_eq!(lost.reason.reason(), "gone");
+    // The renewal is due after a third of the TTL, rounded down by up to 1/32.
+    assert!((MS(968)..=MS(1000)).contains(&took), "{took:?}");
 }
 
 /// A failed release must be retried, or the key would stay locked for the rest of its TTL.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_key_is_free_soon_after_max_hold() {
     let fixture = fixture();
     let request = Request::new("k").ttl(Duration::from_secs(60)).max_hold(MS(50));
     let guard = fixture.faulty.acquire(request).await.unwrap();
     fixture.faulty.next(Op::Release, Fault::Refuse);
     guard.lost().await;
+    assert_eq!(fixture.elapsed(), MS(50));
     fixture.assert_free("k").await;
+    // The first release waits for the safety margin of 602 ms.
+    assert_eq!(fixture.sent_at(Op::Release), [MS(652), fixture.elapsed()]);
 }
 
 /// `min_hold` applies only to locks under which work was done.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn min_hold_does_not_apply_to_an_unused_guard() {
     let fixture = fixture();
     let _busy = fixture.other.acquire("b").await.unwrap();
@@ -87,7 +85,7 @@ async fn min_hold_does_not_apply_to_an_unused_guard() {
 }
 
 /// Both guards belong to one claim, and work was done under the first.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unused_guard_does_not_cancel_min_hold_of_a_used_one() {
     let fixture = fixture();
     let _busy = fixture.other.acquire("b").await.unwrap();

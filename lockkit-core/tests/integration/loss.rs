@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::common::{MS, eventually, fixture};
-use lockkit_core::testing::{Exchanged, Fault, Op, Outcome};
-use lockkit_core::{BootInstant, LockExt, LossReason, Request, Stage};
+use crate::common::{MS, fixture, real_fixture};
+use lockkit_core::testing::{Fault, Op, Outcome};
+use lockkit_core::{LockExt, LossReason, Memory, Request, Stage};
 
 /// Renewal responses arrive close to the deadline while two threads call `is_held`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_guard_is_never_held_again() {
     for round in 0..30_u64 {
-        let fixture = fixture();
+        let fixture = real_fixture(Memory::new());
         let ttl = MS(60);
         // The deadline is at 57.4 ms. The renewal is sent at 20 ms and acknowledged at 50 to 65 ms.
         fixture.faulty.every(Op::Renew, Fault::DelayAnswer(MS(30 + round / 2)));
@@ -22,7 +22,9 @@ async fn a_lost_guard_is_never_held_again() {
             .map(|_| {
                 let (guard, lost) = (Arc::clone(&guard), Arc::clone(&lost));
                 std::thread::spawn(move || {
-                    let end = std::time::Instant::now() + MS(90);
+                    // Spin only while a response can race with the deadline.
+                    std::thread::sleep(MS(48));
+                    let end = std::time::Instant::now() + MS(24);
                     while std::time::Instant::now() < end {
                         let was_lost = lost.load(Ordering::SeqCst);
                         let held = guard.is_held();
@@ -43,7 +45,7 @@ async fn a_lost_guard_is_never_held_again() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_late_renewal_does_not_revive_the_lock() {
     let fixture = fixture();
     fixture.faulty.every(Op::Renew, Fault::Hold);
@@ -51,13 +53,16 @@ async fn a_late_renewal_does_not_revive_the_lock() {
     let guard = fixture.faulty.acquire(request).await.unwrap();
     fixture.faulty.logged(|log| log.iter().any(|e| e.op == Op::Renew)).await;
     let lost = guard.lost().await;
+    assert_eq!(fixture.elapsed(), MS(2968));
     fixture.faulty.let_go();
     assert!(matches!(lost.reason, LossReason::Expired { .. }));
     tokio::time::sleep(MS(100)).await;
+    let renewal = fixture.faulty.log().into_iter().rfind(|e| e.op == Op::Renew).unwrap();
+    assert_eq!(renewal.outcome, Outcome::Yes, "the late renewal should succeed in the store");
     assert!(!guard.is_held());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_expiry_reports_the_last_renewal_error() {
     let fixture = fixture();
     fixture.faulty.every(Op::Renew, Fault::Refuse);
@@ -65,33 +70,24 @@ async fn an_expiry_reports_the_last_renewal_error() {
     let LossReason::Expired { last_error: Some(error) } = guard.lost().await.reason else {
         panic!("the loss has no renewal error");
     };
+    assert_eq!(fixture.elapsed(), MS(1483));
     assert!(error.to_string().contains("injected"), "{error}");
     assert!(fixture.faulty.count(Op::Renew) >= 3, "too few renewal retries");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_deadline_counts_from_when_the_request_was_sent() {
     let fixture = fixture();
-    let ttl = MS(3000);
     fixture.faulty.every(Op::Attempt(Stage::First), Fault::DelayAnswer(MS(80)));
     fixture.faulty.every(Op::Renew, Fault::DelayAnswer(MS(80)));
-    let begun = BootInstant::now();
-    let guard = fixture.faulty.acquire(Request::new("k").ttl(ttl)).await.unwrap();
-    let log = fixture.faulty.log();
-    assert!(log[0].begun >= begun);
-    let latest = log[0].begun + ttl;
-    assert!(guard.deadline().unwrap() < latest, "the deadline counts from the response");
+    let guard = fixture.faulty.acquire(Request::new("k").ttl(MS(3000))).await.unwrap();
+    // The TTL minus the safety margin.
+    let validity = MS(2968);
+    assert_eq!(fixture.elapsed(), MS(80));
+    assert_eq!(guard.deadline(), Some(fixture.faulty.log()[0].begun + validity));
 
-    let renewed =
-        |log: &[Exchanged]| log.iter().any(|e| e.op == Op::Renew && e.outcome == Outcome::Yes);
-    fixture.faulty.logged(renewed).await;
-    let log = fixture.faulty.log();
-    let first = guard.deadline().unwrap();
-    eventually("the deadline has moved", || guard.deadline().unwrap() > first || first > latest)
-        .await;
-    let sent = log.iter().find(|e| e.op == Op::Renew).unwrap().begun;
-    assert!(
-        guard.deadline().unwrap() < sent + ttl + MS(1),
-        "the deadline counts from the response"
-    );
+    tokio::time::sleep(MS(1100)).await;
+    let renewal = fixture.faulty.log().pop().unwrap();
+    assert_eq!((renewal.op, renewal.outcome), (Op::Renew, Outcome::Yes));
+    assert_eq!(guard.deadline(), Some(renewal.begun + validity));
 }

@@ -1,4 +1,7 @@
 //! Integration tests of the engine, on the memory backend.
+//!
+//! Tests run on simulated time and assert exact times, unless they need real threads or a store
+//! with a FIFO queue.
 
 #![cfg(test)] // Lets clippy treat helper functions as test code.
 

@@ -19,7 +19,7 @@ async fn hold_with_backlog(fixture: &Fixture) -> Vec<Guard> {
     guards
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn acquires_wait_until_late_renewals_have_caught_up() {
     let fixture = fixture();
     let client = &fixture.faulty;
@@ -43,7 +43,7 @@ async fn acquires_wait_until_late_renewals_have_caught_up() {
 }
 
 /// In a cluster, the unresponsive node may be unrelated to the new key.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unacknowledged_renewals_do_not_block_acquires() {
     let fixture = fixture();
     let _guards = hold_with_backlog(&fixture).await;

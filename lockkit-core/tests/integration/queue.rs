@@ -5,19 +5,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::testing::{Fault, Op};
+use lockkit_core::testing::{Fault, Op, TestLock, core_on_clock_of, now};
 use lockkit_core::{
-    Attempt, Bell, BootInstant, Contender, Core, DistributedLock, Lease, LockExt, Memory, Released,
-    Renewal, Request, Result, Settings, Stage,
+    Attempt, Bell, Contender, DistributedLock, Lease, LockExt, Released, Renewal, Request, Result,
+    Settings, Stage,
 };
 use tokio::sync::Notify;
 
-use crate::common::{MS, eventually, fixture, poll_up_to};
+use crate::common::{MS, eventually, fixture, poll_up_to, timed};
 
 /// The client's other waiters may be able to reach the store on other connections.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_hung_attempt_does_not_block_the_next_waiter() {
-    for stage in [Stage::First, Stage::Wait] {
+    // An attempt counts as stalled after a quarter of `op_timeout`. The first one joins the queue
+    // only when it is handed off, after 50 ms.
+    for (stage, stalled_at) in [(Stage::First, MS(550)), (Stage::Wait, MS(500))] {
         let fixture = fixture();
         let request = || Request::new("k").op_timeout(Duration::from_secs(2)).wait_forever();
         let holder = fixture.other.acquire("k").await.unwrap();
@@ -30,6 +32,7 @@ async fn a_hung_attempt_does_not_block_the_next_waiter() {
             .await
             .expect("the second waiter should get a turn")
             .unwrap();
+        assert_eq!(fixture.elapsed(), stalled_at);
         guard.release().await.unwrap();
         first.await.unwrap().unwrap().release().await.unwrap();
     }
@@ -37,7 +40,7 @@ async fn a_hung_attempt_does_not_block_the_next_waiter() {
 
 /// The first attempt is granted but its response is lost. The head of the queue then waits for that
 /// claim.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_in_doubt_waiter_retries_out_of_turn() {
     let fixture = fixture();
     let request = || Request::new("k").op_timeout(MS(800)).timeout(MS(8000));
@@ -50,13 +53,15 @@ async fn an_in_doubt_waiter_retries_out_of_turn() {
         .await
         .expect("the in-doubt waiter should retry")
         .unwrap();
+    // The attempt is cancelled at 900 ms, and retried after 100 to 150 ms.
+    assert!((MS(1000)..=MS(1050)).contains(&fixture.elapsed()), "{:?}", fixture.elapsed());
     granted.release().await.unwrap();
     first.await.unwrap().release().await.unwrap();
     fixture.assert_clean().await;
 }
 
 /// The waiter's request is still in flight, but must not block later callers.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_cancelled_or_timed_out_waiter_leaves_the_queue_immediately() {
     for dropped in [true, false] {
         let fixture = fixture();
@@ -69,6 +74,7 @@ async fn a_cancelled_or_timed_out_waiter_leaves_the_queue_immediately() {
             drop(waiting);
         } else {
             assert!(waiting.await.unwrap_err().is_not_acquired());
+            assert_eq!(fixture.elapsed(), MS(1000));
         }
         assert_eq!(fixture.faulty.core().waiting(), 0, "a waiter remains in the local queue");
         holder.release().await.unwrap();
@@ -81,6 +87,7 @@ async fn a_cancelled_or_timed_out_waiter_leaves_the_queue_immediately() {
 /// queue.
 #[derive(Debug)]
 struct QueuedContender {
+    clock: TestLock,
     /// Withholds the first response in the `Wait` stage until it is notified.
     gate: Option<Arc<Notify>>,
     attempted: Arc<AtomicBool>,
@@ -92,7 +99,7 @@ struct QueuedContender {
 impl Contender for QueuedContender {
     async fn attempt(&mut self, stage: Stage, _: Duration) -> Result<Attempt> {
         if self.granted.load(Ordering::Acquire) {
-            let lease = Lease::new(BootInstant::now(), Duration::from_secs(60));
+            let lease = Lease::new(now(self.clock.core()), Duration::from_secs(60));
             return Ok(Attempt::Granted { fence: None, lease });
         }
         let wake = self.notifier.listen().for_one_claim();
@@ -116,18 +123,20 @@ impl Contender for QueuedContender {
 
 /// Otherwise the waiter would hold the lock while queued locally after waiters that need it: a
 /// deadlock.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_directly_notified_waiter_acquires_out_of_turn() {
     // With a long poll interval the waiter is asleep when notified. With a short one it awaits its
     // turn.
     for poll in [Duration::from_secs(60), MS(10)] {
         let mut settings = Settings::default();
         settings.poll = (poll, poll);
-        let core = Core::new(Memory::new().core().capabilities().clone(), settings);
+        let clock = TestLock::new();
+        let core = core_on_clock_of(clock.core(), clock.core().capabilities().clone(), settings);
         let wait = |gate: Option<Arc<Notify>>| {
             let (attempted, granted) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
             let notifier = Arc::new(Bell::new());
             let contender = QueuedContender {
+                clock: clock.clone(),
                 gate,
                 attempted: Arc::clone(&attempted),
                 notifier: Arc::clone(&notifier),
@@ -150,10 +159,9 @@ async fn a_directly_notified_waiter_acquires_out_of_turn() {
         tokio::time::sleep(MS(50)).await;
         granted.store(true, Ordering::Release);
         notifier.ring();
-        let guard = tokio::time::timeout(MS(3000), second)
-            .await
-            .expect("the notified waiter should acquire");
-        drop(guard.unwrap().unwrap());
+        let (guard, took) = timed(tokio::time::timeout(MS(3000), second)).await;
+        drop(guard.expect("the notified waiter should acquire").unwrap().unwrap());
+        assert_eq!(took, MS(0));
         first.abort();
     }
 }

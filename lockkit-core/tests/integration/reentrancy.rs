@@ -1,31 +1,31 @@
 //! Re-entrancy under contention.
 
-use std::time::Duration;
+use lockkit_core::testing::{Fault, Op, TestLock, core_on_clock_of};
+use lockkit_core::{DistributedLock, Error, LockExt, Request, Settings, Stage};
 
-use lockkit_core::testing::{Fault, Op};
-use lockkit_core::{Core, DistributedLock, Error, LockExt, Memory, Request, Settings, Stage};
-
-use crate::common::{MS, eventually, fixture, poll_up_to};
+use crate::common::{MS, eventually, fixture, poll_up_to, without_polling};
 
 /// A re-entry offered to a future that is never polled again must not keep the lock held.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_uncollected_reentry_is_released() {
-    let memory = Memory::new();
+    let fixture = fixture();
+    let lock = &fixture.faulty;
     let request = || Request::new("k").owner("o").ttl(MS(900)).wait_forever();
-    let rival = memory.acquire("k").await.unwrap();
-    let entering = poll_up_to(memory.acquire(request()), 1).await.unwrap_err();
-    let kept = poll_up_to(memory.acquire(request()), 1).await.unwrap_err();
+    let rival = lock.acquire("k").await.unwrap();
+    let entering = poll_up_to(lock.acquire(request()), 1).await.unwrap_err();
+    let kept = poll_up_to(lock.acquire(request()), 1).await.unwrap_err();
     rival.release().await.unwrap();
     let guard = entering.await.unwrap();
+    // Let the other waiter be offered a re-entry, which it never collects.
+    tokio::time::sleep(MS(1)).await;
     guard.release().await.unwrap();
-    // `kept` was offered either a re-entry or the lock itself, and never collects it.
-    let other = memory.another_client();
-    let next = other.acquire(Request::new("k").timeout(Duration::from_secs(10))).await;
+    let next = fixture.other.acquire("k").await;
     next.expect("the uncollected guard should be released").release().await.unwrap();
+    assert_eq!(fixture.elapsed(), MS(889), "the offer lasts until the deadline of the first lease");
     drop(kept);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn concurrent_grants_to_one_owner_are_merged() {
     let fixture = fixture();
     let request = || Request::new("k").owner("o").shared();
@@ -46,15 +46,12 @@ async fn concurrent_grants_to_one_owner_are_merged() {
 
 /// With stored re-entrancy, the local waiters may be waiting for this owner, so queueing could
 /// deadlock.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_owner_tries_the_store_before_queueing() {
-    let (fixture, owners) = (fixture(), Memory::new());
+    let (fixture, owners) = (fixture(), TestLock::new());
     let mut capabilities = fixture.other.core().capabilities().clone();
     capabilities.stored_reentrancy = true;
-    let minute = Duration::from_secs(60);
-    let mut settings = Settings::default();
-    settings.poll = (minute, minute);
-    let core = Core::new(capabilities, settings);
+    let core = core_on_clock_of(fixture.other.core(), capabilities, without_polling());
     let _holder = fixture.other.acquire("k").await.unwrap();
     let rival = tokio::spawn(core.acquire(Request::new("k"), |claim| fixture.other.contend(claim)));
     eventually("the rival is queued", || core.waiting() == 1).await;
@@ -71,31 +68,23 @@ async fn an_owner_tries_the_store_before_queueing() {
 }
 
 /// The owner's next attempt would reach the store before the attempt of the first waiter.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_owner_that_reacquires_does_not_starve_waiters() {
     let fixture = fixture();
     let mut capabilities = fixture.other.core().capabilities().clone();
     capabilities.stored_reentrancy = true;
-    let core = Core::new(capabilities, Settings::default());
+    let core = core_on_clock_of(fixture.other.core(), capabilities, Settings::default());
     let acquire = |request| core.acquire(request, |claim| fixture.faulty.contend(claim));
     let owner = || Request::new("k").owner("o").timeout(MS(5000));
-    let mut guard = acquire(owner()).await.unwrap();
-    let mut rival = tokio::spawn(acquire(Request::new("k").wait_forever()));
+    let guard = acquire(owner()).await.unwrap();
+    let rival = tokio::spawn(acquire(Request::new("k").wait_forever()));
     eventually("the rival is queued", || core.waiting() == 1).await;
-    for _ in 0..10 {
-        fixture.faulty.next(Op::Attempt(Stage::Wait), Fault::Delay(MS(50)));
-        guard.release().await.unwrap();
-        let mut next = acquire(owner());
-        tokio::select! {
-            acquired = &mut rival => {
-                acquired.unwrap().unwrap().release().await.unwrap();
-                next.await.unwrap().release().await.unwrap();
-                return;
-            }
-            again = &mut next => guard = again.unwrap(),
-        }
-        // Let the rival's delayed attempt find the key busy.
-        tokio::time::sleep(MS(60)).await;
+    fixture.faulty.next(Op::Attempt(Stage::Wait), Fault::Delay(MS(50)));
+    guard.release().await.unwrap();
+    let mut next = acquire(owner());
+    tokio::select! {
+        acquired = rival => acquired.unwrap().unwrap().release().await.unwrap(),
+        _ = &mut next => panic!("the owner starved the waiter"),
     }
-    panic!("the owner starved the waiter");
+    next.await.unwrap().release().await.unwrap();
 }

@@ -1,25 +1,25 @@
 //! Retries of attempts, and the errors reported when they are exhausted.
 
 use std::num::NonZeroU32;
-use std::time::Duration;
+use std::sync::Arc;
 
-use lockkit_core::testing::{Fault, Faulty, Op};
-use lockkit_core::url::ConnectUrl;
-use lockkit_core::{DistributedLock, LockExt, Memory, Request, Stage};
+use lockkit_core::testing::{Fault, Faulty, Op, TestLock};
+use lockkit_core::{DistributedLock, LockExt, Request, Stage};
 
-use crate::common::{MS, eventually, fixture, memory_without_polling};
+use crate::common::{MS, eventually, fixture, timed, without_polling};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_failed_request_is_retried_before_the_next_poll() {
-    let url = ConnectUrl::parse("memory:retries?poll_min=60s&poll_max=60s").unwrap();
-    let lock = Faulty::new(std::sync::Arc::new(Memory::from_url(&url).unwrap()));
+    let lock = Faulty::new(Arc::new(TestLock::with_settings(without_polling())));
     lock.next(Op::Attempt(Stage::First), Fault::Refuse);
     lock.next(Op::Attempt(Stage::Wait), Fault::Refuse);
-    let acquired = lock.acquire(Request::new("k").timeout(Duration::from_secs(5))).await;
+    let (acquired, took) = timed(lock.acquire("k")).await;
     assert!(acquired.is_ok(), "the retry waited for the poll: {acquired:?}");
+    // The delays are 100 to 150 ms, and 100 to 225 ms.
+    assert!((MS(200)..=MS(375)).contains(&took), "{took:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn failed_attempts_count_towards_the_limit() {
     let fixture = fixture();
     fixture.faulty.all(&Fault::Refuse);
@@ -29,10 +29,10 @@ async fn failed_attempts_count_towards_the_limit() {
     assert_eq!(error.reason(), "unavailable", "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_second_attempt_is_delayed() {
     // A poll before the release would use up the second attempt.
-    let memory = memory_without_polling();
+    let memory = TestLock::with_settings(without_polling());
     let holder = memory.acquire("k").await.unwrap();
     let request = Request::new("k").attempts(NonZeroU32::new(2).unwrap());
     let waiter = memory.another_client();
@@ -44,7 +44,7 @@ async fn the_second_attempt_is_delayed() {
 }
 
 /// The timeout expires while the second attempt is in flight, but not yet overdue.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_busy_key_on_a_slow_store_is_reported_as_busy() {
     let fixture = fixture();
     let _holder = fixture.other.acquire("k").await.unwrap();
@@ -52,20 +52,22 @@ async fn a_busy_key_on_a_slow_store_is_reported_as_busy() {
     let request = Request::new("k").timeout(MS(500)).op_timeout(MS(10_000));
     let error = fixture.faulty.acquire(request).await.unwrap_err();
     assert_eq!(error.reason(), "timeout", "{error}");
+    assert_eq!(fixture.elapsed(), MS(500));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unresponsive_store_is_reported_even_with_a_short_timeout() {
     let fixture = fixture();
     fixture.faulty.all(&Fault::Hang);
-    for timeout in [10, 30, 100] {
-        let error =
-            fixture.faulty.acquire(Request::new("k").timeout(MS(timeout))).await.unwrap_err();
-        assert_eq!(error.reason(), "unavailable", "{error}");
+    for timeout in [10, 30, 100].map(MS) {
+        let (result, took) =
+            timed(fixture.faulty.acquire(Request::new("k").timeout(timeout))).await;
+        let error = result.unwrap_err();
+        assert_eq!((error.reason(), took), ("unavailable", timeout), "{error}");
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_try_repeats_a_failed_attempt_with_the_same_token() {
     for fault in [Fault::Refuse, Fault::LoseAnswer] {
         let fixture = fixture();
@@ -79,7 +81,7 @@ async fn a_try_repeats_a_failed_attempt_with_the_same_token() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_try_is_repeated_only_once_and_only_if_that_can_help() {
     let once = Request::new("k").attempts(NonZeroU32::MIN);
     for (fault, request, attempts, reason) in [
@@ -96,7 +98,7 @@ async fn a_try_is_repeated_only_once_and_only_if_that_can_help() {
 }
 
 /// The failed attempt may still reach the store after the other holder has left.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_repeated_try_on_a_busy_key_cleans_up_its_first_attempt() {
     let fixture = fixture();
     let _held = fixture.other.acquire("k").await.unwrap();
@@ -105,18 +107,20 @@ async fn a_repeated_try_on_a_busy_key_cleans_up_its_first_attempt() {
     eventually("the first attempt is undone", || fixture.faulty.count(Op::Release) > 0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_try_outlasts_timeouts_only_for_a_longer_connect_timeout() {
-    for (connect_timeout, succeeds) in [(None, false), (Some(MS(20_000)), true)] {
+    // Each attempt is cancelled 50 ms after its timeout, which for the first starts at the handoff.
+    for (connect_timeout, succeeds, took) in [(None, false, 100), (Some(MS(20_000)), true, 500)] {
         let fixture = fixture();
         fixture.faulty.core().set_connect_timeout(connect_timeout);
         (0..3).for_each(|_| fixture.faulty.next(Op::Attempt(Stage::Try), Fault::Hang));
         let result = fixture.faulty.try_acquire(Request::new("k").op_timeout(MS(100))).await;
         assert_eq!(matches!(result, Ok(Some(_))), succeeds, "{result:?}");
+        assert_eq!(fixture.elapsed(), MS(took));
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slow_connection_does_not_repeat_a_job_after_its_minimum_hold() {
     let fixture = fixture();
     let (period, request) = (MS(2000), Request::new("job").op_timeout(MS(100)));

@@ -4,23 +4,24 @@
 
 use std::time::Duration;
 
-use crate::common::{MS, eventually};
+use crate::common::{MS, assert_no_holders, timed};
 use async_trait::async_trait;
+use lockkit_core::testing::TestLock;
 use lockkit_core::{
     Attempt, Claim, Contender, Core, DistributedLock, EventKind, Lease, LockExt, LossReason,
-    Memory, Released, Renewal, Request, Result, SharedLease, Stage,
+    Released, Renewal, Request, Result, SharedLease, Stage,
 };
 
 /// The in-memory backend with all claims attached to one session.
 #[derive(Debug)]
 struct Sessions {
-    memory: Memory,
+    memory: TestLock,
     session: SharedLease,
 }
 
 impl Sessions {
     fn new() -> Self {
-        Self { memory: Memory::new(), session: SharedLease::new() }
+        Self { memory: TestLock::new(), session: SharedLease::new() }
     }
 }
 
@@ -75,7 +76,7 @@ impl Contender for OnSession {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_end_of_a_session_ends_its_claims_and_no_others() {
     let lock = Sessions::new();
     let other = Sessions { memory: lock.memory.another_client(), session: SharedLease::new() };
@@ -100,7 +101,7 @@ async fn the_end_of_a_session_ends_its_claims_and_no_others() {
     assert!(!late.is_held(), "granted on a session that had ended");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn renewals_keep_a_claim_on_its_session() {
     let lock = Sessions::new();
     let mut events = lock.core().events();
@@ -112,24 +113,24 @@ async fn renewals_keep_a_claim_on_its_session() {
     assert!(!guard.is_held());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_lease_validity_limits_the_deadline() {
     let lock = Sessions::new();
     let request = || Request::new("a").ttl(MS(3000));
     let guard = lock.acquire(request().renew(false)).await.unwrap();
-    assert!(guard.remaining() <= MS(2000), "{:?}", guard.remaining());
-    guard.lost().await;
+    assert_eq!(guard.remaining(), MS(2000));
+    assert_eq!(timed(guard.lost()).await.1, MS(2000));
     assert!(lock.try_acquire(request()).await.unwrap().is_none(), "the store's lease ended early");
     let renewed = lock.acquire(request()).await.unwrap();
     tokio::time::sleep(MS(2500)).await;
     assert!(renewed.is_held());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_client_enforces_min_hold_if_the_store_cannot() {
     let lock = Sessions::new();
     let request = || Request::new("a").ttl(MS(3000)).min_hold(MS(4000));
-    let start = std::time::Instant::now();
+    let start = tokio::time::Instant::now();
     let guard = lock.acquire(request()).await.unwrap();
     guard.release().await.unwrap();
     assert!(!guard.is_held());
@@ -137,14 +138,16 @@ async fn the_client_enforces_min_hold_if_the_store_cannot() {
     assert!(lock.try_acquire("a").await.unwrap().is_none());
     assert!(!lock.close(MS(50)).await, "closed before `min_hold` elapsed");
     assert!(lock.close(MS(9000)).await);
-    assert!(start.elapsed() >= MS(4000));
-    assert_eq!(lock.memory.entries(), 0);
+    assert_eq!(start.elapsed(), MS(4000));
+    assert_no_holders(&lock.memory).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn min_hold_counts_when_the_guard_is_dropped() {
     let lock = Sessions::new();
     drop(lock.acquire(Request::new("a").min_hold(MS(800))).await.unwrap());
     assert!(lock.try_acquire("a").await.unwrap().is_none());
-    eventually("the key is free", || lock.memory.entries() == 0).await;
+    let (next, took) = timed(lock.memory.another_client().acquire("a")).await;
+    next.expect("the key should be free after `min_hold`");
+    assert_eq!(took, MS(800));
 }

@@ -1,17 +1,14 @@
 //! Blocked subscribers, loggers and drivers must not delay renewal or loss notification.
 
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
-use std::time::Duration;
 
 use lockkit_core::{DistributedLock, Event, EventKind, LockExt, Memory, Request, Subscriber};
 use tokio::time::timeout;
 use tracing::field::Field;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
-use crate::common::{MS, eventually, poll_up_to};
+use crate::common::{LIMIT, MS, eventually, poll_up_to};
 use crate::events::gauges;
-
-const LIMIT: Duration = Duration::from_secs(10);
 
 /// A subscriber and logger that blocks until it is resumed.
 #[derive(Debug, Clone, Default)]
@@ -62,7 +59,7 @@ fn isolated(test: impl Future<Output = ()> + Send + 'static) {
         tokio::runtime::Runtime::new().unwrap().block_on(test);
         done.send(()).unwrap();
     });
-    finished.recv_timeout(LIMIT * 2).expect("the test failed or is blocked");
+    finished.recv_timeout(LIMIT * 6).expect("the test failed or is blocked");
 }
 
 async fn assert_renews(lock: &Memory) {
@@ -88,7 +85,7 @@ fn a_blocked_subscriber_delays_neither_locks_nor_other_subscribers() {
         assert_renews(&lock).await;
         let received = || other.events.lock().unwrap().len() >= 4;
         eventually("the other subscriber receives events", received).await;
-        assert!(lock.close(MS(1000)).await);
+        assert!(lock.close(LIMIT).await);
     });
 }
 

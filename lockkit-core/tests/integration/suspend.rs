@@ -3,7 +3,8 @@
 use std::task::Poll;
 use std::time::Duration;
 
-use crate::common::MS;
+use crate::common::{LIMIT, MS, timed};
+use conformance_tests::is_on_time;
 use lockkit_core::{Clock, LockExt, LossReason, Memory, Request, Settings};
 
 #[tokio::test]
@@ -33,8 +34,9 @@ async fn a_task_awaiting_the_loss_is_woken() {
     // Let the task start waiting, then simulate a suspend. The renewal timer fires within TTL/3.
     tokio::task::yield_now().await;
     clock.advance(MS(3000));
-    let lost = tokio::time::timeout(MS(2500), waiting).await.unwrap().unwrap();
-    assert_eq!(lost.reason.reason(), "expired");
+    let (lost, took) = timed(tokio::time::timeout(LIMIT, waiting)).await;
+    assert_eq!(lost.expect("the task should be woken").unwrap().reason.reason(), "expired");
+    assert!(is_on_time(took, MS(2500)), "{took:?}");
 }
 
 /// After the suspend, the working task resumes before the watchdog.

@@ -5,6 +5,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use lockkit_core::testing::TestLock;
 use lockkit_core::{
     Attempt, Contender, DistributedLock, Guard, LockExt, Memory, Released, Renewal, Request,
     Result, Stage,
@@ -45,7 +46,7 @@ impl Contender for Unusual {
     }
 }
 
-async fn acquire(memory: &Memory, request: Request) -> Guard {
+async fn acquire(memory: &dyn DistributedLock, request: Request) -> Guard {
     memory.core().acquire(request, |claim| Box::new(Unusual(memory.contend(claim)))).await.unwrap()
 }
 
@@ -65,9 +66,9 @@ async fn dropped_guards_are_released_before_the_task_yields() {
     assert!(remaining.await.unwrap() < 5);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_panic_while_cancelling_a_request_does_not_block_clean_up() {
-    let memory = Memory::new();
+    let memory = TestLock::new();
     let guard = acquire(&memory, Request::new("k").ttl(MS(600))).await;
     guard.lost().await;
     assert!(memory.close(MS(10_000)).await);

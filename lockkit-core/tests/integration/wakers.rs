@@ -6,9 +6,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
-use crate::common::{MS, fixture};
+use crate::common::{MS, real_fixture};
 use lockkit_core::testing::{Fault, Op};
-use lockkit_core::{LockExt, Request, Stage};
+use lockkit_core::{LockExt, Memory, Request, Stage};
 
 struct Panics;
 
@@ -35,7 +35,7 @@ async fn panicking_wakers_do_not_affect_locks() {
     if conformance_tests::passed_in_own_process() {
         return;
     }
-    let fixture = fixture();
+    let fixture = real_fixture(Memory::new());
     // Woken by a timer on the background runtime.
     fixture.faulty.next(Op::Attempt(Stage::First), Fault::Delay(MS(20)));
     let guard = poll_with_panicking_waker(fixture.faulty.acquire("k")).await.unwrap();

@@ -80,11 +80,11 @@ async fn every_metric_has_the_expected_value() {
         Scraped::from(address).await
     };
 
-    // A hot key with one holder, one waiter that times out and one that is cancelled.
+    // A hot key with one holder, one waiter that is cancelled and one that times out.
     let holder = lock.acquire("hot").await.unwrap();
     // Subscribe only now, because a slow first acquire also emits `Waiting`.
     let mut events = lock.core().events();
-    let waiter = tokio::spawn(lock.acquire(Request::new("hot").timeout(Duration::from_secs(1))));
+    let waiter = tokio::spawn(lock.acquire(Request::new("hot").wait_forever()));
     wait_for_event(&mut events, |kind| matches!(kind, EventKind::Waiting)).await;
     let scraped = scrape().await;
     assert_eq!(scraped.value("lockkit_held", "redis"), 1.0);
@@ -96,13 +96,10 @@ async fn every_metric_has_the_expected_value() {
         let name = format!("lockkit_{series}");
         assert!(scraped.0.iter().any(|(s, value)| s.starts_with(&name) && *value == 0.0), "{name}");
     }
-    assert!(matches!(waiter.await.unwrap(), Err(Error::NotAcquired(_))));
-    let mut cancelled = Box::pin(lock.acquire("hot"));
-    tokio::select! {
-        _ = &mut cancelled => panic!("the acquire should wait while the key is held"),
-        _ = wait_for_event(&mut events, |kind| matches!(kind, EventKind::Waiting)) => {}
-    }
-    drop(cancelled);
+    waiter.abort();
+    assert!(waiter.await.unwrap_err().is_cancelled());
+    let timed_out = lock.acquire(Request::new("hot").timeout(Duration::from_secs(1))).await;
+    assert!(matches!(timed_out, Err(Error::NotAcquired(_))));
     holder.release().await.unwrap();
     let scraped = scrape().await;
     assert_eq!(scraped.value("lockkit_acquire_failed_total", "timeout"), 1.0);
