@@ -14,7 +14,7 @@ SCRATCH=$(mktemp -d)
 trap 'rm -rf "$SCRATCH"' EXIT
 
 # unoptimized COMMAND...: runs COMMAND with a release profile that builds quickly, in BUILD_DIR.
-# The dev profile is unsuitable because it optimizes some packages individually. The AWS-LC
+# The dev profile is unsuitable because a release may optimize packages individually. The AWS-LC
 # setting repeats .cargo/config.toml, so that builds outside the checkout reuse that library.
 unoptimized() {
     CARGO_TARGET_DIR=$BUILD_DIR CARGO_PROFILE_RELEASE_OPT_LEVEL=0 \
