@@ -162,11 +162,13 @@ def build(targets):
     return programs
 
 
-def run(programs, test, bug):
+def run(programs, test, bug, timing):
     """Whether it failed, and what it said."""
     target, name = target_and_filter(test)
     program, folder = programs[target]
     environment = {**os.environ, CHOICE: bug, "RUST_BACKTRACE": "0"}
+    if timing:
+        environment["LOCKKIT_TIMING"] = "1"
     try:
         done = subprocess.run([program, "--exact", name], cwd=folder, env=environment, timeout=LIMIT,
                               stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
@@ -179,7 +181,7 @@ def outcome(programs, bug):
     """Whether a test found it and said what is wrong, and the lines about it."""
     start, said = time.monotonic(), []
     for test in listed(bug["test"]):
-        failed, output = run(programs, test, bug["name"])
+        failed, output = run(programs, test, bug["name"], bug.get("timing", False))
         found = next((text for text in listed(bug["says"]) if text in output), None)
         if failed and found:
             lines = [line.strip() for line in output.splitlines() if found in line]

@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 . scripts/test/setup.sh
 
 standard=(lint build tests conformance chaos)
-full=("${standard[@]}" examples features interop mysql current-servers disk portable-clock
+full=("${standard[@]}" timing examples features interop mysql current-servers disk portable-clock
     external-backend planted-bugs semver compatibility targets install)
 logs=${CARGO_TARGET_DIR:-target}/test-logs
 
@@ -22,17 +22,28 @@ contains() { [[ " ${*:2} " == *" $1 "* ]]; }
 # Background jobs ignore SIGINT and SIGQUIT, and nohup adds SIGHUP. The CLI tests send these
 # signals, so their default handling is restored.
 run_part() {
+    : >"$logs/$1.log"
     CARGO_TERM_COLOR=never timeout --verbose "$limit" env --default-signal \
         scripts/test/part.sh "$tier" "$1" </dev/null >"$logs/$1.log" 2>&1 &
-    trap 'kill $! 2>/dev/null; exit 130' INT TERM HUP
-    wait $!
+    local pid=$! status=0
+    trap 'kill "$pid" 2>/dev/null; exit 130' INT TERM HUP
+    show_failures "$1" "$pid" &
+    wait "$pid" || status=$?
+    wait
+    return "$status"
+}
+
+# show_failures PART PID: prints the failures in the part's log as they happen, until PID exits.
+show_failures() {
+    tail --lines=+1 --follow --sleep-interval=0.2 --pid="$2" "$logs/$1.log" |
+        grep --text --line-buffered -E '^! |^test .* \.\.\. FAILED' || true
 }
 
 # Parts select their tests by name, and libtest does not report what a filter misses.
 ran_its_tests() {
     local tagged ran
     tagged=$(git grep --untracked -F "\"full tier: $1\"" -- '*.rs' | wc -l)
-    ran=$(grep -c '^test .* \.\.\. ok' "$logs/$1.log")
+    ran=$(grep --text -c '^test .* \.\.\. ok' "$logs/$1.log")
     ((ran >= tagged)) || { echo "only $ran of the $tagged tests of this part ran" && false; }
 }
 
@@ -61,7 +72,7 @@ for part in "${parts[@]}"; do
     start=$SECONDS result=ok
     if ! run_part "$part" || ! ran_its_tests "$part"; then
         failed+=("$part") result=FAILED
-        sed -E '/^test .* \.\.\. (ok|ignored)/d' "$logs/$part.log"
+        sed -E '/^! |^test .* \.\.\. (ok|ignored)/d' "$logs/$part.log"
     fi
     written+=("$logs/$part.log")
     echo "$part: $result in $((SECONDS - start)) s"

@@ -24,6 +24,7 @@ jobs:
           - tests
           - conformance
           - chaos
+          - timing
           - examples
           - features
           - interop

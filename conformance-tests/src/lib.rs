@@ -35,8 +35,9 @@
 //! Each case runs in its own process and key namespace, so that leaks can be counted exactly and a
 //! hanging case can be killed.
 //!
-//! A failed case is not retried. The one exception is a correct result that arrives at most a
-//! second after its limit: such a case is repeated once, and the repeat is reported.
+//! Two clients that both consider a lock held, or a fencing token out of order, fail a case at once.
+//! If a case fails because a measured stall of the machine let a lease expire or a request time
+//! out, it is repeated once with longer TTLs, and the repeat is reported. Only a timing run checks latency.
 //!
 //! A backend that needs [`servers`] starts them once for all cases, in [`Subject::start`].
 //!
@@ -52,6 +53,8 @@
 //! | `LOCKKIT_URL_<NAME>` | Runs the backend `<NAME>` (upper case, `_` for `-`) against an external server. The suite then starts no servers and injects no server faults. `{space}` and `{dir}` are replaced by a unique name and directory for each case; if the URL has neither, [`Subject::gap`] is appended |
 //! | `LOCKKIT_MYSQLD` | The path of a MySQL `mysqld` to use instead of MariaDB |
 //! | `LOCKKIT_ZOOKEEPER_CLASSPATH` | The `java -cp` class path of a ZooKeeper server to use instead of Debian's. Other servers are found through `PATH` |
+//! | `LOCKKIT_TIMING` | Makes the run a timing run, which enforces the [latency bounds](is_on_time). Use an idle machine |
+//! | `LOCKKIT_TTL_FACTOR` | Multiplies the TTLs of the cases by this integer, for a slow or distant server |
 //! | `LOCKKIT_UPDATE_RUNS` | Regenerates the backend's column of `RUNS.md` instead of checking it |
 #![allow(
     clippy::unwrap_used,
@@ -64,14 +67,15 @@
 
 // Each module imports only from those below it.
 //
-//   runner/        entry points, scheduling, leak check, `RUNS.md`
+//   runner/        entry points, scheduling, leak check, verdicts, `RUNS.md`
 //   cases/         the conformance cases
 //   measure/       benchmark helpers
 //   tls_checks.rs  TLS checks that backends call from their own tests
-//   fixture/       the backend under test, the context of a case, assertions, child processes
+//   fixture/       the backend under test, the context of a case, assertions, child processes,
+//                  the lease log
 //   histories/     chaos tests
 //   servers/       real servers and the fault proxy
-//   util/          temporary directories, stall detection, process isolation
+//   util/          temporary directories, stall detection, latency bounds, process isolation
 pub mod cases;
 mod fixture;
 pub mod histories;
@@ -85,9 +89,11 @@ pub use async_trait::async_trait;
 pub use cases::case::{Case, Need};
 pub use fixture::context::Test;
 pub use fixture::nested::do_not_nest;
+pub use fixture::simulated::Simulated;
 pub use fixture::subject::{Midway, Subject};
 pub use runner::plan::Plan;
 pub use runner::runs_table::table_matches_registry;
 pub use runner::{main, main_with_plan};
 pub use util::isolation::passed_in_own_process;
+pub use util::latency::is_on_time;
 pub use util::stall::stood_still;

@@ -12,6 +12,8 @@ target=${CARGO_TARGET_DIR:-target}
 workspace=(--locked --workspace --all-features)
 # A deprecation in a newer dependency is shown, but does not fail the scheduled run.
 lints=(-D warnings --force-warn deprecated)
+# etcd and etcdctl then spend less CPU time on garbage collection.
+export GOGC=400
 # Scripts that predate the shell and Python lints.
 unlinted=(
     benches/peers/src/driver.py
@@ -41,31 +43,62 @@ lint_python() {
     linted_files '*.py' ':!*tests/*' | xargs --no-run-if-empty "$bin/mypy" --strict --cache-dir "$target/mypy"
 }
 
+# Reuses the metadata that clippy has built. `--examples` enables the same features of dependencies,
+# and the variables are those that `cargo clippy` sets. If they differ, cargo only builds more.
+lint_docs() {
+    RUSTC_WORKSPACE_WRAPPER=$(rustc --print sysroot)/bin/clippy-driver \
+    CLIPPY_ARGS=$(printf '%s__CLIPPY_HACKERY__' "${lints[@]}") RUSTDOCFLAGS="-D warnings" \
+        cargo doc --quiet "${workspace[@]}" --no-deps --lib --examples
+}
+
 part_lint() {
     cargo fmt --all --check
     linted_files '*.sh' | xargs shellcheck --external-sources
     lint_python
     python3 scripts/planted-bugs.py --check
     cargo clippy --quiet "${workspace[@]}" --all-targets -- "${lints[@]}"
-    RUSTDOCFLAGS="-D warnings" cargo doc --quiet "${workspace[@]}" --no-deps
+    lint_docs
 }
 
 part_build() { run_tests --tests --no-run; }
 
-# Every test target except the shared suite, then the doctests.
-part_tests() {
+test_integration() { run_tests --test integration; }
+
+# The other test targets except the shared suite, then the doctests.
+test_the_rest() {
     local names targets=(--lib --bins) status=0
     names=$(cargo metadata --locked --no-deps --format-version 1 |
-        grep -oP '"kind":\["test"\][^{}]*?"name":"\K[^"]+' | sort -u | grep -vx backends)
+        grep -oP '"kind":\["test"\][^{}]*?"name":"\K[^"]+' | sort -u | grep -vxE 'backends|integration')
     for name in $names; do targets+=(--test "$name"); done
     run_tests "${targets[@]}" || status=$?
-    run_tests --doc
+    run_tests --doc || status=$?
+    return "$status"
+}
+
+# Cargo runs one test binary at a time, which often leaves a CPU idle, so two commands run side by
+# side. `grep` writes whole lines, so that their results do not mix.
+part_tests() {
+    local status=0
+    # Without the subshell, `wait` would return the status of `grep`.
+    (test_integration 2>&1 | grep --text --line-buffered '') &
+    test_the_rest 2>&1 | grep --text --line-buffered '' || status=$?
+    wait $! || status=$?
     return "$status"
 }
 
 part_conformance() { run_suite --skip ::torture; }
 
 part_chaos() { run_suite ::torture; }
+
+# The standard tier's tests again, with their latency bounds enforced.
+part_timing() {
+    local status=0
+    export LOCKKIT_TIMING=1 RUST_TEST_THREADS=4
+    test_integration || status=$?
+    test_the_rest || status=$?
+    run_tests --test backends -- --skip ::torture
+    return "$status"
+}
 
 check_recipe_examples() {
     local examples=$target/debug/examples store=$target/tmp/recipe-examples
@@ -108,9 +141,7 @@ part_current_servers() {
     fetch_current_servers "$downloads"
     local store status=0 suite=(run_tests --test backends -- --skip ::torture)
     export LOCKKIT_SERVER_PATH=$downloads/redis/bin:$downloads/postgres/bin:$downloads/etcd
-    for store in redis redlock etcd; do "${suite[@]}" "$store" || status=$?; done
-    # Each case starts server processes and creates tables, so twenty at once saturate the CPU.
-    "${suite[@]}" --test-threads 8 postgres || status=$?
+    for store in redis redlock etcd postgres; do "${suite[@]}" "$store" || status=$?; done
     run_tests --test integration -- --ignored current_servers:: twemproxy:: || status=$?
     LOCKKIT_SERVER_PATH=$downloads/valkey/bin
     for store in redis redlock; do "${suite[@]}" "$store" || status=$?; done
@@ -125,8 +156,7 @@ part_mysql() {
         conda_install "$downloads/mysql" mysql-server=8.4 mysql-client=8.4
         export LOCKKIT_MYSQLD=$downloads/mysql/bin/mysqld
     fi
-    # Each case creates tables, which takes MySQL far more CPU time than MariaDB.
-    run_suite --test-threads 8 mariadb
+    run_suite mariadb
 }
 
 part_disk() {

@@ -53,7 +53,7 @@ END {
     }
     for (reason in groups) printf "Not run: %d tests, %s\n", groups[reason], reason
     if (not_run) print "Their names are in " list
-    printf "Repeated after a timing failure: %d\n", repeated
+    printf "Repeated after a stall or a timing failure: %d\n", repeated
     printf "%d passed, %d failed, %d skipped\n", passed, failed, not_run
     exit (failed + unexpected > 0)
 }

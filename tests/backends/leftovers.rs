@@ -27,7 +27,8 @@ where
         if leftovers.is_empty() || start.elapsed() > CLEANUP_TIMEOUT {
             return leftovers;
         }
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        // Each search opens a connection, and some start a process.
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 

@@ -25,17 +25,27 @@ mod zookeeper;
 
 use std::process::ExitCode;
 
-use conformance_tests::{Plan, Subject};
+use conformance_tests::{Plan, Simulated, Subject};
 
 /// What runs outside the full tier, in addition to the safety cases on every configuration.
 const PLAN: Plan<'_> = Plan {
-    all_cases: &["memory", "sqlite", "migration-memory"],
-    store_cases: &["redis", "etcd", "zookeeper", "postgres", "mariadb"],
+    all_cases: &["simulated"],
+    store_cases: &[
+        "memory",
+        "sqlite",
+        "migration-memory",
+        "redis",
+        "etcd",
+        "zookeeper",
+        "postgres",
+        "mariadb",
+    ],
     chaos: &["sqlite", "redis", "etcd-cluster", "zookeeper-ensemble", "postgres", "mariadb"],
 };
 
 fn main() -> ExitCode {
-    conformance_tests::main_with_plan(&[single_stores(), migration::available()].concat(), PLAN)
+    let subjects = [erase(&[Simulated]), single_stores(), migration::available()];
+    conformance_tests::main_with_plan(&subjects.concat(), PLAN)
 }
 
 fn single_stores() -> Vec<&'static dyn Subject> {

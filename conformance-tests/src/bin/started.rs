@@ -6,7 +6,7 @@
 
 use std::collections::HashSet;
 use std::io::Write;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode, ExitStatus};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +37,12 @@ fn has_fault(fault: &str) -> std::io::Result<bool> {
     Ok(is_enabled(&format!("{fault}-always")) || first_run && is_enabled(&format!("{fault}-once")))
 }
 
+/// Pauses this process for longer than the short TTL, but for less than that of a repeat.
+async fn pause_at_the_first_renewal(client: Arc<Faulty>) -> std::io::Result<ExitStatus> {
+    client.logged(|log| log.iter().any(|request| request.op == Op::Renew)).await;
+    Command::new("sh").args(["-c", "kill -STOP $PPID; sleep 1; kill -CONT $PPID"]).status()
+}
+
 struct WithServer;
 
 #[async_trait]
@@ -63,7 +69,7 @@ impl Subject for WithServer {
             let server = started.servers::<Redis>().ok_or_else(|| Fault::new("no Redis"))?;
             server.command(&["SET", "midway", "1"]).map(drop)
         };
-        Some(Midway { name: "names::of_this_subject", act })
+        Some(Midway { name: "cancel::of_this_subject", act })
     }
 
     async fn connect(&self, url: &ConnectUrl) -> lockkit_core::Result<Arc<dyn DistributedLock>> {
@@ -81,13 +87,16 @@ impl Subject for WithServer {
         // `split` gives each client a private store, which grants keys that other clients hold.
         let store =
             Arc::new(if enabled("split")? { Memory::new() } else { Memory::from_url(url)? });
-        for (fault, millis) in [("slow", 300), ("stuck", 1500)] {
-            if enabled(fault)? {
-                let delayed = Faulty::new(store);
-                let delay = testing::Fault::Delay(Duration::from_millis(millis));
-                delayed.next(Op::Attempt(Stage::Try), delay);
-                return Ok(delayed);
-            }
+        let store = Faulty::new(store);
+        if enabled("slow")? {
+            let delay = testing::Fault::Delay(Duration::from_millis(1500));
+            store.next(Op::Attempt(Stage::Try), delay);
+        }
+        if enabled("stuck")? {
+            store.every(Op::Attempt(Stage::Wait), testing::Fault::Refuse);
+        }
+        if enabled("pause")? {
+            tokio::spawn(pause_at_the_first_renewal(Arc::clone(&store)));
         }
         Ok(store)
     }

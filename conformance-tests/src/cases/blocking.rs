@@ -20,13 +20,13 @@ use crate::fixture::timing::check_elapsed;
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "blocking";
     works_inside_and_outside_of_runtimes;
-    acquire_waits_and_times_out engine;
-    with_holds_the_key_during_the_work engine;
-    panic_releases engine;
-    leads_again_after_a_loss engine;
-    observer_sees_each_holder [Inspection] engine;
-    killed_worker_frees_the_key [Processes] engine;
-    paused_worker_detects_its_loss [Processes Expires] engine;
+    acquire_waits_and_times_out;
+    with_holds_the_key_during_the_work;
+    panic_releases;
+    leads_again_after_a_loss;
+    observer_sees_each_holder [Inspection];
+    killed_worker_frees_the_key [Processes];
+    paused_worker_detects_its_loss [Processes Expires];
 }
 
 /// Calls `ping`, `acquire`, `try_acquire`, `Lock::all`, the free function `all`, and `with`.

@@ -7,7 +7,7 @@ use lockkit_core::testing::{Fault, Op};
 use lockkit_core::{LockExt, Mode, Stage};
 
 use crate::cases::case::{case_group, conflicting_mode};
-use crate::fixture::check::{eventually, must_acquire, release, strictly_within, within};
+use crate::fixture::check::{eventually, must_acquire, release, within};
 use crate::fixture::context::{Client, OP_TIMEOUT, Test};
 use crate::fixture::polls::{Polled, poll_times};
 
@@ -43,7 +43,7 @@ pub(super) async fn assert_no_leftovers(
     why: &str,
 ) {
     let next = client.acquire(t.request_with_mode(key, conflicting_mode(mode)).ttl(t.long_ttl()));
-    release(&strictly_within(CLEANUP_LIMIT, why, next).await.expect("acquire failed")).await;
+    release(&within(CLEANUP_LIMIT, why, next).await.expect("acquire failed")).await;
 }
 
 /// Waits until `client` has no waiters and no background cleanup.

@@ -8,6 +8,7 @@ use lockkit_core::{Capabilities, Capability, LeaseKind, Mode};
 
 use crate::fixture::context::Test;
 use crate::fixture::network;
+use crate::fixture::simulated::Simulated;
 use crate::fixture::subject::Subject;
 use crate::servers::clock;
 
@@ -116,7 +117,8 @@ pub(crate) enum Scope {
     Safety,
     /// Other behaviour that a backend implements: once on each store.
     Store,
-    /// Behaviour that `lockkit-core` implements in the same way for all backends.
+    /// Behaviour that `lockkit-core` implements in the same way for all backends, and that
+    /// simulated time can show.
     Engine,
 }
 
@@ -213,6 +215,9 @@ impl Case {
         capabilities: &Capabilities,
         url: &str,
     ) -> Option<String> {
+        if Simulated::is(subject) && self.scope != Scope::Engine {
+            return Some("not an engine case".to_owned());
+        }
         let unmet = self.needs.iter().filter_map(|need| need.unmet(subject, capabilities, url));
         let unmet: Vec<_> = unmet.collect();
         (!unmet.is_empty()).then(|| unmet.join(", "))
@@ -247,11 +252,12 @@ pub(crate) fn conflicting_mode(mode: Mode) -> Mode {
 /// neither tag runs on the backends in `Plan::store_cases` and `Plan::all_cases`.
 ///
 /// - `safety`: tests exclusion, ownership, expiry or fencing token order. Runs on every backend.
-/// - `engine`: tests backend-independent code in `lockkit-core`. Runs only on `Plan::all_cases`.
+/// - `engine`: tests backend-independent code in `lockkit-core`. Runs only on `Plan::all_cases`. It
+///   must also pass in simulated time, so it cannot use threads, processes or the real clock.
 ///
 /// Two more tags describe what the case needs from the machine:
 ///
-/// - `heavy`: creates high load, so it runs last and only alongside other heavy cases.
+/// - `heavy`: creates high load, so it runs last and has its servers to itself.
 /// - `faketime`: needs libfaketime, and is skipped if that library is missing.
 macro_rules! case_group {
     ($group:literal; $($name:ident $(($modes:ident))? $([$($need:ident)*])? $($tag:ident)* ;)*) => {

@@ -14,15 +14,17 @@ use lockkit_core::{
 
 use crate::cases::case::{case_group, conflicting_mode};
 use crate::fixture::check::{
-    acquire_within, assert_busy, assert_excludes, assert_free, must_acquire, must_try_acquire,
-    release, sleep_until,
+    acquire_within, assert_busy, assert_excludes, assert_free, assert_safe, must_acquire,
+    must_try_acquire, release, sleep_until,
 };
 use crate::fixture::contender::{
     REQUEST_TIMEOUT, contend, expect_busy, expect_grant, send_release,
 };
 use crate::fixture::context::{Client, SLACK, Test};
 use crate::fixture::polls::{Polled, poll_times};
-use crate::fixture::timing::{GRACE, check_elapsed};
+use crate::fixture::simulated::now;
+use crate::fixture::timing::{check_elapsed, unstalled};
+use crate::util::latency::GRACE;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "contender";
@@ -58,7 +60,7 @@ async fn attempt_is_idempotent(t: Test, mode: Mode) {
     let (first, _) = expect_grant(&mut contender, Stage::First).await;
     for stage in [Stage::Try, Stage::First, Stage::Wait] {
         let (again, _) = expect_grant(&mut contender, stage).await;
-        assert!(
+        assert_safe!(
             again >= first,
             "a repeated attempt decreased the fencing token: {again:?} < {first:?}"
         );
@@ -77,7 +79,7 @@ async fn repeated_attempt_gives_a_full_ttl(t: Test, mode: Mode) {
     let (key, a, b) = (t.key("a"), t.client().await, t.warm_client(t.normal_ttl()).await);
     let mut contender = contend(&a, t.short_request_with_mode(&key, mode));
     let (_, first) = expect_grant(&mut contender, Stage::First).await;
-    let granted = BootInstant::now();
+    let granted = now();
     tokio::time::sleep(t.short_ttl() * 3 / 4).await;
     let (_, second) = expect_grant(&mut contender, Stage::Wait).await;
     assert!(second > first + t.short_ttl() / 2, "the repeated attempt did not return a new lease");
@@ -106,20 +108,20 @@ async fn busy_try_leaves_nothing(t: Test) {
 async fn lease_counts_from_before_the_request(t: Test, mode: Mode) {
     let (key, client) = (t.key("a"), t.client().await);
     let mut contender = contend(&client, t.request_with_mode(&key, mode));
-    let before = BootInstant::now();
+    let before = now();
     let Attempt::Granted { lease, .. } =
         contender.attempt(Stage::Try, REQUEST_TIMEOUT).await.expect("attempt failed")
     else {
         panic!("a free key was not granted");
     };
-    let after = BootInstant::now();
+    let after = now();
     assert!(before <= lease.sent && lease.sent <= after, "sent at {:?}", lease.sent);
-    let before = BootInstant::now();
+    let before = now();
     let Renewal::Extended(lease) = contender.renew(REQUEST_TIMEOUT).await.expect("renewal failed")
     else {
         panic!("a held claim was not renewed");
     };
-    assert!(before <= lease.sent && lease.sent <= BootInstant::now(), "sent {:?}", lease.sent);
+    assert!(before <= lease.sent && lease.sent <= now(), "sent {:?}", lease.sent);
     assert_eq!(send_release(&mut contender).await, Released::Freed);
 }
 
@@ -192,8 +194,11 @@ async fn pause_after_polls<T>(t: &Test, request: impl Future<Output = T>, polls:
 /// ends.
 async fn assert_no_grant_before(t: &Test, client: &Client, key: &str, end: BootInstant) {
     let next = must_acquire(&**client, t.short_request(key)).await;
-    let early = end.since(BootInstant::now());
-    assert!(early.is_zero(), "a rival acquired {early:?} before the reported end of the lease");
+    let early = end.since(now());
+    assert_safe!(
+        early.is_zero(),
+        "a rival acquired {early:?} before the reported end of the lease"
+    );
     release(&next).await;
 }
 
@@ -201,8 +206,8 @@ async fn renewal_extends_and_verifies_the_claim(t: Test, mode: Mode) {
     let (key, a, b) = (t.key("a"), t.client().await, t.warm_client(t.normal_ttl()).await);
     let mut contender = contend(&a, t.short_request_with_mode(&key, mode));
     expect_grant(&mut contender, Stage::First).await;
-    let end = BootInstant::now() + t.short_ttl() * 2;
-    while BootInstant::now() < end {
+    let end = now() + t.short_ttl() * 2;
+    while now() < end {
         // Renew often, so that a slow request does not let the claim expire.
         tokio::time::sleep(t.short_ttl() / 6).await;
         let response = contender.renew(REQUEST_TIMEOUT).await.expect("renewal failed");
@@ -263,9 +268,9 @@ async fn abandoned_claim_expires(t: Test, mode: Mode) {
     )
     .await;
     let next = must_acquire(&*b, t.short_request_with_mode(&key, conflicting_mode(mode))).await;
-    let now = BootInstant::now();
-    assert!(now >= end, "a rival acquired {:?} before the lease ended", end.since(now));
-    let late = now.since(end);
+    let at = now();
+    assert_safe!(at >= end, "a rival acquired {:?} before the lease ended", end.since(at));
+    let late = at.since(end);
     check_elapsed(late, t.granularity() + SLACK, "an abandoned claim expires");
     release(&next).await;
 }
@@ -282,7 +287,7 @@ async fn stale_renewal_does_not_affect_the_successor(t: Test, mode: Mode) {
         "the claim has expired",
     )
     .await;
-    let start = BootInstant::now();
+    let start = now();
     let mut third =
         std::pin::pin!(must_acquire(&*c, t.short_request_with_mode(&key, conflicting_mode(mode))));
     let third = loop {
@@ -293,10 +298,13 @@ async fn stale_renewal_does_not_affect_the_successor(t: Test, mode: Mode) {
             break third;
         }
     };
-    assert!(!next.is_held(), "two holders");
-    let after = BootInstant::now().since(start);
-    let limit = t.short_ttl() + t.granularity() + SLACK + GRACE;
-    assert!(after <= limit, "a stale renewal extended the successor's claim to {after:?}");
+    assert_safe!(!next.is_held(), "two holders");
+    let after = now().since(start);
+    let limit = t.short_ttl() + t.granularity() + SLACK + Duration::from_secs(1);
+    assert!(
+        unstalled(after) <= limit,
+        "a stale renewal extended the successor's claim to {after:?}"
+    );
     release(&third).await;
 }
 
@@ -360,7 +368,7 @@ async fn linger_keeps_the_key_for_the_given_time(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.warm_client(t.short_ttl()).await);
     let mut contender = contend(&a, t.short_request(&key));
     expect_grant(&mut contender, Stage::First).await;
-    let (linger, start) = (t.short_ttl() * 2, BootInstant::now());
+    let (linger, start) = (t.short_ttl() * 2, now());
     let Some(outcome) = contender.linger(linger, REQUEST_TIMEOUT).await.expect("request failed")
     else {
         // This store's leases end with the process, so it does not support `linger`. `lockkit-core`
@@ -374,8 +382,8 @@ async fn linger_keeps_the_key_for_the_given_time(t: Test) {
     let limit = t.short_ttl() * 5 / 6 + t.granularity() + SLACK;
     let next =
         acquire_within(&*b, t.short_request(&key), limit, "the lingering claim expires").await;
-    let after = BootInstant::now().since(start);
-    assert!(after + Duration::from_millis(5) >= linger, "free after {after:?} of {linger:?}");
+    let after = now().since(start);
+    assert_safe!(after + Duration::from_millis(5) >= linger, "free after {after:?} of {linger:?}");
     assert_eq!(
         contender.linger(linger, REQUEST_TIMEOUT).await.expect("request failed"),
         Some(Released::NotFound)
@@ -418,9 +426,8 @@ async fn call_dropped_at_each_poll(t: Test, mode: Mode) {
         let why = format!("an attempt dropped after {polls} polls was not released");
         // A request that was in flight must not create the claim after the release.
         tokio::time::sleep(Duration::from_millis(10)).await;
-        let limit = Duration::from_secs(1);
-        let request = t.request_with_mode(&key, conflicting_mode(mode)).timeout(limit);
-        let next = b.acquire(request).await.unwrap_or_else(|e| panic!("{why}: {e}"));
+        let next = b.acquire(t.request_with_mode(&key, conflicting_mode(mode)).timeout(GRACE));
+        let next = next.await.unwrap_or_else(|e| panic!("{why}: {e}"));
         release(&next).await;
         if done {
             return;

@@ -6,8 +6,7 @@ use std::time::Duration;
 use lockkit_core::blocking::Lock;
 use lockkit_core::testing::{Fault, Op};
 use lockkit_core::{
-    BootInstant, Contender, DistributedLock, Error, Guard, LockExt, Mode, Renewal, Resumption,
-    Stage, Token,
+    Contender, DistributedLock, Error, Guard, LockExt, Mode, Renewal, Resumption, Stage, Token,
 };
 
 use super::cancel::{MAX_POLLS, assert_no_leftovers};
@@ -15,8 +14,8 @@ use super::extend::must_extend;
 use super::runtimes::on_a_thread;
 use crate::cases::case::{case_group, conflicting_mode};
 use crate::fixture::check::{
-    acquire_within, assert_busy, assert_free, eventually, expect_error, expect_lost, has_waited,
-    must_acquire, release, strictly_within, within,
+    acquire_within, assert_busy, assert_free, assert_safe, eventually, expect_error, expect_lost,
+    has_waited, must_acquire, release, strictly_within, within,
 };
 use crate::fixture::child::Instruction;
 use crate::fixture::contender::{
@@ -24,6 +23,7 @@ use crate::fixture::contender::{
 };
 use crate::fixture::context::{Client, SLACK, Test, WAIT_LIMIT, close};
 use crate::fixture::polls::poll_times;
+use crate::fixture::simulated::now;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "detach";
@@ -36,7 +36,7 @@ case_group! { "detach";
     cancelled_resume_leaves_no_claim [Detach];
     cancelled_detach_releases_the_lock [Detach];
     refusal_keeps_the_lock;
-    works_in_the_blocking_api [Detach] engine;
+    works_in_the_blocking_api [Detach];
 }
 
 /// A resume takes its `op_timeout` from the client. The default, a sixth of the ticket's TTL, is too
@@ -54,7 +54,7 @@ async fn must_resume<L: DistributedLock + ?Sized>(lock: &L, ticket: &str) -> Gua
 /// The claim passes through three clients. The last one also has a waiter for the key.
 async fn key_stays_held_during_the_hand_off(t: Test, mode: Mode) {
     let (key, rival, last) = (t.key("a"), t.faulty().await, t.faulty().await);
-    let clients: [Client; 3] = [t.client().await, t.client().await, last.clone()];
+    let clients: [Client; 3] = [t.client().await, t.client_with(PATIENT).await, last.clone()];
     let mut guard = must_acquire(&*clients[0], t.request_with_mode(&key, mode)).await;
     let (identity, conflicting) =
         ((guard.fence(), guard.key().clone(), mode), conflicting_mode(mode));
@@ -63,7 +63,7 @@ async fn key_stays_held_during_the_hand_off(t: Test, mode: Mode) {
         let acquire = client.acquire(t.request_with_mode(&key, conflicting));
         waiters.push(tokio::spawn(async move {
             let guard = acquire.await.expect("a waiter failed");
-            let granted = BootInstant::now();
+            let granted = now();
             release(&guard).await;
             (granted, guard.fence())
         }));
@@ -88,14 +88,17 @@ async fn key_stays_held_during_the_hand_off(t: Test, mode: Mode) {
         let holder = holder.expect("no holder was reported");
         assert_eq!((holder.fence, holder.mode, holder.holders), (guard.fence(), mode, 1));
     }
-    let released = BootInstant::now();
+    let released = now();
     release(&guard).await;
     for waiter in waiters {
         let what = "a waiter acquires after the resumed claim is released";
         let waited = within(t.max_wake_latency() * 2, what, waiter).await;
         let (granted, fence) = waited.expect("task panicked");
-        assert!(granted >= released, "a waiter acquired the key during the hand-off");
-        assert!(fence.is_none() || fence > guard.fence(), "{fence:?} was issued after {guard:?}");
+        assert_safe!(granted >= released, "a waiter acquired the key during the hand-off");
+        assert_safe!(
+            fence.is_none() || fence > guard.fence(),
+            "{fence:?} was issued after {guard:?}"
+        );
     }
 }
 
@@ -103,14 +106,17 @@ async fn stale_ticket_does_not_affect_a_later_holder(t: Test, mode: Mode) {
     let (key, a, b) = (t.key("a"), t.client_with(PATIENT).await, t.client().await);
     let conflicting = t.request_with_mode(&key, conflicting_mode(mode));
     let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode)).await;
-    let detached = BootInstant::now();
+    let detached = now();
     let ticket = must_detach(&guard).await;
     drop(guard);
     let limit = t.short_ttl() + t.granularity() + SLACK;
     let next = acquire_within(&*b, conflicting.clone(), limit, "an unused ticket expires").await;
-    let held = BootInstant::now().since(detached);
+    let held = now().since(detached);
     // Stores round expiries to milliseconds.
-    assert!(held + Duration::from_millis(2) >= t.short_ttl(), "the ticket lasted only {held:?}");
+    assert_safe!(
+        held + Duration::from_millis(2) >= t.short_ttl(),
+        "the ticket lasted only {held:?}"
+    );
     release(&next).await;
     expect_lost(a.resume(&ticket).await, "a resume of an expired claim");
     assert_free(&*b, conflicting.clone(), "a resume never creates a claim").await;
@@ -191,7 +197,7 @@ async fn concurrent_resumes_never_both_hold(t: Test) {
                 Err(error) => assert!(matches!(error, Error::Lost(_)), "{error:?}"),
             }
         }
-        assert!(holders.len() <= 1, "one ticket has several holders: {holders:?}");
+        assert_safe!(holders.len() <= 1, "one ticket has several holders: {holders:?}");
         // Concurrent resumes can split the instances of Redlock, so that none has a majority.
         assert!(!holders.is_empty() || t.capabilities().name == "redlock", "every resume failed");
         for holder in &holders {

@@ -1,10 +1,11 @@
 //! The event stream reports each occurrence exactly once.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockkit_core::testing::{Fault, Op};
 use lockkit_core::{DistributedLock, Event, EventKind, Events, LockExt, Which};
+use tokio::time::Instant;
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{

@@ -9,10 +9,11 @@ use lockkit_core::{LockExt, Mode};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    assert_busy, assert_free, must_acquire, must_try_acquire, release, within,
+    assert_busy, assert_free, assert_safe, must_acquire, must_try_acquire, release, within,
 };
 use crate::fixture::context::{Client, Test};
 use crate::fixture::nested::assert_times_out;
+use crate::fixture::simulated::now;
 use crate::fixture::timing::check_elapsed;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
@@ -31,16 +32,14 @@ case_group! { "exclusion";
 
 async fn free_key_is_granted(t: Test, mode: Mode) {
     let (key, client) = (t.key("a"), t.client().await);
+    let requested = now();
     let guard =
         must_try_acquire(&*client, t.request_with_mode(&key, mode), "the key was never held").await;
     assert!(guard.is_held() && guard.ensure_held().is_ok());
     assert_eq!((guard.key().as_str(), guard.mode()), (key.as_str(), mode));
     assert!(guard.remaining() <= t.normal_ttl(), "remaining() is more than the TTL");
-    assert!(
-        guard.remaining() > t.normal_ttl() / 2,
-        "remaining() of a new claim: {:?}",
-        guard.remaining()
-    );
+    let lease = guard.remaining() + now().since(requested);
+    assert!(lease > t.normal_ttl() / 2, "a new claim is valid for only {lease:?}");
     assert!(guard.loss().is_none());
     release(&guard).await;
     assert!(!guard.is_held() && guard.ensure_held().is_err() && guard.deadline().is_none());
@@ -77,7 +76,7 @@ struct RacyCounter {
 
 impl RacyCounter {
     async fn enter(&self, fence: Option<u64>) {
-        assert!(!self.inside.swap(true, Ordering::SeqCst), "two holders at the same time");
+        assert_safe!(!self.inside.swap(true, Ordering::SeqCst), "two holders at the same time");
         self.fences.lock().unwrap().extend(fence);
         let number = self.number.load(Ordering::SeqCst);
         tokio::time::sleep(Duration::from_micros(200)).await;
@@ -103,9 +102,12 @@ async fn counter_stays_exact_with_a_hundred_tasks(t: Test) {
     for task in tasks.collect::<Vec<_>>() {
         task.await.unwrap();
     }
-    assert!(counter.number.load(Ordering::SeqCst) == 300, "updates were lost");
+    assert_safe!(counter.number.load(Ordering::SeqCst) == 300, "updates were lost");
     let fences = counter.fences.lock().unwrap();
-    assert!(fences.is_sorted_by(|a, b| a < b), "fencing tokens do not increase in grant order");
+    assert_safe!(
+        fences.is_sorted_by(|a, b| a < b),
+        "fencing tokens do not increase in grant order"
+    );
 }
 
 async fn race_for_key(clients: &[Client], t: &Test, key: &str) -> usize {
@@ -125,22 +127,28 @@ async fn race_for_key(clients: &[Client], t: &Test, key: &str) -> usize {
 }
 
 async fn one_of_ten_gets_a_free_key(t: Test) {
-    let clients = t.clients(10).await;
+    let clients = t.warm_clients(10, t.long_ttl()).await;
     for round in 0..10 {
         let winners = race_for_key(&clients, &t, &t.key("a")).await;
-        assert!(winners <= 1, "round {round}: {winners} winners among ten concurrent attempts");
+        assert_safe!(
+            winners <= 1,
+            "round {round}: {winners} winners among ten concurrent attempts"
+        );
         assert_eq!(winners, 1, "round {round}: no winners among ten concurrent attempts");
     }
 }
 
 async fn one_of_ten_gets_an_expired_key(t: Test) {
-    let clients = t.clients(10).await;
+    let clients = t.warm_clients(10, t.long_ttl()).await;
     for round in 0..3 {
         let key = t.key("a");
         let expired = must_acquire(&*clients[0], t.short_request(&key).renew(false)).await;
         t.wait_for_expiry().await;
         let winners = race_for_key(&clients, &t, &key).await;
-        assert!(winners <= 1, "round {round}: {winners} winners among ten concurrent attempts");
+        assert_safe!(
+            winners <= 1,
+            "round {round}: {winners} winners among ten concurrent attempts"
+        );
         assert_eq!(winners, 1, "round {round}: no winners among ten concurrent attempts");
         drop(expired);
     }

@@ -2,17 +2,18 @@
 
 use std::time::Duration;
 
-use lockkit_core::{BootInstant, Error, LeaseKind, LockExt, Mode, Request};
+use lockkit_core::{Error, LeaseKind, LockExt, Mode, Request};
 
 use super::cancel::CLEANUP_LIMIT;
 use crate::cases::case::{case_group, conflicting_mode};
 use crate::fixture::check::{
-    assert_busy, assert_excludes, assert_free, expect_error, must_acquire, release, sleep_until,
-    timed, within,
+    assert_busy, assert_excludes, assert_free, assert_safe, expect_error, must_acquire, release,
+    sleep_until, timed, within,
 };
 use crate::fixture::child::{ChildRequest, Instruction};
 use crate::fixture::context::{OP_TIMEOUT, SLACK, Test, WAIT_LIMIT};
-use crate::fixture::timing::check_elapsed;
+use crate::fixture::simulated::now;
+use crate::fixture::timing::{check_elapsed, unstalled};
 use crate::util::parse_url;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
@@ -31,12 +32,12 @@ case_group! { "expiry";
 async fn unrenewed_claim_expires_after_its_ttl(t: Test, mode: Mode) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
     let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode).renew(false)).await;
-    let granted = BootInstant::now();
+    let granted = now();
     let rival = must_acquire(&*b, t.short_request_with_mode(&key, conflicting_mode(mode))).await;
-    let after = BootInstant::now().since(granted);
+    let after = now().since(granted);
     let limit = t.short_ttl() + t.granularity() + SLACK;
     check_elapsed(after, limit, "an unrenewed claim expires");
-    assert!(!guard.is_held(), "two holders");
+    assert_safe!(!guard.is_held(), "two holders");
     release(&rival).await;
 }
 
@@ -57,9 +58,12 @@ async fn no_takeover_before_the_deadline(t: Test) {
             }
             tokio::task::yield_now().await;
         };
-        let early = deadline.since(BootInstant::now());
-        assert!(early.is_zero(), "round {round}: the rival acquired {early:?} before the deadline");
-        assert!(!guard.is_held(), "round {round}: two holders");
+        let early = deadline.since(now());
+        assert_safe!(
+            early.is_zero(),
+            "round {round}: the rival acquired {early:?} before the deadline"
+        );
+        assert_safe!(!guard.is_held(), "round {round}: two holders");
         release(&rival).await;
     }
 }
@@ -68,17 +72,17 @@ async fn killed_holder_frees_the_key(t: Test, mode: Mode) {
     let (key, b, mut child) = (t.key("a"), t.warm_client(t.short_ttl()).await, t.child().await);
     let mut request = t.child_request(&key);
     request.mode = mode;
-    let requested = BootInstant::now();
+    let requested = now();
     child.acquire("a", request).await;
     child.kill().await;
-    let killed = BootInstant::now();
+    let killed = now();
     let rival = must_acquire(&*b, t.short_request_with_mode(&key, conflicting_mode(mode))).await;
-    let after = BootInstant::now().since(killed);
+    let after = now().since(killed);
     // A database notices a closed connection immediately and frees its locks.
     if t.capabilities().lease != LeaseKind::Connection {
-        let held = BootInstant::now().since(requested);
+        let held = now().since(requested);
         let minimum = t.lease_validity(t.short_ttl()) * 9 / 10;
-        assert!(held >= minimum, "the killed holder's lease ended after only {held:?}");
+        assert_safe!(held >= minimum, "the killed holder's lease ended after only {held:?}");
     }
     let limit = t.short_ttl() + t.granularity() + SLACK;
     check_elapsed(after, limit, "the claim of a killed holder expires");
@@ -104,7 +108,10 @@ async fn killed_holder_leaves_nothing_in_the_store(t: Test, mode: Mode) {
     t.wait_for_expiry().await;
     let (took, leftovers) = timed(t.subject().leftovers_after_sweep(&parse_url(t.url()))).await;
     assert!(leftovers.is_empty(), "a killed holder left data behind:\n{}", leftovers.join("\n"));
-    assert!(took < CLEANUP_LIMIT, "the data of a killed holder outlived its TTL by {took:?}");
+    assert!(
+        unstalled(took) < CLEANUP_LIMIT,
+        "the data of a killed holder outlived its TTL by {took:?}"
+    );
 }
 
 async fn killed_in_any_phase(t: Test) {
@@ -122,9 +129,9 @@ async fn killed_in_any_phase(t: Test) {
             tokio::time::sleep(first_renewal - Duration::from_millis(5)).await;
         }
         child.kill().await;
-        let killed = BootInstant::now();
+        let killed = now();
         let guard = must_acquire(&*client, t.short_request(&key)).await;
-        let after = BootInstant::now().since(killed);
+        let after = now().since(killed);
         let limit = t.short_ttl() + t.granularity() + SLACK;
         check_elapsed(
             after,
@@ -158,7 +165,7 @@ async fn ttl_of_the_holder_applies(t: Test) {
     let guard = must_acquire(&*a, t.short_request(&key).ttl(t.short_ttl() * 4).renew(false)).await;
     let deadline = guard.deadline().expect("the claim is not held");
     let rival = must_acquire(&*b, t.short_request(&key).ttl(t.short_ttl())).await;
-    assert!(BootInstant::now() >= deadline, "the waiter's shorter TTL ended the holder's claim");
+    assert_safe!(now() >= deadline, "the waiter's shorter TTL ended the holder's claim");
     release(&rival).await;
 }
 

@@ -10,7 +10,8 @@ use super::cancel::MAX_POLLS;
 use super::runtimes::on_a_thread;
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    assert_busy, assert_excludes, expect_error, expect_lost, in_time, must_acquire, release, within,
+    assert_busy, assert_excludes, assert_safe, expect_error, expect_lost, in_time, must_acquire,
+    release, within,
 };
 use crate::fixture::context::{SLACK, Test};
 use crate::fixture::polls::poll_times;
@@ -43,7 +44,7 @@ async fn outlives_the_original_ttl_and_still_expires(t: Test) {
     assert_excludes([&guard], &*b, t.request(&key), "the claim was extended").await;
     let limit = ttl + t.granularity() + t.max_wake_latency();
     let next = within(limit, "an extended claim expires", must_acquire(&*b, t.request(&key))).await;
-    assert!(!guard.is_held(), "two holders");
+    assert_safe!(!guard.is_held(), "two holders");
     let lost = expect_lost(guard.extend().await, "an extension after expiry");
     assert!(matches!(lost.reason, LossReason::Expired { .. }), "{lost:?}");
     assert_eq!(a.count(Op::Renew), renewals, "an extension started automatic renewal");
@@ -69,7 +70,7 @@ async fn fails_after_a_release_or_a_loss(t: Test) {
     assert!(b.force_release(guard.key(), Which::Whoever).await.expect("force_release failed"));
     let next = must_acquire(&*b, t.request(&key)).await;
     expect_lost(guard.extend().await, "an extension after a forced release");
-    assert!(!guard.is_held(), "two holders");
+    assert_safe!(!guard.is_held(), "two holders");
     must_extend(&next, "only a stale holder was extended").await;
     release(&next).await;
 }
@@ -103,6 +104,8 @@ async fn cancellation_or_failure_keeps_the_lock(t: Test) {
     // Let a cancelled extension finish, so that it cannot move the deadline below.
     must_extend(&guard, "earlier extensions were only cancelled").await;
     let deadline = guard.deadline();
+    // In simulated time, that renewal would otherwise also confirm the next extension.
+    tokio::time::sleep(Duration::from_millis(1)).await;
     a.every(Op::Renew, Fault::LoseAnswer);
     let error = expect_error(in_time(op_timeout, guard.extend()).await.1, "a lost response");
     assert!(matches!(error, Error::Unavailable(_)), "{error:?}");

@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use lockkit_core::testing::{Exchanged, Fault, Faulty, Op, Outcome};
-use lockkit_core::{BootInstant, DistributedLock, Error, Guard, LockExt, LossReason, Stage};
+use lockkit_core::{DistributedLock, Error, Guard, LockExt, LossReason, Stage};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    assert_excludes, eventually, expect_error, expect_lost, in_time, must_acquire, release,
-    sleep_until, timed, within,
+    assert_excludes, assert_safe, eventually, expect_error, expect_lost, in_time, must_acquire,
+    release, sleep_until, timed, within,
 };
 use crate::fixture::context::{SLACK, Test, WAIT_LIMIT};
+use crate::fixture::simulated::now;
 use crate::fixture::timing::check_elapsed;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
@@ -25,7 +26,7 @@ case_group! { "faults";
     slow_renewal_does_not_delay_others engine;
     no_renewal_after_the_release heavy engine;
     nothing_is_sent_for_a_lost_claim engine;
-    loss_during_suspend_is_detected_immediately engine;
+    loss_during_suspend_is_detected_immediately;
     permanent_error_is_returned_immediately engine;
     refused_renewal_is_retried_until_the_deadline engine;
     transient_error_is_returned_at_the_timeout engine;
@@ -67,9 +68,9 @@ async fn expect_loss_at_the_deadline(t: &Test, fault: Fault) -> LossReason {
     let waiting = tokio::spawn(rival.acquire(t.short_request(&key)));
     let lost =
         within(t.short_ttl() + SLACK, "the loss is reported at the deadline", guard.lost()).await;
-    let now = BootInstant::now();
-    assert!(now >= deadline, "lost {:?} before the deadline", deadline.since(now));
-    check_elapsed(now.since(deadline), SLACK, "lost() resolves at the deadline");
+    let at = now();
+    assert_safe!(at >= deadline, "lost {:?} before the deadline", deadline.since(at));
+    check_elapsed(at.since(deadline), SLACK, "lost() resolves at the deadline");
     expect_lost(guard.release().await, "the release after a loss");
     let next = within(t.short_ttl() * 2 + SLACK, "the rival acquires", waiting).await;
     release(&next.unwrap().expect("acquire failed")).await;
@@ -97,7 +98,7 @@ async fn lost_renewal_responses_cause_loss_at_the_deadline(t: Test) {
     let deadline = guard.deadline().expect("the claim is not held");
     let has_ended = || {
         let current = guard.deadline();
-        assert!(current <= Some(deadline), "an unacknowledged renewal moved the deadline");
+        assert_safe!(current <= Some(deadline), "an unacknowledged renewal moved the deadline");
         current.is_none()
     };
     tokio::join!(
@@ -126,9 +127,9 @@ async fn deadline_counts_from_acquire_send_time(t: Test) {
     let (key, client) = (t.key("a"), t.faulty().await);
     client.next(Op::Attempt(Stage::First), Fault::DelayAnswer(RESPONSE_DELAY));
     let guard = must_acquire(&*client, t.request(&key)).await;
-    let latest = BootInstant::now() + t.normal_ttl() - RESPONSE_DELAY;
+    let latest = now() + t.normal_ttl() - RESPONSE_DELAY;
     let deadline = guard.deadline().expect("the claim is not held");
-    assert!(
+    assert_safe!(
         deadline <= latest,
         "the deadline counts from the response: {:?} late",
         deadline.since(latest)
@@ -145,8 +146,8 @@ async fn deadline_counts_from_renewal_send_time(t: Test) {
     let before = guard.deadline().expect("the claim is not held");
     eventually(ttl, "a renewal moves the deadline", || guard.deadline() > Some(before)).await;
     let deadline = guard.deadline().expect("the claim is not held");
-    let late = deadline.since(BootInstant::now() + ttl - RESPONSE_DELAY);
-    assert!(late.is_zero(), "the deadline counts from the response: {late:?} late");
+    let late = deadline.since(now() + ttl - RESPONSE_DELAY);
+    assert_safe!(late.is_zero(), "the deadline counts from the response: {late:?} late");
     client.every(Op::Renew, Fault::None);
     release(&guard).await;
 }
@@ -239,7 +240,7 @@ async fn loss_during_suspend_is_detected_immediately(t: Test) {
     lock.suspend_for(ttl / 2);
     assert!(guard.is_held(), "lost after half of its TTL");
     lock.suspend_for(ttl);
-    assert!(!guard.is_held(), "still held after a suspend longer than the lease");
+    assert_safe!(!guard.is_held(), "still held after a suspend longer than the lease");
     assert!(guard.loss().is_some() && guard.remaining().is_zero());
     within(SLACK, "the loss is reported after a suspend", guard.lost()).await;
     expect_lost(guard.release().await, "the release after a suspend");
@@ -253,7 +254,7 @@ async fn permanent_error_is_returned_immediately(t: Test) {
     let refusal = expect_error(result, "an acquire without permission");
     assert!(matches!(refusal, Error::Permission(_)), "{refusal:?}");
     assert!(refusal.to_string().contains("injected"), "wrong cause: {refusal}");
-    assert!(took < Duration::from_secs(1), "the error was returned only after {took:?}");
+    check_elapsed(took, SLACK, "a permanent error is not retried");
     client.next(Op::Attempt(Stage::Try), Fault::Deny);
     let refusal = expect_error(
         client.try_acquire(t.short_request(&key)).await,
@@ -282,7 +283,7 @@ async fn transient_error_is_returned_at_the_timeout(t: Test) {
     let wait = Duration::from_millis(700);
     let (took, result) = in_time(wait, client.acquire(t.short_request(&key).timeout(wait))).await;
     let refusal = expect_error(result, "acquire on an unavailable store");
-    assert!(took >= wait, "stopped retrying after {took:?}, before the timeout");
+    assert_safe!(took >= wait, "stopped retrying after {took:?}, before the timeout");
     assert!(refusal.is_retryable(), "{refusal:?}");
     assert!(
         refusal.to_string().contains("injected"),

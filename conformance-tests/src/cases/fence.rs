@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use lockkit_core::{LockExt, Mode, Which};
 
 use crate::cases::case::case_group;
-use crate::fixture::check::{assert_busy, must_acquire, release, sleep_until};
+use crate::fixture::check::{assert_busy, assert_safe, must_acquire, release, sleep_until};
 use crate::fixture::context::{Client, Test, close};
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
@@ -32,7 +32,7 @@ impl TokenHistory {
     fn add(&mut self, fence: Option<u64>, after: &str) {
         let fence = fence.expect("the backend declares fencing but returned no token");
         let last = self.0.last().copied();
-        assert!(
+        assert_safe!(
             last.is_none_or(|last| fence > last),
             "the fencing token went from {last:?} to {fence} after {after}"
         );
@@ -181,6 +181,6 @@ async fn expired_holder_has_a_lower_token(t: Test) {
     let stale = must_acquire(&*a, t.short_request(&key).renew(false)).await;
     sleep_until(stale.deadline().expect("the claim is not held")).await;
     let next = must_acquire(&*b, t.short_request(&key)).await;
-    assert!(next.fence() > stale.fence(), "the successor's fencing token is not higher");
+    assert_safe!(next.fence() > stale.fence(), "the successor's fencing token is not higher");
     release(&next).await;
 }

@@ -1,13 +1,16 @@
 //! Forced release removes only the selected holder, which detects the loss within TTL/3.
 
-use lockkit_core::{BootInstant, Error, Guard, LockExt, LossReason, Mode, Token, Which};
+use lockkit_core::{Error, Guard, LockExt, LossReason, Mode, Token, Which};
 
 use crate::cases::case::{case_group, conflicting_mode};
 use crate::fixture::check::{
-    assert_excludes, assert_free, expect_lost, must_acquire, must_try_acquire, release, within,
+    assert_excludes, assert_free, assert_safe, expect_lost, must_acquire, must_try_acquire,
+    release, within,
 };
 use crate::fixture::context::{Client, SLACK, Test};
-use crate::fixture::timing::GRACE;
+use crate::fixture::simulated::now;
+use crate::fixture::timing::unstalled;
+use std::time::Duration;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "forced";
@@ -133,13 +136,16 @@ async fn stale_renewal_does_not_affect_the_successor(t: Test, mode: Mode) {
     force(&b, &guard, Which::Whoever).await;
     let request = t.short_request_with_mode(&key, conflicting_mode(mode)).renew(false);
     let next = must_try_acquire(&*b, request, "the key was force-released").await;
-    let start = BootInstant::now();
+    let start = now();
     assert_loss_reported(&t, &guard).await;
     let third = must_acquire(&*c, t.short_request_with_mode(&key, conflicting_mode(mode))).await;
-    let after = BootInstant::now().since(start);
-    let limit = t.short_ttl() + t.granularity() + SLACK + GRACE;
-    assert!(after <= limit, "a stale holder renewed its successor's claim: free after {after:?}");
-    assert!(!next.is_held());
+    let after = now().since(start);
+    let limit = t.short_ttl() + t.granularity() + SLACK + Duration::from_secs(1);
+    assert!(
+        unstalled(after) <= limit,
+        "a stale holder renewed its successor's claim: free after {after:?}"
+    );
+    assert_safe!(!next.is_held(), "two holders");
     release(&third).await;
 }
 
@@ -158,7 +164,7 @@ async fn loss_is_final_after_reacquiring(t: Test) {
     assert_loss_reported(&t, &guard).await;
     let again = must_acquire(&*a, t.short_request(&key)).await;
     tokio::time::sleep(t.short_ttl()).await;
-    assert!(!guard.is_held() && guard.loss().is_some(), "a lost guard became held again");
+    assert_safe!(!guard.is_held() && guard.loss().is_some(), "a lost guard became held again");
     within(SLACK, "lost() resolves again", guard.lost()).await;
     expect_lost(guard.release().await, "the release after a loss");
     assert!(again.is_held(), "releasing a lost guard ended the next claim");

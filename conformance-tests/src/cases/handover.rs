@@ -2,10 +2,11 @@
 //! and the order in which waiters acquire.
 
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockkit_core::testing::{Exchanged, Faulty, Op, Outcome};
 use lockkit_core::{DistributedLock, LockExt, Stage};
+use tokio::time::Instant;
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{eventually, must_acquire, release, within};

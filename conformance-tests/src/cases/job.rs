@@ -26,9 +26,9 @@ case_group! { "job";
     killed_run_is_retried_and_success_outlives_the_process [Watermarks Processes];
     records_do_not_accumulate [Watermarks];
     periods_do_not_drift [Watermarks] engine;
-    tolerates_clock_skew [Watermarks Processes] engine faketime;
+    tolerates_clock_skew [Watermarks Processes] faketime;
     invalid_requests_are_rejected [Watermarks] engine;
-    works_in_the_blocking_api [Watermarks] engine;
+    works_in_the_blocking_api [Watermarks];
 }
 
 /// A period that outlasts the case. One minute is one percent of it.

@@ -8,7 +8,7 @@ use lockkit_core::{Capability, Error, Key, LockExt, Mode};
 
 use super::cancel::{MAX_POLLS, assert_no_leftovers};
 use crate::cases::case::case_group;
-use crate::fixture::check::{assert_excludes, must_acquire, release, within};
+use crate::fixture::check::{assert_excludes, assert_safe, must_acquire, release, within};
 use crate::fixture::child::Instruction;
 use crate::fixture::context::{MAX_POLL_INTERVAL, SLACK, Test, WAIT_LIMIT};
 use crate::fixture::critical_section::CriticalSection;
@@ -121,7 +121,7 @@ async fn paused_leader_stops_its_work_and_campaigns_again(t: Test) {
     release(&next).await;
     let again = child.wait_for("a", "leading", WAIT_LIMIT).await;
     if t.capabilities().has(Capability::Fenced) {
-        assert!(
+        assert_safe!(
             first.fence() < next.fence() && next.fence() < again.fence(),
             "fencing tokens do not increase across terms"
         );

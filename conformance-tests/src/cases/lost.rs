@@ -1,15 +1,19 @@
 //! The loss of a lock is reported before another client can acquire it, and is permanent.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use lockkit_core::{BootInstant, Interrupted, LossReason};
+use lockkit_core::{Interrupted, LossReason};
+use tokio::time::Instant;
 
 use crate::cases::case::case_group;
-use crate::fixture::check::{expect_lost, must_acquire, release, sleep_until, timed, within};
+use crate::fixture::check::{
+    assert_safe, expect_lost, must_acquire, release, sleep_until, timed, within,
+};
 use crate::fixture::context::{SLACK, Test};
 use crate::fixture::polls::poll_times;
-use crate::fixture::timing::check_elapsed;
+use crate::fixture::simulated::now;
+use crate::fixture::timing::{check_elapsed, unstalled};
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "lost";
@@ -19,13 +23,13 @@ case_group! { "lost";
     pending_after_a_release engine;
     lost_guard_can_be_dropped [Expires] engine;
     run_stops_the_work [Expires] engine;
-    run_returns_output_and_loss [Expires] engine;
+    run_returns_output_and_loss [Expires];
     run_returns_the_output engine;
     run_leaves_the_key_held_when_cancelled engine;
     expiring_resolves_before_the_loss [Expires] engine;
     expiring_is_pending_while_renewed;
     expiring_is_pending_after_a_release engine;
-    status_checks_are_local engine;
+    status_checks_are_local;
 }
 
 async fn reported_before_a_rival_acquires(t: Test) {
@@ -37,22 +41,22 @@ async fn reported_before_a_rival_acquires(t: Test) {
         let (lost, unpolled) = (guard.lost(), guard.lost());
         let woken = tokio::spawn(async move {
             lost.await;
-            BootInstant::now()
+            now()
         });
         let rival = must_acquire(&*b, t.short_request(&key)).await;
-        let acquired = BootInstant::now();
+        let acquired = now();
         let reported = poll_times(unpolled, 1).await.cancel().is_some();
-        assert!(reported, "round {round}: lost() is pending although a rival holds the key");
-        assert!(!guard.is_held(), "round {round}: two holders");
+        assert_safe!(reported, "round {round}: lost() is pending although a rival holds the key");
+        assert_safe!(!guard.is_held(), "round {round}: two holders");
         // The scheduler may delay a woken task, but only briefly.
-        let late = woken.await.unwrap().since(acquired);
+        let late = unstalled(woken.await.unwrap().since(acquired));
         assert!(late < SLACK / 2, "round {round}: lost() woke its task {late:?} after the rival");
         least_late = least_late.min(late);
         release(&rival).await;
     }
     // The deadline is only a few milliseconds before the expiry, so the scheduler can reverse the
     // order in one round. A late notification reverses it in all of them.
-    check_elapsed(least_late, Duration::ZERO, "a task that awaits lost() runs before the rival");
+    assert!(least_late.is_zero(), "a task that awaits lost() runs before the rival");
 }
 
 async fn final_and_detected_locally(t: Test) {
@@ -163,8 +167,8 @@ async fn expiring_resolves_before_the_loss(t: Test) {
     let (lead_time, deadline) =
         (t.lease_validity(t.short_ttl()) * 3 / 4, guard.deadline().expect("the claim is not held"));
     within(t.short_ttl(), "expiring() resolves", guard.expiring(lead_time)).await;
-    let early = (deadline - lead_time).since(BootInstant::now());
-    assert!(early.is_zero(), "expiring() resolved {early:?} early");
+    let early = (deadline - lead_time).since(now());
+    assert_safe!(early.is_zero(), "expiring() resolved {early:?} early");
     assert!(guard.is_held(), "expiring() resolved at the loss, not {lead_time:?} earlier");
     guard.lost().await;
     within(SLACK, "expiring() resolves after a loss", guard.expiring(lead_time)).await;
@@ -208,10 +212,7 @@ async fn status_checks_are_local(t: Test) {
         .collect();
     for task in tasks {
         let took = timed(task).await.1.unwrap();
-        assert!(
-            took < Duration::from_millis(500),
-            "1000 status checks took {took:?}, but each should only read the clock"
-        );
+        check_elapsed(took, Duration::from_millis(500), "1000 status checks only read the clock");
     }
     release(&guard).await;
 }

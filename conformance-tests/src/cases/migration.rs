@@ -3,7 +3,9 @@
 use lockkit_core::{Error, Key, LockExt, Which};
 
 use crate::cases::case::case_group;
-use crate::fixture::check::{expect_error, expect_not_acquired, must_acquire, release};
+use crate::fixture::check::{
+    assert_safe, expect_error, expect_not_acquired, must_acquire, release,
+};
 use crate::fixture::context::{Client, Test};
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
@@ -82,7 +84,7 @@ async fn the_offset_is_added_to_grants(t: Test) {
         stored.push(guard.fence().and_then(|fence| fence.checked_sub(offset)));
         release(&guard).await;
     }
-    assert!(
+    assert_safe!(
         stored[0].is_some() && stored.is_sorted_by(|a, b| a < b),
         "without offsets: {stored:?}"
     );

@@ -9,8 +9,8 @@ use lockkit_core::{Error, Guards, LockExt, LossReason, Mode, all};
 use super::cancel::{MAX_POLLS, assert_no_leftovers};
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    acquire_within, assert_busy, assert_excludes, assert_free, expect_error, expect_lost,
-    must_acquire, release, timed, within,
+    acquire_within, assert_busy, assert_excludes, assert_free, assert_safe, expect_error,
+    expect_lost, must_acquire, release, timed, within,
 };
 use crate::fixture::child::Instruction;
 use crate::fixture::context::{Client, SLACK, Test, WAIT_LIMIT, close};
@@ -101,7 +101,7 @@ async fn one_timeout_covers_all_keys(t: Test) {
     };
     let ((took, refusal), ()) = tokio::join!(timed(wait), release_later);
     expect_error(refusal, "acquiring two keys while the second is busy");
-    assert!(took >= timeout, "gave up after {took:?} of {timeout:?}");
+    assert_safe!(took >= timeout, "gave up after {took:?} of {timeout:?}");
     check_elapsed(took, timeout + SLACK, "one timeout covers all keys");
     release(&two).await;
 }

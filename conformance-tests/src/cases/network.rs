@@ -6,7 +6,7 @@ use lockkit_core::LockExt;
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    acquire_within, eventually, expect_error, in_time, must_acquire, release, within,
+    acquire_within, assert_safe, eventually, expect_error, in_time, must_acquire, release, within,
 };
 use crate::fixture::context::{SLACK, Test, WAIT_LIMIT, close};
 
@@ -23,7 +23,7 @@ async fn partitioned_holder_detects_loss_before_a_rival_acquires(t: Test) {
     let limit = t.short_ttl() + t.granularity() + SLACK;
     let rival = async {
         let next = other.acquire(t.short_request(&key)).await.expect("acquire failed");
-        assert!(!guard.is_held(), "two holders: the partitioned guard is still held");
+        assert_safe!(!guard.is_held(), "two holders: the partitioned guard is still held");
         next
     };
     let (_, next) = tokio::join!(

@@ -5,10 +5,11 @@ use std::time::Duration;
 use lockkit_core::{BootInstant, LeaseKind, LockExt, LossReason, Request};
 
 use crate::cases::case::case_group;
-use crate::fixture::check::{expect_lost, sleep_until, timed, within};
+use crate::fixture::check::{assert_safe, expect_lost, sleep_until, timed, within};
 use crate::fixture::child::Instruction;
 use crate::fixture::context::{Client, NORMAL_TTL, OP_TIMEOUT, SLACK, Test, WAIT_LIMIT};
 use crate::fixture::critical_section::CriticalSection;
+use crate::fixture::simulated::now;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "once";
@@ -34,15 +35,6 @@ fn takeover_slack(t: &Test) -> Duration {
     SLACK.saturating_sub(t.granularity())
 }
 
-/// Connects `n` instances in advance, so that opening a connection does not make one of them late.
-async fn warm_clients(t: &Test, n: usize) -> Vec<Client> {
-    let mut clients = Vec::new();
-    for _ in 0..n {
-        clients.push(t.warm_client(NORMAL_TTL).await);
-    }
-    clients
-}
-
 /// Returns the `Request` for a job. `once` derives the options not set here from the period.
 fn job_request(key: &str) -> Request {
     Request::new(key).ttl(NORMAL_TTL).op_timeout(OP_TIMEOUT)
@@ -50,13 +42,14 @@ fn job_request(key: &str) -> Request {
 
 async fn one_instance_runs_it(t: Test) {
     let (key, half_period) = (t.key("a"), half_period(&t));
-    let instances = warm_clients(&t, 5).await.into_iter().zip(0..).map(|(client, index)| {
-        let request = job_request(&key);
-        tokio::spawn(async move {
-            tokio::time::sleep(Duration::from_millis(10) * index).await;
-            client.once(request, half_period * 2, |_guard| async {}).await
-        })
-    });
+    let instances =
+        t.warm_clients(5, NORMAL_TTL).await.into_iter().zip(0..).map(|(client, index)| {
+            let request = job_request(&key);
+            tokio::spawn(async move {
+                tokio::time::sleep(Duration::from_millis(10) * index).await;
+                client.once(request, half_period * 2, |_guard| async {}).await
+            })
+        });
     let mut ran = 0;
     for instance in instances.collect::<Vec<_>>() {
         let outcome = instance.await.expect("task panicked").expect("once() failed");
@@ -66,10 +59,11 @@ async fn one_instance_runs_it(t: Test) {
 }
 
 async fn clocks_may_differ_by_less_than_half_a_period(t: Test) {
-    let (key, half_period, clients) = (t.key("a"), half_period(&t), warm_clients(&t, 3).await);
+    let (key, half_period, clients) =
+        (t.key("a"), half_period(&t), t.warm_clients(3, NORMAL_TTL).await);
     let run =
         |index: usize| clients[index].once(job_request(&key), half_period * 2, |_guard| async {});
-    let mut start = BootInstant::now();
+    let mut start = now();
     assert!(run(0).await.expect("once() failed").is_some());
     assert!(
         run(1).await.expect("once() failed").is_none(),
@@ -79,12 +73,12 @@ async fn clocks_may_differ_by_less_than_half_a_period(t: Test) {
     if run(1).await.expect("once() failed").is_some() {
         // This is correct only if a delay made the instance late by half of the period. Stores
         // round expiries to milliseconds.
-        let late = BootInstant::now().since(start);
-        assert!(
+        let late = now().since(start);
+        assert_safe!(
             late + Duration::from_millis(2) >= half_period,
             "an instance late by only {late:?} repeated the job"
         );
-        start = BootInstant::now();
+        start = now();
     }
     sleep_until(start + half_period * 2 - t.short_ttl() / 2).await;
     assert!(
@@ -107,7 +101,7 @@ async fn waiter_does_not_repeat_the_job(t: Test) {
         let request = job_request(&key).timeout(timeout);
         let (took, outcome) = timed(clients[1].once(request, half_period * 2, job)).await;
         assert!(outcome.expect("once() failed").is_none(), "the waiter repeated the job");
-        assert!(took >= timeout, "waited only {took:?} of {timeout:?}");
+        assert_safe!(took >= timeout, "waited only {took:?} of {timeout:?}");
     };
     let (first, ()) = tokio::join!(first, second);
     assert!(first.expect("once() failed").is_some());
@@ -144,7 +138,10 @@ async fn hanging_job_ends_with_its_period(t: Test) {
     let (took, outcome) = timed(within(period + SLACK, "the hanging job is stopped", job)).await;
     let lost = expect_lost(outcome, "a job that hangs");
     assert!(matches!(lost.reason, LossReason::MaxHold), "{lost:?}");
-    assert!(took + Duration::from_millis(50) >= period, "stopped after {took:?} of {period:?}");
+    assert_safe!(
+        took + Duration::from_millis(50) >= period,
+        "stopped after {took:?} of {period:?}"
+    );
 }
 
 /// A job that has started counts for its period however it ends, because it may be partly done.
@@ -158,9 +155,10 @@ async fn assert_period_is_used(t: &Test, key: &str, start: BootInstant, others: 
 }
 
 async fn cancelled_job_counts_for_its_period(t: Test) {
-    let (key, half_period, clients) = (t.key("a"), half_period(&t), warm_clients(&t, 3).await);
+    let (key, half_period, clients) =
+        (t.key("a"), half_period(&t), t.warm_clients(3, NORMAL_TTL).await);
     let (sender, started) = tokio::sync::oneshot::channel();
-    let start = BootInstant::now();
+    let start = now();
     tokio::select! {
         ended = clients[0].once(job_request(&key), half_period * 2, |_guard| async {
             let _ = sender.send(());
@@ -172,9 +170,10 @@ async fn cancelled_job_counts_for_its_period(t: Test) {
 }
 
 async fn panicked_job_counts_for_its_period(t: Test) {
-    let (key, half_period, clients) = (t.key("a"), half_period(&t), warm_clients(&t, 3).await);
+    let (key, half_period, clients) =
+        (t.key("a"), half_period(&t), t.warm_clients(3, NORMAL_TTL).await);
     let (client, request) = (Client::clone(&clients[0]), job_request(&key));
-    let start = BootInstant::now();
+    let start = now();
     let job = tokio::spawn(async move {
         client
             .once(request, half_period * 2, |_guard| async { panic!("deliberate panic") })

@@ -7,10 +7,11 @@ use lockkit_core::{BootInstant, Error, Guard, LockExt, LossReason, Mode};
 
 use crate::cases::case::{case_group, conflicting_mode};
 use crate::fixture::check::{
-    acquire_within, assert_busy, expect_error, expect_lost, expect_not_acquired, must_acquire,
-    poll_until_free, release, timed, within,
+    acquire_within, assert_busy, assert_safe, expect_error, expect_lost, expect_not_acquired,
+    must_acquire, poll_until_free, release, timed, within,
 };
 use crate::fixture::context::{SLACK, Test};
+use crate::fixture::simulated::now;
 use crate::fixture::timing::check_elapsed;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
@@ -32,14 +33,14 @@ case_group! { "options";
 async fn max_hold_ends_the_claim(t: Test, mode: Mode) {
     let (key, a, b) = (t.key("a"), t.warm_client(t.short_ttl()).await, t.client().await);
     let max_hold = t.short_ttl() * 2;
-    let requested = BootInstant::now();
+    let requested = now();
     let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode).max_hold(max_hold)).await;
     tokio::time::sleep(t.short_ttl() * 7 / 6).await;
     assert!(guard.is_held(), "lost before max_hold: {:?}", guard.loss());
     let lost = within(t.short_ttl() + SLACK, "max_hold ends the claim", guard.lost()).await;
-    let held = BootInstant::now().since(requested);
+    let held = now().since(requested);
     check_elapsed(held, max_hold + SLACK, "max_hold ends the claim");
-    assert!(held >= max_hold, "held only {held:?} of {max_hold:?}");
+    assert_safe!(held >= max_hold, "held only {held:?} of {max_hold:?}");
     assert!(matches!(lost.reason, LossReason::MaxHold), "{lost:?}");
     expect_lost(guard.release().await, "the release after max_hold");
     let limit = t.short_ttl() + t.granularity() + t.max_wake_latency();
@@ -74,9 +75,12 @@ async fn assert_held_for_min_hold(
         "the key is free after min_hold",
     )
     .await;
-    let held = BootInstant::now().since(requested);
+    let held = now().since(requested);
     // Stores round expiries to milliseconds.
-    assert!(held + Duration::from_millis(2) >= min_hold, "kept {held:?}, min_hold is {min_hold:?}");
+    assert_safe!(
+        held + Duration::from_millis(2) >= min_hold,
+        "kept {held:?}, min_hold is {min_hold:?}"
+    );
     check_elapsed(held, limit, "the key is free after min_hold");
     release(&next).await;
 }
@@ -84,7 +88,7 @@ async fn assert_held_for_min_hold(
 async fn min_hold_outlasts_the_release(t: Test, mode: Mode) {
     let (key, a) = (t.key("a"), t.warm_client(t.short_ttl()).await);
     let min_hold = t.short_ttl() * 2 / 3;
-    let requested = BootInstant::now();
+    let requested = now();
     let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode).min_hold(min_hold)).await;
     let (took, result) = timed(guard.release()).await;
     result.expect("a release before min_hold failed");
@@ -95,7 +99,7 @@ async fn min_hold_outlasts_the_release(t: Test, mode: Mode) {
 
 async fn min_hold_outlasts_the_drop(t: Test) {
     let (key, a) = (t.key("a"), t.warm_client(t.short_ttl()).await);
-    let requested = BootInstant::now();
+    let requested = now();
     let guard = must_acquire(&*a, t.short_request(&key).min_hold(t.short_ttl())).await;
     drop(guard);
     assert_held_for_min_hold(&t, &key, Mode::Exclusive, requested, t.short_ttl()).await;
@@ -105,7 +109,7 @@ async fn min_hold_outlasts_the_process(t: Test) {
     let (key, mut child) = (t.key("a"), t.child().await);
     let mut request = t.child_request(&key);
     request.min_hold = t.short_ttl() * 2;
-    let requested = BootInstant::now();
+    let requested = now();
     child.acquire("a", request).await;
     assert_eq!(child.release("a").await.detail, "ok");
     child.exit().await;
@@ -114,7 +118,7 @@ async fn min_hold_outlasts_the_process(t: Test) {
 
 async fn min_hold_longer_than_the_ttl(t: Test) {
     let (key, a) = (t.key("a"), t.warm_client(t.short_ttl()).await);
-    let requested = BootInstant::now();
+    let requested = now();
     let guard = must_acquire(&*a, t.short_request(&key).min_hold(t.short_ttl() * 3)).await;
     release(&guard).await;
     assert_held_for_min_hold(&t, &key, Mode::Exclusive, requested, t.short_ttl() * 3).await;

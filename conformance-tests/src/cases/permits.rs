@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use lockkit_core::{BootInstant, Error, LockExt, Mode, Request};
+use lockkit_core::{Error, LockExt, Mode, Request};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    assert_busy, assert_excludes, assert_free, expect_error, must_acquire, must_try_acquire,
-    release, timed, within,
+    assert_busy, assert_excludes, assert_free, assert_safe, expect_error, must_acquire,
+    must_try_acquire, release, timed, within,
 };
 use crate::fixture::context::{SLACK, Test};
+use crate::fixture::simulated::now;
 use crate::fixture::timing::check_elapsed;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
@@ -64,7 +65,7 @@ async fn concurrency_reaches_but_never_exceeds_the_limit(t: Test) {
                 for _ in 0..3 {
                     let permit = must_acquire(&*client, request.clone()).await;
                     let holder_count = holders.fetch_add(1, Ordering::SeqCst) + 1;
-                    assert!(holder_count <= 3, "{holder_count} holders of 3 permits");
+                    assert_safe!(holder_count <= 3, "{holder_count} holders of 3 permits");
                     // Hold the permit for longer until three concurrent holders have been observed.
                     // Otherwise a slow store might never reach the limit.
                     let all_used =
@@ -118,10 +119,10 @@ async fn unrenewed_permit_expires(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
     let request = || t.short_request(&key).permit(limit(2));
     let unrenewed = must_acquire(&*a, request().renew(false)).await;
-    let start = BootInstant::now();
+    let start = now();
     let renewed = must_acquire(&*a, request()).await;
     let next = must_acquire(&*b, request()).await;
-    let after = BootInstant::now().since(start);
+    let after = now().since(start);
     check_elapsed(after, t.short_ttl() + t.granularity() + SLACK, "an unrenewed permit expires");
     assert!(!unrenewed.is_held() && renewed.is_held());
     assert_excludes([&renewed, &next], &*a, request(), "both permits are held").await;

@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use lockkit_core::{BootInstant, Capability, Guard, LockExt};
+use lockkit_core::{Capability, Guard, LockExt};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    assert_excludes, expect_not_acquired, must_acquire, must_try_acquire, release, within,
+    assert_excludes, assert_safe, expect_not_acquired, must_acquire, must_try_acquire, release,
+    within,
 };
 use crate::fixture::child::{Child, ChildRequest, Instruction};
 use crate::fixture::context::{SLACK, Test, WAIT_LIMIT};
+use crate::fixture::simulated::now;
 use crate::fixture::timing::check_elapsed;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
@@ -65,7 +67,7 @@ async fn counter_stays_exact(t: Test) {
     let number = std::fs::read_to_string(&file).expect("failed to read the counter");
     // Every release succeeded, so each increment ran entirely under the lock.
     let expected = (4 * 2 * 6).to_string();
-    assert!(number == expected, "updates were lost: {number} of {expected}");
+    assert_safe!(number == expected, "updates were lost: {number} of {expected}");
 }
 
 /// All processes race to initialize an unused store.
@@ -89,7 +91,7 @@ async fn concurrent_first_use(t: Test) {
         }
         let number =
             std::fs::read_to_string(t.file("counter")).expect("failed to read the counter");
-        assert!(number == "8", "updates were lost: {number} of 8");
+        assert_safe!(number == "8", "updates were lost: {number} of 8");
     }
 }
 
@@ -123,7 +125,10 @@ async fn client_clock_skew_has_no_effect(t: Test) {
     let next = within(limit, "a killed holder's claim expires by the store's clock", next).await;
     let next = next.expect("acquire failed");
     if t.capabilities().has(Capability::Fenced) {
-        assert!(next.fence() > before.fence(), "the fencing token depends on the client's clock");
+        assert_safe!(
+            next.fence() > before.fence(),
+            "the fencing token depends on the client's clock"
+        );
     }
     release(&next).await;
 }
@@ -159,7 +164,7 @@ async fn client_clock_steps_do_not_affect_a_holder(t: Test) {
 async fn paused_holder_loses_the_key(t: Test) {
     let (mut child, _, guard) = take_over_from_paused(&t, &t.key("a")).await;
     child.resume();
-    assert!(!child.is_held("a").await, "two holders: the resumed child's guard is still held");
+    assert_safe!(!child.is_held("a").await, "two holders: the resumed child's guard is still held");
     release(&guard).await;
 }
 
@@ -169,9 +174,9 @@ async fn take_over_from_paused(t: &Test, key: &str) -> (Child, u64, Guard) {
     let (client, mut child) = (t.client().await, t.child().await);
     let granted = child.acquire("a", t.child_request(key)).await;
     child.pause().await;
-    let paused = BootInstant::now();
+    let paused = now();
     let guard = must_acquire(&*client, t.short_request(key)).await;
-    let after = BootInstant::now().since(paused);
+    let after = now().since(paused);
     let limit = t.short_ttl() + t.granularity() + SLACK;
     check_elapsed(after, limit, "the claim of a paused holder expires");
     (child, granted.fence().unwrap_or(0), guard)
@@ -182,8 +187,8 @@ async fn paused_holder_detects_loss_without_affecting_the_successor(t: Test) {
     let (mut child, _, guard) = take_over_from_paused(&t, &key).await;
     tokio::time::sleep(t.short_ttl()).await;
     child.resume();
-    let resumed = BootInstant::now();
-    assert!(!child.is_held("a").await, "two holders: the resumed child's guard is still held");
+    let resumed = now();
+    assert_safe!(!child.is_held("a").await, "two holders: the resumed child's guard is still held");
     let lost = child.wait_for("a", "lost", SLACK * 2).await;
     assert_eq!(lost.detail, "expired");
     let late = lost.at.since(resumed);
@@ -219,7 +224,7 @@ async fn paused_holder_is_fenced_off(t: Test) {
         "the holder's write was refused"
     );
     child.resume();
-    assert!(!resource.write(stale), "the stale holder's write was accepted");
+    assert_safe!(!resource.write(stale), "the stale holder's write was accepted");
     release(&guard).await;
 }
 
@@ -230,9 +235,9 @@ async fn paused_waiter_does_not_block_others(t: Test) {
     tokio::time::sleep(Duration::from_millis(200)).await;
     child.pause().await;
     release(&guard).await;
-    let start = BootInstant::now();
+    let start = now();
     let next = must_acquire(&*b, t.short_request(&key)).await;
-    let after = BootInstant::now().since(start);
+    let after = now().since(start);
     let limit = t.short_ttl() + t.granularity() + t.max_wake_latency();
     check_elapsed(after, limit, "a paused waiter loses its queue position");
     release(&next).await;

@@ -7,10 +7,11 @@ use lockkit_core::testing::Op;
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    assert_busy, assert_excludes, assert_free, expect_lost, must_acquire, must_try_acquire,
-    release, sleep_until, timed, within,
+    assert_busy, assert_excludes, assert_free, assert_safe, expect_lost, must_acquire,
+    must_try_acquire, release, sleep_until, timed, within,
 };
 use crate::fixture::context::{SLACK, Test};
+use crate::fixture::timing::check_elapsed;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "reentry";
@@ -128,8 +129,9 @@ async fn free_after_the_last_release_in_any_order(t: Test) {
 async fn concurrent_acquires_of_one_owner_share_one_claim(t: Test) {
     let (key, client, other) = (t.key("a"), t.client().await, t.client().await);
     for _ in 0..5 {
-        let tasks: Vec<_> =
-            (0..10).map(|_| tokio::spawn(client.acquire(t.request(&key).owner("job-7")))).collect();
+        let tasks: Vec<_> = (0..10)
+            .map(|_| tokio::spawn(client.acquire(t.request(&key).ttl(t.long_ttl()).owner("job-7"))))
+            .collect();
         let mut guards = Vec::new();
         for task in tasks {
             let guard =
@@ -162,7 +164,7 @@ async fn lost_claim_is_not_reentered(t: Test) {
     let first = must_acquire(&*client, request().renew(false)).await;
     let second = must_acquire(&*client, request()).await;
     sleep_until(first.deadline().expect("the claim is not held")).await;
-    assert!(!second.is_held(), "the second guard outlives the claim");
+    assert_safe!(!second.is_held(), "the second guard outlives the claim");
     let rival = must_acquire(&*other, t.short_request(&key)).await;
     assert_excludes([&rival], &*client, request(), "the owner lost the key to a rival").await;
     release(&rival).await;
@@ -192,10 +194,10 @@ async fn writer_reenters_as_a_reader(t: Test) {
 async fn reader_cannot_upgrade(t: Test) {
     let (key, client) = (t.key("a"), t.client().await);
     let reader = must_acquire(&*client, t.request(&key).owner("job-7").shared()).await;
-    let writer = t.request(&key).owner("job-7").timeout(Duration::from_secs(5));
+    let writer = t.request(&key).owner("job-7");
     let (took, result) = timed(client.acquire(writer)).await;
     assert!(result.is_err(), "a reader became a writer");
-    assert!(took < Duration::from_secs(1), "the owner waited {took:?} for its own claim");
+    check_elapsed(took, Duration::from_secs(1), "the owner does not wait for its own claim");
     assert!(reader.is_held());
     release(&reader).await;
 }

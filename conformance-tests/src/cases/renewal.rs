@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use lockkit_core::{BootInstant, LockExt, LossReason, Mode};
+use lockkit_core::{LockExt, LossReason, Mode};
 
 use crate::cases::case::{case_group, conflicting_mode};
 use crate::fixture::check::{
-    assert_excludes, check_remaining, expect_lost, must_acquire, release, sleep_until, within,
+    assert_excludes, assert_safe, assert_valid_for, expect_lost, must_acquire, release,
+    sleep_until, within,
 };
 use crate::fixture::context::{SLACK, Test};
+use crate::fixture::simulated::now;
 use crate::fixture::timing::check_elapsed;
 
 case_group! { "renewal";
@@ -22,8 +24,8 @@ case_group! { "renewal";
 async fn held_for_five_ttls(t: Test, mode: Mode) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
     let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode)).await;
-    let end = BootInstant::now() + t.short_ttl() * 5;
-    while BootInstant::now() < end {
+    let end = now() + t.short_ttl() * 5;
+    while now() < end {
         tokio::time::sleep(t.short_ttl() / 4).await;
         assert!(guard.is_held(), "lost although it was renewed: {:?}", guard.loss());
         assert_excludes(
@@ -42,9 +44,9 @@ async fn disabled_renewal_causes_loss_at_the_deadline(t: Test, mode: Mode) {
     let guard = must_acquire(&*a, t.short_request_with_mode(&key, mode).renew(false)).await;
     let deadline = guard.deadline().expect("the claim is not held");
     let lost = within(t.short_ttl() + SLACK, "lost() resolves without renewal", guard.lost()).await;
-    let now = BootInstant::now();
-    assert!(now >= deadline, "lost {:?} before the deadline", deadline.since(now));
-    check_elapsed(now.since(deadline), SLACK, "lost() resolves at the deadline");
+    let at = now();
+    assert_safe!(at >= deadline, "lost {:?} before the deadline", deadline.since(at));
+    check_elapsed(at.since(deadline), SLACK, "lost() resolves at the deadline");
     assert!(!guard.is_held());
     let expired = matches!(lost.reason, LossReason::Expired { last_error: None });
     assert!(expired, "expected expiry without an error: {lost:?}");
@@ -100,10 +102,12 @@ async fn waiter_and_holder_in_one_client(t: Test) {
     let hold = async {
         tokio::time::sleep(t.short_ttl() * 5).await;
         assert!(guard.is_held(), "not renewed while another task of the client waits");
+        let released = now();
         release(&guard).await;
+        released
     };
-    let (waited, ()) = tokio::join!(waiter, hold);
+    let (waited, released) = tokio::join!(waiter, hold);
     let next = waited.expect("the waiter failed to acquire");
-    check_remaining(&next, t.short_ttl(), t.short_ttl() / 2);
+    assert_valid_for(&next, released, t.short_ttl() / 2);
     release(&next).await;
 }

@@ -7,9 +7,7 @@ use lockkit_core::{Guard, LockExt, Request};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::cases::case::case_group;
-use crate::fixture::check::{
-    assert_busy, assert_excludes, must_acquire, release, strictly_within, within,
-};
+use crate::fixture::check::{assert_busy, assert_excludes, must_acquire, release, within};
 use crate::fixture::context::{Client, Test};
 
 case_group! { "runtimes";
@@ -132,7 +130,7 @@ async fn client_survives_the_runtime_that_created_it(t: Test) {
 async fn assert_freed(t: &Test, key: &str, why: &str) {
     let client = t.client().await;
     let next = client.acquire(t.request(key));
-    let next = strictly_within(Duration::from_secs(2), why, next).await.expect("acquire failed");
+    let next = within(Duration::from_secs(2), why, next).await.expect("acquire failed");
     release(&next).await;
 }
 

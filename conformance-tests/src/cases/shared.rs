@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use lockkit_core::{BootInstant, Guard, LockExt};
+use lockkit_core::{Guard, LockExt};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    acquire_within, assert_busy, assert_excludes, eventually, must_acquire, must_try_acquire,
-    poll_until_free, release, within,
+    acquire_within, assert_busy, assert_excludes, assert_safe, eventually, must_acquire,
+    must_try_acquire, poll_until_free, release, within,
 };
 use crate::fixture::child::Instruction;
 use crate::fixture::context::{Client, SLACK, Test};
+use crate::fixture::simulated::now;
 use crate::fixture::timing::check_elapsed;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
@@ -142,7 +143,7 @@ async fn stream_of_readers_does_not_starve_a_writer(t: Test) {
 async fn cancelled_writer_unblocks_readers(t: Test) {
     let (key, a, b, c) = (t.key("a"), t.client().await, t.client().await, t.client().await);
     let reader = must_acquire(&*a, t.request(&key).shared()).await;
-    let waiting = tokio::spawn(b.acquire(t.request(&key)));
+    let waiting = tokio::spawn(b.acquire(t.request(&key).ttl(t.long_ttl())));
     tokio::time::sleep(Duration::from_millis(100)).await;
     waiting.abort();
     let limit = Duration::from_secs(2) + SLACK;
@@ -185,7 +186,7 @@ async fn writers_and_readers_never_overlap(t: Test) {
                     let holder_count = holders.fetch_add(1, Ordering::SeqCst) + 1;
                     let readers = reading.load(Ordering::SeqCst);
                     let writers = writing.load(Ordering::SeqCst);
-                    assert!(
+                    assert_safe!(
                         writers == 0 || (writers == 1 && readers == 0),
                         "{readers} readers overlap with {writers} writers"
                     );
@@ -210,11 +211,11 @@ async fn writers_and_readers_never_overlap(t: Test) {
 async fn expired_reader_unblocks_the_writer(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
     let reader = must_acquire(&*a, t.short_request(&key).shared().renew(false)).await;
-    let start = BootInstant::now();
+    let start = now();
     let writer = must_acquire(&*b, t.short_request(&key)).await;
-    let after = BootInstant::now().since(start);
+    let after = now().since(start);
     check_elapsed(after, t.short_ttl() + t.granularity() + SLACK, "an unrenewed reader expires");
-    assert!(!reader.is_held());
+    assert_safe!(!reader.is_held(), "two holders");
     release(&writer).await;
 }
 

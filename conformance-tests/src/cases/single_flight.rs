@@ -20,7 +20,7 @@ case_group! { "single_flight";
     interrupted_fill_is_taken_over;
     killed_filler_is_taken_over [Processes];
     waiters_time_out_or_find_the_value engine;
-    works_in_the_blocking_api engine;
+    works_in_the_blocking_api;
 }
 
 /// Lets the fill complete once `readers` tasks have missed the cache.

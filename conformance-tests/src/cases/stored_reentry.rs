@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use lockkit_core::{Attempt, BootInstant, LockExt, Released, Renewal, Stage};
+use lockkit_core::{Attempt, LockExt, Released, Renewal, Stage};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    acquire_within, assert_busy, assert_free, expect_lost, must_acquire, must_try_acquire, release,
-    sleep_until, within,
+    acquire_within, assert_busy, assert_free, assert_safe, expect_lost, must_acquire,
+    must_try_acquire, release, sleep_until, within,
 };
 use crate::fixture::child::{Child, ChildRequest};
 use crate::fixture::contender::{REQUEST_TIMEOUT, contend};
 use crate::fixture::context::{SLACK, Test};
+use crate::fixture::simulated::now;
 use crate::fixture::timing::check_elapsed;
 
 case_group! { "stored_reentry";
@@ -49,7 +50,10 @@ async fn owner_reenters_from_another_client(t: Test) {
     }
     let next = must_try_acquire(&*c, t.request(&key).owner("job-8"), "both have released").await;
     if let (Some(before), Some(after)) = (first.fence(), next.fence()) {
-        assert!(after > before, "the next owner's fencing token {after} is not above {before}");
+        assert_safe!(
+            after > before,
+            "the next owner's fencing token {after} is not above {before}"
+        );
     }
     assert_busy(&*a, request(), "another owner holds the key").await;
     release(&next).await;
@@ -168,9 +172,9 @@ async fn latest_expiry_across_clients_applies(t: Test) {
         assert_busy(&*c, t.short_request(&key), "the owner's other claim is held").await;
         let end = long.deadline().expect("the claim is not held");
         let rival = must_acquire(&*c, t.short_request(&key)).await;
-        let now = BootInstant::now();
-        assert!(now >= end, "a rival acquired before the owner's last claim expired");
-        let late = now.since(end);
+        let at = now();
+        assert_safe!(at >= end, "a rival acquired before the owner's last claim expired");
+        let late = at.since(end);
         check_elapsed(
             late,
             t.granularity() + SLACK + t.short_ttl() / 10,
@@ -217,8 +221,8 @@ async fn kill_one_of_two(t: &Test, key: &str, victim: usize) -> [Child; 2] {
     assert_eq!(fences[0], fences[1], "re-entry changed the fencing token");
     processes[victim].kill().await;
     let client = t.client().await;
-    let start = BootInstant::now();
-    while BootInstant::now().since(start) < t.short_ttl() * 2 + t.granularity() {
+    let start = now();
+    while now().since(start) < t.short_ttl() * 2 + t.granularity() {
         processes[1 - victim]
             .assert_excludes(&*client, t.short_request(key), "the owner's other process is alive")
             .await;

@@ -7,11 +7,12 @@ use lockkit_core::{DistributedLock, Error, LockExt, Stage};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    check_remaining, eventually, expect_error, in_time, must_acquire, release, strictly_within,
+    assert_valid_for, eventually, expect_error, in_time, must_acquire, release, strictly_within,
     timed, within,
 };
 use crate::fixture::context::{SLACK, Test, WAIT_LIMIT};
-use crate::fixture::timing::check_elapsed;
+use crate::fixture::simulated::now;
+use crate::fixture::timing::{check_elapsed, stretched};
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "unknown_outcome";
@@ -39,13 +40,15 @@ async fn wait_for_cleanup(client: &Faulty) {
 
 /// Long enough to distinguish cleanup from expiry, but no longer: after a request with an unknown
 /// outcome, the client keeps cleaning up for as long as the claim could exist.
-const TTL: Duration = Duration::from_secs(4);
+fn ttl() -> Duration {
+    stretched(Duration::from_secs(4))
+}
 
 /// Asserts that another client acquires the key well before its TTL ends.
 async fn assert_freed_before_expiry(t: &Test, key: &str, why: &str) {
     let client = t.client().await;
     let next = client.acquire(t.request(key).ttl(t.long_ttl()));
-    let limit = TTL / 2;
+    let limit = ttl() / 2;
     release(&strictly_within(limit, why, next).await.expect("acquire failed")).await;
 }
 
@@ -67,7 +70,7 @@ async fn acquire_recovers_its_claim_after_a_lost_response(t: Test, mode: lockkit
 async fn try_with_a_lost_response_leaves_no_claim(t: Test) {
     let (key, client) = (t.key("a"), t.faulty().await);
     client.next(Op::Attempt(Stage::Try), Fault::LoseAnswer);
-    let result = client.try_acquire(t.request(&key).ttl(TTL)).await;
+    let result = client.try_acquire(t.request(&key).ttl(ttl())).await;
     match result {
         Ok(Some(guard)) => release(&guard).await,
         Err(Error::Unavailable(_)) => {}
@@ -81,7 +84,7 @@ async fn hanging_acquire_returns_in_time_and_is_cleaned_up(t: Test) {
         let (key, client) = (t.key("a"), t.faulty().await);
         client.all(&fault);
         let wait = Duration::from_millis(300);
-        let request = t.short_request_with_default_op_timeout(&key).ttl(TTL).timeout(wait);
+        let request = t.short_request_with_default_op_timeout(&key).ttl(ttl()).timeout(wait);
         let (_, result) = in_time(wait, client.acquire(request)).await;
         let refusal = expect_error(result, "an acquire that hangs");
         assert!(refusal.is_retryable(), "{refusal:?}");
@@ -97,7 +100,7 @@ async fn hanging_try_returns_in_time_and_is_cleaned_up(t: Test) {
         let (key, client) = (t.key("a"), t.faulty().await);
         client.next(Op::Attempt(Stage::Try), fault.clone());
         let wait = Duration::from_millis(200);
-        let request = t.request(&key).ttl(TTL).op_timeout(wait);
+        let request = t.request(&key).ttl(ttl()).op_timeout(wait);
         let (_, result) = in_time(wait, client.try_acquire(request)).await;
         let refusal = expect_error(result, "a try that hangs");
         assert!(matches!(refusal, Error::Unavailable(_)), "{refusal:?}");
@@ -112,8 +115,9 @@ async fn grant_received_after_its_deadline_is_discarded(t: Test) {
         Op::Attempt(Stage::First),
         Fault::DelayAnswer(t.short_ttl() - Duration::from_millis(3)),
     );
+    let first_response = now() + t.short_ttl();
     let guard = must_acquire(&*client, t.short_request(&key).op_timeout(t.short_ttl() * 4)).await;
-    check_remaining(&guard, t.short_ttl(), t.short_ttl() / 2);
+    assert_valid_for(&guard, first_response, t.short_ttl() / 2);
     assert!(logged_attempts(&client).len() >= 2, "the late response was accepted as a grant");
     release(&guard).await;
 }
@@ -137,9 +141,9 @@ async fn hanging_release_is_reported_and_retried(t: Test) {
     for fault in [Fault::Hang, Fault::HangAfter] {
         let (key, client) = (t.key("a"), t.faulty().await);
         // Connect first: an attempt that times out prolongs the cleanup by a TTL.
-        release(&must_acquire(&*client, t.request(&key).ttl(TTL)).await).await;
+        release(&must_acquire(&*client, t.request(&key).ttl(ttl())).await).await;
         let limit = Duration::from_millis(200);
-        let guard = must_acquire(&*client, t.request(&key).ttl(TTL).op_timeout(limit)).await;
+        let guard = must_acquire(&*client, t.request(&key).ttl(ttl()).op_timeout(limit)).await;
         client.next(Op::Release, fault.clone());
         let (_, result) = in_time(limit, guard.release()).await;
         let error = expect_error(result, "a release that hangs");

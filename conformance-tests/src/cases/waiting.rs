@@ -3,14 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::{BootInstant, LockExt, Mode, Request};
+use lockkit_core::{LockExt, Mode, Request};
 
 use super::cancel::CLEANUP_LIMIT;
 use crate::cases::case::{case_group, conflicting_mode};
 use crate::fixture::check::{
-    check_remaining, eventually, expect_not_acquired, in_time, must_acquire, release, timed, within,
+    assert_safe, assert_valid_for, eventually, expect_not_acquired, in_time, must_acquire, release,
+    timed, within,
 };
-use crate::fixture::context::{SLACK, Test, WAIT_LIMIT};
+use crate::fixture::context::{SLACK, Test};
+use crate::fixture::simulated::now;
 use crate::fixture::timing::check_elapsed;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
@@ -39,7 +41,7 @@ async fn returns_within_the_timeout(t: Test, mode: Mode) {
         let acquire = b.acquire(t.request_with_mode(&key, mode).timeout(wait));
         let (took, result) = in_time(wait, acquire).await;
         expect_not_acquired(result, "an acquire of a held key");
-        assert!(took >= wait, "a timeout of {wait:?} took only {took:?}");
+        assert_safe!(took >= wait, "a timeout of {wait:?} took only {took:?}");
     }
     release(&guard).await;
 }
@@ -69,7 +71,7 @@ async fn error_reports_wait_time_and_attempts(t: Test) {
         "an acquire of a held key",
     );
     assert_eq!(refusal.key.as_str(), key);
-    assert!(refusal.waited >= wait, "{:?}", refusal.waited);
+    assert_safe!(refusal.waited >= wait, "{:?}", refusal.waited);
     assert!(refusal.attempts >= 1, "no attempt was counted");
     assert!(refusal.last_error.is_none(), "unexpected error: {:?}", refusal.last_error);
     assert!(refusal.to_string().contains(&key), "incomplete message: {refusal}");
@@ -96,9 +98,10 @@ async fn waiter_acquires_after_a_release(t: Test, mode: Mode) {
 async fn notification_wakes_a_waiter_without_polling(t: Test) {
     let (key, a) = (t.key("a"), t.client().await);
     let b = t.client_with("poll_min=30s&poll_max=30s").await;
+    let request = || t.request(&key).ttl(t.long_ttl());
     for _ in 0..6 {
-        let guard = must_acquire(&*a, t.request(&key)).await;
-        let waiting = tokio::spawn(b.acquire(t.request(&key)));
+        let guard = must_acquire(&*a, request()).await;
+        let waiting = tokio::spawn(b.acquire(request()));
         tokio::time::sleep(Duration::from_micros(t.random(0..100_000))).await;
         release(&guard).await;
         let next = within(SLACK * 2, "a notification wakes the waiter", waiting).await;
@@ -110,10 +113,11 @@ async fn waiter_that_loses_the_race_is_notified_again(t: Test) {
     let (key, a) = (t.key("a"), t.client().await);
     let slow_polling = "poll_min=30s&poll_max=30s";
     let clients = [t.client_with(slow_polling).await, t.client_with(slow_polling).await];
+    let request = || t.request(&key).ttl(t.long_ttl());
     for _ in 0..3 {
-        let guard = must_acquire(&*a, t.request(&key)).await;
+        let guard = must_acquire(&*a, request()).await;
         let waiting = clients.each_ref().map(|client| {
-            let acquire = client.acquire(t.request(&key));
+            let acquire = client.acquire(request());
             tokio::spawn(async move { release(&acquire.await.expect("acquire failed")).await })
         });
         tokio::time::sleep(Duration::from_micros(t.random(0..100_000))).await;
@@ -146,14 +150,14 @@ async fn waits_without_a_limit(t: Test) {
 async fn wait_is_not_limited_by_the_ttl(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
     let guard = must_acquire(&*a, t.short_request(&key).ttl(t.short_ttl() * 5)).await;
-    let waiting = b.acquire(t.short_request(&key).timeout(WAIT_LIMIT));
+    let waiting = b.acquire(t.short_request(&key));
     let hold = async {
         tokio::time::sleep(t.short_ttl() * 3).await;
         release(&guard).await;
-        BootInstant::now()
+        now()
     };
     let (next, released) = tokio::join!(waiting, hold);
-    let after = BootInstant::now().since(released);
+    let after = now().since(released);
     check_elapsed(after, t.max_wake_latency(), "the waiter acquires after the release");
     release(&next.expect("a wait longer than the waiter's TTL failed")).await;
 }
@@ -164,22 +168,24 @@ async fn grant_after_a_long_wait_has_a_full_ttl(t: Test) {
     let waiting = b.acquire(t.short_request(&key).renew(false));
     let hold = async {
         tokio::time::sleep(t.short_ttl() * 2).await;
+        let released = now();
         release(&guard).await;
+        released
     };
-    let (next, ()) = tokio::join!(waiting, hold);
+    let (next, released) = tokio::join!(waiting, hold);
     let next = next.expect("acquire failed");
     let min = t.short_ttl() * 3 / 4 - t.short_ttl() / 100;
-    check_remaining(&next, t.short_ttl(), min);
+    assert_valid_for(&next, released, min);
     tokio::time::sleep(t.short_ttl() / 2).await;
     // After a delay, the claim may have expired legitimately.
     let rival = a.try_acquire(t.request(&key)).await.expect("try_acquire failed");
-    assert!(rival.is_none() || !next.is_held(), "two holders after half of the TTL");
+    assert_safe!(rival.is_none() || !next.is_held(), "two holders after half of the TTL");
 }
 
 async fn long_idle_waiter_still_acquires(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
     let guard = must_acquire(&*a, t.request(&key)).await;
-    let waiting = tokio::spawn(b.acquire(t.short_request(&key).timeout(WAIT_LIMIT)));
+    let waiting = tokio::spawn(b.acquire(t.short_request(&key)));
     tokio::time::sleep(t.short_ttl() * 6).await;
     assert!(
         guard.is_held() && !waiting.is_finished(),
@@ -198,7 +204,7 @@ async fn timeouts_in_a_row(t: Test) {
     for _ in 0..60 {
         let wait = Duration::from_millis(t.random(0..20));
         expect_not_acquired(
-            b.acquire(t.request(&key).timeout(wait)).await,
+            b.acquire(t.request(&key).ttl(t.long_ttl()).timeout(wait)).await,
             "an acquire of a held key",
         );
     }
@@ -232,7 +238,8 @@ async fn default_wait_from_the_url(t: Test) {
     let guard = must_acquire(&*a, t.request(&key)).await;
     let refusal = expect_not_acquired(b.acquire(key.as_str()).await, "an acquire of a held key");
     let waited = refusal.waited;
-    let (min, max) = (Duration::from_millis(200), Duration::from_secs(2));
+    // The upper bound is the default timeout.
+    let (min, max) = (Duration::from_millis(200), Duration::from_secs(5));
     assert!(waited >= min && waited < max, "`timeout=200ms`, waited {waited:?}");
     release(&guard).await;
 }

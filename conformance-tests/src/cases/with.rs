@@ -14,11 +14,13 @@ use tokio::sync::Notify;
 
 use super::cancel::{MAX_POLLS, assert_no_leftovers};
 use crate::cases::case::case_group;
-use crate::fixture::check::{assert_busy, assert_free, expect_lost, release, timed, within};
+use crate::fixture::check::{
+    assert_busy, assert_free, assert_safe, expect_lost, release, timed, within,
+};
 use crate::fixture::context::{SLACK, Test};
 use crate::fixture::critical_section::CriticalSection;
 use crate::fixture::polls::poll_times;
-use crate::util::stall::stood_still;
+use crate::fixture::timing::unstalled;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "with";
@@ -26,7 +28,7 @@ case_group! { "with";
     releases_when_the_work_panics engine;
     releases_when_dropped_at_each_poll engine;
     work_stops_before_a_rival_acquires [Expires] safety;
-    loss_is_reported_even_if_the_work_completes engine;
+    loss_is_reported_even_if_the_work_completes;
     output_is_returned_if_the_release_hangs engine;
 }
 
@@ -105,20 +107,20 @@ async fn work_stops_before_a_rival_acquires(t: Test) {
             let rival = rival.await;
             let before = polls.load(Ordering::SeqCst);
             let outcome = poll_times(working, 1).await.cancel();
-            assert_eq!(
-                polls.load(Ordering::SeqCst),
-                before,
+            assert_safe!(
+                polls.load(Ordering::SeqCst) == before,
                 "the work ran after the rival's grant"
             );
-            (outcome.expect("the work is still pending after the rival's grant"), rival)
+            assert_safe!(outcome.is_some(), "the work is still pending after the rival's grant");
+            (outcome.expect("checked above"), rival)
         } else {
             let (took, outcome) =
                 timed(within(t.short_ttl() + SLACK, "the work stops", working)).await;
-            let limit = t.short_ttl() + SLACK + stood_still(took);
-            assert!(took < limit, "the loss did not wake the work for {took:?}");
+            let limit = t.short_ttl() + SLACK;
+            assert!(unstalled(took) < limit, "the loss did not wake the work for {took:?}");
             (outcome, rival.await)
         };
-        assert!(section.is_empty(), "the work was not dropped");
+        assert_safe!(section.is_empty(), "the work was not dropped");
         expect_lost(outcome, "work that was stopped");
         release(&rival.unwrap().expect("acquire failed")).await;
     }

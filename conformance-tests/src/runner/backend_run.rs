@@ -1,7 +1,7 @@
 //! The state of one backend during a run of the suite.
 
 use std::collections::BTreeMap;
-use std::sync::{PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{PoisonError, RwLock};
 
 use libtest_mimic::Failed;
 use lockkit_core::Capabilities;
@@ -12,7 +12,7 @@ use crate::fixture::namespace;
 use crate::fixture::subject::{Midway, Subject};
 use crate::runner::claim_survival;
 use crate::runner::runs_table;
-use crate::runner::scheduler::{Load, Reservation};
+use crate::runner::scheduler::{BackendLimit, Reservation};
 use crate::runner::{full_name, read_capabilities};
 use crate::servers::{self, Fault, Started};
 use crate::util::runtime;
@@ -28,16 +28,17 @@ pub(crate) struct BackendRun {
     url_template: String,
     /// For each case, `runs` or the reason why it does not apply.
     outcomes: Mutex<BTreeMap<String, String>>,
-    /// The cases that were repeated, each with its last timing failure.
+    /// The cases that were repeated, each with the verdict of its first run.
     repeats: Mutex<Vec<String>>,
     /// Cases hold this for reading, and the mid-run fault for writing.
     fault_gate: RwLock<()>,
+    limit: BackendLimit,
 }
 
 impl BackendRun {
     /// Creates a run without servers, for listing cases.
     pub(crate) fn unstarted(subject: &'static dyn Subject) -> Self {
-        let (url_template, outcomes, repeats, fault_gate) = Default::default();
+        let (url_template, outcomes, repeats, fault_gate, limit) = Default::default();
         Self {
             subject,
             started: None,
@@ -46,6 +47,7 @@ impl BackendRun {
             outcomes,
             repeats,
             fault_gate,
+            limit,
         }
     }
 
@@ -88,9 +90,11 @@ impl BackendRun {
         std::mem::take(&mut self.repeats.lock())
     }
 
-    /// Blocks the mid-run fault until the returned guard is dropped.
-    pub(crate) fn block_faults(&self) -> RwLockReadGuard<'_, ()> {
-        self.fault_gate.read().unwrap_or_else(PoisonError::into_inner)
+    /// Blocks until `case` may start. The mid-run fault waits until the result is dropped.
+    pub(crate) fn reserve(&self, case: &Case) -> impl Sized {
+        let permit = self.limit.wait(self.subject.at_a_time(), case.is_heavy());
+        let no_fault = self.fault_gate.read().unwrap_or_else(PoisonError::into_inner);
+        (permit, no_fault, Reservation::wait(case.is_heavy()))
     }
 
     /// Injects the mid-run fault while no case uses the servers. Returns `false`, and does nothing,
@@ -98,8 +102,7 @@ impl BackendRun {
     pub(crate) fn inject(&self, midway: Midway) -> Result<bool, Failed> {
         let Some(started) = &self.started else { return Ok(false) };
         let _exclusive = self.fault_gate.write().unwrap_or_else(PoisonError::into_inner);
-        // Reduce the load, which could otherwise make a leader election time out.
-        let _slots = Reservation::wait(Load::Half);
+        let _reservation = Reservation::wait(false);
         let act = || Ok((midway.act)(started)?);
         match &self.capabilities {
             Some(capabilities) if claim_survival::is_guaranteed(capabilities) => {

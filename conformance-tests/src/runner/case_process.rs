@@ -3,33 +3,31 @@
 use std::io::Read;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
 
 use crate::cases::case::Case;
-use crate::fixture::namespace;
+use crate::fixture::{namespace, timing};
 use crate::runner::backend_run::BackendRun;
-use crate::runner::{CASE_VARIABLE, PROCESS_LIMIT, TIMING_FAILURE_CODE, full_name};
+use crate::runner::verdict::Verdict;
+use crate::runner::{CASE_VARIABLE, PROCESS_LIMIT, full_name};
 
-/// The result of a case's process.
-pub(crate) enum Outcome {
-    Passed,
-    /// A failure that is not retried, with the output of the case.
-    Failed(String),
-    /// Only [timing failures](crate::fixture::timing), with the output of the case.
-    Late(String),
-}
-
-/// Runs `case` in a new process of this binary. Kills the process group if it hangs.
+/// Runs `case` in a new process of this binary, and returns its verdict and output. Kills the process
+/// group if it hangs.
 pub(crate) fn run(
     backend: &BackendRun,
     case: &Case,
+    ttl_factor: u32,
     show_output: bool,
-) -> std::io::Result<Outcome> {
+) -> std::io::Result<(Verdict, String)> {
+    // The user may have set a factor for the whole run.
+    let ttl_factor = ttl_factor * timing::ttl_factor();
     let mut command = Command::new(std::env::current_exe()?);
     command
         .env(CASE_VARIABLE, full_name(backend.subject, case))
+        .env(timing::TTL_FACTOR_VARIABLE, ttl_factor.to_string())
         .stdin(Stdio::null())
         .process_group(0);
     if let Some(started) = &backend.started {
@@ -45,17 +43,14 @@ pub(crate) fn run(
         process.stdout.take().map(|pipe| std::thread::spawn(move || read(pipe))),
         process.stderr.take().map(|pipe| std::thread::spawn(move || read(pipe))),
     ];
-    let status = wait(&mut process)?;
+    let status = wait(&mut process, PROCESS_LIMIT * ttl_factor)?;
     let text: String =
         output.into_iter().flatten().filter_map(|thread| thread.join().ok()).collect();
     let text = text.trim();
     Ok(match status {
-        Some(status) if status.success() => Outcome::Passed,
-        Some(status) if status.code() == Some(TIMING_FAILURE_CODE.into()) => {
-            Outcome::Late(text.to_owned())
-        }
-        Some(status) => Outcome::Failed(format!("{text}\n({status})")),
-        None => Outcome::Failed(format!("{text}\n(timed out and was killed)")),
+        Some(status) if status.code().is_some() => (Verdict::of_exit(status), text.to_owned()),
+        Some(status) => (Verdict::Failed, format!("{text}\n({status})")),
+        None => (Verdict::Failed, format!("{text}\n(timed out and was killed)")),
     })
 }
 
@@ -67,12 +62,11 @@ fn read(mut pipe: impl Read) -> String {
 }
 
 /// Returns the exit status, or `None` if the process timed out and was killed.
-fn wait(process: &mut Child) -> std::io::Result<Option<ExitStatus>> {
+fn wait(process: &mut Child, limit: Duration) -> std::io::Result<Option<ExitStatus>> {
     let pid = i32::try_from(process.id()).ok().and_then(Pid::from_raw);
     let pid = pid.ok_or_else(|| std::io::Error::other("the case's process has an invalid id"))?;
     let pidfd = pidfd_open(pid, PidfdFlags::empty())?;
-    let limit =
-        Timespec { tv_sec: PROCESS_LIMIT.as_secs().try_into().unwrap_or(i64::MAX), tv_nsec: 0 };
+    let limit = Timespec { tv_sec: limit.as_secs().try_into().unwrap_or(i64::MAX), tv_nsec: 0 };
     let ready = poll(&mut [PollFd::new(&pidfd, PollFlags::IN)], Some(&limit))?;
     if ready == 0 {
         kill_process_group(pid, Signal::KILL)?;

@@ -1,13 +1,17 @@
 //! The leak check that follows every case.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockkit_core::testing::{Fault, lock_thread_tasks, watchdog_entries};
 use lockkit_core::{Memory, blocking};
+use tokio::runtime::Handle;
+use tokio::time::Instant;
 
-use crate::fixture::check::{eventually, must_acquire, poll_until_free, release};
+use crate::fixture::check::{must_acquire, poll_until_free, release};
 use crate::fixture::context::{Client, Test, Tracked, close};
+use crate::fixture::simulated::is_simulated;
+use crate::fixture::timing::{stretched, unstalled};
 use crate::servers::free_port;
 use crate::util::parse_url;
 
@@ -49,7 +53,7 @@ impl ResourceCounts {
     }
 
     fn now() -> Self {
-        let (tasks, entries) = (lock_thread_tasks(), watchdog_entries());
+        let (tasks, entries) = (background_tasks(), watchdog_entries());
         Self { tasks, entries, files: open_files().len() }
     }
 
@@ -70,22 +74,31 @@ impl ResourceCounts {
         assert_keys_are_free(test, &mut keys).await;
         let leftovers = test.subject().leftovers(&parse_url(test.url())).await;
         assert!(leftovers.is_empty(), "left in the store:\n{}", leftovers.join("\n"));
-        eventually(CLEANUP_LIMIT, &format!("background tasks return to {self:?}"), || {
-            lock_thread_tasks() <= self.tasks
-        })
-        .await;
-        eventually(CLEANUP_LIMIT, &format!("watchdog entries return to {self:?}"), || {
-            watchdog_entries() <= self.entries
-        })
-        .await;
-        let start = Instant::now();
-        while Self::now().files > self.files {
-            let open = open_files();
-            let in_limit = start.elapsed() < CLEANUP_LIMIT;
-            assert!(in_limit, "more files are open than in {self:?}:\n{}", open.join("\n"));
-            tokio::time::sleep(Duration::from_millis(5)).await;
+        let (limit, start) = (stretched(CLEANUP_LIMIT), Instant::now());
+        while let Some(leak) = self.leak() {
+            assert!(unstalled(start.elapsed()) < limit, "expected within {limit:?}: {leak}");
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
+
+    /// Describes a count that has not returned to its value in `self`.
+    fn leak(&self) -> Option<String> {
+        if background_tasks() > self.tasks {
+            return Some(format!("background tasks return to {self:?}"));
+        }
+        if watchdog_entries() > self.entries {
+            return Some(format!("watchdog entries return to {self:?}"));
+        }
+        let open = open_files();
+        (open.len() > self.files)
+            .then(|| format!("no more files are open than in {self:?}:\n{}", open.join("\n")))
+    }
+}
+
+/// In simulated time, the background tasks and the timers are tasks of the case's runtime.
+fn background_tasks() -> usize {
+    let simulated = is_simulated().then(|| Handle::current().metrics().num_alive_tasks());
+    lock_thread_tasks() + simulated.unwrap_or(0)
 }
 
 /// Returns the open files of this process, or nothing if `/proc` is unavailable.
@@ -102,14 +115,14 @@ const SAMPLED_KEYS: usize = 100;
 
 /// Asserts that a new client can acquire the keys, so that no claim or waiter blocks them.
 async fn assert_keys_are_free(test: &Test, keys: &mut [String]) {
-    let client = test.client().await;
+    // An in-memory store ends with its last client, so this one may get lower fencing tokens.
+    let client = test.untracked_client(test.url()).await;
     fastrand::shuffle(keys);
     for key in keys.iter().take(SAMPLED_KEYS) {
         let why = format!("a claim on `{key}` leaked");
-        let (_, guard) = poll_until_free(&*client, test.request(key), CLEANUP_LIMIT, &why).await;
+        let (_, guard) =
+            poll_until_free(&*client, test.request(key), stretched(CLEANUP_LIMIT), &why).await;
         release(&guard).await;
     }
     assert!(close(&client).await, "the client of the leak check did not close");
-    drop::<Client>(client);
-    test.tracked(|tracked| tracked.clients.clear());
 }

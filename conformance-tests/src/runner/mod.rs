@@ -8,27 +8,30 @@ mod leaks;
 pub(crate) mod plan;
 pub(crate) mod runs_table;
 mod scheduler;
+mod verdict;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 use lockkit_core::Capabilities;
 
 use crate::cases::case::Case;
+use crate::fixture::child;
 use crate::fixture::context::Test;
 use crate::fixture::namespace::Namespace;
+use crate::fixture::simulated::{self, Simulated};
 use crate::fixture::subject::{Midway, Subject};
-use crate::fixture::{child, timing};
+use crate::fixture::timing::stretched;
 use crate::runner::backend_run::BackendRun;
-use crate::runner::case_process::Outcome;
 use crate::runner::leaks::ResourceCounts;
 use crate::runner::plan::Plan;
-use crate::runner::scheduler::{Load, Reservation};
+
+use crate::runner::verdict::Verdict;
 use crate::servers;
-use crate::util::{parse_url, runtime, stall};
+use crate::util::{parse_url, paused_runtime, runtime, stall};
 use crate::{cases, histories};
 
 /// The environment variable that makes this binary run a single case, given by its full name.
@@ -44,8 +47,8 @@ const PROCESS_LIMIT: Duration = Duration::from_secs(105);
 /// overload the machine.
 const CONCURRENT_CHAOS_TESTS: usize = 2;
 
-/// The exit code of a case that had only timing failures.
-const TIMING_FAILURE_CODE: u8 = 102;
+/// The factor by which the repeat of a starved case lengthens its TTLs.
+const STARVED_TTL_FACTOR: u32 = 3;
 
 /// Runs every case on each backend. Call it from the `main` of a test target without a harness.
 pub fn main(subjects: &[&'static dyn Subject]) -> ExitCode {
@@ -71,13 +74,13 @@ pub fn main_with_plan(subjects: &[&'static dyn Subject], plan: Plan<'_>) -> Exit
         let case = cases::all().into_iter().find(|known| known.name() == case)?;
         Some((*subject, case))
     });
-    match (found, child::url_from_env()) {
+    match (found, child::store_from_env()) {
         (None, _) => {
             eprintln!("unknown case `{name}`");
             ExitCode::from(101)
         }
-        (Some((subject, _)), Some(url)) => {
-            child::serve(subject, &url);
+        (Some((subject, _)), Some(store)) => {
+            child::serve(subject, &store);
             ExitCode::SUCCESS
         }
         (Some((subject, case)), None) => run_case(subject, &case),
@@ -116,7 +119,7 @@ fn run_suite(subjects: &[&'static dyn Subject], plan: Plan<'_>) -> ExitCode {
         if args.list { |subject| Ok(BackendRun::unstarted(subject)) } else { BackendRun::start };
     let Some(backends) = start_all(&subjects, start) else { return ExitCode::from(101) };
     let concurrency: usize = subjects.iter().map(|subject| subject.at_a_time()).sum();
-    let threads = args.test_threads.unwrap_or(concurrency.clamp(1, scheduler::TOTAL_SLOTS));
+    let threads = args.test_threads.unwrap_or(concurrency.max(1));
     let trials = trials(&backends, &cases, plan, &args);
     let run = Arguments { test_threads: Some(threads), ..args.clone() };
     let conclusion = libtest_mimic::run(&run, trials);
@@ -193,7 +196,7 @@ fn trials(
         })
         .map(|(round, index, backend)| (backend, &cases[(first(index) + round) % cases.len()]))
         .collect();
-    // Heavy cases do not overlap with light ones, so they run together at the end.
+    // A heavy case waits until its backend is idle, so the heavy ones run at the end.
     order.sort_by_key(|(_, case)| case.is_heavy());
     let mut trials: Vec<_> = order
         .into_iter()
@@ -242,50 +245,45 @@ fn mid_run_trial(backend: &Arc<BackendRun>, midway: Midway) -> Trial {
     })
 }
 
-/// Runs a case. After a timing failure, runs it once more with less parallelism.
+/// Runs a case, and repeats it once if the machine explains its failure.
 fn run_trial(backend: &BackendRun, case: &Case, show_output: bool) -> Result<(), Failed> {
-    let attempt = |load| {
-        let _reservation = (backend.block_faults(), Reservation::wait(load));
-        case_process::run(backend, case, show_output)
+    let attempt = |ttl_factor| {
+        let _reservation = backend.reserve(case);
+        case_process::run(backend, case, ttl_factor, show_output)
     };
-    let mut outcome = attempt(if case.is_heavy() { Load::Heavy } else { Load::Light })?;
-    if let Outcome::Late(text) = &outcome {
-        backend.record_repeat(case, text);
-        outcome = attempt(Load::Half)?;
+    let (mut verdict, mut output) = attempt(1)?;
+    if matches!(verdict, Verdict::Late | Verdict::Starved) {
+        backend.record_repeat(case, &output);
+        (verdict, output) =
+            attempt(if verdict == Verdict::Starved { STARVED_TTL_FACTOR } else { 1 })?;
     }
-    match outcome {
-        Outcome::Passed => Ok(()),
-        Outcome::Failed(text) | Outcome::Late(text) => Err(text.into()),
+    if verdict == Verdict::Passed {
+        return Ok(());
     }
+    // The harness prints failures only at the end of the run. `scripts/test.sh` shows these lines.
+    let report = format!("\n{} failed:\n{output}", full_name(backend.subject, case));
+    eprint!("{}", report.replace('\n', "\n! ") + "\n");
+    Err(output.into())
 }
 
 /// Runs one case in this process, followed by the leak check.
 fn run_case(subject: &'static dyn Subject, case: &Case) -> ExitCode {
     stall::watch();
-    let start = Instant::now();
     let result = catch_unwind(AssertUnwindSafe(|| run_with_leak_check(subject, case)));
-    let late = timing::take_failures();
-    for failure in &late {
-        eprintln!("timing failure: {failure}");
-    }
-    match result {
-        Ok(()) if late.is_empty() => ExitCode::SUCCESS,
-        Ok(()) => ExitCode::from(TIMING_FAILURE_CODE),
-        Err(_) => {
-            let took = start.elapsed();
-            eprintln!("the process was paused for {:?} of {took:?}", stall::stood_still(took));
-            ExitCode::from(101)
-        }
-    }
+    Verdict::of_this_process(result.is_err()).exit_code()
 }
 
 fn run_with_leak_check(subject: &'static dyn Subject, case: &Case) {
-    let runtime = runtime();
+    let runtime = if Simulated::is(subject) { paused_runtime() } else { runtime() };
     runtime.block_on(async {
+        if Simulated::is(subject) {
+            simulated::start();
+        }
         let (test, client) = Test::connect(subject).await;
         let before = ResourceCounts::take(&test, client).await;
-        let running = tokio::time::timeout(CASE_LIMIT, case.run(test.clone()));
-        running.await.unwrap_or_else(|_| panic!("the case timed out after {CASE_LIMIT:?}"));
+        let limit = stretched(CASE_LIMIT);
+        let running = tokio::time::timeout(limit, case.run(test.clone()));
+        running.await.unwrap_or_else(|_| panic!("the case timed out after {limit:?}"));
         before.assert_no_leaks(&test).await;
     });
     // A case may have left a thread of this runtime blocked on purpose.

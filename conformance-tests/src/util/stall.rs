@@ -3,6 +3,7 @@
 use std::sync::{MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
+use lockkit_core::BootInstant;
 use lockkit_core::support::Mutex;
 
 const STEP: Duration = Duration::from_millis(10);
@@ -62,6 +63,12 @@ pub(crate) fn watch() {
 pub fn stood_still(time: Duration) -> Duration {
     let now = Instant::now();
     now.checked_sub(time).map_or(Duration::ZERO, |since| log().between(since, now))
+}
+
+/// Returns how long this process was stalled between two instants in the past.
+pub(crate) fn between(from: BootInstant, to: BootInstant) -> Duration {
+    let now = BootInstant::now();
+    stood_still(now.since(from)).saturating_sub(stood_still(now.since(to)))
 }
 
 #[cfg(test)]

@@ -20,6 +20,8 @@ impl Run {
             .args(args)
             .env_remove("LOCKKIT_URL_MEMORY")
             .env_remove("LOCKKIT_UPDATE_RUNS")
+            .env_remove("LOCKKIT_TIMING")
+            .env_remove("LOCKKIT_TTL_FACTOR")
             .env("STARTED_LOG", directory.path().join("log"))
             .envs(variables.iter().copied())
             .output()
@@ -49,7 +51,8 @@ impl Run {
 
 #[test]
 fn servers_start_once_and_stop_after_the_last_case() {
-    let run = Run::new(&["names::"], &[]);
+    // This group has more cases than can run at once, so some run on each side of the mid-run fault.
+    let run = Run::new(&["cancel::"], &[]);
     assert_eq!(run.code(), Some(0), "{}", run.text());
     let log = run.log();
     let (suite, started) = &log[0];
@@ -64,14 +67,14 @@ fn servers_start_once_and_stop_after_the_last_case() {
     let before = log[2..midway].iter().all(|(_, event)| event == "sees 0");
     let after = log[midway + 1..].iter().all(|(_, event)| event == "sees 1");
     assert!(before && after && midway > 2 && midway + 1 < log.len(), "{log:?}");
-    assert!(run.text().contains("memory::between::names::of_this_subject"), "{}", run.text());
+    assert!(run.text().contains("memory::between::cancel::of_this_subject"), "{}", run.text());
 }
 
 #[test]
 fn an_external_server_is_used_without_faults() {
     let server = Redis::start().unwrap();
     let url = format!("memory:{{space}}-{}", server.port());
-    let run = Run::new(&["names::"], &[("LOCKKIT_URL_MEMORY", &url)]);
+    let run = Run::new(&["cancel::"], &[("LOCKKIT_URL_MEMORY", &url)]);
     assert_eq!(run.code(), Some(0), "{}", run.text());
     let log = run.log();
     assert!(log.len() > 2 && log.iter().all(|(_, event)| event == "sees 0"), "{log:?}");
@@ -99,7 +102,7 @@ fn an_unreachable_external_server_fails_the_run() {
 
 #[test]
 fn a_failed_mid_run_fault_fails_the_run() {
-    let run = Run::new(&["names::"], &[("STARTED_DOES", "fail-midway")]);
+    let run = Run::new(&["cancel::"], &[("STARTED_DOES", "fail-midway")]);
     assert_eq!(run.code(), Some(101));
     assert!(run.text().contains("simulated mid-run failure"), "{}", run.text());
 }
@@ -109,40 +112,69 @@ fn listing_starts_no_servers() {
     let run = Run::new(&["--list"], &[]);
     assert_eq!(run.code(), Some(0));
     let text = run.text();
-    assert!(text.contains("memory::between::names::") && text.contains("fence::"), "{text}");
+    assert!(text.contains("memory::between::cancel::") && text.contains("fence::"), "{text}");
     assert_eq!(run.log(), []);
 }
 
-/// Runs one case with `faults`, and checks the exit code, the number of runs and the output.
-fn check_repeats(faults: &str, code: i32, runs: usize, message: &str) {
-    let case = "memory::options::one_attempt_is_a_try";
-    let run = Run::new(&["--exact", case], &[("STARTED_DOES", faults)]);
+const TRY: &str = "options::one_attempt_is_a_try";
+
+/// Runs one case with `variables`, and checks the exit code, the number of runs and the output.
+fn check_repeats(case: &str, variables: &[(&str, &str)], code: i32, runs: usize, message: &str) {
+    let run = Run::new(&["--exact", &format!("memory::{case}")], variables);
     let processes: HashSet<_> = run.log().into_iter().map(|(process, _)| process).collect();
     assert_eq!((run.code(), processes.len() - 1), (Some(code), runs), "{}", run.text());
     assert!(run.text().contains(message), "{}", run.text());
 }
 
+fn with(faults: &str) -> [(&str, &str); 1] {
+    [("STARTED_DOES", faults)]
+}
+
+fn timing_run_with(faults: &str) -> [(&str, &str); 2] {
+    [("STARTED_DOES", faults), ("LOCKKIT_TIMING", "1")]
+}
+
+#[test]
+fn a_late_result_passes_outside_a_timing_run() {
+    check_repeats(TRY, &with("slow-always"), 0, 1, "1 passed");
+}
+
 #[test]
 fn a_timing_failure_is_repeated_and_reported() {
-    check_repeats("slow-once", 0, 2, "repeated memory::options::one_attempt_is_a_try");
+    check_repeats(TRY, &timing_run_with("slow-once"), 0, 2, &format!("repeated memory::{TRY}"));
 }
 
 #[test]
 fn a_second_timing_failure_is_final() {
-    check_repeats("slow-always", 101, 2, "timing failure");
-}
-
-#[test]
-fn a_long_delay_is_final() {
-    check_repeats("stuck-once", 101, 1, "a single attempt does not wait");
-}
-
-#[test]
-fn a_second_holder_is_final() {
-    check_repeats("split-once", 101, 1, "one attempt should fail");
+    check_repeats(TRY, &timing_run_with("slow-always"), 101, 2, "timing failure");
 }
 
 #[test]
 fn a_timing_failure_does_not_excuse_a_leak() {
-    check_repeats("slow-once,leak-once", 101, 1, "a leaked claim");
+    check_repeats(TRY, &timing_run_with("slow-once,leak-once"), 101, 1, "a leaked claim");
+}
+
+#[test]
+fn a_hang_is_final() {
+    let case = "waiting::waiter_acquires_after_a_release/exclusive";
+    check_repeats(case, &with("stuck-once"), 101, 1, "the waiter acquires after the release");
+}
+
+#[test]
+fn a_starved_case_is_repeated_with_longer_ttls() {
+    let case = "ownership::guard_outlives_its_client_handle";
+    let report = format!("repeated memory::{case}: starved machine");
+    check_repeats(case, &with("pause-always"), 0, 2, &report);
+}
+
+#[test]
+fn a_second_holder_is_final() {
+    check_repeats(TRY, &with("split-once"), 101, 1, "! safety violation: two clients");
+}
+
+/// The case itself does not compare fencing tokens.
+#[test]
+fn a_fencing_token_out_of_order_is_final() {
+    let case = "lost::lost_guard_can_be_dropped";
+    check_repeats(case, &with("split-once"), 101, 1, "! safety violation: a fencing token");
 }

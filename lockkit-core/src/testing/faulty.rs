@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 
 use crate::api::{Core, DistributedLock};
 use crate::backend::{Attempt, Claim, Contender, Renewal, Resumption};
+use crate::runtime::Scheduler;
 use crate::types::{
     BootInstant, Cursor, Error, Holder, Key, Member, Page, Released, Result, Server, Stage, Token,
     Which,
@@ -87,6 +88,9 @@ pub struct Exchanged {
 }
 
 /// Wraps a backend to inject faults into its requests and log them.
+///
+/// Delays and logged times follow the backend's clock, so they are simulated on a
+/// [`TestLock`](super::TestLock).
 #[derive(Debug)]
 pub struct Faulty {
     inner: Arc<dyn DistributedLock>,
@@ -95,6 +99,7 @@ pub struct Faulty {
 
 #[derive(Debug, Default)]
 struct Script {
+    scheduler: Scheduler,
     faults: Mutex<Faults>,
     log: Mutex<Vec<Exchanged>>,
     logged: Notify,
@@ -111,7 +116,8 @@ struct Faults {
 impl Faulty {
     /// Wraps `inner`, initially without faults.
     pub fn new(inner: Arc<dyn DistributedLock>) -> Arc<Self> {
-        Arc::new(Self { inner, script: Arc::default() })
+        let script = Script { scheduler: inner.core().scheduler().clone(), ..Script::default() };
+        Arc::new(Self { inner, script: Arc::new(script) })
     }
 
     /// Injects `fault` into the next `op` request. Repeated calls queue faults for successive
@@ -260,7 +266,7 @@ impl Script {
     fn begin(&self, token: Token, key: Key, op: Op) -> usize {
         let at = {
             let mut log = self.log.lock();
-            let begun = BootInstant::now();
+            let begun = self.scheduler.now();
             log.push(Exchanged { token, key, op, begun, outcome: Outcome::Open });
             log.len() - 1
         };
@@ -284,7 +290,7 @@ impl Script {
                 Ok(())
             }
             Fault::Delay(time) => {
-                tokio::time::sleep(*time).await;
+                self.scheduler.sleep_until(self.scheduler.now() + *time).await;
                 Ok(())
             }
             _ => Ok(()),
@@ -297,7 +303,7 @@ impl Script {
             Fault::LoseAnswer => Err(Error::unavailable("injected: the response was lost")),
             Fault::HangAfter => std::future::pending().await,
             Fault::DelayAnswer(time) => {
-                tokio::time::sleep(*time).await;
+                self.scheduler.sleep_until(self.scheduler.now() + *time).await;
                 Ok(())
             }
             _ => Ok(()),

@@ -148,6 +148,6 @@ async fn min_hold_counts_when_the_guard_is_dropped() {
     drop(lock.acquire(Request::new("a").min_hold(MS(800))).await.unwrap());
     assert!(lock.try_acquire("a").await.unwrap().is_none());
     let (next, took) = timed(lock.memory.another_client().acquire("a")).await;
-    next.expect("the key should be free after `min_hold`");
+    drop(next.expect("the key should be free after `min_hold`"));
     assert_eq!(took, MS(800));
 }

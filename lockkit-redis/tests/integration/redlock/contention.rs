@@ -1,40 +1,37 @@
 //! Many clients that contend for one lock.
 
+use std::sync::atomic::{AtomicU32, Ordering};
+
 use super::*;
 
-/// Lets `clients` contend for `time`. Returns the number of lock cycles and the longest wait.
-async fn contend(clients: &[RedisLock], time: Duration, ttl: Duration) -> (usize, Duration) {
-    let checker = ExclusionChecker::default();
-    let end = Instant::now() + time;
+/// Lets `clients` contend for `time`, in which they should complete `min_cycles` lock cycles. On a slow
+/// machine, they continue until they have.
+async fn contend(clients: &[RedisLock], time: Duration, min_cycles: u32) {
+    let (checker, cycles) = (ExclusionChecker::default(), Arc::new(AtomicU32::new(0)));
+    let start = Instant::now();
     let tasks: Vec<_> = clients
         .iter()
         .map(|client| {
-            let (client, checker) = (client.clone(), checker.clone());
+            let (client, checker, cycles) = (client.clone(), checker.clone(), Arc::clone(&cycles));
             tokio::spawn(async move {
-                let (mut cycles, mut longest) = (0, Duration::ZERO);
-                while Instant::now() < end {
-                    let request = Request::new("k").ttl(ttl).timeout(TEST_TIMEOUT);
-                    let (guard, took) = timed(client.acquire(request)).await;
+                while start.elapsed() < time || cycles.load(Ordering::Relaxed) <= min_cycles {
+                    let request = Request::new("k").ttl(TTL).timeout(TEST_TIMEOUT);
+                    let guard = client.acquire(request).await;
                     let guard = Arc::new(guard.expect("every client should acquire"));
-                    longest = longest.max(took);
                     checker.enter(&guard);
                     tokio::time::sleep(Duration::from_millis(2)).await;
                     checker.leave(&guard);
                     guard.release().await.unwrap();
-                    cycles += 1;
+                    cycles.fetch_add(1, Ordering::Relaxed);
                 }
-                (cycles, longest)
             })
         })
         .collect();
-    let (mut cycles, mut longest) = (0, Duration::ZERO);
     for task in tasks {
-        let (client_cycles, wait) = task.await.unwrap();
-        println!("one client: {client_cycles} cycles, longest wait {wait:?}");
-        cycles += client_cycles;
-        longest = longest.max(wait);
+        task.await.unwrap();
     }
-    (cycles, longest)
+    let (took, cycles) = (start.elapsed(), cycles.load(Ordering::Relaxed));
+    assert!(is_on_time(took / cycles, time / min_cycles), "only {cycles} lock cycles in {took:?}");
 }
 
 async fn check_eight_clients(count: usize) {
@@ -43,9 +40,7 @@ async fn check_eight_clients(count: usize) {
     for client in &clients {
         warm_up(client).await;
     }
-    let (cycles, longest) = contend(&clients, Duration::from_secs(4), TTL).await;
-    println!("{count} instances: {cycles} cycles, longest wait {longest:?}");
-    assert!(cycles > 40, "only {cycles} lock cycles");
+    contend(&clients, Duration::from_secs(4), 40).await;
     wait_until_empty(&nodes).await;
 }
 
@@ -69,9 +64,7 @@ async fn four_clients_make_progress_with_two_paused_instances() {
     }
     nodes[0].process().stop().unwrap();
     nodes[1].process().stop().unwrap();
-    let (cycles, longest) = contend(&clients, Duration::from_secs(6), TTL).await;
-    println!("two paused instances: {cycles} cycles, longest wait {longest:?}");
-    assert!(cycles > 8, "only {cycles} lock cycles");
+    contend(&clients, Duration::from_secs(6), 8).await;
     nodes[0].process().resume().unwrap();
     nodes[1].process().resume().unwrap();
     wait_until_empty(&nodes).await;
@@ -86,8 +79,6 @@ async fn four_clients_make_progress_with_two_killed_instances() {
     }
     nodes[0].process().kill().unwrap();
     nodes[1].process().kill().unwrap();
-    let (cycles, longest) = contend(&clients, Duration::from_secs(6), TTL).await;
-    println!("two killed instances: {cycles} cycles, longest wait {longest:?}");
-    assert!(cycles > 8, "only {cycles} lock cycles");
+    contend(&clients, Duration::from_secs(6), 8).await;
     wait_until_empty(&nodes[2..]).await;
 }

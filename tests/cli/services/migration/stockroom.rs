@@ -12,6 +12,8 @@ use std::sync::{Arc, Mutex};
 use lockkit::BootInstant;
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::sandbox::eventually;
+
 const INITIAL_STOCK: u64 = 10_000_000;
 
 #[derive(Debug, Default)]
@@ -63,6 +65,9 @@ impl Ledger {
             *self.sales.entry(pid).or_default() += 1;
         } else if let Some(seller) = self.pause_next.take_if(|seller| number(*seller) == pid) {
             kill_process(seller, Signal::STOP).unwrap();
+            // Until one thread has handled the signal, another could still complete the sale.
+            let stat = || std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+            eventually("the seller stops", || stat().contains(") T "));
         }
         Some(self.stock)
     }

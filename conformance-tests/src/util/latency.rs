@@ -1,0 +1,28 @@
+//! Upper bounds on latency, which only a timing run enforces.
+
+use std::time::Duration;
+
+use crate::util::stall::stood_still;
+
+/// The environment variable that makes a run a timing run.
+const TIMING_VARIABLE: &str = "LOCKKIT_TIMING";
+
+/// How late a result may be outside a timing run. Anything later counts as a hang.
+pub(crate) const GRACE: Duration = Duration::from_secs(5);
+
+/// Returns whether this run enforces upper bounds on latency.
+pub(crate) fn is_timing_run() -> bool {
+    std::env::var_os(TIMING_VARIABLE).is_some()
+}
+
+/// Returns whether an operation that has just finished after `took` met the latency bound `limit`.
+///
+/// The bound applies only if the environment variable `LOCKKIT_TIMING` is set. Other runs allow
+/// five more seconds, so they detect a hang but do not depend on the speed of the machine. Time in
+/// which this process was [stalled](stood_still) never counts.
+///
+/// Do not use this for a safety property, such as a lower bound or the order of two events.
+pub fn is_on_time(took: Duration, limit: Duration) -> bool {
+    let grace = if is_timing_run() { Duration::ZERO } else { GRACE };
+    took <= limit + grace + stood_still(took)
+}
