@@ -48,7 +48,7 @@ lint_python() {
 lint_docs() {
     RUSTC_WORKSPACE_WRAPPER=$(rustc --print sysroot)/bin/clippy-driver \
     CLIPPY_ARGS=$(printf '%s__CLIPPY_HACKERY__' "${lints[@]}") RUSTDOCFLAGS="-D warnings" \
-        cargo doc --quiet "${workspace[@]}" --no-deps --lib --examples
+        cargo doc --quiet "${workspace[@]}" --no-deps --examples "$@"
 }
 
 part_lint() {
@@ -57,7 +57,9 @@ part_lint() {
     lint_python
     python3 scripts/planted-bugs.py --check
     cargo clippy --quiet "${workspace[@]}" --all-targets -- "${lints[@]}"
-    lint_docs
+    # One command would write the docs of a binary and a library of the same name to one file.
+    lint_docs --bins
+    lint_docs --lib
 }
 
 part_build() { run_tests --tests --no-run; }

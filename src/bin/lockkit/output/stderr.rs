@@ -60,7 +60,7 @@ pub(crate) fn print(message: impl Display) {
     send(escaped(&message.to_string()));
 }
 
-/// Like [`print`], but keeps newlines.
+/// Like [`print()`], but keeps newlines.
 pub(crate) fn print_lines(message: &str) {
     send(escaped_lines(message));
 }

@@ -16,7 +16,7 @@ pub(crate) fn print(value: impl Display) -> Result<(), Exit> {
     print_verbatim(escaped_lines(&value.to_string()))
 }
 
-/// Like [`print`], but without escaping. Use it only for code that lockkit generates.
+/// Like [`print()`], but without escaping. Use it only for code that lockkit generates.
 pub(crate) fn print_verbatim(value: impl Display) -> Result<(), Exit> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{value}").and_then(|()| out.flush()).map_err(|error| match error.kind() {
