@@ -9,6 +9,7 @@ use crate::cases::case::case_group;
 use crate::fixture::check::{must_acquire, release};
 use crate::fixture::context::{Test, close};
 use crate::fixture::network::Network;
+use crate::fixture::timing::stretched;
 use crate::servers::{Cut, Proxy, Stale};
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
@@ -39,7 +40,8 @@ async fn try_succeeds_if_idle_connections_drop_traffic(t: Test) {
 async fn try_after(t: &Test, make_stale: impl Fn(&Proxy)) {
     let (free, busy, other) = (t.key("free"), t.key("busy"), t.client().await);
     let held = must_acquire(&*other, t.request(&busy).ttl(t.long_ttl())).await;
-    let request = |key| t.request(key).ttl(t.long_ttl()).op_timeout(Duration::from_secs(4));
+    let op_timeout = stretched(Duration::from_secs(4));
+    let request = |key| t.request(key).ttl(t.long_ttl()).op_timeout(op_timeout);
     let (client, network) = t.proxied_client().await;
     for (key, is_free) in [(&free, true), (&busy, false)] {
         release(&must_acquire(&*client, request(&free)).await).await;

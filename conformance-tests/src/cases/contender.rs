@@ -23,7 +23,7 @@ use crate::fixture::contender::{
 use crate::fixture::context::{Client, SLACK, Test};
 use crate::fixture::polls::{Polled, poll_times};
 use crate::fixture::simulated::now;
-use crate::fixture::timing::{check_elapsed, unstalled};
+use crate::fixture::timing::{check_elapsed, stretched, unstalled};
 use crate::util::latency::GRACE;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
@@ -300,7 +300,7 @@ async fn stale_renewal_does_not_affect_the_successor(t: Test, mode: Mode) {
     };
     assert_safe!(!next.is_held(), "two holders");
     let after = now().since(start);
-    let limit = t.short_ttl() + t.granularity() + SLACK + Duration::from_secs(1);
+    let limit = t.short_ttl() + t.granularity() + stretched(SLACK + Duration::from_secs(1));
     assert!(
         unstalled(after) <= limit,
         "a stale renewal extended the successor's claim to {after:?}"

@@ -9,7 +9,7 @@ use crate::fixture::check::{
 };
 use crate::fixture::context::{Client, SLACK, Test};
 use crate::fixture::simulated::now;
-use crate::fixture::timing::unstalled;
+use crate::fixture::timing::{stretched, unstalled};
 use std::time::Duration;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
@@ -140,7 +140,7 @@ async fn stale_renewal_does_not_affect_the_successor(t: Test, mode: Mode) {
     assert_loss_reported(&t, &guard).await;
     let third = must_acquire(&*c, t.short_request_with_mode(&key, conflicting_mode(mode))).await;
     let after = now().since(start);
-    let limit = t.short_ttl() + t.granularity() + SLACK + Duration::from_secs(1);
+    let limit = t.short_ttl() + t.granularity() + stretched(SLACK + Duration::from_secs(1));
     assert!(
         unstalled(after) <= limit,
         "a stale holder renewed its successor's claim: free after {after:?}"

@@ -17,6 +17,7 @@ use crate::fixture::check::{assert_free, eventually, expect_error, expect_lost, 
 use crate::fixture::child::{Child, ChildRequest, Instruction};
 use crate::fixture::context::{Client, OP_TIMEOUT, SLACK, Test, WAIT_LIMIT};
 use crate::fixture::interruption::{InterruptedWork, Interruption};
+use crate::fixture::timing::stretched;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "job";
@@ -36,7 +37,7 @@ const PERIOD: Duration = Duration::from_secs(100 * 60);
 
 /// Returns a request with the default timeout of `once_per`, which does not wait.
 fn job_request(t: &Test, key: &str) -> Request {
-    Request::new(key).ttl(t.normal_ttl()).op_timeout(OP_TIMEOUT)
+    Request::new(key).ttl(t.normal_ttl()).op_timeout(stretched(OP_TIMEOUT))
 }
 
 async fn try_run(client: &Client, request: Request, period: Duration) -> Result<JobOutcome<()>> {

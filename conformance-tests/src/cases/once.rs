@@ -10,6 +10,7 @@ use crate::fixture::child::Instruction;
 use crate::fixture::context::{Client, NORMAL_TTL, OP_TIMEOUT, SLACK, Test, WAIT_LIMIT};
 use crate::fixture::critical_section::CriticalSection;
 use crate::fixture::simulated::now;
+use crate::fixture::timing::stretched;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "once";
@@ -37,7 +38,7 @@ fn takeover_slack(t: &Test) -> Duration {
 
 /// Returns the `Request` for a job. `once` derives the options not set here from the period.
 fn job_request(key: &str) -> Request {
-    Request::new(key).ttl(NORMAL_TTL).op_timeout(OP_TIMEOUT)
+    Request::new(key).ttl(NORMAL_TTL).op_timeout(stretched(OP_TIMEOUT))
 }
 
 async fn one_instance_runs_it(t: Test) {

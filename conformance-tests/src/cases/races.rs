@@ -41,14 +41,6 @@ fn long_request(t: &Test, key: &str) -> Request {
     t.request(key).ttl(t.long_ttl()).op_timeout(WAIT_LIMIT)
 }
 
-/// Opens each client's connections and session, so that they do not delay its first race.
-async fn warm_up(t: &Test, clients: impl IntoIterator<Item = &Client>) {
-    let key = t.key("first");
-    for client in clients {
-        release(&must_acquire(&**client, long_request(t, &key)).await).await;
-    }
-}
-
 /// Returns the pairs of conflicting modes that the backend supports.
 fn conflicting_pairs(t: &Test) -> Vec<[Mode; 2]> {
     let mut pairs = vec![[Mode::Exclusive; 2]];
@@ -154,8 +146,7 @@ impl Race {
 
 /// The first round races for a key that the store has never seen, except for permits.
 async fn simultaneous_tries_admit_no_extra_holder(t: Test) {
-    let clients = t.clients(6).await;
-    warm_up(&t, &clients).await;
+    let clients = t.warm_clients(6, t.long_ttl()).await;
     for modes in conflicting_pairs(&t) {
         let race = Race::start(&t, &clients[0], modes).await;
         for _ in 0..5 {
@@ -177,8 +168,7 @@ async fn tokens_increase_across_repeated_tries(t: Test) {
     const MAX_TRIES: usize = 75;
     const MAX_DURATION: Duration = Duration::from_millis(400);
 
-    let clients = t.clients(4).await;
-    warm_up(&t, &clients).await;
+    let clients = t.warm_clients(4, t.long_ttl()).await;
     for modes in conflicting_pairs(&t) {
         let race = Race::start(&t, &clients[0], modes).await;
         let (start, mut racers) = (Instant::now(), JoinSet::new());
@@ -202,8 +192,8 @@ async fn tokens_increase_across_repeated_tries(t: Test) {
 /// keeps the key, the delayed call must be refused. If the rival releases it, the delayed call may
 /// be granted, but only with a higher fencing token.
 async fn try_is_safe_when_overtaken_at_any_request(t: Test) {
-    let (rival, (client, network)) = (t.client().await, t.proxied_client().await);
-    warm_up(&t, [&rival, &client]).await;
+    let (rival, (client, network)) = (t.warm_client(t.long_ttl()).await, t.proxied_client().await);
+    t.warm_up(&client, t.long_ttl()).await;
     for modes in conflicting_pairs(&t) {
         let race = Race::start(&t, &rival, modes).await;
         let runs =

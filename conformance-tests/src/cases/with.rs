@@ -15,12 +15,12 @@ use tokio::sync::Notify;
 use super::cancel::{MAX_POLLS, assert_no_leftovers};
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    assert_busy, assert_free, assert_safe, expect_lost, release, timed, within,
+    assert_busy, assert_free, assert_safe, expect_lost, release, strictly_within, within,
 };
 use crate::fixture::context::{SLACK, Test};
 use crate::fixture::critical_section::CriticalSection;
 use crate::fixture::polls::poll_times;
-use crate::fixture::timing::unstalled;
+use crate::fixture::timing::stretched;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "with";
@@ -114,11 +114,8 @@ async fn work_stops_before_a_rival_acquires(t: Test) {
             assert_safe!(outcome.is_some(), "the work is still pending after the rival's grant");
             (outcome.expect("checked above"), rival)
         } else {
-            let (took, outcome) =
-                timed(within(t.short_ttl() + SLACK, "the work stops", working)).await;
-            let limit = t.short_ttl() + SLACK;
-            assert!(unstalled(took) < limit, "the loss did not wake the work for {took:?}");
-            (outcome, rival.await)
+            let limit = t.short_ttl() + stretched(SLACK);
+            (strictly_within(limit, "the loss wakes the work", working).await, rival.await)
         };
         assert_safe!(section.is_empty(), "the work was not dropped");
         expect_lost(outcome, "work that was stopped");

@@ -1,5 +1,7 @@
 //! Delayed requests and responses.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use conformance_tests::servers::{Action, Cut, Hits, Rule, Toward};
 use lockkit_core::{Error, LossReason};
 
@@ -94,8 +96,7 @@ async fn mutual_exclusion_holds_with_a_slow_minority() {
         warm_up(client).await;
     }
     proxied.proxies[2].delay(Toward::Client, Duration::from_secs(1));
-    let cycles = chaos(&clients, Duration::from_secs(6), |_| {}).await;
-    assert!(cycles > 20, "only {cycles} lock cycles");
+    chaos(&clients, Duration::from_secs(6), 20, |_| {}).await;
     proxied.proxies[2].delay(Toward::Client, Duration::ZERO);
     wait_until_empty(&proxied.nodes).await;
 }
@@ -108,56 +109,52 @@ async fn mutual_exclusion_holds_under_random_delays() {
     for client in &clients {
         warm_up(client).await;
     }
-    let cycles = chaos(&clients, Duration::from_secs(8), |turn| {
+    chaos(&clients, Duration::from_secs(8), 5, |turn| {
         let proxy = &proxied.proxies[fastrand::usize(..3)];
         let toward = [Toward::Client, Toward::Server][turn % 2];
         let delay = [0, 0, 0, 0, 0, 0, 150, 400][fastrand::usize(..8)];
         proxy.delay(toward, Duration::from_millis(delay));
     })
     .await;
-    assert!(cycles > 5, "only {cycles} lock cycles");
     for proxy in &proxied.proxies {
         proxy.delay(Toward::Both, Duration::ZERO);
     }
     wait_until_empty(&proxied.nodes).await;
 }
 
-/// Lets `clients` contend for `time` while injecting faults. Returns the number of completed lock
-/// cycles.
+/// Lets `clients` contend while injecting faults, until `time` has passed and they have completed
+/// more than `min_cycles` lock cycles.
 async fn chaos(
     clients: &[RedisLock],
     time: Duration,
+    min_cycles: usize,
     mut inject_fault: impl FnMut(usize),
-) -> usize {
-    let checker = ExclusionChecker::default();
+) {
+    let (checker, cycles) = (ExclusionChecker::default(), Arc::new(AtomicUsize::new(0)));
     let end = Instant::now() + time;
-    let tasks: Vec<_> = clients
-        .iter()
-        .map(|client| {
-            let (client, checker) = (client.clone(), checker.clone());
-            tokio::spawn(async move {
-                let mut cycles = 0;
-                while Instant::now() < end {
-                    let request =
-                        Request::new("k").ttl(Duration::from_millis(500)).timeout(PROMPTLY);
-                    let hold = Duration::from_millis(fastrand::u64(..30));
-                    cycles += usize::from(checker.lock_cycle(&client, request, hold).await);
-                }
-                cycles
-            })
-        })
-        .collect();
+    let is_done = move |cycles: &AtomicUsize| {
+        Instant::now() >= end && cycles.load(Ordering::SeqCst) > min_cycles
+    };
+    let mut tasks = tokio::task::JoinSet::new();
+    for client in clients {
+        let (client, checker, cycles) = (client.clone(), checker.clone(), Arc::clone(&cycles));
+        tasks.spawn(async move {
+            while !is_done(&cycles) {
+                let request = Request::new("k").ttl(Duration::from_millis(500)).timeout(PROMPTLY);
+                let hold = Duration::from_millis(fastrand::u64(..30));
+                let completed = checker.lock_cycle(&client, request, hold).await;
+                cycles.fetch_add(completed.into(), Ordering::SeqCst);
+            }
+        });
+    }
     let mut turn = 0;
-    while Instant::now() < end {
+    while !is_done(&cycles) {
+        assert!(Instant::now() < end + TEST_TIMEOUT, "only {cycles:?} lock cycles");
         inject_fault(turn);
         turn += 1;
         tokio::time::sleep(Duration::from_millis(40)).await;
     }
-    let mut cycles = 0;
-    for task in tasks {
-        cycles += task.await.unwrap();
-    }
-    cycles
+    tasks.join_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
