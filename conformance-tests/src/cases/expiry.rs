@@ -13,7 +13,7 @@ use crate::fixture::check::{
 use crate::fixture::child::{ChildRequest, Instruction};
 use crate::fixture::context::{OP_TIMEOUT, SLACK, Test, WAIT_LIMIT};
 use crate::fixture::simulated::now;
-use crate::fixture::timing::check_elapsed;
+use crate::fixture::timing::{check_elapsed, stretched, unstalled};
 use crate::util::parse_url;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
@@ -108,7 +108,10 @@ async fn killed_holder_leaves_nothing_in_the_store(t: Test, mode: Mode) {
     t.wait_for_expiry().await;
     let (took, leftovers) = timed(t.subject().leftovers_after_sweep(&parse_url(t.url()))).await;
     assert!(leftovers.is_empty(), "a killed holder left data behind:\n{}", leftovers.join("\n"));
-    check_elapsed(took, CLEANUP_LIMIT, "the data of a killed holder is removed after its TTL");
+    assert!(
+        unstalled(took) < stretched(CLEANUP_LIMIT),
+        "the data of a killed holder outlived its TTL by {took:?}"
+    );
 }
 
 async fn killed_in_any_phase(t: Test) {

@@ -38,13 +38,13 @@ fn takeover_slack(t: &Test) -> Duration {
 
 /// Returns the `Request` for a job. `once` derives the options not set here from the period.
 fn job_request(key: &str) -> Request {
-    Request::new(key).ttl(NORMAL_TTL).op_timeout(stretched(OP_TIMEOUT))
+    Request::new(key).ttl(stretched(NORMAL_TTL)).op_timeout(stretched(OP_TIMEOUT))
 }
 
 async fn one_instance_runs_it(t: Test) {
     let (key, half_period) = (t.key("a"), half_period(&t));
     let instances =
-        t.warm_clients(5, NORMAL_TTL).await.into_iter().zip(0..).map(|(client, index)| {
+        t.warm_clients(5, t.normal_ttl()).await.into_iter().zip(0..).map(|(client, index)| {
             let request = job_request(&key);
             tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_millis(10) * index).await;
@@ -61,7 +61,7 @@ async fn one_instance_runs_it(t: Test) {
 
 async fn clocks_may_differ_by_less_than_half_a_period(t: Test) {
     let (key, half_period, clients) =
-        (t.key("a"), half_period(&t), t.warm_clients(3, NORMAL_TTL).await);
+        (t.key("a"), half_period(&t), t.warm_clients(3, t.normal_ttl()).await);
     let run =
         |index: usize| clients[index].once(job_request(&key), half_period * 2, |_guard| async {});
     let mut start = now();
@@ -133,7 +133,7 @@ async fn warns_if_it_cannot_outlive_the_process(t: Test) {
 }
 
 async fn hanging_job_ends_with_its_period(t: Test) {
-    let (key, client) = (t.key("a"), t.warm_client(NORMAL_TTL).await);
+    let (key, client) = (t.key("a"), t.warm_client(t.normal_ttl()).await);
     let period = t.short_ttl() * 3 / 2;
     let job = client.once(job_request(&key), period, |_guard| std::future::pending::<()>());
     let (took, outcome) = timed(within(period + SLACK, "the hanging job is stopped", job)).await;
@@ -157,7 +157,7 @@ async fn assert_period_is_used(t: &Test, key: &str, start: BootInstant, others: 
 
 async fn cancelled_job_counts_for_its_period(t: Test) {
     let (key, half_period, clients) =
-        (t.key("a"), half_period(&t), t.warm_clients(3, NORMAL_TTL).await);
+        (t.key("a"), half_period(&t), t.warm_clients(3, t.normal_ttl()).await);
     let (sender, started) = tokio::sync::oneshot::channel();
     let start = now();
     tokio::select! {
@@ -172,7 +172,7 @@ async fn cancelled_job_counts_for_its_period(t: Test) {
 
 async fn panicked_job_counts_for_its_period(t: Test) {
     let (key, half_period, clients) =
-        (t.key("a"), half_period(&t), t.warm_clients(3, NORMAL_TTL).await);
+        (t.key("a"), half_period(&t), t.warm_clients(3, t.normal_ttl()).await);
     let (client, request) = (Client::clone(&clients[0]), job_request(&key));
     let start = now();
     let job = tokio::spawn(async move {

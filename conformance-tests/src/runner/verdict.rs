@@ -22,7 +22,7 @@ pub(crate) enum Verdict {
     Failed = 101,
     /// The case had only [timing failures](crate::fixture::timing).
     Late = 102,
-    /// The case failed without a safety violation, after stalls had caused a [`Lapse`].
+    /// The case failed without a safety violation, after a [`Lapse`] that coincided with stalls.
     Starved = 103,
 }
 

@@ -4,7 +4,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use crate::common::{LIMIT, MS, timed};
-use conformance_tests::is_on_time;
+use conformance_tests::stood_still;
 use lockkit_core::{Clock, LockExt, LossReason, Memory, Request, Settings};
 
 #[tokio::test]
@@ -31,12 +31,15 @@ async fn a_task_awaiting_the_loss_is_woken() {
     let memory = Memory::with(Settings::default(), clock.clone());
     let guard = memory.acquire(Request::new("k").ttl(MS(3000))).await.unwrap();
     let waiting = tokio::spawn(guard.lost());
+    // The first call starts the monitor that records stalls of this process.
+    stood_still(Duration::ZERO);
     // Let the task start waiting, then simulate a suspend. The renewal timer fires within TTL/3.
     tokio::task::yield_now().await;
     clock.advance(MS(3000));
     let (lost, took) = timed(tokio::time::timeout(LIMIT, waiting)).await;
     assert_eq!(lost.expect("the task should be woken").unwrap().reason.reason(), "expired");
-    assert!(is_on_time(took, MS(2500)), "{took:?}");
+    // The limit is strict, because the timer of the original deadline fires soon after it.
+    assert!(took < MS(2500) + stood_still(took), "{took:?}");
 }
 
 /// After the suspend, the working task resumes before the watchdog.

@@ -118,7 +118,7 @@ async fn holder_and_waiter_survive_a_slot_migration() {
     assert!(guard.is_held() && stores_claim(&cluster.nodes()[1], &guard) && !waiting.is_finished());
     assert!(rival.try_acquire(&*key).await.unwrap().is_none());
     guard.release().await.unwrap();
-    let next = within(PROMPTLY, "the handover", waiting).await.unwrap();
+    let next = strictly_within(PROMPTLY, "the handover", waiting).await.unwrap();
     assert!(next.fence() > guard.fence() && stores_claim(&cluster.nodes()[1], &next));
 }
 
@@ -192,7 +192,7 @@ async fn both_clients_work_after_a_failover() {
     wait_for_event(&mut events, "another renewal", renewed).await;
     assert!(guard.is_held() && stores_claim(new, &guard));
     guard.release().await.unwrap();
-    let next = within(PROMPTLY, "the handover", waiting).await.unwrap();
+    let next = strictly_within(PROMPTLY, "the handover", waiting).await.unwrap();
     assert!(next.fence() > guard.fence());
     let mut fence = next.fence();
     next.release().await.unwrap();

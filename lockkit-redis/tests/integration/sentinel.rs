@@ -314,14 +314,14 @@ async fn discovery_needs_one_sentinel_and_a_known_primary_needs_none() {
     let limit = Duration::from_millis(1500);
     let start = Instant::now();
     lock.acquire("k").await.unwrap().release().await.unwrap();
-    assert!(is_on_time(start.elapsed(), limit), "{:?}", start.elapsed());
+    assert!(is_strictly_on_time(start.elapsed(), limit), "{:?}", start.elapsed());
     third.process().stop().unwrap();
     lock.acquire("k").await.unwrap().release().await.unwrap();
     // No sentinel is reachable, so the client must reconnect to the last known primary.
     lock.disconnect().await;
     let start = Instant::now();
     lock.acquire("k").await.unwrap().release().await.unwrap();
-    assert!(is_on_time(start.elapsed(), limit), "{:?}", start.elapsed());
+    assert!(is_strictly_on_time(start.elapsed(), limit), "{:?}", start.elapsed());
     let fresh_acquire =
         client(&group).acquire(Request::new("k").timeout(Duration::from_millis(300)));
     let (error, took) = timed(fresh_acquire).await;

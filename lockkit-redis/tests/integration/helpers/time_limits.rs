@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use conformance_tests::is_on_time;
+use conformance_tests::{is_on_time, stood_still};
 use tokio::time::{sleep, timeout};
 
 /// How often a condition or an exceeded limit is checked.
@@ -11,14 +11,7 @@ const STEP: Duration = Duration::from_millis(2);
 
 /// Awaits `future`. Panics if it misses the latency bound `limit`, as defined by [`is_on_time`].
 pub(crate) async fn within<T>(limit: Duration, what: &str, future: impl Future<Output = T>) -> T {
-    let (start, mut future, mut wait) = (Instant::now(), pin!(future), limit);
-    loop {
-        if let Ok(value) = timeout(wait, &mut future).await {
-            return value;
-        }
-        assert!(is_on_time(start.elapsed(), limit), "{what}: not within {limit:?}");
-        wait = STEP;
-    }
+    wait_while(is_on_time, limit, what, future).await
 }
 
 /// Like [`within`], but enforces `limit` in every run. Use it for safety properties, and if the
@@ -28,7 +21,28 @@ pub(crate) async fn strictly_within<T>(
     what: &str,
     future: impl Future<Output = T>,
 ) -> T {
-    timeout(limit, future).await.unwrap_or_else(|_| panic!("{what}: not within {limit:?}"))
+    wait_while(is_strictly_on_time, limit, what, future).await
+}
+
+/// Like [`is_on_time`], but enforces `limit` in every run.
+pub(crate) fn is_strictly_on_time(took: Duration, limit: Duration) -> bool {
+    took <= limit + stood_still(took)
+}
+
+async fn wait_while<T>(
+    is_on_time: fn(Duration, Duration) -> bool,
+    limit: Duration,
+    what: &str,
+    future: impl Future<Output = T>,
+) -> T {
+    let (start, mut future, mut wait) = (Instant::now(), pin!(future), limit);
+    loop {
+        if let Ok(value) = timeout(wait, &mut future).await {
+            return value;
+        }
+        assert!(is_on_time(start.elapsed(), limit), "{what}: not within {limit:?}");
+        wait = STEP;
+    }
 }
 
 /// Polls `condition` until it is true. Panics if that misses the latency bound `limit`.

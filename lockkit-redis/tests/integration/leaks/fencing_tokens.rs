@@ -30,7 +30,8 @@ async fn fencing_tokens_increase_across_expiry_and_deletion() {
                 assert_busy(rival, long_lived(NAME), "held").await;
             }
             if expires {
-                let lost = within(Duration::from_secs(1), "the lease expires", guard.lost());
+                let lost =
+                    strictly_within(Duration::from_secs(1), "the lease expires", guard.lost());
                 lost.await;
                 std::mem::forget(guard);
             } else if n % 50 == 25 {

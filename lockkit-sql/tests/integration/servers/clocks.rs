@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use conformance_tests::is_on_time;
 use conformance_tests::servers::{MariaDb, Postgres};
+use conformance_tests::stood_still;
 use lockkit_core::{DistributedLock, LockExt, Request};
 
 use crate::common::server::*;
@@ -90,7 +90,11 @@ async fn locks_survive_clock_drift() {
         let next = tokio::time::timeout(SHORT_TIMEOUT * 20, waiting)
             .await
             .expect("the key should be free");
-        assert!(is_on_time(start.elapsed(), SHORT_TIMEOUT * 3), "{:?}", start.elapsed());
+        let took = start.elapsed();
+        assert!(
+            took < SHORT_TIMEOUT * 3 + stood_still(took),
+            "freed only by expiry, after {took:?}"
+        );
         next.unwrap().unwrap().release().await.unwrap();
     }
 }
