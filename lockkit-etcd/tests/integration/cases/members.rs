@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use conformance_tests::is_on_time;
 use conformance_tests::servers::{Data, Etcd, EtcdCluster};
-use lockkit_core::{BootInstant, LockExt, LossReason, Request};
+use lockkit_core::{BootInstant, Guard, LockExt, LossReason, Request, Result};
 use lockkit_etcd::EtcdLock;
+use tokio::task::JoinHandle;
 
 use super::{KEY, PROMPTLY, long_wait};
 use crate::clients::*;
@@ -18,6 +19,24 @@ fn client_at(cluster: &EtcdCluster, first: usize) -> EtcdLock {
     let mut members: Vec<_> = cluster.members().iter().map(Etcd::address).collect();
     members.rotate_left(first);
     client(&members, "ttl=12s")
+}
+
+/// Starts a waiter for [`KEY`] whose watch is on the member with this index. A client prefers the
+/// next member after one slow response, so this may take several clients.
+async fn waiter_at(cluster: &EtcdCluster, index: usize) -> (EtcdLock, JoinHandle<Result<Guard>>) {
+    let watched = || cluster.members().iter().position(|member| member.watchers().unwrap() > 0);
+    for _ in 0..5 {
+        let waiter = client_at(cluster, index);
+        let waiting = tokio::spawn(waiter.acquire(long_wait(KEY)));
+        eventually(TEST_TIMEOUT, "the waiter watches the key", || watched().is_some()).await;
+        if watched() == Some(index) {
+            return (waiter, waiting);
+        }
+        waiting.abort();
+        assert!(waiter.close(TEST_TIMEOUT).await, "the waiter did not leave the queue");
+        eventually(TEST_TIMEOUT, "the watch ends", || watched().is_none()).await;
+    }
+    panic!("no waiter kept its watch on member {index}");
 }
 
 /// Covers ETC-08, CLI-05.
@@ -59,7 +78,7 @@ async fn locks_survive_rolling_restarts() {
     }
     // Every lease must also be extended after the last restart.
     let end = BootInstant::now() + TTL * 9 / 10;
-    let renewed = |guard: &lockkit_core::Guard| guard.deadline().is_some_and(|at| at > end);
+    let renewed = |guard: &Guard| guard.deadline().is_some_and(|at| at > end);
     let all = || holders.iter().all(|(_, guard)| renewed(guard));
     eventually(TTL, "all claims are renewed", all).await;
 }
@@ -70,10 +89,9 @@ async fn waiter_fails_over_from_a_partitioned_member() {
     let cluster = EtcdCluster::start().unwrap();
     let leader = cluster.leader().unwrap();
     let isolated = (leader + 1) % 3;
-    let (holder, waiter) = (client_at(&cluster, leader), client_at(&cluster, isolated));
+    let holder = client_at(&cluster, leader);
     let held = must_acquire(&holder, KEY).await;
-    let waiting = tokio::spawn(waiter.acquire(long_wait(KEY)));
-    cluster.members()[isolated].wait_until_watchers(1, TEST_TIMEOUT).unwrap();
+    let (_waiter, waiting) = waiter_at(&cluster, isolated).await;
     cluster.cut_off(isolated);
     held.release().await.unwrap();
     let within = tokio::time::timeout(Duration::from_secs(10), waiting).await;
@@ -90,10 +108,9 @@ async fn waiter_fails_over_from_a_partitioned_member() {
 async fn waiter_acquires_after_a_leader_crash() {
     let cluster = EtcdCluster::start().unwrap();
     let leader = cluster.leader().unwrap();
-    let (holder, waiter) = (client_at(&cluster, leader), client_at(&cluster, leader));
+    let holder = client_at(&cluster, leader);
     let held = must_acquire(&holder, KEY).await;
-    let waiting = tokio::spawn(waiter.acquire(long_wait(KEY)));
-    cluster.members()[leader].wait_until_watchers(1, TEST_TIMEOUT).unwrap();
+    let (_waiter, waiting) = waiter_at(&cluster, leader).await;
     cluster.members()[leader].process().kill().unwrap();
     // If the election outlasts `op_timeout`, the release is retried in the background.
     if let Err(error) = held.release().await {
