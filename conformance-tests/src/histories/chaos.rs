@@ -130,12 +130,14 @@ impl<'a> Storm<'a> {
         let took = start.elapsed();
         finish(&processes, &messages, &mut history);
         report(&history, took, &logs);
-        let (mut revocations, mut volatile_losses, mut split_brains, mut faults) =
+        let mut faults = Vec::new();
+        let (mut revocations, mut volatile_losses, mut split_brains, mut stale_servers) =
             (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for log in logs {
             revocations.extend(log.revocations);
             volatile_losses.extend(log.volatile_losses);
             split_brains.extend(log.split_brains);
+            stale_servers.extend(log.stale_servers);
             faults.extend(log.intervals);
         }
         let (passes, stalls) = (history.passes, history.stalls);
@@ -146,6 +148,7 @@ impl<'a> Storm<'a> {
             revocations,
             volatile_losses,
             split_brains,
+            stale_servers,
             volatile,
             global_fences,
             ttl,

@@ -20,6 +20,8 @@ pub(super) struct RunContext {
     pub(super) volatile_losses: Vec<(BootInstant, BootInstant)>,
     /// Intervals in which two servers may have granted locks independently.
     pub(super) split_brains: Vec<(BootInstant, BootInstant)>,
+    /// Intervals in which clients may have been connected to a server that lacks newer claims.
+    pub(super) stale_servers: Vec<(BootInstant, BootInstant)>,
     /// Selects the keys whose claims are [volatile](super::Storm::volatile).
     pub(super) volatile: Option<fn(&str) -> bool>,
     /// Whether fencing tokens are unique across all keys, not only per key.
@@ -131,6 +133,7 @@ pub(super) fn check(passes: &[Pass], context: &RunContext) -> Vec<Broken> {
                 Revocation::At(since) => until = until.min(since),
                 // The store did not report a loss, so the claim may have been intact.
                 _ if !by_store => {}
+                Revocation::Never if context.may_be_from_stale_server(hold, reported_at) => {}
                 Revocation::ReportedLate => violations.push(Broken::Untold(pass.clone())),
                 Revocation::Never => violations.push(Broken::Vanished(pass.clone())),
             }
@@ -293,6 +296,13 @@ impl RunContext {
             None if candidates().next().is_some() => Revocation::ReportedLate,
             None => Revocation::Never,
         }
+    }
+
+    /// Whether a stale server may have reported the loss, and the retry then timed out. A renewal is
+    /// due after a third of the TTL, so a loss that the retry confirmed is reported before half.
+    fn may_be_from_stale_server(&self, hold: &Hold, reported_at: BootInstant) -> bool {
+        reported_at + self.ttl / 2 >= hold.deadline
+            && self.stale_servers.iter().any(|(since, end)| (since..=end).contains(&&reported_at))
     }
 
     /// Whether claims were revoked between the successful request and its response. The holder may

@@ -94,6 +94,17 @@ fn accepts_sequential_holders() {
 }
 
 #[test]
+fn a_stale_server_explains_only_the_loss_of_a_slow_renewal() {
+    let stale = RunContext { stale_servers: vec![(at(15), at(25))], ..context() };
+    // The lease starts at `until`, and its renewal is due one second later.
+    let gone = |until, reported_at| lost(writer(1, 10, until), "gone", reported_at);
+    assert_eq!(violations(&[gone(20, 22)], &stale), [""; 0]);
+    assert_eq!(violations(&[gone(20, 21)], &stale), ["vanished"]);
+    assert_eq!(violations(&[gone(30, 32)], &stale), ["vanished"]);
+    assert_eq!(violations(&[gone(20, 22), writer(2, 19, 30)], &stale), ["overlap"]);
+}
+
+#[test]
 fn detects_overlapping_holders() {
     assert_violations(&[writer(1, 10, 20), writer(2, 19, 30)], &["overlap"]);
     // The overlap may be with any earlier grant.

@@ -47,6 +47,13 @@ impl<'a> Fault<'a> {
         self.recorded_in(|log| &mut log.split_brains)
     }
 
+    /// Declares that clients may stay connected to a server that lacks newer claims. A renewal that
+    /// reaches that server may report a loss if its retry on a new connection times out.
+    #[must_use]
+    pub fn leaving_a_stale_server(self) -> Self {
+        self.recorded_in(|log| &mut log.stale_servers)
+    }
+
     /// Records each injection's start and end in the list that `intervals` selects.
     fn recorded_in(
         self,
@@ -194,6 +201,7 @@ pub(super) struct FaultLog {
     pub(super) revocations: Vec<(BootInstant, BootInstant)>,
     pub(super) volatile_losses: Vec<(BootInstant, BootInstant)>,
     pub(super) split_brains: Vec<(BootInstant, BootInstant)>,
+    pub(super) stale_servers: Vec<(BootInstant, BootInstant)>,
 }
 
 impl FaultLog {

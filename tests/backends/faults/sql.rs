@@ -85,6 +85,7 @@ fn failover<D: Database>(servers: &Deployment<D>, connection_held: bool) -> Faul
         }
         scene.wait(3_200..3_800);
     })
+    .leaving_a_stale_server()
 }
 
 fn delete_claims<'a, D: Database>(servers: &'a Deployment<D>, table: &str) -> Fault<'a> {
