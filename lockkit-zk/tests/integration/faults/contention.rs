@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use conformance_tests::is_on_time;
 use conformance_tests::servers::{Cut, Framing, Proxy, Zookeeper};
+use conformance_tests::{is_on_time, passed_in_own_process};
 use lockkit_core::{LockExt, Request};
 use tokio::task::JoinSet;
 
@@ -15,6 +15,9 @@ use super::fixture::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_wakes_only_one_of_200_waiters() {
     const WAITERS: u64 = 200;
+    if passed_in_own_process() {
+        return;
+    }
     let server = Zookeeper::builder().set("maxSessionTimeout", 600_000).start().unwrap();
     // No poll, renewal or orphan sweep adds to the packet counts.
     let params = format!("ttl=600s&poll_min=300s&poll_max=300s&{LONG_TIMEOUTS}");
@@ -111,6 +114,9 @@ async fn concurrent_try_acquires_have_one_winner_and_leave_no_extra_nodes() {
 async fn timed_out_waiters_do_not_block_the_queue() {
     const TASKS: usize = 20;
     const MIN_GRANTS: usize = 10;
+    if passed_in_own_process() {
+        return;
+    }
     let clients = [(); 4].map(|()| client(&[server().address()], ""));
     for lock in &clients {
         must_acquire(lock, "queue-warm").await.release().await.unwrap();
@@ -122,10 +128,15 @@ async fn timed_out_waiters_do_not_block_the_queue() {
         let (lock, grants) = (clients[n % 4].clone(), Arc::clone(&grants));
         // Some waiters are patient. With equal timeouts, the head of a FIFO queue always has the
         // least time left, and on a slow machine it times out before it can complete its grant.
-        let timeout = Duration::from_millis(if n % 10 == 0 { 10_000 } else { 50 });
+        // The others stop after 20 tries, or they would create nodes faster than a slow machine
+        // deletes them.
+        let (timeout, tries) = if n % 10 == 0 { (10_000, usize::MAX) } else { (50, 20) };
         tasks.spawn(async move {
-            while grants.load(Ordering::Relaxed) < MIN_GRANTS && Instant::now() < deadline {
-                let wait = Request::new("queue-short").timeout(timeout);
+            for _ in 0..tries {
+                if grants.load(Ordering::Relaxed) >= MIN_GRANTS || Instant::now() >= deadline {
+                    break;
+                }
+                let wait = Request::new("queue-short").timeout(Duration::from_millis(timeout));
                 if let Ok(guard) = lock.acquire(wait).await {
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     guard.release().await.unwrap();
@@ -136,7 +147,8 @@ async fn timed_out_waiters_do_not_block_the_queue() {
     }
     tasks.join_all().await;
     let grants = grants.load(Ordering::Relaxed);
-    assert!(grants >= MIN_GRANTS, "only {grants} grants of 100 ms each in 40 s");
+    let nodes = queue(server(), "queue-short").len();
+    assert!(grants >= MIN_GRANTS, "only {grants} grants in 40 s, with {nodes} nodes left");
     wait_for_queue_len(server(), "queue-short", 0).await;
 }
 
@@ -146,6 +158,9 @@ async fn a_session_with_many_waiters_survives_a_reconnect() {
     const WAITERS: u64 = 600;
     // Each path takes about 260 bytes of the 96 KiB watch quota.
     const MIN_WATCHES: u64 = 300;
+    if passed_in_own_process() {
+        return;
+    }
     let server = Zookeeper::builder().set("maxSessionTimeout", 60_000).start().unwrap();
     let proxy = Proxy::start_framed(server.address(), Framing::Raw).unwrap();
     // A renewal or release can queue behind hundreds of large listings.

@@ -39,7 +39,7 @@ async fn holders_and_waiters_are_spread_over_sessions() {
     }
     let bytes = path_bytes(&root);
     assert!(bytes.iter().all(|&bytes| bytes <= SESSION_LIMIT), "session too large: {bytes:?}");
-    assert_eq!(bytes.len(), 2);
+    assert_eq!(bytes.len(), 2, "path bytes of each live session: {bytes:?}");
     drop(claims);
     eventually("all nodes are deleted", || path_bytes(&root).is_empty()).await;
 }
