@@ -279,13 +279,15 @@ impl MariaDb {
     /// # Errors
     /// If the replica does not become semi-synchronous.
     pub fn make_semi_synchronous(&self, replica: &Self) -> Result<()> {
+        let before = self.status("Rpl_semi_sync_master_clients")?;
+        // Stop the replica first, so that commits are blocked only while it reconnects.
+        replica.sql("STOP REPLICA; SET GLOBAL rpl_semi_sync_slave_enabled = 1")?;
         self.sql(
             "SET GLOBAL rpl_semi_sync_master_timeout = 4294967295; \
              SET GLOBAL rpl_semi_sync_master_wait_point = 'AFTER_SYNC'; \
              SET GLOBAL rpl_semi_sync_master_enabled = 1",
         )?;
-        let before = self.status("Rpl_semi_sync_master_clients")?;
-        replica.sql("STOP REPLICA; SET GLOBAL rpl_semi_sync_slave_enabled = 1; START REPLICA")?;
+        replica.sql("START REPLICA")?;
         until("a semi-synchronous replica", REPLICATION_TIMEOUT, || {
             Ok(self.status("Rpl_semi_sync_master_clients")? > before)
         })

@@ -35,6 +35,9 @@ async fn contend(clients: &[RedisLock], time: Duration, min_cycles: u32) {
 }
 
 async fn check_eight_clients(count: usize) {
+    if passed_in_own_process() {
+        return;
+    }
     let nodes = Nodes::start(count).unwrap();
     let clients: Vec<_> = (0..8).map(|_| redlock(&nodes, "")).collect();
     for client in &clients {
@@ -57,6 +60,9 @@ async fn eight_clients_make_progress_on_five_instances() {
 /// A quorum needs all three remaining instances.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn four_clients_make_progress_with_two_paused_instances() {
+    if passed_in_own_process() {
+        return;
+    }
     let nodes = Nodes::start(5).unwrap();
     let clients: Vec<_> = (0..4).map(|_| redlock(&nodes, "")).collect();
     for client in &clients {
@@ -72,6 +78,9 @@ async fn four_clients_make_progress_with_two_paused_instances() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn four_clients_make_progress_with_two_killed_instances() {
+    if passed_in_own_process() {
+        return;
+    }
     let nodes = Nodes::start(5).unwrap();
     let clients: Vec<_> = (0..4).map(|_| redlock(&nodes, "")).collect();
     for client in &clients {

@@ -90,6 +90,9 @@ async fn a_vote_with_a_pending_rollback_does_not_count_for_renewal() {
 /// One of three instances responds after 1 s, while the TTL is 500 ms.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mutual_exclusion_holds_with_a_slow_minority() {
+    if passed_in_own_process() {
+        return;
+    }
     let proxied = Proxied::start(3);
     let clients: Vec<_> = (0..4).map(|_| proxied.client(FAST_POLLS)).collect();
     for client in &clients {
@@ -104,6 +107,9 @@ async fn mutual_exclusion_holds_with_a_slow_minority() {
 /// Delays requests and responses of randomly chosen instances.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mutual_exclusion_holds_under_random_delays() {
+    if passed_in_own_process() {
+        return;
+    }
     let proxied = Proxied::start(3);
     let clients: Vec<_> = (0..4).map(|_| proxied.client(FAST_POLLS)).collect();
     for client in &clients {

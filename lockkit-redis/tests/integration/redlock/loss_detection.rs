@@ -61,14 +61,15 @@ async fn an_overlap_after_data_loss_ends_at_the_next_renewal() {
     warm_up(&rival).await;
     // The third instance never receives the older claim.
     proxied.proxies[2].rule(Rule::requests(digest("ACQUIRE")).act(Action::Lose).times(1));
-    let ttl = Duration::from_secs(6);
+    // The restart and the rival's acquire must finish before the first renewal.
+    let ttl = Duration::from_secs(24);
     let acquired = Instant::now();
     let older = client.acquire(Request::new("k").ttl(ttl)).await.unwrap();
     assert_eq!(count_with_key(&nodes[2..], "k"), 0);
     let mut loss = Box::pin(older.lost());
     nodes[1].process().restart(Data::Emptied).unwrap();
     let emptied_at = Instant::now();
-    let newer = rival.acquire(Request::new("k").ttl(ttl).timeout(PROMPTLY)).await.unwrap();
+    let newer = rival.acquire(Request::new("k").ttl(ttl).timeout(ttl / 3)).await.unwrap();
     let overlap_start = Instant::now();
     assert!(
         overlap_start > emptied_at && older.is_held() && newer.is_held(),

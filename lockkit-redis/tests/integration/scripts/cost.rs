@@ -35,7 +35,7 @@ fn handover_cost(mode: &str, waiters: usize) -> HashMap<String, usize> {
     let fixture = Fixture::start();
     fixture.expect_granted(&exclusive(1).fair());
     let waiting = |n| attempt(mode, n).fair().waiting();
-    // Pipeline in batches of 100, because queue entries expire after two seconds.
+    let expiries = fixture.keys[QUEUE_EXPIRY_KEY].as_slice();
     for first in (2..waiters + 2).step_by(100) {
         let mut connection = fixture.connection.borrow_mut();
         (first..first + 100).for_each(|n| connection.send(&waiting(n).argv(&fixture)).unwrap());
@@ -45,6 +45,10 @@ fn handover_cost(mode: &str, waiters: usize) -> HashMap<String, usize> {
                 AcquireReply::Busy(..)
             ));
         }
+        drop(connection);
+        // Queue entries expire after two seconds. Doubling their expiry times keeps them.
+        fixture.call(&[b"ZUNIONSTORE", expiries, b"1", expiries, b"WEIGHTS", b"2"]);
+        fixture.key_command("PERSIST", QUEUE_KEY, &[]);
     }
     fixture.count_commands(|| {
         for n in 1..4 {
