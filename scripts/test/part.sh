@@ -78,9 +78,10 @@ test_the_rest() {
 }
 
 # Cargo runs one test binary at a time, which often leaves a CPU idle, so two commands run side by
-# side. `grep` writes whole lines, so that their results do not mix.
+# side, each with half of the test threads. `grep` writes whole lines, so that their results do not mix.
 part_tests() {
     local status=0
+    export RUST_TEST_THREADS=4
     # Without the subshell, `wait` would return the status of `grep`.
     (test_integration 2>&1 | grep --text --line-buffered '') &
     test_the_rest 2>&1 | grep --text --line-buffered '' || status=$?
