@@ -71,8 +71,9 @@ async fn write(pool: &PgPool, guard: &Guard, author: &str, checked: bool) -> Res
     let mut tx = pool.begin().await?;
     if checked {
         let fence = guard.fence().ok_or("this backend has no fencing tokens")?;
-        // Check the token before reading or writing the protected data.
-        check_fence(&mut tx, KEY, fence).await?;
+        // Check the token before reading or writing the protected data. Applications should prefer
+        // `begin_fenced`, which would reject this expired guard without querying the database.
+        check_fence(&mut tx, guard.key(), fence).await?;
     }
     let update = "UPDATE lockkit_example_report SET author = $1 WHERE id = 42";
     sqlx::query(update).bind(author).execute(&mut *tx).await?;

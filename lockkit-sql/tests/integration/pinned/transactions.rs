@@ -1,12 +1,17 @@
-//! `lock_in_transaction` and `check_fence`, which run in the application's transactions.
+//! `lock_in_transaction`, `check_fence` and `begin_fenced`, which run in the application's transactions.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use conformance_tests::servers::{MariaDb, Postgres};
-use lockkit_core::{Error, LossReason};
-use lockkit_sql::transactions::{MYSQL_TABLE, POSTGRES_TABLE, check_fence, lock_in_transaction};
+use lockkit_core::{Error, Key, LockExt, LossReason, Memory, Request};
+use lockkit_sql::transactions::{
+    MYSQL_TABLE, POSTGRES_TABLE, begin_fenced, check_fence, lock_in_transaction,
+};
 
 use crate::common::server::KEY;
+
+const TEST_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Defines a test that runs `$test` on both databases. A macro, because their sqlx types differ.
 macro_rules! test_both_databases {
@@ -97,3 +102,103 @@ macro_rules! assert_large_tokens_are_exact {
     };
 }
 test_both_databases!(the_largest_tokens_are_compared_exactly, assert_large_tokens_are_exact);
+
+macro_rules! assert_idle_holder_is_ended {
+    ($pool:ident, $table:ident) => {
+        sqlx::query($table).execute(&$pool).await.unwrap();
+        let lock = Memory::default();
+        let first = lock.acquire(Request::new(KEY).ttl(Duration::from_secs(2))).await.unwrap();
+        let paused = begin_fenced(&$pool, &first).await.unwrap();
+        first.release().await.unwrap();
+
+        let second = lock.acquire(KEY).await.unwrap();
+        let pool = $pool.clone();
+        let successor = tokio::spawn(async move {
+            begin_fenced(&pool, &second).await.unwrap().commit().await.unwrap();
+            second.release().await.unwrap();
+        });
+        let finished = tokio::time::timeout(TEST_TIMEOUT, successor).await;
+        finished.expect("the paused holder blocks its successor").unwrap();
+        assert!(paused.commit().await.is_err(), "the stale holder committed");
+        assert!(begin_fenced(&$pool, &first).await.is_err(), "began without the lock");
+
+        let third = lock.acquire(KEY).await.unwrap();
+        let mut newer = $pool.begin().await.unwrap();
+        check_fence(&mut newer, third.key(), third.fence().unwrap() + 1).await.unwrap();
+        newer.commit().await.unwrap();
+        let stale = begin_fenced(&$pool, &third).await;
+        assert!(matches!(stale, Err(Error::Lost(_))), "{stale:?}");
+    };
+}
+test_both_databases!(a_paused_holder_does_not_block_its_successor, assert_idle_holder_is_ended);
+
+/// Each case is a statement that configures the session, and whether its limit is the stricter one.
+/// `$read` returns the limit in seconds, and a number that identifies the session.
+macro_rules! assert_limit_ends_with_the_transaction {
+    ($pool:expr, $table:ident, $read:expr, $cases:expr) => {
+        let pool = $pool.await.unwrap();
+        sqlx::query($table).execute(&pool).await.unwrap();
+        let lock = Memory::default();
+        let guard = lock.acquire(Request::new(KEY).ttl(Duration::from_secs(1000))).await.unwrap();
+        for (configure, is_stricter) in $cases {
+            sqlx::raw_sql(configure).execute(&pool).await.unwrap();
+            let read = || sqlx::query_as::<_, (i64, i64)>($read);
+            let before = read().fetch_one(&pool).await.unwrap();
+            let mut tx = begin_fenced(&pool, &guard).await.unwrap();
+            let inside = read().fetch_one(&mut *tx).await.unwrap();
+            tx.commit().await.unwrap();
+            let after = read().fetch_one(&pool).await.unwrap();
+            if is_stricter {
+                assert_eq!([inside, after], [before; 2], "{configure}");
+            } else {
+                assert!((900..=1500).contains(&inside.0), "{configure}: limited to {inside:?}");
+                assert!(!(900..=1500).contains(&after.0), "{configure}: the limit remains");
+            }
+        }
+    };
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_idle_limit_ends_with_the_transaction_and_keeps_a_stricter_one() {
+    let server = Postgres::start().unwrap();
+    assert_limit_ends_with_the_transaction!(
+        sqlx::postgres::PgPoolOptions::new().max_connections(1).connect(&server.url()),
+        POSTGRES_TABLE,
+        "SELECT setting::bigint / 1000, pg_backend_pid()::bigint FROM pg_settings \
+         WHERE name = 'idle_in_transaction_session_timeout'",
+        [
+            ("SET idle_in_transaction_session_timeout = 0", false),
+            ("SET idle_in_transaction_session_timeout = '1d'", false),
+            ("SET idle_in_transaction_session_timeout = '2min'", true),
+        ]
+    );
+    let server = MariaDb::start().unwrap();
+    assert_limit_ends_with_the_transaction!(
+        sqlx::mysql::MySqlPoolOptions::new().max_connections(1).connect(&server.url()),
+        MYSQL_TABLE,
+        "SELECT CAST(COALESCE(/*M! NULLIF(@@idle_write_transaction_timeout, 0), \
+         NULLIF(@@idle_transaction_timeout, 0), */ @@wait_timeout) AS SIGNED), \
+         CAST(CONNECTION_ID() AS SIGNED)",
+        [
+            ("SET wait_timeout = 28800", false),
+            ("SET wait_timeout = 28800 /*M! , idle_transaction_timeout = 86400 */", false),
+            ("SET wait_timeout = 120", true),
+        ]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[allow(clippy::needless_borrows_for_generic_args)] // The types are what is tested.
+async fn keys_and_all_string_types_are_accepted() {
+    let server = Postgres::start().unwrap();
+    let pool = sqlx::PgPool::connect(&server.url()).await.unwrap();
+    sqlx::query(POSTGRES_TABLE).execute(&pool).await.unwrap();
+    let (tx, key) = (&mut pool.begin().await.unwrap(), Key::new(KEY).unwrap());
+    check_fence(tx, &KEY, 1).await.unwrap();
+    check_fence(tx, &String::from(KEY), 2).await.unwrap();
+    check_fence(tx, String::from(KEY), 3).await.unwrap();
+    check_fence(tx, &Box::<str>::from(KEY), 4).await.unwrap();
+    check_fence(tx, &Cow::from(KEY), 5).await.unwrap();
+    lock_in_transaction(tx, &key).await.unwrap();
+    assert!(matches!(check_fence(tx, &key, 4).await, Err(Error::Lost(_))));
+}

@@ -5,10 +5,12 @@
 //!
 //! - [`lock_in_transaction`] acquires a lock that lasts exactly as long as the transaction. A lock
 //!   released before the commit would let the next holder read stale data.
-//! - [`check_fence`] rejects the write of a holder that lost its lock, for example after a pause or
-//!   a partition longer than its TTL. It accepts the fencing tokens of any backend.
+//! - [`begin_fenced`] rejects the write of a holder that lost its lock, for example after a pause or
+//!   a partition longer than its TTL. It accepts the guards of any backend with fencing tokens.
+//! - [`check_fence`] is the same check for a transaction that has already begun, or for a fencing
+//!   token without its guard. It does not limit how long a paused holder blocks its successors.
 //!
-//! Both need the table that [`POSTGRES_TABLE`] or [`MYSQL_TABLE`] creates. Call them before the
+//! They need the table that [`POSTGRES_TABLE`] or [`MYSQL_TABLE`] creates. Call them before the
 //! transaction first reads the protected data, because earlier reads may be stale.
 //!
 //! Other clients can run the check as plain SQL. In PostgreSQL, roll back if no row is returned:
@@ -27,8 +29,13 @@
 //! SELECT LAST_INSERT_ID();
 //! ```
 
+mod mysql;
+mod postgres;
+
+use std::time::Duration;
+
 use async_trait::async_trait;
-use lockkit_core::{Error, Key, Result};
+use lockkit_core::{Error, Guard, Key, Result};
 
 use crate::server::error::{Code, classify};
 
@@ -40,6 +47,9 @@ pub const POSTGRES_TABLE: &str = "CREATE TABLE IF NOT EXISTS lockkit_fences \
 pub const MYSQL_TABLE: &str = "CREATE TABLE IF NOT EXISTS lockkit_fences \
                                (name VARBINARY(512) PRIMARY KEY, fence BIGINT NOT NULL) \
                                ENGINE = InnoDB, ROW_FORMAT = DYNAMIC";
+
+/// The range of idle limits that all servers accept.
+const IDLE_LIMITS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(2_000_000));
 
 /// Locks `key` until `tx` commits, rolls back or loses its connection. Other transactions that lock
 /// the same key wait until then.
@@ -57,10 +67,46 @@ pub async fn lock_in_transaction<T: Transaction>(tx: &mut T, key: impl AsRef<str
     tx.lock(&Key::new(key.as_ref())?).await
 }
 
-/// Checks that no write was made with a newer fencing token for `key`, and blocks other callers for
-/// that key until `tx` ends.
+/// Begins a transaction on a PostgreSQL or MySQL `pool`, and runs [`check_fence`] in it with the key
+/// and the fencing token of `guard`.
 ///
-/// `fence` is the value of [`Guard::fence`](lockkit_core::Guard::fence). It can come from any
+/// The server rolls the transaction back if it is idle for about the lock's TTL, so a paused or
+/// disconnected holder blocks its successors only for that long. The limit is 1.5 times
+/// [`Guard::remaining`], and at least one second. It applies between any two statements, even if
+/// the lock is still held. A stricter limit of the session stays in force.
+///
+/// MySQL and MariaDB can only set that limit for a whole session. Unless the session already has a
+/// stricter one, its connection is therefore closed after the transaction, and the pool replaces it.
+///
+/// # Errors
+/// [`Error::Lost`] if the lock has been lost or a newer holder has written.
+/// [`Error::Configuration`] if the guard has no fencing token or the table does not exist.
+/// [`Error::Unavailable`] if the pool has no connection, or on a lock wait timeout.
+///
+/// # Cancel safety
+/// Cancel-safe: the transaction is rolled back.
+#[doc(alias = "fencing_token")]
+pub async fn begin_fenced<DB: sealed::Database>(
+    pool: &sqlx::Pool<DB>,
+    guard: &Guard,
+) -> Result<sqlx::Transaction<'static, DB>> {
+    guard.ensure_held()?;
+    let fence = guard.fence().ok_or_else(|| {
+        Error::configuration("cannot begin a fenced transaction: the lock has no fencing token")
+    })?;
+    // A renewal is due when two thirds of the TTL remain.
+    let idle_limit = (guard.remaining().saturating_mul(3) / 2).clamp(IDLE_LIMITS.0, IDLE_LIMITS.1);
+    let tx = DB::begin_with_idle_limit(pool, idle_limit).await;
+    let mut tx = tx.map_err(|error| classify(SERVER, error))?;
+    check_token(DB::as_transaction(&mut tx), guard.key().clone(), fence).await?;
+    Ok(tx)
+}
+
+/// Checks that no write was made with a newer fencing token for `key`, and blocks other callers for
+/// that key until `tx` ends. If the caller is paused before then, they wait for as long as the server
+/// keeps its session. Prefer [`begin_fenced`], which limits that time.
+///
+/// `fence` is the value of [`Guard::fence`]. It can come from any
 /// backend, but the tokens of all writers of a key must form one sequence: use the same store and
 /// `fence_offset`, or change stores with a migration. A token can be used repeatedly.
 ///
@@ -75,7 +121,10 @@ pub async fn check_fence<T: Transaction>(
     key: impl AsRef<str>,
     fence: u64,
 ) -> Result<()> {
-    let key = Key::new(key.as_ref())?;
+    check_token(tx, Key::new(key.as_ref())?, fence).await
+}
+
+async fn check_token(tx: &mut dyn Transaction, key: Key, fence: u64) -> Result<()> {
     let number = i64::try_from(fence)
         .map_err(|_| Error::configuration("invalid fencing token: it does not fit in 63 bits"))?;
     match tx.check(&key, number).await? {
@@ -85,7 +134,24 @@ pub async fn check_fence<T: Transaction>(
 }
 
 mod sealed {
+    use super::{Duration, Transaction, async_trait};
+
     pub trait Sealed {}
+
+    /// `sqlx::Postgres` or `sqlx::MySql`.
+    #[async_trait]
+    pub trait Database: sqlx::Database {
+        /// Begins a transaction that the server ends once it has been idle for `limit`, or earlier
+        /// if the session's own limit is stricter. Later users of the pool are unaffected.
+        async fn begin_with_idle_limit(
+            pool: &sqlx::Pool<Self>,
+            limit: Duration,
+        ) -> sqlx::Result<sqlx::Transaction<'static, Self>>;
+
+        fn as_transaction<'a>(
+            tx: &'a mut sqlx::Transaction<'static, Self>,
+        ) -> &'a mut dyn Transaction;
+    }
 }
 
 /// A transaction of `sqlx`: `Transaction<'_, Postgres>` or `Transaction<'_, MySql>`.
@@ -106,76 +172,15 @@ pub trait Transaction: sealed::Sealed + Send {
     async fn check(&mut self, key: &Key, fence: i64) -> Result<Option<u64>>;
 }
 
+/// The server's name in messages.
+const SERVER: &str = "the database";
+
 fn convert_error(error: sqlx::Error, create_table: &str) -> Error {
-    let error = classify("the database", error);
+    let error = classify(SERVER, error);
     if error.code == Some(Code::MissingTable) {
         return Error::configuration(format!(
             "the table of fencing tokens does not exist; run: {create_table}"
         ));
     }
     error.into()
-}
-
-mod postgres {
-    use super::{
-        Error, Key, POSTGRES_TABLE, Result, Transaction, async_trait, convert_error, sealed,
-    };
-
-    const LOCK: &str = "INSERT INTO lockkit_fences AS f VALUES ($1, 0) \
-                        ON CONFLICT (name) DO UPDATE SET fence = f.fence";
-
-    /// Keeps and returns the higher of the stored and the given fencing token.
-    const CHECK: &str = "INSERT INTO lockkit_fences AS f VALUES ($1, $2) ON CONFLICT (name) \
-                         DO UPDATE SET fence = greatest(f.fence, EXCLUDED.fence) RETURNING fence";
-
-    type SqlxTransaction<'t> = sqlx::Transaction<'t, sqlx::Postgres>;
-
-    impl sealed::Sealed for SqlxTransaction<'_> {}
-
-    #[async_trait]
-    impl Transaction for SqlxTransaction<'_> {
-        async fn lock(&mut self, key: &Key) -> Result<()> {
-            let lock = sqlx::query(LOCK).bind(key.as_str().as_bytes()).execute(&mut **self).await;
-            lock.map(drop).map_err(|error| convert_error(error, POSTGRES_TABLE))
-        }
-
-        async fn check(&mut self, key: &Key, fence: i64) -> Result<Option<u64>> {
-            let check = sqlx::query_scalar(CHECK).bind(key.as_str().as_bytes()).bind(fence);
-            let latest: i64 = check
-                .fetch_one(&mut **self)
-                .await
-                .map_err(|error: sqlx::Error| -> Error { convert_error(error, POSTGRES_TABLE) })?;
-            Ok(u64::try_from(latest).ok())
-        }
-    }
-}
-
-mod mysql {
-    use super::{Key, MYSQL_TABLE, Result, Transaction, async_trait, convert_error, sealed};
-
-    const LOCK: &str =
-        "INSERT INTO lockkit_fences VALUES (?, 0) ON DUPLICATE KEY UPDATE fence = fence";
-
-    /// Keeps and returns the higher of the stored and the given fencing token.
-    const CHECK: &str = "INSERT INTO lockkit_fences VALUES (?, LAST_INSERT_ID(?)) \
-                         ON DUPLICATE KEY UPDATE \
-                         fence = LAST_INSERT_ID(GREATEST(fence, VALUES(fence)))";
-
-    type SqlxTransaction<'t> = sqlx::Transaction<'t, sqlx::MySql>;
-
-    impl sealed::Sealed for SqlxTransaction<'_> {}
-
-    #[async_trait]
-    impl Transaction for SqlxTransaction<'_> {
-        async fn lock(&mut self, key: &Key) -> Result<()> {
-            let lock = sqlx::query(LOCK).bind(key.as_str().as_bytes()).execute(&mut **self).await;
-            lock.map(drop).map_err(|error| convert_error(error, MYSQL_TABLE))
-        }
-
-        async fn check(&mut self, key: &Key, fence: i64) -> Result<Option<u64>> {
-            let check = sqlx::query(CHECK).bind(key.as_str().as_bytes()).bind(fence);
-            let done = check.execute(&mut **self).await;
-            Ok(Some(done.map_err(|error| convert_error(error, MYSQL_TABLE))?.last_insert_id()))
-        }
-    }
 }

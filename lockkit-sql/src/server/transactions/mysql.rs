@@ -1,0 +1,66 @@
+//! The statements for MySQL and MariaDB.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use lockkit_core::{Key, Result};
+use sqlx::{AssertSqlSafe, Executor};
+
+use super::{MYSQL_TABLE, Transaction, convert_error, sealed};
+
+/// Returns the idle limit of a transaction that has written, in seconds. In MariaDB, the first of
+/// these settings that is not zero applies, even if a later one is stricter.
+const IDLE_LIMIT: &str = "SELECT CAST(COALESCE(/*M! NULLIF(@@idle_write_transaction_timeout, 0), \
+                          NULLIF(@@idle_transaction_timeout, 0), */ @@wait_timeout) AS SIGNED)";
+
+const LOCK: &str = "INSERT INTO lockkit_fences VALUES (?, 0) ON DUPLICATE KEY UPDATE fence = fence";
+
+/// Keeps and returns the higher of the stored and the given fencing token.
+const CHECK: &str = "INSERT INTO lockkit_fences VALUES (?, LAST_INSERT_ID(?)) \
+                     ON DUPLICATE KEY UPDATE \
+                     fence = LAST_INSERT_ID(GREATEST(fence, VALUES(fence)))";
+
+type SqlxTransaction<'t> = sqlx::Transaction<'t, sqlx::MySql>;
+
+impl sealed::Sealed for SqlxTransaction<'_> {}
+
+#[async_trait]
+impl Transaction for SqlxTransaction<'_> {
+    async fn lock(&mut self, key: &Key) -> Result<()> {
+        let lock = sqlx::query(LOCK).bind(key.as_str().as_bytes()).execute(&mut **self).await;
+        lock.map(drop).map_err(|error| convert_error(error, MYSQL_TABLE))
+    }
+
+    async fn check(&mut self, key: &Key, fence: i64) -> Result<Option<u64>> {
+        let check = sqlx::query(CHECK).bind(key.as_str().as_bytes()).bind(fence);
+        let done = check.execute(&mut **self).await;
+        Ok(Some(done.map_err(|error| convert_error(error, MYSQL_TABLE))?.last_insert_id()))
+    }
+}
+
+#[async_trait]
+impl sealed::Database for sqlx::MySql {
+    async fn begin_with_idle_limit(
+        pool: &sqlx::MySqlPool,
+        limit: Duration,
+    ) -> sqlx::Result<SqlxTransaction<'static>> {
+        let seconds = i64::try_from(limit.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
+        let mut conn = pool.acquire().await?;
+        let current: i64 = sqlx::query_scalar(IDLE_LIMIT).fetch_one(&mut *conn).await?;
+        if current > seconds {
+            // The setting outlives the transaction, whose end lockkit does not see.
+            conn.close_on_drop();
+            let set = format!(
+                "SET SESSION /*M! idle_write_transaction_timeout = {seconds}, */ \
+                 wait_timeout = LEAST(@@wait_timeout, {seconds})"
+            );
+            conn.execute(AssertSqlSafe(set)).await?;
+        }
+        // Like `Pool::begin`, which cannot use a given connection. sqlx does not document this.
+        sqlx::Transaction::begin(conn, None).await
+    }
+
+    fn as_transaction<'a>(tx: &'a mut SqlxTransaction<'static>) -> &'a mut dyn Transaction {
+        tx
+    }
+}
