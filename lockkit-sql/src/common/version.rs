@@ -1,8 +1,8 @@
 //! The decisions of the `version` strategy, which uses optimistic concurrency control.
 //!
 //! An acquire attempt reads the key's row, then updates it on condition that its version is
-//! unchanged. If no row is affected, another client won the race. The row outlives its claims
-//! because its version is the fencing token.
+//! unchanged. If no row is affected, another client won the race or the row was deleted. The row
+//! outlives its claims because its version is the fencing token.
 
 use std::time::Duration;
 

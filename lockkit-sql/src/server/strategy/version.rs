@@ -240,8 +240,9 @@ impl Contender for VersionContender {
         self.strategy.client.renewals.warm_up();
         let in_doubt = self.outcome.needs_release();
         match self.read_and_write(stage, deadline).await? {
-            // The write has lost a race, possibly to a delayed write of this claim.
-            Attempt::Busy { holder: None, .. } if in_doubt => {
+            // The row has changed, possibly by a deletion or a delayed write of this claim. A
+            // caller that does not wait would conclude that the key has another holder.
+            Attempt::Busy { holder: None, .. } if in_doubt || stage == Stage::Try => {
                 Box::pin(self.read_and_write(stage, deadline)).await
             }
             attempt => Ok(attempt),

@@ -1,7 +1,7 @@
 //! The `version` strategy in SQLite. [`crate::common::version`] describes the algorithm.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use lockkit_core::{
@@ -79,32 +79,9 @@ impl VersionContender {
         Ok(version.map(|version| (version, Lease::new(now.sent, self.claim.ttl))))
     }
 
-    /// Returns `None` if the claim is no longer held.
-    async fn update_expiry(
-        &self,
-        statement: &Statement,
-        time: Duration,
-        timeout: Duration,
-    ) -> Result<Option<Lease>> {
-        let query = |now| self.query(statement, now, time);
-        let now = self.client.update_expiry(self.file, 1, timeout, query).await?;
-        Ok(now.map(|now| Lease::new(now.sent, time)))
-    }
-
-    async fn renew_individually(&self, timeout: Duration) -> Result<Renewal> {
-        let renew = &self.client.db.versions.renew;
-        let lease = self.update_expiry(renew, self.claim.ttl, timeout).await?;
-        Ok(lease.map_or(Renewal::Gone, Renewal::Extended))
-    }
-}
-
-#[async_trait]
-impl Contender for VersionContender {
-    fn late_effects(&self) -> Duration {
-        LATE_EFFECTS
-    }
-
-    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
+    /// Reads the row, and writes the claim if the key is free. A busy result has a holder unless
+    /// the row changed between the two requests.
+    async fn read_and_write(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
         let client = Arc::clone(&self.client);
         // Subscribes before the read, so that a release in between is not missed.
         let wake = if stage == Stage::Wait { self.notifier.subscribe() } else { Wake::never() };
@@ -134,6 +111,44 @@ impl Contender for VersionContender {
                 }
                 Err(error) => conn.prepare_retry(error).await?,
             }
+        }
+    }
+
+    /// Returns `None` if the claim is no longer held.
+    async fn update_expiry(
+        &self,
+        statement: &Statement,
+        time: Duration,
+        timeout: Duration,
+    ) -> Result<Option<Lease>> {
+        let query = |now| self.query(statement, now, time);
+        let now = self.client.update_expiry(self.file, 1, timeout, query).await?;
+        Ok(now.map(|now| Lease::new(now.sent, time)))
+    }
+
+    async fn renew_individually(&self, timeout: Duration) -> Result<Renewal> {
+        let renew = &self.client.db.versions.renew;
+        let lease = self.update_expiry(renew, self.claim.ttl, timeout).await?;
+        Ok(lease.map_or(Renewal::Gone, Renewal::Extended))
+    }
+}
+
+#[async_trait]
+impl Contender for VersionContender {
+    fn late_effects(&self) -> Duration {
+        LATE_EFFECTS
+    }
+
+    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
+        let deadline = Instant::now() + timeout;
+        match self.read_and_write(stage, timeout).await? {
+            // The row has changed, possibly by a deletion. A caller that does not wait would
+            // conclude that the key has another holder.
+            Attempt::Busy { holder: None, .. } if stage == Stage::Try => {
+                let remaining = deadline.saturating_duration_since(Instant::now());
+                Box::pin(self.read_and_write(stage, remaining)).await
+            }
+            attempt => Ok(attempt),
         }
     }
 

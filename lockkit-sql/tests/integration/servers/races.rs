@@ -1,8 +1,9 @@
 //! Statements that are overtaken inside the server, where a proxy cannot delay them.
 
 use conformance_tests::servers::Postgres;
-use lockkit_core::{LockExt, Mode};
-use sqlx::{Connection, PgConnection};
+use futures_util::future::join_all;
+use lockkit_core::{LockExt, Mode, Request};
+use sqlx::{Connection, Executor, PgConnection};
 
 use crate::common::permit;
 use crate::common::server::*;
@@ -45,5 +46,45 @@ async fn an_upsert_overtaken_before_its_row_lock_gets_a_higher_token() {
         let (earlier, later) = (first.fence().unwrap(), second.fence().unwrap());
         assert!(later > earlier, "fencing token out of order: {later} ({mode}) after {earlier}");
         second.release().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_row_that_is_deleted_between_the_read_and_the_write_is_not_busy() {
+    let db = Db::Postgres(Postgres::start().unwrap());
+    let lock = db.client("strategy=version&op_timeout=20s&ttl=120s");
+    grant(&lock, KEY).await.release().await.unwrap();
+    let mut cleanup = PgConnection::connect(&db.url()).await.unwrap();
+    cleanup.execute("BEGIN; DELETE FROM lockkit_versions").await.unwrap();
+    let attempt = tokio::spawn(lock.try_acquire(KEY));
+    let is_blocked = || !db.sql("SELECT 1 FROM pg_locks WHERE NOT granted").is_empty();
+    eventually(SHORT_TIMEOUT * 20, "the write waits for the row", is_blocked).await;
+    cleanup.execute("COMMIT").await.unwrap();
+    assert!(attempt.await.unwrap().unwrap().is_some(), "a free key was reported as busy");
+}
+
+/// Each key is tried while it has no rows, and again after its release.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn simultaneous_attempts_on_a_free_key_are_not_all_busy() {
+    for db in Db::start_both() {
+        for (index, strategy) in STRATEGIES.into_iter().enumerate() {
+            let params = format!("strategy={strategy}&table=t{index}&op_timeout=5s");
+            let clients = [(); 4].map(|()| db.client(&params));
+            for round in 0..10 {
+                let request = Request::new(format!("key:{}", round / 2));
+                let attempts = clients.iter().map(|lock| lock.try_acquire(request.clone()));
+                let results = join_all(attempts).await;
+                let all_busy = results.iter().all(|result| matches!(result, Ok(None)));
+                assert!(!all_busy, "{strategy}: a free key was reported as busy to every client");
+                let failed = results.iter().any(Result::is_err);
+                for guard in results.into_iter().flatten().flatten() {
+                    guard.release().await.unwrap();
+                }
+                // A failed attempt may hold the key until it is cleaned up.
+                if failed {
+                    break;
+                }
+            }
+        }
     }
 }
