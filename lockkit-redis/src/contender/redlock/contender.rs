@@ -15,7 +15,7 @@ use super::cleanup::{Cleanup, Ended};
 use super::fan_out::FanOut;
 use super::pending_releases::{PendingRelease, PendingReleases};
 use super::state::QuorumState;
-use super::votes::{Vote, Votes};
+use super::votes::{Vote, Votes, identity};
 use crate::client::node::ConnectionRole;
 use crate::client::request::Request;
 use crate::config::options::Layout;
@@ -37,12 +37,22 @@ pub(crate) struct RedlockContender {
     try_failed: bool,
 }
 
+/// The result of sending an acquire attempt to all instances.
+struct Round {
+    /// The time before the first request, from which the lease is counted.
+    sent: BootInstant,
+    /// How long a majority took to respond.
+    round_trip: Duration,
+    votes: Votes,
+}
+
 /// How many times an acquire attempt is retried when competing clients split the votes.
 const MAX_SPLIT_RETRIES: u32 = 6;
 
-/// The range of the random delay that desynchronizes clients after a split vote. The upper bound
-/// doubles with each retry.
-const SPLIT_DELAY_MS: (u64, u64) = (1, 4);
+/// The minimum range of the random delay that desynchronizes clients after a split vote. The range
+/// is at least two round trips, because a shorter head start wins no distant instance, and doubles
+/// with each retry.
+const MIN_SPLIT_DELAY_RANGE: Duration = Duration::from_millis(4);
 
 /// How many round trips a rollback may take: a late vote, its release, and a repeat of that release
 /// if the server has not cached the script.
@@ -64,11 +74,10 @@ impl RedlockContender {
         (self.claim.ttl / 8).clamp(MINORITY_WAIT_BOUNDS.0, MINORITY_WAIT_BOUNDS.1)
     }
 
-    /// Sends an acquire attempt to all instances and collects votes until the outcome is certain or
-    /// time runs out. Returns the send time and the votes. Remaining requests continue in the
-    /// background, and their grants are released unless the claim is held.
-    async fn round(&self, stage: Stage, deadline: BootInstant) -> (BootInstant, Votes) {
-        // The lease is counted from before the first request.
+    /// Sends an acquire attempt to all instances and collects votes until the round is decided or
+    /// time runs out. Remaining requests continue in the background, and their grants are released
+    /// unless the claim is held.
+    async fn round(&self, stage: Stage, deadline: BootInstant) -> Round {
         let sent = BootInstant::now();
         let timeout = deadline.since(sent).max(MIN_TIMEOUT);
         let (round, targets) = self.state.start_round(stage == Stage::Wait);
@@ -79,34 +88,54 @@ impl RedlockContender {
         let votes_if = |enough: fn(&Votes) -> bool| {
             move |state: &QuorumState| Some(Votes::new(state.votes(), majority)).filter(enough)
         };
-        let minority_wait = self.minority_wait().min(timeout);
-        let conclusive = self.state.wait_for(minority_wait, votes_if(Votes::is_conclusive)).await;
-        if let Some(votes) = conclusive {
-            return (sent, votes);
-        }
-        let remaining = deadline.since(BootInstant::now());
-        let received = self
-            .state
-            .wait_for(remaining, votes_if(|v| v.is_certain() || v.majority_responded()))
-            .await;
-        let mut votes = received.unwrap_or_else(|| Votes::new(self.state.votes(), majority));
-        if !votes.is_certain() {
+        let responded = votes_if(|votes| votes.is_decided() || votes.majority_responded());
+        let _ = self.state.wait_for(timeout, responded).await;
+        let round_trip = BootInstant::now().since(sent);
+        // Leave time to find out whether an undecided round has met a holder.
+        let limit = self.minority_wait().min(timeout * 3 / 4).saturating_sub(round_trip);
+        let conclusive = self.state.wait_for(limit, votes_if(Votes::is_conclusive)).await;
+        let mut votes = conclusive.unwrap_or_else(|| Votes::new(self.state.votes(), majority));
+        if !votes.is_decided() {
             votes.fail_missing(&BackendError::unknown(format!(
-                "acquire request timed out after {timeout:?}: the Redis server did not respond"
+                "acquire request timed out after {:?}: the Redis server did not respond",
+                BootInstant::now().since(sent)
             )));
         }
-        (sent, votes)
+        Round { sent, round_trip, votes }
     }
 
     /// Waits for the requests of a failed round, because the next round skips instances that have
-    /// not acknowledged them. Leaves time for that round before `deadline`.
-    async fn wait_for_rollback(&self, round_trip: Duration, deadline: BootInstant) {
-        let spare = deadline.since(BootInstant::now() + self.minority_wait());
-        let limit = (round_trip * ROLLBACK_ROUND_TRIPS).min(spare);
-        let _ = self.state.wait_for(limit, |state| state.is_clean().then_some(())).await;
+    /// not acknowledged them. Returns whether all instances that voted have done so.
+    async fn wait_for_rollback(&self, round: &Round, deadline: BootInstant) -> bool {
+        let spare = || deadline.since(BootInstant::now()) / 2;
+        let limit = (round.round_trip * ROLLBACK_ROUND_TRIPS).min(spare());
+        let _ = self.state.wait_for(limit, |state| state.is_settled().then_some(())).await;
         // On a fast network, scheduling delays can exceed a few round trips.
-        let finished = |state: &QuorumState| state.releases_finished().then_some(());
-        let _ = self.state.wait_for(self.minority_wait() / 4, finished).await;
+        let rolled_back = |state: &QuorumState| {
+            state.is_settled_on(|index| round.votes.has_response(index)).then_some(())
+        };
+        self.state.wait_for(self.minority_wait().min(spare()), rolled_back).await.is_some()
+    }
+
+    /// Whether the possible holder of an undecided round still has its votes. Call this only after
+    /// the rollback: of several callers that split a vote, the last one to check then finds none of
+    /// the others, so they cannot all report a busy key.
+    async fn rival_remains(&self, votes: &Votes, deadline: BootInstant) -> bool {
+        let Some((rival, indices)) = votes.possible_holder() else { return false };
+        let timeout = deadline.since(BootInstant::now()).max(MIN_TIMEOUT);
+        let instances: Vec<_> =
+            indices.into_iter().map(|index| Arc::clone(&self.backend.instances[index])).collect();
+        let mut results = FanOut::new(&instances, |_, instance| {
+            let request = Request::script(&scripts::INSPECT, &self.state.keys, Vec::new());
+            async move { instance.send(ConnectionRole::Background, &request, timeout).await }
+        });
+        while let Some((_, result)) = results.next().await {
+            let holder = result.ok().and_then(|response| reply::inspect(&response.first()).ok()?);
+            if holder.is_none_or(|holder| identity(&holder) != rival) {
+                return false;
+            }
+        }
+        true
     }
 
     /// Sends a resume to all instances, and collects votes until they show whether the claim is on a
@@ -219,7 +248,7 @@ impl RedlockContender {
         );
     }
 
-    /// The result of an attempt without a quorum: busy, or an error if too many instances failed.
+    /// The result of an attempt that met a holder, or in which too many instances failed.
     fn no_quorum(&self, votes: &Votes, wake: Wake) -> Result<Attempt> {
         if let Some(failed) = votes.failed() {
             return Err(self.backend.quorum_error(&failed, self.backend.majority()));
@@ -228,6 +257,20 @@ impl RedlockContender {
             return Err(error.into());
         }
         Ok(Attempt::Busy { wake, holder: votes.holder(), free_in: votes.free_in() })
+    }
+
+    /// The error of an attempt in which no round was decided.
+    fn split_vote_error(&self, votes: &Votes) -> Error {
+        let mut message = format!(
+            "cannot decide whether `{}` is free: the votes of the Redlock instances are split, and \
+             no claim has a majority",
+            self.claim.key
+        );
+        for (index, error) in votes.errors() {
+            message += "; ";
+            message += &error.with_address(self.backend.instances[index].address()).to_string();
+        }
+        Error::unavailable(message)
     }
 
     async fn subscribe(&mut self, timeout: Duration) -> Wake {
@@ -306,35 +349,37 @@ impl Contender for RedlockContender {
         }
         self.reset_state_if_needed(timeout);
         let mut splits = 0;
-        loop {
-            let (sent, votes) = self.round(stage, deadline).await;
+        let result = loop {
+            let round = self.round(stage, deadline).await;
+            let votes = &round.votes;
             if votes.has_quorum() {
                 // `lockkit-core` checks that the lease is still valid. The safety margin that it
                 // subtracts serves as Redlock's allowance for clock drift.
                 (self.subscription, self.try_failed) = (None, false);
-                let lease = Lease::new(sent, self.claim.ttl);
+                let lease = Lease::new(round.sent, self.claim.ttl);
                 return Ok(Attempt::Granted { fence: None, lease });
             }
-            let delay = fastrand::u64(SPLIT_DELAY_MS.0..=SPLIT_DELAY_MS.1 << splits);
-            let delay = Duration::from_millis(delay);
-            // A round that has waited for an unresponsive instance does not measure the latency.
-            let took = BootInstant::now().since(sent);
-            let timed_out = votes.has_failures() && took >= self.minority_wait();
-            let round_trip = if timed_out { Duration::ZERO } else { took };
-            let has_time = BootInstant::now() + delay + self.minority_wait() < deadline;
-            let give_up = !votes.are_split() || splits == MAX_SPLIT_RETRIES || !has_time;
-            if give_up {
-                let result = self.no_quorum(&votes, wake);
-                // After a retryable error, `lockkit-core` either repeats the attempt or releases.
-                self.try_failed &= result.as_ref().is_err_and(Error::is_retryable);
-                self.fail_round(stage == Stage::Try && !self.try_failed, timeout);
-                return result;
+            if votes.is_decided() {
+                break self.no_quorum(votes, wake);
             }
             self.fail_round(false, timeout);
+            if self.wait_for_rollback(&round, deadline).await
+                && self.rival_remains(votes, deadline).await
+            {
+                break self.no_quorum(votes, wake);
+            }
+            let (left, needed) = (deadline.since(BootInstant::now()), round.round_trip * 2);
+            if splits == MAX_SPLIT_RETRIES || left <= needed {
+                break Err(self.split_vote_error(votes));
+            }
+            let range = (needed.max(MIN_SPLIT_DELAY_RANGE) * (1 << splits)).min(left / 2);
             splits += 1;
-            tokio::time::sleep(delay).await;
-            self.wait_for_rollback(round_trip, deadline).await;
-        }
+            tokio::time::sleep(range.mul_f64(fastrand::f64())).await;
+        };
+        // After a retryable error, `lockkit-core` either repeats the attempt or releases.
+        self.try_failed &= result.as_ref().is_err_and(Error::is_retryable);
+        self.fail_round(stage == Stage::Try && !self.try_failed, timeout);
+        result
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {

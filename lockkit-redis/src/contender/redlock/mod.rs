@@ -6,7 +6,8 @@
 //! Otherwise it releases all partial grants and retries after a random delay.
 //!
 //! This implementation also requires a quorum to renew, stops waiting once the outcome is certain,
-//! and cleans up after unacknowledged requests for one TTL.
+//! reports a busy key only on evidence of a holder, and cleans up after unacknowledged requests for
+//! one TTL.
 
 mod cleanup;
 pub(crate) mod contender;

@@ -159,10 +159,15 @@ impl QuorumState {
 
     /// Whether no attempt or release is in progress on any instance.
     pub(super) fn is_settled(&self) -> bool {
-        let is_settled = |instance: &InstanceState| {
-            instance.in_flight.is_none() && instance.release != Release::InProgress
-        };
-        self.state.lock().instances.iter().all(is_settled)
+        self.is_settled_on(|_| true)
+    }
+
+    /// Like [`is_settled`](Self::is_settled), for the instances whose index `selects` accepts.
+    pub(super) fn is_settled_on(&self, selects: impl Fn(usize) -> bool) -> bool {
+        self.state.lock().instances.iter().enumerate().all(|(index, instance)| {
+            !selects(index)
+                || (instance.in_flight.is_none() && instance.release != Release::InProgress)
+        })
     }
 
     /// Makes a repeated release report that the claim was not found.
@@ -355,10 +360,6 @@ impl QuorumState {
         self.state.lock().instances.iter().all(|instance| instance.in_flight.is_none())
     }
 
-    pub(super) fn releases_finished(&self) -> bool {
-        self.state.lock().instances.iter().all(|instance| instance.release != Release::InProgress)
-    }
-
     /// Counts the release results. Only meaningful after the claim has ended.
     pub(super) fn release_counts(&self) -> ReleaseCounts {
         let mut counts = ReleaseCounts::default();
@@ -401,10 +402,12 @@ impl InstanceState {
     /// them.
     fn fail_round(&mut self, mode: Mode, final_round: bool) -> Option<Cleanup> {
         let in_doubt = final_round && self.in_doubt_attempts > 0;
-        if !(self.granted || in_doubt)
-            || self.in_flight.is_some()
-            || self.release != Release::NotStarted
-        {
+        let is_due = match self.release {
+            Release::NotStarted => self.granted || in_doubt,
+            Release::InProgress => false,
+            Release::Done { .. } => in_doubt,
+        };
+        if !is_due || self.in_flight.is_some() {
             return None;
         }
         self.release = Release::InProgress;

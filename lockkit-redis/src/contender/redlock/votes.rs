@@ -52,19 +52,30 @@ impl Votes {
         self.granted() >= self.majority
     }
 
-    /// Whether the pending responses can no longer change the outcome.
-    pub(super) fn is_certain(&self) -> bool {
-        self.has_quorum() || self.prevents_quorum(self.count(|vote| !matches!(vote, Vote::Granted)))
+    /// Whether the key is busy beyond doubt: one holder has a majority, or a waiting writer's intent
+    /// marker has refused a reader that has no quorum.
+    pub(super) fn is_busy(&self) -> bool {
+        let has_intent = self.count(|vote| matches!(vote, Vote::Busy { holder: None, .. })) > 0;
+        let refused = self.prevents_quorum(self.count(|vote| !matches!(vote, Vote::Granted)));
+        self.leader().is_some_and(|(_, count)| count >= self.majority) || (has_intent && refused)
     }
 
-    /// Whether the outcome is certain, and pending responses cannot make a failure permanent.
+    /// Whether the round has a result: a quorum, a busy key or an error.
+    pub(super) fn is_decided(&self) -> bool {
+        self.has_quorum()
+            || self.is_busy()
+            || self.prevents_quorum(self.count(|vote| matches!(vote, Vote::Failed(_))))
+            || self.incompatibility().is_some()
+    }
+
+    /// Whether pending responses can neither decide the round nor make its failure permanent.
     pub(super) fn is_conclusive(&self) -> bool {
         let permanent = self.count(|vote| matches!(vote, Vote::Failed(e) if !e.is_retryable()));
         let pending = self.all.iter().filter(|vote| vote.is_none()).count();
         let may_become_permanent = permanent > 0
             && !self.prevents_quorum(permanent)
             && self.prevents_quorum(permanent + pending);
-        self.is_certain() && !may_become_permanent
+        pending == 0 || (self.is_decided() && !may_become_permanent)
     }
 
     /// Whether the busy instances alone prevent a quorum.
@@ -80,8 +91,9 @@ impl Votes {
         self.count(|vote| !matches!(vote, Vote::Failed(_))) >= self.majority
     }
 
-    pub(super) fn has_failures(&self) -> bool {
-        self.count(|vote| matches!(vote, Vote::Failed(_))) > 0
+    /// Whether the instance at `index` has voted.
+    pub(super) fn has_response(&self, index: usize) -> bool {
+        !matches!(self.all.get(index), None | Some(None | Some(Vote::Failed(_))))
     }
 
     /// Records `error` for every instance that has not responded.
@@ -147,17 +159,23 @@ impl Votes {
         free.get(self.majority.saturating_sub(self.granted() + 1)).copied()
     }
 
-    /// Whether a quorum is reachable but no client appears to have one, so that a quick retry may
-    /// succeed.
-    pub(super) fn are_split(&self) -> bool {
-        let is_valid = |vote: &Vote| matches!(vote, Vote::Granted | Vote::Busy { .. });
-        let failed = self.count(|vote| !is_valid(vote));
-        // A reader blocked by a writer-intent marker sees no holder. That is not a split vote.
-        let no_holder = |vote: &Vote| matches!(vote, Vote::Busy { holder: None, .. });
-        let leading = most_frequent(self.holders().map(identity)).map_or(0, |(_, count)| count);
-        self.count(is_valid) + self.all.iter().filter(|vote| vote.is_none()).count()
-            >= self.majority
-            && leading.max(self.count(no_holder)) + failed < self.majority
+    /// The rival with the most votes, and their number.
+    fn leader(&self) -> Option<(Identity, usize)> {
+        most_frequent(self.holders().map(identity))
+    }
+
+    /// The rival that would have a majority with the instances that have not voted, and the
+    /// instances that report it. It either holds the key or is about to roll back its votes.
+    pub(super) fn possible_holder(&self) -> Option<(Identity, Vec<usize>)> {
+        let (leader, count) = self.leader()?;
+        let indices = 0..self.all.len();
+        let unknown = indices.clone().filter(|index| !self.has_response(*index)).count();
+        let reports_leader = |index: &usize| match &self.all[*index] {
+            Some(Vote::Busy { holder: Some(holder), .. }) => identity(holder) == leader,
+            _ => false,
+        };
+        (count + unknown >= self.majority)
+            .then(|| (leader, indices.filter(reports_leader).collect()))
     }
 }
 
@@ -168,9 +186,12 @@ fn failure((index, vote): (usize, &Option<Vote>)) -> Option<(usize, BackendError
     }
 }
 
-/// Returns `(is shared, claim token)`, for comparing holders across instances. All readers compare
-/// equal, because they hold the lock together and each instance may report a different reader.
-pub(crate) fn identity(holder: &Holder) -> (bool, Option<Token>) {
+/// `(is shared, claim token)`, for comparing holders across instances.
+pub(crate) type Identity = (bool, Option<Token>);
+
+/// All readers compare equal, because they hold the lock together and each instance may report a
+/// different reader.
+pub(crate) fn identity(holder: &Holder) -> Identity {
     let shared = holder.mode == Mode::Shared;
     (shared, holder.token.filter(|_| !shared))
 }
@@ -197,32 +218,25 @@ mod tests {
     }
 
     #[test]
-    fn the_outcome_is_certain_once_pending_votes_cannot_change_it() {
-        let token = Token::new();
-        let granted = || Some(Vote::Granted);
-        assert!(votes([granted(), granted(), None]).has_quorum());
-        assert!(!votes([granted(), None, None]).is_certain());
-        assert!(!votes([granted(), Some(failed()), None]).is_certain());
-        assert!(votes([Some(busy(token, 1)), Some(failed()), None]).is_certain());
-        // Four instances need three grants, so two busy votes decide the round.
-        assert!(votes([Some(busy(token, 1)), Some(busy(token, 1)), None, None]).is_certain());
-        let three = [granted(), granted(), Some(busy(token, 1)), None, None];
-        assert!(votes(three.clone()).majority_responded() && !votes(three).is_certain());
+    fn only_a_majority_or_an_intent_marker_is_busy_beyond_doubt() {
+        let (a, b) = (Token::new(), Token::new());
+        let held_by = |token| Some(busy(token, 1));
+        let intent = || Some(Vote::Busy { holder: None, free_in: None });
+        assert!(votes([held_by(a), held_by(a), None]).is_busy());
+        assert!(votes([intent(), held_by(a), None]).is_busy());
+        assert!(!votes([intent(), Some(Vote::Granted), None]).is_decided());
+        assert!(!votes([held_by(a), held_by(b), None]).is_decided());
+        assert!(!votes([held_by(a), Some(failed()), Some(Vote::Granted)]).is_decided());
+        assert!(!votes([held_by(a), held_by(a), None, None]).is_decided());
     }
 
     #[test]
-    fn votes_are_split_only_without_a_possible_holder() {
+    fn a_possible_holder_needs_a_majority_with_the_failed_instances() {
         let (a, b) = (Token::new(), Token::new());
         let held_by = |token| Some(busy(token, 1));
-        assert!(!votes([held_by(a), held_by(a), Some(Vote::Granted)]).are_split());
-        assert!(votes([held_by(a), held_by(b), Some(Vote::Granted)]).are_split());
-        assert!(
-            votes([held_by(a), held_by(b), None]).are_split(),
-            "the pending vote may be a grant"
-        );
-        // The failed instance may have the holder's second vote.
-        assert!(!votes([held_by(a), Some(failed()), Some(Vote::Granted)]).are_split());
-        assert!(!votes([Some(failed()), Some(failed()), Some(Vote::Granted)]).are_split());
+        assert_eq!(votes([held_by(a), held_by(b), Some(Vote::Granted)]).possible_holder(), None);
+        let one_down = votes([Some(Vote::Granted), held_by(a), Some(failed())]);
+        assert_eq!(one_down.possible_holder(), Some(((false, Some(a)), vec![1])));
     }
 
     #[test]
@@ -244,7 +258,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_certain_outcome_never_changes(kinds in prop::collection::vec(0..4_u8, 3..10)) {
+        fn a_decided_round_never_changes(kinds in prop::collection::vec(0..4_u8, 3..10)) {
             let token = Token::new();
             let vote = |kind: &u8| match kind {
                 0 => None,
@@ -255,12 +269,10 @@ mod tests {
             let now = votes(kinds.iter().map(vote));
             let all = |kind: u8| votes(kinds.iter().map(|k| vote(if *k == 0 { &kind } else { k })));
             let (best, worst) = (all(1), all(2));
-            prop_assert!(best.is_certain() && worst.is_certain());
-            if now.is_certain() {
+            prop_assert!(best.is_conclusive() && worst.is_conclusive());
+            if now.is_decided() {
                 prop_assert_eq!(now.has_quorum(), best.has_quorum());
                 prop_assert_eq!(now.has_quorum(), worst.has_quorum());
-            } else {
-                prop_assert!(best.has_quorum() && !worst.has_quorum());
             }
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use lockkit_core::support::CallerRuntime;
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result,
+    Attempt, BootInstant, Claim, Contender, Error, Holder, Lease, Mode, Released, Renewal, Result,
     Resumption, Stage, Token, Wake,
 };
 use redis::Value;
@@ -299,10 +299,22 @@ impl SingleContender {
         Ok(())
     }
 
-    /// Rolls back a grant that too few replicas confirmed.
+    /// Rolls back a grant that too few replicas confirmed. While they do not confirm, a rival's new
+    /// claim is about to be rolled back too, so it is no evidence of a holder.
     async fn require_replicas(&mut self, attempt: Attempt, timeout: Duration) -> Result<Attempt> {
         let (confirmed, required) = (self.replicas, self.backend.options.wait_replicas);
-        if confirmed >= required || !matches!(attempt, Attempt::Granted { .. }) {
+        if confirmed >= required {
+            return Ok(attempt);
+        }
+        if let Attempt::Busy { holder, .. } = &attempt {
+            // The fast path does not report the age, but the script of the next attempt does.
+            let is_new = |holder: &Holder| {
+                holder.token.is_some()
+                    && holder.held_for.is_none_or(|age| age < self.backend.core.op_timeout())
+            };
+            if holder.as_ref().is_some_and(is_new) {
+                self.check_replicas("new claim of another caller")?;
+            }
             return Ok(attempt);
         }
         self.needs_full_release = true;

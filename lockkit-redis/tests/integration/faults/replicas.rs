@@ -83,4 +83,21 @@ async fn a_delayed_rollback_does_not_delete_a_later_grant() {
     wait_until_empty(&proxied.server).await;
 }
 
+/// Without replicas, every new grant is about to be rolled back, so it is no evidence of a holder.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unconfirmed_grant_does_not_make_the_key_busy() {
+    let primary = Redis::start().unwrap();
+    let lock = client(&primary, "wait_replicas=1&wait_timeout=10ms&op_timeout=10s");
+    let store_grant = |micros: u64| {
+        let value = format!("{}:f:{micros}:", lockkit_core::Token::new());
+        run_command(&primary, &["SET", &format!("lockkit:{KEY}"), &value]);
+    };
+    // A grant time in the future keeps the claim new.
+    store_grant(1 << 52);
+    let result = lock.try_acquire(long_lived(KEY)).await;
+    assert!(matches!(result, Err(Error::Unavailable(_))), "{result:?}");
+    store_grant(1);
+    assert_busy(&lock, long_lived(KEY), "an old claim was confirmed").await;
+}
+
 const KEY: &str = "order:lock:1001";

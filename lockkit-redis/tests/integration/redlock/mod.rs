@@ -11,6 +11,7 @@ mod operations;
 mod setup;
 mod shutdown;
 mod split_votes;
+mod undecided;
 mod watermarks;
 
 use std::sync::{Arc, Mutex};
