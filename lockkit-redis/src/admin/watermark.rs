@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::support::Outcome;
+use lockkit_core::support::{Outcome, check_watermark};
 use lockkit_core::{Error, Key, Result};
 use redis::Value;
 use tokio::time::timeout;
 
 use super::scan::scan_all;
+use crate::client::info;
 use crate::client::node::ConnectionRole;
 use crate::client::request::Request;
 use crate::contender::redlock::RedlockBackend;
@@ -20,7 +21,7 @@ use crate::format::namespace::Namespace;
 use crate::format::reply;
 use crate::format::scripts::{self, Script};
 
-/// The longest time that a raise waits for a slow minority of the Redlock instances.
+/// The longest time that an operation waits for a slow minority of the Redlock instances.
 const MAX_MINORITY_WAIT: Duration = Duration::from_millis(500);
 
 impl SinglePrimaryBackend {
@@ -34,7 +35,18 @@ impl SinglePrimaryBackend {
 
     pub(crate) async fn raise_watermark(&self, name: &Key, value: i64) -> Result<()> {
         let raise = request(&scripts::RAISE_WATERMARK, &self.namespace, name, Some(value));
-        self.write_watermark(name, "raised", raise, |reply| parse(name, reply).map(drop)).await
+        let slot = raise.0;
+        self.write_watermark(name, "raised", raise, |reply| parse(name, reply).map(drop)).await?;
+        if is_job_record(name)
+            && let Ok(node) = self.client.topology.node(slot).await
+        {
+            // The client may have skipped the preflight check, or the primary may have changed.
+            if node.durability.is_unknown() {
+                let _ = info::fetch(&node, self.core.op_timeout()).await;
+            }
+            node.durability.warn(&self.core, node.address(), Some(self.options.wait_replicas));
+        }
+        Ok(())
     }
 
     pub(crate) async fn remove_watermark(&self, name: &Key) -> Result<bool> {
@@ -77,22 +89,34 @@ impl SinglePrimaryBackend {
     }
 }
 
-/// Any two majorities overlap, so a read or listing reflects every raise that has returned.
+/// Any two majorities overlap, so a read or listing reflects every raise that has returned. Instances
+/// can also lose their data, so operations include every instance that responds in time.
 impl RedlockBackend {
     pub(crate) async fn watermark(&self, name: &Key) -> Result<u64> {
-        let mut results = self.run_on_watermark(&scripts::READ_WATERMARK, name, None, parse);
-        let values = self.require(self.majority(), &mut results).await?;
-        Ok(values.into_iter().max().unwrap_or(0))
+        let results = self.run_on_watermark(&scripts::READ_WATERMARK, name, None, parse);
+        let values = self.gather(results).await?;
+        let highest = values.iter().copied().max().unwrap_or(0);
+        if values.iter().any(|value| *value < highest) {
+            // The value is valid even if this repair fails. The next read repeats it.
+            let _ = self.raise_on_instances(name, check_watermark(highest)?).await;
+        }
+        Ok(highest)
     }
 
     pub(crate) async fn raise_watermark(&self, name: &Key, value: i64) -> Result<()> {
-        let mut results =
-            self.run_on_watermark(&scripts::RAISE_WATERMARK, name, Some(value), parse);
-        self.require(self.majority(), &mut results).await?;
-        // Nothing repairs an instance that misses the raise, and a late raise could undo a removal.
-        let minority = async { while results.next().await.is_some() {} };
-        let _ = timeout(MAX_MINORITY_WAIT.min(self.core.op_timeout() / 4), minority).await;
+        self.raise_on_instances(name, value).await?;
+        if is_job_record(name) {
+            for instance in &self.instances {
+                instance.node.durability.warn(&self.core, instance.address(), None);
+            }
+        }
         Ok(())
+    }
+
+    async fn raise_on_instances(&self, name: &Key, value: i64) -> Result<()> {
+        let results = self.run_on_watermark(&scripts::RAISE_WATERMARK, name, Some(value), parse);
+        // Waiting for the minority also keeps a late raise from undoing a removal.
+        self.gather(results).await.map(drop)
     }
 
     /// Needs every instance, because a later read could find the value on any of them.
@@ -104,14 +128,14 @@ impl RedlockBackend {
 
     pub(crate) async fn list_watermarks(&self, name_prefix: &str) -> Result<Vec<Key>> {
         let timeout = self.core.op_timeout();
-        let mut results = FanOut::new(&self.instances, |_, instance| {
+        let results = FanOut::new(&self.instances, |_, instance| {
             let pattern = self.namespace.watermark_pattern(name_prefix);
             async move {
                 instance.verify(timeout).await?;
                 scan_all(&instance.client.topology, &pattern, timeout).await
             }
         });
-        let stored = self.require(self.majority(), &mut results).await?.concat();
+        let stored = self.gather(results).await?.concat();
         Ok(names(&self.namespace, name_prefix, &stored))
     }
 
@@ -134,6 +158,18 @@ impl RedlockBackend {
         })
     }
 
+    /// Returns the successful results of a majority, and those that follow shortly after.
+    async fn gather<T: Send + 'static>(&self, mut results: FanOut<T>) -> Result<Vec<T>> {
+        let mut values = self.require(self.majority(), &mut results).await?;
+        let minority = async {
+            while let Some((_, result)) = results.next().await {
+                values.extend(result.ok());
+            }
+        };
+        let _ = timeout(MAX_MINORITY_WAIT.min(self.core.op_timeout() / 4), minority).await;
+        Ok(values)
+    }
+
     /// Returns the first `required` successful results.
     async fn require<T: Send + 'static>(
         &self,
@@ -150,6 +186,10 @@ impl RedlockBackend {
         }
         Ok(values)
     }
+}
+
+fn is_job_record(name: &Key) -> bool {
+    name.as_str().starts_with("job")
 }
 
 /// The slot of the watermark `name`, and the request that runs `script` on it.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use lockkit_core::{Error, Result};
 
+use super::durability::Risks;
 use super::node::Node;
 use super::request::command;
 use crate::error::BackendError;
@@ -41,19 +42,38 @@ impl Info {
         ["redis_mode", "server_mode"].iter().any(|name| self.get(name) == "sentinel")
     }
 
+    /// The eviction policy, if the server evicts keys when its memory is full.
+    fn eviction(&self) -> Option<&str> {
+        let policy = self.get("maxmemory_policy");
+        (self.get("maxmemory") != "0" && !["", "noeviction"].contains(&policy)).then_some(policy)
+    }
+
+    fn record_risks(&self) -> Risks {
+        // Records have no expiry, so the `volatile-` policies keep them.
+        let eviction = self.eviction().filter(|policy| !policy.starts_with("volatile-"));
+        Risks {
+            no_append_only_file: self.get("aof_enabled") == "0",
+            eviction: eviction.map(str::to_owned),
+            replicas: self.get("connected_slaves").parse().unwrap_or(0),
+        }
+    }
+
     /// The value of a field, or an empty string if it is missing.
     pub(crate) fn get(&self, name: &str) -> &str {
         self.0.get(name).map(String::as_str).unwrap_or_default()
     }
 }
 
-/// Runs `INFO`. Returns `None` if the server rejects the command.
+/// Runs `INFO` and notes the durability of `node`. Returns `None` if the server rejects the command.
 pub(crate) async fn fetch(
     node: &Arc<Node>,
     timeout: Duration,
 ) -> Result<Option<Info>, BackendError> {
     let replies = node.query(vec![command(&[b"INFO"])], timeout).await?;
-    Ok(replies.first().and_then(|value| reply::text(value).ok()).map(|text| Info::parse(&text)))
+    let text = replies.first().and_then(|value| reply::text(value).ok());
+    let info = text.map(|text| Info::parse(&text));
+    node.durability.set(info.as_ref().map(Info::record_risks).unwrap_or_default());
+    Ok(info)
 }
 
 /// Since Redis 5, scripts may write after calling `TIME`.
@@ -81,8 +101,7 @@ pub(crate) fn check_supported(server: &str, info: &Info) -> Result<()> {
 /// Returns one warning for each unsafe setting.
 pub(crate) fn warnings(server: &str, info: &Info, redlock: bool) -> Vec<String> {
     let mut warnings = Vec::new();
-    let policy = info.get("maxmemory_policy");
-    if info.get("maxmemory") != "0" && !policy.is_empty() && policy != "noeviction" {
+    if let Some(policy) = info.eviction() {
         warnings.push(format!(
             "{server} may evict lock keys when its memory is full (`maxmemory-policy {}`), which \
              a holder detects only at its next renewal; use a dedicated server with `noeviction`",

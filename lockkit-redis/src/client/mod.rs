@@ -6,6 +6,7 @@
 mod batch;
 pub(crate) mod connection;
 pub(crate) mod connector;
+mod durability;
 pub(crate) mod info;
 pub(crate) mod node;
 mod proxy;
@@ -71,7 +72,14 @@ impl Client {
         request: &Request,
         timeout: Duration,
     ) -> Result<Response, BackendError> {
-        let mut response = self.dispatch(slot, role, request, timeout).await?;
+        let mut response = match self.dispatch(slot, role, request, timeout).await {
+            // A server that refuses new connections still renews a job's lock, so it must also get
+            // the job's record.
+            Err(error) if error.outcome == Outcome::NotSent && request.is_on_watermark() => {
+                Box::pin(self.dispatch(slot, ConnectionRole::Renewal, request, timeout)).await?
+            }
+            result => result?,
+        };
         if let Some(error) = self.take_publish_error(&mut response) {
             self.core.warn(format!(
                 "waiters fall back to polling, because publishing a notification failed: {}",

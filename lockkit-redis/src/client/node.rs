@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use super::connection::ManagedConnection;
 use super::connector::{Connector, Peer};
+use super::durability::Durability;
 use super::replica_wait::{REPLICA_WAIT_CONNECTIONS, SharedWait};
 use super::request::{Encoding, Request, Response, command};
 use super::role::RoleCheck;
@@ -31,6 +32,7 @@ pub(crate) struct Node {
     connector: Arc<Connector>,
     peer: Peer,
     role_check: RoleCheck,
+    pub(crate) durability: Durability,
     /// Whether a script has succeeded on this server.
     has_run_script: AtomicBool,
     renewal_wait: SharedWait,
@@ -69,6 +71,7 @@ impl Node {
             connector,
             peer,
             role_check: RoleCheck::default(),
+            durability: Durability::default(),
             has_run_script: AtomicBool::new(false),
             renewal_wait: SharedWait::default(),
             renewals,

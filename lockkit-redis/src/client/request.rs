@@ -151,10 +151,14 @@ impl Request {
 
     /// Whether the response is valid only if it comes from the primary.
     pub(crate) fn requires_primary(&self) -> bool {
+        self.starts_lease() || self.is_on_watermark()
+    }
+
+    /// Whether the request reads, raises or removes a watermark.
+    pub(crate) fn is_on_watermark(&self) -> bool {
         let watermarks =
             [&scripts::READ_WATERMARK, &scripts::RAISE_WATERMARK, &scripts::REMOVE_WATERMARK];
-        self.starts_lease()
-            || self.runs().is_some_and(|script| watermarks.iter().any(|w| w.sha == script.sha))
+        self.runs().is_some_and(|script| watermarks.iter().any(|w| w.sha == script.sha))
     }
 
     pub(crate) fn commands(&self, encoding: Encoding) -> Vec<Cmd> {

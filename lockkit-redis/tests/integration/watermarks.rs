@@ -1,8 +1,10 @@
 //! The stored form of watermarks, and their behaviour with replicas and in a cluster.
 
-use conformance_tests::servers::{Cluster, Redis};
-use lockkit_core::{DistributedLock, Error, Key};
+use conformance_tests::servers::{Cluster, Proxy, Redis};
+use lockkit_core::{DistributedLock, Error, EventKind, Key};
 
+use crate::helpers::multi_server::wait_for_event;
+use crate::helpers::run_daily_job;
 use crate::helpers::single_server::*;
 
 fn name() -> Key {
@@ -104,4 +106,60 @@ async fn a_listing_fails_while_a_cluster_slot_migrates() {
     migration.move_keys().unwrap();
     migration.finish().unwrap();
     assert_eq!(lock.list_watermarks("").await.unwrap(), names);
+}
+
+#[tokio::test]
+async fn a_full_server_accepts_watermarks() {
+    let server = Redis::start().unwrap();
+    let lock = client(&server, "");
+    run_command(&server, &["CONFIG", "SET", "maxmemory", "1"]);
+    for value in [1, 2] {
+        lock.raise_watermark(&name(), value).await.unwrap();
+        assert_eq!(lock.watermark(&name()).await.unwrap(), value);
+    }
+    for existed in [true, false] {
+        assert_eq!(lock.remove_watermark(&name()).await.unwrap(), existed);
+    }
+}
+
+#[tokio::test]
+async fn a_holder_can_use_watermarks_while_new_connections_are_refused() {
+    let server = Redis::start().unwrap();
+    let proxy = Proxy::start(server.address()).unwrap();
+    // Without fencing tokens, a held lock opens only the connection for renewals.
+    let lock = client_at(&format!("redis://{}?fences=false&ttl=3s&op_timeout=2s", proxy.address()));
+    let mut events = lock.core().events();
+    let _guard = must_acquire(&lock, "key".into()).await;
+    wait_for_event(&mut events, "a renewal", |kind| matches!(kind, EventKind::Renewed)).await;
+    proxy.refuse();
+    lock.raise_watermark(&name(), 7).await.unwrap();
+    assert_eq!(lock.watermark(&name()).await.unwrap(), 7);
+}
+
+#[tokio::test]
+async fn a_job_warns_if_the_server_may_forget_its_record() {
+    let server = Redis::builder().append_only().max_memory(1 << 30, "volatile-lru");
+    let server = server.start().unwrap();
+    let job_warnings = async |key: &str, pings: bool| {
+        let lock = client(&server, "");
+        let warnings = || {
+            let all = lock.core().warnings();
+            all.iter().filter(|text| text.contains("job")).map(|text| &**text).collect::<String>()
+        };
+        if pings {
+            lock.ping().await.unwrap();
+        }
+        lock.raise_watermark(&name(), 1).await.unwrap();
+        assert_eq!(warnings(), "", "the client has run no job");
+        let _ = run_daily_job(&lock, key).await.unwrap();
+        warnings()
+    };
+    assert_eq!(job_warnings("durable", true).await, "");
+    run_command(&server, &["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]);
+    assert!(job_warnings("evicted", true).await.contains("allkeys-lru"));
+    run_command(&server, &["CONFIG", "SET", "appendonly", "no"]);
+    assert!(job_warnings("not persisted", false).await.contains("appendonly yes"));
+    let replica = Redis::builder().replica_of(&server).start().unwrap();
+    replica.wait_until_copying(&server, TEST_TIMEOUT).unwrap();
+    assert!(job_warnings("failover", true).await.contains("wait_replicas"));
 }

@@ -1,6 +1,6 @@
 //! Watermarks and job records on a majority of the instances.
 
-use conformance_tests::servers::Data;
+use conformance_tests::servers::{Data, Toward};
 use lockkit_core::{Error, JobOutcome, Key};
 
 use super::*;
@@ -38,4 +38,36 @@ async fn a_removal_needs_every_instance_and_other_operations_a_majority() {
     assert!(client.remove_watermark(&name).await.unwrap(), "the failed raise reached one instance");
     assert!(!client.remove_watermark(&name).await.unwrap());
     wait_until_empty(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_finds_the_last_copy_and_repairs_the_other_instances() {
+    let proxied = Proxied::start(3);
+    let (nodes, name) = (&proxied.nodes, Key::new("job:k").unwrap());
+    let last = client_at(&format!("redis://{}", nodes[2].address()));
+    last.raise_watermark(&name, 7).await.unwrap();
+    proxied.proxies[2].delay(Toward::Client, Duration::from_millis(50));
+    let client = proxied.client("");
+    warm_up(&client).await;
+    // The wait for a slow instance is limited, so a stalled machine can make a read miss it.
+    let mut found = false;
+    for _ in 0..10 {
+        found = found || client.watermark(&name).await.unwrap() == 7;
+    }
+    assert!(found, "the read ignored the slowest instance");
+    let has_copy = |node: &Redis| node.command(&["DBSIZE"]).unwrap().number() == Some(1);
+    eventually(TEST_TIMEOUT, "the repair", || nodes.iter().all(has_copy)).await;
+    nodes[2].process().kill().unwrap();
+    assert_eq!(client.watermark(&name).await.unwrap(), 7);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_warns_about_instances_that_may_forget_its_record() {
+    let nodes = Nodes::start(3).unwrap();
+    let client = redlock(&nodes, "");
+    let warned = || client.core().warnings().iter().any(|warning| warning.contains("job"));
+    warm_up(&client).await;
+    assert!(!warned());
+    assert_eq!(run_daily_job(&client, "k").await.unwrap(), JobOutcome::Ran(()));
+    assert!(warned());
 }
