@@ -35,6 +35,9 @@ mod sqlite;
 
 pub use common::strategy::Strategy;
 #[cfg(feature = "server")]
-pub use server::{SqlLock, SqlOptions, mysql_schema, postgres_schema, transactions};
+pub use server::{
+    SqlLock, SqlOptions, mysql_schema, mysql_watermark_schema, postgres_schema,
+    postgres_watermark_schema, transactions,
+};
 #[cfg(feature = "sqlite")]
-pub use sqlite::{SqliteLock, SqliteOptions, sqlite_schema};
+pub use sqlite::{SqliteLock, SqliteOptions, sqlite_schema, sqlite_watermark_schema};

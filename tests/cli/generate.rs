@@ -16,7 +16,7 @@ fn the_printed_schema_works_without_migration() {
         assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));
         sandbox.create(&format!("{strategy}.db"), output.stdout);
         let url = format!("sqlite:{strategy}.db?migrate=false&strategy={strategy}");
-        let output = lockkit(&sandbox, &["run", "--url", &url, "key", "--", "true"]);
+        let output = lockkit(&sandbox, &["run", "--url", &url, "--once-per=1d", "k", "--", "true"]);
         assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""), "{strategy}");
     }
     for args in [&["postgres"][..], &["mysql", "--strategy", "advisory"]] {
@@ -27,6 +27,19 @@ fn the_printed_schema_works_without_migration() {
     assert_eq!((output.code, output.stdout.as_str()), (Some(64), ""), "{}", output.stderr);
     let output = lockkit(&sandbox, &["schema", "sqlite", "--strategy", "advisory"]);
     assert_eq!((output.code, output.stdout.as_str()), (Some(64), ""), "{}", output.stderr);
+}
+
+#[test]
+fn doctor_gives_the_statement_that_jobs_need_in_sqlite() {
+    let sandbox = Sandbox::new();
+    let schema = lockkit::sql::sqlite_schema(lockkit::sql::Strategy::Table, None).unwrap();
+    sandbox.create("old.db", schema);
+    let doctor = |url| lockkit(&sandbox, &["doctor", url]).stdout;
+    assert!(!doctor("sqlite:old.db").contains("will not work"));
+    let report = doctor("sqlite:old.db?migrate=false");
+    let finding = report.lines().find(|line| line.starts_with("ok       jobs")).expect(&report);
+    sandbox.create("old.db", finding.split('`').find(|s| s.starts_with("CREATE")).unwrap().into());
+    assert!(!doctor("sqlite:old.db?migrate=false").contains("will not work"));
 }
 
 #[test]

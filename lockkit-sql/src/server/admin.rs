@@ -11,12 +11,13 @@ use lockkit_core::{Cursor, Page, Reading, Result, Server, Work};
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
 use crate::server::client::Client;
-use crate::server::client::connection::Row;
+use crate::server::client::connection::{Request, Row};
 use crate::server::client::deployment::privileges::{self, Privilege};
-use crate::server::error::malformed;
+use crate::server::error::{Code, malformed};
 use crate::server::format::dialect::Dialect;
 use crate::server::format::hex::decode_hex;
 use crate::server::format::statement::{Statement, Value};
+use crate::server::transactions;
 
 /// The number of rows that one page scans, whether or not they are held.
 const PAGE_SIZE: usize = 500;
@@ -83,6 +84,34 @@ impl Admin {
         };
         let rows = response.result.rows.iter().map(row).collect::<Result<Vec<_>, _>>();
         Ok(Page::in_order(rows.map_err(malformed)?, PAGE_SIZE))
+    }
+
+    /// Describes what keeps the functions of [`transactions`] from working in this database, with
+    /// the remedy. It changes nothing.
+    pub(crate) async fn diagnose_fences(&self, timeout: Duration) -> Result<Option<String>> {
+        let client = &self.client;
+        // PostgreSQL logs each statement that fails, so its catalog is searched first.
+        let (create, may_exist) = match self.client.dialect {
+            Dialect::Postgres => {
+                let find = Request::Text("SELECT count(to_regclass('lockkit_fences'))");
+                let found = client.execute_on_other_table(find, timeout).await?;
+                (transactions::POSTGRES_TABLE, found.number() > 0)
+            }
+            Dialect::MySql => (transactions::MYSQL_TABLE, true),
+        };
+        if may_exist {
+            let probe = privileges::probe_upsert("lockkit_fences");
+            match client.execute_on_other_table(Request::Text(&probe), timeout).await {
+                Ok(_) => return Ok(None),
+                Err(error) if matches!(error.code, Some(Code::MissingTable | Code::Denied)) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(Some(format!(
+            "`begin_fenced`, `check_fence` and `lock_in_transaction` will not work in this \
+             database; to use them, run `{create}` and `GRANT SELECT, INSERT, UPDATE ON \
+             lockkit_fences TO user_name` as an administrator"
+        )))
     }
 
     /// Reads the server's version, clock and operation counter, and checks its configuration and

@@ -160,12 +160,13 @@ impl SqlLock {
             core.clone(),
         );
         let client = Arc::new(Client::new(connector, options.pool, schema));
+        let watermarks = Watermarks::new(Arc::clone(&client), core.clone(), options, table.clone());
         Ok(Self {
             core,
             client: Arc::clone(&client),
             admin: Arc::new(Admin::new(Arc::clone(&client), strategy, &table)),
             baseline: Arc::new(Baseline::new(dialect, strategy, &table)),
-            watermarks: Arc::new(Watermarks::new(Arc::clone(&client), options, table.clone())),
+            watermarks: Arc::new(watermarks),
             strategy: match strategy {
                 Strategy::Table => Arc::new(TableStrategy::new(client, &table)),
                 Strategy::Version => Arc::new(VersionStrategy::new(client, &table)),
@@ -249,11 +250,26 @@ impl DistributedLock for SqlLock {
     }
 
     async fn servers(&self) -> Result<Vec<Server>> {
-        self.run_repeatable(|timeout| {
+        let server = self.run_repeatable(|timeout| {
             let admin = Arc::clone(&self.admin);
-            async move { Ok(vec![admin.server(timeout).await?]) }
-        })
-        .await
+            async move { admin.server(timeout).await }
+        });
+        let mut server = server.await?;
+        let jobs = self.run_repeatable(|timeout| {
+            let watermarks = Arc::clone(&self.watermarks);
+            async move { watermarks.diagnose(timeout).await }
+        });
+        let fences = self.run_repeatable(|timeout| {
+            let admin = Arc::clone(&self.admin);
+            async move { admin.diagnose_fences(timeout).await }
+        });
+        // These are not warnings, because locks need neither table.
+        for (topic, finding) in [("jobs", jobs.await), ("fences", fences.await)] {
+            let finding =
+                finding.unwrap_or_else(|error| Some(format!("cannot check the table: {error}")));
+            server.facts.extend(finding.map(|text| (topic, text)));
+        }
+        Ok(vec![server])
     }
 
     fn bare(&self, key: Key) -> Bare {

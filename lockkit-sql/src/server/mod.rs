@@ -29,5 +29,7 @@ pub mod transactions;
 mod watermark;
 
 pub use config::options::SqlOptions;
-pub use format::schema::{mysql_schema, postgres_schema};
+pub use format::schema::{
+    mysql_schema, mysql_watermark_schema, postgres_schema, postgres_watermark_schema,
+};
 pub use lock::SqlLock;

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockkit_core::support::Mutex;
-use lockkit_core::{Error, Key, Result};
+use lockkit_core::{Core, Error, Key, Result};
 
 use crate::common::table::TableName;
 use crate::server::client::Client;
 use crate::server::client::connection::{QueryResult, Request, Row};
+use crate::server::client::deployment::privileges::probe_upsert;
 use crate::server::config::options::SqlOptions;
 use crate::server::error::{Code, SqlError, malformed, read_only};
 use crate::server::format::dialect::{Dialect, WRITABLE};
@@ -22,6 +23,7 @@ use crate::server::format::watermark as sql;
 #[derive(Debug)]
 pub(crate) struct Watermarks {
     client: Arc<Client>,
+    core: Core,
     lock_table: TableName,
     /// The value of `schema=`.
     schema: Option<String>,
@@ -40,9 +42,14 @@ struct Place {
 }
 
 impl Watermarks {
-    pub(crate) fn new(client: Arc<Client>, options: &SqlOptions, lock_table: TableName) -> Self {
+    pub(crate) fn new(
+        client: Arc<Client>,
+        core: Core,
+        options: &SqlOptions,
+        lock_table: TableName,
+    ) -> Self {
         let (schema, migrate) = (options.schema.clone(), options.migrate);
-        Self { client, lock_table, schema, migrate, last_found: Mutex::default() }
+        Self { client, core, lock_table, schema, migrate, last_found: Mutex::default() }
     }
 
     pub(crate) async fn read(&self, name: &Key, timeout: Duration) -> Result<u64> {
@@ -175,12 +182,55 @@ impl Watermarks {
     async fn create(&self, place: &Place, timeout: Duration) -> Result<(), SqlError> {
         let create = sql::create(self.client.dialect, &self.table(place));
         let text = match self.client.dialect {
-            Dialect::Postgres => format!("{create}; {}", sql::copy_privileges(&self.lock_table)),
+            Dialect::Postgres => {
+                let lock_table = &self.lock_table;
+                format!(
+                    "{create}; {}; {}",
+                    sql::copy_access(lock_table),
+                    sql::other_owner(lock_table)
+                )
+            }
             Dialect::MySql => format!("SELECT {WRITABLE}; {create}"),
         };
         match self.send(&text, timeout).await {
-            Err(error) if error.code != Some(Code::AlreadyExists) => Err(error),
-            _ => Ok(()),
+            Ok(result) => {
+                if let Some(warning) = owner_warning(&result) {
+                    self.core.warn(warning.as_str());
+                }
+            }
+            Err(error) if error.code == Some(Code::AlreadyExists) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Describes what keeps jobs from recording their runs, or endangers the records, with the
+    /// remedy. It changes nothing.
+    pub(crate) async fn diagnose(&self, timeout: Duration) -> Result<Option<String>> {
+        let (dialect, place) = (self.client.dialect, self.locate(timeout).await?);
+        let unusable = |cause: &str| {
+            Some(format!("scheduled jobs will not work: {cause}; {}", self.instructions(&place)))
+        };
+        if place.has_table {
+            match self.send(&probe_upsert(&self.table(&place)), timeout).await {
+                Ok(_) if dialect == Dialect::MySql => return Ok(None),
+                Ok(_) => {
+                    let owner = self.send(&sql::other_owner(&self.lock_table), timeout).await?;
+                    return Ok(owner_warning(&owner));
+                }
+                Err(error) if error.code == Some(Code::MissingTable) => {}
+                Err(error) => return cause(&error).map(unusable).ok_or_else(|| error.into()),
+            }
+        }
+        if !self.migrate {
+            return Ok(unusable(
+                "their table does not exist, and `migrate=false` forbids creating it",
+            ));
+        }
+        match self.send(&sql::may_create(dialect, &self.lock_table), timeout).await {
+            Ok(result) if !result.rows.is_empty() => Ok(None),
+            Err(error) if error.code != Some(Code::Denied) => Err(error.into()),
+            _ => Ok(unusable("their table does not exist, and the user may not create it")),
         }
     }
 
@@ -247,14 +297,7 @@ impl Watermarks {
     /// Replaces the messages of statement errors, which refer to the lock table.
     fn explain(&self, operation: &str, place: &Place, error: SqlError) -> Error {
         let (class, outcome) = (error.class, error.outcome);
-        let cause = match error.code {
-            Some(Code::Denied) => "the user lacks a privilege",
-            Some(Code::MissingTable) => "its table does not exist",
-            Some(Code::WrongTable) => {
-                "another table has the name of its table, and must be renamed"
-            }
-            _ => return error.into(),
-        };
+        let Some(cause) = cause(&error) else { return error.into() };
         let text =
             format!("cannot {operation} the watermark: {cause}; {}", self.instructions(place));
         let explained = SqlError::new(class, outcome, text);
@@ -265,4 +308,24 @@ impl Watermarks {
             None => explained.into(),
         }
     }
+}
+
+/// The cause of an error that an administrator can resolve.
+fn cause(error: &SqlError) -> Option<&'static str> {
+    match error.code? {
+        Code::Denied => Some("the user lacks a privilege"),
+        Code::MissingTable => Some("its table does not exist"),
+        Code::WrongTable => Some("another table has the name of its table, and must be renamed"),
+        _ => None,
+    }
+}
+
+/// Converts the result of [`sql::other_owner`], which exists only in PostgreSQL.
+fn owner_warning(result: &QueryResult) -> Option<String> {
+    let row = result.rows.first().filter(|row| matches!(row, Row::Postgres(_)))?;
+    let remedy = row.ascii(0).ok()?.replace(char::is_control, "\u{fffd}");
+    Some(format!(
+        "the records of jobs belong to another role than the lock table, so dropping that role \
+         fails or makes jobs run again; as an administrator, run `{remedy}`"
+    ))
 }

@@ -235,8 +235,14 @@ impl DistributedLock for SqliteLock {
         self.core.run(async move { client.list(&prefix, from.as_ref(), timeout).await }).await
     }
 
+    /// SQLite has no server, so this describes the file only if there is something to report.
     async fn servers(&self) -> Result<Vec<Server>> {
-        Ok(Vec::new())
+        let (client, timeout) = (Arc::clone(&self.client), self.core.op_timeout());
+        let finding = self.run_bounded(async move { client.diagnose_watermarks(timeout).await });
+        let Some(finding) = finding.await? else { return Ok(Vec::new()) };
+        let mut file = Server::new(self.client.db.path.display().to_string());
+        file.facts.push(("jobs", finding));
+        Ok(vec![file])
     }
 
     fn bare(&self, key: Key) -> Bare {

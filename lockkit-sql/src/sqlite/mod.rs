@@ -24,5 +24,5 @@ mod strategy;
 mod watermark;
 
 pub use config::SqliteOptions;
-pub use format::schema::sqlite_schema;
+pub use format::schema::{sqlite_schema, sqlite_watermark_schema};
 pub use lock::SqliteLock;

@@ -33,6 +33,20 @@ impl Client {
         names.map_err(|error| explain(&self.db.path, error))
     }
 
+    /// Describes what keeps jobs from recording their runs, with the remedy. It changes nothing.
+    pub(super) async fn diagnose_watermarks(&self, timeout: Duration) -> Result<Option<String>> {
+        let (statements, may_create) = (&self.db.watermarks, self.db.options.migrate);
+        let exists = || sqlx::query(statements.exists.sql());
+        if may_create || !self.select_watermarks(exists, timeout).await?.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(format!(
+            "scheduled jobs will not work: their table does not exist, and `migrate=false` forbids \
+             creating it; run `{}`",
+            statements.create
+        )))
+    }
+
     /// Runs the statement that `query` builds. A missing table has no rows.
     async fn select_watermarks(
         &self,

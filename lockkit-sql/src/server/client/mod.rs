@@ -127,7 +127,9 @@ impl Client {
     }
 
     /// Like [`execute_in_order`](Self::execute_in_order) without an order, but a missing table is
-    /// returned as an error. Held locks never occupy the connections that it uses.
+    /// returned as an error. Held locks never occupy the connections that it uses. If none can be
+    /// opened, it borrows a renewal connection, so that a holder can record its job for as long as
+    /// it can renew its lock.
     pub(crate) async fn execute_on_other_table(
         &self,
         request: Request<'_>,
@@ -156,7 +158,18 @@ impl Client {
             // A caller that disables retries with a tiny timeout still needs time to get a
             // connection.
             let min_wait = if order.is_none() { MIN_POOL_WAIT } else { Duration::ZERO };
-            let mut conn = pool.acquire(deadline.max(Instant::now() + min_wait), runtime).await?;
+            let mut conn =
+                match pool.acquire(deadline.max(Instant::now() + min_wait), runtime).await {
+                    // Too close to the deadline, the request would be abandoned with its connection.
+                    Err(_)
+                        if !uses_lock_table
+                            && self.renewals.has_idle()
+                            && Instant::now() + timeout / 2 < deadline =>
+                    {
+                        Box::pin(self.renewals.acquire(deadline, None)).await?
+                    }
+                    conn => conn?,
+                };
             let sent = BootInstant::now();
             let error = match conn.send(request, order_guard).await {
                 Ok(result) => return Ok(Response { result, sent }),

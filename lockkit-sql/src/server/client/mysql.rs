@@ -4,6 +4,7 @@ use sqlx::ConnectOptions;
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 
 use super::connection::{DriverConnection, ServerProperties};
+use super::deployment::probe::Values;
 use super::tls::handshake;
 use crate::server::config::ConnectSettings;
 use crate::server::config::endpoints::Endpoint;
@@ -60,10 +61,15 @@ pub(crate) async fn open(
             "SELECT CAST({IS_PRIMARY} AS SIGNED), \
              CAST(@@global.innodb_flush_log_at_trx_commit AS SIGNED), \
              CAST(@@global.version LIKE '%MariaDB%' AS SIGNED); \
-             SHOW SESSION VARIABLES WHERE variable_name = 'binlog_format' AND value = 'STATEMENT'"
+             SHOW SESSION VARIABLES WHERE variable_name IN ('binlog_format', 'wsrep_on', \
+             'group_replication_single_primary_mode', 'group_replication_consistency')"
         );
         let result = driver.run_text(query).await?;
-        let statement_replication = result.rows.len() > 1;
+        let variables = Values::from_rows(result.rows.get(1..).unwrap_or_default())?;
+        if let Some(setting) = wait_for_cluster(&variables) {
+            driver.run_text(format!("SET SESSION {setting}")).await?;
+        }
+        let statement_replication = variables.get("binlog_format") == Some("STATEMENT");
         let Some(row) = result.rows.first() else { return Ok((1, 1, 0, statement_replication)) };
         Ok::<_, sqlx::Error>((row.int(0)?, row.int(1)?, row.int(2)?, statement_replication))
     };
@@ -81,6 +87,20 @@ pub(crate) async fn open(
             is_mariadb: mariadb != 0,
         },
     ))
+}
+
+/// The setting that makes a node of a multi-primary cluster apply the commits of the other nodes
+/// before each statement. A statement that changes no row is not certified, so without it a lagging
+/// node would miss a job's record, find a released key busy, or find a held lock gone.
+fn wait_for_cluster(variables: &Values) -> Option<&'static str> {
+    if variables.get("wsrep_on") == Some("ON") {
+        // The bits stand for reads, updates and inserts.
+        return Some("wsrep_sync_wait = @@session.wsrep_sync_wait | 7");
+    }
+    let is_multi_primary = variables.get("group_replication_single_primary_mode") == Some("OFF");
+    let consistency = variables.get("group_replication_consistency");
+    (is_multi_primary && matches!(consistency, Some("EVENTUAL" | "BEFORE_ON_PRIMARY_FAILOVER")))
+        .then_some("group_replication_consistency = 'BEFORE'")
 }
 
 /// Like [`classify`], but explains a request for the cleartext plugin, which the driver reports as

@@ -274,6 +274,11 @@ impl Pool {
         }
     }
 
+    /// Whether a connection is idle, or was requested by [`warm_up`](Self::warm_up).
+    pub(crate) fn has_idle(&self) -> bool {
+        !self.idle.is_empty()
+    }
+
     pub(crate) fn close_idle(&self) {
         self.idle.clear();
     }

@@ -3,6 +3,7 @@
 use lockkit_core::Result;
 
 use super::dialect::Dialect;
+use super::watermark;
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
 
@@ -23,8 +24,9 @@ pub(crate) fn create_statements(
     parts.iter().map(|part| part.replace("{t}", table.as_str())).collect()
 }
 
-/// Returns the SQL that creates the PostgreSQL table for `strategy`, for use with `migrate=false`.
-/// `name` overrides the default table name.
+/// Returns the SQL that creates the PostgreSQL lock table for `strategy`, for use with
+/// `migrate=false`. `name` overrides the default table name. Jobs also need
+/// [`postgres_watermark_schema`].
 ///
 /// # Errors
 /// [`Error::Configuration`](lockkit_core::Error::Configuration) if `name` is not a valid table
@@ -40,6 +42,28 @@ pub fn postgres_schema(strategy: Strategy, name: Option<&str>) -> Result<String>
 /// name.
 pub fn mysql_schema(strategy: Strategy, name: Option<&str>) -> Result<String> {
     text(Dialect::MySql, strategy, name)
+}
+
+/// Returns the SQL that creates the PostgreSQL table in which jobs record their runs, for use with
+/// `migrate=false`. The arguments are those of [`postgres_schema`], and describe the lock table.
+///
+/// # Errors
+/// As [`postgres_schema`].
+pub fn postgres_watermark_schema(strategy: Strategy, name: Option<&str>) -> Result<String> {
+    watermark_text(Dialect::Postgres, strategy, name)
+}
+
+/// As [`postgres_watermark_schema`], for MySQL and MariaDB.
+///
+/// # Errors
+/// As [`mysql_schema`].
+pub fn mysql_watermark_schema(strategy: Strategy, name: Option<&str>) -> Result<String> {
+    watermark_text(Dialect::MySql, strategy, name)
+}
+
+fn watermark_text(dialect: Dialect, strategy: Strategy, name: Option<&str>) -> Result<String> {
+    let table = TableName::or_default(name, strategy)?.watermarks();
+    Ok(format!("CREATE TABLE IF NOT EXISTS {table} {};\n", watermark::definition(dialect)))
 }
 
 fn text(dialect: Dialect, strategy: Strategy, name: Option<&str>) -> Result<String> {

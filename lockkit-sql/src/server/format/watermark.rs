@@ -14,13 +14,31 @@ use crate::common::watermark::PAGE_SIZE;
 
 /// The statement that creates the table. It fails if the table exists.
 pub(crate) fn create(dialect: Dialect, table: &str) -> String {
+    format!("CREATE TABLE {table} {}", definition(dialect))
+}
+
+/// The part of [`create`] that follows the table's name.
+pub(crate) fn definition(dialect: Dialect) -> &'static str {
     match dialect {
-        Dialect::Postgres => {
-            format!("CREATE TABLE {table} (name bytea PRIMARY KEY, value bigint NOT NULL)")
-        }
-        Dialect::MySql => format!(
-            "CREATE TABLE {table} (name VARBINARY(512) PRIMARY KEY, value BIGINT NOT NULL) \
+        Dialect::Postgres => "(name bytea PRIMARY KEY, value bigint NOT NULL)",
+        Dialect::MySql => {
+            "(name VARBINARY(512) PRIMARY KEY, value BIGINT NOT NULL) \
              ENGINE = InnoDB, ROW_FORMAT = DYNAMIC"
+        }
+    }
+}
+
+/// Returns a row if the user may create the table. In MySQL, it fails otherwise.
+pub(crate) fn may_create(dialect: Dialect, lock_table: &TableName) -> String {
+    match dialect {
+        Dialect::Postgres => format!(
+            r#"SELECT 1 FROM pg_class WHERE oid = to_regclass('"{}"')
+  AND has_schema_privilege(relnamespace, 'CREATE')"#,
+            lock_table.as_str()
+        ),
+        Dialect::MySql => format!(
+            "PREPARE lockkit_probe FROM '{}'; DEALLOCATE PREPARE lockkit_probe; SELECT 1",
+            create(dialect, &lock_table.watermarks())
         ),
     }
 }
@@ -41,19 +59,42 @@ FROM (SELECT (SELECT relnamespace FROM pg_class
     )
 }
 
-/// PostgreSQL: gives every role the access to the new watermark table that it has to the lock table.
-/// Otherwise only the user that happened to create the table could run jobs.
-pub(crate) fn copy_privileges(lock_table: &TableName) -> String {
+/// PostgreSQL: gives the new watermark table the owner and the privileges of the lock table.
+/// Otherwise only the user that happened to create it could run jobs, and dropping that user would
+/// drop their records. The owner stays unchanged if the user is not a member of that role.
+///
+/// The owner changes first, because that also transfers the privileges granted to the old owner. A
+/// member that does not inherit the new owner's privileges must then assume its role to grant.
+pub(crate) fn copy_access(lock_table: &TableName) -> String {
     let (locks, watermarks) = (lock_table.as_str(), lock_table.watermarks());
     format!(
-        r#"DO $$DECLARE command text; BEGIN FOR command IN
-  SELECT DISTINCT format('GRANT %s ON %s.{watermarks} TO %s', privilege_type,
-    relnamespace::regnamespace,
+        r#"DO $$DECLARE locks record; command text; previous text := current_setting('role'); BEGIN
+SELECT format('%s.{watermarks}', relnamespace::regnamespace) AS target, relowner,
+  coalesce(relacl, acldefault('r', relowner)) AS acl
+INTO locks FROM pg_class WHERE oid = to_regclass('"{locks}"');
+IF NOT FOUND THEN RETURN; END IF;
+BEGIN
+  EXECUTE format('ALTER TABLE %s OWNER TO %s', locks.target, locks.relowner::regrole);
+  IF NOT pg_has_role(locks.relowner, 'USAGE') THEN
+    EXECUTE format('SET LOCAL ROLE %s', locks.relowner::regrole);
+  END IF;
+EXCEPTION WHEN insufficient_privilege THEN NULL; END;
+FOR command IN SELECT DISTINCT format('GRANT %s ON %s TO %s', privilege_type, locks.target,
     CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END)
-  FROM pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner)))
-  WHERE oid = to_regclass('"{locks}"')
-    AND privilege_type IN ('SELECT', 'INSERT', 'UPDATE', 'DELETE')
-LOOP EXECUTE command; END LOOP; END$$"#
+  FROM aclexplode(locks.acl) WHERE privilege_type IN ('SELECT', 'INSERT', 'UPDATE', 'DELETE')
+LOOP EXECUTE command; END LOOP;
+PERFORM set_config('role', previous, true); END$$"#
+    )
+}
+
+/// PostgreSQL: if the two tables have different owners, returns the statement that corrects that.
+pub(crate) fn other_owner(lock_table: &TableName) -> String {
+    let (locks, watermarks) = (lock_table.as_str(), lock_table.watermarks());
+    format!(
+        r#"SELECT format('ALTER TABLE %s.{watermarks} OWNER TO %s', l.relnamespace::regnamespace,
+  l.relowner::regrole)
+FROM pg_class AS l JOIN pg_class AS w ON w.relnamespace = l.relnamespace
+WHERE l.oid = to_regclass('"{locks}"') AND w.relname = '{watermarks}' AND w.relowner <> l.relowner"#
     )
 }
 
@@ -82,6 +123,10 @@ fn committed_only(dialect: Dialect) -> &'static str {
 
 /// Raises a watermark. In PostgreSQL, the commit waits for the disk even if the session's others do
 /// not.
+///
+/// MySQL does not wait for a semi-synchronous replica unless a row changes, and a retry may find its
+/// own value before any replica has it. The statement therefore changes the row twice: its first
+/// tuple stores the complement of the new value, and its second one restores the value.
 pub(crate) fn raise(dialect: Dialect, table: &str, name: &Key, value: i64) -> String {
     let name = literal(dialect, name.as_str().as_bytes());
     match dialect {
@@ -92,8 +137,9 @@ pub(crate) fn raise(dialect: Dialect, table: &str, name: &Key, value: i64) -> St
              ON CONFLICT (name) DO UPDATE SET value = greatest(w.value, EXCLUDED.value)"
         ),
         Dialect::MySql => format!(
-            "INSERT INTO {table} (name, value) VALUES ({name}, {value} * {WRITABLE}) \
-             ON DUPLICATE KEY UPDATE value = GREATEST(value, {value})"
+            "INSERT INTO {table} (name, value) \
+             VALUES ({name}, -1 - {value} * {WRITABLE}), ({name}, 0) ON DUPLICATE KEY \
+             UPDATE value = -1 - IF(VALUES(value) < 0, GREATEST(value, {value}), value)"
         ),
     }
 }

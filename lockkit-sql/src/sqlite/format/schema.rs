@@ -2,12 +2,13 @@
 
 use lockkit_core::Result;
 
+use super::watermark::WatermarkStatements;
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
 use crate::sqlite::error::unsupported_strategy;
 
-/// Returns the SQL that creates the SQLite table for `strategy`, for use with `migrate=false`.
-/// `name` overrides the default table name.
+/// Returns the SQL that creates the SQLite lock table for `strategy`, for use with `migrate=false`.
+/// `name` overrides the default table name. Jobs also need [`sqlite_watermark_schema`].
 ///
 /// # Errors
 /// [`Error::Configuration`](lockkit_core::Error::Configuration) if `name` is not a valid table
@@ -18,6 +19,16 @@ pub fn sqlite_schema(strategy: Strategy, name: Option<&str>) -> Result<String> {
     }
     let objects = schema_objects(strategy, &TableName::or_default(name, strategy)?);
     Ok(objects.into_iter().map(|(_, sql)| sql + ";\n").collect())
+}
+
+/// Returns the SQL that creates the SQLite table in which jobs record their runs, for use with
+/// `migrate=false`. The arguments are those of [`sqlite_schema`], and describe the lock table.
+///
+/// # Errors
+/// [`Error::Configuration`](lockkit_core::Error::Configuration) if `name` is not a valid table
+/// name.
+pub fn sqlite_watermark_schema(strategy: Strategy, name: Option<&str>) -> Result<String> {
+    Ok(WatermarkStatements::new(&TableName::or_default(name, strategy)?).create + ";\n")
 }
 
 /// The name and definition of each object that `strategy` needs.

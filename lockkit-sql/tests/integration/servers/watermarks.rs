@@ -1,9 +1,9 @@
 //! The table of watermarks: its creation, its privileges, and the server that is read.
 
-use conformance_tests::servers::{MariaDb, PgBouncer, Postgres};
+use conformance_tests::servers::{MariaDb, PgBouncer, Postgres, on_free_port};
 use futures_util::future::try_join_all;
 use lockkit_core::{DistributedLock, Error, Key, Settings};
-use lockkit_sql::{SqlLock, SqlOptions};
+use lockkit_sql::{SqlLock, SqlOptions, Strategy, postgres_schema};
 
 use crate::common::server::*;
 
@@ -197,4 +197,104 @@ async fn a_demoted_primary_is_neither_read_nor_written() {
         server.sql("SET GLOBAL read_only = 0").unwrap();
         assert_eq!(reader.watermark(&name()).await.unwrap(), u64::from(table_exists));
     }
+}
+
+/// Short-lived users must be removable without the records of the jobs that they ran.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_table_belongs_to_the_owner_of_the_lock_table() {
+    let server = Postgres::start().unwrap();
+    let setup = r#"CREATE ROLE "The App"; CREATE USER member IN ROLE "The App"; CREATE USER outsider;
+        CREATE USER noinherit NOINHERIT IN ROLE "The App"; GRANT CREATE ON SCHEMA public TO PUBLIC"#;
+    server.sql(setup).unwrap();
+    for (user, expected) in [
+        ("postgres", "The App"),
+        ("member", "The App"),
+        ("noinherit", "The App"),
+        ("outsider", "outsider"),
+    ] {
+        let schema = postgres_schema(Strategy::Version, Some(user)).unwrap();
+        let grant = format!("GRANT ALL ON {user} TO noinherit, outsider");
+        server.sql(&format!(r#"SET ROLE "The App"; {schema} {grant}"#)).unwrap();
+        let connect = |login: &str| {
+            let url = server.url().replace("postgres@", &format!("{login}@"));
+            client(&format!("{url}?strategy=version&table={user}&op_timeout=10s"))
+        };
+        let creator = connect(user);
+        creator.raise_watermark(&name(), 1).await.unwrap();
+        let owner =
+            format!("SELECT tableowner FROM pg_tables WHERE tablename = '{user}_watermarks'");
+        assert_eq!(server.sql(&owner).unwrap(), [expected], "the owner after a raise by {user}");
+        let remedy = format!(r#"ALTER TABLE public.{user}_watermarks OWNER TO "The App""#);
+        let warnings = creator.core().warnings().join("\n");
+        assert_eq!(warnings.contains(&remedy), user == expected, "{user}: {warnings}");
+        let details = format!("{:?}", creator.servers().await.unwrap()[0].facts);
+        assert_eq!(details.contains("OWNER TO"), user == expected, "{user}: {details}");
+        for login in ["member", "noinherit", "outsider"] {
+            connect(login).raise_watermark(&name(), 2).await.unwrap();
+        }
+    }
+}
+
+/// The retry of a raise that timed out finds its own value, which no replica has yet.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_raise_waits_for_a_semi_synchronous_replica() {
+    let primary = MariaDb::builder().binary_log().start().unwrap();
+    let connect = |timeout| client(&format!("{}?op_timeout={timeout}", primary.url()));
+    connect("10s").raise_watermark(&name(), 7).await.unwrap();
+    let wait = "SET GLOBAL rpl_semi_sync_master_timeout = 86400000; \
+                SET GLOBAL rpl_semi_sync_master_enabled = 1";
+    primary.sql(wait).unwrap();
+    let result = connect("1s").raise_watermark(&name(), 7).await;
+    assert!(
+        matches!(result, Err(Error::Unavailable(_))),
+        "confirmed without a replica: {result:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_holder_can_raise_while_new_connections_are_refused() {
+    let server = Postgres::start().unwrap();
+    server.sql("CREATE USER app SUPERUSER").unwrap();
+    let lock = client(&format!("{}?op_timeout=5s", server.url().replace("postgres@", "app@")));
+    let guard = grant(&lock, KEY).await;
+    lock.raise_watermark(&name(), 1).await.unwrap();
+    guard.extend().await.unwrap();
+    server.sql("ALTER USER app NOLOGIN").unwrap();
+    // Leaves only the connections that renew.
+    let others = "usename = 'app' AND query NOT LIKE 'UPDATE%'";
+    eventually(SHORT_TIMEOUT * 20, "the connections end", || {
+        server.kill_connections(others).unwrap() == 0
+    })
+    .await;
+    lock.raise_watermark(&name(), 2).await.unwrap();
+    assert_eq!(lock.watermark(&name()).await.unwrap(), 2);
+    guard.extend().await.unwrap();
+}
+
+/// By default, a node of a cluster responds without applying the commits of the other nodes first.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn statements_on_a_galera_node_wait_for_earlier_commits() {
+    let provider = "/usr/lib/galera/libgalera_smm.so";
+    let db = Db::MariaDb(MariaDb::start().unwrap());
+    if !std::path::Path::new(provider).exists() || !db.sql("SELECT VERSION()")[0].contains("Maria")
+    {
+        return eprintln!("skipped: this test needs MariaDB and {provider}");
+    }
+    drop(db);
+    let node = on_free_port(|port| {
+        let options = format!("gmcast.listen_addr=tcp://127.0.0.1:{port};gcache.size=4M");
+        let builder = MariaDb::builder().set("binlog-format", "ROW").set("wsrep-on", "ON");
+        let builder =
+            builder.set("wsrep-provider", provider).set("wsrep-provider-options", options);
+        let builder = builder.set("wsrep-cluster-address", "gcomm://").set("wsrep-sync-wait", 8);
+        builder.set("wsrep-node-address", "127.0.0.1").start()
+    });
+    let db = Db::MariaDb(node.unwrap());
+    // Returns the setting of the session that reads the watermark.
+    db.sql(
+        "CREATE FUNCTION setting() RETURNS BIGINT NO SQL RETURN @@session.wsrep_sync_wait; \
+         CREATE VIEW lockkit_claims_watermarks AS SELECT 'name' AS name, setting() AS value",
+    );
+    let setting = db.client("op_timeout=10s").watermark(&Key::new("name").unwrap()).await.unwrap();
+    assert_eq!(setting, 15, "the session does not wait for the cluster");
 }

@@ -64,6 +64,15 @@ impl Privilege {
     }
 }
 
+/// Statements without an effect that need `SELECT`, `INSERT` and `UPDATE` on `table`, whose columns
+/// are `name` and a number.
+pub(crate) fn probe_upsert(table: &str) -> String {
+    format!(
+        "EXPLAIN INSERT INTO {table} VALUES ('', 0); \
+         EXPLAIN UPDATE {table} SET name = name WHERE name = ''"
+    )
+}
+
 /// Returns a warning for each of `privileges` that the user lacks.
 ///
 /// # Errors

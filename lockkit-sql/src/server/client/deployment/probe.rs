@@ -2,7 +2,7 @@
 
 use lockkit_core::support::Outcome;
 
-use crate::server::client::connection::{Connection, QueryResult};
+use crate::server::client::connection::{Connection, QueryResult, Row};
 use crate::server::error::{SqlError, SqlErrorExt, classify};
 
 /// A new or pooled connection.
@@ -19,9 +19,14 @@ impl Queryable for Connection {
 
 /// Name-value pairs. Names are in lower case and may repeat.
 #[derive(Debug, Default)]
-pub(super) struct Values(Vec<(String, String)>);
+pub(crate) struct Values(Vec<(String, String)>);
 
 impl Values {
+    pub(crate) fn from_rows(rows: &[Row]) -> Result<Self, sqlx::Error> {
+        let pairs = rows.iter().map(|row| Ok((row.ascii(0)?.to_ascii_lowercase(), row.ascii(1)?)));
+        pairs.collect::<Result<_, _>>().map(Self)
+    }
+
     /// Runs `probes` in one round trip. If the server rejects the batch, runs each probe
     /// separately. A rejected probe adds no values.
     pub(super) async fn load(
@@ -50,8 +55,7 @@ impl Values {
             }
             Err(error) => return Err(error),
         };
-        let pairs = rows.iter().map(|row| Ok((row.ascii(0)?.to_ascii_lowercase(), row.ascii(1)?)));
-        let Ok(pairs) = pairs.collect::<Result<Vec<_>, sqlx::Error>>() else { return Ok(false) };
+        let Ok(Self(pairs)) = Self::from_rows(&rows) else { return Ok(false) };
         self.0.extend(pairs);
         Ok(true)
     }
@@ -60,7 +64,7 @@ impl Values {
         self.0.iter().filter(|(key, _)| key == name).map(|(_, value)| value.as_str()).collect()
     }
 
-    pub(super) fn get(&self, name: &str) -> Option<&str> {
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 

@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use clap_complete::Shell;
 
-/// Print the SQL that creates the lock tables.
+/// Print the SQL that creates lockkit's tables.
 ///
-/// By default, lockkit creates its tables on first use. Use this command if you manage the schema
-/// yourself and set `migrate=false` in the URL.
+/// By default, lockkit creates the lock table and the table of job records on first use. Use this
+/// command if you manage the schema yourself and set `migrate=false` in the URL. For PostgreSQL and
+/// MySQL, it also prints `lockkit_fences`, which only the library's transaction functions use.
 #[derive(Debug, Args)]
 pub(crate) struct SchemaArgs {
     /// The SQL dialect.

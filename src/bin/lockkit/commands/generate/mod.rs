@@ -1,51 +1,19 @@
 //! `lockkit schema`, `completions` and `man`: generate files without connecting to a store.
 
 pub(crate) mod args;
+mod schema;
 
 use std::io::Write;
 
 use clap::Command;
-use lockkit_sql::Strategy;
 
-use self::args::{CompletionsArgs, Database, ManArgs, SchemaArgs};
+use self::args::{CompletionsArgs, ManArgs};
+pub(crate) use self::schema::schema;
 use crate::output::exit::Exit;
 use crate::output::stdout::print_verbatim;
 
 /// Help lines longer than this are paragraphs, which the manual page wraps.
 const MAX_LINE_LENGTH: usize = 82;
-
-pub(crate) fn schema(args: &SchemaArgs) -> Result<Exit, Exit> {
-    let all = [Strategy::Table, Strategy::Version, Strategy::ForUpdate, Strategy::Advisory];
-    let strategy = all.into_iter().find(|strategy| strategy.name() == args.strategy);
-    let (strategy, table) = (strategy.unwrap_or_default(), args.table.as_deref());
-    let sql = match args.database {
-        Database::Sqlite => lockkit_sql::sqlite_schema(strategy, table),
-        Database::Postgres => postgres(strategy, table),
-        Database::Mysql => mysql(strategy, table),
-    };
-    print_verbatim(sql?.trim_end())?;
-    Ok(Exit::silent(0))
-}
-
-#[cfg(feature = "postgres")]
-fn postgres(strategy: Strategy, table: Option<&str>) -> lockkit::Result<String> {
-    lockkit_sql::postgres_schema(strategy, table)
-}
-
-#[cfg(not(feature = "postgres"))]
-fn postgres(_: Strategy, _: Option<&str>) -> lockkit::Result<String> {
-    Err(lockkit::Error::configuration("this lockkit was built without the feature `postgres`"))
-}
-
-#[cfg(feature = "mysql")]
-fn mysql(strategy: Strategy, table: Option<&str>) -> lockkit::Result<String> {
-    lockkit_sql::mysql_schema(strategy, table)
-}
-
-#[cfg(not(feature = "mysql"))]
-fn mysql(_: Strategy, _: Option<&str>) -> lockkit::Result<String> {
-    Err(lockkit::Error::configuration("this lockkit was built without the feature `mysql`"))
-}
 
 pub(crate) fn completions(args: &CompletionsArgs, mut lockkit: Command) -> Result<Exit, Exit> {
     let mut script = Vec::new();
