@@ -162,7 +162,8 @@ impl RedlockBackend {
     async fn gather<T: Send + 'static>(&self, mut results: FanOut<T>) -> Result<Vec<T>> {
         let mut values = self.require(self.majority(), &mut results).await?;
         let minority = async {
-            while let Some((_, result)) = results.next().await {
+            while results.pending().any(|index| !self.instances[index].is_down()) {
+                let Some((_, result)) = results.next().await else { break };
                 values.extend(result.ok());
             }
         };

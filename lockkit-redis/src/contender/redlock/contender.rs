@@ -81,23 +81,28 @@ impl RedlockContender {
         let sent = BootInstant::now();
         let timeout = deadline.since(sent).max(MIN_TIMEOUT);
         let (round, targets) = self.state.start_round(stage == Stage::Wait);
+        let mut awaited = targets.clone();
+        awaited.retain(|index| !self.backend.instances[*index].is_down());
         for index in targets {
             self.request_vote(index, round, self.acquire_request(stage), timeout);
         }
         let majority = self.backend.majority();
-        let votes_if = |enough: fn(&Votes) -> bool| {
-            move |state: &QuorumState| Some(Votes::new(state.votes(), majority)).filter(enough)
+        let votes = |state: &QuorumState| Votes::new(state.votes(), majority);
+        let responded = |state: &QuorumState| {
+            Some(votes(state)).filter(|votes| votes.is_decided() || votes.majority_responded())
         };
-        let responded = votes_if(|votes| votes.is_decided() || votes.majority_responded());
         let _ = self.state.wait_for(timeout, responded).await;
         let round_trip = BootInstant::now().since(sent);
         // Leave time to find out whether an undecided round has met a holder.
         let limit = self.minority_wait().min(timeout * 3 / 4).saturating_sub(round_trip);
-        let conclusive = self.state.wait_for(limit, votes_if(Votes::is_conclusive)).await;
-        let mut votes = conclusive.unwrap_or_else(|| Votes::new(self.state.votes(), majority));
+        let enough = |votes: &Votes| {
+            votes.is_conclusive() || !awaited.iter().any(|index| votes.is_pending(*index))
+        };
+        let received = self.state.wait_for(limit, |state| Some(votes(state)).filter(enough)).await;
+        let mut votes = received.unwrap_or_else(|| votes(&self.state));
         if !votes.is_decided() {
             votes.fail_missing(&BackendError::unknown(format!(
-                "acquire request timed out after {:?}: the Redis server did not respond",
+                "acquire request timed out after {:.1?}: the Redis server did not respond",
                 BootInstant::now().since(sent)
             )));
         }

@@ -12,6 +12,7 @@ use crate::error::BackendError;
 /// The results of all instances, in order of arrival.
 pub(crate) struct FanOut<T> {
     results: mpsc::UnboundedReceiver<(usize, Result<T, BackendError>)>,
+    pending: Vec<bool>,
 }
 
 impl<T: Send + 'static> FanOut<T> {
@@ -33,12 +34,19 @@ impl<T: Send + 'static> FanOut<T> {
                 let _ = sender.send((index, request.await));
             });
         }
-        Self { results }
+        Self { results, pending: vec![true; instances.len()] }
     }
 
     /// The next instance's index and result, or `None` after the last.
     pub(crate) async fn next(&mut self) -> Option<(usize, Result<T, BackendError>)> {
-        self.results.recv().await
+        let (index, result) = self.results.recv().await?;
+        self.pending[index] = false;
+        Some((index, result))
+    }
+
+    /// The indices of the instances whose results [`next`](Self::next) has not returned.
+    pub(crate) fn pending(&self) -> impl Iterator<Item = usize> {
+        self.pending.iter().enumerate().filter_map(|(index, pending)| pending.then_some(index))
     }
 }
 

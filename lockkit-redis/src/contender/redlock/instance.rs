@@ -23,6 +23,10 @@ use crate::contender::remaining;
 use crate::error::{BackendError, BackendErrorExt};
 use crate::format::{reply, scripts};
 
+/// How long an instance counts as down after a failed vote. This exceeds the longest reconnect
+/// delay, for which each request to a dead server waits.
+const DOWN_FOR: Duration = Duration::from_secs(1);
+
 /// One instance, with its connections and the releases that it has not acknowledged.
 #[derive(Debug)]
 pub(crate) struct Instance {
@@ -33,6 +37,8 @@ pub(crate) struct Instance {
     pub(super) pending_releases: PendingReleases,
     run_ids: Arc<RunIds>,
     verified: AtomicBool,
+    /// When the last request for a vote ended, if it failed.
+    failed_at: Mutex<Option<BootInstant>>,
     /// Each attempt in flight holds a receiver, as does each release of a claim that may exist.
     tasks: watch::Sender<()>,
 }
@@ -57,6 +63,7 @@ impl Instance {
             pending_releases: PendingReleases::default(),
             run_ids: Arc::clone(run_ids),
             verified: AtomicBool::new(false),
+            failed_at: Mutex::new(None),
             tasks: watch::Sender::new(()),
         })
     }
@@ -124,8 +131,24 @@ impl Instance {
         was_applied(self.send(role, request, timeout).await?)
     }
 
+    /// Whether the instance has just failed. It still gets every request, but once a majority has
+    /// responded, operations do not wait for it.
+    pub(crate) fn is_down(&self) -> bool {
+        self.failed_at.lock().is_some_and(|at| BootInstant::now() < at + DOWN_FOR)
+    }
+
     /// Sends a request whose response counts towards a quorum. Verifies the instance on first use.
     pub(crate) async fn request_vote(
+        &self,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<Response, BackendError> {
+        let result = self.verify_and_send(request, timeout).await;
+        *self.failed_at.lock() = result.is_err().then(BootInstant::now);
+        result
+    }
+
+    async fn verify_and_send(
         &self,
         request: &Request,
         mut timeout: Duration,

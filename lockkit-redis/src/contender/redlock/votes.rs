@@ -91,6 +91,11 @@ impl Votes {
         self.count(|vote| !matches!(vote, Vote::Failed(_))) >= self.majority
     }
 
+    /// Whether the response of the instance at `index` is outstanding.
+    pub(super) fn is_pending(&self, index: usize) -> bool {
+        matches!(self.all.get(index), Some(None))
+    }
+
     /// Whether the instance at `index` has voted.
     pub(super) fn has_response(&self, index: usize) -> bool {
         !matches!(self.all.get(index), None | Some(None | Some(Vote::Failed(_))))
