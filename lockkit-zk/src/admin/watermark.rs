@@ -22,6 +22,7 @@ impl Store {
 
     async fn read_watermark(&self, path: &str) -> RequestResult<u64> {
         let session = self.default_session().await?;
+        self.extend_watermark_acls(&session.zk, path).await;
         Ok(values(&self.current_children(&session, path).await?).max().unwrap_or(0))
     }
 
@@ -39,6 +40,7 @@ impl Store {
     async fn add_value(&self, path: &str, value: u64) -> RequestResult<()> {
         let session = self.default_session().await?;
         self.create_value(&session.zk, path, value).await?;
+        self.extend_watermark_acls(&session.zk, path).await;
         let children = nodes::children(&session, path).await?;
         let highest = values(&children).max();
         for lower in values(&children).filter(|value| Some(*value) < highest) {

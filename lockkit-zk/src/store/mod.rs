@@ -3,8 +3,10 @@
 mod containers;
 pub(crate) mod nodes;
 mod retries;
+mod rotation;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use lockkit_core::{Core, Key, Names, Prefix, Result};
@@ -28,6 +30,8 @@ pub(crate) struct Store {
     /// A separate session for the benchmark baseline, opened on first use.
     pub(crate) baseline_session: tokio::sync::Mutex<Option<zookeeper_client::Client>>,
     pub(crate) containers: Containers,
+    /// Whether this client has begun to extend the ACLs of all watermarks.
+    acls_extended: AtomicBool,
     options: ZkOptions,
 }
 
@@ -39,8 +43,8 @@ impl Store {
         options: ZkOptions,
     ) -> Result<Self> {
         let namespace = Namespace::new(root, &Prefix::new(&options.prefix)?, options.layout)?;
-        let (baseline_session, containers) = Default::default();
-        Ok(Self { core, sessions, namespace, baseline_session, containers, options })
+        let (baseline_session, containers, acls_extended) = Default::default();
+        Ok(Self { core, sessions, namespace, baseline_session, containers, acls_extended, options })
     }
 
     pub(crate) fn has_raw_names(&self) -> bool {

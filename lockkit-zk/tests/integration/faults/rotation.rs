@@ -126,3 +126,28 @@ async fn a_session_reconnects_with_a_new_client_certificate() {
     server.process().restart(Data::Kept).unwrap();
     assert_eq!(renew_all(&mut holders).await, [true]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watermarks_survive_a_digest_rotation() {
+    const OLD: &str = "digest:app:NXSyuZZQeiIPi9Pa8KiXbN%2B97DE%3D:cdrwa";
+    const NEW: &str = "digest:app:F6NZvpKMHZsgQ%2Bkj6xE%2FhKLA8%2F8%3D:cdrwa";
+    let server = long_sessions().start().unwrap();
+    let client = |password: &str, acl: &str| {
+        open(&format!("zk://app:{password}@{}?acl={acl}&{TIMES}", server.address()))
+    };
+    let names = ["read", "unused", "late"].map(|name| lockkit_core::Key::new(name).unwrap());
+    let [read, unused, late] = &names;
+    let (before, during) = (client("old", OLD), client("old", &format!("{OLD},{NEW}")));
+    before.raise_watermark(read, 1).await.unwrap();
+    before.raise_watermark(unused, 1).await.unwrap();
+    during.watermark(read).await.unwrap();
+    before.raise_watermark(late, 1).await.unwrap();
+    during.watermark(late).await.unwrap();
+
+    let after = client("new", NEW);
+    for name in &names {
+        assert_eq!(after.watermark(name).await.unwrap(), 1);
+        after.raise_watermark(name, 2).await.unwrap();
+        assert!(after.remove_watermark(name).await.unwrap());
+    }
+}
