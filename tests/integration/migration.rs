@@ -413,3 +413,16 @@ async fn a_ticket_is_refused_unspent_in_another_phase() {
     assert!(stores.old.inspect(&key()).await.unwrap().is_none());
     assert!(stores.new.inspect(&key()).await.unwrap().is_none());
 }
+
+#[tokio::test]
+async fn all_orders_a_migration_like_its_old_store() {
+    let [a, b] = ["a", "b"].map(|name| {
+        let old = Memory::new();
+        old.core().set_name(name);
+        Migration::new(Arc::new(old), Arc::new(Memory::new()), None).unwrap()
+    });
+    let both = lockkit::all([b.shared("k"), a.acquire("k")]).await.unwrap();
+    assert_eq!(both.iter().next().unwrap().mode(), lockkit::Mode::Exclusive);
+    a.core().set_name("orders");
+    assert_eq!([a.core().name(), b.core().name()], ["orders", "b"]);
+}

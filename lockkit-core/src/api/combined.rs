@@ -21,6 +21,9 @@ impl Core {
     ///
     /// The new core reports the warnings of its parts, and passes its credentials provider and its
     /// failover requirement on to them. A core can be a part of only one other core.
+    ///
+    /// Its default [name](Self::name) is that of the first part, so that [`all`](crate::all) orders
+    /// it like a client of that part alone.
     pub fn combined(
         capabilities: Capabilities,
         settings: Settings,
@@ -28,6 +31,9 @@ impl Core {
     ) -> Self {
         let core = Self::new(capabilities, settings);
         core.0.parts.get_or_init(|| parts.iter().map(|(_, part)| (*part).clone()).collect());
+        if let Some((_, first)) = parts.first() {
+            core.client().inherit_name(first.name());
+        }
         let connect_timeouts = parts.iter().filter_map(|(_, part)| part.0.connect_timeout.get());
         core.set_connect_timeout(connect_timeouts.max().copied());
         for (label, part) in parts {

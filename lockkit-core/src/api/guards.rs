@@ -1,10 +1,9 @@
 //! The guard of several locks that were acquired together.
 
-use std::future::poll_fn;
-use std::pin::Pin;
-use std::task::Poll;
+use std::sync::Arc;
 
 use super::{Guard, Interrupted};
+use crate::driver::Losses;
 use crate::types::{Error, Lost, Result};
 
 /// The guards of several locks, returned by [`all`](crate::all).
@@ -53,17 +52,9 @@ impl Guards {
     /// # Cancel safety
     /// Cancel-safe. A call made after the loss resolves immediately.
     pub fn lost(&self) -> impl Future<Output = Lost> + Send + use<> {
-        let mut losses: Vec<Pin<Box<dyn Future<Output = Lost> + Send>>> = Vec::new();
-        for guard in self {
-            losses.push(Box::pin(guard.lost()));
-        }
-        poll_fn(move |cx| {
-            let ready = losses.iter_mut().find_map(|lost| match lost.as_mut().poll(cx) {
-                Poll::Ready(lost) => Some(lost),
-                Poll::Pending => None,
-            });
-            ready.map_or(Poll::Pending, Poll::Ready)
-        })
+        let mut losses = Losses::default();
+        self.iter().for_each(|guard| losses.watch(guard));
+        losses
     }
 
     /// Runs `future` while all locks are held. See [`Guard::run`].
@@ -112,6 +103,12 @@ impl Guards {
     }
 }
 
+impl Losses {
+    pub(crate) fn watch(&mut self, guard: &Guard) {
+        self.push(Arc::clone(&guard.0.live), guard.lost());
+    }
+}
+
 struct ReleaseOnDrop<'a>(&'a Guards);
 
 impl Drop for ReleaseOnDrop<'_> {
@@ -132,5 +129,37 @@ impl<'a> IntoIterator for &'a Guards {
 
     fn into_iter(self) -> Self::IntoIter {
         self.iter()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::pin::Pin;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::task::{Context, Poll, Waker};
+    use std::time::Duration;
+
+    use super::*;
+    use crate::{LockExt, Memory, Request};
+
+    #[tokio::test]
+    async fn watching_for_losses_is_linear_in_the_keys() {
+        const KEYS: usize = 100;
+        let (lock, polls) = (Memory::new(), Arc::new(AtomicUsize::new(0)));
+        let (mut guards, mut losses) = (Guards::default(), Losses::default());
+        for key in 0..KEYS {
+            let request = Request::new(key.to_string()).ttl(Duration::from_secs(3600));
+            let (guard, polls) = (lock.acquire(request).await.unwrap(), Arc::clone(&polls));
+            let counted = poll_fn(move |_| {
+                polls.fetch_add(1, Ordering::Relaxed);
+                Poll::Pending
+            });
+            losses.push(Arc::clone(&guard.0.live), counted);
+            guards.push(guard);
+            let mut cx = Context::from_waker(Waker::noop());
+            assert!(Pin::new(&mut losses).poll(&mut cx).is_pending());
+        }
+        assert_eq!(polls.load(Ordering::Relaxed), KEYS);
     }
 }

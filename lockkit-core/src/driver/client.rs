@@ -34,6 +34,8 @@ pub(crate) struct Client {
     pub(super) backend: &'static str,
     pub(super) can_detach: bool,
     name: OnceLock<Box<str>>,
+    /// Replaces the backend's name as the default of `name`.
+    inherited_name: OnceLock<Box<str>>,
     /// The first and last failure of the current outage. Locked while its events are emitted, to keep
     /// them in order.
     outage: Mutex<Option<(BootInstant, BootInstant)>>,
@@ -61,6 +63,7 @@ impl Client {
             backend,
             can_detach: capabilities.detach,
             name: OnceLock::new(),
+            inherited_name: OnceLock::new(),
             outage: Mutex::default(),
             in_outage: AtomicBool::new(false),
             outdated_credentials_until: AtomicU64::new(0),
@@ -68,7 +71,11 @@ impl Client {
     }
 
     pub(crate) fn name(&self) -> &str {
-        self.name.get().map_or(self.backend, |name| name)
+        self.name.get().or(self.inherited_name.get()).map_or(self.backend, |name| name)
+    }
+
+    pub(crate) fn inherit_name(&self, name: &str) {
+        self.inherited_name.get_or_init(|| name.into());
     }
 
     pub(crate) fn set_name(&self, name: &str) {

@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use crate::api::{Acquire, Guard, Guards};
+use crate::driver::Losses;
 use crate::types::{Error, Result, Wait};
 
 /// Acquires all of several locks or none, possibly from different lock services.
@@ -28,6 +29,7 @@ use crate::types::{Error, Result, Wait};
 ///
 /// The locks are acquired in sorted order: by key, then by [service name](crate::Core::name). This
 /// prevents deadlock, provided that all callers use the same service names and hold no other locks.
+/// A migration has the name of its old store, unless it is given one.
 ///
 /// The shortest non-zero timeout limits the total wait. A request with a zero timeout gets a single
 /// attempt.
@@ -73,15 +75,17 @@ async fn acquire_in_order(mut acquires: Vec<Acquire>) -> Result<Guards> {
     let (started, limit) = (clock.now(), shortest_timeout(&acquires));
     let mut partial = PartialGuards(Guards::default());
     let guards = &mut partial.0;
+    let mut losses = Losses::default();
     for acquire in acquires {
         if let Some(limit) = limit {
             acquire.end_within(limit.saturating_sub(clock.now().since(started)));
         }
         let guard = tokio::select! {
             biased;
-            lost = guards.lost() => return Err(Error::Lost(lost)),
+            lost = &mut losses => return Err(Error::Lost(lost)),
             granted = acquire => granted?,
         };
+        losses.watch(&guard);
         guards.push(guard);
     }
     guards.ensure_held()?;
