@@ -8,6 +8,7 @@ use std::task::Waker;
 use tokio::runtime::{Handle, Id};
 use tokio::sync::Notify;
 
+use super::hold::Detach;
 use super::queue::QueueGuard;
 use super::request::PendingRequest;
 use super::{ClaimHandle, Client};
@@ -60,6 +61,7 @@ pub(super) struct State {
     pub(super) membership: Option<Membership>,
     /// The contender's `stored_tokens` after the last grant.
     pub(super) stored_tokens: Vec<Token>,
+    pub(super) detach: Detach,
     /// Makes `close` wait for this claim's release.
     pub(super) cleanup: Option<PendingGuard>,
 }
@@ -85,6 +87,7 @@ impl LiveClaim {
             session: None,
             membership: None,
             stored_tokens: Vec::new(),
+            detach: Detach::NotRequested,
             cleanup: None,
         };
         Arc::new(Self {

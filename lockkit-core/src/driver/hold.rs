@@ -5,9 +5,28 @@ use std::sync::Arc;
 use super::{ClaimHandle, LiveClaim};
 use crate::machine::{Input, Status};
 use crate::runtime::background;
-use crate::types::{Capability, Error, Result, Ticket};
+use crate::types::{Capability, Error, Result, Ticket, Token};
+
+/// Whether the claim lingers for the sake of a ticket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Detach {
+    NotRequested,
+    Requested,
+    /// The store would not accept the ticket, so the claim is released instead.
+    Refused,
+}
 
 impl LiveClaim {
+    /// Refuses a requested detach if the claim does not linger under the tokens in its ticket.
+    /// Returns whether it did.
+    pub(super) fn refuse_dead_ticket(&self, lingering: &[Token]) -> bool {
+        let mut state = self.state.lock();
+        if state.detach == Detach::Requested && state.stored_tokens != lingering {
+            state.detach = Detach::Refused;
+        }
+        state.detach == Detach::Refused
+    }
+
     /// Requests a renewal, and waits up to `op_timeout` for the result.
     pub(crate) async fn extend(self: &Arc<Self>) -> Result<()> {
         background::get_or_start()?;
@@ -46,12 +65,21 @@ impl ClaimHandle {
             state.machine.handle(now, Input::Timeout);
             (state.machine.status() == Status::Held).then(|| {
                 state.machine.handle(now, Input::Detach);
-                std::mem::take(&mut state.stored_tokens)
+                state.detach = Detach::Requested;
+                state.stored_tokens.clone()
             })
         });
         let Some(tokens) = tokens else { return Err(live.not_held_error()) };
         let _on_failure = AbandonOnDrop(live);
-        self.release().await?;
+        let released = self.release().await;
+        if live.state.lock().detach == Detach::Refused {
+            return Err(Error::permission(format!(
+                "cannot detach `{}`, which is released instead: the store denied a write that \
+                 `resume` depends on; grant this user access to the client's whole prefix",
+                live.claim.key
+            )));
+        }
+        released?;
         Ok(Ticket {
             backend: live.client.backend.to_owned(),
             key: live.claim.key.clone(),

@@ -45,7 +45,7 @@ impl LiveClaim {
         let live = Arc::clone(self);
         let future = InFlight::new(async move {
             match live.contender.lock().await.as_deref_mut() {
-                Some(contender) => call(contender, operation, timeout).await,
+                Some(contender) => call(&live, contender, operation, timeout).await,
                 None => Err(Error::unavailable("the claim has already ended")),
             }
         });
@@ -96,6 +96,7 @@ impl LiveClaim {
 }
 
 async fn call(
+    live: &LiveClaim,
     contender: &mut dyn Contender,
     operation: Operation,
     timeout: Duration,
@@ -110,7 +111,11 @@ async fn call(
         Operation::Renew { .. } => Response::Renewal(contender.renew(timeout).await?),
         Operation::Release => Response::Release(Some(contender.release(timeout).await?)),
         Operation::Linger(remaining) => {
-            Response::Release(contender.linger(remaining, timeout).await?)
+            let mut released = contender.linger(remaining, timeout).await?;
+            if live.refuse_dead_ticket(&contender.stored_tokens()) {
+                released = contender.release(timeout).await.map(Some)?;
+            }
+            Response::Release(released)
         }
     })
 }

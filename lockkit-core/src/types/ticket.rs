@@ -12,6 +12,12 @@ use super::{Error, Key, Mode, Result, Token, encoding};
 
 const VERSION: &str = "lockkit1";
 
+/// In bytes. An encoded key takes at most 1,536, and a token 33.
+const MAX_LENGTH: usize = 4096;
+
+/// In bytes. Error messages quote the name.
+const MAX_BACKEND_LENGTH: usize = 128;
+
 /// Identifies a detached claim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Ticket {
@@ -41,7 +47,7 @@ impl FromStr for Ticket {
 
     /// The error does not quote `text`, which may be a secret that was passed by mistake.
     fn from_str(text: &str) -> Result<Self> {
-        parse(text.trim()).ok_or_else(|| {
+        (text.len() <= MAX_LENGTH).then(|| parse(text.trim())).flatten().ok_or_else(|| {
             Error::configuration("invalid ticket: expected the unchanged result of `Guard::detach`")
         })
     }
@@ -51,7 +57,7 @@ fn parse(text: &str) -> Option<Ticket> {
     let fields: Vec<&str> = text.split('/').collect();
     let [VERSION, backend, mode, ttl, tokens, key] = fields[..] else { return None };
     Some(Ticket {
-        backend: encoding::decode(backend)?,
+        backend: encoding::decode(backend).filter(|name| name.len() <= MAX_BACKEND_LENGTH)?,
         key: Key::new(encoding::decode(key)?).ok()?,
         mode: match mode {
             "x" => Mode::Exclusive,
@@ -85,6 +91,17 @@ mod tests {
             assert_eq!(ticket.to_string(), text);
             assert_eq!(format!("{text}\r\n").parse::<Ticket>().unwrap(), ticket);
         }
+    }
+
+    #[test]
+    fn oversized_tickets_are_rejected() {
+        let ticket = |backend: &str, tokens| {
+            let (tokens, key) = (vec![TOKEN; tokens].join("."), "%20".repeat(512));
+            format!("lockkit1/{backend}/x/1000/{tokens}/{key}").parse::<Ticket>()
+        };
+        assert!(ticket("migration", 2).is_ok());
+        assert!(ticket("migration", 1000).is_err());
+        assert!(ticket(&"a".repeat(1000), 1).is_err());
     }
 
     #[test]

@@ -40,6 +40,7 @@ impl EtcdContender {
                 moved => break moved.is_some(),
             }
         };
+        self.unresumable = moved && record.is_none();
         self.stored = None;
         self.lease_refs.clear();
         Ok(if moved { Released::Freed } else { Released::NotFound })

@@ -45,6 +45,10 @@ pub(crate) struct EtcdContender {
     suffix_tainted: bool,
     /// Set if the key may belong to another claim, so that a delete must compare its value.
     hand_off: Option<HandOff>,
+    /// Set if the key lingers without a linger record, so that no claim can resume it.
+    unresumable: bool,
+    /// The dedicated lease of the detached claim that this one is taking over.
+    detached_lease: Option<i64>,
     /// The last known state of the claim's key.
     stored: Option<StoredKey>,
     /// Every lease that the key may be attached to.
@@ -83,6 +87,8 @@ impl EtcdContender {
             suffix: Some(suffix),
             suffix_tainted: false,
             hand_off: None,
+            unresumable: false,
+            detached_lease: None,
             stored: None,
             lease_refs: Vec::new(),
             in_doubt: false,
@@ -278,6 +284,11 @@ impl Contender for EtcdContender {
     async fn linger(&mut self, rest: Duration, timeout: Duration) -> Result<Option<Released>> {
         self.check_cancelled_create();
         self.linger_for(rest, Instant::now() + timeout).await.map(Some)
+    }
+
+    fn stored_tokens(&self) -> Vec<Token> {
+        // A token that differs from the granted one makes `detach` fail.
+        self.unresumable.then(Token::new).into_iter().collect()
     }
 
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {

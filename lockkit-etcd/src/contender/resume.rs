@@ -34,6 +34,7 @@ impl EtcdContender {
         if let Some(lease) = &lease {
             // As after a grant, the claim is held even if this keep-alive fails.
             let _ = lease.extend(since, remaining(deadline) / 4).await;
+            self.revoke_detached_lease(deadline).await;
         }
         let Some((stored, lease)) = stored.zip(lease).filter(|(_, lease)| !lease.has_ended())
         else {
@@ -62,6 +63,7 @@ impl EtcdContender {
             let lease = Arc::clone(lease_ref.lease());
             self.add_lease_ref(lease_ref);
             // Like a delayed create, a delayed take-over could leave an orphaned key on the lease.
+            self.detached_lease = Some(kv.lease());
             let txn = self.txns.take_over(kv.mod_revision(), lease.id());
             match self.send_create(txn, &lease, remaining(deadline)).await {
                 Ok(response) if response.value.succeeded() => {
@@ -71,6 +73,15 @@ impl EtcdContender {
                 Err(error) => drop(self.on_create_error(error, &lease)?),
             }
         }
+    }
+
+    /// Call this only after a successful take-over, which proves that the lease was dedicated to the
+    /// key and is now empty.
+    async fn revoke_detached_lease(&mut self, deadline: Instant) {
+        let Some(id) = self.detached_lease.take() else { return };
+        let revoke = |client: Arc<Client>| async move { client.lease_client().revoke(id).await };
+        // After a failure, the lease expires by itself.
+        let _ = self.shared.endpoints.call(remaining(deadline) / 4, revoke).await;
     }
 
     /// Directs all further requests to the key `kv`.

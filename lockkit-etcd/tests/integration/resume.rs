@@ -163,3 +163,26 @@ async fn a_resume_finds_its_own_token_after_a_lost_response() {
     assert_eq!(new.release(LIMIT).await.unwrap(), Released::Freed);
     assert_eq!(server.keys(PREFIX).unwrap(), []);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hand_off_leaves_no_lease() {
+    let server = Etcd::start().unwrap();
+    let lock = client(&[server.address()], "op_timeout=20s");
+    let guard = lock.acquire("a").await.unwrap();
+    let ticket = guard.detach().await.unwrap();
+    let detached = server.keys(PREFIX).unwrap().remove(0).lease;
+    let _resumed = lock.resume(&ticket).await.unwrap();
+    let etcd = etcd_client::Client::connect([server.address().to_string()], None).await;
+    let leases = etcd.unwrap().leases().await.unwrap();
+    assert!(leases.leases().iter().all(|lease| lease.id() != detached));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hand_off_without_access_to_the_linger_record_is_refused() {
+    let server = Etcd::builder().user("app", "secret", "/locks/").start().unwrap();
+    let options = "username=app&password=secret&names=raw&ttl=10m&op_timeout=20s";
+    let lock = unprefixed_client(&server, options);
+    let error = lock.acquire("/locks/a").await.unwrap().detach().await.unwrap_err();
+    assert!(matches!(error, lockkit_core::Error::Permission(_)), "{error:?}");
+    let _freed = lock.acquire(lockkit_core::Request::new("/locks/a").timeout(LIMIT)).await.unwrap();
+}
