@@ -32,6 +32,7 @@ case_group! { "detach";
     old_token_does_not_affect_the_resumed_claim(modes) [Detach] safety;
     concurrent_resumes_never_both_hold [Detach] safety;
     from_an_exited_process_to_one_that_is_killed [Detach Processes];
+    resume_with_ttl_shortens_the_lease(modes) [Detach];
     resume_recovers_from_a_failed_request [Detach];
     cancelled_resume_leaves_no_claim [Detach];
     cancelled_detach_releases_the_lock [Detach];
@@ -139,6 +140,31 @@ async fn send_resume(contender: &mut Box<dyn Contender>, from: &[Token]) -> Opti
 fn stored_tokens(contender: &dyn Contender, token: Token) -> Vec<Token> {
     let tokens = contender.stored_tokens();
     if tokens.is_empty() { vec![token] } else { tokens }
+}
+
+async fn resume_with_ttl_shortens_the_lease(t: Test, mode: Mode) {
+    let (key, a, b) = (t.key("a"), t.client().await, t.client_with(PATIENT).await);
+    let queued = t.request_with_mode(&key, mode).ttl(t.long_ttl());
+    let guard = must_acquire(&*a, queued.clone()).await;
+    let ticket = must_detach(&guard).await;
+    let invalid = b.resume_with_ttl(&ticket, Duration::ZERO).await;
+    assert!(matches!(invalid, Err(Error::Configuration(_))), "{invalid:?}");
+    let resumed = b.resume_with_ttl(&ticket, t.normal_ttl()).await.expect("resume failed");
+    assert_eq!(resumed.fence(), guard.fence());
+    assert!(resumed.remaining() <= t.normal_ttl() + t.granularity(), "{:?}", resumed.remaining());
+    release(&resumed).await;
+
+    // A contender is not renewed, like the claim of a worker that has crashed.
+    let old_claim = claim(&a, queued);
+    let (token, mut old) = (old_claim.token, a.contend(old_claim));
+    expect_grant(&mut old, Stage::First).await;
+    old.linger(t.long_ttl(), REQUEST_TIMEOUT).await.expect("linger failed");
+    let mut crashed = contend(&b, t.short_request_with_mode(&key, mode));
+    assert!(send_resume(&mut crashed, &stored_tokens(&*old, token)).await.is_some());
+    let conflicting = t.request_with_mode(&key, conflicting_mode(mode));
+    let limit = t.short_ttl() + t.granularity() + SLACK;
+    release(&acquire_within(&*a, conflicting, limit, "the new TTL expires").await).await;
+    send_release(&mut crashed).await;
 }
 
 /// Calls the backend directly, to deliver the detaching client's requests after the resume.
@@ -336,13 +362,14 @@ async fn refusal_keeps_the_lock(t: Test) {
 async fn works_in_the_blocking_api(t: Test) {
     let (a, b) = (Lock::new(t.client().await), Lock::new(t.client().await));
     // A ticket must preserve any key.
-    let request = t.request(&t.key("é :/%.\n"));
+    let (request, ttl) = (t.request(&t.key("é :/%.\n")), t.long_ttl());
     on_a_thread(move || {
         let guard = a.acquire(request.clone()).expect("acquire failed");
         let ticket = guard.detach().expect("detach failed");
         let (key, fence) = (guard.key().clone(), guard.fence());
         drop(guard);
-        let resumed = b.resume(&ticket).expect("resume failed");
+        let ticket = b.resume(&ticket).expect("resume failed").detach().expect("detach failed");
+        let resumed = b.resume_with_ttl(&ticket, ttl).expect("resume failed");
         assert_eq!((resumed.key(), resumed.fence()), (&key, fence));
         expect_lost(a.resume(&ticket), "a second resume");
         assert!(a.try_acquire(request.clone()).expect("request failed").is_none());

@@ -3,10 +3,15 @@
 //! Most cases use a long period and write the job's records to simulate the passage of time.
 
 use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use async_trait::async_trait;
 use lockkit_core::blocking::Lock;
-use lockkit_core::{Error, JobOutcome, Key, LockExt, Request, Result};
+use lockkit_core::{
+    Claim, Contender, Core, DistributedLock, Error, JobOutcome, Key, LockExt, Request, Result,
+};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -22,7 +27,10 @@ use crate::fixture::timing::stretched;
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "job";
     one_instance_runs_it_in_each_period [Watermarks] safety;
+    simultaneous_callers_do_not_all_skip_it [Watermarks] safety;
     reports_each_outcome [Watermarks];
+    waiter_does_not_repeat_a_run_that_ends_in_the_next_period [Watermarks];
+    survives_lost_replies_about_its_record [Watermarks];
     waiter_takes_over_an_interrupted_run [Watermarks];
     killed_run_is_retried_and_success_outlives_the_process [Watermarks Processes];
     records_do_not_accumulate [Watermarks];
@@ -91,7 +99,7 @@ fn assert_done(outcome: &JobOutcome<()>, why: &str) {
 async fn one_instance_runs_it_in_each_period(t: Test) {
     let (key, clients) = (t.key("a"), t.clients(4).await);
     for period in 0..3 {
-        // Concurrent attempts that do not wait can all fail on Redlock, so some instances wait.
+        // Some instances wait for the run, and the others do not.
         let requests = [job_request(&t, &key), t.request(&key)].into_iter().cycle();
         let instances = clients.iter().zip(requests).map(|(c, request)| spawn_run(c, request));
         let mut outcomes = Vec::new();
@@ -102,6 +110,90 @@ async fn one_instance_runs_it_in_each_period(t: Test) {
         assert_eq!(ran, 1, "exactly one instance must run in period {period}: {outcomes:?}");
         assert_done(&run(&clients[0], job_request(&t, &key)).await, "the job has succeeded");
         advance(&clients[0], &key, 100).await;
+    }
+}
+
+/// A caller may get an error instead, as after a split Redlock vote.
+async fn simultaneous_callers_do_not_all_skip_it(t: Test) {
+    let clients = t.warm_clients(3, t.normal_ttl()).await;
+    for _ in 0..5 {
+        let key = t.key("a");
+        let call = |index: usize| try_run(&clients[index], job_request(&t, &key), PERIOD);
+        let outcomes: [_; 3] = tokio::join!(call(0), call(1), call(2)).into();
+        let ran =
+            outcomes.iter().filter(|outcome| matches!(outcome, Ok(JobOutcome::Ran(())))).count();
+        let failed = outcomes.iter().any(|outcome| matches!(outcome, Err(Error::Unavailable(_))));
+        assert!(ran == 1 || (ran == 0 && failed), "one must run the job or fail: {outcomes:?}");
+    }
+}
+
+async fn waiter_does_not_repeat_a_run_that_ends_in_the_next_period(t: Test) {
+    let (key, a, logged) = (t.key("a"), t.client().await, t.faulty().await);
+    let (b, (sender, waiter)): (Client, _) = (logged.clone(), oneshot::channel());
+    let first = a.once_per(t.request(&key), PERIOD, |_guard| async {
+        let _ = sender.send(spawn_run(&b, t.request(&key)));
+        eventually(WAIT_LIMIT, "the other instance waits", || has_waited(&logged, &key)).await;
+        tokio::time::sleep(Duration::from_millis(2)).await;
+        // Move the first attempt back, so that the next period opens now.
+        let [origin, _] = record_names(&key);
+        a.remove_watermark(&Key::new(&origin)?).await?;
+        watermarks::raise(&a, &origin, unix_millis(SystemTime::now() - PERIOD * 9 / 10)).await;
+        Ok::<_, Error>(())
+    });
+    assert_eq!(first.await.expect("once_per() failed"), JobOutcome::Ran(()));
+    let waiter = waiter.await.expect("the job did not run").await.expect("task panicked");
+    assert_done(&waiter, "the run that the caller waited for has succeeded");
+    assert_eq!(run(&b, t.request(&key)).await, JobOutcome::Ran(()), "the next period is open");
+}
+
+/// A client that loses the reply to every other request of one kind.
+#[derive(Debug)]
+struct LossyRecords {
+    inner: Client,
+    loses_writes: bool,
+    lost_previous: AtomicBool,
+}
+
+impl LossyRecords {
+    fn reply<T>(&self, is_write: bool, result: Result<T>) -> Result<T> {
+        if is_write == self.loses_writes && !self.lost_previous.fetch_not(Ordering::Relaxed) {
+            return Err(Error::unavailable("deliberately lost reply"));
+        }
+        result
+    }
+}
+
+#[async_trait]
+impl DistributedLock for LossyRecords {
+    fn core(&self) -> &Core {
+        self.inner.core()
+    }
+
+    fn contend(&self, claim: Claim) -> Box<dyn Contender> {
+        self.inner.contend(claim)
+    }
+
+    async fn ping(&self) -> Result<()> {
+        self.inner.ping().await
+    }
+
+    async fn watermark(&self, name: &Key) -> Result<u64> {
+        self.reply(false, self.inner.watermark(name).await)
+    }
+
+    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
+        self.reply(true, self.inner.raise_watermark(name, value).await)
+    }
+}
+
+async fn survives_lost_replies_about_its_record(t: Test) {
+    let inner = t.client().await;
+    for loses_writes in [false, true] {
+        let (key, lost_previous) = (t.key("a"), AtomicBool::new(false));
+        let lossy: Client =
+            Arc::new(LossyRecords { inner: inner.clone(), loses_writes, lost_previous });
+        assert_eq!(run(&lossy, t.request(&key)).await, JobOutcome::Ran(()));
+        assert_done(&run(&lossy, t.request(&key)).await, "the job has succeeded");
     }
 }
 

@@ -4,6 +4,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use lockkit_core::testing::Fault;
 use lockkit_core::{Capability, Error, Key, LockExt, Mode};
 
 use super::cancel::{MAX_POLLS, assert_no_leftovers};
@@ -19,6 +20,7 @@ case_group! { "lead";
     one_leader_at_a_time safety;
     lost_term_is_followed_by_another engine;
     waits_while_the_store_is_unavailable engine;
+    stays_a_candidate_through_a_brief_denial engine;
     killed_leader_is_replaced [Processes];
     paused_leader_stops_its_work_and_campaigns_again [Processes Expires];
     dropped_at_each_poll engine;
@@ -81,7 +83,6 @@ async fn lost_term_is_followed_by_another(t: Test) {
 
 /// A candidate retries during an outage, but returns a permanent error.
 async fn waits_while_the_store_is_unavailable(t: Test) {
-    use lockkit_core::testing::Fault;
     let (key, client) = (t.key("a"), t.faulty().await);
     client.all(&Fault::Refuse);
     let leading = client.lead(t.request(&key), |_term| async {});
@@ -94,6 +95,23 @@ async fn waits_while_the_store_is_unavailable(t: Test) {
     led.expect("lead() failed");
     client.all(&Fault::Deny);
     let refused = client.lead(t.request(&key), |_term| async {}).await;
+    assert!(matches!(refused, Err(Error::Permission(_))), "{refused:?}");
+}
+
+async fn stays_a_candidate_through_a_brief_denial(t: Test) {
+    let (key, client) = (t.key("a"), t.faulty().await);
+    client.all(&Fault::Deny);
+    let leading = client.lead(t.request(&key).ttl(t.long_ttl()).wait_forever(), |_term| async {});
+    let recover = async {
+        tokio::time::sleep(SLACK).await;
+        client.all(&Fault::None);
+    };
+    let (led, ()) = tokio::join!(within(WAIT_LIMIT, "the candidate leads", leading), recover);
+    led.expect("lead() failed");
+
+    client.all(&Fault::Deny);
+    let leading = client.lead(t.short_request(&key).wait_forever(), |_term| async {});
+    let refused = within(WAIT_LIMIT, "a lasting denial is reported", leading).await;
     assert!(matches!(refused, Err(Error::Permission(_))), "{refused:?}");
 }
 

@@ -14,6 +14,7 @@ use crate::fixture::subject::Subject;
 use crate::util::parse_url;
 
 const KEY: &str = "survivor";
+const JOB: &str = "survival:job";
 
 /// Returns whether the backend guarantees that claims survive server faults.
 pub(crate) fn is_guaranteed(capabilities: &Capabilities) -> bool {
@@ -22,7 +23,7 @@ pub(crate) fn is_guaranteed(capabilities: &Capabilities) -> bool {
 }
 
 /// Holds a key while `inject` runs. Afterwards, both the guard and the store must still consider
-/// the key held, and the next fencing token must be higher.
+/// the key held, and the next fencing token must be higher. A job's record must survive too.
 pub(crate) async fn check(
     subject: &dyn Subject,
     template: &str,
@@ -32,6 +33,11 @@ pub(crate) async fn check(
     let url = parse_url(namespace.url());
     let (holder, rival) = (subject.connect(&url).await?, subject.connect(&url).await?);
     let guard = holder.acquire(Request::new(KEY).timeout(WAIT_LIMIT)).await?;
+    let has_record = subject.has_watermarks();
+    if has_record {
+        let job = |_guard| async { Ok::<_, lockkit_core::Error>(()) };
+        let _ran = holder.once_per(JOB, Duration::MAX, job).await?;
+    }
     inject()?;
     if let Some(second) = try_until_available(&rival).await? {
         return Err(
@@ -47,6 +53,9 @@ pub(crate) async fn check(
         return Err(format!("the fencing token {:?} is not above {before:?}", next.fence()).into());
     }
     next.release().await?;
+    if has_record && rival.last_success(&lockkit_core::Key::new(JOB)?).await?.is_none() {
+        return Err("the servers kept the lock, but lost the record of a job".into());
+    }
     for client in [holder, rival] {
         client.close(WAIT_LIMIT).await;
     }

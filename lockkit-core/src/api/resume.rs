@@ -7,16 +7,17 @@ use crate::backend::{Claim, Contender, Resuming};
 use crate::types::{Capability, Error, Request, Result, Ticket};
 
 impl Core {
-    /// See [`LockExt::resume`](crate::LockExt::resume).
+    /// See [`LockExt::resume`](crate::LockExt::resume). `ttl` replaces the ticket's TTL.
     pub(crate) fn resume(
         &self,
         ticket: &str,
+        ttl: Option<Duration>,
         contend: impl FnOnce(Claim) -> Box<dyn Contender>,
     ) -> Acquire {
         Acquire::new(self.parse_ticket(ticket).and_then(|ticket| {
             let request = Request::from(&ticket.key)
                 .mode(ticket.mode)
-                .ttl(ticket.ttl)
+                .ttl(ttl.unwrap_or(ticket.ttl))
                 .timeout(Duration::ZERO);
             let (claim, mut options) = self.resolve(request)?;
             options.resumes = true;
@@ -33,7 +34,7 @@ impl Core {
         let ticket: Ticket = text.parse()?;
         if ticket.backend != backend {
             return Err(Error::configuration(format!(
-                "the ticket for `{}` is from a `{}` client, and cannot be resumed by a `{backend}` client",
+                "invalid ticket: the ticket for `{}` is from a `{}` client, and cannot be resumed by a `{backend}` client",
                 ticket.key,
                 ticket.backend.escape_debug()
             )));

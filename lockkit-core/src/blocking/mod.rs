@@ -134,6 +134,16 @@ impl Lock {
         self.wait(move |lock| async move { lock.resume(&ticket).await })?.map(Guard::new)
     }
 
+    /// Takes over a detached lock with a new TTL. See [`LockExt::resume_with_ttl`].
+    ///
+    /// # Errors
+    /// Same as [`LockExt::resume_with_ttl`].
+    pub fn resume_with_ttl(&self, ticket: &str, ttl: Duration) -> Result<Guard> {
+        let ticket = ticket.to_owned();
+        self.wait(move |lock| async move { lock.resume_with_ttl(&ticket, ttl).await })?
+            .map(Guard::new)
+    }
+
     /// Watches the holder of `key`. See [`LockExt::observe`].
     pub fn observe(&self, key: Key) -> Observer {
         Observer::new(self.clone(), key)

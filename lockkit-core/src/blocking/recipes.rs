@@ -146,8 +146,11 @@ impl Lock {
         let mut campaign = Campaign::new(self.0.core(), request.into())?;
         loop {
             let term = match self.acquire(campaign.request()) {
-                Err(error) if campaign.is_missed_grant(&error) => continue,
-                term => term?,
+                Ok(term) => term,
+                Err(error) => {
+                    driver::wait(campaign.retry_after(error)?)?;
+                    continue;
+                }
             };
             let started = campaign.now();
             match term.work(&mut work) {

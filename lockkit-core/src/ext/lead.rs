@@ -12,6 +12,9 @@ use crate::util::Backoff;
 /// The maximum delay before a former leader tries to acquire the lock again.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
+/// How many times per TTL a candidate tries again while it is denied access.
+const DENIAL_RETRIES: u32 = 10;
+
 /// See [`LockExt::lead`](crate::LockExt::lead).
 pub(crate) async fn lead<L, T, W>(
     lock: &L,
@@ -25,8 +28,11 @@ where
     let mut campaign = Campaign::new(lock.core(), request)?;
     loop {
         let term = match lock.acquire_with(campaign.request()).await {
-            Err(error) if campaign.is_missed_grant(&error) => continue,
-            term => term?,
+            Ok(term) => term,
+            Err(error) => {
+                campaign.retry_after(error)?.await;
+                continue;
+            }
         };
         let started = campaign.now();
         // If `work` returns while the lock is held, the leader resigns. If the lock was lost,
@@ -44,6 +50,8 @@ pub(crate) struct Campaign {
     request: Request,
     ttl: Duration,
     backoff: Backoff,
+    /// The first and the last time of the latest denial of access.
+    denied: Option<(BootInstant, BootInstant)>,
     scheduler: Scheduler,
 }
 
@@ -59,7 +67,7 @@ impl Campaign {
         let settings = core.settings();
         let ttl = request.ttl.unwrap_or(settings.ttl);
         let backoff = Backoff::between(settings.poll.0, MAX_BACKOFF.max(settings.poll.0));
-        Ok(Self { request, ttl, backoff, scheduler: core.scheduler().clone() })
+        Ok(Self { request, ttl, backoff, denied: None, scheduler: core.scheduler().clone() })
     }
 
     pub(crate) fn now(&self) -> BootInstant {
@@ -70,11 +78,28 @@ impl Campaign {
         self.request.clone()
     }
 
-    /// Whether the lock was granted but released again because the future was not polled for a
-    /// whole TTL. An unlimited wait returns `NotAcquired` for no other reason.
-    pub(crate) fn is_missed_grant(&self, error: &Error) -> bool {
-        let request = &self.request;
-        error.is_not_acquired() && request.wait == Some(Wait::Forever) && request.attempts.is_none()
+    /// Returns the delay before the next acquire, or `error` if it ends the campaign. A candidate
+    /// with a timeout or an attempt limit does not retry.
+    pub(crate) fn retry_after(&mut self, error: Error) -> Result<impl Future<Output = ()> + use<>> {
+        if self.request.wait != Some(Wait::Forever) || self.request.attempts.is_some() {
+            return Err(error);
+        }
+        let now = self.now();
+        match error {
+            // The lock was granted, but released because the future was not polled for a whole TTL.
+            Error::NotAcquired(_) => Ok(self.sleep_until(now)),
+            // A leader outlasts a denial for up to one TTL, so its standby must too.
+            Error::Permission(_) => {
+                let ongoing = self.denied.filter(|(_, last)| now.since(*last) <= self.ttl);
+                let first = ongoing.map_or(now, |(first, _)| first);
+                if now.since(first) >= self.ttl {
+                    return Err(error);
+                }
+                self.denied = Some((first, now));
+                Ok(self.sleep_until(now + self.ttl / DENIAL_RETRIES))
+            }
+            _ => Err(error),
+        }
     }
 
     /// Waits before campaigning again after losing a term that began at `started`. The delay lets
@@ -84,7 +109,12 @@ impl Campaign {
         if now.since(started) > self.ttl {
             self.backoff.reset();
         }
-        let (scheduler, at) = (self.scheduler.clone(), now + self.backoff.next_delay());
+        let delay = self.backoff.next_delay();
+        self.sleep_until(now + delay)
+    }
+
+    fn sleep_until(&self, at: BootInstant) -> impl Future<Output = ()> + use<> {
+        let scheduler = self.scheduler.clone();
         async move { scheduler.sleep_until(at).await }
     }
 }

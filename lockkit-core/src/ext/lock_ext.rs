@@ -160,7 +160,8 @@ pub trait LockExt: DistributedLock {
     /// counts for the period in which it starts, and missed periods are not made up.
     ///
     /// The request's timeout defaults to zero. With a timeout, the call waits for a running job and
-    /// takes over if that fails. Set `max_hold` to limit a job that can hang.
+    /// takes over if that fails. It does not repeat a run that succeeds, even if the next period has
+    /// opened during the wait. Set `max_hold` to limit a job that can hang.
     ///
     /// The record has a fixed size and stays until [`forget_job`](Self::forget_job), so do not put a
     /// date in the key.
@@ -170,8 +171,8 @@ pub trait LockExt: DistributedLock {
     /// - Any error of [`acquire`](Self::acquire), except that a busy key is not an error.
     /// - [`Error::Lost`]. The success is recorded only if the job completed before the loss was
     ///   detected.
-    /// - [`Error::Unavailable`] if the record cannot be read or written. Writing a success is retried
-    ///   for one TTL, and the message then states that the job may run again.
+    /// - [`Error::Unavailable`] if the record cannot be read or written. Once the lock is held, each
+    ///   request is retried for one TTL. If a success was not recorded, the message says so.
     /// - [`Error::Configuration`] if the request is not exclusive or has an `owner` or `min_hold`, if
     ///   the key exceeds 508 bytes, or if the last success is both more than a period and more than a
     ///   minute in the future.
@@ -284,7 +285,22 @@ pub trait LockExt: DistributedLock {
     /// If the call is cancelled or fails after the store has executed it, the lock is released in the
     /// background and the ticket is spent.
     fn resume(&self, ticket: &str) -> Acquire {
-        self.core().resume(ticket, |claim| self.contend(claim))
+        self.core().resume(ticket, None, |claim| self.contend(claim))
+    }
+
+    /// Like [`resume`](Self::resume), but the lock gets `ttl` instead of its original TTL.
+    ///
+    /// A ticket needs a TTL that covers its time in a queue. With a shorter one, the key becomes free
+    /// soon after the worker crashes.
+    ///
+    /// # Errors
+    /// Same as [`resume`](Self::resume). Also [`Error::Configuration`] if `ttl` is outside the
+    /// backend's range, in which case the ticket remains valid.
+    ///
+    /// # Cancel safety
+    /// Same as [`resume`](Self::resume).
+    fn resume_with_ttl(&self, ticket: &str, ttl: Duration) -> Acquire {
+        self.core().resume(ticket, Some(ttl), |claim| self.contend(claim))
     }
 
     /// Runs a periodic job on only one of the instances that schedule it, by keeping the key locked.
@@ -364,7 +380,8 @@ pub trait LockExt: DistributedLock {
     /// token to the protected resource.
     ///
     /// # Errors
-    /// Same as [`acquire`](Self::acquire). Requests to an unresponsive store are retried. A request
+    /// Same as [`acquire`](Self::acquire). Requests to an unresponsive store are retried. Without a
+    /// timeout or attempt limit, so is [`Error::Permission`], until it has lasted for one TTL. A request
     /// with an owner is a configuration error.
     ///
     /// # Cancel safety

@@ -10,7 +10,7 @@ use self::record::{RecordNames, to_millis, to_time};
 use self::schedule::Period;
 use super::exclusive_key;
 use super::with::ReleaseOnDrop;
-use crate::api::{DistributedLock, Guard, TryAcquire};
+use crate::api::{Core, DistributedLock, Guard, TryAcquire};
 use crate::types::{Error, Key, Request, Result, Wait};
 use crate::util::Backoff;
 
@@ -91,8 +91,14 @@ impl JobRun {
         let ttl = request.ttl.unwrap_or(lock.core().settings().ttl);
         let (names, period) = (RecordNames::new(&key)?, Period::new(period)?);
 
+        // The time of the call selects the period. Otherwise a caller that waits for a long run would
+        // repeat it as soon as it ends.
+        let called = to_millis(lock.core().scheduler().system_time());
+        let decide = |record| State::new(lock.core(), &key, period, record, called);
+
         // A caller that comes too late must not lock the key, or others would find the job running.
-        match State::read(lock, &key, &names, period).await {
+        let unlocked = async { Ok((lock.watermark(&names.success).await?, lock.watermark(&names.origin).await?)) };
+        match unlocked.await.and_then(decide) {
             Ok(State::Done { last_success }) => {
                 return Ok(JobOutcome::AlreadyDone { last_success });
             }
@@ -103,8 +109,10 @@ impl JobRun {
         let Some(guard) = TryAcquire::new(lock.acquire_with(request)).await? else {
             return Ok(JobOutcome::RunningElsewhere);
         };
+        let is_transient = |error: &Error| error.is_retryable() && guard.is_held();
         // Only this read is conclusive, because a success is recorded before its lock is released.
-        match State::read(lock, &key, &names, period).await? {
+        let read = |name| retry(lock.core(), ttl, is_transient, move || lock.watermark(name));
+        match decide((read(&names.success).await?, read(&names.origin).await?))? {
             State::Done { last_success } => {
                 // A failed release is retried in the background.
                 let _ = guard.release().await;
@@ -112,7 +120,8 @@ impl JobRun {
             }
             State::Due { origin, now } => {
                 // Before every run, so that a client that cannot write the record runs nothing.
-                lock.raise_watermark(&names.origin, origin).await?;
+                let write = || lock.raise_watermark(&names.origin, origin);
+                retry(lock.core(), ttl, is_transient, write).await?;
                 guard.ensure_held()?;
                 let guard = ReleaseOnDrop(Arc::new(guard));
                 Ok(JobOutcome::Ran(Self { guard, names, started: now, ttl }))
@@ -129,7 +138,7 @@ impl JobRun {
     ///
     /// # Errors
     /// [`Error::Lost`] if the lock has been lost, because the job may have stopped early.
-    /// [`Error::Unavailable`] after retrying for one TTL.
+    /// [`Error::Unavailable`] or [`Error::Permission`] after retrying for one TTL.
     ///
     /// # Cancel safety
     /// If cancelled after the first poll, the success may still be recorded.
@@ -138,22 +147,15 @@ impl JobRun {
         if let Some(lost) = self.guard().loss() {
             return Err(Error::Lost(lost));
         }
-        let (scheduler, (min, max)) = (lock.core().scheduler(), lock.core().settings().poll);
-        let (give_up_at, mut backoff) = (scheduler.now() + self.ttl, Backoff::between(min, max));
-        loop {
-            match lock.raise_watermark(&self.names.success, self.started).await {
-                Ok(()) => return Ok(()),
-                Err(Error::Unavailable(_)) if scheduler.now() < give_up_at => {
-                    scheduler.sleep_until(scheduler.now() + backoff.next_delay()).await;
-                }
-                Err(error) => {
-                    return Err(error.about(&format!(
-                        "the job `{}` succeeded, but may run again because recording that failed",
-                        self.guard().key()
-                    )));
-                }
-            }
-        }
+        // This client could write the record before the run, so a denial may be brief.
+        let is_transient = |error: &Error| matches!(error, Error::Unavailable(_) | Error::Permission(_));
+        let write = || lock.raise_watermark(&self.names.success, self.started);
+        retry(lock.core(), self.ttl, is_transient, write).await.map_err(|error| {
+            error.about(&format!(
+                "the job `{}` succeeded, but may run again because recording that failed",
+                self.guard().key()
+            ))
+        })
     }
 
     /// Records a success, if any, and releases the lock.
@@ -169,20 +171,34 @@ impl JobRun {
     }
 }
 
-/// What the record implies for the current period.
+/// Repeats a read or write of the record after transient errors, for up to `limit`.
+async fn retry<T, F: Future<Output = Result<T>>>(
+    core: &Core,
+    limit: Duration,
+    is_transient: impl Fn(&Error) -> bool,
+    request: impl Fn() -> F,
+) -> Result<T> {
+    let (scheduler, (min, max)) = (core.scheduler(), core.settings().poll);
+    let (give_up_at, mut backoff) = (scheduler.now() + limit, Backoff::between(min, max));
+    loop {
+        match request().await {
+            Err(error) if is_transient(&error) && scheduler.now() < give_up_at => {}
+            result => return result,
+        }
+        scheduler.sleep_until(scheduler.now() + backoff.next_delay()).await;
+    }
+}
+
+/// What the record implies for the period of a call.
 enum State {
     Due { origin: u64, now: u64 },
     Done { last_success: SystemTime },
 }
 
 impl State {
-    async fn read<L>(lock: &L, key: &Key, names: &RecordNames, period: Period) -> Result<Self>
-    where
-        L: DistributedLock + ?Sized,
-    {
-        let success = lock.watermark(&names.success).await?;
-        let origin = lock.watermark(&names.origin).await?;
-        let now = to_millis(lock.core().scheduler().system_time());
+    /// `record` is the last success and the origin, and `called` the time of the call.
+    fn new(core: &Core, key: &Key, period: Period, record: (u64, u64), called: u64) -> Result<Self> {
+        let ((success, origin), now) = (record, to_millis(core.scheduler().system_time()));
         // A store that evicts or loses data can have a success without an origin.
         let origin = [origin, success].into_iter().find(|time| *time != 0).unwrap_or(now);
         if period.is_implausible(success, now) {
@@ -194,7 +210,7 @@ impl State {
                  with `lockkit forget` or `forget_job`"
             )));
         }
-        Ok(if success == 0 || period.is_due(origin, success, now) {
+        Ok(if success == 0 || period.is_due(origin, success, called) {
             Self::Due { origin, now }
         } else {
             Self::Done { last_success: to_time(success) }
