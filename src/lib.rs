@@ -47,6 +47,7 @@
 //! | `ap` | The backend that favours availability: `redis` |
 //! | `cp` | The consensus-based backends: `etcd` and `zk` |
 //! | `blocking` | The `blocking` module: a synchronous version of the API |
+//! | `schedule` | `LockExt::on_schedule`: jobs on a cron schedule |
 //! | `tower` | The `tower` module: middleware that holds a lock during each request |
 //! | `config` | The `config` module: named locks from a TOML file and environment variables |
 //! | `metrics` | `Metrics`, a [`Subscriber`] for the `metrics` crate |
@@ -79,11 +80,13 @@ pub use lockkit_core::tower;
 pub use lockkit_core::{
     Acquire, AcquireAll, BootInstant, Capabilities, Capability, Consistency, Credentials,
     CredentialsError, CredentialsProvider, Cursor, DistributedLock, Error, Event, EventKind,
-    Events, Failover, Failure, FenceOffset, Fencing, Guard, Guards, Holder, Interrupted,
-    JobOutcome, Key, LeaseKind, LockExt, LossReason, Lost, Member, Memory, Mode, Names,
-    NotAcquired, Observer, Owner, Page, Reading, Request, Require, Result, Server, Settings,
+    Events, Failover, Failure, FenceOffset, Fencing, FillOptions, Guard, Guards, Holder,
+    Interrupted, JobOutcome, Key, LeaseKind, LockExt, LossReason, Lost, Member, Memory, Mode,
+    Names, NotAcquired, Observer, Owner, Page, Reading, Request, Require, Result, Server, Settings,
     Subject, Subscriber, Token, TryAcquire, Wait, Which, Work, all,
 };
+#[cfg(feature = "schedule")]
+pub use lockkit_core::{Occurrence, Schedule, ScheduleOutcome};
 #[cfg(feature = "etcd")]
 pub use lockkit_etcd::{self as etcd, EtcdLock};
 #[cfg(feature = "redis")]
@@ -117,7 +120,7 @@ pub mod backend {
 }
 
 /// Runs the README's code blocks as doctests.
-#[cfg(doctest)]
+#[cfg(all(doctest, feature = "schedule"))]
 #[doc = include_str!("../README.md")]
 mod readme {}
 
@@ -130,6 +133,7 @@ mod guides {
     mod connecting {}
     #[doc = include_str!("../docs/operations.md")]
     mod operations {}
+    #[cfg(feature = "schedule")]
     #[doc = include_str!("../docs/recipes.md")]
     mod recipes {}
     #[cfg(feature = "postgres")]

@@ -51,7 +51,9 @@ pub use crate::backend::{
     FenceOffset, Lease, Names, Renewal, Resumption, Settings, SharedLease, Wake, url,
 };
 pub use crate::events::{Events, Subscriber};
-pub use crate::ext::{AcquireAll, JobOutcome, LockExt, Observer, all};
+pub use crate::ext::{AcquireAll, FillOptions, JobOutcome, LockExt, Observer, all};
+#[cfg(feature = "schedule")]
+pub use crate::ext::{Occurrence, Schedule, ScheduleOutcome};
 pub use crate::memory::Memory;
 pub use crate::runtime::{PerRuntime, on_lock_thread, runs_tasks, until_taken_over};
 pub use crate::types::{

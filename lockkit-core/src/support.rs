@@ -5,6 +5,9 @@ pub use crate::backend::{
     check_watermark, keep_connected, rejected,
 };
 pub use crate::ext::job::JobRun;
+#[cfg(feature = "schedule")]
+#[doc(hidden)]
+pub use crate::ext::job::calendar::latest_occurrence;
 pub use crate::ext::job::record::copy_job_records;
 pub use crate::runtime::{CallerRuntime, can_drive_connections, unless_stalled};
 pub use crate::util::{Backoff, Mutex, jitter};

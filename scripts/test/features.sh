@@ -24,7 +24,7 @@ if grep -E '^(sqlx|libsqlite3|redis|rustls|etcd|tonic|zookeeper)' <<<"$tree"; th
     fail "the facade without features depends on a database driver"
 fi
 
-{ subsets 2 "" "${backends[@]}" && subsets 3 "" "${others[@]}" && subsets 2 "" blocking testing; } |
+{ subsets 2 "" "${backends[@]}" && subsets 3 "" "${others[@]}" && subsets 2 "" blocking schedule testing; } |
     sort -u | while read -r features; do
     say "features: ${features:-none}"
     cargo clippy --quiet --locked -p lockkit --no-default-features --features "$features" -- "$@"

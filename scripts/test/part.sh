@@ -109,6 +109,7 @@ check_recipe_examples() {
     local url=sqlite:$store/locks.db
     "$examples/job" "$url" | grep '^sent'
     "$examples/job" "$url" | grep '^already sent'
+    timeout --foreground --preserve-status --signal INT 2 "$examples/schedule" "$url" | grep 'next due in'
     "$examples/cache_fill" "$url" | grep 'queries: 1$'
     timeout --foreground --preserve-status 2 "$examples/leader" "$url" | grep '^leading'
     "$target/debug/lockkit" run --url "$url" --no-wait scheduler:lock:leader -- true

@@ -19,6 +19,7 @@ mod migrate;
 mod once_per;
 mod requirements;
 mod sandbox;
+mod schedule;
 mod selection;
 #[cfg(all(
     feature = "redis",

@@ -12,6 +12,10 @@ mod full_disk;
 mod layering;
 mod migration;
 #[cfg(feature = "testing")]
+mod recipe_failures;
+#[cfg(all(feature = "schedule", feature = "testing"))]
+mod schedule;
+#[cfg(feature = "testing")]
 mod test_lock;
 #[cfg(all(feature = "tracing", feature = "blocking"))]
 mod traces;

@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use lockkit_core::blocking::Lock;
 use lockkit_core::{
     Claim, Contender, Core, DistributedLock, Error, JobOutcome, Key, LockExt, Request, Result,
+    Schedule, ScheduleOutcome,
 };
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -33,6 +34,7 @@ case_group! { "job";
     survives_lost_replies_about_its_record [Watermarks];
     waiter_takes_over_an_interrupted_run [Watermarks];
     killed_run_is_retried_and_success_outlives_the_process [Watermarks Processes];
+    each_occurrence_of_a_schedule_succeeds_once [Watermarks] safety;
     records_do_not_accumulate [Watermarks];
     periods_do_not_drift [Watermarks] engine;
     tolerates_clock_skew [Watermarks Processes] faketime;
@@ -264,6 +266,42 @@ async fn killed_run_is_retried_and_success_outlives_the_process(t: Test) {
     assert_eq!(run_in_child(&t, &mut second, &key).await, "ran");
     second.kill().await;
     assert_done(&run(&client, job_request(&t, &key)).await, "a dead process has run the job");
+}
+
+/// The schedule is that of the current minute, so its next occurrence is a day away.
+async fn each_occurrence_of_a_schedule_succeeds_once(t: Test) {
+    let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
+    let minute = unix_millis(SystemTime::now()) / 60_000;
+    let daily = |minute: u64| {
+        Schedule::new(&format!("{} {} * * *", minute % 60, minute / 60 % 24), "UTC")
+            .expect("invalid schedule")
+    };
+    let (schedule, due) = (daily(minute), UNIX_EPOCH + Duration::from_secs(minute * 60));
+    let job = |_guard, at| async move { Ok::<_, Error>(at) };
+    let old = a.on_schedule(t.request(&key), &daily(minute - 60), job).await;
+    assert_eq!(old.expect("on_schedule() failed").outcome, ScheduleOutcome::FirstSeen);
+
+    let (lock, request, copy) = (Lock::new(Client::clone(&b)), t.request(&key), schedule.clone());
+    on_a_thread(move || {
+        let failed = lock.on_schedule(request, &copy, |_guard, at| {
+            assert_eq!(at, due);
+            Err::<(), _>(Error::permission("deliberate failure"))
+        });
+        assert!(matches!(failed, Err(Error::Permission(_))), "expected its error: {failed:?}");
+    })
+    .await;
+
+    let (first, second) = tokio::join!(
+        a.on_schedule(t.request(&key), &schedule, job),
+        b.on_schedule(t.request(&key), &schedule, job)
+    );
+    let outcomes = [first, second].map(|call| call.expect("on_schedule() failed").outcome);
+    for expected in [ScheduleOutcome::Ran(due), ScheduleOutcome::AlreadyDone] {
+        assert!(outcomes.contains(&expected), "exactly one instance must run: {outcomes:?}");
+    }
+    assert_eq!(last_success(&a, &key).await, Some(due));
+    assert!(forget(&a, &key).await, "the job has no records");
+    assert!(watermarks::list(&a, "job").await.is_empty(), "forget_job() left a record");
 }
 
 async fn records_do_not_accumulate(t: Test) {

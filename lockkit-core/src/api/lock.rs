@@ -125,7 +125,8 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// A *watermark* is a number in the store that only increases and does not expire. Watermarks
     /// belong to the client's prefix or table, and are independent of locks with the same name. The
     /// result reflects every [`raise_watermark`](Self::raise_watermark) that has returned, as far as
-    /// the store is durable. lockkit reserves the names that start with `migration`, `job:` or `job@`.
+    /// the store is durable. lockkit reserves the names that start with `migration`, `job:`, `job@`
+    /// or `job+`.
     ///
     /// # Errors
     /// [`Error::Unsupported`] if the backend does not store watermarks, or any error of

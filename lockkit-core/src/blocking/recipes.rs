@@ -4,10 +4,13 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::{Guard, Lock, driver};
+use crate::api::Interrupted;
 use crate::ext::job::JobRun;
 use crate::ext::lead::Campaign;
-use crate::ext::single_flight::Flight;
-use crate::ext::{JobOutcome, LockExt, once};
+use crate::ext::single_flight::{Flight, Next, locked_only};
+use crate::ext::{FillOptions, JobOutcome, LockExt, once};
+#[cfg(feature = "schedule")]
+use crate::ext::{Occurrence, Schedule};
 use crate::types::{Error, Key, Request, Result};
 
 impl Lock {
@@ -22,6 +25,44 @@ impl Lock {
         work: impl FnOnce(&Guard) -> T,
     ) -> Result<T> {
         self.acquire(request)?.work(work)
+    }
+
+    /// Like [`with`](Self::with), but a loss does not discard the output of `work`.
+    ///
+    /// # Errors
+    /// Same as [`LockExt::with_outcome`].
+    pub fn with_outcome<T>(
+        &self,
+        request: impl Into<Request>,
+        work: impl FnOnce(&Guard) -> T,
+    ) -> Result<Result<T, Interrupted<T>>> {
+        let guard = self.acquire(request)?;
+        let output = work(&guard);
+        Ok(match guard.release() {
+            Err(Error::Lost(lost)) => Err(Interrupted { lost, output: Some(output) }),
+            _ => Ok(output),
+        })
+    }
+
+    /// Runs `job` unless the latest occurrence of `schedule` has succeeded. See
+    /// [`LockExt::on_schedule`].
+    ///
+    /// # Errors
+    /// Same as [`LockExt::on_schedule`], except that a loss does not interrupt `job` and is reported
+    /// after it returns.
+    #[cfg(feature = "schedule")]
+    pub fn on_schedule<T, E: From<Error>>(
+        &self,
+        request: impl Into<Request>,
+        schedule: &Schedule,
+        job: impl FnOnce(&Guard, SystemTime) -> Result<T, E>,
+    ) -> Result<Occurrence<T>, E> {
+        let (request, schedule) = (request.into(), schedule.clone());
+        let occurrence = self.wait(move |lock| async move {
+            JobRun::begin_occurrence(&*lock, request, &schedule).await
+        })??;
+        let scheduled_at = occurrence.scheduled_at;
+        occurrence.try_map(|run| self.complete(run, |guard| job(guard, scheduled_at)))
     }
 
     /// Runs `job` unless it has already succeeded in the current period or is running elsewhere. See
@@ -39,16 +80,23 @@ impl Lock {
         let request = request.into();
         let outcome =
             self.wait(move |lock| async move { JobRun::begin(&*lock, request, period).await })??;
-        let run = match outcome.into_ran() {
-            Ok(run) => run,
-            Err(skipped) => return Ok(skipped),
-        };
+        match outcome.into_ran() {
+            Ok(run) => self.complete(run, job).map(JobOutcome::Ran),
+            Err(skipped) => Ok(skipped),
+        }
+    }
+
+    fn complete<T, E: From<Error>>(
+        &self,
+        run: JobRun,
+        job: impl FnOnce(&Guard) -> Result<T, E>,
+    ) -> Result<T, E> {
         let result = job(&Guard(Arc::clone(run.guard())));
         let succeeded = result.is_ok();
         let finished = self.wait(move |lock| async move { run.finish(&*lock, succeeded).await });
         let value = result?;
         finished??;
-        Ok(JobOutcome::Ran(value))
+        Ok(value)
     }
 
     /// Returns when the last successful run of a job started. See [`LockExt::last_success`].
@@ -78,23 +126,44 @@ impl Lock {
     pub fn single_flight<T, E: From<Error>>(
         &self,
         request: impl Into<Request>,
-        mut lookup: impl FnMut() -> Result<Option<T>, E>,
+        lookup: impl FnMut() -> Result<Option<T>, E>,
         fill: impl FnOnce(&Guard) -> Result<T, E>,
     ) -> Result<T, E> {
-        let mut flight = Flight::join(self.0.core(), request.into())?;
+        self.single_flight_with(request, FillOptions::default(), lookup, |guard| {
+            fill(locked_only(guard)?)
+        })
+    }
+
+    /// Like [`single_flight`](Self::single_flight), with `options` for failures.
+    ///
+    /// # Errors
+    /// Same as [`LockExt::single_flight_with`], except that a loss does not interrupt `fill`.
+    pub fn single_flight_with<T, E: From<Error>>(
+        &self,
+        request: impl Into<Request>,
+        options: FillOptions,
+        mut lookup: impl FnMut() -> Result<Option<T>, E>,
+        fill: impl FnOnce(Option<&Guard>) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let mut flight = Flight::join(self.0.core(), request.into(), options)?;
         let guard = loop {
             if let Some(value) = lookup()? {
                 return Ok(flight.share(value));
             }
-            let guard;
-            (guard, flight) =
+            let next;
+            (next, flight) =
                 self.wait(move |lock| async move { (flight.wait(&*lock).await, flight) })?;
-            if let Some(guard) = guard? {
-                break Guard::new(guard);
+            match next? {
+                Next::LookUp => {}
+                Next::Fill(guard) => break Guard::new(guard),
+                Next::FillWithoutLock => return flight.end_fill(fill(None)),
             }
         };
         // The previous holder may have filled the entry.
-        guard.work(|guard| Ok(flight.share(lookup()?.map_or_else(|| fill(guard), Ok)?)))?
+        guard.work(|guard| match lookup()? {
+            Some(value) => Ok(flight.share(value)),
+            None => flight.end_fill(fill(Some(guard))),
+        })?
     }
 
     /// Runs a periodic job on only one of the instances that schedule it. See [`LockExt::once`].

@@ -6,6 +6,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
@@ -31,6 +32,7 @@ struct Group {
     turn: Mutex<Option<(u64, BootInstant)>>,
     turn_ended: Notify,
     filled: watch::Sender<()>,
+    failures: AtomicU64,
 }
 
 /// One call's place in the group of its key. Dropping it passes on its turn, and the group is removed
@@ -43,6 +45,8 @@ pub(crate) struct FlightMember {
     group: Arc<Group>,
     filled: watch::Receiver<()>,
     turn_length: Duration,
+    /// The number of fills that had failed when this member joined.
+    earlier_failures: u64,
 }
 
 impl Flights {
@@ -53,7 +57,16 @@ impl Flights {
         entry.next_id += 1;
         let (id, group) = (entry.next_id, Arc::clone(&entry.group));
         let filled = group.filled.subscribe();
-        FlightMember { flights: self.clone(), key: key.clone(), id, group, filled, turn_length }
+        let earlier_failures = group.failures.load(Ordering::Acquire);
+        FlightMember {
+            flights: self.clone(),
+            key: key.clone(),
+            id,
+            group,
+            filled,
+            turn_length,
+            earlier_failures,
+        }
     }
 }
 
@@ -100,6 +113,16 @@ impl FlightMember {
     /// Makes all waiting members look up the entry again.
     pub(crate) fn announce_filled(&self) {
         self.group.filled.send_replace(());
+    }
+
+    /// Wakes all waiting members, which then see [`has_a_fill_failed`](Self::has_a_fill_failed).
+    pub(crate) fn announce_failure(&self) {
+        self.group.failures.fetch_add(1, Ordering::Release);
+        self.announce_filled();
+    }
+
+    pub(crate) fn has_a_fill_failed(&self) -> bool {
+        self.group.failures.load(Ordering::Acquire) != self.earlier_failures
     }
 }
 

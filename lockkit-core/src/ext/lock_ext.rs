@@ -4,13 +4,17 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+#[cfg(feature = "schedule")]
+use super::job::calendar::on_schedule;
 use super::job::{JobOutcome, once_per, record};
 use super::lead::lead;
 use super::once::once;
-use super::single_flight::single_flight;
+use super::single_flight::{locked_only, single_flight};
 use super::with::with;
-use super::{AcquireAll, Observer, all};
-use crate::api::{Acquire, DistributedLock, Guard, TryAcquire};
+use super::{AcquireAll, FillOptions, Observer, all};
+#[cfg(feature = "schedule")]
+use super::{Occurrence, Schedule};
+use crate::api::{Acquire, DistributedLock, Guard, Interrupted, TryAcquire};
 use crate::events::Subscriber;
 use crate::types::{Error, Key, Request, Result};
 
@@ -115,7 +119,7 @@ pub trait LockExt: DistributedLock {
     /// # Errors
     /// Any error of [`acquire`](Self::acquire), or [`Error::Lost`] if the lock
     /// was lost. In that case, `work` was either cancelled or completed before the loss was
-    /// detected.
+    /// detected; [`with_outcome`](Self::with_outcome) distinguishes the two.
     ///
     /// A release without a response is not an error: the lock was held throughout the work, and the
     /// release is retried in the background.
@@ -132,6 +136,55 @@ pub trait LockExt: DistributedLock {
     {
         let acquire = self.acquire(request);
         async move { Ok(with(acquire.await?, work).await?) }
+    }
+
+    /// Like [`with`](Self::with), but reports a loss as [`Interrupted`], which has the output of
+    /// `work` if that completed.
+    ///
+    /// # Errors
+    /// The outer error is any error of [`acquire`](Self::acquire), and `work` has then not started.
+    ///
+    /// # Cancel safety
+    /// Same as [`with`](Self::with).
+    fn with_outcome<T: Send, W>(
+        &self,
+        request: impl Into<Request>,
+        work: impl FnOnce(Arc<Guard>) -> W + Send,
+    ) -> impl Future<Output = Result<Result<T, Interrupted<T>>>> + Send
+    where
+        W: Future<Output = T> + Send,
+    {
+        let acquire = self.acquire(request);
+        async move { Ok(with(acquire.await?, work).await) }
+    }
+
+    /// Runs `job` unless the latest occurrence of `schedule`, or a later one, has succeeded.
+    ///
+    /// Any number of instances may call this, as often as they like. `job` gets the time of its
+    /// occurrence, which is the same for every attempt and so serves as an idempotency key. Failures,
+    /// waiting and the request's defaults are as in [`once_per`](Self::once_per).
+    ///
+    /// Only the latest occurrence is made up. A call that is at most ten seconds early waits for the
+    /// occurrence. A new or edited schedule skips occurrences from more than five minutes before its
+    /// first call.
+    ///
+    /// # Errors
+    /// Same as [`once_per`](Self::once_per), except that the key is limited to 491 bytes, and that a
+    /// record is implausible if it is after the next occurrence and more than five minutes ahead.
+    ///
+    /// # Cancel safety
+    /// Same as [`once_per`](Self::once_per).
+    #[cfg(feature = "schedule")]
+    fn on_schedule<T: Send, E: From<Error> + Send, W>(
+        &self,
+        request: impl Into<Request> + Send,
+        schedule: &Schedule,
+        job: impl FnOnce(Arc<Guard>, SystemTime) -> W + Send,
+    ) -> impl Future<Output = Result<Occurrence<T>, E>> + Send
+    where
+        W: Future<Output = Result<T, E>> + Send,
+    {
+        async move { on_schedule(self, request.into(), schedule, job).await }
     }
 
     /// Runs `job` unless it has already succeeded in the current period or is running elsewhere.
@@ -193,6 +246,7 @@ pub trait LockExt: DistributedLock {
     }
 
     /// Returns when the last successful run of a [job](Self::once_per) started, if there was one.
+    /// For a run on a schedule, this is the time of its occurrence.
     ///
     /// # Errors
     /// Same as [`watermark`](DistributedLock::watermark).
@@ -204,7 +258,7 @@ pub trait LockExt: DistributedLock {
     }
 
     /// Deletes the record of a [job](Self::once_per), and returns whether there was one. The next call
-    /// runs the job, and its periods are counted from then.
+    /// runs the job, and its periods are counted from then. A schedule counts as new again.
     ///
     /// # Errors
     /// Same as [`remove_watermark`](DistributedLock::remove_watermark).
@@ -255,7 +309,36 @@ pub trait LockExt: DistributedLock {
         Lookup: Future<Output = Result<Option<T>, E>> + Send,
         Fill: Future<Output = Result<T, E>> + Send,
     {
-        async move { single_flight(self, request.into(), lookup, fill).await }
+        async move {
+            let fill = |guard| {
+                let fill = locked_only(guard).map(fill);
+                async move { fill?.await }
+            };
+            single_flight(self, request.into(), FillOptions::default(), lookup, fill).await
+        }
+    }
+
+    /// Like [`single_flight`](Self::single_flight), with `options` for failures. `fill` gets no guard
+    /// if it runs [without the lock](FillOptions::fill_if_unavailable).
+    ///
+    /// # Errors
+    /// Same as [`single_flight`](Self::single_flight). With [`FillOptions::fail_together`], also
+    /// [`Error::Unavailable`] if another task's fill has failed.
+    ///
+    /// # Cancel safety
+    /// Same as [`single_flight`](Self::single_flight).
+    fn single_flight_with<T: Send, E: From<Error> + Send, Lookup, Fill>(
+        &self,
+        request: impl Into<Request> + Send,
+        options: FillOptions,
+        lookup: impl FnMut() -> Lookup + Send,
+        fill: impl FnOnce(Option<Arc<Guard>>) -> Fill + Send,
+    ) -> impl Future<Output = Result<T, E>> + Send
+    where
+        Lookup: Future<Output = Result<Option<T>, E>> + Send,
+        Fill: Future<Output = Result<T, E>> + Send,
+    {
+        async move { single_flight(self, request.into(), options, lookup, fill).await }
     }
 
     /// Takes over a lock from the `ticket` that [`Guard::detach`] returned, usually in another

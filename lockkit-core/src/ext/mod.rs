@@ -11,8 +11,14 @@ pub(crate) mod with;
 
 pub use self::all::{AcquireAll, all};
 pub use self::job::JobOutcome;
+#[cfg(feature = "schedule")]
+pub use self::job::{
+    calendar::{Occurrence, ScheduleOutcome},
+    schedule::Schedule,
+};
 pub use self::lock_ext::LockExt;
 pub use self::observer::Observer;
+pub use self::single_flight::FillOptions;
 use crate::types::{Error, Key, Mode, Request, Result};
 
 /// Returns the key of a request for `recipe`, whose work must have only one caller at a time.

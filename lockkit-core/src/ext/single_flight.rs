@@ -17,12 +17,50 @@ use crate::util::Backoff;
 /// How long a lookup may take before another task of the client also contends for the lock.
 const LOOKUP_ALLOWANCE: Duration = Duration::from_secs(1);
 
+/// How [`single_flight_with`](crate::LockExt::single_flight_with) handles failures. Both options are
+/// off by default.
+#[derive(Debug, Clone, Copy, Default)]
+#[must_use]
+pub struct FillOptions {
+    fail_together: bool,
+    fill_if_unavailable: bool,
+}
+
+impl FillOptions {
+    /// If a fill returns an error, the tasks of the same client that were waiting for it fail at
+    /// once, instead of repeating it one after another. It applies among the calls that set it.
+    pub fn fail_together(mut self, enabled: bool) -> Self {
+        self.fail_together = enabled;
+        self
+    }
+
+    /// If the lock's store is unavailable, one task per client fills without the lock, instead of
+    /// waiting until the timeout. Several processes may then fill at the same time.
+    pub fn fill_if_unavailable(mut self, enabled: bool) -> Self {
+        self.fill_if_unavailable = enabled;
+        self
+    }
+}
+
+/// What a call does after [`Flight::wait`].
+pub(crate) enum Next {
+    LookUp,
+    Fill(Guard),
+    FillWithoutLock,
+}
+
+/// Unwraps the guard of a fill with the default options, which always has one.
+pub(crate) fn locked_only<G>(guard: Option<G>) -> Result<G> {
+    guard.ok_or_else(|| Error::unavailable("the lock's store is unavailable"))
+}
+
 /// See [`LockExt::single_flight`](crate::LockExt::single_flight).
 pub(crate) async fn single_flight<L, T, E, Lookup, Fill>(
     lock: &L,
     request: Request,
+    options: FillOptions,
     mut lookup: impl FnMut() -> Lookup,
-    fill: impl FnOnce(Arc<Guard>) -> Fill,
+    fill: impl FnOnce(Option<Arc<Guard>>) -> Fill,
 ) -> Result<T, E>
 where
     L: DistributedLock + ?Sized,
@@ -30,13 +68,15 @@ where
     Fill: Future<Output = Result<T, E>>,
     E: From<Error>,
 {
-    let mut flight = Flight::join(lock.core(), request)?;
+    let mut flight = Flight::join(lock.core(), request, options)?;
     let guard = loop {
         if let Some(value) = lookup().await? {
             return Ok(flight.share(value));
         }
-        if let Some(guard) = flight.wait(lock).await? {
-            break guard;
+        match flight.wait(lock).await? {
+            Next::LookUp => {}
+            Next::Fill(guard) => break guard,
+            Next::FillWithoutLock => return flight.end_fill(fill(None).await),
         }
     };
     let flight = &flight;
@@ -45,7 +85,7 @@ where
         if let Some(value) = lookup().await? {
             return Ok(flight.share(value));
         }
-        Ok(flight.share(fill(guard).await?))
+        flight.end_fill(fill(Some(guard)).await)
     };
     with(guard, work).await.map_err(Error::from)?
 }
@@ -54,6 +94,8 @@ where
 #[derive(Debug)]
 pub(crate) struct Flight {
     request: Request,
+    options: FillOptions,
+    has_had_turn: bool,
     started: BootInstant,
     /// `None` if the wait is unlimited.
     timeout: Option<Duration>,
@@ -67,7 +109,7 @@ pub(crate) struct Flight {
 
 impl Flight {
     /// Must precede the first lookup, so that a fill during that lookup is noticed.
-    pub(crate) fn join(core: &Core, request: Request) -> Result<Self> {
+    pub(crate) fn join(core: &Core, request: Request, options: FillOptions) -> Result<Self> {
         let (key, settings) = (exclusive_key(&request, "single_flight")?, core.settings());
         let timeout = match (request.wait, settings.wait) {
             (Some(Wait::Within(timeout)), _) => Some(timeout),
@@ -79,6 +121,8 @@ impl Flight {
         };
         Ok(Self {
             request,
+            options,
+            has_had_turn: false,
             started: core.scheduler().now(),
             timeout,
             lookup_interval: Backoff::between(settings.poll.0, settings.poll.1),
@@ -88,8 +132,35 @@ impl Flight {
         })
     }
 
+    /// Waits until it is time for another lookup or for the fill.
+    pub(crate) async fn wait<L: DistributedLock + ?Sized>(&mut self, lock: &L) -> Result<Next> {
+        self.check_other_fills()?;
+        let (result, core) = (self.wait_for_lock(lock).await, lock.core());
+        let is_unavailable = match result {
+            Ok(Some(guard)) => return self.check_other_fills().map(|()| Next::Fill(guard)),
+            Ok(None) => core.client().is_in_outage(),
+            Err(ref error) => error.reason() == "unavailable",
+        };
+        if is_unavailable && self.options.fill_if_unavailable && self.has_had_turn {
+            self.contending = None;
+            // The turn takes the place of the lock, so it lasts as long as a lease.
+            let ttl = self.request.ttl.unwrap_or(core.settings().ttl);
+            self.member.renew_turn(core.scheduler().now() + ttl);
+            return Ok(Next::FillWithoutLock);
+        }
+        result.map(|_| Next::LookUp)
+    }
+
+    fn check_other_fills(&self) -> Result<()> {
+        if self.options.fail_together && self.member.has_a_fill_failed() {
+            let key = self.member.key();
+            return Err(Error::unavailable(format!("the fill of `{key}` failed in another task")));
+        }
+        Ok(())
+    }
+
     /// Returns the guard, or `None` when it is time for another lookup.
-    pub(crate) async fn wait<L>(&mut self, lock: &L) -> Result<Option<Guard>>
+    async fn wait_for_lock<L>(&mut self, lock: &L) -> Result<Option<Guard>>
     where
         L: DistributedLock + ?Sized,
     {
@@ -152,7 +223,7 @@ impl Flight {
             Some(timeout) => self.request.clone().timeout(timeout.saturating_sub(waited)),
             None => self.request.clone().wait_forever(),
         };
-        self.contending = Some(lock.acquire_with(request));
+        (self.contending, self.has_had_turn) = (Some(lock.acquire_with(request)), true);
     }
 
     /// The error of a call that timed out before its turn.
@@ -171,9 +242,17 @@ impl Flight {
         }))
     }
 
+    /// Returns `result`, and reports it to the client's other calls.
+    pub(crate) fn end_fill<T, E>(&self, result: Result<T, E>) -> Result<T, E> {
+        if result.is_err() && self.options.fail_together {
+            self.member.announce_failure();
+        }
+        result.map(|value| self.share(value))
+    }
+
     /// Returns `value`. If this call has had the turn, the client's other calls look up the entry again.
     pub(crate) fn share<T>(&self, value: T) -> T {
-        if self.contending.is_some() {
+        if self.has_had_turn {
             self.member.announce_filled();
         }
         value

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::SystemTime;
 
 use async_trait::async_trait;
 
@@ -10,7 +11,7 @@ use super::shared::SharedStore;
 use crate::api::{Core, DistributedLock};
 use crate::backend::{Claim, Contender, Settings};
 use crate::runtime::{Scheduler, TokioTime};
-use crate::types::{Cursor, Holder, Key, Page, Result, Server, Which};
+use crate::types::{Cursor, Error, Holder, Key, Page, Result, Server, Which};
 use crate::util::Mutex;
 
 /// An in-memory lock that follows tokio's clock, and whose failures a test controls.
@@ -49,7 +50,20 @@ impl TestLock {
 
     /// Like [`new`](Self::new), with other defaults for requests.
     pub fn with_settings(settings: Settings) -> Self {
-        let time = TokioTime::current();
+        Self::with_time(settings, TokioTime::current())
+    }
+
+    /// Like [`new`](Self::new), with a wall clock that starts at `time`, for tests of schedules.
+    ///
+    /// # Errors
+    /// [`Error::Configuration`] outside a tokio runtime, where the lock would use real time.
+    pub fn starting_at(time: SystemTime) -> Result<Self> {
+        let clock = TokioTime::current()
+            .ok_or_else(|| Error::configuration("`TestLock::starting_at` needs a tokio runtime"))?;
+        Ok(Self::with_time(Settings::default(), Some(clock.starting_at(time))))
+    }
+
+    fn with_time(settings: Settings, time: Option<TokioTime>) -> Self {
         let clock = time.map(|time| Scheduler::Tokio(Arc::new(time))).unwrap_or_default();
         let store = Arc::new(SharedStore { clock, ..SharedStore::default() });
         Self::register(Memory::from_store(store, false, settings), Arc::default())
@@ -58,7 +72,12 @@ impl TestLock {
     /// Creates another client of the same store, which stands for another process.
     #[must_use]
     pub fn another_client(&self) -> Self {
-        Self::register(self.client.another_client(), Arc::clone(&self.clients))
+        let SharedStore { store, clock, unavailable, .. } = &*self.client.store;
+        let (store, clock, unavailable) =
+            (Arc::clone(store), clock.clone(), Arc::clone(unavailable));
+        let store = Arc::new(SharedStore { store, clock, unavailable, disconnected: false.into() });
+        let client = Memory::from_store(store, false, self.core().settings().clone());
+        Self::register(client, Arc::clone(&self.clients))
     }
 
     fn register(client: Memory, clients: Arc<Mutex<Vec<Core>>>) -> Self {
@@ -82,9 +101,14 @@ impl TestLock {
     }
 
     /// Sets whether the store responds. While it does not, the requests of all its clients fail with
-    /// [`Error::Unavailable`](crate::Error::Unavailable), and held locks expire after their TTL.
+    /// [`Error::Unavailable`], and held locks expire after their TTL.
     pub fn set_available(&self, available: bool) {
         self.client.store.unavailable.store(!available, Ordering::Release);
+    }
+
+    /// Like [`set_available`](Self::set_available), for this client and its clones alone.
+    pub fn set_connected(&self, connected: bool) {
+        self.client.store.disconnected.store(!connected, Ordering::Release);
     }
 }
 

@@ -38,6 +38,11 @@ impl TokioTime {
         })
     }
 
+    /// Sets the wall-clock time at which the clocks start.
+    pub(crate) fn starting_at(self, system_origin: SystemTime) -> Self {
+        Self { system_origin, ..self }
+    }
+
     fn elapsed(&self) -> Duration {
         // Backend code runs in the context of the background runtime, whose clock is not paused. A
         // runtime cannot be entered from a thread-local destructor.

@@ -1,98 +1,250 @@
-//! Divides time into the periods of a job. All times are Unix milliseconds.
+//! A cron expression in a time zone.
 
 use std::time::Duration;
 
+use croner::Cron;
+use croner::parser::{CronParser, FixedTimeRule};
+use jiff::tz::{TimeZone, TimeZoneDatabase};
+use jiff::{Timestamp, ZonedDateTime};
+
 use crate::types::{Error, Result};
 
-/// Each period opens this fraction of its length early, for instances whose clock is behind.
-const EARLY_DIVISOR: i128 = 10;
+/// In bytes. Error messages quote the expression and the zone.
+const MAX_LENGTH: usize = 512;
 
-/// A record is plausible if it is at most one period ahead of the local clock, or at most this much.
-const MIN_PLAUSIBLE_LEAD: i128 = 60_000;
+/// The times at which a job is due, for [`on_schedule`](crate::LockExt::on_schedule).
+///
+/// Daylight saving time follows Vixie cron. A job without `*` in its minute and hour runs once in a
+/// repeated hour, and right after a skipped one. Other jobs follow the clock.
+#[derive(Debug, Clone)]
+pub struct Schedule {
+    cron: Cron,
+    zone: TimeZone,
+    /// The normalized expression and zone.
+    text: String,
+    pub(super) max_delay: Option<Duration>,
+}
 
-/// The length of a job's period.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Period(i128);
-
-impl Period {
-    pub(super) fn new(period: Duration) -> Result<Self> {
-        match i128::try_from(period.as_millis()) {
-            Ok(millis) if millis > 0 => Ok(Self(millis)),
-            _ => Err(Error::configuration("the period of a job must be at least 1 ms")),
-        }
-    }
-
-    /// Whether `now` is in a later period than `last_success`.
+impl Schedule {
+    /// Parses a Vixie cron `expression`, such as `0 2 * * MON-FRI` or `@daily`, in an IANA time
+    /// `zone`, such as `Europe/Berlin` or `UTC`. A zone that the host lacks is read from a built-in copy.
     ///
-    /// The periods are counted from `origin`, the job's first attempt, so late runs do not shift them.
-    /// Counting from the Unix epoch would put a boundary at midnight, where most jobs start and a
-    /// small clock error would repeat or skip a run.
-    pub(super) fn is_due(self, origin: u64, last_success: u64, now: u64) -> bool {
-        let number = |time: u64| {
-            (i128::from(time) - i128::from(origin) + self.0 / EARLY_DIVISOR).div_euclid(self.0)
+    /// # Errors
+    /// [`Error::Configuration`] if either is invalid, or if the schedule never fires.
+    pub fn new(expression: &str, zone: &str) -> Result<Self> {
+        if expression.len().max(zone.len()) > MAX_LENGTH {
+            return Err(Error::configuration(format!(
+                "a schedule and its time zone may each have at most {MAX_LENGTH} bytes"
+            )));
+        }
+        let invalid = |cause: &str| {
+            let (expression, cause) =
+                (expression.escape_debug(), cause.replace(char::is_control, "?"));
+            Error::configuration(format!("invalid schedule `{expression}`: {cause}"))
         };
-        number(now) > number(last_success)
+        let fields: Vec<String> = expression.split_whitespace().map(str::to_uppercase).collect();
+        let cron = parse(&fields).map_err(|cause| invalid(&cause))?;
+        let text = format!("{} {}", fields.join(" "), zone.to_uppercase());
+        let schedule = Self { cron, zone: find_zone(zone)?, text, max_delay: None };
+        // Any recent time will do, because an expression has no year.
+        schedule.next_after(1_700_000_000_000).map_err(|_| invalid("it never fires"))?;
+        Ok(schedule)
     }
 
-    /// Whether `last_success` is so far ahead of `now` that one of the clocks must be wrong.
-    pub(super) fn is_implausible(self, last_success: u64, now: u64) -> bool {
-        i128::from(last_success) - i128::from(now) > self.0.max(MIN_PLAUSIBLE_LEAD)
+    /// Skips an occurrence that is older than `max_delay`. By default, the latest occurrence is made
+    /// up however old it is.
+    #[must_use]
+    pub fn max_delay(mut self, max_delay: Duration) -> Self {
+        self.max_delay = Some(max_delay);
+        self
     }
+
+    /// **Frozen**, because it is part of a stored name: the 64-bit FNV-1a hash of `text`.
+    pub(super) fn id(&self) -> u64 {
+        let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+        self.text.bytes().fold(0xcbf2_9ce4_8422_2325, step)
+    }
+
+    /// The latest occurrence at or before `time`. Both are Unix milliseconds.
+    pub(super) fn latest(&self, time: u64) -> Result<u64> {
+        self.search(time, false)
+    }
+
+    pub(super) fn next_after(&self, time: u64) -> Result<u64> {
+        self.search(time, true)
+    }
+
+    fn search(&self, time: u64, forward: bool) -> Result<u64> {
+        let find = || {
+            let start = Timestamp::from_second(i64::try_from(time / 1000).ok()?).ok()?;
+            let start = ZonedDateTime::new(start, self.zone.clone());
+            let found = match forward {
+                true => self.cron.find_next_occurrence(&start, false),
+                false => self.cron.find_previous_occurrence(&start, true),
+            };
+            u64::try_from(found.ok()?.timestamp().as_millisecond()).ok()
+        };
+        find().ok_or_else(|| {
+            Error::configuration(format!(
+                "the schedule `{}` has no occurrence near the current time; check this machine's clock",
+                self.text
+            ))
+        })
+    }
+}
+
+fn parse(fields: &[String]) -> Result<Cron, String> {
+    let parser = match fields {
+        [name] if name.starts_with('@') => CronParser::builder(),
+        [minute, hour, day, _, weekday] => {
+            if day.contains(['L', 'W', '?']) || weekday.contains(['L', '#', '?', '+']) {
+                return Err("`L`, `W`, `#`, `?` and `+` are not part of Vixie cron".to_owned());
+            }
+            // By default, croner repeats or drops the times of a list or range when the clocks change,
+            // and treats a day such as `*/2` as an alternative to the day of the week.
+            let is_fixed = !minute.contains('*') && !hour.contains('*');
+            CronParser::builder()
+                .fixed_time_rule(if is_fixed {
+                    FixedTimeRule::All
+                } else {
+                    FixedTimeRule::NoWildcard
+                })
+                .dom_and_dow(day.starts_with('*') || weekday.starts_with('*'))
+        }
+        _ => {
+            return Err(format!(
+                "expected 5 fields (minute, hour, day, month, day of the week), but found {}",
+                fields.len()
+            ));
+        }
+    };
+    parser.build().parse(&fields.join(" ")).map_err(|error| error.to_string())
+}
+
+fn find_zone(name: &str) -> Result<TimeZone> {
+    let zone = jiff::tz::db().get(name).or_else(|_| TimeZoneDatabase::bundled().get(name));
+    // `localtime` is the host's zone, which differs between hosts.
+    zone.ok()
+        .filter(|zone| !zone.is_unknown() && !name.eq_ignore_ascii_case("localtime"))
+        .ok_or_else(|| {
+            Error::configuration(format!(
+                "unknown time zone `{}`; use an IANA name, such as `Europe/Berlin` or `UTC`",
+                name.escape_debug()
+            ))
+        })
 }
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
 
-    const DAY: u64 = 86_400_000;
-    const ORIGIN: u64 = 20_000 * DAY;
+    const MINUTE: u64 = 60_000;
 
-    /// Returns the calls that run the job. The first call is its first attempt.
-    fn runs(calls: impl IntoIterator<Item = u64>) -> Vec<u64> {
-        let period = Period::new(Duration::from_millis(DAY)).unwrap();
-        let mut runs: Vec<u64> = Vec::new();
-        for now in calls {
-            if runs.last().is_none_or(|last| period.is_due(runs[0], *last, now)) {
-                runs.push(now);
+    fn millis(time: &str) -> u64 {
+        time.parse::<Timestamp>().unwrap().as_millisecond() as u64
+    }
+
+    /// Follows the local clock minute by minute, as a cron daemon does.
+    fn tick(
+        zone: &TimeZone,
+        is_fixed: bool,
+        matches: fn(u64, u64) -> bool,
+        from: u64,
+        to: u64,
+    ) -> Vec<u64> {
+        let local = |time: u64| {
+            let offset = zone.to_offset(Timestamp::from_millisecond(time as i64).unwrap());
+            (time / MINUTE).wrapping_add_signed(i64::from(offset.seconds() / 60))
+        };
+        let (fires, mut reached) =
+            (|minute: u64| matches(minute / 60 % 24, minute % 60), local(from));
+        let due = |time: &u64| {
+            let (now, previous) = (local(*time), reached);
+            reached = reached.max(now);
+            if is_fixed { (previous + 1..=now).any(fires) } else { fires(now) }
+        };
+        (from + MINUTE..to).step_by(MINUTE as usize).filter(due).collect()
+    }
+
+    #[test]
+    fn clock_changes_follow_vixie_cron() {
+        type Matches = fn(u64, u64) -> bool;
+        let expressions: [(&str, Matches); 8] = [
+            ("30 2 * * *", |h, m| h == 2 && m == 30),
+            ("0 0 * * *", |h, m| h == 0 && m == 0),
+            ("30 23 * * *", |h, m| h == 23 && m == 30),
+            ("15,45 1-3 * * *", |h, m| (1..=3).contains(&h) && m % 30 == 15),
+            ("0 0-23/2 * * *", |h, m| h % 2 == 0 && m == 0),
+            ("10 * * * *", |_, m| m == 10),
+            ("*/20 2 * * *", |h, m| h == 2 && m % 20 == 0),
+            ("5 */2 * * *", |h, m| h % 2 == 0 && m == 5),
+        ];
+        let changes = [
+            ("Europe/Berlin", ["2024-03-31", "2024-10-27"]),
+            ("America/New_York", ["2024-03-10", "2024-11-03"]),
+            ("America/Santiago", ["2024-04-07", "2024-09-08"]),
+            ("Australia/Lord_Howe", ["2024-04-06", "2024-10-05"]),
+        ];
+        for (expression, matches) in expressions {
+            let is_fixed = !expression.split(' ').take(2).any(|field| field.contains('*'));
+            for (zone, day) in changes.iter().flat_map(|(zone, days)| days.map(|day| (zone, day))) {
+                let (schedule, day) =
+                    (Schedule::new(expression, zone).unwrap(), millis(&format!("{day}T00:00Z")));
+                let expected = tick(
+                    &schedule.zone,
+                    is_fixed,
+                    matches,
+                    day - 2880 * MINUTE,
+                    day + 4320 * MINUTE,
+                );
+                for pair in expected.windows(2) {
+                    for time in
+                        (pair[0]..pair[1]).step_by(10 * MINUTE as usize).chain([pair[1] - 1])
+                    {
+                        let found =
+                            [schedule.latest(time).unwrap(), schedule.next_after(time).unwrap()];
+                        assert_eq!(found, pair, "{expression} in {zone} at {time}");
+                    }
+                }
             }
         }
-        runs
     }
 
-    proptest! {
-        #[test]
-        fn skewed_instances_run_the_job_once_a_day(
-            phase in 0..DAY,
-            days in prop::collection::vec(prop::collection::vec(0..DAY / 10, 1..4), 1..40),
-        ) {
-            let calls = days.iter().zip(0..).flat_map(|(skews, day)| {
-                skews.iter().map(move |skew| ORIGIN + phase + day * DAY + skew)
-            });
-            let run_days = runs(calls).into_iter().map(|time| (time - ORIGIN - phase) / DAY);
-            prop_assert!(run_days.eq(0..days.len() as u64));
+    #[test]
+    fn days_follow_vixie_cron() {
+        let saturday = millis("2027-01-02T12:00Z");
+        for (expression, day) in
+            [("0 0 15 * mon", 4), ("0 0 */2 * 1", 11), ("0 0 * * 7", 3), ("@weekly", 3)]
+        {
+            let next = Schedule::new(expression, "UTC").unwrap().next_after(saturday).unwrap();
+            assert_eq!(next, millis(&format!("2027-01-{day:02}T00:00Z")), "{expression}");
         }
     }
 
     #[test]
-    fn frequent_calls_do_not_drift() {
-        let step = 7 * 60_000;
-        let runs = runs((ORIGIN..ORIGIN + 999 * DAY).step_by(step));
-        assert_eq!(runs.len(), 1000);
-        assert!(runs[999].abs_diff(ORIGIN + 999 * DAY - DAY / 10) < step as u64);
+    fn errors_name_the_cause() {
+        for (expression, zone, cause) in [
+            ("0 2 * *", "UTC", "found 4"),
+            ("0 0 2 * * *", "UTC", "found 6"),
+            ("0 24 * * *", "UTC", "`0 24 * * *`"),
+            ("0 0 L * *", "UTC", "not part of Vixie cron"),
+            ("0 0 30 2 *", "UTC", "never fires"),
+            ("@reboot", "UTC", "@reboot"),
+            ("0 \u{1b} * é *", "UTC", "invalid schedule"),
+            ("@daily", "Europe/Berlim", "unknown time zone `Europe/Berlim`"),
+            ("@daily", "", "unknown time zone"),
+            ("@daily", "localtime", "unknown time zone"),
+        ] {
+            let error = Schedule::new(expression, zone).unwrap_err().to_string();
+            assert!(error.contains(cause) && !error.contains('\u{1b}'), "{error}");
+        }
     }
 
     #[test]
-    fn a_late_run_does_not_postpone_the_next_and_missed_periods_are_not_made_up() {
-        let calls = [0, DAY * 18 / 10, 2 * DAY, 9 * DAY, 9 * DAY + 1].map(|time| ORIGIN + time);
-        assert_eq!(runs(calls), calls[..4]);
-    }
-
-    #[test]
-    fn extreme_periods_do_not_overflow() {
-        assert!(Period::new(Duration::from_micros(999)).is_err());
-        let longest = Period::new(Duration::MAX).unwrap();
-        assert!(!longest.is_due(1, 1, u64::MAX) && !longest.is_implausible(u64::MAX, 0));
+    fn the_id_is_frozen_and_ignores_case_and_spacing() {
+        assert_eq!(
+            Schedule::new(" 0  2 * * mon", "europe/berlin").unwrap().id(),
+            0x66a7_9d37_a709_49f4
+        );
     }
 }

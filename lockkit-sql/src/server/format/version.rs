@@ -24,7 +24,7 @@ pub(crate) struct VersionStatements {
     /// Sets an unexpired claim to expire exactly `ttl` from now.
     pub(crate) linger: Statement,
     /// Like `renew`, for the claim whose token is `token` or `from`. Also stores `token` and
-    /// `label`, and returns the version.
+    /// `label`, and returns the version. Replacing `from` may shorten the lease.
     pub(crate) resume: Statement,
     pub(crate) release: Statement,
     /// Releases the current claim if the version is unchanged, and `token` is its token or empty.
@@ -103,8 +103,9 @@ impl VersionStatements {
             linger: new("UPDATE {t} SET ends = {now} + {ttl} \
                          WHERE {guard} = 1 AND name = {key} AND token = {token} AND ends > {now}"),
             resume: new(&format!(
-                "UPDATE {{t}} SET version = {capture}(version), token = {{token}}, \
-                 label = {{label}}, ends = greatest(ends + 1, {{now}} + {{ttl}}) \
+                "UPDATE {{t}} SET version = {capture}(version), \
+                 ends = greatest(CASE token WHEN {{token}} THEN ends + 1 ELSE 0 END, {{now}} + {{ttl}}), \
+                 token = {{token}}, label = {{label}} \
                  WHERE {{guard}} = 1 AND name = {{key}} AND token IN ({{token}}, {{from}}) \
                  AND ends > {{now}}{returning}"
             )),

@@ -102,7 +102,8 @@ impl TableStatements {
             renew: extend("max(expires, ?5)", ""),
             recover: extend("max(expires, ?5)", " RETURNING id"),
             linger: extend("?5", ""),
-            resume: one("UPDATE \"{t}\" SET token = ?2, label = ?6, expires = max(expires, ?5) \
+            resume: one("UPDATE \"{t}\" SET token = ?2, label = ?6, \
+                 expires = iif(token = ?2, max(expires, ?5), ?5) \
                  WHERE key = ?1 AND token IN (?2, ?7) AND mode = ?8 AND boot = ?3 \
                  AND expires > ?4 RETURNING id"),
             release: one("DELETE FROM \"{t}\" WHERE key = ?1 AND token = ?2"),

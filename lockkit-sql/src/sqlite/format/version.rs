@@ -54,7 +54,8 @@ impl VersionStatements {
                         WHERE key = ?1 AND token = ?2 AND boot = ?3 AND expires > ?4"),
             linger: new("UPDATE \"{t}\" SET expires = ?5 \
                          WHERE key = ?1 AND token = ?2 AND boot = ?3 AND expires > ?4"),
-            resume: new("UPDATE \"{t}\" SET token = ?2, label = ?6, expires = max(expires, ?5) \
+            resume: new("UPDATE \"{t}\" SET token = ?2, label = ?6, \
+                 expires = iif(token = ?2, max(expires, ?5), ?5) \
                          WHERE key = ?1 AND token IN (?2, ?7) AND ?8 = 0 AND boot = ?3 \
                          AND expires > ?4 RETURNING version"),
             release: new("UPDATE \"{t}\" SET token = x'', expires = 0 \

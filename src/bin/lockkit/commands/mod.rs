@@ -10,6 +10,7 @@ pub(crate) mod migrate;
 mod parsers;
 pub(crate) mod release;
 pub(crate) mod run;
+mod schedule;
 pub(crate) mod watch;
 
 /// The exit codes in the help of `forget`, `inspect`, `list`, `release` and `watch`.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use humantime::{format_duration, format_rfc3339_millis};
+use humantime::{format_duration, format_rfc3339_millis, format_rfc3339_seconds};
 
 /// The last millisecond of the year 9999, after which RFC 3339 has no representation.
 const LATEST: Duration = Duration::from_millis(253_402_300_799_999);
@@ -12,6 +12,11 @@ const LATEST: Duration = Duration::from_millis(253_402_300_799_999);
 pub(crate) fn timestamp(time: SystemTime) -> String {
     let time = time.clamp(SystemTime::UNIX_EPOCH, SystemTime::UNIX_EPOCH + LATEST);
     format_rfc3339_millis(time).to_string()
+}
+
+/// Formats an occurrence of a schedule, which is a whole second.
+pub(crate) fn occurrence(time: SystemTime) -> String {
+    format_rfc3339_seconds(time).to_string()
 }
 
 /// Formats `time`, followed by its distance from the current time.

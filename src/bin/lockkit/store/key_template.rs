@@ -9,7 +9,7 @@ use crate::output::exit::Exit;
 #[derive(Debug)]
 pub(crate) struct TemplateContext<'a> {
     pub(crate) command: &'a Path,
-    /// `None` for `--once-per`, whose key must not depend on the time.
+    /// `None` for a job, whose key must not depend on the time.
     pub(crate) now: Option<SystemTime>,
 }
 
@@ -48,8 +48,8 @@ fn value(name: &str, context: &TemplateContext<'_>) -> Result<String, String> {
             Ok(humantime::format_rfc3339_seconds(now).to_string().chars().take(length).collect())
         }
         None => Err(format!(
-            "cannot use `{{{name}}}` with --once-per: each new key would leave a job record \
-             behind; remove it, because --once-per already separates the periods"
+            "cannot use `{{{name}}}` with --once-per or --schedule: each new key would leave a job record \
+             behind; remove it, because the record already separates the runs"
         )),
     };
     match name {

@@ -32,7 +32,8 @@ pub(crate) struct Templates {
     pub(crate) linger: String,
     /// Like `renew`, for the claim of this mode whose token is `token` or else `from`. Also stores
     /// `token` and `label` in its record, and returns its fencing token. `from` comes from a ticket,
-    /// so it must match only at the start of a record and never inside a label.
+    /// so it must match only at the start of a record and never inside a label. Replacing it may shorten
+    /// the lease.
     pub(crate) resume: String,
     /// Removes a claim's record.
     pub(crate) release: String,

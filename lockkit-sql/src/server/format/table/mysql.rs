@@ -67,7 +67,7 @@ fn resume(ends: &str) -> String {
         "UPDATE `{{t}}` SET ends = {ends}, \
          fence = GREATEST(fence, LAST_INSERT_ID(CAST(SUBSTRING(claims, {start} + 67, 19) AS SIGNED))), \
          claims = CONCAT(LEFT(claims, {start} - 1), {{token}}, ' ', \
-         GREATEST({end}, LPAD({NOW} + {{ttl}}, 16, '0')), SUBSTRING(claims, {start} + 49, 38), \
+         LPAD({NOW} + {{ttl}}, 16, '0'), SUBSTRING(claims, {start} + 49, 38), \
          {{label}}, SUBSTRING(claims, LOCATE(';', claims, {start}))) \
          WHERE {WRITABLE} AND name = {{key}} AND mode = {{mode}} AND ends > {NOW} \
          AND {start} > 0 AND {end} > LPAD({NOW}, 16, '0')"
@@ -106,7 +106,7 @@ pub(crate) fn templates() -> Templates {
         ),
         renew: update_expiry(&format!("GREATEST({old_end}, {new_end})"), &later),
         linger: update_expiry(&new_end, &format!("IF(mode = 0, {NOW} + {{ttl}}, {later})")),
-        resume: resume(&later),
+        resume: resume(&format!("IF(mode = 0 AND NOT {has_record}, {NOW} + {{ttl}}, {later})")),
         release: format!(
             "UPDATE `{{t}}` SET ends = IF({OTHERS} = '', 0, ends), claims = {OTHERS}, \
              closed = IF(closer = {{token}}, 0, closed) WHERE {WRITABLE} AND name = {{key}} AND {has_record}"

@@ -57,9 +57,10 @@ fn resume() -> String {
                  strpos(';' || t.claims, ';' || {from} || ' '))";
     let end = format!("substr(t.claims, {start} + 33, 16)");
     format!(
-        r#"UPDATE "{{t}}" AS t SET ends = greatest(t.ends, n.now + {{ttl}}),
+        r#"UPDATE "{{t}}" AS t SET
+  ends = CASE t.mode WHEN 0 THEN n.now + {{ttl}} ELSE greatest(t.ends, n.now + {{ttl}}) END,
   claims = overlay(t.claims PLACING {{token}} || ' '
-    || greatest({end}, lpad((n.now + {{ttl}})::text, 16, '0'))
+    || lpad((n.now + {{ttl}})::text, 16, '0')
     || substr(t.claims, {start} + 49, 38) || {{label}} || ';'
     FROM {start} FOR strpos(substr(t.claims, {start}), ';'))
 FROM {CLOCK} WHERE t.name = {{key}} AND t.mode = {{mode}} AND t.ends > n.now

@@ -18,4 +18,4 @@ DELETE FROM "lockkit_claims" WHERE id = -1;
 SELECT 1 FROM "lockkit_claims" WHERE key = x'' AND boot = ?1;
 INSERT INTO "lockkit_claims" (id, key, token, mode, boot, since, expires) SELECT max(?3, 67108864 + coalesce((SELECT seq FROM sqlite_sequence WHERE name = 'lockkit_claims'), 0)), x'', x'', -3, ?1, ?2, 9223372036854775807 WHERE NOT EXISTS (SELECT 1 FROM "lockkit_claims" WHERE key = x'' AND boot = ?1);
 SELECT max(coalesce((SELECT seq FROM sqlite_sequence WHERE name = 'lockkit_claims'), 0), coalesce((SELECT max(id) FROM "lockkit_claims"), 0));
-UPDATE "lockkit_claims" SET token = ?2, label = ?6, expires = max(expires, ?5) WHERE key = ?1 AND token IN (?2, ?7) AND mode = ?8 AND boot = ?3 AND expires > ?4 RETURNING id;
+UPDATE "lockkit_claims" SET token = ?2, label = ?6, expires = iif(token = ?2, max(expires, ?5), ?5) WHERE key = ?1 AND token IN (?2, ?7) AND mode = ?8 AND boot = ?3 AND expires > ?4 RETURNING id;

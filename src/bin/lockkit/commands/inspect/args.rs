@@ -3,6 +3,7 @@
 use clap::Args;
 
 use crate::commands::COMMON_EXIT_CODES;
+use crate::commands::schedule::ScheduleArgs;
 use crate::store::args::StoreArgs;
 
 const JSON_HELP: &str = "\
@@ -21,8 +22,11 @@ With --json, prints one object on one line. Unavailable values are null.
     holders         the number of holders (several in shared and permit mode)
     waiting         the number of waiters, if the lock service keeps a queue
   store         the URL of the lock service, without credentials and tuning
-  last_success  the start of the last successful run of the job with this key
-  last_success_error  the cause, if the job's record cannot be read";
+  last_success  the start of the last successful run of the job with this key,
+                or its occurrence if it ran on a schedule
+  last_success_error  the cause, if the job's record cannot be read
+  scheduled_at, next_due  with --schedule: the latest and the next occurrence
+  overdue       with --schedule: whether the latest occurrence has yet to succeed";
 
 /// Show the holder of a key, when its lease expires, and the last success of its job.
 ///
@@ -36,6 +40,9 @@ With --json, prints one object on one line. Unavailable values are null.
 pub(crate) struct InspectArgs {
     #[command(flatten)]
     pub(crate) store: StoreArgs,
+
+    #[command(flatten)]
+    pub(crate) calendar: ScheduleArgs,
 
     /// Print JSON.
     #[arg(long)]

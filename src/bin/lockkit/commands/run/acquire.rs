@@ -2,7 +2,7 @@
 //! queue entry in the store.
 
 use std::convert::Infallible;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use lockkit::{Error, Guard, Key, LockExt, Request};
 use lockkit_core::support::JobRun;
@@ -28,15 +28,15 @@ const STATUS_DELAY: Duration = Duration::from_secs(1);
 /// A held lock.
 pub(crate) enum Acquired {
     Lock(Guard),
-    /// With `--once-per`: the job is due.
-    Job(JobRun),
+    /// A job that is due, and its occurrence if it has a schedule.
+    Job(JobRun, Option<SystemTime>),
 }
 
 impl Acquired {
     pub(crate) fn guard(&self) -> &Guard {
         match self {
             Self::Lock(guard) => guard,
-            Self::Job(run) => run.guard(),
+            Self::Job(run, _) => run.guard(),
         }
     }
 }
@@ -95,7 +95,13 @@ async fn acquire_or_begin_job(
     request: Request,
 ) -> Result<Acquired, Exit> {
     if let Some(period) = args.once_per {
-        return job::begin(lock, args, key, request, period).await.map(Acquired::Job);
+        return job::begin(lock, args, key, request, period)
+            .await
+            .map(|run| Acquired::Job(run, None));
+    }
+    if let Some(schedule) = args.schedule()? {
+        let (run, at) = job::begin_occurrence(lock, args, key, request, &schedule).await?;
+        return Ok(Acquired::Job(run, Some(at)));
     }
     let guard = lock.acquire_with(request).await;
     guard.map(Acquired::Lock).map_err(|error| exit_for_acquire_error(args, &error))

@@ -8,9 +8,10 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use clap::{Args, ValueEnum};
-use lockkit::Key;
+use lockkit::{Key, Schedule};
 
 use crate::commands::parsers;
+use crate::commands::schedule::ScheduleArgs;
 use crate::output::exit::{self, Exit};
 use crate::output::stderr;
 use crate::store::args::StoreArgs;
@@ -19,7 +20,7 @@ use crate::store::key_template::{self, TemplateContext};
 const EXIT_CODES: &str = "\
 Exit codes:
   the command's exit code, 128+n if signal n terminated it, or:
-    0  skipped: see --once-per and --on-busy
+    0  skipped: see --schedule, --once-per and --on-busy
    64  usage or configuration error
    69  the lock service is unavailable (connecting is retried for up to 5 s)
    70  internal or operating system error
@@ -28,7 +29,7 @@ Exit codes:
    77  permission denied by the lock service or the file system
   126  the command is not executable
   127  the command was not found
-  128+n  interrupted by signal n before the command started or, with --once-per,
+  128+n  interrupted by signal n before the command started or, for a job,
          before a success was recorded";
 
 const DETAILS: &str = "\
@@ -56,8 +57,10 @@ The lock:
   `sudo lockkit run`, not `lockkit run ... sudo`.
 
 Scheduled jobs:
-  lockkit run --once-per 1d --max-hold 2h nightly:report -- ./report.sh
-  runs the job on one machine, and after a success not until the next period. It
+  lockkit run --schedule '0 2 * * *' --tz UTC nightly:report -- ./report.sh
+  runs the latest occurrence on one machine, unless it has succeeded. The command
+  gets its time as LOCKKIT_SCHEDULED_AT. A new schedule skips an occurrence that
+  is more than 5 minutes old. Flags apply as they do with --once-per. A job
   succeeds if it exits with 0 while the lock is held, unless lockkit forwarded
   SIGHUP, SIGINT, SIGQUIT or SIGTERM to it. Otherwise the next attempt runs it.
   If the success cannot be recorded, lockkit exits with an error.
@@ -96,7 +99,16 @@ pub(crate) struct RunArgs {
     /// fail, a job that is running elsewhere gives the conflict exit code.
     #[arg(long, value_name = "DURATION", value_parser = parsers::nonzero_duration)]
     #[arg(conflicts_with_all = ["min_hold", "release_on_failure", "shared", "permits"])]
+    #[arg(conflicts_with = "schedule")]
     pub(crate) once_per: Option<Duration>,
+
+    #[command(flatten)]
+    pub(crate) calendar: ScheduleArgs,
+
+    /// Skip an occurrence of --schedule that is older than this [default: no limit].
+    #[arg(long, value_name = "DURATION", requires = "schedule")]
+    #[arg(value_parser = parsers::nonzero_duration, conflicts_with = "once_per")]
+    pub(crate) max_delay: Option<Duration>,
 
     /// The time after which a crashed holder's lock expires [default: 30s, or the URL's `ttl`].
     ///
@@ -128,11 +140,12 @@ pub(crate) struct RunArgs {
     pub(crate) heartbeat: Option<Duration>,
 
     /// Acquire a shared (read) lock, which other --shared holders can hold at the same time.
-    #[arg(long, short, conflicts_with = "permits")]
+    #[arg(long, short, conflicts_with_all = ["permits", "schedule"])]
     pub(crate) shared: bool,
 
     /// Acquire one of N semaphore permits. All users of the key must specify the same N.
     #[arg(long, value_name = "N", value_parser = parsers::positive_integer)]
+    #[arg(conflicts_with = "schedule")]
     pub(crate) permits: Option<NonZeroU32>,
 
     /// Keep the lock for at least this long, even if the command exits earlier [default: 0s].
@@ -140,13 +153,14 @@ pub(crate) struct RunArgs {
     /// With --on-busy skip, this keeps a short job from running twice when several machines start
     /// it at about the same time. The lock service keeps the lock after lockkit exits. If the lock
     /// is tied to a session or connection, lockkit keeps running instead. For scheduled jobs,
-    /// prefer --once-per.
+    /// prefer --schedule or --once-per.
     #[arg(long, value_name = "DURATION", value_parser = parsers::duration)]
+    #[arg(conflicts_with = "schedule")]
     pub(crate) min_hold: Option<Duration>,
 
     /// Ignore --min-hold if the command fails, cannot start or is interrupted by a signal, so that
     /// a retry can run at once.
-    #[arg(long, requires = "min_hold")]
+    #[arg(long, requires = "min_hold", conflicts_with = "schedule")]
     pub(crate) release_on_failure: bool,
 
     /// Stop the command after this long, and exit with 76 [default: no limit].
@@ -178,7 +192,7 @@ pub(crate) struct RunArgs {
     ///
     /// Placeholders: {host} is the host name, {date} and {hour} the date and hour in UTC, {command}
     /// the command's file name, {user} the user ID, and {env:NAME} an environment variable. Write
-    /// {{ and }} for literal braces. {date} and {hour} cannot be used with --once-per.
+    /// {{ and }} for literal braces. {date} and {hour} cannot be used for a job.
     #[arg(long = "key", value_name = "TEMPLATE", conflicts_with = "key")]
     pub(crate) template: Option<String>,
 
@@ -197,12 +211,22 @@ impl RunArgs {
         let name = match (&self.template, &self.key) {
             (Some(template), _) => {
                 let command = Path::new(self.command.first().map_or(OsStr::new(""), |arg| arg));
-                let now = self.once_per.is_none().then(SystemTime::now);
+                let now = (!self.is_job()).then(SystemTime::now);
                 key_template::expand(template, &TemplateContext { command, now })?
             }
             (None, name) => name.clone().unwrap_or_default(),
         };
         Key::new(name).map_err(Exit::from)
+    }
+
+    /// Whether a success is recorded.
+    pub(crate) fn is_job(&self) -> bool {
+        self.once_per.is_some() || self.calendar.schedule.is_some()
+    }
+
+    pub(crate) fn schedule(&self) -> Result<Option<Schedule>, Exit> {
+        let max_delay = self.max_delay.unwrap_or(Duration::MAX);
+        Ok(self.calendar.parse()?.map(|schedule| schedule.max_delay(max_delay)))
     }
 
     /// The wait timeout, or `None` if no flag sets one.
@@ -321,6 +345,12 @@ mod tests {
             "run --once-per 1h --release-on-failure k -- cmd",
             "run --once-per 1h --shared k -- cmd",
             "run --once-per 1h --permits 2 k -- cmd",
+            "run --schedule @daily k -- cmd",
+            "run --tz UTC k -- cmd",
+            "run --max-delay 1h k -- cmd",
+            "run --schedule @daily --tz UTC --once-per 1d k -- cmd",
+            "run --schedule @daily --tz UTC --min-hold 1m k -- cmd",
+            "run --schedule @daily --tz UTC --shared k -- cmd",
             "run --release-on-failure k -- cmd",
             "run --max-hold 0s k -- cmd",
             "run --ttl 0s k -- cmd",

@@ -1,8 +1,8 @@
-//! `--once-per`: decides whether the job is due, and records its success.
+//! `--schedule` and `--once-per`: decides whether the job is due, and records its success.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use lockkit::{Error, JobOutcome, Key, Request};
+use lockkit::{Error, JobOutcome, Key, Request, Schedule, ScheduleOutcome};
 use lockkit_core::support::JobRun;
 use tokio::time::sleep;
 
@@ -30,13 +30,41 @@ pub(super) async fn begin(
             "the job `{key}` is already done; its last success started at {}",
             time::with_age(last_success)
         ))),
-        JobOutcome::RunningElsewhere => {
-            let reason = format!("the job `{key}` is running elsewhere");
-            Err(match args.fails_if_busy() {
-                true => Exit::new(args.conflict_exit_code, reason),
-                false => args.skipped(reason),
-            })
+        JobOutcome::RunningElsewhere => Err(running_elsewhere(args, key)),
+    }
+}
+
+/// Like [`begin`], and also returns the time of the occurrence.
+pub(super) async fn begin_occurrence(
+    lock: &LockClient,
+    args: &RunArgs,
+    key: &Key,
+    request: Request,
+    schedule: &Schedule,
+) -> Result<(JobRun, SystemTime), Exit> {
+    let occurrence = JobRun::begin_occurrence(&**lock, request, schedule).await?;
+    let [at, next] = [occurrence.scheduled_at, occurrence.next_due].map(time::occurrence);
+    let reason = |why: &str, detail: &str| {
+        format!("{why}: the run of `{key}` at {at} {detail}; it is next due at {next}")
+    };
+    // These two are always printed, because no machine runs the occurrence.
+    let not_run = |reason: String| Exit::new(0, format!("skipped: {reason}"));
+    Err(match occurrence.outcome {
+        ScheduleOutcome::Ran(run) => return Ok((run, occurrence.scheduled_at)),
+        ScheduleOutcome::AlreadyDone => args.skipped(reason("already done", "has succeeded")),
+        ScheduleOutcome::FirstSeen => {
+            not_run(reason("first seen", "precedes the first use of this schedule"))
         }
+        ScheduleOutcome::TooLate => not_run(reason("too late", "is older than --max-delay")),
+        _ => running_elsewhere(args, key),
+    })
+}
+
+fn running_elsewhere(args: &RunArgs, key: &Key) -> Exit {
+    let reason = format!("the job `{key}` is running elsewhere");
+    match args.fails_if_busy() {
+        true => Exit::new(args.conflict_exit_code, reason),
+        false => args.skipped(reason),
     }
 }
 

@@ -10,14 +10,14 @@ mod request;
 use std::time::Duration;
 
 use humantime::format_duration;
-use lockkit::{Guard, LockExt};
+use lockkit::LockExt;
 use rustix::process::Signal;
 
 use self::acquire::Acquired;
 use self::args::RunArgs;
 use self::outcome::{Ending, Outcome};
 use crate::output::exit::Exit;
-use crate::output::warnings;
+use crate::output::{time, warnings};
 use crate::process::child::{self, Child};
 use crate::process::exec_shim;
 use crate::process::orphans::OrphanReaper;
@@ -46,12 +46,13 @@ pub(crate) async fn run(args: RunArgs) -> Result<Exit, Exit> {
     let acquired = acquire::acquire(&lock, &args, &key, request, &mut signals).await?;
     let guard = acquired.guard();
     let timing = timing.fit_to_lease(guard.remaining());
-    let ending = run_command(guard, &lock, &args, timing, &reaper, &mut signals).await?;
+    let ending = run_command(&acquired, &lock, &args, timing, &reaper, &mut signals).await?;
     Ok(finish(&acquired, &lock, &args, &ending, &mut signals).await)
 }
 
 /// Checks what can be checked without connecting.
 fn validate(args: &RunArgs) -> Result<(), Exit> {
+    args.schedule()?;
     if let Some(ttl) = args.ttl {
         ShutdownTiming::new(ttl, args.grace)?;
     }
@@ -68,22 +69,23 @@ fn validate(args: &RunArgs) -> Result<(), Exit> {
     Ok(())
 }
 
-/// Runs the command while `guard` is held.
+/// Runs the command while the lock is held.
 async fn run_command(
-    guard: &Guard,
+    acquired: &Acquired,
     lock: &LockClient,
     args: &RunArgs,
     timing: ShutdownTiming,
     reaper: &OrphanReaper,
     signals: &mut Signals,
 ) -> Result<Ending, Exit> {
+    let guard = acquired.guard();
     signals.add(Signal::TSTP)?;
     let sigchld = signals::listen(Signal::CHILD)?;
     let mut supervisor = Supervisor::start();
     if let Some(supervisor) = &supervisor {
         reaper.exclude(supervisor.pid());
     }
-    let mut child = match Child::start(&args.command, &environment(guard, lock), sigchld) {
+    let mut child = match Child::start(&args.command, &environment(acquired, lock), sigchld) {
         Ok(child) => child,
         Err(error) => return Ok(Ending::NotStarted(error)),
     };
@@ -108,8 +110,14 @@ async fn run_command(
     Ok(Ending::Ran(cause, status))
 }
 
-fn environment(guard: &Guard, lock: &LockClient) -> [(&'static str, Option<String>); 3] {
+fn environment(acquired: &Acquired, lock: &LockClient) -> [(&'static str, Option<String>); 4] {
+    let guard = acquired.guard();
+    let scheduled_at = match acquired {
+        Acquired::Job(_, occurrence) => occurrence.map(time::occurrence),
+        Acquired::Lock(_) => None,
+    };
     [
+        ("LOCKKIT_SCHEDULED_AT", scheduled_at),
         ("LOCKKIT_KEY", Some(guard.key().as_str().to_owned())),
         ("LOCKKIT_FENCE", guard.fence().map(|fence| fence.to_string())),
         ("LOCKKIT_BACKEND", Some(lock.core().capabilities().name.to_owned())),
@@ -125,7 +133,7 @@ async fn finish(
     signals: &mut Signals,
 ) -> Exit {
     let (guard, mut exit) = (acquired.guard(), ending.exit(args));
-    if let Acquired::Job(run) = acquired
+    if let Acquired::Job(run, _) = acquired
         && ending.is_success()
     {
         match job::record_success(lock, run, signals).await {

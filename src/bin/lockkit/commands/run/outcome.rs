@@ -48,7 +48,7 @@ impl Ending {
                 Exit::new(exit::LOST, format!("--max-hold {limit} was reached; {description}"))
             }
             // A scheduler retries the job only after a non-zero exit code.
-            ExitCause::Interrupted(signal) if code == 0 && args.once_per.is_some() => {
+            ExitCause::Interrupted(signal) if code == 0 && args.is_job() => {
                 Exit::signal(signal, "running the job, so no success was recorded")
             }
             ExitCause::Interrupted(_) | ExitCause::Finished => Exit::silent(code),

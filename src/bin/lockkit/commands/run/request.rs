@@ -37,7 +37,7 @@ pub(super) fn build(lock: &LockClient, args: &RunArgs, key: &Key, url: &str) -> 
 
 /// How long to wait for the key, or `None` for no limit.
 fn timeout(lock: &LockClient, args: &RunArgs, url: &str) -> Option<Duration> {
-    let job_default = args.once_per.is_some() && args.on_busy != Some(OnBusy::Wait);
+    let job_default = args.is_job() && args.on_busy != Some(OnBusy::Wait);
     let from_url = match lock.core().settings().wait {
         Wait::Within(timeout) if url_sets_timeout(url) => Some(timeout),
         _ => None,

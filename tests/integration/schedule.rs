@@ -1,0 +1,139 @@
+//! `on_schedule`, in simulated time.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
+
+use lockkit::ScheduleOutcome::{AlreadyDone, FirstSeen, Ran, TooLate};
+use lockkit::testing::TestLock;
+use lockkit::{
+    DistributedLock, Error, JobOutcome, Key, LockExt, Request, Schedule, ScheduleOutcome,
+};
+use tokio::time::{Instant, sleep};
+
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn at(time: &str) -> SystemTime {
+    humantime::parse_rfc3339(&format!("2027-{time}Z")).unwrap()
+}
+
+fn utc(expression: &str) -> Schedule {
+    Schedule::new(expression, "UTC").unwrap()
+}
+
+async fn call(lock: &TestLock, schedule: &Schedule) -> ScheduleOutcome<SystemTime> {
+    let job = |_, at| async move { Ok::<_, Error>(at) };
+    lock.on_schedule("job", schedule, job).await.unwrap().outcome
+}
+
+#[tokio::test(start_paused = true)]
+async fn deploying_or_editing_starts_no_run() {
+    let lock = TestLock::starting_at(at("01-04T15:00:00")).unwrap();
+    let (night, morning) = (utc("0 2 * * *"), utc("0 9 * * *").max_delay(2 * HOUR));
+    assert_eq!(call(&lock, &night).await, FirstSeen);
+    sleep(24 * HOUR).await;
+    assert_eq!(call(&lock, &morning).await, FirstSeen);
+    assert_eq!(call(&lock, &night).await, Ran(at("01-05T02:00:00")));
+    sleep(19 * HOUR).await;
+    assert_eq!(call(&lock, &morning).await, Ran(at("01-06T09:00:00")));
+    assert_eq!(call(&lock, &night).await, AlreadyDone, "a later occurrence has succeeded");
+    sleep(26 * HOUR).await;
+    assert_eq!(call(&lock, &morning).await, TooLate);
+
+    assert!(lock.forget_job(&Key::new("job").unwrap()).await.unwrap());
+    assert_eq!(lock.list_watermarks("").await.unwrap(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_early_call_waits_and_a_failed_first_run_is_retried() {
+    let (lock, schedule) = (TestLock::starting_at(at("01-04T01:59:57")).unwrap(), utc("0 2 * * *"));
+    let start = Instant::now();
+    let fail = |_, _| async { Err::<(), _>(Error::permission("deliberate failure")) };
+    assert!(lock.on_schedule("job", &schedule, fail).await.is_err());
+    assert_eq!(start.elapsed(), Duration::from_secs(3));
+    sleep(20 * HOUR).await;
+    assert_eq!(call(&lock, &schedule).await, Ran(at("01-04T02:00:00")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn once_per_and_a_schedule_do_not_repeat_each_other() {
+    let (lock, schedule) = (TestLock::starting_at(at("01-04T01:59:40")).unwrap(), utc("0 2 * * *"));
+    let once_per = || lock.once_per("job", 24 * HOUR, |_| async { Ok::<_, Error>(()) });
+    assert_eq!(once_per().await.unwrap(), JobOutcome::Ran(()));
+    sleep(MINUTE).await;
+    assert_eq!(call(&lock, &schedule).await, AlreadyDone);
+    sleep(24 * HOUR).await;
+    assert_eq!(call(&lock, &schedule).await, Ran(at("01-05T02:00:00")));
+    let last_success = at("01-05T02:00:00");
+    assert_eq!(once_per().await.unwrap(), JobOutcome::AlreadyDone { last_success });
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_does_not_repeat_a_run_that_outlasts_the_next_occurrence() {
+    let (lock, schedule) = (TestLock::starting_at(at("01-04T02:00:00")).unwrap(), utc("* * * * *"));
+    let run = |lock: TestLock| {
+        let schedule = &schedule;
+        async move {
+            let job = |_, _| async {
+                sleep(2 * MINUTE).await;
+                Ok::<_, Error>(())
+            };
+            lock.on_schedule(Request::new("job").wait_forever(), schedule, job).await.unwrap()
+        }
+    };
+    let (first, waiter) =
+        tokio::join!(biased; run(lock.another_client()), run(lock.another_client()));
+    assert_eq!((first.outcome, waiter.outcome), (Ran(()), AlreadyDone));
+    assert_eq!(call(&lock, &schedule).await, Ran(at("01-04T02:02:00")));
+}
+
+/// Hosts with skewed clocks call at random times, with downtime and failures. Each call gets a store
+/// with its own clock, and the records of the previous call.
+#[tokio::test(start_paused = true)]
+async fn each_occurrence_succeeds_once_and_is_due_until_then() {
+    const EXPRESSIONS: [&str; 6] =
+        ["30 2 * * *", "15,45 1-3 * * *", "*/20 * * * *", "0 0 * * 0", "0 2 1 * *", "@hourly"];
+    const ZONES: [&str; 4] = ["UTC", "Europe/Berlin", "America/Santiago", "Australia/Lord_Howe"];
+    for seed in 0..100 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let zone = rng.choice(ZONES).unwrap();
+        // Two schedules, as in a rollout.
+        let schedules =
+            [(); 2].map(|()| Schedule::new(rng.choice(EXPRESSIONS).unwrap(), zone).unwrap());
+        let mut now =
+            at(rng.choice(["03-26T00:00:00", "10-29T00:00:00", "04-01T00:00:00"]).unwrap());
+        let (mut records, mut succeeded, mut first_calls) =
+            (Vec::new(), BTreeSet::new(), [None; 2]);
+        for _ in 0..100 {
+            let longest_gap = rng.choice([60, 3600, 3600, 4 * 86_400]).unwrap();
+            now += Duration::from_secs(rng.u64(..longest_gap));
+            let (clock, index) = (now + Duration::from_secs(rng.u64(..120)), rng.usize(..2));
+            let lock = TestLock::starting_at(clock).unwrap();
+            for (name, value) in records.drain(..) {
+                lock.raise_watermark(&name, value).await.unwrap();
+            }
+            let fails = rng.u8(..3) == 0;
+            let (sender, mut receiver) = tokio::sync::oneshot::channel();
+            let job = move |_, at| async move {
+                sender.send(at).unwrap();
+                if fails { Err(Error::permission("deliberate failure")) } else { Ok(()) }
+            };
+            let result = lock.on_schedule("job", &schedules[index], job).await;
+            let attempted = receiver.try_recv().ok();
+            let occurrence = attempted.unwrap_or_else(|| result.as_ref().unwrap().scheduled_at);
+            let first_call = *first_calls[index].get_or_insert(clock);
+            let is_due =
+                succeeded.last() < Some(&occurrence) && occurrence + 5 * MINUTE >= first_call;
+            assert_eq!(attempted.is_some(), is_due, "seed {seed} at {clock:?}: {result:?}");
+            assert!(occurrence <= clock + Duration::from_secs(10), "seed {seed}");
+            if let Ok(result) = result {
+                assert!(result.next_due > clock, "seed {seed}: {result:?} is not the latest");
+                assert!(result.outcome != Ran(()) || succeeded.insert(occurrence), "seed {seed}");
+            }
+            for name in lock.list_watermarks("").await.unwrap() {
+                let value = lock.watermark(&name).await.unwrap();
+                records.push((name, value));
+            }
+        }
+    }
+}
