@@ -97,9 +97,10 @@ async fn each_occurrence_succeeds_once_and_is_due_until_then() {
     for seed in 0..100 {
         let mut rng = fastrand::Rng::with_seed(seed);
         let zone = rng.choice(ZONES).unwrap();
-        // Two schedules, as in a rollout.
-        let schedules =
-            [(); 2].map(|()| Schedule::new(rng.choice(EXPRESSIONS).unwrap(), zone).unwrap());
+        // Two different schedules, as in a rollout.
+        let mut expressions = EXPRESSIONS;
+        rng.shuffle(&mut expressions);
+        let schedules = [0, 1].map(|index| Schedule::new(expressions[index], zone).unwrap());
         let mut now =
             at(rng.choice(["03-26T00:00:00", "10-29T00:00:00", "04-01T00:00:00"]).unwrap());
         let (mut records, mut succeeded, mut first_calls) =
