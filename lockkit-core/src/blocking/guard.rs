@@ -4,6 +4,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::driver::wait;
+use crate::api::Interrupted;
 use crate::types::{Error, Result};
 
 /// The guard of a held lock, with a blocking `release`. Dropping it releases the lock in the
@@ -51,9 +52,17 @@ impl Guard {
     /// Runs `work`, then releases the lock. Like the async version, fails only if the lock was
     /// lost.
     pub(super) fn work<T>(self, work: impl FnOnce(&Self) -> T) -> Result<T> {
+        Ok(self.work_with_outcome(work)?)
+    }
+
+    /// Like [`work`](Self::work), but the error keeps the output.
+    pub(super) fn work_with_outcome<T>(
+        self,
+        work: impl FnOnce(&Self) -> T,
+    ) -> Result<T, Interrupted<T>> {
         let output = work(&self);
         match self.release() {
-            Err(lost @ Error::Lost(_)) => Err(lost),
+            Err(Error::Lost(lost)) => Err(Interrupted { lost, output: Some(output) }),
             _ => Ok(output),
         }
     }

@@ -36,12 +36,7 @@ impl Lock {
         request: impl Into<Request>,
         work: impl FnOnce(&Guard) -> T,
     ) -> Result<Result<T, Interrupted<T>>> {
-        let guard = self.acquire(request)?;
-        let output = work(&guard);
-        Ok(match guard.release() {
-            Err(Error::Lost(lost)) => Err(Interrupted { lost, output: Some(output) }),
-            _ => Ok(output),
-        })
+        Ok(self.acquire(request)?.work_with_outcome(work))
     }
 
     /// Runs `job` unless the latest occurrence of `schedule` has succeeded. See

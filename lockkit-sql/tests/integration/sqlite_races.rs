@@ -22,7 +22,7 @@ async fn a_row_that_is_deleted_between_the_read_and_the_write_is_not_busy() {
     let mut cleanup = db.raw().await;
     cleanup.execute("BEGIN IMMEDIATE; DELETE FROM lockkit_versions").await.unwrap();
     let mut attempt = tokio::spawn(lock.try_acquire("key"));
-    // SQLite does not show who waits for its write lock.
+    // SQLite does not report which connections are waiting for its write lock.
     assert!(tokio::time::timeout(Duration::from_millis(300), &mut attempt).await.is_err());
     cleanup.execute("COMMIT").await.unwrap();
     assert!(attempt.await.unwrap().unwrap().is_some(), "a free key was reported as busy");

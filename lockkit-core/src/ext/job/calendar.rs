@@ -49,6 +49,7 @@ pub enum ScheduleOutcome<T> {
     TooLate,
 }
 
+#[cfg(feature = "blocking")]
 impl<T> Occurrence<T> {
     /// Replaces the value of `Ran` with the result of `work`.
     pub(crate) fn try_map<U, E>(
