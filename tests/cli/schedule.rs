@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::sandbox::Sandbox;
 
 /// The schedule of a daily job whose latest occurrence was `minutes` ago, and that time.
-fn daily(minutes: u64) -> (String, String) {
+pub(crate) fn daily(minutes: u64) -> (String, String) {
     let time = std::time::SystemTime::now() - std::time::Duration::from_secs(minutes * 60);
     let time = humantime::format_rfc3339_seconds(time).to_string();
     (format!("{} {} * * *", &time[14..16], &time[11..13]), format!("{}:00Z", &time[..16]))

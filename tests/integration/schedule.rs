@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use lockkit::ScheduleOutcome::{AlreadyDone, FirstSeen, Ran, TooLate};
+use lockkit::ScheduleOutcome::{AlreadyDone, FirstSeen, Ran, RunningElsewhere, TooLate};
 use lockkit::testing::TestLock;
 use lockkit::{
     DistributedLock, Error, JobOutcome, Key, LockExt, Request, Schedule, ScheduleOutcome,
@@ -66,6 +66,34 @@ async fn once_per_and_a_schedule_do_not_repeat_each_other() {
     assert_eq!(call(&lock, &schedule).await, Ran(at("01-05T02:00:00")));
     let last_success = at("01-05T02:00:00");
     assert_eq!(once_per().await.unwrap(), JobOutcome::AlreadyDone { last_success });
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_early_run_of_once_per_counts_for_the_occurrence() {
+    let lock = TestLock::starting_at(at("01-04T00:00:01")).unwrap();
+    let ran = lock.once_per("job", 24 * HOUR, |_| async { Ok::<_, Error>(()) }).await;
+    assert_eq!(ran.unwrap(), JobOutcome::Ran(()));
+    sleep(2 * HOUR).await;
+    assert_eq!(call(&lock, &utc("0 2 * * *")).await, AlreadyDone);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_run_of_the_occurrence_counts_as_running_elsewhere() {
+    let lock = TestLock::starting_at(at("01-04T02:00:00")).unwrap();
+    let (other, schedule) = (lock.another_client(), utc("0 2 * * *").max_delay(MINUTE));
+    let manual = other.acquire("job").await.unwrap();
+    let result = lock.on_schedule("job", &schedule, |_, _| async { Ok::<_, Error>(()) }).await;
+    assert!(matches!(result, Err(Error::NotAcquired(_))), "{result:?}");
+    manual.release().await.unwrap();
+
+    let job = |_, _| async {
+        assert_eq!(call(&other, &schedule).await, RunningElsewhere);
+        sleep(HOUR).await;
+        assert_eq!(call(&other, &schedule).await, RunningElsewhere, "it started in time");
+        Err::<(), _>(Error::permission("deliberate failure"))
+    };
+    assert!(matches!(lock.on_schedule("job", &schedule, job).await, Err(Error::Permission(_))));
+    assert_eq!(call(&other, &schedule).await, TooLate);
 }
 
 #[tokio::test(start_paused = true)]

@@ -171,6 +171,8 @@ pub trait LockExt: DistributedLock {
     /// # Errors
     /// Same as [`once_per`](Self::once_per), except that the key is limited to 491 bytes, and that a
     /// record is implausible if it is after the next occurrence and more than five minutes ahead.
+    /// [`Error::NotAcquired`] if the job is due, but something other than a run of this occurrence
+    /// still holds the key five seconds after the request's timeout.
     ///
     /// # Cancel safety
     /// Same as [`once_per`](Self::once_per).

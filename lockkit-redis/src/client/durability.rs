@@ -34,7 +34,9 @@ impl Durability {
     pub(crate) fn warn(&self, core: &Core, server: &Address, awaited: Option<u32>) {
         let Some(risks) = self.0.lock().as_mut().map(std::mem::take) else { return };
         let warn = |cause: &str, remedy: &str| {
-            core.warn(format!("a job may run twice, because {server} {cause}; {remedy}"));
+            core.warn(format!(
+                "a job may run twice or be skipped, because {server} {cause}; {remedy}"
+            ));
         };
         if risks.no_append_only_file {
             warn(

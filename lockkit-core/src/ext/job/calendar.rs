@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::record::{RecordNames, future_record_error, schedules_prefix, to_millis, to_time};
-use super::run::{JobRun, Record};
+use super::run::{JobRun, Record, is_busy, retry};
 use super::schedule::Schedule;
 use crate::api::{DistributedLock, Guard};
 use crate::ext::exclusive_key;
@@ -16,9 +16,13 @@ const EARLY: u64 = 10_000;
 /// A new schedule covers the occurrences from this long before its first call.
 const NEW_SCHEDULE_GRACE: u64 = 5 * 60_000;
 
-/// A success of `once_per` also counts for an occurrence that is less than this much later, because
-/// its clock may have been behind. Occurrences are at least this far apart.
+/// Occurrences are at least this far apart.
 const MINUTE: u64 = 60_000;
+
+/// How long the holder of the key may take to record that it runs the occurrence, and how often a
+/// caller checks for that. Any other holder is a manual run or an earlier occurrence.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+const START_POLL: Duration = Duration::from_millis(100);
 
 /// The result of [`on_schedule`](crate::LockExt::on_schedule).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +45,8 @@ pub enum ScheduleOutcome<T> {
     Ran(T),
     /// This occurrence or a later one has succeeded.
     AlreadyDone,
-    /// Another caller holds the key. Its run may still fail, so call again before the next occurrence.
+    /// Another caller has started the run, and the key is held. The run may still fail, so call
+    /// again before the next occurrence.
     RunningElsewhere,
     /// Skipped: the occurrence was more than five minutes old when the schedule was first used.
     FirstSeen,
@@ -129,21 +134,26 @@ impl JobRun {
                 .sleep_until(scheduler.now() + Duration::from_millis(occurrence - called))
                 .await;
         }
-        let registered = match register(lock, &key, &names, new_origin).await {
+        let started = Key::new(schedules_prefix(&key))?;
+        let register = async || {
+            if lock.watermark(&names.origin).await? == 0 {
+                lock.raise_watermark(&started, 1).await?;
+                lock.raise_watermark(&names.origin, new_origin).await?;
+            }
+            Ok::<_, Error>(())
+        };
+        let registered = match register().await {
             Err(error) if !error.is_retryable() => return Err(error),
             // The acquire retries an unavailable store until its timeout.
             result => result,
         };
         let decide = |mut record: Record| {
-            let (now, newest) = (now(), record.success.max(record.origin));
-            if newest > next && newest > now + NEW_SCHEDULE_GRACE {
-                return Err(future_record_error(&key, newest, now));
-            }
+            let now = now();
             if record.origin == 0 {
                 record.origin = new_origin;
             }
             let delay = Duration::from_millis(now.saturating_sub(occurrence));
-            Ok(match record.settles(occurrence) {
+            Ok(match record.settles(&key, occurrence, next, now)? {
                 Some(outcome) => Err(outcome),
                 None if schedule.max_delay.is_some_and(|max| delay > max) => {
                     Err(ScheduleOutcome::TooLate)
@@ -151,37 +161,71 @@ impl JobRun {
                 None => Ok(Record { success: occurrence, ..record }),
             })
         };
-        let claimed =
-            Self::claim(lock, request, names.clone(), ScheduleOutcome::RunningElsewhere, decide)
-                .await?;
+        let (core, ttl) = (lock.core(), request.ttl.unwrap_or(lock.core().settings().ttl));
+        let has_started = || async {
+            let latest = retry(core, ttl, Error::is_retryable, || lock.watermark(&started)).await?;
+            Ok::<_, Error>(latest >= occurrence)
+        };
+        let (mut request, mut give_up_at) = (request, None);
+        let outcome = loop {
+            let busy = match Self::claim(lock, request.clone(), names.clone(), decide).await {
+                Ok(Ok(run)) => {
+                    let write = || lock.raise_watermark(&started, occurrence);
+                    retry(core, ttl, Error::is_retryable, write).await?;
+                    run.guard().ensure_held()?;
+                    break ScheduleOutcome::Ran(run);
+                }
+                Ok(Err(ScheduleOutcome::TooLate)) if has_started().await? => {
+                    let probe = request.timeout(Duration::ZERO);
+                    break match lock.acquire_with(probe).await {
+                        Err(error) if is_busy(&error) => ScheduleOutcome::RunningElsewhere,
+                        acquired => {
+                            // A failed release is retried in the background.
+                            let _ = acquired?.release().await;
+                            ScheduleOutcome::TooLate
+                        }
+                    };
+                }
+                Ok(Err(skipped)) => break skipped,
+                Err(error) if is_busy(&error) => error,
+                Err(error) => return Err(error),
+            };
+            if has_started().await? {
+                break ScheduleOutcome::RunningElsewhere;
+            }
+            if scheduler.now() >= *give_up_at.get_or_insert(scheduler.now() + START_TIMEOUT) {
+                return Err(busy);
+            }
+            request = request.timeout(START_POLL);
+        };
         if registered.is_err() {
             // Without this, the next occurrence could be skipped as the first of a new schedule.
-            register(lock, &key, &names, new_origin).await?;
+            retry(core, ttl, Error::is_retryable, || register()).await?;
         }
-        let outcome = claimed.map_or_else(|skipped| skipped, ScheduleOutcome::Ran);
         Ok(Occurrence { scheduled_at: to_time(occurrence), outcome, next_due: to_time(next) })
     }
 }
 
-/// Records the first use of a schedule.
-async fn register<L>(lock: &L, key: &Key, names: &RecordNames, origin: u64) -> Result<()>
-where
-    L: DistributedLock + ?Sized,
-{
-    if lock.watermark(&names.origin).await? == 0 {
-        lock.raise_watermark(&Key::new(schedules_prefix(key))?, 1).await?;
-        lock.raise_watermark(&names.origin, origin).await?;
-    }
-    Ok(())
-}
-
 impl Record {
     /// Returns why `occurrence` needs no run, if the record gives a reason.
-    fn settles<T>(self, occurrence: u64) -> Option<ScheduleOutcome<T>> {
-        if self.success.saturating_add(MINUTE) > occurrence {
-            return Some(ScheduleOutcome::AlreadyDone);
+    fn settles<T>(
+        self,
+        key: &Key,
+        occurrence: u64,
+        next: u64,
+        now: u64,
+    ) -> Result<Option<ScheduleOutcome<T>>> {
+        let newest = self.success.max(self.origin);
+        if newest > next && newest > now + NEW_SCHEDULE_GRACE {
+            return Err(future_record_error(key, newest, now));
         }
-        (occurrence < self.origin).then_some(ScheduleOutcome::FirstSeen)
+        // Occurrences are whole minutes. Any other time is from `once_per`, which may run a tenth of
+        // its period early.
+        let early = if self.success.is_multiple_of(MINUTE) { 0 } else { (next - occurrence) / 10 };
+        if self.success.saturating_add(early.max(MINUTE)) > occurrence {
+            return Ok(Some(ScheduleOutcome::AlreadyDone));
+        }
+        Ok((occurrence < self.origin).then_some(ScheduleOutcome::FirstSeen))
     }
 }
 
@@ -189,7 +233,7 @@ impl Record {
 /// still needs a run.
 ///
 /// # Errors
-/// Same as [`DistributedLock::watermark`].
+/// Any error of [`DistributedLock::watermark`], or [`Error::Configuration`] if the record is implausible.
 ///
 /// # Cancel safety
 /// Cancel-safe.
@@ -200,10 +244,12 @@ pub async fn latest_occurrence(
     schedule: &Schedule,
 ) -> Result<Occurrence<()>> {
     let record = Record::read(lock, &RecordNames::for_schedule(key, schedule.id())?).await?;
-    let occurrence = schedule.latest(to_millis(lock.core().scheduler().system_time()))?;
+    let now = to_millis(lock.core().scheduler().system_time());
+    let occurrence = schedule.latest(now)?;
+    let next = schedule.next_after(occurrence)?;
     Ok(Occurrence {
         scheduled_at: to_time(occurrence),
-        outcome: record.settles(occurrence).unwrap_or(ScheduleOutcome::Ran(())),
-        next_due: to_time(schedule.next_after(occurrence)?),
+        outcome: record.settles(key, occurrence, next, now)?.unwrap_or(ScheduleOutcome::Ran(())),
+        next_due: to_time(next),
     })
 }

@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 use self::period::Period;
 use self::record::{RecordNames, future_record_error, to_millis, to_time};
 pub use self::run::JobRun;
-use self::run::Record;
+use self::run::{Record, is_busy};
 use super::exclusive_key;
 use crate::api::{DistributedLock, Guard};
 use crate::types::{Error, Request, Result};
@@ -93,8 +93,9 @@ impl JobRun {
                 false => Err(JobOutcome::AlreadyDone { last_success: to_time(success) }),
             })
         };
-        let claimed =
-            Self::claim(lock, request, names, JobOutcome::RunningElsewhere, decide).await?;
-        Ok(claimed.map_or_else(|skipped| skipped, JobOutcome::Ran))
+        match Self::claim(lock, request, names, decide).await {
+            Err(error) if is_busy(&error) => Ok(JobOutcome::RunningElsewhere),
+            claimed => Ok(claimed?.map_or_else(|skipped| skipped, JobOutcome::Ran)),
+        }
     }
 }

@@ -4,8 +4,8 @@
 //! attempt, and `job:KEY` the start of its last successful run. A delayed write cannot lower them.
 //!
 //! A run on a schedule counts as having started at its occurrence. In place of `job@KEY`, each
-//! schedule has `job+KEY@ID`, the time from which its occurrences count. `job+KEY@` is 1 if there
-//! are any of those, so that other jobs can be deleted without a scan.
+//! schedule has `job+KEY@ID`, the time from which its occurrences count. `job+KEY@` is the
+//! latest occurrence whose run has started, or 1 if none has. Jobs without it have no schedules.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

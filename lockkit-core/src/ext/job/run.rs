@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::record::RecordNames;
-use crate::api::{Core, DistributedLock, Guard, TryAcquire};
+use crate::api::{Core, DistributedLock, Guard};
 use crate::ext::with::ReleaseOnDrop;
 use crate::types::{Error, Request, Result, Wait};
 use crate::util::Backoff;
@@ -37,13 +37,12 @@ impl Record {
 }
 
 impl JobRun {
-    /// Locks the key if the job is due. Otherwise returns the reason to skip it, which is `busy` if
-    /// the key is held. `decide` returns such a reason, or the record that a success will leave.
+    /// Locks the key if the job is due. Otherwise returns the reason to skip it. `decide` returns
+    /// such a reason, or the record that a success will leave.
     pub(super) async fn claim<L: DistributedLock + ?Sized, Skip>(
         lock: &L,
         mut request: Request,
         names: RecordNames,
-        busy: Skip,
         decide: impl Fn(Record) -> Result<Result<Record, Skip>>,
     ) -> Result<Result<Self, Skip>> {
         request.wait.get_or_insert(Wait::Within(Duration::ZERO));
@@ -56,9 +55,7 @@ impl JobRun {
             Ok(Ok(_)) | Err(Error::Unavailable(_)) => {}
             Err(error) => return Err(error),
         }
-        let Some(guard) = TryAcquire::new(lock.acquire_with(request)).await? else {
-            return Ok(Err(busy));
-        };
+        let guard = lock.acquire_with(request).await?;
         let is_transient = |error: &Error| error.is_retryable() && guard.is_held();
         // Only this read is conclusive, because a success is recorded before its lock is released.
         let read = |name| retry(lock.core(), ttl, is_transient, move || lock.watermark(name));
@@ -140,8 +137,13 @@ impl JobRun {
     }
 }
 
+/// Whether an acquire failed because another caller holds the key.
+pub(super) fn is_busy(error: &Error) -> bool {
+    matches!(error, Error::NotAcquired(busy) if busy.last_error.is_none())
+}
+
 /// Repeats a read or write of the record after transient errors, for up to `limit`.
-async fn retry<T, F: Future<Output = Result<T>>>(
+pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
     core: &Core,
     limit: Duration,
     is_transient: impl Fn(&Error) -> bool,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule};
+use jiff::civil::DateTime;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ZonedDateTime};
 
@@ -20,6 +21,8 @@ const MAX_LENGTH: usize = 512;
 pub struct Schedule {
     cron: Cron,
     zone: TimeZone,
+    /// Whether the minute and the hour have no `*`.
+    is_fixed: bool,
     /// The normalized expression and zone.
     text: String,
     pub(super) max_delay: Option<Duration>,
@@ -45,7 +48,13 @@ impl Schedule {
         let fields: Vec<String> = expression.split_whitespace().map(str::to_uppercase).collect();
         let cron = parse(&fields).map_err(|cause| invalid(&cause))?;
         let text = format!("{} {}", fields.join(" "), zone.to_uppercase());
-        let schedule = Self { cron, zone: find_zone(zone)?, text, max_delay: None };
+        let schedule = Self {
+            cron,
+            zone: find_zone(zone)?,
+            is_fixed: is_fixed(&fields),
+            text,
+            max_delay: None,
+        };
         // Any recent time will do, because an expression has no year.
         schedule.next_after(1_700_000_000_000).map_err(|_| invalid("it never fires"))?;
         Ok(schedule)
@@ -77,12 +86,21 @@ impl Schedule {
     fn search(&self, time: u64, forward: bool) -> Result<u64> {
         let find = || {
             let start = Timestamp::from_second(i64::try_from(time / 1000).ok()?).ok()?;
-            let start = ZonedDateTime::new(start, self.zone.clone());
-            let found = match forward {
-                true => self.cron.find_next_occurrence(&start, false),
-                false => self.cron.find_previous_occurrence(&start, true),
+            let step = |start: Timestamp, zone: TimeZone| {
+                let start = ZonedDateTime::new(start, zone);
+                match forward {
+                    true => self.cron.find_next_occurrence(&start, false).ok(),
+                    false => self.cron.find_previous_occurrence(&start, true).ok(),
+                }
             };
-            u64::try_from(found.ok()?.timestamp().as_millisecond()).ok()
+            let found = if self.is_fixed {
+                // Search the local calendar, because croner drops a skipped time if the day changes too.
+                let reached = TimeZone::UTC.to_timestamp(self.reached(start)?).ok()?;
+                self.first_reaches(step(reached, TimeZone::UTC)?.datetime())?
+            } else {
+                step(start, self.zone.clone())?.timestamp()
+            };
+            u64::try_from(found.as_millisecond()).ok()
         };
         find().ok_or_else(|| {
             Error::configuration(format!(
@@ -91,24 +109,40 @@ impl Schedule {
             ))
         })
     }
+
+    /// The latest time that the local clock has shown until `time`.
+    fn reached(&self, time: Timestamp) -> Option<DateTime> {
+        let second = Duration::from_secs(1);
+        let change = self.zone.preceding(time.checked_add(second).ok()?).next();
+        let before_change = change.and_then(|change| change.timestamp().checked_sub(second).ok());
+        [Some(time), before_change].into_iter().flatten().map(|t| self.zone.to_datetime(t)).max()
+    }
+
+    /// When the local clock first shows or skips `time`.
+    fn first_reaches(&self, time: DateTime) -> Option<Timestamp> {
+        let earlier = self.zone.to_ambiguous_timestamp(time).earlier().ok()?;
+        if self.zone.to_datetime(earlier) == time {
+            return Some(earlier);
+        }
+        Some(self.zone.following(earlier).next()?.timestamp())
+    }
+}
+
+fn is_fixed(fields: &[String]) -> bool {
+    // `@hourly` stands for `0 * * * *`.
+    !fields.iter().take(2).any(|field| field.contains('*') || field == "@HOURLY")
 }
 
 fn parse(fields: &[String]) -> Result<Cron, String> {
     let parser = match fields {
         [name] if name.starts_with('@') => CronParser::builder(),
-        [minute, hour, day, _, weekday] => {
+        [_, _, day, _, weekday] => {
             if day.contains(['L', 'W', '?']) || weekday.contains(['L', '#', '?', '+']) {
                 return Err("`L`, `W`, `#`, `?` and `+` are not part of Vixie cron".to_owned());
             }
-            // By default, croner repeats or drops the times of a list or range when the clocks change,
-            // and treats a day such as `*/2` as an alternative to the day of the week.
-            let is_fixed = !minute.contains('*') && !hour.contains('*');
+            // By default, croner treats a day such as `*/2` as an alternative to the day of the week.
             CronParser::builder()
-                .fixed_time_rule(if is_fixed {
-                    FixedTimeRule::All
-                } else {
-                    FixedTimeRule::NoWildcard
-                })
+                .fixed_time_rule(FixedTimeRule::NoWildcard)
                 .dom_and_dow(day.starts_with('*') || weekday.starts_with('*'))
         }
         _ => {
@@ -207,6 +241,17 @@ mod tests {
                     }
                 }
             }
+        }
+    }
+
+    #[test]
+    fn a_skipped_time_belongs_to_its_own_day() {
+        // Nuuk changes from Saturday 23:00 to Sunday 00:00.
+        let change = millis("2025-03-30T01:00Z");
+        for expression in ["30 23 * * 6", "30 23 29 * *", "0 23 * * 1-6"] {
+            let schedule = Schedule::new(expression, "America/Nuuk").unwrap();
+            assert_eq!(schedule.next_after(change - 1).unwrap(), change, "{expression}");
+            assert_eq!(schedule.latest(change + 10 * MINUTE).unwrap(), change, "{expression}");
         }
     }
 

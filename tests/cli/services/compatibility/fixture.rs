@@ -81,10 +81,10 @@ impl Fixture {
         Self { sandbox: Sandbox::new(), url: url.map(str::to_owned) }
     }
 
-    fn command(&self, version: Version, args: &str) -> Command {
+    fn command(&self, version: Version, args: &[&str]) -> Command {
         let mut command = Command::new(version.program());
         command
-            .args(args.split_whitespace())
+            .args(args)
             .current_dir(self.sandbox.path(""))
             .stdin(Stdio::piped())
             .env_clear()
@@ -96,6 +96,10 @@ impl Fixture {
 
     /// Runs the CLI to completion. `args` is split at whitespace.
     pub(super) fn run(&self, version: Version, args: &str) -> Output {
+        self.run_args(version, &args.split_whitespace().collect::<Vec<_>>())
+    }
+
+    pub(super) fn run_args(&self, version: Version, args: &[&str]) -> Output {
         self.sandbox.start(&mut self.command(version, args)).wait()
     }
 
@@ -114,7 +118,8 @@ impl Fixture {
 
     /// Starts `lockkit run ARGS` with a command that runs until [`Client::release`].
     pub(super) fn request(&self, version: Version, args: &str) -> Client {
-        let mut command = self.command(version, &format!("run {args} -- sh -c"));
+        let args = format!("run {args} -- sh -c");
+        let mut command = self.command(version, &args.split_whitespace().collect::<Vec<_>>());
         Client(self.sandbox.start(command.arg("echo $LOCKKIT_FENCE; read line")))
     }
 

@@ -6,9 +6,30 @@ use serde_json::Value;
 
 use super::fixture::{DIRECTIONS, Fixture, Version};
 
+/// A job that moves between a period and a schedule is not repeated, in either direction.
+fn check_schedules(store: &Fixture) {
+    let (schedule, at) = crate::schedule::daily(2);
+    let runs_on_schedule = |key: &str| {
+        let flags = ["run", "--no-wait", "--schedule", &schedule, "--tz", "UTC", key];
+        let output =
+            store.run_args(Version::Current, &[&flags[..], &["--", "echo", "ran"]].concat());
+        assert_eq!(output.code, Some(0), "{output:?}");
+        output.stdout == "ran\n"
+    };
+    let key = &new_key();
+    assert!(runs(store, Version::Released, &format!("--once-per 1d {key}")));
+    assert!(!runs_on_schedule(key), "the schedule repeated a run of the release");
+
+    let key = &new_key();
+    assert!(runs_on_schedule(key));
+    assert_eq!(last_success(store, Version::Released, key), humantime::parse_rfc3339(&at).unwrap());
+    assert!(!runs(store, Version::Released, &format!("--once-per 1d {key}")), "a repeated run");
+}
+
 /// Checks both directions.
 pub(super) fn check(url: &str) {
     let store = &Fixture::new(Some(url));
+    check_schedules(store);
     for (first, second) in DIRECTIONS {
         let key = &new_key();
         let daily = &format!("--once-per 1d {key}");

@@ -26,7 +26,8 @@ With --json, prints one object on one line. Unavailable values are null.
                 or its occurrence if it ran on a schedule
   last_success_error  the cause, if the job's record cannot be read
   scheduled_at, next_due  with --schedule: the latest and the next occurrence
-  overdue       with --schedule: whether the latest occurrence has yet to succeed";
+  overdue       with --schedule: whether the latest occurrence has yet to succeed,
+                unless it was skipped as \"first seen\"";
 
 /// Show the holder of a key, when its lease expires, and the last success of its job.
 ///

@@ -8,7 +8,7 @@ use lockkit::{Error, Guard, Key, LockExt, Request};
 use lockkit_core::support::JobRun;
 use tokio::time::sleep;
 
-use super::args::{OnBusy, RunArgs};
+use super::args::RunArgs;
 use super::job;
 use crate::output::exit::Exit;
 use crate::output::stderr;
@@ -104,15 +104,7 @@ async fn acquire_or_begin_job(
         return Ok(Acquired::Job(run, Some(at)));
     }
     let guard = lock.acquire_with(request).await;
-    guard.map(Acquired::Lock).map_err(|error| exit_for_acquire_error(args, &error))
-}
-
-fn exit_for_acquire_error(args: &RunArgs, error: &Error) -> Exit {
-    let busy = matches!(error, Error::NotAcquired(details) if details.last_error.is_none());
-    if !busy || args.on_busy != Some(OnBusy::Skip) {
-        return Exit::not_acquired(error, args.conflict_exit_code);
-    }
-    args.skipped(error)
+    guard.map(Acquired::Lock).map_err(|error| args.acquire_failed(&error))
 }
 
 /// While waiting, prints the current holder at the interval that `--heartbeat` sets. Without that

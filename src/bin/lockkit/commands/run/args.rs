@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use clap::{Args, ValueEnum};
-use lockkit::{Key, Schedule};
+use lockkit::{Error, Key, Schedule};
 
 use crate::commands::parsers;
 use crate::commands::schedule::ScheduleArgs;
@@ -222,6 +222,14 @@ impl RunArgs {
     /// Whether a success is recorded.
     pub(crate) fn is_job(&self) -> bool {
         self.once_per.is_some() || self.calendar.schedule.is_some()
+    }
+
+    pub(crate) fn acquire_failed(&self, error: &Error) -> Exit {
+        let busy = matches!(error, Error::NotAcquired(details) if details.last_error.is_none());
+        if !busy || self.on_busy != Some(OnBusy::Skip) {
+            return Exit::not_acquired(error, self.conflict_exit_code);
+        }
+        self.skipped(error)
     }
 
     pub(crate) fn schedule(&self) -> Result<Option<Schedule>, Exit> {

@@ -42,7 +42,8 @@ pub(super) async fn begin_occurrence(
     request: Request,
     schedule: &Schedule,
 ) -> Result<(JobRun, SystemTime), Exit> {
-    let occurrence = JobRun::begin_occurrence(&**lock, request, schedule).await?;
+    let occurrence = JobRun::begin_occurrence(&**lock, request, schedule).await;
+    let occurrence = occurrence.map_err(|error| args.acquire_failed(&error))?;
     let [at, next] = [occurrence.scheduled_at, occurrence.next_due].map(time::occurrence);
     let reason = |why: &str, detail: &str| {
         format!("{why}: the run of `{key}` at {at} {detail}; it is next due at {next}")
