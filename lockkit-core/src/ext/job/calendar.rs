@@ -200,7 +200,7 @@ impl JobRun {
         };
         if registered.is_err() {
             // Without this, the next occurrence could be skipped as the first of a new schedule.
-            retry(core, ttl, Error::is_retryable, || register()).await?;
+            retry(core, ttl, Error::is_retryable, register).await?;
         }
         Ok(Occurrence { scheduled_at: to_time(occurrence), outcome, next_due: to_time(next) })
     }
