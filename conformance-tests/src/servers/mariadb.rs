@@ -110,12 +110,21 @@ impl MariaDbBuilder {
     /// # Errors
     /// If MariaDB (or `openssl`, for TLS) is missing or fails. The error includes its output.
     pub fn start(&self) -> Result<MariaDb> {
-        on_free_port(|port| self.start_at(port))
+        on_free_port(|port| self.start_at(port, None))
     }
 
-    fn start_at(&self, port: u16) -> Result<MariaDb> {
+    /// Starts a server with a copy of the data of `original`, which must have been
+    /// [terminated](Process::terminate).
+    ///
+    /// # Errors
+    /// As [`start`](Self::start).
+    pub fn start_copy_of(&self, original: &MariaDb) -> Result<MariaDb> {
+        on_free_port(|port| self.start_at(port, Some(original.process.launch().data())))
+    }
+
+    fn start_at(&self, port: u16, original: Option<PathBuf>) -> Result<MariaDb> {
         let account = Account::if_root(ACCOUNT)?;
-        let template = data_template(account.as_ref())?;
+        let template = original.map_or_else(|| data_template(account.as_ref()), Ok)?;
         let mut launch =
             Launch::new(PROGRAMS.server)?.data_from(template.clone()).account(account.clone())?;
         let certificates =
@@ -130,6 +139,8 @@ impl MariaDbBuilder {
             .arg(format!("--server-id={port}"))
             .arg(format!("--socket={}", socket.display()))
             .args(["--bind-address=127.0.0.1", "--skip-name-resolve"])
+            // The X Plugin would listen on all interfaces.
+            .args(PROGRAMS.is_mysql.then_some("--mysqlx=OFF"))
             .args(["--innodb-buffer-pool-size=32M", "--innodb-flush-log-at-trx-commit=2"]);
         if let Some(files) = certificates.as_deref() {
             let (certificate, key) = files.server();

@@ -73,6 +73,16 @@ impl PostgresBuilder {
         Ok(server)
     }
 
+    /// Starts a server with a system identifier of its own. Those from [`start`](Self::start) are
+    /// copies of one data directory, which is faster.
+    ///
+    /// # Errors
+    /// As [`start`](Self::start).
+    pub fn start_unrelated(&self) -> Result<Postgres> {
+        let initialized = initialize(Account::if_root(USER)?)?;
+        on_free_port(|port| self.start_at(port, Some(initialized.data())))
+    }
+
     /// Starts an asynchronous streaming standby of `primary`, and waits until it streams. See also
     /// [`Postgres::make_synchronous`] and [`Postgres::promote`].
     ///
@@ -175,13 +185,18 @@ fn standby_name(port: u16) -> String {
 fn data_template(account: Option<&Account>) -> Result<PathBuf> {
     let version = SERVER.run(&["--version"])?;
     template(version.trim(), |directory| {
-        let launch = |program| Launch::new(program)?.account(account.cloned());
-        let launch = launch(INSTALL)?
-            .args(["--username", USER, "--auth", "trust", "--encoding", "UTF8", "--locale", "C"])
-            .args(["--no-sync", "--no-instructions", "--pgdata", "."]);
-        launch.run_to_end()?;
-        super::template::copy(&launch.data(), directory)
+        super::template::copy(&initialize(account.cloned())?.data(), directory)
     })
+}
+
+/// Runs `initdb`. The data directory is removed when the result is dropped.
+fn initialize(account: Option<Account>) -> Result<Launch> {
+    let launch = Launch::new(INSTALL)?
+        .account(account)?
+        .args(["--username", USER, "--auth", "trust", "--encoding", "UTF8", "--locale", "C"])
+        .args(["--no-sync", "--no-instructions", "--pgdata", "."]);
+    launch.run_to_end()?;
+    Ok(launch)
 }
 
 /// An admin client that uses the Unix socket, so that a test's proxies and TLS settings do not

@@ -151,7 +151,9 @@ impl Admin {
             server.facts.push(("privileges", text.to_owned()));
         }
         match tokio::time::timeout(timeout / 2, client.connector.check(&mut conn)).await {
-            Ok(Ok(report)) => report.describe(&mut server),
+            Ok(Ok(report)) => {
+                report.findings.into_iter().for_each(|finding| finding.describe(&mut server));
+            }
             _ => {
                 let text = "cannot determine whether replication is synchronous; the check did not complete";
                 server.facts.push(("role", text.to_owned()));

@@ -20,7 +20,8 @@ use crate::server::baseline::Baseline;
 use crate::server::capabilities::capabilities;
 use crate::server::client::candidate::{ApplicationPool, Candidate};
 use crate::server::client::connector::Connector;
-use crate::server::client::{Client, RequestOrder};
+use crate::server::client::deployment::Usage;
+use crate::server::client::{Client, RequestOrder, survey};
 use crate::server::config::location::Location;
 use crate::server::config::options::{POOL_SIZES, SqlOptions};
 use crate::server::config::{self, libpq};
@@ -155,8 +156,7 @@ impl SqlLock {
             dialect,
             candidates(&core)?,
             connect_timeout,
-            options.relaxed,
-            location,
+            Usage { location, strategy, relaxed: options.relaxed },
             core.clone(),
         );
         let client = Arc::new(Client::new(connector, options.pool, schema));
@@ -255,6 +255,11 @@ impl DistributedLock for SqlLock {
             async move { admin.server(timeout).await }
         });
         let mut server = server.await?;
+        let (connector, limit) = (Arc::clone(&self.client.connector), self.core.op_timeout());
+        let hosts = self.core.run(async move { Ok(survey::run(&connector, limit).await) });
+        if let Some(finding) = hosts.await? {
+            finding.describe(&mut server);
+        }
         let jobs = self.run_repeatable(|timeout| {
             let watermarks = Arc::clone(&self.watermarks);
             async move { watermarks.diagnose(timeout).await }

@@ -5,17 +5,20 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use lockkit_core::support::Outcome;
-use lockkit_core::{BootInstant, Core, LeaseKind, Result};
+use lockkit_core::{BootInstant, Core, Result};
 use tokio::sync::Semaphore;
 
 use super::candidate::Candidate;
-use super::connection::{Connection, ServerProperties, SessionSettings};
-use super::deployment::Report;
+use super::connection::{Connection, SessionSettings};
+use super::deployment::identity::{CurrentStore, Identity};
 use super::deployment::probe::Queryable;
+use super::deployment::{Report, Usage};
 use super::hosts::Hosts;
+use super::refusal::Refusals;
+use super::survey::{self, FirstSurvey};
 use super::{deployment, mysql, postgres};
+use crate::common::table::TableName;
 use crate::server::config::DriverOptions;
-use crate::server::config::location::Location;
 use crate::server::error::SqlError;
 use crate::server::format::dialect::Dialect;
 
@@ -29,13 +32,17 @@ const CHECK_BACKOFF_NANOS: u64 = 60_000_000_000;
 const CHECK_INCOMPLETE: &str = "the check of the server's configuration did not complete, so \
                                 warnings may be missing; run `lockkit doctor`";
 
-const POOLED_RENEWALS: &str = "with synchronous standbys, a `for-update` renewal needs a second \
-                               connection: locks are lost if holders use up the \
-                               pooler's server pool; enlarge it, or use the strategy `table`";
-
 /// The maximum number of concurrent optional checks. Further connections skip the check: its cost
 /// grows with the number of sessions on the server, and it would only repeat the same warnings.
 const CONCURRENT_CHECKS: usize = 3;
+
+/// The result of [`Connector::verify`].
+pub(crate) enum Verified {
+    Complete(Identity),
+    Skipped,
+    /// The session is unusable.
+    Interrupted,
+}
 
 #[derive(Debug)]
 pub(crate) struct Connector {
@@ -49,8 +56,9 @@ pub(crate) struct Connector {
     next_check: AtomicU64,
     /// One permit for each optional check in progress.
     checks: Semaphore,
-    relaxed: bool,
-    location: Location,
+    store: CurrentStore,
+    survey: FirstSurvey,
+    usage: Usage,
     core: Core,
 }
 
@@ -60,27 +68,74 @@ impl Connector {
         dialect: Dialect,
         candidates: Vec<Candidate>,
         timeout: Option<Duration>,
-        relaxed: bool,
-        location: Location,
+        usage: Usage,
         core: Core,
     ) -> Self {
-        let (last_failure, pooled, next_check) = Default::default();
+        let (last_failure, pooled, next_check, store, survey) = Default::default();
         let hosts = Arc::new(Hosts::new(candidates, timeout, core.clone()));
         let checks = Semaphore::new(CONCURRENT_CHECKS);
-        Self { dialect, hosts, last_failure, pooled, next_check, checks, relaxed, location, core }
+        Self {
+            dialect,
+            hosts,
+            last_failure,
+            pooled,
+            next_check,
+            checks,
+            store,
+            survey,
+            usage,
+            core,
+        }
     }
 
     /// Connects to the first server that accepts writes, starting with the last one that did.
     pub(crate) async fn open(self: &Arc<Self>) -> Result<Box<Connection>, SqlError> {
         let mut conn = self.open_unchecked().await?;
         let pooled = conn.properties.pooled;
-        if !self.verify(&mut *conn, pooled).await? {
-            drop(conn);
-            conn = self.open_unchecked().await?;
+        match self.verify(&mut *conn, pooled).await? {
+            Verified::Complete(identity) => {
+                let several = self.has_several_hosts();
+                let followed = self.store.follow(&conn.address, several, identity, &self.core);
+                followed
+                    .inspect_err(|_| conn.refusals.pass_over_host())
+                    .map_err(|error| unmet(&error))?;
+            }
+            Verified::Skipped => {}
+            Verified::Interrupted => {
+                drop(conn);
+                conn = self.open_unchecked().await?;
+            }
+        }
+        if self.has_several_hosts() {
+            self.survey.ensure(self, &self.core).await.map_err(|error| unmet(&error))?;
         }
         self.pooled.store(conn.properties.pooled, Ordering::Relaxed);
-        self.warn_if_not_durable(&conn);
         Ok(conn)
+    }
+
+    /// Connects to `candidate` if it accepts writes, without checking it or making it current.
+    pub(super) async fn open_host(
+        self: &Arc<Self>,
+        candidate: &Candidate,
+    ) -> Result<Box<Connection>, SqlError> {
+        let (address, options) = candidate.options(&self.core, self.hosts.timeout).await?;
+        Arc::clone(self).handshake(address, options).await
+    }
+
+    pub(super) fn candidates(&self) -> &[Candidate] {
+        self.hosts.candidates()
+    }
+
+    pub(super) fn has_several_hosts(&self) -> bool {
+        self.candidates().len() > 1
+    }
+
+    pub(super) fn connect_timeout(&self) -> Duration {
+        self.hosts.timeout
+    }
+
+    pub(super) fn table(&self) -> &TableName {
+        &self.usage.location.table
     }
 
     /// The address of the current server, for messages.
@@ -122,12 +177,11 @@ impl Connector {
 
     /// Checks the configuration of the server that `session` is connected to.
     pub(crate) async fn check(&self, session: &mut impl Queryable) -> Result<Report, SqlError> {
-        let lease = self.core.capabilities().lease;
-        deployment::check(session, self.dialect, &self.location, lease).await
+        deployment::check(session, self.dialect, &self.usage, self.is_pooled()).await
     }
 
-    /// Checks the server and emits the warnings. Returns `false` if the check did not complete,
-    /// which leaves `session` unusable. After a timeout, optional checks are skipped for a while.
+    /// Checks the server and emits the warnings. After a timeout, optional checks are skipped for a
+    /// while.
     ///
     /// # Errors
     /// Only if the client requires failover safety and the check does not confirm it.
@@ -135,17 +189,18 @@ impl Connector {
         &self,
         session: &mut impl Queryable,
         pooled: bool,
-    ) -> Result<bool, SqlError> {
+    ) -> Result<Verified, SqlError> {
         let required = self.core.requires_failover_safety();
         let backs_off = BootInstant::now().as_nanos() < self.next_check.load(Ordering::Relaxed);
         let permit = self.checks.try_acquire();
         if !required && (backs_off || permit.is_err()) {
-            return Ok(true);
+            return Ok(Verified::Skipped);
         }
         // If an optional check times out, the caller must still have time to connect without it.
         let optional = (self.op_timeout() / 2).clamp(CHECK_TIMEOUT.0, CHECK_TIMEOUT.1);
         let limit = if required { self.hosts.timeout } else { optional };
-        let checked = tokio::time::timeout(limit, self.check(session)).await.unwrap_or_else(|_| {
+        let check = deployment::check(session, self.dialect, &self.usage, pooled);
+        let checked = tokio::time::timeout(limit, check).await.unwrap_or_else(|_| {
             let resume = BootInstant::now().as_nanos().saturating_add(CHECK_BACKOFF_NANOS);
             self.next_check.store(resume, Ordering::Relaxed);
             let text = format!("the replication check timed out after {limit:?}");
@@ -153,29 +208,23 @@ impl Connector {
         });
         match checked {
             Ok(report) => {
-                let capabilities = self.core.capabilities();
-                let for_update =
-                    capabilities.lease == LeaseKind::Connection && capabilities.permits;
-                if pooled && for_update && report.has_synchronous_standbys {
-                    self.core.warn(POOLED_RENEWALS);
-                }
-                report
-                    .publish(&self.core)
-                    .map_err(|unmet| SqlError::from_error(&unmet, Outcome::Rejected))?;
+                report.publish(&self.core).map_err(|error| unmet(&error))?;
+                Ok(Verified::Complete(report.identity))
             }
-            Err(error) if required => return Err(error),
+            Err(error) if required => Err(error),
             Err(_) => {
                 self.core.warn(CHECK_INCOMPLETE);
-                return Ok(false);
+                Ok(Verified::Interrupted)
             }
         }
-        Ok(true)
     }
 
     async fn open_unchecked(self: &Arc<Self>) -> Result<Box<Connection>, SqlError> {
         let connector = Arc::clone(self);
         let handshake = move |address, options| Arc::clone(&connector).handshake(address, options);
-        self.hosts.connect(handshake).await
+        let connector = Arc::clone(self);
+        let compare = move || survey::spawn(&connector, &connector.core, Duration::ZERO);
+        self.hosts.connect(handshake, compare).await
     }
 
     async fn handshake(
@@ -183,13 +232,15 @@ impl Connector {
         address: Arc<str>,
         options: DriverOptions,
     ) -> Result<Box<Connection>, SqlError> {
-        let timeout = self.hosts.timeout;
+        let (timeout, Usage { location, relaxed, .. }) = (self.hosts.timeout, &self.usage);
         let open = async {
             match &options {
                 DriverOptions::Postgres(options) => {
-                    postgres::open(&address, options, self.relaxed, self.location.qualifier()).await
+                    postgres::open(&address, options, *relaxed, location.qualifier()).await
                 }
-                DriverOptions::MySql(options) => mysql::open(&address, options).await,
+                DriverOptions::MySql(options) => {
+                    mysql::open(&address, options, &location.table).await
+                }
             }
         };
         match tokio::time::timeout(timeout, open).await {
@@ -201,6 +252,7 @@ impl Connector {
                     address,
                     runtime: None,
                     settings: SessionSettings::default(),
+                    refusals: Refusals::default(),
                     last_used: BootInstant::now(),
                 }))
             }
@@ -213,25 +265,9 @@ impl Connector {
     pub(crate) fn op_timeout(&self) -> Duration {
         self.core.op_timeout()
     }
+}
 
-    fn warn_if_not_durable(&self, conn: &Connection) {
-        let ServerProperties { pooled, non_durable_commits, .. } = conn.properties;
-        if !non_durable_commits || self.relaxed {
-            return;
-        }
-        match self.dialect {
-            // A direct connection has already enabled `synchronous_commit` for its session.
-            Dialect::Postgres if pooled => self.core.warn(
-                "the server acknowledges grants before they are on disk (synchronous_commit = \
-                 off): after a crash, two clients can hold the same key; set it to `on` for this \
-                 user",
-            ),
-            Dialect::Postgres => {}
-            Dialect::MySql => self.core.warn(
-                "the server acknowledges grants before they are on disk \
-                 (innodb_flush_log_at_trx_commit is not 1): after a crash, two clients can hold \
-                 the same key; set it to 1",
-            ),
-        }
-    }
+/// Converts the error for a requirement that the deployment does not meet.
+fn unmet(error: &lockkit_core::Error) -> SqlError {
+    SqlError::from_error(error, Outcome::Rejected)
 }

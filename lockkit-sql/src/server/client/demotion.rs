@@ -42,7 +42,8 @@ impl GuardedRequest {
     /// # Cancel safety
     /// Once polled, the request may take effect. After cancellation, the connection is unusable.
     pub(crate) async fn send(self, conn: &mut Connection) -> Result<QueryResult, sqlx::Error> {
-        let result = conn.driver.send(self.bound).await?;
+        let result = conn.driver.send(self.bound).await;
+        let result = result.inspect_err(|error| conn.refusals.record(&conn.driver, error))?;
         if self.separate_guard {
             let checked = Box::pin(conn.driver.run_text(format!("SELECT {WRITABLE}"))).await;
             // The write has happened. An I/O error reports its outcome as unknown.

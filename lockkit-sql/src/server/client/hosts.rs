@@ -1,8 +1,9 @@
 //! Chooses the server among the hosts of a URL.
 //!
-//! Hosts are tried in order, starting with the last one that accepted writes. The next attempt
-//! starts when the previous one fails, or after a delay while that one continues. An unresponsive
-//! host therefore cannot use up a request's time, and a slow one has all of `connect_timeout`.
+//! Hosts are tried in order, starting with the current one, or after it if it has since refused a
+//! write. The next attempt starts when the previous one fails, or after a delay while that one
+//! continues. An unresponsive host therefore cannot use up a request's time, and a slow one has all
+//! of `connect_timeout`.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -17,6 +18,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::candidate::Candidate;
 use super::connection::Connection;
+use super::refusal::Refusals;
 use crate::server::config::DriverOptions;
 use crate::server::error::{SqlError, SqlErrorExt};
 
@@ -36,6 +38,8 @@ pub(super) struct Hosts {
     candidates: Vec<Candidate>,
     /// The index of the candidate to try first, normally the last one that accepted a connection.
     current: AtomicUsize,
+    /// For each candidate, whether it has refused a write since it last accepted a connection.
+    refused: Vec<Arc<AtomicBool>>,
     /// Whether two hosts have been seen to accept writes at the same time.
     several_writable: AtomicBool,
     /// The `connect_timeout`.
@@ -85,7 +89,12 @@ impl Hosts {
         let (current, several_writable) = Default::default();
         let is_timeout_explicit = timeout.is_some();
         let timeout = timeout.unwrap_or(DEFAULT_TIMEOUT);
-        Self { candidates, current, several_writable, timeout, is_timeout_explicit, core }
+        let refused = candidates.iter().map(|_| Arc::default()).collect();
+        Self { candidates, current, refused, several_writable, timeout, is_timeout_explicit, core }
+    }
+
+    pub(super) fn candidates(&self) -> &[Candidate] {
+        &self.candidates
     }
 
     pub(super) fn current(&self) -> Option<&Candidate> {
@@ -102,16 +111,19 @@ impl Hosts {
     }
 
     /// Returns the first connection that `handshake` opens. It receives a host's address and
-    /// options, and must fail if the host does not accept writes.
+    /// options, and must fail if the host does not accept writes. `on_several_writable` is called
+    /// when a host that was passed over as slow first turns out to accept writes too.
     pub(super) async fn connect<F: Future<Output = Opened> + Send + 'static>(
         self: &Arc<Self>,
         handshake: impl Fn(Arc<str>, DriverOptions) -> F + Clone + Send + 'static,
+        on_several_writable: impl FnOnce() + Send + 'static,
     ) -> Opened {
         let no_server = || SqlError::configuration("cannot connect: no server is configured");
-        let first = self.current.load(Ordering::Relaxed);
-        let candidate = self.candidates.get(first).ok_or_else(no_server)?;
+        let current = self.current.load(Ordering::Relaxed);
+        let refused = self.refused.get(current).ok_or_else(no_server)?.load(Ordering::Relaxed);
+        let first = (current + usize::from(refused)) % self.candidates.len();
         // The wait for credentials must not count against the first host.
-        let (address, options) = candidate.options(&self.core, self.timeout).await?;
+        let (address, options) = self.candidates[first].options(&self.core, self.timeout).await?;
         let future = Box::pin(handshake(address, options));
         let attempts = vec![Attempt { rank: 0, future }];
         let mut search = Search { first, started: Instant::now(), attempts };
@@ -129,8 +141,9 @@ impl Hosts {
                 Some(search.next_result().await)
             };
             match result {
-                Some((rank, Ok(conn))) => {
-                    self.select(search, rank);
+                Some((rank, Ok(mut conn))) => {
+                    conn.refusals = Refusals::of(&self.refused[self.index(&search, rank)]);
+                    self.select(search, rank, on_several_writable);
                     return Ok(conn);
                 }
                 // This server is down or read-only, but another one may be the primary.
@@ -167,8 +180,14 @@ impl Hosts {
     }
 
     /// Makes the host with this `rank` the current one.
-    fn select(self: &Arc<Self>, mut search: Search, rank: usize) {
+    fn select(
+        self: &Arc<Self>,
+        mut search: Search,
+        rank: usize,
+        on_several_writable: impl FnOnce() + Send + 'static,
+    ) {
         let chosen = self.index(&search, rank);
+        self.refused[chosen].store(false, Ordering::Relaxed);
         self.current.store(chosen, Ordering::Relaxed);
         search.cancel_after(rank);
         let Some(slow) = search.attempts.first() else { return };
@@ -178,28 +197,31 @@ impl Hosts {
             self.candidates[self.index(&search, slow.rank)].name,
             self.candidates[chosen].name
         ));
-        tokio::spawn(Arc::clone(self).check_slow_hosts(search, chosen));
+        tokio::spawn(Arc::clone(self).check_slow_hosts(search, chosen, on_several_writable));
     }
 
-    /// Completes the attempts on the hosts that were passed over, and warns if one accepts writes.
+    /// Completes the attempts on the hosts that were passed over, to see if one accepts writes.
     ///
     /// The client returns to a host that was only slightly late, because other clients will have
     /// chosen it. A host that was unresponsive for longer may be a primary that has been replaced.
-    async fn check_slow_hosts(self: Arc<Self>, mut search: Search, chosen: usize) {
+    async fn check_slow_hosts(
+        self: Arc<Self>,
+        mut search: Search,
+        chosen: usize,
+        on_several_writable: impl FnOnce(),
+    ) {
         while !search.attempts.is_empty() {
-            let (rank, Ok(conn)) = search.next_result().await else { continue };
+            let (rank, Ok(_)) = search.next_result().await else { continue };
             let limit = self.share(self.timeout).saturating_mul(saturating_u32(rank + 1));
             if search.started.elapsed() < limit {
                 let (slow, order) = (self.index(&search, rank), Ordering::Relaxed);
                 // The exchange fails if the client has moved to another host in the meantime.
                 let _ = self.current.compare_exchange(chosen, slow, order, order);
             }
-            self.several_writable.store(true, Ordering::Relaxed);
-            return self.core.warn(format!(
-                "both {} and {} accept writes: unless they lead to the same database, two clients \
-                 can hold the same key; make one of them read-only or remove it from the URL",
-                conn.address, self.candidates[chosen].name
-            ));
+            if !self.several_writable.swap(true, Ordering::Relaxed) {
+                on_several_writable();
+            }
+            return;
         }
     }
 

@@ -8,6 +8,8 @@ use std::time::Duration;
 use lockkit_core::support::Outcome;
 
 use super::connection::{Connection, DriverConnection};
+use super::refusal;
+use crate::common::table::TableName;
 use crate::server::error::classify;
 use crate::server::format::dialect::IS_PRIMARY;
 
@@ -19,7 +21,12 @@ pub(super) const CHECK_AFTER: Duration = Duration::from_secs(1);
 ///
 /// # Cancel safety
 /// After cancellation, the connection is unusable.
-pub(super) async fn is_usable(conn: &mut Connection) -> bool {
+pub(super) async fn is_usable(conn: &mut Connection, table: &TableName) -> bool {
+    if std::mem::take(&mut conn.refusals.needs_probe)
+        && refusal::probe(&mut conn.driver, &conn.address, table).await.is_err()
+    {
+        return false;
+    }
     let query = match conn.driver {
         // The setting is always on in a standby.
         DriverConnection::Postgres { .. } => {

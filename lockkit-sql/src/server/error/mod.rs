@@ -21,6 +21,10 @@ pub(crate) enum Code {
     Conflict,
     /// A cancellation, a statement timeout, or PostgreSQL's `lock_timeout`.
     Cancelled,
+    /// The server is read-only, or has lost its cluster.
+    WritesRefused,
+    /// The commit may not have reached a synchronous replica. The session is still usable.
+    Unconfirmed,
     MissingTable,
     /// The statement does not fit the table's definition.
     WrongTable,
@@ -48,6 +52,11 @@ impl SqlErrorExt for SqlError {
 pub(crate) fn classify(address: &str, error: sqlx::Error) -> SqlError {
     let rule = rules::for_error(&error);
     apply(rule, address).with_source(error)
+}
+
+/// Like [`classify`], without the address and the source.
+pub(crate) fn summarize(error: &sqlx::Error) -> SqlError {
+    apply(rules::for_error(error), "the server")
 }
 
 pub(crate) fn read_only(address: &str) -> SqlError {

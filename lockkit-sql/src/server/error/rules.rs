@@ -18,14 +18,22 @@ const CANCELLED: Rule = (
     Unavailable,
     Rejected,
     Some(Code::Cancelled),
-    "cancelled the statement; check its statement timeout",
+    "cancelled the statement: a timeout expired, or another session requested it",
 );
 const TERMINATED: Rule = (Unavailable, NotSent, None, "terminated the connection");
 const DISCONNECTED: Rule = (Unavailable, Unknown, None, "is unreachable or dropped the connection");
-const TOO_MANY_CONNECTIONS: Rule =
-    (Unavailable, NotSent, None, "has no connection left; raise `max_connections` or lower `pool`");
-pub(super) const READ_ONLY: Rule =
-    (Unavailable, NotSent, None, "is a replica or is read-only; connect to the primary");
+const TOO_MANY_CONNECTIONS: Rule = (
+    Unavailable,
+    NotSent,
+    None,
+    "has no connection left; raise its or the user's limit, or lower `pool`",
+);
+pub(super) const READ_ONLY: Rule = (
+    Unavailable,
+    NotSent,
+    Some(Code::WritesRefused),
+    "is a replica or is read-only; connect to the primary",
+);
 const MISSING_TABLE: Rule =
     (Configuration, Rejected, Some(Code::MissingTable), "has no lock table");
 const LOGIN_FAILED: Rule = (Permission, Rejected, None, "rejected the user name or password");
@@ -85,6 +93,10 @@ const OTHER: Rule = (Unavailable, Rejected, None, "rejected the request");
 pub(super) fn for_error(error: &sqlx::Error) -> Rule {
     let Some(database) = error.as_database_error() else { return driver_rule(error) };
     if let Some(mysql) = database.try_downcast_ref::<MySqlDatabaseError>() {
+        // Several errors only quote the storage engine's code, here `HA_ERR_TABLE_READONLY`.
+        if mysql.message().contains("(errno: 165 ") {
+            return READ_ONLY;
+        }
         return mysql_rule(&mysql.number().to_string());
     }
     let code = database.code().unwrap_or_default();
@@ -206,8 +218,13 @@ fn mysql_rule(code: &str) -> Rule {
         "1317" | "3024" | "1969" => CANCELLED,
         "1053" | "1927" | "4031" => TERMINATED,
         "1040" | "1203" | "1226" => TOO_MANY_CONNECTIONS,
-        "1290" | "1836" | "1792" => READ_ONLY,
-        "1047" => (Unavailable, NotSent, None, "is not synchronized with its cluster"),
+        "1290" | "1836" | "1792" | "1036" | "1874" => READ_ONLY,
+        "1047" => (
+            Unavailable,
+            NotSent,
+            Some(Code::WritesRefused),
+            "is not synchronized with its cluster",
+        ),
         "1665" => (
             Configuration,
             Rejected,

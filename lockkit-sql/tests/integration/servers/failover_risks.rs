@@ -1,6 +1,8 @@
 //! Deployments that can lose a lock cause a warning, and `failover-safe` refuses them.
 
-use conformance_tests::servers::{MariaDb, PgBouncer, Postgres};
+use std::time::Duration;
+
+use conformance_tests::servers::{Launch, MariaDb, PgBouncer, Postgres, Process, Program, until};
 use lockkit_core::{DistributedLock, Error, LockExt, Require, Settings};
 use lockkit_sql::{SqlLock, SqlOptions};
 
@@ -22,9 +24,19 @@ async fn assert_refused(url: &str, cause: &str) {
     assert!(error.to_string().contains(cause), "{error}");
 }
 
-async fn assert_risk(url: &str, cause: &str) {
-    let warnings = connect_warnings(&open(url, "table")).await;
+/// Checks that connecting warns about `cause`, and that `lockkit doctor` reports it too.
+async fn assert_warns(url: &str, cause: &str) {
+    let lock = open(url, "table");
+    let warnings = connect_warnings(&lock).await;
     assert!(warnings.contains(cause), "no warning about {cause}: {warnings}");
+    let found = lock.servers().await.unwrap().remove(0).dangers;
+    for warning in warnings.lines() {
+        assert!(found.iter().any(|(_, text)| text == warning), "{warning}: not in {found:?}");
+    }
+}
+
+async fn assert_risk(url: &str, cause: &str) {
+    assert_warns(url, cause).await;
     assert_refused(url, cause).await;
 }
 
@@ -191,4 +203,55 @@ async fn a_sequence_that_cannot_follow_the_clock_causes_a_warning() {
         let warnings = connect_warnings(&open(&url, "table")).await;
         assert_eq!(warnings.contains("fencing tokens can decrease"), warns, "{warnings}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cached_sequence_causes_a_warning() {
+    let server = Postgres::start().unwrap();
+    let url = unprivileged(&server);
+    open(&url, "table").ping().await.unwrap();
+    assert!(!connect_warnings(&open(&url, "table")).await.contains("CACHE"));
+    server.sql("ALTER SEQUENCE lockkit_claims_fence CACHE 20").unwrap();
+    assert_warns(&url, "CACHE 1").await;
+    assert_safe(&url).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_binary_log_that_is_not_synced_causes_a_warning() {
+    let without_log = MariaDb::builder().set("skip-log-bin", 1).set("sync-binlog", 0);
+    let without_log = without_log.start().unwrap();
+    assert!(!connect_warnings(&open(&without_log.url(), "table")).await.contains("sync_binlog"));
+
+    let server = MariaDb::builder().binary_log().start().unwrap();
+    assert_warns(&server.url(), "sync_binlog").await;
+    assert_safe(&server.url()).await;
+    server.sql("SET GLOBAL sync_binlog = 1").unwrap();
+    assert_warns(&server.url(), "innodb_flush_log_at_trx_commit").await;
+    server.sql("SET GLOBAL innodb_flush_log_at_trx_commit = 1").unwrap();
+    assert_eq!(connect_warnings(&open(&server.url(), "table")).await, "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_archiver_must_not_stand_in_for_the_synchronous_standby() {
+    let primary = Postgres::start().unwrap();
+    let url = unprivileged(&primary);
+    open(&url, "table").ping().await.unwrap();
+    let standby = primary.standby().unwrap();
+    let program = Program { name: "pg_receivewal", package: "postgresql-client" };
+    let launch = Launch::new(program).unwrap();
+    let launch = launch.args(["--synchronous", "--directory", ".", "--dbname", &primary.url()]);
+    let _archiver = Process::start(launch, || Ok(())).unwrap();
+    until("the archiver streams", Duration::from_secs(60), || {
+        Ok(primary.sql("SELECT 1 FROM pg_stat_replication WHERE state = 'streaming'")?.len() == 2)
+    })
+    .unwrap();
+
+    primary.make_synchronous(&standby).unwrap();
+    assert_safe(&url).await;
+    for names in ["*", "ANY 1 (*)"] {
+        primary.reconfigure("synchronous_standby_names", names).unwrap();
+        assert_risk(&url, "WAL archiver").await;
+    }
+    primary.reconfigure("synchronous_standby_names", "FIRST 2 (*)").unwrap();
+    assert_safe(&url).await;
 }

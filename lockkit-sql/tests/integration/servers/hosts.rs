@@ -12,19 +12,19 @@ use crate::common::server::*;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A client that logs in as for `db`, on the given hosts.
-fn client_of(db: &Db, hosts: &[SocketAddr], params: &str) -> SqlLock {
+pub(super) fn client_of(db: &Db, hosts: &[SocketAddr], params: &str) -> SqlLock {
     let hosts: Vec<_> = hosts.iter().map(SocketAddr::to_string).collect();
     client(&format!("{}?{params}", db.url().replace(&db.address().to_string(), &hosts.join(","))))
 }
 
-fn has_warning(lock: &SqlLock, text: &str) -> bool {
+pub(super) fn has_warning(lock: &SqlLock, text: &str) -> bool {
     lock.core().warnings().iter().any(|warning| warning.contains(text))
 }
 
-/// Checks that `lock` stores its claims in `db`.
-async fn assert_uses(lock: &SqlLock, db: &Db) {
+/// Checks that `lock` stores its claims in `db`, where a client with `params` finds them.
+pub(super) async fn assert_uses(lock: &SqlLock, db: &Db, params: &str) {
     let guard = grant(lock, KEY).await;
-    let rival = db.client("").try_acquire(generous_request(KEY)).await.unwrap();
+    let rival = db.client(params).try_acquire(generous_request(KEY)).await.unwrap();
     assert!(rival.is_none(), "the client uses another server");
     guard.release().await.unwrap();
 }
@@ -59,7 +59,7 @@ async fn a_slow_primary_has_the_whole_connect_timeout() {
     let hosts = [standby.address(), slow.address(), silent.address()];
     let lock = client_of(&db, &hosts, "connect_timeout=5s&op_timeout=10s");
     lock.ping().await.unwrap();
-    assert_uses(&lock, &db).await;
+    assert_uses(&lock, &db, "").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -71,7 +71,7 @@ async fn a_slow_first_host_is_preferred_if_both_accept_writes() {
     // This leaves idle connections to the second host.
     grant(&lock, KEY).await.release().await.unwrap();
     eventually(WAIT_TIMEOUT, "the client warns", || has_warning(&lock, "accept writes:")).await;
-    assert_uses(&lock, &first).await;
+    assert_uses(&lock, &first, "").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -82,7 +82,7 @@ async fn a_first_host_that_returns_much_later_is_not_preferred() {
     let lock = client_of(&old, &[paused.address(), new.address()], "");
     grant(&lock, KEY).await.release().await.unwrap();
     eventually(WAIT_TIMEOUT, "the client warns", || has_warning(&lock, "accept writes:")).await;
-    assert_uses(&lock, &new).await;
+    assert_uses(&lock, &new, "").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,18 +1,19 @@
 //! The checks for MySQL and MariaDB.
 
-use lockkit_core::LeaseKind;
-
+use super::identity::Identity;
 use super::probe::{Queryable, Values};
-use super::{Replication, Report};
+use super::{Finding, Report, Severity, Usage};
+use crate::common::strategy::Strategy;
 use crate::server::config::location::Location;
 use crate::server::error::SqlError;
 
 /// `SHOW` needs no privilege, and omits the variables that a server does not have.
 const SETTINGS: &str = "\
 SHOW GLOBAL VARIABLES WHERE variable_name LIKE 'rpl_semi_sync%' OR variable_name IN
-  ('log_bin', 'wsrep_on', 'group_replication_group_name', 'group_replication_single_primary_mode');
+  ('log_bin', 'wsrep_on', 'group_replication_group_name', 'group_replication_single_primary_mode',
+  'innodb_flush_log_at_trx_commit', 'sync_binlog', 'server_uuid', 'server_id', 'hostname', 'port');
 SHOW GLOBAL STATUS WHERE variable_name LIKE 'Rpl_semi_sync%'
-  OR variable_name IN ('Slaves_connected', 'Slaves_running')";
+  OR variable_name IN ('Slaves_connected', 'Slaves_running', 'wsrep_cluster_state_uuid')";
 
 /// MySQL has neither `Slaves_connected` nor `Slaves_running`. Without the PROCESS privilege, the
 /// process list silently omits other users, so the first statement reads a small table that fails
@@ -39,33 +40,61 @@ fn table_definition(location: &Location) -> String {
     )
 }
 
-pub(super) async fn check(
-    session: &mut impl Queryable,
-    location: &Location,
-    lease: LeaseKind,
-) -> Result<Report, SqlError> {
+pub(super) async fn check(session: &mut impl Queryable, usage: &Usage) -> Result<Report, SqlError> {
     let mut values = Values::default();
-    values.load(session, &[SETTINGS, &table_definition(location)]).await?;
+    values.load(session, &[SETTINGS, &table_definition(&usage.location)]).await?;
     if replicas(&values).is_none() || values.get("slaves_running").is_none() {
         values.load(session, &[COUNT_REPLICAS]).await?;
     }
-    let mut report = Report::new(replication(&values));
-    report.check_key_type(values.get("key_type"));
-    if let Some(engine) = values.get("engine").filter(|name| !name.eq_ignore_ascii_case("InnoDB")) {
-        let text = format!(
-            "the lock table uses the engine `{}`: without InnoDB's row locks and crash recovery, \
-             two clients can hold the same key",
-            engine.escape_debug()
-        );
-        report.warnings.push(("engine", text));
-    }
-    if lease == LeaseKind::Connection && is_multi_primary(&values) {
-        let text = "the server belongs to a multi-primary cluster, where row locks and named locks \
-                    are local to each node: clients of different nodes can hold the same key; use \
-                    the strategy `table` or `version`";
-        report.warnings.push(("cluster", text.to_owned()));
-    }
-    Ok(report)
+    let findings = [
+        Some(replication(&values)),
+        values.get("key_type").map(Finding::key_type),
+        engine(&values),
+        local_locks(&values, usage.strategy),
+        unsynced_log(&values, "innodb_flush_log_at_trx_commit"),
+        // Crash recovery rolls back the transactions that the binary log lacks.
+        unsynced_log(&values, "sync_binlog").filter(|_| values.get("log_bin") == Some("ON")),
+    ];
+    Ok(Report { findings: findings.into_iter().flatten().collect(), identity: identity(&values) })
+}
+
+fn engine(values: &Values) -> Option<Finding> {
+    let engine = values.get("engine").filter(|name| !name.eq_ignore_ascii_case("InnoDB"))?;
+    let text = format!(
+        "the lock table uses the engine `{}`: without InnoDB's row locks and crash recovery, two \
+         clients can hold the same key",
+        engine.escape_debug()
+    );
+    Some(Finding::warning("engine", text))
+}
+
+fn local_locks(values: &Values, strategy: Strategy) -> Option<Finding> {
+    let text = "the server belongs to a multi-primary cluster, where row locks and named locks \
+                are local to each node: clients of different nodes can hold the same key; use \
+                the strategy `table` or `version`";
+    (matches!(strategy, Strategy::ForUpdate | Strategy::Advisory) && is_multi_primary(values))
+        .then(|| Finding::warning("cluster", text))
+}
+
+/// Checks a `setting` that syncs a log at each commit if it is 1.
+fn unsynced_log(values: &Values, setting: &str) -> Option<Finding> {
+    (values.number(setting)? != 1)
+        .then(|| Finding::non_durable_commits(&format!("{setting} is not 1"), "set it to 1"))
+}
+
+fn identity(values: &Values) -> Identity {
+    let cluster = if is_galera(values) {
+        values.get("wsrep_cluster_state_uuid")
+    } else {
+        values.get("group_replication_group_name").filter(|_| is_group_member(values))
+    };
+    // MariaDB has no `server_uuid`, and copies of a MySQL data directory share it.
+    let server = || {
+        let parts = ["server_uuid", "server_id", "hostname", "port"].map(|name| values.get(name));
+        parts.iter().any(Option::is_some).then(|| format!("{parts:?}"))
+    };
+    let store = cluster.map(str::to_owned);
+    Identity { writer: store.clone().or_else(server), store }
 }
 
 /// The number of connected binary log readers, if it is known.
@@ -86,38 +115,36 @@ fn is_multi_primary(values: &Values) -> bool {
     is_galera(values) || is_group_member(values) && single_primary == Some("OFF")
 }
 
-fn replication(values: &Values) -> Replication {
+fn replication(values: &Values) -> Finding {
     if values.get("log_bin").is_none() {
-        return Replication::unknown("`SHOW GLOBAL VARIABLES` and `SHOW GLOBAL STATUS`");
+        return Finding::unknown_replication("`SHOW GLOBAL VARIABLES` and `SHOW GLOBAL STATUS`");
     }
     if values.number("slaves_running").is_some_and(|sources| sources > 0) {
-        return Replication::Risk(
-            "the server is a writable replica: its clients and those of its source can hold the \
-             same key; connect to the source, and set `read_only` on replicas"
-                .to_owned(),
-        );
+        let text = "the server is a writable replica: its clients and those of its source can hold \
+                    the same key; connect to the source, and set `read_only` on replicas";
+        return Finding::new(Severity::FailoverRisk, "role", text);
     }
     let semi_sync = SemiSync::enabled(values);
     if let Some(risk) = semi_sync.as_ref().and_then(SemiSync::risk) {
         return risk;
     }
     let (Some(replicas), Some(_)) = (replicas(values), values.number("slaves_running")) else {
-        return Replication::unknown("the PROCESS privilege");
+        return Finding::unknown_replication("the PROCESS privilege");
     };
     if replicas > semi_sync.as_ref().map_or(0, |semi_sync| semi_sync.number("clients")) {
-        Replication::risk(
+        Finding::unsafe_replication(
             "the server has an asynchronous replica",
             "enable semi-synchronous replication on the primary and on every replica",
         )
     } else if semi_sync.is_some() {
-        Replication::Safe(
+        Finding::safe_replication(
             "a primary with semi-synchronous replication; a failover must promote the most \
              advanced replica",
         )
     } else if is_galera(values) || is_group_member(values) {
-        Replication::Safe("a member of a cluster that certifies each commit")
+        Finding::safe_replication("a member of a cluster that certifies each commit")
     } else {
-        Replication::Safe("a primary without connected replicas")
+        Finding::safe_replication("a primary without connected replicas")
     }
 }
 
@@ -146,7 +173,7 @@ impl<'a> SemiSync<'a> {
         self.get(name).and_then(|value| value.parse().ok()).unwrap_or(0)
     }
 
-    fn risk(&self) -> Option<Replication> {
+    fn risk(&self) -> Option<Finding> {
         let Self { prefix, keep_waiting, .. } = self;
         let (cause, remedy) = if self.number("timeout") < MIN_FALLBACK_MILLIS {
             let remedy = format!("set `{prefix}_timeout` to at least {MIN_FALLBACK_MILLIS}");
@@ -163,7 +190,7 @@ impl<'a> SemiSync<'a> {
         } else {
             return None;
         };
-        Some(Replication::risk(&format!("semi-synchronous replication {cause}"), &remedy))
+        Some(Finding::unsafe_replication(&format!("semi-synchronous replication {cause}"), &remedy))
     }
 }
 
@@ -176,7 +203,7 @@ mod tests {
         let safe = "log_bin=ON slaves_connected=1 ~enabled=ON ~status=ON ~clients=1 \
                     ~timeout=4294967295 ~wait_no_replica=ON ~wait_point=AFTER_SYNC slaves_running=0";
         for (change, expected) in [
-            ("", "Safe"),
+            ("", "Detail"),
             ("~enabled=OFF", "an asynchronous replica"),
             ("slaves_connected=2", "an asynchronous replica"),
             ("~timeout=10000", "rpl_semi_sync_source_timeout"),
@@ -206,8 +233,8 @@ mod tests {
                 ))
             };
             assert_eq!(is_multi_primary(&with(0)), multi_primary, "{cluster}");
-            assert!(matches!(replication(&with(0)), Replication::Safe(_)), "{cluster}");
-            assert!(matches!(replication(&with(1)), Replication::Risk(_)), "{cluster}");
+            assert_eq!(replication(&with(0)).severity, Severity::Detail, "{cluster}");
+            assert_eq!(replication(&with(1)).severity, Severity::FailoverRisk, "{cluster}");
         }
     }
 }

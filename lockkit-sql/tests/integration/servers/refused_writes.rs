@@ -1,0 +1,144 @@
+//! A host that refuses writes is passed over, whatever its settings report.
+
+use std::time::Duration;
+
+use conformance_tests::servers::{MariaDb, MariaDbBuilder, free_port, until};
+use lockkit_core::{DistributedLock, Key, LockExt};
+
+use super::hosts::{assert_uses, client_of};
+use crate::common::server::*;
+
+const TABLES: [&str; 3] = ["lockkit_claims", "lockkit_versions", "lockkit_rows"];
+
+async fn create_tables(db: &Db) {
+    for strategy in STRATEGIES {
+        db.client(&format!("strategy={strategy}&op_timeout=10s")).ping().await.unwrap();
+    }
+}
+
+/// `read_only` is off on such a server, as on a reader of Aurora.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_host_with_a_read_only_storage_engine_is_passed_over() {
+    let original = MariaDb::start().unwrap();
+    original.sql("SET GLOBAL innodb_fast_shutdown = 0").unwrap();
+    for strategy in STRATEGIES {
+        let url = format!("{}?strategy={strategy}&op_timeout=10s", original.url());
+        client(&url).ping().await.unwrap();
+    }
+    original.process().terminate().unwrap();
+    let reader = MariaDb::builder().set("innodb-read-only", 1).start_copy_of(&original).unwrap();
+    let writer = Db::MariaDb(MariaDb::builder().start_copy_of(&original).unwrap());
+    let hosts = [reader.address(), writer.address()];
+
+    // A client that only reads must not use the reader's outdated rows either.
+    let guard = grant(&writer.client(""), KEY).await;
+    let observer = client_of(&writer, &hosts, "op_timeout=10s");
+    assert!(observer.inspect(&Key::new(KEY).unwrap()).await.unwrap().is_some());
+    guard.release().await.unwrap();
+
+    // The last table does not exist yet.
+    for params in STRATEGIES.map(|s| format!("strategy={s}")).iter().chain([&"table=new".into()]) {
+        assert_uses(&client_of(&writer, &hosts, params), &writer, params).await;
+    }
+}
+
+/// Triggers stand in for a server or proxy that refuses only the statements that change a row.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_host_that_refuses_only_actual_changes_is_passed_over() {
+    for (reader, writer) in Db::start_both().into_iter().zip(Db::start_both()) {
+        create_tables(&reader).await;
+        for table in TABLES {
+            reader.sql(&match reader {
+                Db::Postgres(_) => format!(
+                    "CREATE OR REPLACE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql \
+                     AS 'BEGIN RAISE read_only_sql_transaction; END'; \
+                     CREATE TRIGGER refuse BEFORE INSERT ON {table} \
+                     FOR EACH ROW EXECUTE FUNCTION refuse()"
+                ),
+                Db::MariaDb(_) => format!(
+                    "CREATE TRIGGER refuse_{table} BEFORE INSERT ON {table} \
+                     FOR EACH ROW SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1290"
+                ),
+            });
+        }
+        for params in STRATEGIES.map(|strategy| format!("strategy={strategy}")) {
+            let lock = client_of(&writer, &[reader.address(), writer.address()], &params);
+            assert_uses(&lock, &writer, &params).await;
+        }
+    }
+}
+
+/// A backup takes this lock. It delays writes, but the server remains the primary.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_global_read_lock_does_not_prevent_reads() {
+    let db = Db::MariaDb(MariaDb::start().unwrap());
+    let _guard = grant(&db.client(""), KEY).await;
+    let _backup = db.begin("FLUSH TABLES WITH READ LOCK").await;
+    let holder = db.client("op_timeout=10s").inspect(&Key::new(KEY).unwrap()).await;
+    assert!(holder.unwrap().is_some());
+}
+
+/// Configures a node that listens for its peers on `port`, and joins `cluster`.
+fn galera_node(port: u16, cluster: &str) -> MariaDbBuilder {
+    let options = format!(
+        "gmcast.listen_addr=tcp://127.0.0.1:{port};ist.recv_addr=127.0.0.1:{};gcache.size=4M",
+        free_port().unwrap()
+    );
+    MariaDb::builder()
+        .set("binlog-format", "ROW")
+        .set("wsrep-on", "ON")
+        .set("wsrep-provider", "/usr/lib/galera/libgalera_smm.so")
+        .set("wsrep-provider-options", options)
+        .set("wsrep-cluster-address", format!("gcomm://{cluster}"))
+        .set("wsrep-node-address", format!("127.0.0.1:{port}"))
+        .set("wsrep-sst-receive-address", format!("127.0.0.1:{}", free_port().unwrap()))
+}
+
+fn wait_for_status(node: &MariaDb, name: &str, value: &str) {
+    let query = format!("SHOW GLOBAL STATUS LIKE '{name}'");
+    until(name, Duration::from_secs(60), || Ok(node.sql(&query)? == [format!("{name}\t{value}")]))
+        .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: deployments"]
+async fn a_galera_node_without_a_quorum_is_passed_over() {
+    // Nodes that start from the same data need no state transfer script.
+    let original = galera_node(free_port().unwrap(), "").start().unwrap();
+    original.process().terminate().unwrap();
+    let first = free_port().unwrap();
+    let mut nodes = vec![galera_node(first, "").start_copy_of(&original).unwrap()];
+    for _ in 0..2 {
+        let node = galera_node(free_port().unwrap(), &format!("127.0.0.1:{first}"));
+        nodes.push(node.start_copy_of(&original).unwrap());
+    }
+    for node in &nodes {
+        wait_for_status(node, "wsrep_local_state_comment", "Synced");
+    }
+    let hosts: Vec<_> = nodes.iter().map(|node| node.address().to_string()).collect();
+    let open = |strategy: &str| {
+        let hosts = hosts.join(",");
+        client(&format!("mysql://root@{hosts}/test?strategy={strategy}&ttl=5m&op_timeout=10s"))
+    };
+    let mut holders = Vec::new();
+    for (strategy, _) in LEASE_STRATEGIES {
+        let lock = open(strategy);
+        let guard = grant(&lock, KEY).await;
+        guard.extend().await.unwrap();
+        let warnings = format!("{:?}", lock.servers().await.unwrap()[0].dangers);
+        assert!(!warnings.contains("accept writes"), "the nodes are one store: {warnings}");
+        holders.push((strategy, guard));
+    }
+
+    nodes[0].sql("SET GLOBAL wsrep_provider_options = 'gmcast.isolate=1'").unwrap();
+    wait_for_status(&nodes[0], "wsrep_ready", "OFF");
+    wait_for_status(&nodes[1], "wsrep_cluster_size", "2");
+    wait_for_status(&nodes[1], "wsrep_ready", "ON");
+    for (strategy, guard) in holders {
+        guard.extend().await.expect(strategy);
+        let newcomer = open(strategy);
+        assert!(newcomer.try_acquire(KEY).await.expect(strategy).is_none());
+        guard.release().await.expect(strategy);
+        grant(&newcomer, KEY).await.release().await.unwrap();
+    }
+}
