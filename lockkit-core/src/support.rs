@@ -1,5 +1,7 @@
 //! Building blocks for backends and the command-line tool. Applications do not need them.
 
+#[doc(hidden)]
+pub use crate::api::{record_fence_offset, schedule_offset_check};
 pub use crate::backend::{
     BackendError, Disconnect, ErrorClass, Outcome, Reconnect, RenewBatch, RenewalBatcher,
     check_watermark, keep_connected, rejected,

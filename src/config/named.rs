@@ -80,9 +80,8 @@ impl NamedLock {
     /// # Cancel safety
     /// Cancel-safe.
     pub async fn connect(&self) -> Result<Arc<dyn DistributedLock>> {
-        let lock = self.open()?;
-        lock.ping().await.map_err(|error| error.about(&self.message_prefix()))?;
-        Ok(lock)
+        let checked = crate::connect::checked(self.open()?).await;
+        checked.map_err(|error| error.about(&self.message_prefix()))
     }
 
     fn message_prefix(&self) -> String {

@@ -6,10 +6,17 @@ use lockkit_core::url::{ConnectUrl, Params};
 use lockkit_core::{DistributedLock, Error, Result};
 
 use super::open_store;
-use crate::migration::{Migration, Side, url};
+use crate::migration::{Migration, Origin, Side, url};
 
 /// The parameters that select a namespace on a server.
 const NAMESPACE: [&str; 4] = ["prefix", "schema", "table", "strategy"];
+
+/// The other parameters that select a server or a database.
+#[rustfmt::skip]
+const LOCATION: [&str; 12] = [
+    "host", "hostaddr", "port", "socket", "unix_socket", "socketPath", "db", "dbname", "search_path",
+    "currentSchema", "options[search_path]", "options",
+];
 
 impl Migration {
     /// Creates a client for the URL `migrate:OLD|NEW`, which connects on first use.
@@ -31,7 +38,8 @@ impl Migration {
             Side::Old.context(open_part(old, |_| Ok(())))?,
             Side::New.context(open_part(new, take_id))?,
         ];
-        Self::with_origin(clients, id.as_deref(), Some(location_hash(ConnectUrl::parse(old)?)))
+        let backend = clients[0].core().capabilities().name;
+        Self::with_origin(clients, id.as_deref(), Some(origin(ConnectUrl::parse(old)?, backend)))
     }
 }
 
@@ -57,15 +65,26 @@ fn has_password(url: ConnectUrl) -> bool {
     in_user_info || !url.into_params().take_for_driver(is_password).is_empty()
 }
 
-/// The FNV-1a hash of the servers, path and namespace in `url`, without its credentials and settings.
-/// **It is stored, so it must not change.**
-fn location_hash(url: ConnectUrl) -> u64 {
-    let servers =
+/// Identifies the store at `url`, without its credentials and settings. The address covers the
+/// servers, path and namespace. **The hashes are stored, so they must not change.**
+fn origin(url: ConnectUrl, backend: &str) -> Origin {
+    let mut text =
         url.rest().rsplit('@').next().unwrap_or_default().trim_start_matches('/').to_owned();
     let mut params = url.into_params();
-    let namespace =
-        NAMESPACE.map(|name| params.text_or_empty(name).map(|value| format!("{name}={value}")));
-    let text = namespace.into_iter().flatten().fold(servers, |text, pair| format!("{text}&{pair}"));
+    let mut append = |text: &mut String, names: &[&'static str]| {
+        for name in names {
+            while let Some(value) = params.text_or_empty(name) {
+                text.extend(["&", name, "=", &value]);
+            }
+        }
+    };
+    append(&mut text, &NAMESPACE);
+    let address = fnv1a(&text);
+    append(&mut text, &LOCATION);
+    Origin { address, location: fnv1a(&format!("{backend}:{text}")) }
+}
+
+fn fnv1a(text: &str) -> u64 {
     let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     text.bytes().fold(0xcbf2_9ce4_8422_2325, step)
 }
@@ -74,14 +93,27 @@ fn location_hash(url: ConnectUrl) -> u64 {
 mod tests {
     use super::*;
 
+    fn origin_of(url: &str) -> Origin {
+        origin(ConnectUrl::parse(url).unwrap(), "redis")
+    }
+
     #[test]
-    fn the_location_ignores_credentials_and_settings() {
-        let hash = |url| location_hash(ConnectUrl::parse(url).unwrap());
+    fn the_address_ignores_credentials_and_settings() {
+        let hash = |url| origin_of(url).address;
         // The published FNV-1a value of "a".
         assert_eq!(hash("redis://a"), 0xaf63_dc4c_8601_ec8c);
-        assert_eq!(hash("rediss://u:pw@a?ttl=5s&fence_offset=7"), hash("redis://a"));
+        assert_eq!(hash("rediss://u:pw@a?ttl=5s&fence_offset=7&db=1"), hash("redis://a"));
         for other in ["redis://b", "redis://a/1", "redis://a?prefix="] {
             assert_ne!(hash(other), hash("redis://a"), "{other}");
+        }
+    }
+
+    #[test]
+    fn the_location_covers_the_backend_and_every_locating_parameter() {
+        let hash = |url: &str| origin_of(url).location;
+        assert_eq!(hash("rediss://u:pw@a?ttl=5s&db=1&prefix=p"), fnv1a("redis:a&prefix=p&db=1"));
+        for name in NAMESPACE.iter().chain(&LOCATION) {
+            assert_ne!(hash(&format!("redis://a?{name}=1")), hash(&format!("redis://a?{name}=2")));
         }
     }
 }

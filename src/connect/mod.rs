@@ -7,8 +7,9 @@ mod warnings;
 
 use std::sync::Arc;
 
+use lockkit_core::support::schedule_offset_check;
 use lockkit_core::url::{ConnectUrl, Params};
-use lockkit_core::{CredentialsProvider, DistributedLock, Error, Require, Result};
+use lockkit_core::{CredentialsProvider, DistributedLock, Error, FenceOffset, Require, Result};
 
 use crate::migration::Migration;
 use crate::migration::url::{ID_PARAMETER, PROVIDER_PARAMETER};
@@ -61,8 +62,7 @@ pub async fn connect(url: &str) -> Result<Arc<dyn DistributedLock>> {
 pub async fn connect_with(url: &str, require: Require) -> Result<Arc<dyn DistributedLock>> {
     let lock = open(url)?;
     require.enforce(lock.core())?;
-    lock.ping().await?;
-    Ok(lock)
+    checked(lock).await
 }
 
 /// Like [`connect`], but calls `provider` for the credentials of each new connection. Use it for
@@ -91,7 +91,13 @@ pub async fn connect_with_credentials(
 ) -> Result<Arc<dyn DistributedLock>> {
     let lock = open(url)?;
     lock.core().set_credentials_provider(provider);
+    checked(lock).await
+}
+
+/// Sends a new client's first requests, which raise the warnings about its store.
+pub(crate) async fn checked(lock: Arc<dyn DistributedLock>) -> Result<Arc<dyn DistributedLock>> {
     lock.ping().await?;
+    lock.core().check_fence_offset().await;
     Ok(lock)
 }
 
@@ -135,8 +141,13 @@ fn open_checked(
     params.refuse(&["migrate_from"], "write the migration as `migrate:OLD_URL|NEW_URL`")?;
     params.refuse(&[ID_PARAMETER], "it belongs in the new URL of a migration")?;
     params.refuse(&[PROVIDER_PARAMETER], "it belongs in a URL of a migration")?;
+    let omits_offset = params.clone().text_or_empty("fence_offset").is_none();
     let lock = schemes::open(&url)?;
     lock.core().check_settings()?;
+    // An explicit zero states that the store's offset does not apply to this client.
+    if omits_offset || lock.core().settings().fence_offset != FenceOffset::ZERO {
+        schedule_offset_check(&lock);
+    }
     Ok(lock)
 }
 

@@ -2,6 +2,7 @@
 
 use lockkit_core::{Cursor, Error, Holder, Key, Page, Result, Which};
 
+use super::pair::counterpart;
 use super::stores::Stores;
 use super::tokens::{Side, TokenSource};
 
@@ -21,6 +22,10 @@ impl Stores {
             source.offset.apply(fence.checked_sub(self.configured_offset(side).get())?).ok()
         });
         if let (Some(holder), Some(other)) = (&mut preferred, &other) {
+            // A migrating guard has the claim token of the old store.
+            if side == Side::New && holder.token.map(counterpart) == other.token {
+                holder.token = other.token;
+            }
             holder.expires_in = holder.expires_in.max(other.expires_in);
             // A waiter is in the queue of only one of the stores.
             holder.waiting =
@@ -85,6 +90,14 @@ impl Stores {
     }
 
     async fn force_release_in(&self, side: Side, key: &Key, which: Which) -> Result<bool> {
-        side.context(self.client(side).force_release(key, which).await)
+        let client = self.client(side);
+        let found = side.context(client.force_release(key, which).await)?;
+        match which {
+            // The token may be from either store.
+            Which::Token(token) if !found => {
+                side.context(client.force_release(key, Which::Token(counterpart(token))).await)
+            }
+            _ => Ok(found),
+        }
     }
 }

@@ -17,18 +17,14 @@ use super::pair::{Pair, Progress, remaining, timed_out};
 use super::stores::{Stores, same_locks};
 use super::tokens::Side;
 
-/// After this many consecutive failures, a claim stops keeping the key in the old store between
-/// attempts. Otherwise an outage of the new store would block the clients that do not use it.
-const MAX_FAILURES: u32 = 2;
-
 #[derive(Debug)]
 pub(super) struct MigratingContender {
     stores: Arc<Stores>,
     claim: Claim,
     pair: Pair,
     withdrawn: Vec<Withdrawn>,
-    /// Consecutive attempts that failed while the key was held in the old store.
-    failures: u32,
+    /// If the last attempt failed: until when the claim may keep the key in the old store.
+    failed: Option<Instant>,
     /// Whether the new store has been found available since the claim was refused by the old one.
     checked_new: bool,
     granted: bool,
@@ -38,7 +34,6 @@ pub(super) struct MigratingContender {
 #[derive(Debug)]
 struct Withdrawn {
     pair: Pair,
-    released: bool,
     /// Until when a failed request can re-create the claim.
     in_doubt_until: Instant,
 }
@@ -49,12 +44,15 @@ impl MigratingContender {
         claim.owner = claim.owner.filter(|_| stores.capabilities.stored_reentrancy);
         let pair = Pair::new(&stores, &claim);
         let withdrawn = Vec::new();
-        Self { stores, claim, pair, withdrawn, failures: 0, checked_new: false, granted: false }
+        Self { stores, claim, pair, withdrawn, failed: None, checked_new: false, granted: false }
     }
 
     async fn acquire(&mut self, stage: Stage, deadline: Instant) -> Result<Attempt> {
         loop {
             self.release_withdrawn(deadline).await?;
+            if self.pair.is_unsent() {
+                within(deadline, self.stores.confirm_recovery()).await?;
+            }
             match self.pair.attempt(stage, deadline).await? {
                 Progress::Granted { fences, lease } => {
                     let fence = fencing_token(&self.stores, fences, deadline).await?;
@@ -73,7 +71,9 @@ impl MigratingContender {
                     if side == Side::Old && !self.checked_new {
                         // The key may be held only by a claim that is waiting for an unavailable new
                         // store. Reporting it as busy would make the caller skip its work.
-                        within(deadline, self.stores.probe()).await?;
+                        within(deadline, self.stores.probe())
+                            .await
+                            .inspect_err(|_| self.give_way())?;
                         self.checked_new = true;
                     }
                     // The claim holds the key in the old store, or is in that store's queue.
@@ -101,6 +101,17 @@ impl MigratingContender {
         }
     }
 
+    /// Whether the claim blocks the old store although one attempt has timed out or two have failed.
+    fn is_stalled(&self) -> bool {
+        self.pair.holds_old() && self.failed.is_some_and(|limit| Instant::now() >= limit)
+    }
+
+    /// Withdraws, and keeps this client's claims out of the old store until the new one recovers.
+    fn give_way(&mut self) {
+        self.stores.report_failure_of_new();
+        self.withdraw();
+    }
+
     /// Replaces the pair. The next one has a new claim token, because a delayed release of this one
     /// must not delete it.
     fn withdraw(&mut self) {
@@ -108,19 +119,15 @@ impl MigratingContender {
         let pair = std::mem::replace(&mut self.pair, Pair::new(&self.stores, &self.claim));
         let late_effects = if pair.is_in_doubt() { pair.late_effects() } else { Duration::ZERO };
         let in_doubt_until = Instant::now() + late_effects.min(self.claim.ttl);
-        self.withdrawn.push(Withdrawn { pair, released: false, in_doubt_until });
+        self.withdrawn.push(Withdrawn { pair, in_doubt_until });
+        self.failed = None;
         self.granted = false;
     }
 
-    /// Releases each withdrawn pair once, and again when no failed request can re-create its claim.
+    /// Releases the withdrawn pairs, and forgets those that no failed request can re-create.
     async fn release_withdrawn(&mut self, deadline: Instant) -> Result<()> {
         let now = Instant::now();
-        for withdrawn in &mut self.withdrawn {
-            if !withdrawn.released || withdrawn.in_doubt_until <= now {
-                withdrawn.pair.release(remaining(deadline)?).await?;
-                withdrawn.released = true;
-            }
-        }
+        release_all(&mut self.withdrawn, deadline).await?;
         self.withdrawn.retain(|withdrawn| now < withdrawn.in_doubt_until);
         Ok(())
     }
@@ -131,16 +138,18 @@ impl MigratingContender {
         timeout: Duration,
         request: impl Future<Output = Result<T>>,
     ) -> Result<T> {
-        let deadline = Instant::now() + timeout;
-        let clean_up = async {
-            for withdrawn in withdrawn.iter_mut().rev() {
-                withdrawn.pair.release(remaining(deadline)?).await?;
-            }
-            Ok(())
-        };
-        let (result, cleaned_up): (_, Result<()>) = tokio::join!(request, clean_up);
+        let clean_up = release_all(withdrawn, Instant::now() + timeout);
+        let (result, cleaned_up) = tokio::join!(request, clean_up);
         cleaned_up.and(result)
     }
+}
+
+/// Starts with the latest pair, which may still hold the old store.
+async fn release_all(withdrawn: &mut [Withdrawn], deadline: Instant) -> Result<()> {
+    for withdrawn in withdrawn.iter_mut().rev() {
+        withdrawn.pair.release(remaining(deadline)?).await?;
+    }
+    Ok(())
 }
 
 /// The record is read while the key is held in both stores, so each holder of a key sees at least
@@ -164,19 +173,13 @@ async fn within<T>(deadline: Instant, request: impl Future<Output = Result<T>>) 
 #[async_trait]
 impl Contender for MigratingContender {
     async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
-        let deadline = Instant::now() + timeout;
-        let result = self.acquire(stage, deadline).await;
-        if result.is_ok() {
-            self.failures = 0;
-        } else if self.pair.holds_old() {
-            self.failures = self.failures.saturating_add(1);
-            if self.failures >= MAX_FAILURES {
-                self.withdraw();
-                // If this fails, the next attempt or the release repeats it.
-                let _ = self.release_withdrawn(deadline).await;
-            }
+        if self.is_stalled() {
+            self.give_way();
         }
-        result
+        let deadline = Instant::now() + timeout;
+        // Counted in advance, because the engine may cancel this call.
+        self.failed = Some(self.failed.map_or(deadline, |_| Instant::now()));
+        self.acquire(stage, deadline).await.inspect(|_| self.failed = None)
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
@@ -184,6 +187,9 @@ impl Contender for MigratingContender {
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {
+        if self.is_stalled() {
+            self.stores.report_failure_of_new();
+        }
         let released =
             Self::finish(&mut self.withdrawn, timeout, self.pair.release(timeout)).await?;
         // For a claim that was never granted, the engine infers from `Freed` that a failed attempt has

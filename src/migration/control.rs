@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::support::copy_job_records;
+use lockkit_core::support::{copy_job_records, record_fence_offset};
 use lockkit_core::{DistributedLock, Error, Guard, LockExt, Request, Result};
 
 use super::lock::Migration;
@@ -97,7 +97,7 @@ impl Migration {
             return Err(Error::configuration(format!(
                 "there is no cut-over record `{}` to roll back; if the cut-over has taken place, \
                  check `migration_id` and both URLs, and otherwise just roll out the old URL",
-                stores.record_name(Side::Old)
+                stores.record.name
             )));
         }
         Ok(())
@@ -109,7 +109,9 @@ impl Migration {
             let issued = side.of(guards.each_ref()).fence().unwrap_or_default();
             issued.saturating_sub(stores.configured_offset(side).get())
         });
-        stores.switch_to(target, stored).await
+        let source = stores.switch_to(target, stored).await?;
+        target.context(record_fence_offset(&**self.store(target), source.offset).await)?;
+        Ok(source)
     }
 
     /// Acquires the key through each store's own client, which reports that store's fencing token.

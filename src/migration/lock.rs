@@ -8,6 +8,7 @@ use lockkit_core::{
 };
 
 use super::contender::MigratingContender;
+use super::record::Origin;
 use super::stores::Stores;
 use super::tokens::Side;
 
@@ -40,11 +41,10 @@ impl Migration {
         Self::with_origin([old, new], id, None)
     }
 
-    /// `origin` identifies the old store's location.
     pub(crate) fn with_origin(
         [old, new]: [Arc<dyn DistributedLock>; 2],
         id: Option<&str>,
-        origin: Option<u64>,
+        origin: Option<Origin>,
     ) -> Result<Self> {
         let mut settings = new.core().settings().clone();
         // The cut-over record determines the offset.
@@ -80,7 +80,7 @@ impl DistributedLock for Migration {
     async fn ping(&self) -> Result<()> {
         self.stores.on_both(DistributedLock::ping).await?;
         if self.stores.has_tokens() {
-            self.stores.check_configured_offset(self.stores.read_source().await?)?;
+            self.stores.check_offsets(self.stores.read_source().await?).await?;
         }
         Ok(())
     }

@@ -28,7 +28,8 @@
 //   lock           the client
 //   contender      attempt, renew and release; `admin` is inspection and forced release
 //   pair           one claim in both stores
-//   stores         the two clients, and the cut-over record that they keep
+//   stores         the two clients, and the source of their fencing tokens
+//   record         the copies of the cut-over record
 //   tokens, capabilities, url
 
 mod admin;
@@ -37,6 +38,7 @@ mod contender;
 mod control;
 mod lock;
 mod pair;
+mod record;
 #[cfg(test)]
 mod simulation;
 mod stores;
@@ -44,4 +46,5 @@ mod tokens;
 pub mod url;
 
 pub use self::lock::Migration;
+pub(crate) use self::record::Origin;
 pub use self::tokens::{Side, TokenSource};

@@ -1,4 +1,4 @@
-//! One claim in both stores, under one claim token.
+//! One claim in both stores.
 
 use std::time::Duration;
 
@@ -11,17 +11,27 @@ use tokio::time::Instant;
 use super::stores::Stores;
 use super::tokens::Side;
 
+/// Converts a claim token of either store to the same claim's token in the other one.
+///
+/// The tokens differ because the stores may share a server, as a Redis does with a Redlock that
+/// includes it. With one token, each store would take the other's claim for its own and delete it.
+pub(super) fn counterpart(token: Token) -> Token {
+    let mut bytes = *token.as_bytes();
+    bytes[15] = !bytes[15];
+    Token::from_slice(&bytes).unwrap_or(token)
+}
+
 #[derive(Debug)]
 pub(super) struct Pair {
     old: Part,
     new: Part,
-    token: Token,
 }
 
 /// The claim in one store.
 #[derive(Debug)]
 struct Part {
     side: Side,
+    token: Token,
     contender: Box<dyn Contender>,
     state: State,
     /// The attempts that failed or were cancelled, and may therefore still take effect.
@@ -51,13 +61,18 @@ pub(super) enum Progress {
 
 impl Pair {
     pub(super) fn new(stores: &Stores, claim: &Claim) -> Self {
-        let [old, new] = Side::BOTH.map(|side| Part {
-            side,
-            contender: stores.client(side).contend(claim.clone()),
-            state: State::Unsent,
-            unanswered: 0,
+        let [old, new] = Side::BOTH.map(|side| {
+            let mut claim = claim.clone();
+            let token = side.of([claim.token, counterpart(claim.token)]);
+            claim.token = token;
+            let contender = stores.client(side).contend(claim);
+            Part { side, token, contender, state: State::Unsent, unanswered: 0 }
         });
-        Self { old, new, token: claim.token }
+        Self { old, new }
+    }
+
+    pub(super) fn is_unsent(&self) -> bool {
+        self.old.state == State::Unsent
     }
 
     /// Whether the old store has granted the claim, which blocks other clients.
@@ -97,7 +112,7 @@ impl Pair {
 
     pub(super) fn stored_tokens(&self) -> Vec<Token> {
         let token = |part: &Part| part.contender.stored_tokens().first().copied();
-        [&self.old, &self.new].map(|part| token(part).unwrap_or(self.token)).into()
+        [&self.old, &self.new].map(|part| token(part).unwrap_or(part.token)).into()
     }
 
     /// Takes over a detached claim, and returns the stores' fencing tokens and the lease. The old

@@ -1,11 +1,12 @@
-//! The two clients of a migration, and the cut-over record that their stores keep.
+//! The two clients of a migration, and the source of its fencing tokens.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use lockkit_core::{Capabilities, DistributedLock, Error, FenceOffset, Fencing, Key, Result};
+use lockkit_core::{Capabilities, DistributedLock, Error, FenceOffset, Fencing, Result};
 
 use super::capabilities;
+use super::record::{Origin, Reading, Record};
 use super::tokens::{Side, TokenSource};
 
 pub(super) fn same_locks() -> Error {
@@ -19,32 +20,29 @@ pub(super) fn same_locks() -> Error {
 pub(super) struct Stores {
     clients: [Arc<dyn DistributedLock>; 2],
     pub(super) capabilities: Capabilities,
-    /// The name of the watermark that holds the cut-over record, in each store.
-    record_names: [Key; 2],
-    /// The highest record that this client has seen. It is a third copy, in case both stores lose
-    /// theirs.
-    known_record: AtomicU64,
+    pub(super) record: Record,
+    /// Whether a claim has left the old store because the new one failed, and no write has succeeded
+    /// there since.
+    new_is_failing: AtomicBool,
 }
 
 impl Stores {
-    /// Several old stores may be migrating into one new store, so its copy of the record is named
-    /// after the `origin`. Clients that disagree on it still share the old store's copy.
     pub(super) fn new(
         clients: [Arc<dyn DistributedLock>; 2],
         id: Option<&str>,
-        origin: Option<u64>,
+        origin: Option<Origin>,
     ) -> Result<Self> {
-        let name = id.map_or_else(|| "migration".to_owned(), |id| format!("migration:{id}"));
-        let copy = origin.map_or_else(|| name.clone(), |origin| format!("{name}@{origin:016x}"));
-        let [name, copy] =
-            [name, copy].map(|name| Key::new(name).map_err(|e| e.about("`migration_id`")));
         let [old, new] = clients.each_ref().map(|client| client.core().capabilities());
         Ok(Self {
             capabilities: capabilities::common(old, new),
             clients,
-            record_names: [name?, copy?],
-            known_record: AtomicU64::new(0),
+            record: Record::new(id, origin)?,
+            new_is_failing: AtomicBool::new(false),
         })
+    }
+
+    fn clients(&self) -> [&dyn DistributedLock; 2] {
+        self.clients.each_ref().map(|client| &**client)
     }
 
     pub(super) fn client(&self, side: Side) -> &Arc<dyn DistributedLock> {
@@ -61,14 +59,7 @@ impl Stores {
         &'a self,
         request: impl Fn(&'a dyn DistributedLock) -> F,
     ) -> Result<[T; 2]> {
-        self.on_each(|side| request(&**self.client(side))).await
-    }
-
-    async fn on_each<T, F: Future<Output = Result<T>>>(
-        &self,
-        request: impl Fn(Side) -> F,
-    ) -> Result<[T; 2]> {
-        let [old, new] = Side::BOTH.map(request);
+        let [old, new] = self.clients().map(request);
         let (old, new) = tokio::join!(old, new);
         Ok([Side::Old.context(old)?, Side::New.context(new)?])
     }
@@ -80,7 +71,7 @@ impl Stores {
 
     /// Returns the source of fencing tokens as of this client's last request.
     pub(super) fn known_source(&self) -> Result<TokenSource> {
-        self.source(self.known_record.load(Ordering::Acquire))
+        self.source(self.record.known())
     }
 
     /// Checks that the new store responds, with the cheapest request that it supports.
@@ -91,9 +82,32 @@ impl Stores {
         }
     }
 
+    pub(super) fn report_failure_of_new(&self) {
+        self.new_is_failing.store(true, Ordering::Release);
+    }
+
+    /// After a reported failure, checks that the new store works again. A store that responds to
+    /// reads may still block writes, so this writes if it can.
+    pub(super) async fn confirm_recovery(&self) -> Result<()> {
+        if !self.new_is_failing.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let new = self.client(Side::New);
+        let result = match self.has_tokens() {
+            true => new.raise_watermark(&self.record.name, 0).await,
+            false => new.ping().await,
+        };
+        // Any other error is a response, and the attempt reports it if it matters.
+        if result.as_ref().is_err_and(Error::is_retryable) {
+            return Side::New.context(result);
+        }
+        self.new_is_failing.store(false, Ordering::Release);
+        Ok(())
+    }
+
     /// Reads the source of fencing tokens, without writing to the stores.
     pub(super) async fn read_source(&self) -> Result<TokenSource> {
-        self.source(self.read_record().await?.0)
+        self.source(self.read_record().await?.record)
     }
 
     /// Returns the source of the fencing token for a claim that is held in both stores.
@@ -101,18 +115,26 @@ impl Stores {
     /// A store whose copy of the record is missing or outdated is updated first. The next holder of
     /// the key therefore finds the record, even if one of the stores loses it.
     pub(super) async fn confirm_source(&self) -> Result<TokenSource> {
-        let (record, in_both) = self.read_record().await?;
+        let Reading { record, is_complete, .. } = self.read_record().await?;
         let source = self.source(record)?;
-        if !in_both && self.is_recorded(source) {
+        if !is_complete && self.is_recorded(source) {
             self.write_record(record).await?;
         }
         self.check_configured_offset(source)?;
         Ok(source)
     }
 
+    /// Checks the `fence_offset` of both URLs. That of the old one matters until the cut-over.
+    pub(super) async fn check_offsets(&self, source: TokenSource) -> Result<()> {
+        if !self.is_recorded(source) {
+            self.client(Side::Old).core().check_fence_offset().await;
+        }
+        self.check_configured_offset(source)
+    }
+
     /// An offset in the new URL shows that a cut-over has taken place. Without its record, this
     /// client would issue lower tokens than the clients that already use that URL alone.
-    pub(super) fn check_configured_offset(&self, source: TokenSource) -> Result<()> {
+    fn check_configured_offset(&self, source: TokenSource) -> Result<()> {
         let configured = self.configured_offset(Side::New);
         if configured <= source.offset {
             return Ok(());
@@ -127,17 +149,17 @@ impl Stores {
     /// Checks that the record can be written and that the stores agree on it, without changing it.
     pub(super) async fn check_record(&self) -> Result<TokenSource> {
         self.write_record(0).await?;
-        let (record, in_both) = self.read_record().await?;
+        let Reading { record, in_both, .. } = self.read_record().await?;
         let source = self.source(record)?;
         if !in_both && self.is_recorded(source) {
             return Err(Error::configuration(format!(
                 "only one of the stores has the cut-over record `{}`; if this application has not \
                  been cut over, the record is another one's, so add `migration_id=NAME` to the new \
                  URL; otherwise repeat the last `--cut-over` or `--roll-back`",
-                self.record_name(Side::Old)
+                self.record.name
             )));
         }
-        self.check_configured_offset(source)?;
+        self.check_offsets(source).await?;
         Ok(source)
     }
 
@@ -153,29 +175,17 @@ impl Stores {
         self.confirm_source().await
     }
 
-    /// Raises the record in both stores.
     async fn write_record(&self, record: u64) -> Result<()> {
-        self.on_each(|side| self.client(side).raise_watermark(self.record_name(side), record))
-            .await
-            .map(drop)
+        self.record.write(self.clients(), record).await
     }
 
-    /// Returns the latest record, and whether both stores have it.
-    async fn read_record(&self) -> Result<(u64, bool)> {
-        let [old, new] =
-            self.on_each(|side| self.client(side).watermark(self.record_name(side))).await?;
-        let stored = old.max(new);
-        let latest = self.known_record.fetch_max(stored, Ordering::AcqRel).max(stored);
-        Ok((latest, old.min(new) == latest))
+    async fn read_record(&self) -> Result<Reading> {
+        self.record.read(self.clients()).await
     }
 
     /// Whether `source` results from a cut-over or rollback of this migration.
     pub(super) fn is_recorded(&self, source: TokenSource) -> bool {
         source.offset != self.configured_offset(Side::Old)
-    }
-
-    pub(super) fn record_name(&self, side: Side) -> &Key {
-        side.of(self.record_names.each_ref())
     }
 
     fn source(&self, record: u64) -> Result<TokenSource> {

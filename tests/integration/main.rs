@@ -8,9 +8,13 @@ mod capabilities;
 #[cfg(feature = "config")]
 mod config;
 mod connect;
+#[cfg(all(feature = "cp"))]
+mod fencing;
 mod full_disk;
 mod layering;
 mod migration;
+#[cfg(all(feature = "redis", feature = "cp", feature = "postgres", feature = "mysql"))]
+mod migration_servers;
 #[cfg(feature = "testing")]
 mod recipe_failures;
 #[cfg(all(feature = "schedule", feature = "testing"))]

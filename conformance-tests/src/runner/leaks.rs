@@ -69,6 +69,9 @@ impl ResourceCounts {
         }
         for client in &clients {
             assert!(close(client).await, "a client's cleanup did not finish");
+            let warnings = client.core().warnings();
+            let decreased = warnings.iter().find(|text| text.contains("not above an earlier one"));
+            assert_eq!(decreased, None, "a fencing token did not increase");
         }
         drop((clients, faulty));
         assert_keys_are_free(test, &mut keys).await;

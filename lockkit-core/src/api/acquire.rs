@@ -6,6 +6,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use super::Guard;
+use super::fence_order::FenceFloor;
 use crate::driver::LiveClaim;
 use crate::machine::{Input, Status};
 use crate::runtime::Scheduler;
@@ -16,12 +17,16 @@ use crate::types::{Error, Key, Result, Wait};
 /// The timeout starts with the first poll. After it has completed, further polls return `Pending`.
 #[derive(Debug)]
 #[must_use = "futures do nothing unless polled"]
-pub struct Acquire(Option<Result<Arc<LiveClaim>>>);
+pub struct Acquire(Option<Result<Arc<LiveClaim>>>, Option<FenceFloor>);
 
 impl Acquire {
-    /// Takes a new claim, or the reason why its request is invalid.
-    pub(super) fn new(claim: Result<Arc<LiveClaim>>) -> Self {
-        Self(Some(claim))
+    pub(super) fn new(claim: Arc<LiveClaim>, floor: FenceFloor) -> Self {
+        Self(Some(Ok(claim)), Some(floor))
+    }
+
+    /// An acquire that fails because its request is invalid.
+    pub(super) fn invalid(error: Error) -> Self {
+        Self(Some(Err(error)), None)
     }
 
     fn live(&self) -> Option<&Arc<LiveClaim>> {
@@ -71,9 +76,12 @@ impl Future for Acquire {
                 _ => Poll::Pending,
             };
         };
-        let result = ready!(live.poll_acquire(cx));
+        let result = ready!(live.poll_acquire(cx)).map(Guard);
         self.0 = None;
-        Poll::Ready(result.map(Guard))
+        if let (Some(floor), Ok(guard)) = (self.1.take(), &result) {
+            floor.check(guard);
+        }
+        Poll::Ready(result)
     }
 }
 

@@ -5,6 +5,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::combined::Parent;
+use super::fence_order::{FenceFloor, IssuedFences};
+use super::offset_check::OffsetCheck;
 use super::{Acquire, resolve};
 use crate::backend::url::Login;
 use crate::backend::{
@@ -37,6 +39,8 @@ pub(super) struct Inner {
     client: Arc<Client>,
     pub(super) warnings: Mutex<Vec<Arc<str>>>,
     warned_of_encoding: AtomicBool,
+    pub(super) issued_fences: IssuedFences,
+    pub(super) offset_check: OffsetCheck,
     requires_failover_safety: AtomicBool,
     /// The first failover risk that the backend reported.
     failover_risk: OnceLock<Box<str>>,
@@ -74,6 +78,8 @@ impl Core {
             settings,
             warnings: Mutex::default(),
             warned_of_encoding: AtomicBool::new(false),
+            issued_fences: IssuedFences::default(),
+            offset_check: OffsetCheck::default(),
             requires_failover_safety: AtomicBool::new(false),
             failover_risk: OnceLock::new(),
             connect_timeout: OnceLock::new(),
@@ -378,9 +384,9 @@ impl Core {
         request: Request,
         contend: impl FnOnce(Claim) -> Box<dyn Contender>,
     ) -> Acquire {
-        Acquire::new(self.resolve(request).map(|(claim, options)| {
+        self.start_claim(self.resolve(request).map(|(claim, options)| {
             let contender = contend(claim.clone());
-            self.start_claim(claim, options, contender)
+            (claim, options, contender)
         }))
     }
 
@@ -393,12 +399,18 @@ impl Core {
 
     pub(super) fn start_claim(
         &self,
-        claim: Claim,
-        options: Options,
-        contender: Box<dyn Contender>,
-    ) -> Arc<LiveClaim> {
+        claim: Result<(Claim, Options, Box<dyn Contender>)>,
+    ) -> Acquire {
+        let (claim, options, contender) = match claim {
+            Ok(claim) => claim,
+            Err(invalid) => return Acquire::invalid(invalid),
+        };
+        let mut floor = FenceFloor::new(self, &claim.key, claim.token);
+        if options.resumes || options.reentrant_in_store {
+            floor = floor.unchecked();
+        }
         let contender = self.0.settings.fence_offset.wrap(contender);
-        LiveClaim::new(Arc::clone(&self.0.client), claim, options, contender)
+        Acquire::new(LiveClaim::new(Arc::clone(&self.0.client), claim, options, contender), floor)
     }
 
     /// Rejects new claims and waits up to `deadline` for background cleanup. Returns whether the

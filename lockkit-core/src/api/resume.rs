@@ -14,7 +14,7 @@ impl Core {
         ttl: Option<Duration>,
         contend: impl FnOnce(Claim) -> Box<dyn Contender>,
     ) -> Acquire {
-        Acquire::new(self.parse_ticket(ticket).and_then(|ticket| {
+        self.start_claim(self.parse_ticket(ticket).and_then(|ticket| {
             let request = Request::from(&ticket.key)
                 .mode(ticket.mode)
                 .ttl(ttl.unwrap_or(ticket.ttl))
@@ -22,7 +22,7 @@ impl Core {
             let (claim, mut options) = self.resolve(request)?;
             options.resumes = true;
             let contender = Resuming { inner: contend(claim.clone()), ticket };
-            Ok(self.start_claim(claim, options, Box::new(contender)))
+            Ok((claim, options, Box::new(contender) as Box<dyn Contender>))
         }))
     }
 

@@ -12,7 +12,7 @@ use crate::types::{Error, Holder, Released, Result, Stage, Token, Which};
 /// sets it.
 ///
 /// It keeps tokens increasing after a move to another store or a restore from a backup. All clients
-/// of a lock must use the same offset. It is never stored.
+/// of a lock must use the same offset. Stored claims do not include it.
 ///
 /// The engine applies it to grants. A backend applies it in
 /// [`inspect`](crate::DistributedLock::inspect) and

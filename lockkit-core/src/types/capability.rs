@@ -45,6 +45,9 @@ pub struct Capabilities {
     pub failover: Failover,
     /// Whether a held lock can be [detached](crate::Guard::detach) and resumed by another client.
     pub detach: bool,
+    /// Whether fencing tokens increase across all keys, not just for each key.
+    #[doc(hidden)]
+    pub has_one_fence_counter: bool,
 }
 
 impl Capabilities {
@@ -66,6 +69,7 @@ impl Capabilities {
             least_version: None,
             failover: Failover::Unsafe,
             detach: false,
+            has_one_fence_counter: false,
         }
     }
 

@@ -97,7 +97,9 @@ impl Shop {
         let both = join(old, new);
         Cli::new(&both).expect(0, &["migrate"]);
         self.roll_out_with_pause(&both);
-        let new = with_offset(new, self.pause(|| switch(&both, "--cut-over")));
+        let offset = self.pause(|| switch(&both, "--cut-over"));
+        assert_warns_without_offset(new, offset);
+        let new = with_offset(new, offset);
         self.roll_out_with_pause(&new);
         assert_eq!(self.violations(), [0; 4], "{:?}", self.ledger());
         new
@@ -115,6 +117,11 @@ impl Shop {
 fn switch(url: &str, flag: &str) -> u64 {
     let output = Cli::new(url).expect(0, &["migrate", flag, "--json"]);
     serde_json::from_str::<Value>(&output.stdout).unwrap()["fence_offset"].as_u64().unwrap()
+}
+
+fn assert_warns_without_offset(url: &str, offset: u64) {
+    let output = Cli::new(url).expect(0, &["run", "other", "--", "true"]);
+    assert_eq!(output.warnings_with(&format!("fence_offset={offset}")), 1, "{output:?}");
 }
 
 fn with_offset(url: &str, offset: u64) -> String {
@@ -148,6 +155,7 @@ fn a_finished_migration_is_rolled_back() {
     let both = join(&redis, &etcd);
     shop.roll_out(&both);
     let offset = shop.pause(|| switch(&both, "--roll-back"));
+    assert_warns_without_offset(&redis, offset);
     shop.roll_out(&with_offset(&redis, offset));
     assert_eq!(shop.violations(), [0; 4], "{:?}", shop.ledger());
 }

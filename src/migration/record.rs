@@ -1,0 +1,122 @@
+//! The copies of the cut-over record in the two stores.
+//!
+//! **The names are frozen.** The old store's copy is `migration` or `migration:ID`. Several old
+//! stores may migrate into one new store, whose watermarks therefore have a suffix:
+//!
+//! - `#LOCATION` is this migration's own copy.
+//! - `@ADDRESS` is the only copy that earlier versions know. Old stores that differ only in their
+//!   scheme or in a parameter such as `db` share it.
+//! - `=ADDRESS` is the highest value that was written to the shared copy and to an own copy. Only a
+//!   higher value in the shared copy can be an earlier version's record of this migration.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use lockkit_core::{DistributedLock, Key, Result};
+
+use super::tokens::Side;
+
+const ADOPTED: &str = "only the new store has a cut-over record, which an earlier version of lockkit \
+    wrote, so this client continues after that cut-over; if it was another application's, whose old \
+    URL differs only in its scheme or parameters, add `migration_id=NAME` to the new URL";
+
+/// The hashes that identify the old store.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Origin {
+    pub(crate) address: u64,
+    pub(crate) location: u64,
+}
+
+/// The latest record, and where it is.
+pub(super) struct Reading {
+    pub(super) record: u64,
+    /// Whether each store has it.
+    pub(super) in_both: bool,
+    /// Whether every copy has it.
+    pub(super) is_complete: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Record {
+    /// The name in the old store. Without an origin, the new store uses it too.
+    pub(super) name: Key,
+    suffixed: Option<Suffixed>,
+    /// The highest record that this client has seen, in case both stores lose theirs.
+    known: AtomicU64,
+}
+
+#[derive(Debug)]
+struct Suffixed {
+    own: Key,
+    shared: Key,
+    attributed: Key,
+}
+
+type Clients<'a> = [&'a dyn DistributedLock; 2];
+
+impl Record {
+    pub(super) fn new(id: Option<&str>, origin: Option<Origin>) -> Result<Self> {
+        let name = id.map_or_else(|| "migration".to_owned(), |id| format!("migration:{id}"));
+        let key =
+            |suffix| Key::new(format!("{name}{suffix}")).map_err(|e| e.about("`migration_id`"));
+        let suffixed = match origin {
+            Some(Origin { address, location }) => Some(Suffixed {
+                own: key(format!("#{location:016x}"))?,
+                shared: key(format!("@{address:016x}"))?,
+                attributed: key(format!("={address:016x}"))?,
+            }),
+            None => None,
+        };
+        Ok(Self { name: key(String::new())?, suffixed, known: AtomicU64::new(0) })
+    }
+
+    pub(super) fn known(&self) -> u64 {
+        self.known.load(Ordering::Acquire)
+    }
+
+    pub(super) async fn read(&self, [old_store, new_store]: Clients<'_>) -> Result<Reading> {
+        let in_new = async {
+            let Some(names) = &self.suffixed else {
+                return new_store.watermark(&self.name).await.map(|own| (own, own));
+            };
+            tokio::try_join!(new_store.watermark(&names.own), new_store.watermark(&names.shared))
+        };
+        let (old, new) = tokio::join!(old_store.watermark(&self.name), in_new);
+        let (old, (own, shared)) = (Side::Old.context(old)?, Side::New.context(new)?);
+        let mut stored = old.max(own);
+        // This read must follow that of the shared copy, which is written last.
+        if let Some(names) = self.suffixed.as_ref().filter(|_| shared > stored.max(self.known()))
+            && shared > Side::New.context(new_store.watermark(&names.attributed).await)?
+        {
+            stored = shared;
+            if old == 0 {
+                new_store.core().warn(ADOPTED);
+            }
+        }
+        let record = self.known.fetch_max(stored, Ordering::AcqRel).max(stored);
+        Ok(Reading {
+            record,
+            in_both: old.min(own.max(shared)) >= record,
+            is_complete: old.min(own).min(shared) >= record,
+        })
+    }
+
+    /// Raises every copy.
+    pub(super) async fn write(
+        &self,
+        [old_store, new_store]: Clients<'_>,
+        record: u64,
+    ) -> Result<()> {
+        let in_new = async {
+            let names = match &self.suffixed {
+                Some(names) => vec![&names.own, &names.attributed, &names.shared],
+                None => vec![&self.name],
+            };
+            for name in names {
+                new_store.raise_watermark(name, record).await?;
+            }
+            Ok(())
+        };
+        let (old, new) = tokio::join!(old_store.raise_watermark(&self.name, record), in_new);
+        Side::Old.context(old).and(Side::New.context(new))
+    }
+}

@@ -1,0 +1,151 @@
+//! Migrations whose stores share a server or stop responding.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use conformance_tests::servers::{Etcd, MariaDb, Postgres, Proxy, Redis, Toward, Zookeeper};
+use lockkit::migration::{Migration, Side};
+use lockkit::{DistributedLock, Error, Key, LockExt, Memory, Request};
+use lockkit_core::testing::{Faulty, Op};
+
+const LIMIT: Duration = Duration::from_secs(30);
+
+fn patient() -> Request {
+    Request::new("k").timeout(LIMIT)
+}
+
+async fn fence(lock: &dyn DistributedLock) -> u64 {
+    lock.with(patient(), async |guard| guard.fence().unwrap()).await.unwrap()
+}
+
+/// `url` has `{}` in place of the server's address.
+async fn check_silent_new_store(url: &str, server: std::net::SocketAddr) {
+    let proxy = Proxy::start(server).unwrap();
+    let proxied = url.replace("{}", &proxy.address().to_string());
+    let new = lockkit::open(&format!("{proxied}?op_timeout=15s")).unwrap();
+    let alone = Memory::new();
+    let old = Faulty::new(Arc::new(alone.another_client()));
+    let migration = Migration::new(old.clone(), new, None).unwrap();
+    migration.check().await.unwrap();
+    fence(&migration).await;
+
+    let attempts = || old.log().iter().filter(|entry| matches!(entry.op, Op::Attempt(_))).count();
+    let before = attempts();
+    proxy.hold(Toward::Both);
+    for _ in 0..3 {
+        let request =
+            patient().op_timeout(Duration::from_millis(200)).attempts(2.try_into().unwrap());
+        migration.acquire(request).await.unwrap_err();
+        fence(&alone).await;
+    }
+    assert!(attempts() - before <= 2, "{url}: the client keeps taking the key in the old store");
+    proxy.pass(Toward::Both);
+    fence(&migration).await;
+}
+
+#[tokio::test]
+async fn a_client_stays_out_of_the_old_store_while_the_new_one_is_silent() {
+    let redis = Redis::start().unwrap();
+    check_silent_new_store("redis://{}", redis.address()).await;
+    let etcd = Etcd::start().unwrap();
+    check_silent_new_store("etcd://{}", etcd.address()).await;
+    let zookeeper = Zookeeper::start().unwrap();
+    check_silent_new_store("zk://{}", zookeeper.address()).await;
+    let (postgres, mariadb) = (Postgres::start().unwrap(), MariaDb::start().unwrap());
+    for (url, address) in [(postgres.url(), postgres.address()), (mariadb.url(), mariadb.address())]
+    {
+        check_silent_new_store(&url.replace(&address.to_string(), "{}"), address).await;
+    }
+}
+
+#[tokio::test]
+async fn a_redis_grows_into_a_redlock_that_includes_it() {
+    let servers = [(); 3].map(|()| Redis::start().unwrap());
+    let [a, b, c] = servers.each_ref().map(Redis::address);
+    let (old, new) = (format!("redis://{c}"), format!("redlock://{a},{b},{c}"));
+    let migration = Migration::open(&format!("migrate:{old}|{new}")).unwrap();
+    migration.check().await.unwrap();
+    let alone = [old, new].map(|url| lockkit::open(&url).unwrap());
+    for _ in 0..100 {
+        let guard = migration.acquire(patient()).await.unwrap();
+        for client in &alone {
+            assert!(!matches!(client.try_acquire("k").await, Ok(Some(_))), "two holders");
+        }
+        guard.release().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn two_urls_for_the_same_locks_fail_without_the_check() {
+    let redis = Redis::start().unwrap();
+    let url = format!("redis://{}", redis.address());
+    let migration = lockkit::open(&format!("migrate:{url}|{url}?ttl=10s")).unwrap();
+    let error = migration.acquire(patient()).await.unwrap_err();
+    assert!(matches!(error, Error::Configuration(_)), "{error}");
+    assert!(error.to_string().contains("the same locks"), "{error}");
+}
+
+/// Migrations from the databases of one Redis into one store.
+struct Databases {
+    redis: Redis,
+    new: String,
+    /// Keeps the new store alive.
+    new_client: Arc<dyn DistributedLock>,
+}
+
+impl Databases {
+    fn start() -> Self {
+        let new = format!("memory:databases-{}", fastrand::u64(..));
+        Self { redis: Redis::start().unwrap(), new_client: lockkit::open(&new).unwrap(), new }
+    }
+
+    fn migration(&self, query: &str) -> Migration {
+        Migration::open(&format!("migrate:redis://{}{query}|{}", self.redis.address(), self.new))
+            .unwrap()
+    }
+
+    async fn side(&self, query: &str) -> Side {
+        self.migration(query).check().await.unwrap().unwrap().store
+    }
+
+    /// Leaves only the copy that earlier versions write to the new store.
+    async fn remove_own_copies(&self) {
+        for prefix in ["migration#", "migration="] {
+            let names: Vec<Key> = self.new_client.list_watermarks(prefix).await.unwrap();
+            assert_eq!(names.len(), 1);
+            self.new_client.remove_watermark(&names[0]).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn old_stores_that_differ_in_a_parameter_cut_over_separately() {
+    let stores = Databases::start();
+    let offset = stores.migration("?db=1").cut_over().await.unwrap().unwrap().offset.get();
+    for other in ["?db=2", ""] {
+        assert!(fence(&stores.migration(other)).await < offset, "it adopted the record: {other}");
+        assert_eq!(stores.side(other).await, Side::Old);
+    }
+    stores.redis.command(&["FLUSHALL"]).unwrap();
+    assert!(fence(&stores.migration("?db=1")).await > offset);
+    assert!(fence(&stores.migration("?db=2")).await < offset);
+}
+
+#[tokio::test]
+async fn the_record_of_an_earlier_version_keeps_its_phase() {
+    for old_store_restarts in [false, true] {
+        let stores = Databases::start();
+        let offset = stores.migration("?db=1").cut_over().await.unwrap().unwrap().offset.get();
+        stores.remove_own_copies().await;
+        if old_store_restarts {
+            stores.redis.command(&["FLUSHALL"]).unwrap();
+        } else {
+            assert_eq!(stores.side("?db=1").await, Side::New);
+        }
+        let upgraded = stores.migration("?db=1");
+        assert!(fence(&upgraded).await > offset);
+        let warns = upgraded.core().warnings().iter().any(|text| text.contains("migration_id"));
+        assert_eq!(warns, old_store_restarts);
+        assert_eq!(stores.side("?db=2").await, Side::Old);
+    }
+}
