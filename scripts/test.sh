@@ -6,8 +6,8 @@ cd "$(dirname "$0")/.."
 . scripts/test/setup.sh
 
 standard=(lint build tests conformance chaos)
-full=("${standard[@]}" timing examples features interop mysql current-servers disk portable-clock
-    external-backend planted-bugs semver compatibility targets install)
+full=("${standard[@]}" timing examples features interop mysql current-servers deployments disk
+    portable-clock external-backend planted-bugs semver compatibility targets install)
 logs=${CARGO_TARGET_DIR:-target}/test-logs
 
 usage() {
@@ -64,6 +64,7 @@ install_build_tools
 install_linters
 install_servers
 if contains interop "${parts[@]}"; then install_foreign_clients; fi
+if contains deployments "${parts[@]}"; then install_deployments; fi
 
 mkdir -p "$logs"
 failed=() written=()

@@ -30,6 +30,7 @@ jobs:
           - interop
           - mysql
           - current-servers
+          - deployments
           - disk
           - portable-clock
           - external-backend

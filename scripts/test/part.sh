@@ -160,8 +160,13 @@ part_mysql() {
         conda_install "$downloads/mysql" mysql-server=8.4 mysql-client=8.4
         export LOCKKIT_MYSQLD=$downloads/mysql/bin/mysqld
     fi
-    run_suite mariadb
+    local status=0
+    run_suite mariadb || status=$?
+    run_tests --test integration -- --ignored innodb_thread_concurrency || status=$?
+    return "$status"
 }
+
+part_deployments() { run_tests --test integration -- --ignored pgpool:: galera; }
 
 part_disk() {
     install_missing strace strace

@@ -37,6 +37,11 @@ install_servers() {
     install_missing ps procps
 }
 
+install_deployments() {
+    [ -x /usr/sbin/pgpool ] || install_missing pgpool pgpool2
+    [ -e /usr/lib/galera/libgalera_smm.so ] || install_package galera-4 Galera
+}
+
 install_venv() {
     python3 -m ensurepip --version >/dev/null 2>&1 || install_package python3-venv "Python's venv module"
 }

@@ -220,7 +220,8 @@ impl Reconnect for Poller {
             }
             on_error = Disconnect::Interrupted;
             if changed.is_empty() && ended_early {
-                // Until the change is committed, every request returns at once.
+                // Every request returns at once until the change is committed, or while the server
+                // limits its concurrency.
                 let waited = uncommitted_since.get_or_insert_with(Instant::now).elapsed();
                 sleep((waited / 4).min(REQUEST_DURATION)).await;
             } else {

@@ -259,9 +259,10 @@ impl Watermarks {
         self.client.execute_on_other_table(Request::Text(text), timeout).await
     }
 
-    /// Like [`send`](Self::send), but keeps [`WRITABLE`] out of a statement-based binary log.
+    /// Like [`send`](Self::send), but confirms the commit, and keeps [`WRITABLE`] out of a
+    /// statement-based binary log.
     async fn write(&self, text: &str, timeout: Duration) -> Result<QueryResult, SqlError> {
-        let statement = Statement::unprepared(self.client.dialect, text);
+        let statement = Statement::unprepared(self.client.dialect, text).confirmed();
         self.client.execute_on_other_table(Request::Statement(&statement, &[]), timeout).await
     }
 

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use lockkit_core::BootInstant;
 use lockkit_core::support::Outcome;
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::abandoned::Unanswered;
 use super::connection::{Connection, QueryResult, Request};
-use super::demotion::classify_guarded;
 use super::deployment::probe::Queryable;
 use super::idle::IdleConnections;
 use super::in_flight::{InFlightQuery, OrderGuard};
@@ -21,6 +22,9 @@ pub(crate) struct PooledConnection {
     /// Whether the connection may have been idle, so that the server may have closed it.
     pub(super) reused: bool,
     pub(super) deadline: Instant,
+    /// Whether to keep waiting for a response after the deadline, until the pool has opened another
+    /// connection. If the server refuses new ones, this one may be the last that can renew locks.
+    pub(super) keep_if_late: bool,
     pub(super) idle: Arc<IdleConnections>,
     pub(super) permit: Option<OwnedSemaphorePermit>,
 }
@@ -49,8 +53,9 @@ impl PooledConnection {
             ));
         };
         let idle = Arc::clone(&self.idle);
+        let guards = (order, self.permit.take());
         let query =
-            InFlightQuery::start(conn, request, self.deadline, idle, (order, self.permit.take()));
+            InFlightQuery::start(conn, request, self.deadline, idle, guards, self.keep_if_late);
         let Some(completed) = query.complete().await else {
             let text = "no response: the tokio runtime that drives the connection has stalled";
             return Err(SqlError::unknown(text));
@@ -62,7 +67,7 @@ impl PooledConnection {
                 self.conn = Some(conn);
                 return Ok(result);
             }
-            Err(error) => classify_guarded(&conn.address, error),
+            Err(error) => error,
         };
         let was_closed = self.reused && completed.on_first_poll && conn.has_live_runtime();
         match error.outcome {
@@ -102,6 +107,11 @@ pub(crate) struct PinnedConnection {
 }
 
 impl PinnedConnection {
+    /// Tracks a request, which counts against the pool if the connection closes before its response.
+    pub(crate) fn track(&self, sent: BootInstant) -> Unanswered {
+        Unanswered(Some(Arc::clone(&self.idle.abandoned)), sent)
+    }
+
     /// Closes a connection that has failed, and the idle ones of its pool.
     pub(crate) fn discard(self) {
         self.idle.on_failure();

@@ -10,7 +10,10 @@ use sqlx::{AssertSqlSafe, Connection as _, Either, Executor, Row as _};
 use tokio::runtime::{Handle, Id};
 use tokio::sync::oneshot;
 
+use super::confirmation::ReplicaWait;
+use super::refusal::Refusals;
 use crate::server::config::location::Qualifier;
+use crate::server::format::dialect::on_primary;
 use crate::server::format::statement::{Bindings, Statement, Value};
 
 /// The server's properties, as detected when connecting.
@@ -18,11 +21,10 @@ use crate::server::format::statement::{Bindings, Statement, Value};
 pub(crate) struct ServerProperties {
     /// The peer is a transaction pooler.
     pub(crate) pooled: bool,
-    /// The server acknowledges commits before they are on disk.
-    pub(crate) non_durable_commits: bool,
     /// Replicas replay statements rather than row changes (`binlog_format=STATEMENT`).
     pub(crate) statement_replication: bool,
     pub(crate) is_mariadb: bool,
+    pub(crate) replica_wait: ReplicaWait,
 }
 
 /// An open connection and its metadata. Always boxed, because each request moves it several times.
@@ -35,6 +37,7 @@ pub(crate) struct Connection {
     /// The application runtime that drives the socket, or `None` for the background runtime.
     pub(crate) runtime: Option<SocketRuntime>,
     pub(crate) settings: SessionSettings,
+    pub(super) refusals: Refusals,
     /// When the connection was opened, or last returned to its pool.
     pub(crate) last_used: BootInstant,
 }
@@ -151,8 +154,9 @@ impl DriverConnection {
 
     fn text(&self, sql: String) -> BoundRequest {
         BoundRequest::Text(AssertSqlSafe(match self {
-            Self::Postgres { qualifier: Some(qualifier), .. } => qualifier.apply(&sql),
-            _ => sql,
+            Self::Postgres { qualifier: Some(qualifier), .. } => on_primary(qualifier.apply(&sql)),
+            Self::Postgres { .. } => on_primary(sql),
+            Self::MySql(_) => sql,
         }))
     }
 
@@ -206,6 +210,13 @@ pub(crate) enum Request<'a> {
     Statement(&'a Statement, Bindings<'a>),
     /// One or more statements without parameters.
     Text(&'a str),
+}
+
+impl Request<'_> {
+    /// See [`Statement::confirmed`].
+    pub(crate) fn needs_confirmation(self) -> bool {
+        matches!(self, Self::Statement(statement, _) if statement.needs_confirmation)
+    }
 }
 
 /// A request in the form that the connection's driver accepts.

@@ -6,15 +6,16 @@ use std::time::Duration;
 
 use lockkit_core::BootInstant;
 use lockkit_core::support::Mutex;
-use tokio::runtime::Id;
+use tokio::runtime::{Handle, Id};
 use tokio::sync::oneshot;
 
+use super::abandoned::AbandonedRequests;
 use super::connection::Connection;
 use super::connector::Connector;
 use crate::server::error::SqlError;
 
 /// Firewalls and NAT gateways silently drop connections that stay idle for too long.
-const MAX_IDLE: Duration = Duration::from_secs(240);
+pub(super) const MAX_IDLE: Duration = Duration::from_secs(240);
 
 #[derive(Debug)]
 pub(crate) struct IdleConnections {
@@ -23,12 +24,13 @@ pub(crate) struct IdleConnections {
     connections: Mutex<Vec<Box<Connection>>>,
     /// Connection attempts that no caller is waiting for.
     pending: Mutex<Vec<PendingConnection>>,
+    pub(super) abandoned: Arc<AbandonedRequests>,
     closed: AtomicBool,
 }
 
-/// The maximum idle time. It leaves a margin before the server's own idle timeout.
-fn max_idle(conn: &Connection) -> Duration {
-    conn.settings.idle_timeout.map_or(MAX_IDLE, |idle_timeout| MAX_IDLE.min(idle_timeout * 3 / 4))
+/// Lowers `limit` to leave a margin before the server's own idle timeout.
+fn max_idle(conn: &Connection, limit: Duration) -> Duration {
+    conn.settings.idle_timeout.map_or(limit, |idle_timeout| limit.min(idle_timeout * 3 / 4))
 }
 
 /// The result of a task that is opening a connection.
@@ -50,8 +52,8 @@ impl Drop for PendingGuard<'_> {
 
 impl IdleConnections {
     pub(super) fn new(connector: Arc<Connector>) -> Self {
-        let (connections, pending, closed) = Default::default();
-        Self { connector, connections, pending, closed }
+        let (connections, pending, abandoned, closed) = Default::default();
+        Self { connector, connections, pending, abandoned, closed }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -85,12 +87,21 @@ impl IdleConnections {
         result.map_err(|_| SqlError::not_sent("the connection task ended unexpectedly"))?
     }
 
-    /// Takes the most recently used connection of `runtime`, which lets surplus ones expire.
-    pub(super) fn take(&self, runtime: Option<Id>) -> Option<Box<Connection>> {
+    /// An application runtime that drives an idle connection, unless the background runtime does.
+    pub(super) fn only_runtime(&self) -> Option<Handle> {
+        let idle = self.connections.lock();
+        let live = idle.iter().filter(|conn| conn.has_live_runtime());
+        let runtimes: Option<Vec<_>> = live.map(|conn| conn.runtime.as_ref()).collect();
+        runtimes?.last().map(|runtime| runtime.handle.clone())
+    }
+
+    /// Takes the most recently used connection of `runtime`, which lets surplus ones expire after
+    /// being idle for `limit`.
+    pub(super) fn take(&self, runtime: Option<Id>, limit: Duration) -> Option<Box<Connection>> {
         let mut idle = self.connections.lock();
         let now = BootInstant::now();
         let stale = |conn: &Connection| {
-            now.since(conn.last_used) >= max_idle(conn) || !conn.has_live_runtime()
+            now.since(conn.last_used) >= max_idle(conn, limit) || !conn.has_live_runtime()
         };
         let outdated: Vec<_> = idle.extract_if(.., |conn| stale(conn)).collect();
         let runtime_of = |conn: &Connection| conn.runtime.as_ref().map(|runtime| runtime.id);
@@ -136,6 +147,7 @@ impl IdleConnections {
 
     pub(super) fn close(&self) {
         self.closed.store(true, Ordering::Release);
+        self.abandoned.close_connections();
         self.clear();
     }
 

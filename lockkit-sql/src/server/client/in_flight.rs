@@ -4,23 +4,25 @@
 //! Also, a claim's release must wait for the claim's cancelled requests to finish. Otherwise the
 //! release could overtake them on another connection.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Instant;
 
-use lockkit_core::support::unless_stalled;
+use futures_util::future::{Either, select};
+use lockkit_core::support::{Outcome, unless_stalled};
 use lockkit_core::{BootInstant, on_lock_thread, until_taken_over};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit};
 
+use super::confirmation::ConfirmedRequest;
 use super::connection::{Connection, QueryResult, Request};
-use super::demotion::GuardedRequest;
-use super::idle::IdleConnections;
+use super::idle::{IdleConnections, MAX_IDLE};
+use crate::server::error::SqlError;
 
 /// While this guard is held, the claim's next request waits.
 pub(crate) type OrderGuard = OwnedMutexGuard<()>;
 
-type QueryOutput = (Box<Connection>, Result<QueryResult, sqlx::Error>);
+type QueryOutput = (Box<Connection>, Result<QueryResult, SqlError>);
 
 type QueryFuture = Pin<Box<dyn Future<Output = QueryOutput> + Send>>;
 
@@ -34,11 +36,13 @@ pub(crate) struct InFlightQuery {
     /// The runtime that drives the socket, unless that is the background runtime.
     runtime: Option<Handle>,
     polls: u32,
+    /// See [`PooledConnection::keep_if_late`](super::checkout::PooledConnection::keep_if_late).
+    keep_if_late: bool,
 }
 
 pub(crate) struct CompletedQuery {
     pub(crate) conn: Box<Connection>,
-    pub(crate) result: Result<QueryResult, sqlx::Error>,
+    pub(crate) result: Result<QueryResult, SqlError>,
     pub(crate) permit: Option<OwnedSemaphorePermit>,
     /// Whether the query completed without waiting for the network.
     pub(crate) on_first_poll: bool,
@@ -51,8 +55,9 @@ impl InFlightQuery {
         deadline: Instant,
         idle: Arc<IdleConnections>,
         guards: (Option<OrderGuard>, Option<OwnedSemaphorePermit>),
+        keep_if_late: bool,
     ) -> Self {
-        let request = GuardedRequest::new(&conn, request);
+        let request = ConfirmedRequest::new(&conn, request, request.needs_confirmation());
         let runtime = conn.runtime.as_ref().map(|runtime| runtime.handle.clone());
         let future: QueryFuture = Box::pin(async move {
             let result = request.send(&mut conn).await;
@@ -66,6 +71,7 @@ impl InFlightQuery {
             guards,
             runtime,
             polls: 0,
+            keep_if_late,
         }
     }
 
@@ -116,18 +122,37 @@ impl InFlightQuery {
 
 impl Drop for InFlightQuery {
     fn drop(&mut self) {
-        let Some(future) = self.future.take() else { return };
+        let Some(mut future) = self.future.take() else { return };
         let Ok(runtime) = Handle::try_current() else { return };
         let (started, deadline) = (self.started, self.deadline.into());
-        let idle = Arc::clone(&self.idle);
+        let (idle, keep_if_late) = (Arc::clone(&self.idle), self.keep_if_late);
         let guards = std::mem::take(&mut self.guards);
         runtime.spawn(async move {
-            match tokio::time::timeout_at(deadline, future).await {
-                Ok((conn, Ok(_))) => idle.put(conn),
-                Ok(_) => {}
-                Err(_) => idle.on_unresponsive(started),
+            if let Ok(output) = tokio::time::timeout_at(deadline, &mut future).await {
+                reuse(&idle, output);
+                return drop(guards);
             }
-            drop(guards);
+            idle.on_unresponsive(started);
+            idle.abandoned.add(started);
+            let mut replaced = idle.abandoned.subscribe();
+            // Dropping the pool must close this connection too.
+            let pool = Arc::downgrade(&idle);
+            drop((idle, guards));
+            if keep_if_late
+                && let Ok(Either::Left((output, _))) =
+                    tokio::time::timeout(MAX_IDLE, select(future, pin!(replaced.changed()))).await
+                && let Some(idle) = pool.upgrade()
+            {
+                idle.abandoned.remove(started);
+                reuse(&idle, output);
+            }
         });
+    }
+}
+
+/// Returns the connection of a cancelled query to its pool, if it is still usable.
+fn reuse(idle: &IdleConnections, (conn, result): QueryOutput) {
+    if result.err().is_none_or(|error| error.outcome == Outcome::Rejected) {
+        idle.put(conn);
     }
 }

@@ -1,7 +1,9 @@
 //! Connections to the server, and the rules for sending and retrying statements.
 
+mod abandoned;
 pub(crate) mod candidate;
 pub(crate) mod checkout;
+pub(crate) mod confirmation;
 pub(crate) mod connection;
 pub(crate) mod connector;
 pub(crate) mod demotion;
@@ -14,6 +16,8 @@ mod mysql;
 mod passfile;
 pub(crate) mod pool;
 mod postgres;
+mod refusal;
+pub(crate) mod survey;
 pub(crate) mod tls;
 #[cfg(test)]
 mod url_properties;
@@ -41,7 +45,8 @@ pub(crate) struct Client {
     pub(crate) connector: Arc<Connector>,
     /// Serves acquire attempts, releases and reads.
     pub(crate) requests: Pool,
-    /// Serves expiry updates, which must not queue behind acquire attempts.
+    /// Serves expiry updates, which must not queue behind acquire attempts. If it has no connection,
+    /// they borrow an idle one from `requests`.
     pub(crate) renewals: Pool,
     /// The statements that create the table, or `None` with `migrate=false`.
     schema: Option<Vec<String>>,
@@ -49,10 +54,6 @@ pub(crate) struct Client {
 }
 
 const RENEWAL_CONNECTIONS: usize = 2;
-
-/// The idle time after which a renewal connection is checked before use. It exceeds the usual
-/// renewal interval: a failed renewal is retried, so a check would only add a request to each one.
-const RENEWAL_CHECK_AFTER: Duration = Duration::from_secs(30);
 
 /// The minimum interval between a client's sweeps. A sweep deletes unused rows from the lock table.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(15);
@@ -83,8 +84,7 @@ impl Client {
     pub(crate) fn new(connector: Connector, pool_size: usize, schema: Option<Vec<String>>) -> Self {
         let (dialect, connector) = (connector.dialect, Arc::new(connector));
         let requests = Pool::new(Arc::clone(&connector), pool_size).use_caller_runtimes();
-        let renewals =
-            Pool::new(Arc::clone(&connector), RENEWAL_CONNECTIONS).check_after(RENEWAL_CHECK_AFTER);
+        let renewals = Pool::new(Arc::clone(&connector), RENEWAL_CONNECTIONS).for_renewals();
         Self { dialect, connector, requests, renewals, schema, last_sweep: AtomicU64::new(0) }
     }
 
@@ -149,6 +149,12 @@ impl Client {
         let deadline = Instant::now() + timeout;
         let mut delay = MIN_RETRY_DELAY;
         let (mut reconnected, mut created) = (0, false);
+        // The requests of a holder may use any open connection. A sweep has no `order`.
+        let spare = if std::ptr::eq(pool, &self.renewals) && order.is_some() {
+            Some(&self.requests)
+        } else {
+            (!uses_lock_table).then_some(&self.renewals)
+        };
         loop {
             let order_guard = match order {
                 Some(order) => Some(Arc::clone(&order.mutex).lock_owned().await),
@@ -158,18 +164,13 @@ impl Client {
             // A caller that disables retries with a tiny timeout still needs time to get a
             // connection.
             let min_wait = if order.is_none() { MIN_POOL_WAIT } else { Duration::ZERO };
-            let mut conn =
-                match pool.acquire(deadline.max(Instant::now() + min_wait), runtime).await {
-                    // Too close to the deadline, the request would be abandoned with its connection.
-                    Err(_)
-                        if !uses_lock_table
-                            && self.renewals.has_idle()
-                            && Instant::now() + timeout / 2 < deadline =>
-                    {
-                        Box::pin(self.renewals.acquire(deadline, None)).await?
-                    }
-                    conn => conn?,
-                };
+            let limit = deadline.max(Instant::now() + min_wait);
+            let mut conn = match spare {
+                // Boxed to keep the future small in the common case.
+                Some(spare) => Box::pin(pool.acquire_or_borrow(spare, limit)).await?,
+                None => pool.acquire(limit, runtime).await?,
+            };
+            conn.keep_if_late = spare.is_some();
             let sent = BootInstant::now();
             let error = match conn.send(request, order_guard).await {
                 Ok(result) => return Ok(Response { result, sent }),
@@ -220,11 +221,17 @@ impl Client {
         if first.result.affected > 0 {
             return Ok(Some(first));
         }
-        self.renewals.close_idle();
         // The retry must finish before the caller times out, or the first result would be lost.
         let limit = timeout.saturating_sub(start.elapsed()) / 4 * 3;
-        let second = Box::pin(tokio::time::timeout(limit, send(limit))).await;
-        Ok(second.ok().and_then(Result::ok).filter(|second| second.result.affected > 0))
+        let deadline = Instant::now() + limit;
+        let retry = async {
+            if !self.renewals.reconnect().await {
+                return None;
+            }
+            send(deadline.saturating_duration_since(Instant::now())).await.ok()
+        };
+        let second = Box::pin(tokio::time::timeout(limit, retry)).await;
+        Ok(second.ok().flatten().filter(|second| second.result.affected > 0))
     }
 
     /// Whether the caller should delete unused rows now. Returns `true` at most once per

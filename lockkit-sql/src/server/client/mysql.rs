@@ -3,9 +3,12 @@
 use sqlx::ConnectOptions;
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 
+use super::confirmation::{MARIADB_STATUS, ReplicaWait};
 use super::connection::{DriverConnection, ServerProperties};
 use super::deployment::probe::Values;
+use super::refusal;
 use super::tls::handshake;
+use crate::common::table::TableName;
 use crate::server::config::ConnectSettings;
 use crate::server::config::endpoints::Endpoint;
 use crate::server::config::tls::Tls;
@@ -41,52 +44,56 @@ pub(crate) fn options(connect: &ConnectSettings, endpoint: &Endpoint) -> MySqlCo
     })
 }
 
-/// Connects, configures the session and rejects a read-only server.
+/// Connects, configures the session and rejects a server that refuses writes to `table`.
 pub(crate) async fn open(
     address: &str,
     options: &MySqlConnectOptions,
+    table: &TableName,
 ) -> Result<(DriverConnection, ServerProperties), SqlError> {
     // Calling a TLS setter makes the driver reread the files, which picks up rotated certificates.
     let options = options.clone().ssl_mode(options.get_ssl_mode()).disable_statement_logging();
     let inner = handshake::mysql(options).await.map_err(|error| classify_login(address, error))?;
     let mut driver = DriverConnection::MySql(inner);
+    // lockkit's statements are short, so row lock waits can be too. The server's `sql_mode`
+    // could include MariaDB's `SIMULTANEOUS_ASSIGNMENT`, which would break the upserts.
+    let settings = "SET SESSION autocommit = 1, innodb_lock_wait_timeout = 1, \
+                    sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION'";
+    driver.run_text(settings.to_owned()).await.map_err(|error| classify(address, error))?;
+    refusal::probe(&mut driver, address, table).await?;
     let configure = async {
-        // lockkit's statements are short, so row lock waits can be too. The server's `sql_mode`
-        // could include MariaDB's `SIMULTANEOUS_ASSIGNMENT`, which would break the upserts.
-        let settings = "SET SESSION autocommit = 1, innodb_lock_wait_timeout = 1, \
-                        sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION'";
-        driver.run_text(settings.to_owned()).await?;
         // `SHOW` returns no row, rather than an error, if the server lacks the variable.
         let query = format!(
             "SELECT CAST({IS_PRIMARY} AS SIGNED), \
-             CAST(@@global.innodb_flush_log_at_trx_commit AS SIGNED), \
              CAST(@@global.version LIKE '%MariaDB%' AS SIGNED); \
              SHOW SESSION VARIABLES WHERE variable_name IN ('binlog_format', 'wsrep_on', \
-             'group_replication_single_primary_mode', 'group_replication_consistency')"
+             'group_replication_single_primary_mode', 'group_replication_consistency'); \
+             {MARIADB_STATUS}"
         );
         let result = driver.run_text(query).await?;
         let variables = Values::from_rows(result.rows.get(1..).unwrap_or_default())?;
         if let Some(setting) = wait_for_cluster(&variables) {
             driver.run_text(format!("SET SESSION {setting}")).await?;
         }
-        let statement_replication = variables.get("binlog_format") == Some("STATEMENT");
-        let Some(row) = result.rows.first() else { return Ok((1, 1, 0, statement_replication)) };
-        Ok::<_, sqlx::Error>((row.int(0)?, row.int(1)?, row.int(2)?, statement_replication))
+        let Some(row) = result.rows.first() else { return Ok((1, 0, variables)) };
+        Ok::<_, sqlx::Error>((row.int(0)?, row.int(1)?, variables))
     };
-    let (primary, flushed, mariadb, statement_replication) =
+    let (primary, mariadb, variables) =
         configure.await.map_err(|error| classify(address, error))?;
     if primary == 0 {
         return Err(read_only(address));
     }
-    Ok((
-        driver,
-        ServerProperties {
-            pooled: false,
-            non_durable_commits: flushed != 1,
-            statement_replication,
-            is_mariadb: mariadb != 0,
+    let is_mariadb = mariadb != 0;
+    let properties = ServerProperties {
+        pooled: false,
+        statement_replication: variables.get("binlog_format") == Some("STATEMENT"),
+        is_mariadb,
+        replica_wait: if is_mariadb {
+            ReplicaWait::mariadb(&variables)
+        } else {
+            ReplicaWait::MySql
         },
-    ))
+    };
+    Ok((driver, properties))
 }
 
 /// The setting that makes a node of a multi-primary cluster apply the commits of the other nodes

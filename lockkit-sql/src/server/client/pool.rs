@@ -23,9 +23,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use super::checkout::PooledConnection;
 use super::connection::{Connection, SocketRuntime};
 use super::connector::Connector;
-use super::idle::{IdleConnections, PendingConnection};
+use super::idle::{IdleConnections, MAX_IDLE, PendingConnection};
 use super::liveness;
 use crate::server::error::SqlError;
+
+/// The idle time after which a renewal connection is checked before use. It exceeds the usual
+/// renewal interval: a failed renewal is retried, so a check would only add a request to each one.
+const RENEWAL_CHECK_AFTER: Duration = Duration::from_secs(30);
 
 /// A bounded pool that opens connections on demand.
 #[derive(Debug)]
@@ -36,6 +40,10 @@ pub(crate) struct Pool {
     idle: Arc<IdleConnections>,
     /// The idle time after which a connection is checked before use.
     check_after: Duration,
+    /// The idle time after which a connection is closed.
+    max_idle: Duration,
+    /// When [`reconnect`](Self::reconnect) last succeeded. Locked while it connects.
+    reconnected: Arc<tokio::sync::Mutex<Option<Instant>>>,
     use_caller_runtimes: bool,
     /// The last application runtime that could not connect, because it has shut down or lacks I/O or
     /// timers.
@@ -52,6 +60,8 @@ impl Pool {
             size,
             idle,
             check_after: liveness::CHECK_AFTER,
+            max_idle: MAX_IDLE,
+            reconnected: Arc::default(),
             use_caller_runtimes: false,
             unusable_runtime: Mutex::default(),
         }
@@ -64,9 +74,9 @@ impl Pool {
         self
     }
 
-    /// Sets the idle time after which a connection is checked before use.
-    pub(crate) fn check_after(mut self, idle: Duration) -> Self {
-        self.check_after = idle;
+    /// Keeps idle connections until they fail a check, because they may be impossible to replace.
+    pub(crate) fn for_renewals(mut self) -> Self {
+        (self.check_after, self.max_idle) = (RENEWAL_CHECK_AFTER, Duration::MAX);
         self
     }
 
@@ -93,6 +103,50 @@ impl Pool {
         deadline: Instant,
         caller: Option<&CallerRuntime>,
     ) -> Result<PooledConnection, SqlError> {
+        let runtime =
+            || caller.filter(|_| self.use_caller_runtimes).and_then(CallerRuntime::for_request);
+        self.check_out(slot_deadline, deadline, runtime).await
+    }
+
+    /// Like [`acquire`](Self::acquire), but borrows an idle connection of `spare` if this pool fails,
+    /// or has provided none after half of the time.
+    ///
+    /// # Cancel safety
+    /// As [`acquire`](Self::acquire).
+    pub(crate) async fn acquire_or_borrow(
+        &self,
+        spare: &Self,
+        deadline: Instant,
+    ) -> Result<PooledConnection, SqlError> {
+        let half = deadline.saturating_duration_since(Instant::now()) / 2;
+        let mut own = pin!(self.acquire(deadline, None));
+        match tokio::time::timeout(half, &mut own).await {
+            Ok(Ok(conn)) => Ok(conn),
+            Ok(Err(error)) => Box::pin(spare.lend(deadline)).await.ok_or(error),
+            Err(_) => match select(own, Box::pin(spare.lend(deadline))).await {
+                Either::Left((Ok(conn), _)) | Either::Right((Some(conn), _)) => Ok(conn),
+                Either::Left((Err(error), lent)) => lent.await.ok_or(error),
+                Either::Right((None, own)) => own.await,
+            },
+        }
+    }
+
+    /// Returns an idle connection, whichever runtime drives it.
+    async fn lend(&self, deadline: Instant) -> Option<PooledConnection> {
+        if self.idle.is_empty() {
+            return None;
+        }
+        let runtime = self.idle.only_runtime();
+        self.check_out(deadline, deadline, || runtime.as_ref()).await.ok()
+    }
+
+    /// `runtime` selects the application runtime to prefer, once a slot is free.
+    async fn check_out<'a>(
+        &self,
+        slot_deadline: Instant,
+        deadline: Instant,
+        runtime: impl FnOnce() -> Option<&'a Handle>,
+    ) -> Result<PooledConnection, SqlError> {
         // Setting a timer wakes the thread that drives timers, so try without one first.
         let permit = match Arc::clone(&self.permits).try_acquire_owned() {
             Ok(permit) => Some(permit),
@@ -100,13 +154,12 @@ impl Pool {
             Err(_) => Box::pin(self.wait_for_permit(slot_deadline)).await?,
         };
         let runtime =
-            caller.filter(|_| self.use_caller_runtimes).and_then(CallerRuntime::for_request);
-        let runtime = runtime.filter(|runtime| *self.unusable_runtime.lock() != Some(runtime.id()));
-        let mut idle = self.idle.take(runtime.map(Handle::id));
+            runtime().filter(|runtime| *self.unusable_runtime.lock() != Some(runtime.id()));
+        let mut idle = self.idle.take(runtime.map(Handle::id), self.max_idle);
         // A full pool falls back to the background runtime. Otherwise, with more runtimes than
         // slots, callers would keep evicting each other's connections.
         let runtime = runtime.filter(|_| idle.is_some() || !self.is_full());
-        idle = idle.or_else(|| self.idle.take(runtime.map(Handle::id)));
+        idle = idle.or_else(|| self.idle.take(runtime.map(Handle::id), self.max_idle));
         let (conn, reused) = match idle {
             Some(conn) => (conn, true),
             None => self.open(runtime).await?,
@@ -117,11 +170,19 @@ impl Pool {
             (conn, reused)
         };
         let idle = Arc::clone(&self.idle);
-        Ok(PooledConnection { conn: Some(conn), reused, deadline, idle, permit })
+        Ok(PooledConnection {
+            conn: Some(conn),
+            reused,
+            deadline,
+            keep_if_late: false,
+            idle,
+            permit,
+        })
     }
 
     fn needs_check(&self, conn: &Connection) -> bool {
         BootInstant::now().since(conn.last_used) >= self.check_after
+            || conn.refusals.needs_probe
             || self.connector.has_failed_since(conn)
             || self.connector.is_superseded(conn)
     }
@@ -140,7 +201,9 @@ impl Pool {
         }
         let sent = BootInstant::now();
         let delay = deadline.saturating_duration_since(Instant::now()) / 4;
-        let mut check = pin!(async move { liveness::is_usable(&mut conn).await.then_some(conn) });
+        let table = self.connector.table();
+        let mut check =
+            pin!(async move { liveness::is_usable(&mut conn, table).await.then_some(conn) });
         let checked = match tokio::time::timeout(delay, &mut check).await {
             Ok(checked) => checked,
             Err(_) => match select(check, Box::pin(self.open_replacement())).await {
@@ -198,7 +261,7 @@ impl Pool {
         let busy = |_| {
             let size = self.size;
             let text = format!(
-                "all {size} connections of this client were busy for {remaining:?}; raise `pool`"
+                "all {size} connections of this client were busy for {remaining:?}; `pool` sets their number"
             );
             SqlError::rejected(text)
         };
@@ -216,7 +279,12 @@ impl Pool {
                 // If the request is handed off to the background runtime, stop waiting for the caller's
                 // runtime, which may be stalled.
                 match until_taken_over(self.spawn_connect_on(runtime)).await {
-                    Some(Ok(conn)) => return Ok((conn?, false)),
+                    Some(Ok(Ok(conn))) => return Ok((conn, false)),
+                    // A server that refuses new connections may still serve its existing ones.
+                    Some(Ok(Err(error))) => {
+                        let idle = self.idle.take(None, self.max_idle);
+                        return idle.map(|conn| (conn, true)).ok_or(error);
+                    }
                     Some(Err(_)) => *self.unusable_runtime.lock() = Some(runtime.id()),
                     None => {}
                 }
@@ -224,7 +292,7 @@ impl Pool {
                 *self.unusable_runtime.lock() = Some(runtime.id());
             }
             // With slow handshakes, this saves the request from waiting for another one.
-            if let Some(conn) = self.idle.take(None) {
+            if let Some(conn) = self.idle.take(None, self.max_idle) {
                 return Ok((conn, true));
             }
         }
@@ -237,22 +305,31 @@ impl Pool {
         Ok((self.idle.wait_for(self.spawn_connect()).await?, false))
     }
 
+    /// Opens a connection, unless the pool's abandoned requests leave no room for it.
+    fn connect(&self) -> impl Future<Output = Result<Box<Connection>, SqlError>> + use<> {
+        let (connector, abandoned) =
+            (Arc::clone(&self.connector), Arc::clone(&self.idle.abandoned));
+        // A caller without a permit also needs a slot.
+        let room = self.permits.available_permits().min(self.size.saturating_sub(1));
+        async move { abandoned.open(&connector, room).await }
+    }
+
     fn spawn_connect(&self) -> PendingConnection {
         let (sender, receiver) = oneshot::channel();
-        let connector = Arc::clone(&self.connector);
+        let connect = self.connect();
         // Requests are polled in the background runtime's context, so the task runs there.
-        tokio::spawn(async move { drop(sender.send(connector.open().await)) });
+        tokio::spawn(async move { drop(sender.send(connect.await)) });
         receiver
     }
 
     /// Connects on an application runtime. The connection becomes idle if the caller stops waiting.
     fn spawn_connect_on(&self, runtime: &Handle) -> PendingConnection {
         let (sender, receiver) = oneshot::channel();
-        let (connector, idle) = (Arc::clone(&self.connector), Arc::clone(&self.idle));
+        let (connect, idle) = (self.connect(), Arc::clone(&self.idle));
         let (id, handle) = (runtime.id(), runtime.clone());
         runtime.spawn(async move {
             let (liveness, dropped) = oneshot::channel();
-            let conn = connector.open().await.map(|mut conn| {
+            let conn = connect.await.map(|mut conn| {
                 conn.runtime = Some(SocketRuntime { id, handle, liveness });
                 conn
             });
@@ -260,7 +337,7 @@ impl Pool {
                 idle.put(unwanted);
             }
             // Avoids a reference cycle: the pool owns the connection, which keeps this task alive.
-            drop((connector, idle));
+            drop(idle);
             // Completes when the connection is dropped.
             let _ = dropped.await;
         });
@@ -274,9 +351,26 @@ impl Pool {
         }
     }
 
-    /// Whether a connection is idle, or was requested by [`warm_up`](Self::warm_up).
-    pub(crate) fn has_idle(&self) -> bool {
-        !self.idle.is_empty()
+    /// Replaces the idle connections with a new one. Keeps them and returns `false` if none can be
+    /// opened. Concurrent callers share one connection attempt.
+    ///
+    /// # Cancel safety
+    /// An attempt that has started continues in the background.
+    pub(crate) async fn reconnect(&self) -> bool {
+        let called = Instant::now();
+        let mut reconnected = Arc::clone(&self.reconnected).lock_owned().await;
+        if reconnected.is_some_and(|at| at > called) {
+            return true;
+        }
+        let (connect, idle) = (self.connect(), Arc::clone(&self.idle));
+        let replace = tokio::spawn(async move {
+            let Ok(conn) = connect.await else { return false };
+            idle.clear();
+            idle.put(conn);
+            *reconnected = Some(Instant::now());
+            true
+        });
+        replace.await.unwrap_or(false)
     }
 
     pub(crate) fn close_idle(&self) {

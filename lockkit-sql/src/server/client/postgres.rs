@@ -7,6 +7,7 @@ use sqlx::ConnectOptions;
 use sqlx::error::DatabaseError;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
+use super::confirmation::{POSTGRES_COLUMNS, ReplicaWait};
 use super::connection::{DriverConnection, ServerProperties};
 use super::tls::handshake;
 use crate::server::config::endpoints::Endpoint;
@@ -107,7 +108,7 @@ pub(crate) async fn open(
     let query = format!(
         "SELECT coalesce(current_setting('{POOLER_PROBE}', true), ''), \
          (pg_is_in_recovery() OR current_setting('transaction_read_only') = 'on')::int::bigint, \
-         (current_setting('synchronous_commit') = 'off')::int::bigint"
+         (current_setting('synchronous_commit') = 'off')::int::bigint, {POSTGRES_COLUMNS}"
     );
     let result = driver.run_text(query).await;
     let result = result.map_err(|error| classify(address, error))?;
@@ -122,14 +123,17 @@ pub(crate) async fn open(
     }
     let properties = ServerProperties {
         pooled: row.ascii(0).map_err(decode_error)? != nonce,
-        non_durable_commits: row.int(2).map_err(decode_error)? != 0,
         statement_replication: false,
         is_mariadb: false,
+        replica_wait: ReplicaWait::Postgres {
+            enabled: row.int(3).map_err(decode_error)? != 0 && !relaxed,
+            may_list_senders: row.int(4).map_err(decode_error)? != 0,
+        },
     };
     if let DriverConnection::Postgres { pooled, .. } = &mut driver {
         *pooled = properties.pooled;
     }
-    let durability_matches = properties.non_durable_commits == relaxed;
+    let durability_matches = (row.int(2).map_err(decode_error)? != 0) == relaxed;
     if !durability_matches && !properties.pooled {
         let setting = if relaxed { "off" } else { "on" };
         let set = driver.run_text(format!("SET synchronous_commit = {setting}")).await;

@@ -61,7 +61,7 @@ FROM unnest((SELECT string_to_array('{keys}', ' ')), (SELECT string_to_array('{t
     FOR NO KEY UPDATE SKIP LOCKED) AS l, {CLOCK}
 WHERE t.name = decode(b.name, 'hex') AND {is_held} RETURNING b.place - 1"#
         );
-        Statement::unprepared(Dialect::Postgres, &text)
+        Statement::unprepared(Dialect::Postgres, &text).confirmed()
     }
 
     /// Returns the key and the column with the claim tokens, for each row of `claims` that is
@@ -106,6 +106,6 @@ WHERE t.name = decode(b.name, 'hex') AND {is_held} RETURNING b.place - 1"#
              AND {is_held}",
             self.table.as_str()
         );
-        Statement::unprepared(Dialect::MySql, &text)
+        Statement::unprepared(Dialect::MySql, &text).confirmed()
     }
 }

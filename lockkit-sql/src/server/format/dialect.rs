@@ -9,6 +9,16 @@ pub(crate) const WRITABLE: &str =
 /// A MySQL condition: the server accepts writes. MariaDB 12 uses `OFF` for 0.
 pub(crate) const IS_PRIMARY: &str = "(CAST(@@global.read_only AS CHAR) IN ('0', 'OFF'))";
 
+/// Keeps Pgpool-II from sending a PostgreSQL request to a standby, which has none of the session's
+/// locks and may lag.
+pub(crate) fn on_primary(mut sql: String) -> String {
+    const HINT: &str = "/*NO LOAD BALANCE*/ ";
+    if !sql.starts_with(HINT) {
+        sql.insert_str(0, HINT);
+    }
+    sql
+}
+
 /// The SQL dialect of a server. `MySql` includes MariaDB: every statement runs on both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Dialect {
@@ -49,5 +59,14 @@ pub(crate) fn server_id(dialect: Dialect) -> &'static str {
     match dialect {
         Dialect::Postgres => "(date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint",
         Dialect::MySql => "CAST(@@global.server_id + 1 AS SIGNED)",
+    }
+}
+
+/// An expression for a number that identifies the open transaction (PostgreSQL) or the session
+/// (MySQL) within a server.
+pub(crate) fn session_id(dialect: Dialect) -> &'static str {
+    match dialect {
+        Dialect::Postgres => "txid_current()",
+        Dialect::MySql => "CAST(CONNECTION_ID() AS SIGNED)",
     }
 }

@@ -26,6 +26,9 @@ pub(crate) fn version_state(version: i64, is_held: bool) -> i64 {
 ///
 /// Within one statement, only `READ UNCOMMITTED` sees new changes without locking rows. The
 /// isolation level applies to that statement alone, so the session keeps no setting.
+///
+/// A sleeping statement keeps its slot of MySQL's `innodb_thread_concurrency`, which the
+/// application's queries need. If the server has that limit, the wait therefore ends at once.
 pub(crate) fn wait_for_change(
     table: &TableName,
     state: &str,
@@ -48,7 +51,8 @@ pub(crate) fn wait_for_change(
          WITH RECURSIVE `lockkit ticks` (n) AS \
          (SELECT 1 UNION ALL SELECT n + 1 FROM `lockkit ticks` WHERE n < {ticks}) \
          SELECT x'' FROM `lockkit ticks` \
-         WHERE IF((SELECT COUNT(*) {unchanged} AND n > 0) < {}, 1, SLEEP({seconds:.4})) \
+         WHERE IF((SELECT COUNT(*) {unchanged} AND n > 0) < {} \
+         /*!80000 OR @@global.innodb_thread_concurrency > 0 */, 1, SLEEP({seconds:.4})) \
          LIMIT 1; \
          SELECT name {unchanged}",
         rows.len()

@@ -6,7 +6,7 @@
 use lockkit_core::Mode;
 
 use super::advisory_key::{AdvisoryId, arguments};
-use super::dialect::{Dialect, WRITABLE, server_id};
+use super::dialect::{Dialect, WRITABLE, server_id, session_id};
 use super::sequence::next_token;
 use super::statement::Statement;
 use crate::common::strategy::Strategy;
@@ -92,6 +92,7 @@ impl SessionStatements {
             let text = text
                 .replace("{same_server}", same_server)
                 .replace("{server_id}", server_id(dialect))
+                .replace("{session_id}", session_id(dialect))
                 .replace("{next_token}", &next_token)
                 .replace("{is_old}", is_old(dialect))
                 .replace("{guard}", WRITABLE);
@@ -120,6 +121,7 @@ impl SessionStatements {
         };
         let get_lock = "{guard} AND GET_LOCK(CONVERT({name} USING utf8mb4), 0) = 1";
         let acquire = variants(POSTGRES_ACQUIRE, &mysql_fence(get_lock, "0"));
+        let acquire = acquire.map(|by_id| by_id.map(Statement::confirmed));
         let release = variants(POSTGRES_RELEASE, "SELECT CAST(RELEASE_ALL_LOCKS() AS SIGNED)");
         match dialect {
             Dialect::Postgres => Self {
@@ -131,7 +133,7 @@ impl SessionStatements {
 ON CONFLICT (name, part) DO UPDATE SET fence = EXCLUDED.fence, used = now(),
   closed = CASE {reads} WHEN 0 THEN '-infinity' ELSE t.closed END
 RETURNING CASE WHEN {mark} = 0 OR txid_status({mark}) = 'in progress' THEN t.fence ELSE 0 END"#,
-                ),
+                ).confirmed(),
                 acquire,
                 release,
                 lock_gate: new("SELECT 1"),
@@ -161,12 +163,12 @@ ON CONFLICT (name, part) DO UPDATE SET closed = EXCLUDED.closed"#,
                      INSERT IGNORE INTO `{t}` SELECT n.name, 1, {permit_limit}, UNIX_TIMESTAMP() * {guard} \
                      FROM (SELECT {key} AS name) AS n /*!80000 WHERE NOT EXISTS (SELECT 1 FROM `{t}` AS o \
                      WHERE o.name = n.name AND o.part = 1 FOR SHARE NOWAIT) */"),
-                fence: new(&mysql_fence("{guard} AND {same_server}", "{mark}")),
+                fence: new(&mysql_fence("{guard} AND {same_server}", "{mark}")).confirmed(),
                 acquire,
                 release,
                 lock_gate: new(
                     "SELECT COALESCE((SELECT fence FROM `{t}` WHERE name = {key} AND part = 0), 0) + 1, \
-                     {server_id} FROM `{t}` \
+                     {server_id}, {session_id} FROM `{t}` \
                      WHERE {guard} AND name = {key} AND part = 1 AND fence = 0 FOR UPDATE SKIP LOCKED",
                 ),
                 set_permit_limit: new("/*M! SET STATEMENT innodb_lock_wait_timeout = 0 FOR */ \

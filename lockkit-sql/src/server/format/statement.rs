@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use sqlx::AssertSqlSafe;
 
-use super::dialect::{Dialect, WRITABLE};
+use super::dialect::{Dialect, WRITABLE, on_primary};
 use super::hex::push_hex;
 
 /// A parameter value. Only integers, bytes and ASCII are used, so character sets and collations
@@ -33,6 +33,8 @@ pub(crate) struct Statement {
     unguarded: Option<Box<Self>>,
     /// Whether the server should prepare and cache the statement.
     pub(crate) is_reusable: bool,
+    /// See [`confirmed`](Self::confirmed).
+    pub(crate) needs_confirmation: bool,
 }
 
 impl Statement {
@@ -61,10 +63,26 @@ impl Statement {
         }
         prepared.push_str(rest);
         parts.push((rest.to_owned(), None));
+        if dialect == Dialect::Postgres && prepared.starts_with("SELECT") {
+            prepared = on_primary(prepared);
+        }
         let unguarded = text
             .contains(WRITABLE)
             .then(|| Box::new(Self::new(dialect, &text.replace(WRITABLE, "1"), names)));
-        Self { prepared: prepared.into(), order, parts, unguarded, is_reusable: true }
+        Self {
+            prepared: prepared.into(),
+            order,
+            parts,
+            unguarded,
+            is_reusable: true,
+            needs_confirmation: false,
+        }
+    }
+
+    /// Marks a write that grants or extends a claim, or changes a watermark. It succeeds only if its
+    /// commit is [confirmed](crate::server::client::confirmation).
+    pub(crate) fn confirmed(self) -> Self {
+        Self { needs_confirmation: true, ..self }
     }
 
     /// A statement without placeholders that is sent only once. Values in `text` must be encoded as

@@ -91,24 +91,24 @@ impl VersionStatements {
                 "{insert} INTO {{t}} (name, version, token, label, since, ends) VALUES \
                  ({{key}}, {{now}}, {{token}}, {{label}}, {{now}}, {{now}} + {{ttl}} * {{guard}})\
                  {on_conflict}"
-            )),
+            )).confirmed(),
             update: new(&format!(
                 "UPDATE {{t}} SET version = {capture}(greatest(version + 1, {{now}})), \
                  token = {{token}}, label = {{label}}, since = {{now}}, ends = {{now}} + {{ttl}} \
                  WHERE {{guard}} = 1 AND name = {{key}} \
                  AND version = {{version}} AND ends <= {{now}}{returning}"
-            )),
+            )).confirmed(),
             renew: new("UPDATE {t} SET ends = greatest(ends + 1, {now} + {ttl}) \
-                        WHERE {guard} = 1 AND name = {key} AND token = {token} AND ends > {now}"),
+                        WHERE {guard} = 1 AND name = {key} AND token = {token} AND ends > {now}").confirmed(),
             linger: new("UPDATE {t} SET ends = {now} + {ttl} \
-                         WHERE {guard} = 1 AND name = {key} AND token = {token} AND ends > {now}"),
+                         WHERE {guard} = 1 AND name = {key} AND token = {token} AND ends > {now}").confirmed(),
             resume: new(&format!(
                 "UPDATE {{t}} SET version = {capture}(version), \
                  ends = greatest(CASE token WHEN {{token}} THEN ends + 1 ELSE 0 END, {{now}} + {{ttl}}), \
                  token = {{token}}, label = {{label}} \
                  WHERE {{guard}} = 1 AND name = {{key}} AND token IN ({{token}}, {{from}}) \
                  AND ends > {{now}}{returning}"
-            )),
+            )).confirmed(),
             release: new(&format!(
                 "UPDATE {{t}} SET ends = 0, token = '' \
                  WHERE {{guard}} = 1 AND name = {{key}} AND token = {{token}}{}",

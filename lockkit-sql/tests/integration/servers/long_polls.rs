@@ -125,3 +125,20 @@ async fn the_long_poll_leaves_a_server_that_the_waiters_have_left() {
         wake = wait(&lock, KEY, Mode::Exclusive).await;
     }
 }
+
+/// MariaDB has no such limit.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: mysql"]
+async fn waiters_occupy_no_slot_of_innodb_thread_concurrency() {
+    let db = Db::MariaDb(MariaDb::start().unwrap());
+    let lock = db.client("");
+    let mut holder = acquire(&lock, KEY, Mode::Exclusive).await;
+    let mut wake = wait(&lock, KEY, Mode::Exclusive).await;
+    eventually(LIMIT, "the long poll starts", || long_polls(&db) == 1).await;
+    db.sql("SET GLOBAL innodb_thread_concurrency = 1");
+    eventually(LIMIT, "the long poll stops sleeping", || (0..5).all(|_| long_polls(&db) == 0))
+        .await;
+    assert!(!is_woken(&mut wake, QUIET).await, "woken while held");
+    holder.release(OP_TIMEOUT).await.unwrap();
+    assert!(is_woken(&mut wake, LIMIT).await, "not notified");
+}

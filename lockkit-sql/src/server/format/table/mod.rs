@@ -86,14 +86,14 @@ impl TableStatements {
             Statement::new(dialect, &text.replace("{t}", table.as_str()), &PLACEHOLDERS)
         };
         Self {
-            exclusive: new(templates.exclusive),
-            shared: new(templates.shared),
-            permit: new(templates.permit),
+            exclusive: new(templates.exclusive).confirmed(),
+            shared: new(templates.shared).confirmed(),
+            permit: new(templates.permit).confirmed(),
             acquire_existing: (!templates.acquire_existing.is_empty())
-                .then(|| new(templates.acquire_existing)),
-            renew: new(templates.renew),
-            linger: new(templates.linger),
-            resume: new(templates.resume),
+                .then(|| new(templates.acquire_existing).confirmed()),
+            renew: new(templates.renew).confirmed(),
+            linger: new(templates.linger).confirmed(),
+            resume: new(templates.resume).confirmed(),
             release: new(templates.release),
             release_exclusive: new(templates.release_exclusive),
             set_intent: new(templates.set_intent),

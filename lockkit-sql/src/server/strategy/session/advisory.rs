@@ -4,6 +4,7 @@ use lockkit_core::{Claim, Error, Names, Result};
 
 use super::connection::Session;
 use super::statements::advisory::AdvisorySql;
+use super::statements::for_update::LockOwner;
 use super::statements::{LockTimeout, millis};
 use super::{AUXILIARY_TIMEOUT, AcquiredLock, MAX_ROUNDS, SessionStrategy, read_fence};
 use crate::server::error::{Code, SqlErrorExt};
@@ -59,7 +60,7 @@ impl SessionStrategy {
                         sent: response.sent,
                         fence,
                         mark: 0,
-                        server: 0,
+                        owner: LockOwner::default(),
                     }));
                 }
                 Err(error) if error.code == Some(Code::MissingTable) => true,

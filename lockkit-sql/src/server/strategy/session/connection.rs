@@ -9,14 +9,14 @@ use lockkit_core::support::Outcome;
 
 use super::statements::batch::{StatementBatch, SuccessCondition};
 use crate::server::client::checkout::PinnedConnection;
+use crate::server::client::confirmation::ConfirmedRequest;
 use crate::server::client::connection::{QueryResult, Request, SessionSettings};
 use crate::server::client::connector::Connector;
-use crate::server::client::demotion::{GuardedRequest, classify_guarded};
-use crate::server::error::SqlError;
+use crate::server::error::{Code, SqlError};
 use crate::server::format::statement::{Bindings, Statement};
 
 type QueryFuture =
-    Pin<Box<dyn Future<Output = (PinnedConnection, Result<QueryResult, sqlx::Error>)> + Send>>;
+    Pin<Box<dyn Future<Output = (PinnedConnection, Result<QueryResult, SqlError>)> + Send>>;
 
 /// A database session that may hold a lock. Dropping it closes the connection, even during a
 /// request. Only [`return_to_pool`](Self::return_to_pool) lets it be reused.
@@ -135,7 +135,7 @@ impl Session {
         &mut self,
         batch: StatementBatch,
     ) -> Result<SessionResponse, SqlError> {
-        self.request(Request::Text(&batch.text), batch.condition).await
+        self.request(Request::Text(&batch.text), batch.condition, batch.needs_confirmation).await
     }
 
     /// Like [`send`](Self::send), for one statement that returns a positive number on success.
@@ -147,13 +147,15 @@ impl Session {
         statement: &Statement,
         args: Bindings<'_>,
     ) -> Result<SessionResponse, SqlError> {
-        self.request(Request::Statement(statement, args), SuccessCondition::Positive).await
+        let request = Request::Statement(statement, args);
+        self.request(request, SuccessCondition::Positive, request.needs_confirmation()).await
     }
 
     async fn request(
         &mut self,
         request: Request<'_>,
         condition: SuccessCondition,
+        needs_confirmation: bool,
     ) -> Result<SessionResponse, SqlError> {
         if self.is_in_flight() {
             let _ = self.receive().await;
@@ -168,9 +170,11 @@ impl Session {
                     Request::Text(text) => format!("{guard}; {text}"),
                 });
                 let request = guarded.as_deref().map_or(request, Request::Text);
-                let request = GuardedRequest::new(&pinned.conn, request);
+                let request = ConfirmedRequest::new(&pinned.conn, request, needs_confirmation);
                 let future = Box::pin(async move {
+                    let unanswered = pinned.track(sent);
                     let result = request.send(&mut pinned.conn).await;
+                    unanswered.answered();
                     (pinned, result)
                 });
                 self.state = State::InFlight { future, condition, sent, waited: false };
@@ -195,8 +199,9 @@ impl Session {
             polled
         })
         .await;
-        let result = result.map_err(|error| classify_guarded(&pinned.conn.address, error));
-        let failure = result.as_ref().err().map(|error| error.outcome);
+        // An unconfirmed commit does not affect the session, so a later renewal can succeed.
+        let failure = result.as_ref().err().filter(|error| error.code != Some(Code::Unconfirmed));
+        let failure = failure.map(|error| error.outcome);
         // The server closed the connection while it was idle, so it never received the request.
         let was_closed = failure == Some(Outcome::Unknown) && pinned.reused && !*waited;
         self.used |= !was_closed && failure != Some(Outcome::NotSent);

@@ -1,6 +1,7 @@
 //! Acquires, renews and releases one lock that a database session holds.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -10,7 +11,8 @@ use lockkit_core::{
 };
 
 use super::connection::{Session, SessionResponse};
-use super::statements::LockTimeout;
+use super::statements::for_update::LockOwner;
+use super::statements::{LockTimeout, NOT_HELD};
 use super::wait::WaitTask;
 use super::{AcquiredLock, POOL_WAIT, SessionStrategy, authority};
 use crate::server::client::RequestOrder;
@@ -28,8 +30,7 @@ pub(super) struct SessionContender {
     release_sent: bool,
     /// Whether the session's pending request is a check of the lock, rather than a write.
     checking: bool,
-    /// See [`AcquiredLock::server`].
-    server: i64,
+    owner: LockOwner,
     /// Whether the claim has closed or lost a session that may have held the lock. Until the server
     /// ends that session, the key is busy because of the claim itself.
     abandoned_session: bool,
@@ -65,14 +66,14 @@ impl SessionContender {
             order,
             release_sent: false,
             checking: false,
-            server: 0,
+            owner: LockOwner::default(),
             abandoned_session: false,
         }
     }
 
     /// Completes a grant once the session holds the lock, generating a fencing token if needed.
     async fn granted(&mut self, acquired: AcquiredLock, timeout: Duration) -> Result<Attempt> {
-        self.server = acquired.server;
+        self.owner = acquired.owner;
         self.complete_grant(acquired, timeout).await.inspect_err(|_| self.disconnect())
     }
 
@@ -107,7 +108,8 @@ impl SessionContender {
         // The lease counts from when the request was sent. After a long wait, restart it with a new
         // request, which also resets the server's idle timeout.
         let late = BootInstant::now().since(acquired.sent) > self.claim.ttl / 20;
-        let lease = if verified && !late {
+        // The first grant of a client is always checked, so that it fails if renewals would.
+        let lease = if verified && !late && self.strategy.checks_arrive.load(Ordering::Relaxed) {
             Lease::new(acquired.sent, self.claim.ttl)
         } else {
             // Generating the fencing token already committed a write, which proves that the server
@@ -129,7 +131,7 @@ impl SessionContender {
             session.receive().await
         } else {
             self.checking = true;
-            let mut batch = self.strategy.sql.check(&self.claim, session.is_pooled());
+            let mut batch = self.strategy.sql.check(&self.claim, self.owner);
             if is_renewal && self.strategy.client.dialect == Dialect::MySql {
                 batch.text.push_str(authority::MYSQL_REPLICATION);
             }
@@ -140,7 +142,18 @@ impl SessionContender {
         match response {
             Ok(response) if response.succeeded && !is_superseded => {
                 let needs_commit = was_check && authority::needs_commit(&response.result);
+                self.strategy.checks_arrive.fetch_or(was_check, Ordering::Relaxed);
                 Ok(Some((response, needs_commit)))
+            }
+            Ok(response)
+                if response.result.number() == NOT_HELD
+                    && !self.strategy.checks_arrive.load(Ordering::Relaxed) =>
+            {
+                Err(Error::configuration(
+                    "cannot hold the lock: its check ran in another session, as behind a proxy that \
+                     splits reads and writes; route all of this user's statements to the primary, \
+                     or use the strategy `table`",
+                ))
             }
             // A check locks nothing, so a conflict means that a cluster node aborted the transaction.
             Err(error)
@@ -254,7 +267,7 @@ impl Contender for SessionContender {
                 self.renew(timeout).await.inspect_err(|_| self.disconnect())?
         {
             let acquired =
-                AcquiredLock { sent: lease.sent, fence: None, mark: 0, server: self.server };
+                AcquiredLock { sent: lease.sent, fence: None, mark: 0, owner: self.owner };
             let attempt = self.granted(acquired, timeout).await?;
             if stage != Stage::Try || !matches!(attempt, Attempt::Busy { .. }) {
                 return Ok(attempt);
@@ -290,7 +303,7 @@ impl Contender for SessionContender {
         };
         if needs_commit && let State::Held(session) = &mut self.state {
             self.strategy
-                .prove_authority(session, (&self.claim, self.server), &self.order, timeout)
+                .prove_authority(session, (&self.claim, self.owner.server), &self.order, timeout)
                 .await?;
         }
         Ok(Renewal::Extended(Lease::new(response.sent, self.claim.ttl)))

@@ -11,11 +11,11 @@ use super::connection::{Session, SessionResponse};
 use super::pooled::relocked;
 use super::statements::LockTimeout;
 use super::statements::batch::{StatementBatch, SuccessCondition};
-use super::statements::for_update::{ForUpdateSql, permit_limit};
+use super::statements::for_update::{ForUpdateSql, LockOwner, permit_limit};
 use super::statements::row_setup::LockFailure;
 use super::{AUXILIARY_TIMEOUT, AcquiredLock, MAX_ROUNDS, NO_RETRY, SessionStrategy};
 use crate::common::strategy::Strategy;
-use crate::server::error::{Code, SqlError, SqlErrorExt, malformed};
+use crate::server::error::{Code, SqlError, SqlErrorExt};
 use crate::server::format::dialect::Dialect;
 use crate::server::format::statement::{Bindings, Statement, Value};
 
@@ -42,9 +42,8 @@ impl SessionStrategy {
             let mut response = self.send_lock_query(sql, session, claim, wait).await?;
             if let Ok(locked @ SessionResponse { succeeded: true, .. }) = &response {
                 let mark = sql.mark(claim, wait, &locked.result);
-                let server = locked.result.rows.first().map_or(Ok(0), |row| row.int(1));
-                let server = server.map_err(malformed)?;
-                let acquired = AcquiredLock { sent: locked.sent, fence: None, mark, server };
+                let owner = LockOwner::read(locked.result.rows.first())?;
+                let acquired = AcquiredLock { sent: locked.sent, fence: None, mark, owner };
                 if !session.is_pooled() {
                     return Ok(Some(acquired));
                 }

@@ -29,6 +29,7 @@ use lockkit_core::{BootInstant, Claim, Contender, Error, Mode, Result};
 use self::connection::{Session, SessionResponse};
 use self::contender::SessionContender;
 use self::session_pooler::SessionPooler;
+use self::statements::for_update::LockOwner;
 use self::statements::{LockStatements, LockTimeout};
 use super::LockStrategy;
 use crate::common::strategy::Strategy;
@@ -65,8 +66,7 @@ struct AcquiredLock {
     /// Lets another session verify that its fencing token is not stale. In PostgreSQL, the ID of
     /// the transaction that holds the lock; in MySQL, the previous token plus one. 0 if unknown.
     mark: i64,
-    /// The ID of the server that holds a row lock, or 0 for an advisory lock.
-    server: i64,
+    owner: LockOwner,
 }
 
 #[derive(Debug)]
@@ -86,6 +86,8 @@ pub(crate) struct SessionStrategy {
     sql: LockStatements,
     statements: SessionStatements,
     warmed_up: AtomicBool,
+    /// Whether a check has reached the session of its lock, so that renewals can work.
+    checks_arrive: AtomicBool,
     /// Whether waits can catch their timeouts; see [`statements::quiet`].
     waits_quietly: OnceLock<bool>,
     pooler: SessionPooler,
@@ -98,8 +100,18 @@ impl SessionStrategy {
         let sessions = Pool::new(Arc::clone(&client.connector), pool_size);
         let sql = LockStatements::new(client.dialect, options, table.clone());
         let statements = SessionStatements::new(client.dialect, strategy, table);
-        let (warmed_up, waits_quietly) = Default::default();
-        Self { client, sessions, strategy, sql, statements, warmed_up, waits_quietly, pooler }
+        let (warmed_up, checks_arrive, waits_quietly) = Default::default();
+        Self {
+            client,
+            sessions,
+            strategy,
+            sql,
+            statements,
+            warmed_up,
+            checks_arrive,
+            waits_quietly,
+            pooler,
+        }
     }
 
     /// Checks out a session that holds no locks, for a request with this `timeout`.
@@ -183,7 +195,7 @@ impl SessionStrategy {
                 ("key", Value::Bytes(claim.key.as_str().as_bytes())),
                 ("reads", Value::Int(i64::from(claim.mode == Mode::Shared))),
                 ("mark", Value::Int(mark)),
-                ("server", Value::Int(acquired.server)),
+                ("server", Value::Int(acquired.owner.server)),
             ];
             let number = self.commit_token(session, &args, order, timeout).await?.number();
             if number != 0 || mark == 0 {

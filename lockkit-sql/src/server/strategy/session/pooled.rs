@@ -11,7 +11,7 @@ use lockkit_core::support::jitter;
 use lockkit_core::{Claim, Mode, Result};
 
 use super::connection::{Session, SessionResponse};
-use super::statements::for_update::ForUpdateSql;
+use super::statements::for_update::{ForUpdateSql, LockOwner};
 use super::statements::{LockStatements, LockTimeout};
 use super::{AcquiredLock, SessionStrategy, read_fence};
 use crate::server::error::{SqlError, malformed};
@@ -47,7 +47,7 @@ impl SessionStrategy {
             ("key", Value::Bytes(claim.key.as_str().as_bytes())),
             ("reads", Value::Int(i64::from(claim.mode == Mode::Shared))),
             ("mark", Value::Int(acquired.mark)),
-            ("server", Value::Int(acquired.server)),
+            ("server", Value::Int(acquired.owner.server)),
         ]);
         Ok(session.send(sql.commit_and_relock(claim, &generate_token.0)?).await)
     }
@@ -63,7 +63,8 @@ pub(super) fn relocked(response: &SessionResponse) -> Result<AcquiredLock> {
         |row: usize, column| rows.get(row).map_or(Ok(0), |row| row.int(column)).map_err(malformed);
     let (token, last_token) = (int(0, 0)?, int(2, 0)?);
     let fence = (token == last_token).then(|| read_fence(token)).transpose()?;
-    Ok(AcquiredLock { sent: response.sent, fence, mark: int(1, 0)?, server: int(1, 1)? })
+    let owner = LockOwner::read(rows.get(1))?;
+    Ok(AcquiredLock { sent: response.sent, fence, mark: int(1, 0)?, owner })
 }
 
 /// Waits for a lock by polling.

@@ -46,6 +46,7 @@ impl AdvisorySql {
             format!("SET @lockkit = {WRITABLE} AND GET_LOCK({name}, 0); {fence}"),
             SuccessCondition::Written,
         )
+        .confirmed()
     }
 
     /// Waits at most `slice` for the lock.
@@ -74,9 +75,11 @@ impl AdvisorySql {
                 format!("SET LOCAL lock_timeout = {}; {lock}", slice.as_millis().max(1))
             }
             // MySQL's `GET_LOCK` counts whole seconds, so the optimizer hint limits the wait.
-            // MariaDB accepts fractions and ignores the hint.
+            // MariaDB accepts fractions and ignores the hint. The guard fails if a proxy sends the
+            // statement to a replica, whose lock would exclude no other client.
             Dialect::MySql => format!(
-                "SELECT /*+ MAX_EXECUTION_TIME({}) */ GET_LOCK({}, {:.3} /*!80000 + 1 */)",
+                "SELECT /*+ MAX_EXECUTION_TIME({}) */ \
+                 {WRITABLE} * GET_LOCK({}, {:.3} /*!80000 + 1 */)",
                 slice.as_millis().max(1),
                 self.name_literal(claim),
                 slice.as_secs_f64()

@@ -7,6 +7,7 @@ use crate::server::client::connection::QueryResult;
 pub(crate) struct StatementBatch {
     pub(crate) text: String,
     pub(crate) condition: SuccessCondition,
+    pub(crate) needs_confirmation: bool,
 }
 
 #[derive(Debug)]
@@ -25,7 +26,12 @@ pub(crate) enum SuccessCondition {
 
 impl StatementBatch {
     pub(crate) fn new(text: impl Into<String>, condition: SuccessCondition) -> Self {
-        Self { text: text.into(), condition }
+        Self { text: text.into(), condition, needs_confirmation: false }
+    }
+
+    /// See [`Statement::confirmed`](crate::server::format::statement::Statement::confirmed).
+    pub(crate) fn confirmed(self) -> Self {
+        Self { needs_confirmation: true, ..self }
     }
 }
 

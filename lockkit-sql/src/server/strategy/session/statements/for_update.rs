@@ -15,8 +15,9 @@ use super::pooled::local_settings;
 use super::quiet::catch_timeout;
 use super::{CLAIM, LockTimeout, check_held, millis, mysql_idle_timeout, with_timeout};
 use crate::common::table::{TableName, encode_mode};
-use crate::server::client::connection::{QueryResult, SessionSettings};
-use crate::server::format::dialect::{Dialect, WRITABLE, server_id};
+use crate::server::client::connection::{QueryResult, Row, SessionSettings};
+use crate::server::error::malformed;
+use crate::server::format::dialect::{Dialect, WRITABLE, server_id, session_id};
 use crate::server::format::hex::push_hex;
 
 /// The highest permit limit. Each holder needs a connection, and few servers accept more.
@@ -31,6 +32,22 @@ const TRANSACTION_TIMEOUT: &str =
 pub(crate) struct ForUpdateSql {
     pub(crate) dialect: Dialect,
     pub(crate) table: TableName,
+}
+
+/// The [`server_id`] and [`session_id`] of a row lock. Both are 0 for an advisory lock, whose holder
+/// the server can name.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct LockOwner {
+    pub(crate) server: i64,
+    session: i64,
+}
+
+impl LockOwner {
+    /// Reads the row of a lock query.
+    pub(crate) fn read(row: Option<&Row>) -> Result<Self> {
+        let int = |column| row.map_or(Ok(0), |row| row.int(column)).map_err(malformed);
+        Ok(Self { server: int(1)?, session: int(2)? })
+    }
 }
 
 /// The value that the gate stores for claims of this mode.
@@ -172,15 +189,14 @@ impl ForUpdateSql {
         }
     }
 
-    /// Checks that the transaction that acquired the lock is still open.
-    pub(crate) fn check(&self, claim: &Claim, pooled: bool) -> StatementBatch {
-        // Without a pooler, the transaction lasts as long as the session.
-        let held = if pooled {
-            format!("current_setting('{CLAIM}', true) = '{}'", claim.token)
-        } else {
-            "TRUE".to_owned()
+    /// Checks that the request runs in the transaction that acquired the lock. If a proxy sent it to
+    /// another session, the server would end the lock's own session as idle.
+    pub(crate) fn check(&self, LockOwner { server, session }: LockOwner) -> StatementBatch {
+        let is_owner = match self.dialect {
+            Dialect::Postgres => format!("txid_current_if_assigned() = {session}"),
+            Dialect::MySql => format!("CONNECTION_ID() = {session} /*M! AND @@in_transaction */"),
         };
-        check_held(self.dialect, &held)
+        check_held(self.dialect, &format!("{is_owner} AND {} = {server}", server_id(self.dialect)))
     }
 
     /// Releases the lock. The response shows whether the session held it.
@@ -243,13 +259,13 @@ impl ForUpdateSql {
         }
     }
 
-    /// The columns that a lock query returns: the [`mark`](Self::mark) and the server's ID.
+    /// The columns that a lock query returns: the [`mark`](Self::mark) and the [`LockOwner`].
     fn columns(&self) -> String {
         let mark = match self.dialect {
             Dialect::Postgres => "txid_current()",
             Dialect::MySql => WRITABLE,
         };
-        format!("{mark}, {}", server_id(self.dialect))
+        format!("{mark}, {}, {}", server_id(self.dialect), session_id(self.dialect))
     }
 
     pub(super) fn name(&self, key: &Key) -> String {

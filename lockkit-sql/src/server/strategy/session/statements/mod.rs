@@ -13,7 +13,7 @@ use lockkit_core::Claim;
 
 use self::advisory::AdvisorySql;
 use self::batch::{StatementBatch, SuccessCondition};
-use self::for_update::ForUpdateSql;
+use self::for_update::{ForUpdateSql, LockOwner};
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
 use crate::server::client::connection::SessionSettings;
@@ -61,9 +61,9 @@ impl LockStatements {
     }
 
     /// Checks that the session still holds the lock.
-    pub(crate) fn check(&self, claim: &Claim, pooled: bool) -> StatementBatch {
+    pub(crate) fn check(&self, claim: &Claim, owner: LockOwner) -> StatementBatch {
         match self {
-            Self::ForUpdate(sql) => sql.check(claim, pooled),
+            Self::ForUpdate(sql) => sql.check(owner),
             Self::Advisory(sql) => sql.check(claim),
         }
     }
@@ -72,15 +72,20 @@ impl LockStatements {
 /// The result of [`check_held`] if the lock is held, but commits may depend on another server.
 pub(crate) const NEEDS_COMMIT: i64 = 2;
 
+/// The result of [`check_held`] if the session that ran it does not hold the lock.
+pub(crate) const NOT_HELD: i64 = -1;
+
 /// Succeeds if the condition `held` is true and the server is writable.
 pub(crate) fn check_held(dialect: Dialect, held: &str) -> StatementBatch {
     let text = match dialect {
         Dialect::Postgres => format!(
-            "SELECT CASE WHEN ({held}) IS NOT TRUE \
-             OR current_setting('default_transaction_read_only') = 'on' THEN 0::bigint \
+            "SELECT CASE WHEN ({held}) IS NOT TRUE THEN {NOT_HELD} \
+             WHEN current_setting('default_transaction_read_only') = 'on' THEN 0::bigint \
              WHEN current_setting('synchronous_standby_names') = '' THEN 1 ELSE {NEEDS_COMMIT} END"
         ),
-        Dialect::MySql => format!("SELECT IF({held} AND {IS_PRIMARY}, {NEEDS_COMMIT}, 0)"),
+        Dialect::MySql => {
+            format!("SELECT IF({held}, IF({IS_PRIMARY}, {NEEDS_COMMIT}, 0), {NOT_HELD})")
+        }
     };
     StatementBatch::new(text, SuccessCondition::Positive)
 }

@@ -38,7 +38,8 @@ impl ForUpdateSql {
                  SAVEPOINT token; {last_token} FOR SHARE; ROLLBACK TO token; RELEASE token"
             ),
             SuccessCondition::RowCount(3),
-        ))
+        )
+        .confirmed())
     }
 
     /// Reads the key's last fencing token.
