@@ -181,7 +181,7 @@ fn an_interrupted_run_leaves_no_claims_or_report() {
     });
     job.signal(Signal::INT);
     let output = job.wait();
-    assert_eq!((output.code, output.stdout.as_str()), (Some(130), ""), "{}", output.stderr);
+    assert_eq!((output.shell_status(), output.stdout.as_str()), (130, ""), "{}", output.stderr);
     assert_eq!(output.stderr, "lockkit: interrupted by signal 2 while measuring\n");
     assert_eq!(sandbox.query(claims), 0);
     assert!(!sandbox.exists("report.json"));

@@ -1,5 +1,8 @@
 //! The lock is lost, or lockkit is killed, while the command runs.
 
+use std::io::Write;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
 use conformance_tests::is_on_time;
@@ -36,12 +39,12 @@ fn killing_lockkit_kills_the_group_and_frees_the_key_within_the_ttl() {
 /// The kernel's parent-death signal kills the direct child.
 #[cfg(target_os = "linux")]
 #[test]
-fn killing_lockkit_kills_the_command_even_without_the_supervisor() {
+fn killing_both_lockkit_and_the_supervisor_kills_the_command() {
     let sandbox = Sandbox::new();
     let job = sandbox.run(&[], "echo $$ > outer; exec sleep 600");
     let outer = sandbox.read_pid("outer");
+    job.signal(Signal::STOP);
     kill_process(supervisor_of(&job), Signal::KILL).unwrap();
-    assert!(is_running(outer));
     job.signal(Signal::KILL);
     eventually("the command exits", || !is_running(outer));
 }
@@ -74,10 +77,10 @@ fn the_supervisor_kills_the_command_if_lockkit_is_suspended() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn without_a_supervisor_lockkit_kills_the_command_when_resumed() {
+fn lockkit_kills_the_command_if_the_supervisor_is_suspended() {
     let sandbox = Sandbox::new();
     let (job, outer, inner) = run_with_child(&sandbox, &FLAGS);
-    kill_process(supervisor_of(&job), Signal::KILL).unwrap();
+    kill_process(supervisor_of(&job), Signal::STOP).unwrap();
     job.signal(Signal::STOP);
     let next = sandbox.run(&["--wait", "20s"], "true").wait();
     assert_eq!(next.code, Some(0), "{}", next.stderr);
@@ -190,4 +193,16 @@ fn the_error_reports_both_the_loss_and_the_exit_status() {
         "{}",
         output.stderr
     );
+}
+
+/// An earlier version that is upgraded while it waits can start this executable as its supervisor.
+#[test]
+fn the_supervisor_accepts_a_process_group_from_an_earlier_version() {
+    let sandbox = Sandbox::new();
+    let command = sandbox.start(Command::new("sleep").arg("60").process_group(0));
+    let mut supervisor = sandbox.start(sandbox.lockkit(&[".warden"]).stdin(Stdio::piped()));
+    let group = u64::try_from(command.pid().as_raw_nonzero().get()).unwrap();
+    let expired = 1_u64;
+    supervisor.stdin().write_all(&[group.to_ne_bytes(), expired.to_ne_bytes()].concat()).unwrap();
+    assert_eq!(command.wait().signal, Some(9));
 }

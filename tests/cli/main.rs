@@ -6,6 +6,8 @@
 
 mod blocked_output;
 mod compare;
+#[cfg(target_os = "linux")]
+mod containers;
 mod contention;
 mod descendants;
 mod escapes;

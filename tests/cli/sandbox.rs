@@ -221,6 +221,11 @@ pub(crate) struct Output {
 }
 
 impl Output {
+    /// The value of `$?` in a shell.
+    pub(crate) fn shell_status(&self) -> i32 {
+        self.code.or(self.signal.map(|signal| 128 + signal)).unwrap()
+    }
+
     /// Counts the warnings on stderr that contain `text`.
     pub(crate) fn warnings_with(&self, text: &str) -> usize {
         self.stderr.lines().filter(|line| line.starts_with(WARNING) && line.contains(text)).count()

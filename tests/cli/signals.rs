@@ -58,16 +58,14 @@ fn a_forwarded_signal_exits_with_128_plus_its_number() {
     for (signal, name) in FORWARDED {
         let sandbox = Sandbox::new();
         // The whole group receives the signal, including the inner `sleep`.
-        let job = sandbox.run(&[], "ulimit -c 0; sleep 60 & echo $! > inner; touch ready; wait");
+        // As a script's background job, it ignores SIGINT and SIGQUIT and must be killed.
+        let script = "ulimit -c 0; sleep 60 & echo $! > inner; touch ready; wait";
+        let job = sandbox.run(&["--grace", "50ms"], script);
         sandbox.wait_for("ready");
         let inner = sandbox.read_pid("inner");
         job.signal(signal);
         let output = job.wait();
-        assert_eq!(output.code, Some(128 + signal.as_raw()), "{name}: {}", output.stderr);
-        // A script's background jobs ignore SIGINT and SIGQUIT.
-        if signal == Signal::INT || signal == Signal::QUIT {
-            rustix::process::kill_process(inner, Signal::KILL).unwrap();
-        }
+        assert_eq!(output.shell_status(), 128 + signal.as_raw(), "{name}: {}", output.stderr);
         eventually("the command's child exits", || !is_running(inner));
         assert_eq!(sandbox.claims(), 0, "{name}");
     }
@@ -103,11 +101,26 @@ fn a_signal_terminates_a_suspended_command() {
 }
 
 #[test]
-fn the_command_leads_its_own_process_group() {
+fn without_a_terminal_the_command_leads_its_own_process_group() {
     let sandbox = Sandbox::new();
-    let output = sandbox.run(&[], "echo $$; ps -o pgid= -p $$").wait();
+    let mut command = Command::new("setsid");
+    command.args([env!("CARGO_BIN_EXE_lockkit"), "run", "--url", &sandbox.url(), "key", "--"]);
+    let output = sandbox.start(command.args(["sh", "-c", "echo $$; ps -o pgid= -p $$"])).wait();
     let numbers: Vec<&str> = output.stdout.split_whitespace().collect();
     assert!(numbers.len() == 2 && numbers[0] == numbers[1], "{output:?}");
+}
+
+#[test]
+fn sigterm_reaches_the_command_of_a_nested_lock_once() {
+    let sandbox = Sandbox::new();
+    let step = "trap 'echo term >> got' TERM; touch ready; \
+                until [ -e got ]; do sleep 0.01; done; sleep 0.2; exit 3";
+    sandbox.write("step", step);
+    let (lockkit, url) = (env!("CARGO_BIN_EXE_lockkit"), sandbox.url());
+    let job = sandbox.run(&[], &format!("exec '{lockkit}' run --url '{url}' inner -- sh step"));
+    sandbox.wait_for("ready");
+    job.signal(Signal::TERM);
+    assert_eq!((job.wait().code, sandbox.read("got").as_str()), (Some(3), "term\n"));
 }
 
 #[test]
@@ -144,7 +157,7 @@ fn a_signal_interrupts_the_wait_and_leaves_no_claim() {
         waiter.signal(signal);
         let output = waiter.wait();
         let took = start.elapsed();
-        assert_eq!(output.code, Some(128 + signal.as_raw()), "{name}: {}", output.stderr);
+        assert_eq!(output.shell_status(), 128 + signal.as_raw(), "{name}: {}", output.stderr);
         assert!(output.stderr.contains("while waiting for the key"), "{}", output.stderr);
         assert!(is_on_time(took, Duration::from_millis(1500)), "{name}: {took:?}");
         assert_eq!(sandbox.claims(), 1, "only the holder's claim should remain");

@@ -35,11 +35,12 @@ fn main() -> ExitCode {
     // Helper processes bypass clap, because their start-up time adds to every `lockkit run`.
     let code = match args.next().as_deref().and_then(std::ffi::OsStr::to_str) {
         Some(exec_shim::SUBCOMMAND) => exec_shim::main(args),
-        Some(supervisor::SUBCOMMAND) => supervisor::main(),
+        Some(supervisor::SUBCOMMAND) => supervisor::main(args),
         Some(holder::SUBCOMMAND) => holder::main(),
         _ => run_cli(),
     };
     stderr::flush_before_exit();
+    signals::reraise_sigint(code);
     code
 }
 
@@ -50,8 +51,6 @@ fn run_cli() -> ExitCode {
         Ok(command @ Command::Compare(_)) => {
             block_on(Builder::new_multi_thread(), dispatch(command))
         }
-        // `run` must spawn its child from the main thread, because the parent-death signal is sent
-        // when the spawning *thread* exits.
         Ok(command) => block_on(Builder::new_current_thread(), dispatch(command)),
         Err(exit) => exit,
     };

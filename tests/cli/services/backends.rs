@@ -66,7 +66,7 @@ fn run(cli: &Cli, service: &Service) {
     eventually("the second process waits", || waiting.stderr().contains("waiting for `run`"));
     assert!(!waiting.has_exited());
     waiting.signal(Signal::INT);
-    assert_eq!(waiting.wait().code, Some(128 + 2));
+    assert_eq!(waiting.wait().shell_status(), 128 + 2);
     job.signal(Signal::TERM);
     assert_eq!(job.wait().code, Some(128 + 15));
     cli.expect(0, &["run", "--no-wait", "run", "--", "true"]);

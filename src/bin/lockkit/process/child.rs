@@ -1,141 +1,242 @@
-//! The child process of `lockkit run`, which leads its own process group.
+//! lockkit's handle to the command, which it starts and observes through the supervisor.
 
 use std::ffi::OsString;
 use std::io;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::fd::OwnedFd;
+use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
-use std::time::Duration;
 
-use rustix::process::{
-    Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, waitid,
-};
-use tokio::signal::unix;
-use tokio::time::sleep;
+use lockkit::BootInstant;
+use rustix::process::{Pid, Signal, getpid, kill_process};
+use tokio::net::UnixStream;
+use tokio::time::{sleep, timeout};
 
-use super::exec_shim;
-use crate::output::exit;
+use super::channel::{self, Message, Report};
+use super::descendants::{Descendants, KILL_INTERVAL, Scope};
+use super::orphans::{self, OrphanReaper};
+use super::{exec_shim, procfs, signals, supervisor};
+use crate::output::exit::{self, Exit};
+use crate::output::stderr;
 
-/// How often to check whether the remaining processes of the group have exited.
-const GROUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// What to run.
+#[derive(Debug)]
+pub(crate) struct Launch<'a> {
+    pub(crate) command: &'a [OsString],
+    /// The variables to set, or to remove if the value is `None`.
+    pub(crate) environment: &'a [(&'a str, Option<String>)],
+    /// Whether the command stays in lockkit's process group.
+    pub(crate) share_group: bool,
+    /// When the supervisor kills the command, unless it receives a new deadline first.
+    pub(crate) deadline: BootInstant,
+}
 
-/// The running command.
-///
-/// Its status is polled without reaping it, so that the kernel cannot reuse its process and group
-/// ID while lockkit still sends signals to them.
+/// The running command. Dropping it lets any remaining descendants continue.
 #[derive(Debug)]
 pub(crate) struct Child {
-    process: std::process::Child,
-    group: Pid,
-    sigchld: unix::Signal,
+    supervisor: std::process::Child,
+    socket: UnixStream,
+    descendants: Descendants,
+    /// Whether all of lockkit's descendants stem from the supervisor.
+    only_child: bool,
+    last_deadline: BootInstant,
+    status: Option<ExitStatus>,
+    supervised: bool,
+    all_exited: bool,
 }
 
 /// A state change of the command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StateChange {
-    /// The command has exited but has not been reaped.
-    Exited,
+    Exited(ExitStatus),
     /// The command was suspended by this signal.
     Stopped(i32),
 }
 
 impl Child {
-    /// Spawns the command. On Linux, the exec shim sets the parent-death signal and suspends
-    /// itself, so the command does not run until [`resume`](Self::resume). `sigchld` must be
-    /// registered before this call, so that no state change is missed.
-    pub(crate) fn start(
-        command: &[OsString],
-        environment: &[(&str, Option<String>)],
-        sigchld: unix::Signal,
-    ) -> io::Result<Self> {
-        let mut builder = exec_shim::command(command);
-        for (name, value) in environment {
+    /// Starts the supervisor, and waits until it has spawned the command.
+    pub(crate) async fn start(launch: &Launch<'_>, reaper: &OrphanReaper) -> Result<Self, Exit> {
+        let mut child = Self::spawn_supervisor(launch).map_err(|error| not_started(&error))?;
+        reaper.exclude(Pid::from_child(&child.supervisor));
+        match child.receive().await {
+            Some(Report::Started(pid)) => child.descendants.command = Pid::from_raw(pid),
+            Some(Report::Failed(errno)) => {
+                return Err(not_started(&io::Error::from_raw_os_error(errno)));
+            }
+            Some(Report::Expired) => return Err(lost_before_start()),
+            _ => child.on_supervisor_death(),
+        }
+        if let Some(command) = child.descendants.command {
+            reaper.exclude(command);
+        }
+        Ok(child)
+    }
+
+    fn spawn_supervisor(launch: &Launch<'_>) -> io::Result<Self> {
+        let (socket, remote) = std::os::unix::net::UnixStream::pair()?;
+        channel::send_first(&socket, launch.deadline)?;
+        // A suspended supervisor must not block lockkit.
+        socket.set_nonblocking(true)?;
+        let socket = UnixStream::from_std(socket)?;
+        let mut builder = supervisor::command(launch.command, launch.share_group);
+        builder.stdin(OwnedFd::from(remote));
+        for (name, value) in launch.environment {
             match value {
                 Some(value) => builder.env(name, value),
                 None => builder.env_remove(name),
             };
         }
-        let process = builder.process_group(0).spawn()?;
-        let group = i32::try_from(process.id()).ok().and_then(Pid::from_raw);
-        let group = group.ok_or_else(|| io::Error::other("invalid child process ID"))?;
-        Ok(Self { process, group, sigchld })
+        let only_child = !orphans::has_children();
+        // If the supervisor is killed, lockkit takes over its children.
+        orphans::set_adopting(procfs::is_available());
+        let supervisor = signals::with_handled_blocked(|| builder.spawn())?;
+        let descendants = Descendants { root: Some(Pid::from_child(&supervisor)), command: None };
+        let last_deadline = launch.deadline;
+        Ok(Self {
+            supervisor,
+            socket,
+            descendants,
+            only_child,
+            last_deadline,
+            status: None,
+            supervised: true,
+            all_exited: false,
+        })
     }
 
-    pub(crate) fn group(&self) -> Pid {
-        self.group
+    /// The command's process ID, while it is certain to refer to the command.
+    pub(crate) fn pid(&self) -> Option<Pid> {
+        self.descendants.command
     }
 
-    /// Calls `prepare` with the process group ID, then lets the command run.
-    pub(crate) async fn resume(&mut self, prepare: impl FnOnce(Pid)) {
-        if exec_shim::is_supported() {
-            // Wait until the shim has suspended itself or has been killed.
-            self.wait_for_state_change().await;
+    pub(crate) fn signal(&self, signal: Signal, scope: Scope) {
+        self.descendants.signal(signal, scope);
+        self.resume_supervisor();
+    }
+
+    /// Replaces [`Launch::deadline`].
+    pub(crate) fn set_deadline(&mut self, deadline: BootInstant) {
+        if self.last_deadline != deadline && channel::send_deadline(&self.socket, deadline) {
+            self.last_deadline = deadline;
         }
-        prepare(self.group);
-        self.signal(Signal::CONT);
-    }
-
-    /// Signals the process group, or only the command if it has left the group.
-    pub(crate) fn signal(&self, signal: Signal) {
-        if kill_process_group(self.group, signal).is_err() {
-            let _ = kill_process(self.group, signal);
-        }
-    }
-
-    /// Whether any process of the group is still alive. Always `false` without `/proc`.
-    fn group_is_alive(&self) -> bool {
-        let group = self.group.as_raw_nonzero().to_string();
-        let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-        let mut stats = processes.filter_map(|entry| std::fs::read(entry.path().join("stat")).ok());
-        stats.any(|stat| is_live_member(&group, &String::from_utf8_lossy(&stat)))
     }
 
     /// Waits until the command exits or is suspended. Cancel-safe.
     pub(crate) async fn wait_for_state_change(&mut self) -> StateChange {
         loop {
-            if let Some(wait_for_state_change) = self.poll_state() {
-                return wait_for_state_change;
+            if let Some(status) = self.status {
+                return StateChange::Exited(status);
             }
-            self.sigchld.recv().await;
+            if let Some(signal) = self.update().await {
+                return StateChange::Stopped(signal);
+            }
         }
     }
 
-    /// Waits until the command exits. Cancel-safe.
-    pub(crate) async fn wait_for_exit(&mut self) {
-        while self.wait_for_state_change().await != StateChange::Exited {}
-    }
-
-    /// Waits until every process of the group has exited. Cancel-safe.
-    pub(crate) async fn wait_for_group(&mut self) {
-        self.wait_for_exit().await;
-        while self.group_is_alive() {
-            sleep(GROUP_POLL_INTERVAL).await;
+    /// Waits until the command and its descendants have exited. Without `/proc`, waits only for the
+    /// command. Cancel-safe.
+    pub(crate) async fn wait_for_all(&mut self) {
+        while self.supervised && !self.all_exited {
+            self.update().await;
+        }
+        while !self.supervised && self.only_child && orphans::has_running_children() {
+            sleep(KILL_INTERVAL).await;
         }
     }
 
-    fn poll_state(&self) -> Option<StateChange> {
-        let exited = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
-        match waitid(WaitId::Pid(self.group), exited) {
-            Ok(None) => {}
-            // An error means that there is no such child to wait for.
-            Ok(Some(_)) | Err(_) => return Some(StateChange::Exited),
+    /// Sends SIGKILL until [`wait_for_all`](Self::wait_for_all) completes, and at least once.
+    pub(crate) async fn kill_all(&mut self) {
+        loop {
+            self.descendants.kill();
+            self.resume_supervisor();
+            if timeout(KILL_INTERVAL, self.wait_for_all()).await.is_ok() {
+                return;
+            }
         }
-        let stopped = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
-        let status = waitid(WaitId::Pid(self.group), stopped).ok().flatten()?;
-        status.stopping_signal().map(StateChange::Stopped)
     }
 
-    /// Returns the exit status, or `None` if the command is still running. Afterwards, the kernel
-    /// may reuse the process ID.
-    pub(crate) fn reap(mut self) -> Option<ExitStatus> {
-        self.process.try_wait().ok().flatten()
+    /// Applies the next report. If the command was suspended, returns the signal. Cancel-safe.
+    async fn update(&mut self) -> Option<i32> {
+        match self.receive().await {
+            Some(Report::Stopped(signal)) => return Some(signal),
+            Some(Report::Exited(status)) => self.status = Some(ExitStatus::from_raw(status)),
+            Some(Report::AllExited) => self.all_exited = true,
+            _ => self.on_supervisor_death(),
+        }
+        None
+    }
+
+    /// Returns the next report, or `None` if the supervisor has died. Cancel-safe.
+    async fn receive(&self) -> Option<Report> {
+        let mut message = Message::default();
+        loop {
+            self.socket.readable().await.ok()?;
+            match self.socket.try_read(&mut message) {
+                Ok(length) if length == message.len() => return Report::decode(message),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                _ => return None,
+            }
+        }
+    }
+
+    /// Kills the command, which must not run unsupervised, as its parent-death signal does on Linux.
+    fn on_supervisor_death(&mut self) {
+        stderr::print("the supervisor process has died");
+        // Its children are handed over only after it has closed the socket.
+        self.end_supervisor();
+        self.supervised = false;
+        self.descendants.root = self.only_child.then(getpid);
+        self.descendants.kill();
+        if !procfs::is_available() {
+            // PID 1 has adopted the command, and is about to reap it.
+            self.descendants.command = None;
+        }
+        self.status.get_or_insert(ExitStatus::from_raw(Signal::KILL.as_raw()));
+    }
+
+    /// A suspended supervisor could not report the effect of a signal.
+    fn resume_supervisor(&self) {
+        if self.supervised {
+            let _ = kill_process(Pid::from_child(&self.supervisor), Signal::CONT);
+        }
+    }
+
+    fn end_supervisor(&mut self) {
+        let _ = self.supervisor.kill();
+        let _ = self.supervisor.wait();
+    }
+
+    /// Returns the exit status, or `None` if the command is still running.
+    pub(crate) fn finish(self) -> Option<ExitStatus> {
+        self.status
     }
 }
 
-/// Whether the `/proc/PID/stat` line describes a live process of `group`. The state, parent ID and
-/// group ID follow the process name, which may contain any character.
-fn is_live_member(group: &str, stat: &str) -> bool {
-    let fields: Vec<_> = stat.rsplit(") ").next().unwrap_or_default().split(' ').take(3).collect();
-    matches!(fields[..], [state, _, group_id] if group_id == group && !["Z", "X"].contains(&state))
+/// Kills the supervisor before the socket closes, which it would take for the death of lockkit.
+impl Drop for Child {
+    fn drop(&mut self) {
+        // Adopt and reap the command, because PID 1 in a container may not reap orphans.
+        orphans::set_adopting(true);
+        self.end_supervisor();
+        orphans::set_adopting(false);
+        orphans::reap_all();
+    }
+}
+
+fn not_started(error: &io::Error) -> Exit {
+    let remedy = match error.kind() {
+        io::ErrorKind::WouldBlock => "; raise the limit on processes",
+        io::ErrorKind::NotFound => "; mount /proc, or start lockkit by its path",
+        _ => "",
+    };
+    let exe = exec_shim::current_exe();
+    let exe = exe.display();
+    let reason = format!("cannot start the command and its supervisor ({exe}): {error}{remedy}");
+    Exit::new(exit::INTERNAL, reason)
+}
+
+/// The lock was lost during start-up, for example because the machine was suspended.
+pub(crate) fn lost_before_start() -> Exit {
+    Exit::new(exit::LOST, "the lock was lost before the command started")
 }
 
 /// The command's status as an exit code.

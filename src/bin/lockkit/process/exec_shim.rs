@@ -1,58 +1,58 @@
-//! Starts the command with a parent-death signal, so that it is killed if lockkit dies.
+//! Prepares the command's process, and then executes the command.
 //!
-//! A process can set `PR_SET_PDEATHSIG` only for itself, and `pre_exec` is unsafe. lockkit
-//! therefore spawns its own executable as a shim, which sets the signal and suspends itself. Once
-//! the supervisor has the process group ID, lockkit sends SIGCONT and the shim executes the
-//! command.
+//! A process can set its signal mask and parent-death signal only for itself, and `pre_exec` is
+//! unsafe. The supervisor therefore spawns lockkit's executable as a shim.
 
 use std::ffi::{OsStr, OsString};
 use std::io::ErrorKind;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use lockkit_core::url::shown;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
+use rustix::process::{Pid, getppid};
 
+use super::{procfs, signals};
 use crate::output::exit;
 use crate::output::stderr;
 
 /// The internal subcommand that runs [`main`].
 pub(crate) const SUBCOMMAND: &str = ".exec-shim";
 
-/// The running executable, even if its file has been replaced.
-const CURRENT_EXE: &str = "/proc/self/exe";
-
-pub(crate) fn is_supported() -> bool {
-    cfg!(target_os = "linux") && std::fs::exists(CURRENT_EXE).unwrap_or(false)
+/// The path by which lockkit starts its helper processes.
+pub(super) fn current_exe() -> PathBuf {
+    if procfs::is_available() {
+        // This works even if the file has been replaced.
+        return "/proc/self/exe".into();
+    }
+    let by_name = |_| std::env::args_os().next().unwrap_or_default().into();
+    std::env::current_exe().unwrap_or_else(by_name)
 }
 
-/// Prepares `command` to run through the shim, or directly if the shim is not supported.
-pub(crate) fn command(command: &[OsString]) -> Command {
-    if is_supported() {
-        let mut builder = Command::new(CURRENT_EXE);
-        builder.arg0("lockkit").arg(SUBCOMMAND).arg(std::process::id().to_string()).args(command);
-        return builder;
-    }
-    let (program, args) =
-        command.split_first().map_or_else(Default::default, |(p, a)| (p.clone(), a.to_vec()));
-    let mut builder = Command::new(program);
-    builder.args(args);
+/// Prepares `command` to run through the shim.
+pub(super) fn command(command: &[OsString]) -> Command {
+    let mut builder = Command::new(current_exe());
+    builder.arg0("lockkit").arg(SUBCOMMAND).arg(std::process::id().to_string()).args(command);
     builder
 }
 
 /// The entry point of the shim. `args` is `PARENT_PID CMD ARGS...`.
 pub(crate) fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
-    let parent = args.next().and_then(|arg| arg.to_str()?.parse().ok());
+    let parent = args.next().and_then(|arg| arg.to_str()?.parse::<i32>().ok());
     let (Some(parent), Some(command)) = (parent, args.next()) else {
         stderr::print(format_args!("`{SUBCOMMAND}` is an internal subcommand"));
         return ExitCode::from(exit::USAGE);
     };
-    if !attach_to_parent(parent) {
-        // lockkit died before the parent-death signal was set, so the lock is no longer renewed.
+    // This kills at least the command if lockkit and the supervisor are killed together.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL));
+    if Pid::as_raw(getppid()) != parent {
+        // The supervisor died before the parent-death signal was set.
         return ExitCode::from(exit::signal_code(9));
     }
+    signals::unblock_handled();
     let error = Command::new(&command).args(args).exec();
     stderr::print(error_message(&command, &error));
     ExitCode::from(error_code(&error))
@@ -108,23 +108,4 @@ pub(crate) fn error_code(error: &std::io::Error) -> u8 {
         ErrorKind::WouldBlock | ErrorKind::OutOfMemory => exit::INTERNAL,
         _ => exit::NOT_EXECUTABLE,
     }
-}
-
-/// Sets the parent-death signal and waits for SIGCONT. Returns `false` if `parent` has already
-/// died.
-#[cfg(target_os = "linux")]
-fn attach_to_parent(parent: i32) -> bool {
-    use rustix::process::{
-        Pid, Signal, getpid, getppid, kill_process, set_parent_process_death_signal,
-    };
-
-    // If this fails, the supervisor still kills the group.
-    let _ = set_parent_process_death_signal(Some(Signal::KILL));
-    let parent_alive = getppid().map(Pid::as_raw_nonzero).is_some_and(|pid| pid.get() == parent);
-    parent_alive && kill_process(getpid(), Signal::STOP).is_ok()
-}
-
-#[cfg(not(target_os = "linux"))]
-fn attach_to_parent(_: i32) -> bool {
-    true
 }

@@ -1,8 +1,15 @@
-//! Starts, signals and terminates the child process of `lockkit run`.
+//! Starts, signals and terminates the command of `lockkit run` and its descendants.
+//!
+//! ```text
+//! lockkit ── supervisor ── exec shim, which becomes the command ── descendants
+//! ```
 
+mod channel;
 pub(crate) mod child;
+pub(crate) mod descendants;
 pub(crate) mod exec_shim;
 pub(crate) mod orphans;
+pub(crate) mod procfs;
 pub(crate) mod signals;
 pub(crate) mod supervisor;
 pub(crate) mod terminal;

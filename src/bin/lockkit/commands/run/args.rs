@@ -34,35 +34,35 @@ Exit codes:
 
 const DETAILS: &str = "\
 The command:
-  The command runs in its own process group. Its environment contains
-  LOCKKIT_KEY, LOCKKIT_BACKEND and, if the backend supports it, LOCKKIT_FENCE:
-  a fencing token that increases with each grant of the key. A resource that
-  checks the token can reject writes from a stale holder.
-  SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1 and SIGUSR2 are forwarded to the
-  group. SIGTSTP (Ctrl-Z) is ignored while the command runs, because a suspended
-  lockkit cannot renew the lock. The command can read from the terminal.
+  The command's environment contains LOCKKIT_KEY, LOCKKIT_BACKEND and, if the
+  backend supports it, LOCKKIT_FENCE: a fencing token that increases with each
+  grant of the key. A resource that checks the token can reject writes from a
+  stale holder.
+  SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1 and SIGUSR2 are forwarded. The
+  command can read from the terminal, and Ctrl-C also stops a calling script.
+  Ctrl-Z does not suspend the command, because the lock would be lost.
   As PID 1 of a container, lockkit reaps orphaned processes.
 
 The lock:
   lockkit renews the lock every TTL/3 and releases it when the command exits.
-  Background processes that outlive the command continue without the lock.
-  After a forwarded SIGTERM, however, they are killed unless they exit within
-  --grace.
-  If renewal fails, the group receives SIGTERM, then SIGKILL after --grace, both
-  before the lease expires. If lockkit detects a forced release, it sends
-  SIGKILL immediately.
-  If lockkit is killed, the group is killed too. If lockkit is suspended, the
-  group is killed before the lease expires. These signals do not reach processes
-  that leave the group (daemons) or switch to another user, so write
-  `sudo lockkit run`, not `lockkit run ... sudo`.
+  After a normal exit, background processes continue without the lock. After a
+  termination signal, the command's descendants are killed unless they exit
+  within --grace, and only then is the lock released.
+  If renewal fails, the command and its descendants receive SIGTERM, then SIGKILL
+  after --grace, both before the lease expires. They receive SIGKILL immediately
+  if lockkit detects a forced release or is killed, and before the lease expires
+  if lockkit is suspended.
+  These signals do not reach processes that switch to another user, so write
+  `sudo lockkit run`, not `lockkit run ... sudo`. Except on Linux with /proc,
+  they reach only the command's process group.
 
 Scheduled jobs:
   lockkit run --schedule '0 2 * * *' --tz UTC nightly:report -- ./report.sh
   runs the latest occurrence on one machine, unless it has succeeded. The command
   gets its time as LOCKKIT_SCHEDULED_AT. A new schedule skips an occurrence that
   is more than 5 minutes old. Flags apply as they do with --once-per. A job
-  succeeds if it exits with 0 while the lock is held, unless lockkit forwarded
-  SIGHUP, SIGINT, SIGQUIT or SIGTERM to it. Otherwise the next attempt runs it.
+  succeeds if it exits with 0 while the lock is held, unless lockkit received
+  SIGHUP, SIGINT, SIGQUIT or SIGTERM. Otherwise the next attempt runs it.
   If the success cannot be recorded, lockkit exits with an error.
   `lockkit inspect` shows the last success, and `lockkit forget` deletes it.
 
@@ -166,12 +166,12 @@ pub(crate) struct RunArgs {
     /// Stop the command after this long, and exit with 76 [default: no limit].
     ///
     /// The command receives SIGTERM at this time, and SIGKILL after --grace. lockkit releases the
-    /// lock once the command has exited.
+    /// lock once the command and its descendants have exited.
     #[arg(long, value_name = "DURATION", value_parser = parsers::nonzero_duration)]
     pub(crate) max_hold: Option<Duration>,
 
-    /// The time between SIGTERM and SIGKILL when the lease is about to expire or --max-hold is
-    /// reached [default: TTL/6, at most TTL/3].
+    /// The time between SIGTERM and SIGKILL when the lease is about to expire, --max-hold is
+    /// reached or descendants outlive an interrupted command [default: TTL/6, at most TTL/3].
     #[arg(long, value_name = "DURATION", value_parser = parsers::duration)]
     pub(crate) grace: Option<Duration>,
 

@@ -3,28 +3,23 @@
 use std::future::pending;
 use std::time::Duration;
 
-use lockkit::Guard;
-use rustix::process::{Pid, Signal, kill_process_group};
+use lockkit::{BootInstant, Guard};
+use rustix::process::Signal;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
+use crate::output::warnings;
 use crate::process::child::{Child, StateChange};
-use crate::process::signals::Signals;
-use crate::process::supervisor::Supervisor;
-use crate::process::terminal::{self, Terminal};
+use crate::process::descendants::{KILL_TIMEOUT, Scope};
+use crate::process::signals::{JOB_CONTROL, Received, Signals, TERMINATION};
+use crate::process::terminal::Terminal;
 use crate::process::timing::ShutdownTiming;
-
-/// How long to wait after SIGKILL. A process in uninterruptible sleep may never exit.
-const KILL_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The signals that ask a command to exit.
-const TERMINATION_SIGNALS: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
 
 /// The reason why the command exited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExitCause {
     /// The command exited without being asked to.
     Finished,
-    /// The command exited after lockkit had forwarded this termination signal.
+    /// The command exited after lockkit had received this termination signal.
     Interrupted(Signal),
     /// lockkit terminated the command because it had run for this `--max-hold`.
     MaxHold(Duration),
@@ -33,7 +28,7 @@ pub(crate) enum ExitCause {
 }
 
 /// Waits for the command to exit, and terminates it if the lease is about to expire or `max_hold`
-/// has elapsed.
+/// has elapsed. Unless it exits normally, also ends its descendants.
 ///
 /// `max_hold` is not part of the lock request, which would end the lease at that time. The lease is
 /// renewed until the command has exited, so the limit is independent of the TTL and grace period.
@@ -43,7 +38,6 @@ pub(crate) async fn monitor(
     max_hold: Option<Duration>,
     child: &mut Child,
     terminal: &mut Terminal,
-    supervisor: &mut Option<Supervisor>,
     signals: &mut Signals,
 ) -> ExitCause {
     let mut expiring = std::pin::pin!(guard.expiring(timing.lead_time()));
@@ -54,113 +48,121 @@ pub(crate) async fn monitor(
         sleep(limit).await;
         limit
     });
-    let (mut received_sigterm, mut cause_of_exit) = (false, ExitCause::Finished);
+    let mut interruption = Interruption::default();
+    // The terminal could not send these to the command, because it did not exist yet.
+    while let Some(received) = signals.try_receive() {
+        interruption.forward(Received { from_keyboard: false, ..received }, child, terminal);
+    }
     let cause = loop {
         tokio::select! {
             biased;
             // Check signals first: the command may have received the same signal and already
             // exited.
-            signal = signals.next() => {
-                received_sigterm |= signal == Signal::TERM;
-                if TERMINATION_SIGNALS.contains(&signal) {
-                    cause_of_exit = ExitCause::Interrupted(signal);
-                }
-                forward(signal, child);
-            }
+            received = signals.receive() => interruption.forward(received, child, terminal),
             state_change = child.wait_for_state_change() => match state_change {
-                StateChange::Exited => {
-                    if received_sigterm {
-                        // A second signal skips the rest of the grace period.
+                StateChange::Exited(status) => {
+                    if interruption.signal.is_some() || status.code().is_none() {
+                        if let Some(scope) = interruption.unsignalled() {
+                            request_exit(guard, child, scope);
+                        }
+                        // A further signal skips the rest of the grace period.
                         let interrupt = async {
-                            signals.next().await;
+                            while !TERMINATION.contains(&signals.next().await) {}
                         };
-                        drain_group(guard, timing, child, interrupt).await;
+                        drain(guard, timing, child, interrupt).await;
                     }
-                    return cause_of_exit;
+                    return interruption.signal.map_or(ExitCause::Finished, ExitCause::Interrupted);
                 }
-                StateChange::Stopped(signal) => terminal.on_stopped(signal),
+                StateChange::Stopped(signal) => terminal.on_stopped(signal, child),
             },
             () = &mut expiring => break ExitCause::LockLost,
             limit = &mut max_hold_reached => break ExitCause::MaxHold(limit),
-            _ = tick.tick() => {
-                send_deadline(supervisor, guard, timing);
-                terminal.foreground_if_needed();
-            }
+            () = terminal.resume_due() => terminal.resume(child),
+            _ = tick.tick() => send_deadline(guard, timing, child),
         }
     };
-    // The supervisor must not cut the grace period short because of an outdated deadline.
-    send_deadline(supervisor, guard, timing);
-    terminate(guard, timing, child).await;
+    request_exit(guard, child, Scope::All);
+    drain(guard, timing, child, pending()).await;
     cause
 }
 
-fn forward(signal: Signal, child: &Child) {
-    if signal == Signal::TSTP {
-        terminal::print_suspend_refusal();
-    } else {
-        child.signal(signal);
-        if TERMINATION_SIGNALS.contains(&signal) {
-            // A suspended process does not handle these signals until it is resumed.
-            child.signal(Signal::CONT);
+/// The termination signals that lockkit has received.
+#[derive(Debug, Default)]
+struct Interruption {
+    /// The latest one.
+    signal: Option<Signal>,
+    reached_all: bool,
+}
+
+impl Interruption {
+    fn forward(&mut self, received: Received, child: &Child, terminal: &mut Terminal) {
+        let Received { signal, from_keyboard } = received;
+        if JOB_CONTROL.contains(&signal) {
+            return terminal.on_signal(signal, child);
+        }
+        // The command may survive the other signals, so they must not end its daemons.
+        let scope = match signal {
+            Signal::TERM => Scope::All,
+            _ if from_keyboard => Scope::SeparateGroup,
+            _ => Scope::Group,
+        };
+        child.signal(signal, scope);
+        if TERMINATION.contains(&signal) {
+            self.signal = Some(signal);
+            self.reached_all |= scope == Scope::All;
+        }
+    }
+
+    /// The descendants that have not been asked to exit.
+    fn unsignalled(&self) -> Option<Scope> {
+        match self.signal {
+            None => Some(Scope::All),
+            Some(_) => (!self.reached_all).then_some(Scope::OtherGroups),
         }
     }
 }
 
-/// Waits for a signalled group to exit, then kills any remaining processes. The wait ends after the
-/// grace period, shortly before the lease expires, or when `interrupt` completes.
+/// Sends SIGTERM, unless the lock is lost, which leaves no time to handle it.
+fn request_exit(guard: &Guard, child: &Child, scope: Scope) {
+    if guard.is_held() {
+        child.signal(Signal::TERM, scope);
+    }
+}
+
+/// Waits for the command and its descendants to exit, then kills those that remain. The wait ends
+/// after the grace period, shortly before the lease expires, or when `interrupt` completes.
 ///
 /// Waiting for the command alone is not enough: a shell exits before its children, which still need
 /// the lock.
-async fn drain_group(
+async fn drain(
     guard: &Guard,
     timing: ShutdownTiming,
     child: &mut Child,
     interrupt: impl Future<Output = ()>,
 ) {
+    // The supervisor must not cut the grace period short because of an outdated deadline.
+    send_deadline(guard, timing, child);
     tokio::select! {
-        () = child.wait_for_group() => {}
+        () = child.wait_for_all() => {}
         () = sleep(timing.grace) => {}
         () = guard.expiring(timing.margin()) => {}
         () = interrupt => {}
     }
-    // Kill even if the group appears empty: without `/proc`, its members cannot be listed.
-    child.signal(Signal::KILL);
-    tokio::select! {
-        _ = timeout(KILL_TIMEOUT, child.wait_for_group()) => {}
-        _ = guard.lost() => {}
+    // Kill even if none appears to be running: without `/proc`, they cannot be listed.
+    if timeout(KILL_TIMEOUT, child.kill_all()).await.is_err() {
+        let warning = "a process survived SIGKILL and continues without the lock: it belongs to \
+                       another user or is blocked in the kernel";
+        warnings::print_once(warning.into());
     }
 }
 
-/// Sends the process group and deadline to the supervisor before the command starts running.
-pub(crate) fn arm_supervisor(
-    supervisor: &mut Option<Supervisor>,
-    group: Pid,
-    guard: &Guard,
-    timing: ShutdownTiming,
-) {
-    if let Some(supervisor) = supervisor {
-        supervisor.set_group(group);
-    }
-    send_deadline(supervisor, guard, timing);
-    if !guard.is_held() {
-        // The lock was lost during start-up, for example because the machine was suspended.
-        let _ = kill_process_group(group, Signal::KILL);
-    }
+/// When the supervisor kills the command, or `None` if the lock is no longer held.
+pub(crate) fn supervisor_deadline(guard: &Guard, timing: ShutdownTiming) -> Option<BootInstant> {
+    guard.deadline().map(|deadline| deadline - timing.margin() / 2)
 }
 
-fn send_deadline(supervisor: &mut Option<Supervisor>, guard: &Guard, timing: ShutdownTiming) {
-    if let (Some(supervisor), Some(deadline)) = (supervisor, guard.deadline()) {
-        supervisor.set_deadline(deadline - timing.margin() / 2);
+fn send_deadline(guard: &Guard, timing: ShutdownTiming, child: &mut Child) {
+    if let Some(deadline) = supervisor_deadline(guard, timing) {
+        child.set_deadline(deadline);
     }
-}
-
-/// Sends SIGTERM to the group, then SIGKILL once the grace period ends or the lock is lost.
-async fn terminate(guard: &Guard, timing: ShutdownTiming, child: &mut Child) {
-    if guard.is_held() {
-        child.signal(Signal::TERM);
-        // A suspended process cannot handle SIGTERM.
-        child.signal(Signal::CONT);
-    }
-    drain_group(guard, timing, child, pending()).await;
-    let _ = timeout(KILL_TIMEOUT, child.wait_for_exit()).await;
 }

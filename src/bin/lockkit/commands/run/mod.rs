@@ -18,13 +18,12 @@ use self::args::RunArgs;
 use self::outcome::{Ending, Outcome};
 use crate::output::exit::Exit;
 use crate::output::{time, warnings};
-use crate::process::child::{self, Child};
-use crate::process::exec_shim;
+use crate::process::child::{self, Child, Launch};
 use crate::process::orphans::OrphanReaper;
-use crate::process::signals::{self, Signals};
-use crate::process::supervisor::Supervisor;
+use crate::process::signals::{JOB_CONTROL, Signals};
 use crate::process::terminal::{self, Terminal};
 use crate::process::timing::ShutdownTiming;
+use crate::process::{exec_shim, procfs};
 use crate::store::selection::SelectedStore;
 use crate::store::{LockClient, location};
 
@@ -46,7 +45,8 @@ pub(crate) async fn run(args: RunArgs) -> Result<Exit, Exit> {
     let acquired = acquire::acquire(&lock, &args, &key, request, &mut signals).await?;
     let guard = acquired.guard();
     let timing = timing.fit_to_lease(guard.remaining());
-    let ending = run_command(&acquired, &lock, &args, timing, &reaper, &mut signals).await?;
+    let ending = run_command(&acquired, &lock, &args, timing, &reaper, &mut signals).await;
+    let ending = ending.unwrap_or_else(Ending::NotStarted);
     Ok(finish(&acquired, &lock, &args, &ending, &mut signals).await)
 }
 
@@ -69,7 +69,7 @@ fn validate(args: &RunArgs) -> Result<(), Exit> {
     Ok(())
 }
 
-/// Runs the command while the lock is held.
+/// Runs the command while the lock is held. Fails if it cannot be started.
 async fn run_command(
     acquired: &Acquired,
     lock: &LockClient,
@@ -79,32 +79,25 @@ async fn run_command(
     signals: &mut Signals,
 ) -> Result<Ending, Exit> {
     let guard = acquired.guard();
-    signals.add(Signal::TSTP)?;
-    let sigchld = signals::listen(Signal::CHILD)?;
-    let mut supervisor = Supervisor::start();
-    if let Some(supervisor) = &supervisor {
-        reaper.exclude(supervisor.pid());
+    if cfg!(target_os = "linux") && !procfs::is_available() {
+        let warning = "/proc is not mounted for this PID namespace, so processes that leave the \
+                       command's process group can outlive the lock";
+        warnings::print_once(warning.into());
     }
-    let mut child = match Child::start(&args.command, &environment(acquired, lock), sigchld) {
-        Ok(child) => child,
-        Err(error) => return Ok(Ending::NotStarted(error)),
+    let mut terminal = Terminal::open();
+    let share_group = terminal.shares_group();
+    // A suspended lockkit cannot renew the lock.
+    signals.add(if share_group { &JOB_CONTROL } else { &[Signal::TSTP] })?;
+    let launch = Launch {
+        command: &args.command,
+        environment: &environment(acquired, lock),
+        share_group,
+        deadline: hold::supervisor_deadline(guard, timing).ok_or_else(child::lost_before_start)?,
     };
-    reaper.exclude(child.group());
-    child.resume(|group| hold::arm_supervisor(&mut supervisor, group, guard, timing)).await;
-    let mut terminal = Terminal::open(child.group());
-    let cause = hold::monitor(
-        guard,
-        timing,
-        args.max_hold,
-        &mut child,
-        &mut terminal,
-        &mut supervisor,
-        signals,
-    )
-    .await;
-    // Stop the supervisor first: once the command is reaped, the kernel may reuse its group ID.
-    drop(supervisor);
-    let status = child.reap();
+    let mut child = Child::start(&launch, reaper).await?;
+    let cause =
+        hold::monitor(guard, timing, args.max_hold, &mut child, &mut terminal, signals).await;
+    let status = child.finish();
     terminal.restore(status.is_none_or(|status| status.code().is_none()));
     args.log(child::describe(status));
     Ok(Ending::Ran(cause, status))
@@ -169,12 +162,13 @@ async fn close(lock: &LockClient, min_hold: Duration, signals: &mut Signals) {
     }
 }
 
-/// Waits for a signal after the command has exited. Ignores SIGTSTP, because suspending this
-/// process would let the lock expire.
+/// Waits for a signal after the command has exited. Ignores job control signals, because suspending
+/// this process would let the lock expire.
 async fn next_interruption(signals: &mut Signals) -> Signal {
     loop {
         match signals.next().await {
             Signal::TSTP => terminal::print_suspend_refusal(),
+            Signal::TTIN | Signal::TTOU => {}
             signal => return signal,
         }
     }

@@ -1,6 +1,5 @@
 //! Derives the exit code and message from how the command and the lock ended.
 
-use std::ffi::OsString;
 use std::process::ExitStatus;
 
 use humantime::format_duration;
@@ -10,12 +9,12 @@ use super::args::RunArgs;
 use super::hold::ExitCause;
 use crate::output::exit::{self, Exit};
 use crate::output::stderr;
-use crate::process::{child, exec_shim};
+use crate::process::child;
 
 /// How the command ended.
 #[derive(Debug)]
 pub(super) enum Ending {
-    NotStarted(std::io::Error),
+    NotStarted(Exit),
     /// The status is `None` if the command has not exited despite SIGKILL.
     Ran(ExitCause, Option<ExitStatus>),
 }
@@ -31,11 +30,7 @@ impl Ending {
     pub(super) fn exit(&self, args: &RunArgs) -> Exit {
         let (cause, status) = match self {
             Self::Ran(cause, status) => (*cause, *status),
-            Self::NotStarted(error) => {
-                let command = args.command.first().map(OsString::as_os_str).unwrap_or_default();
-                let reason = exec_shim::error_message(command, error);
-                return Exit::new(exec_shim::error_code(error), reason);
-            }
+            Self::NotStarted(exit) => return exit.clone(),
         };
         let code = status.map_or(exit::INTERNAL, child::exit_code);
         let description = child::describe(status);
@@ -72,7 +67,9 @@ impl Outcome {
                 let reason = exit.reason.filter(|_| ending.is_success()).unwrap_or(reason);
                 Self { exit: Exit::new(exit::LOST, reason), lost: true }
             }
-            (Ending::Ran(ExitCause::LockLost, _), _) => Self { exit, lost: true },
+            (Ending::Ran(ExitCause::LockLost, _), _) | (_, Err(Error::Lost(_))) => {
+                Self { exit, lost: true }
+            }
             (_, Err(error)) => {
                 stderr::print(format_args!(
                     "the release was not acknowledged, so the key may stay locked for up to its \
