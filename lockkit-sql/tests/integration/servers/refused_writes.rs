@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use conformance_tests::servers::{MariaDb, MariaDbBuilder, free_port, until};
-use lockkit_core::{DistributedLock, Key, LockExt};
+use lockkit_core::{DistributedLock, Key, LockExt, Require};
 
 use super::hosts::{assert_uses, client_of};
 use crate::common::server::*;
@@ -35,6 +35,11 @@ async fn a_host_with_a_read_only_storage_engine_is_passed_over() {
     let observer = client_of(&writer, &hosts, "op_timeout=10s");
     assert!(observer.inspect(&Key::new(KEY).unwrap()).await.unwrap().is_some());
     guard.release().await.unwrap();
+
+    // Without a table to write to, the reader must not pass for a second writer.
+    let strict = client_of(&writer, &[hosts[1], hosts[0]], "table=first&op_timeout=20s");
+    Require::nothing().failover_safe().enforce(strict.core()).unwrap();
+    strict.ping().await.unwrap();
 
     // The last table does not exist yet.
     for params in STRATEGIES.map(|s| format!("strategy={s}")).iter().chain([&"table=new".into()]) {
