@@ -75,6 +75,10 @@ impl Descendants {
     /// root has no running child.
     pub(crate) fn kill(self) {
         self.signal_separate_group(Signal::KILL);
+        // A short-lived orphan would fork again and exit before a full listing is complete.
+        for process in self.root.into_iter().flat_map(procfs::children) {
+            process.signal(Signal::KILL);
+        }
         for process in self.list(|_| true) {
             process.signal(Signal::KILL);
         }

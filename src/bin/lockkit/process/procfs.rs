@@ -23,6 +23,14 @@ pub(super) fn pids() -> impl Iterator<Item = Pid> {
     entries.into_iter().flatten().filter_map(|entry| parse_pid(entry.ok()?.file_name().to_str()?))
 }
 
+/// Lists the children of the main thread of `parent`, newest first. Some kernels do not support this.
+pub(super) fn children(parent: Pid) -> impl Iterator<Item = Process> {
+    let path = format!("/proc/{0}/task/{0}/children", parent.as_raw_nonzero());
+    let list = is_available().then(|| std::fs::read_to_string(path).ok()).flatten();
+    let pids: Vec<_> = list.unwrap_or_default().rsplit(' ').filter_map(parse_pid).collect();
+    pids.into_iter().filter_map(Process::read).filter(move |child| child.parent == Some(parent))
+}
+
 fn parse_pid(text: &str) -> Option<Pid> {
     Pid::from_raw(text.trim().parse().ok().filter(|number| *number > 0)?)
 }
