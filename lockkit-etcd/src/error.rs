@@ -23,6 +23,15 @@ pub(crate) enum Code {
     StaleAuthToken,
     /// The server rejected the password or the client certificate, which may have been rotated.
     LoginFailed,
+    /// The server accepts no login, because authentication is disabled.
+    AuthDisabled,
+}
+
+impl Code {
+    /// Whether a new driver client, which logs in afresh, may succeed.
+    pub(crate) fn needs_login(self) -> bool {
+        matches!(self, Self::StaleAuthToken | Self::LoginFailed | Self::AuthDisabled)
+    }
 }
 
 /// gRPC status codes.
@@ -42,6 +51,10 @@ const DRIVER_TASK_ENDED: &str = "Service was not ready";
 /// Whether the request failed in the transport. A status that the server sent has no source.
 pub(crate) fn is_transport_failure(error: &EtcdError) -> bool {
     matches!(error, EtcdError::GRpcStatus(status) if status.source().is_some())
+}
+
+pub(crate) fn is_permission_denied(error: &EtcdError) -> bool {
+    matches!(error, EtcdError::GRpcStatus(status) if status.code() == tonic::Code::PermissionDenied)
 }
 
 pub(crate) fn has_driver_task_ended(error: &EtcdError) -> bool {
@@ -137,7 +150,7 @@ fn classify_status(code: i32, message: &str) -> BackendError {
         }
         _ if has("user name is empty") => denied("a user name and password are required"),
         _ if has("authentication is not enabled") => {
-            E::configuration("authentication is not enabled (remove the user from the URL)")
+            E::configuration("authentication is not enabled").with_code(Code::AuthDisabled)
         }
         _ if has("database space exceeded") => {
             E::rejected("etcd is out of space (compact and defragment it, then disarm the alarm)")
@@ -148,7 +161,9 @@ fn classify_status(code: i32, message: &str) -> BackendError {
             "the connection broke (check that the server is etcd and whether it needs TLS)",
         ),
         grpc::RESOURCE_EXHAUSTED => E::not_sent("the server is overloaded"),
-        grpc::UNIMPLEMENTED => E::configuration("unsupported request (etcd 3.4+ is required)"),
+        // Another endpoint may be newer, so the outcome allows a failover.
+        grpc::UNIMPLEMENTED => E::configuration("unsupported request (etcd 3.4+ is required)")
+            .with_outcome(Outcome::NotSent),
         grpc::INVALID_ARGUMENT | grpc::NOT_FOUND | grpc::FAILED_PRECONDITION => {
             E::configuration("the server rejected the request")
         }
@@ -186,6 +201,19 @@ mod tests {
         }
         let error = classify_status(grpc::FAILED_PRECONDITION, "etcdserver: anything else");
         assert_eq!((error.outcome, error.code), (Outcome::Rejected, None));
+    }
+
+    #[test]
+    fn refusals_of_one_member_allow_failover() {
+        for (code, message) in [
+            (14, "etcdserver: no leader"),
+            (14, "etcdserver: server stopped"),
+            (15, "etcdserver: corrupt cluster"),
+            (grpc::FAILED_PRECONDITION, "etcdserver: not capable"),
+            (grpc::UNIMPLEMENTED, "unknown service etcdserverpb.KV"),
+        ] {
+            assert_ne!(classify_status(code, message).outcome, Outcome::Rejected, "{message}");
+        }
     }
 
     /// Only a response from the server proves that it did not execute the request.

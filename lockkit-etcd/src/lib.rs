@@ -22,9 +22,10 @@
 // admin/       ping, inspect, list, force release, watermarks, server information, benchmark baseline
 // contender/   acquire, renew, release and resume one claim
 // shared       the state that all claims of a client share
+// deployment/  checks of the hosts, for warnings, `Require` and `doctor`
 // notify/      release notifications, through watches
 // session/     leases, keep-alives, batched renewals and reusable key suffixes
-// client/      connections and failover
+// client/      connections, failover and the identity of the cluster
 // format/      stored keys and values (frozen)
 // config       URL and options
 // error        classification of driver errors
@@ -33,6 +34,7 @@ mod admin;
 mod client;
 mod config;
 mod contender;
+mod deployment;
 mod error;
 mod format;
 mod lock;

@@ -13,7 +13,7 @@ use lockkit_core::{
 };
 
 use crate::admin::baseline;
-use crate::client::{Connector, Endpoint, Endpoints};
+use crate::client::{Connector, Endpoint};
 use crate::config::{self, Config, EtcdOptions};
 use crate::contender::EtcdContender;
 use crate::shared::Shared;
@@ -54,7 +54,7 @@ impl EtcdLock {
         let connector = Arc::new(Connector::new(connect, core.clone())?);
         let endpoints =
             servers.into_iter().map(|server| Endpoint::new(server, Arc::clone(&connector)));
-        Ok(Self::new(core, Endpoints::new(endpoints.collect()), prefix, options.names))
+        Ok(Self::new(core, endpoints.collect(), prefix, options.names))
     }
 
     /// Uses the connection of an existing etcd client. Sends no request.
@@ -76,10 +76,10 @@ impl EtcdLock {
     ) -> Result<Self> {
         let prefix = Prefix::new(&options.prefix)?;
         let core = Core::new(capabilities(), settings);
-        Ok(Self::new(core, Endpoints::new(vec![Endpoint::external(client)]), prefix, options.names))
+        Ok(Self::new(core, vec![Endpoint::external(client)], prefix, options.names))
     }
 
-    fn new(core: Core, endpoints: Endpoints, prefix: Prefix, names: Option<Names>) -> Self {
+    fn new(core: Core, endpoints: Vec<Endpoint>, prefix: Prefix, names: Option<Names>) -> Self {
         Self { shared: Arc::new(Shared::new(core, endpoints, prefix, names)) }
     }
 
@@ -201,6 +201,7 @@ fn capabilities() -> Capabilities {
         Capabilities::new("etcd", Consistency::Cp(GUARANTEE), LeaseKind::Expires);
     capabilities.smallest_ttl = Duration::from_secs(1);
     capabilities.fencing = Fencing::Strict;
+    capabilities.has_one_fence_counter = true;
     capabilities.failover = Failover::Safe;
     capabilities.fair = true;
     capabilities.shared = true;

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use lockkit_core::{Core, Key, Names, Prefix, Result};
 
-use crate::client::Endpoints;
-use crate::format::Keys;
+use crate::client::{Endpoint, Endpoints};
+use crate::deployment::Deployment;
+use crate::format::{Keys, probe_key};
 use crate::notify::Notifier;
 use crate::session::{KeySuffixPool, Leases};
 
@@ -14,6 +15,7 @@ use crate::session::{KeySuffixPool, Leases};
 pub(crate) struct Shared {
     pub(crate) core: Core,
     pub(crate) endpoints: Arc<Endpoints>,
+    pub(crate) deployment: Arc<Deployment>,
     pub(crate) leases: Leases,
     pub(crate) notifier: Notifier,
     pub(crate) suffixes: Arc<KeySuffixPool>,
@@ -24,14 +26,16 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(
         core: Core,
-        endpoints: Endpoints,
+        endpoints: Vec<Endpoint>,
         prefix: Prefix,
         names: Option<Names>,
     ) -> Self {
-        let endpoints = Arc::new(endpoints);
+        let endpoints = Arc::new(Endpoints::new(endpoints, core.clone()));
+        let deployment = Deployment::new(core.clone(), Arc::clone(&endpoints), probe_key(&prefix));
         let leases = Leases::new(Arc::clone(&endpoints));
         let notifier = Notifier::new(Arc::clone(&endpoints));
-        Self { core, endpoints, leases, notifier, suffixes: KeySuffixPool::new(), prefix, names }
+        let suffixes = KeySuffixPool::new();
+        Self { core, endpoints, deployment, leases, notifier, suffixes, prefix, names }
     }
 
     pub(crate) fn names(&self) -> Names {

@@ -1,31 +1,20 @@
 //! Reports the health and membership of the cluster.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use etcd_client::{Client, Compare, CompareOp, GetOptions, Txn, TxnOp};
 use lockkit_core::url::Address;
 use lockkit_core::{Member, Result, Server, Work};
-use tokio::time;
 
-use crate::client::Endpoint;
 use crate::config::DEFAULT_PORT;
-use crate::error::response_timeout;
+use crate::deployment::{Finding, HostStatus};
 use crate::format::probe_key;
-use crate::session::proxy;
 use crate::shared::Shared;
-
-/// Behind a gRPC proxy, a renewal needs time for the proxy's delay and two round trips.
-const MIN_PROXY_OP_TIMEOUT: Duration =
-    proxy::KEEP_ALIVE_DELAY.saturating_add(Duration::from_millis(100));
-
-/// Leaves time to retry a renewal, although the lease's expiry is known only to within a second.
-const MIN_PROXY_TTL: Duration = Duration::from_secs(4);
 
 impl Shared {
     /// Checks that a majority responds and that the user can read and write under the prefix. etcd
     /// authorizes both branches of a transaction, so the write never has to run. The permission to
-    /// write also covers deletes.
+    /// write also covers deletes. The first ping also runs the deployment checks.
     pub(crate) async fn ping(&self) -> Result<()> {
         let key = probe_key(&self.prefix);
         let never = Compare::version(key.clone(), CompareOp::Less, 0);
@@ -33,27 +22,37 @@ impl Shared {
             .when([never])
             .and_then([TxnOp::put(key.clone(), Vec::new(), None)])
             .or_else([TxnOp::get(key, Some(GetOptions::new().with_keys_only()))]);
-        self.endpoints.txn(None, txn, self.core.op_timeout()).await?;
-        Ok(())
+        let response = self.endpoints.txn(None, txn, self.core.op_timeout());
+        let (response, ()) = tokio::join!(response, self.deployment.ensure_checked());
+        self.deployment.admit()?;
+        response?;
+        // The check may have timed out while the connection was still opening.
+        self.deployment.ensure_checked().await;
+        self.deployment.admit()
     }
 
     /// Returns the status of every endpoint that responds. Fails only if none does.
     pub(crate) async fn servers(&self) -> Result<Vec<Server>> {
-        let (mut servers, mut last_error) = (Vec::new(), None);
+        let (mut statuses, mut last_error) = (Vec::new(), None);
         for endpoint in self.endpoints.all() {
-            match read_status(endpoint, self.core.op_timeout(), self.core.settings().ttl).await {
-                Ok(mut server) => {
-                    // All members apply the same Raft log, so count it only once.
-                    server.work = server.work.filter(|_| servers.is_empty());
-                    servers.push(server);
+            match self.deployment.read_status(endpoint).await {
+                Ok(status) => statuses.push(status),
+                Err(error) => {
+                    if error.is_in_doubt() {
+                        endpoint.connection(None).discard_current();
+                    }
+                    last_error = Some(error);
                 }
-                Err(error) => last_error = Some(error),
             }
         }
-        match last_error {
-            Some(error) if servers.is_empty() => Err(error),
-            _ => Ok(servers),
+        if let Some(error) = last_error.filter(|_| statuses.is_empty()) {
+            return Err(error.into());
         }
+        let describe = |host| describe_server(host, self.deployment.findings(host, &statuses));
+        let mut servers: Vec<_> = statuses.iter().map(describe).collect();
+        // All members apply the same Raft log, so count it only once.
+        servers.iter_mut().skip(1).for_each(|server| server.work = None);
+        Ok(servers)
     }
 
     pub(crate) async fn members(&self) -> Result<Vec<Member>> {
@@ -80,45 +79,19 @@ fn describe_member(member: &etcd_client::Member) -> Member {
     Member::new(format!("{role} {name}"), hosts.map(|host| host.to_string()).collect())
 }
 
-async fn read_status(endpoint: &Endpoint, timeout: Duration, ttl: Duration) -> Result<Server> {
-    let (name, connection) = (endpoint.name(), endpoint.connection(None));
-    let request = async {
-        let connected = connection.client().await?;
-        let mut maintenance = connected.client.maintenance_client();
-        let (status, is_proxy) =
-            tokio::join!(maintenance.status(), proxy::is_grpc_proxy(&connected.client));
-        // A member without a leader rejects the watch, but its status is still of interest.
-        let status = status.map(|status| (status, is_proxy.unwrap_or(false)));
-        status.map_err(|error| connection.on_error(name, error, connected.generation))
-    };
-    let (status, is_proxy) = time::timeout(timeout, request).await.map_err(|_| {
-        connection.discard_current();
-        response_timeout(name, timeout)
-    })??;
-    let mut server = Server::new(name);
-    server.version = Some(status.version().to_owned());
-    // Each write is one Raft log entry on every member.
-    server.work = Some(Work { done: status.raft_applied_index(), what: "log entries" });
-    if status.leader() == 0 {
-        server.dangers.push(("leader", "has no leader and cannot serve requests".to_owned()));
+fn describe_server(host: &HostStatus, findings: Vec<Finding>) -> Server {
+    let mut server = Server::new(&host.name);
+    if let Some(details) = &host.details {
+        server.version = Some(details.version().to_owned());
+        // Each write is one Raft log entry on every member.
+        server.work = Some(Work { done: details.raft_applied_index(), what: "log entries" });
+        let mebibytes = details.db_size() / (1024 * 1024);
+        server.facts.push(("disk", format!("the database size is {mebibytes} MiB")));
     }
-    if status.is_learner() {
-        server.dangers.push(("role", "is a learner, which does not serve locks".to_owned()));
-    }
-    let mebibytes = status.db_size() / (1024 * 1024);
-    server.facts.push(("disk", format!("the database size is {mebibytes} MiB")));
-    let errors = status.errors().iter();
-    server.dangers.extend(errors.map(|error| ("alarm", error.escape_debug().to_string())));
-    if is_proxy {
+    if host.is_proxy {
         let fact = "is a gRPC proxy; the other details describe one of the members behind it";
         server.facts.push(("proxy", fact.to_owned()));
     }
-    if is_proxy && (ttl < MIN_PROXY_TTL || timeout < MIN_PROXY_OP_TIMEOUT) {
-        let danger = format!(
-            "delays keep-alives, so locks may be lost unless `ttl` is at least {MIN_PROXY_TTL:?} \
-             and `op_timeout` at least {MIN_PROXY_OP_TIMEOUT:?}"
-        );
-        server.dangers.push(("proxy", danger));
-    }
-    Ok(server)
+    server.dangers = findings.into_iter().map(|finding| (finding.topic, finding.text)).collect();
+    server
 }

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use etcd_client::Client;
 use lockkit_core::BootInstant;
-use lockkit_core::support::{Mutex, can_drive_connections};
+use lockkit_core::support::{ErrorClass, Mutex, can_drive_connections};
 use lockkit_core::url::Address;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::connector::Connector;
+use super::connector::{Connector, Opened};
 use crate::error::{
     BackendError, Code, from_driver, from_new_tls_connection, has_driver_task_ended,
     is_transport_failure,
@@ -46,6 +46,8 @@ struct State {
     /// Incremented for each new client, so that the failure of an old client does not discard its
     /// replacement.
     generation: u64,
+    /// The latest generation that has credentials but found authentication disabled.
+    skipped_login: Option<u64>,
     connected_at: Option<Instant>,
     /// Receives the result of the connection attempt in progress.
     connecting: Option<watch::Receiver<Option<ConnectResult>>>,
@@ -190,15 +192,20 @@ impl Connection {
         generation: u64,
     ) -> BackendError {
         let (broke, task_ended) = (is_transport_failure(&error), has_driver_task_ended(&error));
-        let error = if self.uses_tls() && !self.has_responded() {
+        let mut error = if self.uses_tls() && !self.has_responded() {
             from_new_tls_connection(endpoint, error)
         } else {
             from_driver(endpoint, error)
         };
+        let skipped_login = self.state.lock().skipped_login >= Some(generation);
+        if skipped_login && error.class == ErrorClass::Permission {
+            // Authentication has been enabled since the client connected.
+            error.code = Some(Code::StaleAuthToken);
+        }
         if task_ended && self.caller_runtime.is_some() {
             self.state.lock().runtime_unusable = true;
         }
-        if task_ended || matches!(error.code, Some(Code::LoginFailed | Code::StaleAuthToken)) {
+        if task_ended || error.code.is_some_and(Code::needs_login) {
             self.discard_if_older(generation, Duration::ZERO);
         } else if broke {
             let min_age = if self.has_responded() { Duration::ZERO } else { MIN_CLIENT_AGE };
@@ -238,10 +245,13 @@ struct ConnectAttempt {
 impl ConnectAttempt {
     async fn run(self, address: Address, connector: Arc<Connector>) {
         let connected = connector.connect(&address).await;
-        let result = connected.map(|client| {
+        let result = connected.map(|Opened { client, skipped_login }| {
             let client = Arc::new(client);
             let mut state = self.connection.state.lock();
             state.generation += 1;
+            if skipped_login {
+                state.skipped_login = Some(state.generation);
+            }
             state.connected_at = Some(Instant::now());
             self.connection.responded.store(false, Ordering::Relaxed);
             self.connection.assume_alive_for(connector.timeout().max(ASSUME_ALIVE_FOR));

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use etcd_client::{Certificate, Client, ConnectOptions, Identity, TlsOptions};
-use lockkit_core::Core;
-use lockkit_core::support::Outcome;
+use lockkit_core::support::{Mutex, Outcome};
 use lockkit_core::url::{Address, TlsCache, TlsFiles, TlsPem};
+use lockkit_core::{Core, Credentials};
 use rustls::RootCertStore;
 use tonic::transport::Endpoint;
 
 use super::unverified;
 use crate::config::{ConnectConfig, NO_USER};
-use crate::error::{BackendError, connect_timeout, from_driver, from_new_tls_connection};
+use crate::error::{BackendError, Code, connect_timeout, from_driver, from_new_tls_connection};
 
 #[derive(Debug)]
 pub(crate) struct Connector {
@@ -19,7 +19,22 @@ pub(crate) struct Connector {
     config: ConnectConfig,
     tls: Option<TlsCache<Option<TlsOptions>>>,
     timeout: Duration,
+    /// The credentials of the last successful login.
+    accepted: Mutex<Option<Credentials>>,
 }
+
+/// A new driver client.
+pub(super) struct Opened {
+    pub(super) client: Client,
+    /// Whether there are credentials, but authentication is disabled on the server.
+    pub(super) skipped_login: bool,
+}
+
+const AUTH_DISABLED: &str = "authentication is not enabled on etcd, so the credentials are unused \
+    until `etcdctl auth enable` is run";
+
+const PREVIOUS_CREDENTIALS: &str = "etcd rejected the current credentials, so this client uses the \
+    previous ones; new clients cannot log in until the password is changed on the server too";
 
 /// The interval of HTTP/2 pings. etcd disconnects clients that ping more often than every 5 s.
 const PING_INTERVAL: Duration = Duration::from_secs(6);
@@ -31,7 +46,8 @@ impl Connector {
         let verifies = !config.tls_insecure;
         let build = move |pem| tls_options(pem, verifies);
         let tls = config.tls.clone().map(|files| TlsCache::new(files, build)).transpose()?;
-        Ok(Self { timeout: config.connect_timeout.unwrap_or(core.op_timeout()), core, config, tls })
+        let timeout = config.connect_timeout.unwrap_or(core.op_timeout());
+        Ok(Self { core, config, tls, timeout, accepted: Mutex::default() })
     }
 
     /// How long a connection may take to open.
@@ -45,8 +61,36 @@ impl Connector {
 
     /// Creates a client on the current runtime, with the current credentials and TLS files. Without
     /// credentials, the driver connects only when it sends the first request.
-    pub(crate) async fn connect(&self, address: &Address) -> Result<Client, BackendError> {
-        let (options, tls) = (self.options().await?, self.tls().await?);
+    pub(super) async fn connect(&self, address: &Address) -> Result<Opened, BackendError> {
+        let credentials = self.core.credentials(&self.config.login, self.timeout).await;
+        // Every endpoint would wait for the same provider, so the outcome prevents a failover.
+        let credentials =
+            credentials.map_err(|error| BackendError::from_error(&error, Outcome::Rejected))?;
+        let error = match self.connect_as(address, &credentials).await {
+            Ok(client) => {
+                *self.accepted.lock() = Some(credentials);
+                return Ok(Opened { client, skipped_login: false });
+            }
+            Err(error) => error,
+        };
+        let previous = self.accepted.lock().clone().filter(|previous| *previous != credentials);
+        let (fallback, warning) = match (error.code, previous) {
+            (Some(Code::AuthDisabled), _) => (Credentials::default(), AUTH_DISABLED),
+            // An etcd user has only one password, so a new one that is published first is wrong.
+            (Some(Code::LoginFailed), Some(previous)) => (previous, PREVIOUS_CREDENTIALS),
+            _ => return Err(error),
+        };
+        let client = self.connect_as(address, &fallback).await?;
+        self.core.warn(warning);
+        Ok(Opened { client, skipped_login: error.code == Some(Code::AuthDisabled) })
+    }
+
+    async fn connect_as(
+        &self,
+        address: &Address,
+        credentials: &Credentials,
+    ) -> Result<Client, BackendError> {
+        let (options, tls) = (self.options(credentials)?, self.tls().await?);
         match tokio::time::timeout(self.timeout, self.open(address, options, tls)).await {
             Ok(Ok(client)) => Ok(client),
             // A failed handshake is a gRPC status, so this error comes from parsing the files.
@@ -83,7 +127,7 @@ impl Connector {
         unverified::connect(endpoint, tls, options).await
     }
 
-    async fn options(&self) -> Result<ConnectOptions, BackendError> {
+    fn options(&self, credentials: &Credentials) -> Result<ConnectOptions, BackendError> {
         let options = ConnectOptions::new()
             .with_connect_timeout(self.timeout)
             .with_keep_alive(PING_INTERVAL, PING_TIMEOUT)
@@ -92,10 +136,6 @@ impl Connector {
             // Makes a member without a leader fail requests instead of letting them hang.
             .with_require_leader(true)
             .with_auto_token_refresh(true);
-        let credentials = self.core.credentials(&self.config.login, self.timeout).await;
-        // Every endpoint would wait for the same provider, so the outcome prevents a failover.
-        let credentials =
-            credentials.map_err(|error| BackendError::from_error(&error, Outcome::Rejected))?;
         match (credentials.username(), credentials.password()) {
             (Some(name), Some(password)) => Ok(options.with_user(name, password)),
             (None, None) => Ok(options),

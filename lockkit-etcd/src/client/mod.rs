@@ -3,6 +3,7 @@
 mod connection;
 mod connector;
 mod endpoint;
+mod identity;
 mod request;
 mod unverified;
 
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 use etcd_client::{Client, Error as EtcdError, Txn, TxnResponse};
 use lockkit_core::support::Outcome;
-use lockkit_core::{BootInstant, Error, on_lock_thread, runs_tasks, until_taken_over};
+use lockkit_core::{BootInstant, Core, Error, on_lock_thread, runs_tasks, until_taken_over};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
@@ -22,12 +23,15 @@ use crate::error::{BackendError, Code};
 use connection::Connection;
 pub(crate) use connector::Connector;
 pub(crate) use endpoint::Endpoint;
+use identity::ClusterIdentity;
+pub(crate) use identity::{FromCluster, majority};
 use request::{Completed, PendingRequest, next_completed};
 
 /// The endpoints of a cluster. Calls go to the preferred one until it fails, then to the next.
 #[derive(Debug)]
 pub(crate) struct Endpoints {
     endpoints: Vec<Arc<Endpoint>>,
+    pub(crate) identity: ClusterIdentity,
     /// Counts failovers. Modulo the number of endpoints, it selects the preferred one.
     epoch: AtomicUsize,
     pub(crate) preferred_changed: Notify,
@@ -73,10 +77,11 @@ impl From<CallError> for Error {
 const MIN_HEDGE_DELAY: Duration = Duration::from_millis(40);
 
 impl Endpoints {
-    pub(crate) fn new(endpoints: Vec<Endpoint>) -> Self {
+    pub(crate) fn new(endpoints: Vec<Endpoint>, core: Core) -> Self {
+        let identity = ClusterIdentity::new(core, endpoints.len());
         let endpoints = endpoints.into_iter().map(Arc::new).collect();
         let (epoch, latency_estimate) = Default::default();
-        Self { endpoints, epoch, preferred_changed: Notify::new(), latency_estimate }
+        Self { endpoints, identity, epoch, preferred_changed: Notify::new(), latency_estimate }
     }
 
     pub(crate) fn all(&self) -> &[Arc<Endpoint>] {
@@ -165,7 +170,7 @@ impl Endpoints {
     }
 
     /// Like [`call_from`](Self::call_from), using only the background runtime's connections.
-    pub(crate) async fn call<T, F>(
+    pub(crate) async fn call<T: FromCluster, F>(
         &self,
         timeout: Duration,
         send: impl Fn(Arc<Client>) -> F + Send + Sync,
@@ -181,7 +186,7 @@ impl Endpoints {
     /// after this call has returned.
     ///
     /// Only the first copy uses the connection of `caller_runtime`, which may stall or shut down.
-    pub(crate) async fn call_from<T, F>(
+    pub(crate) async fn call_from<T: FromCluster, F>(
         &self,
         mut caller_runtime: Option<&Handle>,
         timeout: Duration,
@@ -202,7 +207,8 @@ impl Endpoints {
             let now = Instant::now();
             if tries_left > 0 && now < deadline {
                 tries_left -= 1;
-                let request = PendingRequest::new(self.preferred(), caller_runtime.take(), &send);
+                let (target, runtime) = (self.preferred(), caller_runtime.take());
+                let request = PendingRequest::new(target, runtime, &self.identity, &send);
                 hedge_delay = self.hedge_delay_of(&request, timeout);
                 pending.push(request);
             }
@@ -261,8 +267,7 @@ impl Endpoints {
             };
             match (error.outcome, client) {
                 (_, Some(client))
-                    if matches!(error.code, Some(Code::StaleAuthToken | Code::LoginFailed))
-                        && logins_left > 0 =>
+                    if error.code.is_some_and(Code::needs_login) && logins_left > 0 =>
                 {
                     (logins_left, tries_left) = (logins_left - 1, tries_left + 1);
                     // Any other client has been discarded, and its replacement logs in.

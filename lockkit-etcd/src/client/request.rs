@@ -13,7 +13,8 @@ use tokio::runtime::Handle;
 
 use super::connection::Connection;
 use super::endpoint::Endpoint;
-use crate::error::{BackendError, connect_timeout, response_timeout};
+use super::identity::{ClusterIdentity, FromCluster};
+use crate::error::{BackendError, Code, connect_timeout, response_timeout};
 
 /// The driver client, if connecting succeeded, and the result of the request.
 type RequestOutput<T> = (Option<Arc<Client>>, Result<T, BackendError>);
@@ -46,9 +47,11 @@ impl<'a, T> PendingRequest<'a, T> {
     pub(super) fn new<F>(
         (endpoint, epoch): (Arc<Endpoint>, usize),
         caller_runtime: Option<&Handle>,
+        identity: &'a ClusterIdentity,
         send: &'a (impl Fn(Arc<Client>) -> F + Send + Sync),
     ) -> Self
     where
+        T: FromCluster,
         F: Future<Output = Result<T, EtcdError>> + Send + 'a,
     {
         let (sent, generation) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
@@ -64,11 +67,22 @@ impl<'a, T> PendingRequest<'a, T> {
                 };
                 generation.store(connected.generation, Ordering::Release);
                 sent.store(BootInstant::now().as_nanos(), Ordering::Release);
-                let response = send(Arc::clone(&connected.client)).await;
-                let convert =
-                    |error| connection.on_error(endpoint.name(), error, connected.generation);
-                let response = response.map_err(convert);
-                (Some(connected.client), response)
+                let (client, name) = (connected.client, endpoint.name());
+                let error = match send(Arc::clone(&client)).await {
+                    Ok(response) => {
+                        let verified = identity.verify(name, response.cluster_id());
+                        return (Some(client), verified.map(|()| response));
+                    }
+                    Err(error) => connection.on_error(name, error, connected.generation),
+                };
+                let foreign = match error.code {
+                    Some(Code::LeaseNotFound) if identity.has_several_hosts() => {
+                        // Boxed, because this rarely used future would enlarge every request.
+                        Box::pin(verify_host(&client, name, identity)).await.err()
+                    }
+                    _ => None,
+                };
+                (Some(client), Err(foreign.unwrap_or(error)))
             }
         };
         let (overdue, future) = (false, Box::pin(future));
@@ -97,6 +111,17 @@ impl<'a, T> PendingRequest<'a, T> {
             self.connection.discard(self.generation.load(Ordering::Acquire));
         }
     }
+}
+
+/// Fails if `host` turns out to belong to another cluster, which never had this client's leases. Its
+/// error does not reveal that, because errors carry no cluster ID.
+async fn verify_host(
+    client: &Client,
+    host: &str,
+    identity: &ClusterIdentity,
+) -> Result<(), BackendError> {
+    let status = client.maintenance_client().status().await;
+    identity.verify(host, status.map_or(0, |status| status.cluster_id()))
 }
 
 /// Removes and returns the first request that completes, or `None` if none is pending.

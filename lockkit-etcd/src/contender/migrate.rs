@@ -32,12 +32,15 @@ impl EtcdContender {
             }
             // Do not use the old lease while the outcome of an earlier move is unknown: that move
             // could detach the key from the lease on which the holder's deadline is based.
-            let old = self.lease(stored.lease).filter(|lease| lease.is_extendable());
-            let old = old.filter(|_| self.lease_refs.len() == 1).map(Arc::clone);
+            let only = self.lease(stored.lease).filter(|_| self.lease_refs.len() == 1).cloned();
+            let fallback = || only.clone().filter(|lease| lease.is_extendable());
             let latency = self.shared.endpoints.expected_latency();
             // Reserve time to fall back to the old lease.
-            let timeout = if old.is_some() { remaining(deadline) / 2 } else { remaining(deadline) };
-            let lease_ref = match (self.shared.leases.join(self.claim.ttl, timeout).await, &old) {
+            let timeout = remaining(deadline) / if fallback().is_some() { 2 } else { 1 };
+            let joined = self.shared.leases.join(self.claim.ttl, timeout).await;
+            // If etcd is out of space, the failed grant has made the old lease extendable again.
+            let old = fallback();
+            let lease_ref = match (joined, &old) {
                 (Ok(_), Some(old)) if remaining(deadline) < latency => {
                     return Ok(Some(Arc::clone(old)));
                 }
@@ -61,8 +64,8 @@ impl EtcdContender {
                     if error.is_lease_not_found() {
                         lease.mark_lost();
                     }
-                    let Some(old) = old.filter(|_| error.is_out_of_space() && !error.in_doubt)
-                    else {
+                    let is_full = error.is_out_of_space() && !error.in_doubt;
+                    let Some(old) = only.filter(|old| is_full && !old.has_ended()) else {
                         return Err(error.into());
                     };
                     // The move was not applied, unless it was the write that exceeded the quota.

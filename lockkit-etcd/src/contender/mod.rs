@@ -23,7 +23,7 @@ use lockkit_core::{
 };
 use tokio::time::Instant;
 
-use crate::client::{CallError, Response};
+use crate::client::{CallError, FromCluster, Response};
 use crate::format::{Keys, value};
 use crate::notify::WatchHandle;
 use crate::session::{Acknowledgement, HeldKey, KeySuffix, LeaseRef, ServerLease};
@@ -72,6 +72,18 @@ enum HandOff {
     Resumed,
     /// This claim may be lingering, so another can resume it at any time.
     Lingering,
+}
+
+/// The response to either form of a claim's delete request.
+struct Deleted {
+    existed: bool,
+    cluster_id: u64,
+}
+
+impl FromCluster for Deleted {
+    fn cluster_id(&self) -> u64 {
+        self.cluster_id
+    }
 }
 
 impl EtcdContender {
@@ -217,7 +229,7 @@ impl EtcdContender {
             Ok(response) => {
                 self.suffix_tainted = was_tainted || response.in_doubt;
                 // If the request was sent twice, the other copy may have deleted the key.
-                response.value || response.in_doubt
+                response.value.existed || response.in_doubt
             }
             Err(error) => {
                 self.suffix_tainted = was_tainted || error.in_doubt;
@@ -231,17 +243,18 @@ impl EtcdContender {
         Ok(if deleted { Released::Freed } else { Released::NotFound })
     }
 
-    /// The response is whether the request deleted the key.
-    async fn send_delete(&self, timeout: Duration) -> Result<Response<bool>, CallError> {
+    async fn send_delete(&self, timeout: Duration) -> Result<Response<Deleted>, CallError> {
         let (key, txns, must_compare) =
             (&self.txns.own_key[..], &self.txns, self.hand_off.is_some());
         let delete = |etcd: Arc<etcd_client::Client>| async move {
             let mut kv = etcd.kv_client();
             if must_compare {
                 // Boxed, because this rarely used future would enlarge that of every release.
-                Ok(Box::pin(kv.txn(txns.delete_if_own())).await?.succeeded())
+                let response = Box::pin(kv.txn(txns.delete_if_own())).await?;
+                Ok(Deleted { existed: response.succeeded(), cluster_id: response.cluster_id() })
             } else {
-                Ok(kv.delete(key, None).await?.deleted() > 0)
+                let response = kv.delete(key, None).await?;
+                Ok(Deleted { existed: response.deleted() > 0, cluster_id: response.cluster_id() })
             }
         };
         self.shared.endpoints.call_from(self.caller.for_request(), timeout, delete).await
@@ -252,6 +265,7 @@ impl EtcdContender {
 impl Contender for EtcdContender {
     async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
         self.check_cancelled_create();
+        self.shared.deployment.admit()?;
         let deadline = Instant::now() + timeout;
         match stage {
             Stage::Try => self.try_acquire(deadline).await,

@@ -13,7 +13,7 @@ use tokio::time;
 use super::lease::{Action, ServerLease};
 use super::proxy;
 use super::quorum::Acknowledgement;
-use crate::client::{CallError, Endpoints, Response};
+use crate::client::{CallError, Endpoint, Endpoints, FromCluster, Response};
 use crate::error::{BackendError, Code, from_driver, lease_not_found, response_timeout};
 
 /// Runs until `lease` has expired or been revoked.
@@ -48,6 +48,7 @@ struct KeepAliveTask {
 
 /// A keep-alive stream to one endpoint.
 struct Stream {
+    endpoint: Arc<Endpoint>,
     requests: LeaseKeeper,
     responses: LeaseKeepAliveStream,
 }
@@ -122,7 +123,7 @@ impl KeepAliveTask {
                 }
             }
         };
-        let keep_alive = time::timeout(timeout, stream.extend())
+        let keep_alive = time::timeout(timeout, stream.extend(&self.endpoints))
             .await
             .map_err(|_| response_timeout("etcd", timeout))??;
         if !self.lease.record_keep_alive(keep_alive) {
@@ -166,7 +167,8 @@ impl KeepAliveTask {
             let mut leases = connected.client.lease_client();
             let error = match tokio::try_join!(leases.keep_alive(self.lease.id()), is_member) {
                 Ok(((requests, responses), is_member)) => {
-                    return Ok(is_member.then_some(Stream { requests, responses }));
+                    let endpoint = Arc::clone(&endpoint);
+                    return Ok(is_member.then_some(Stream { endpoint, requests, responses }));
                 }
                 Err(error) => connection.on_error(endpoint.name(), error, connected.generation),
             };
@@ -223,12 +225,14 @@ fn deposed_leader() -> BackendError {
 }
 
 impl Stream {
-    async fn extend(&mut self) -> Result<Acknowledgement, BackendError> {
+    async fn extend(&mut self, endpoints: &Endpoints) -> Result<Acknowledgement, BackendError> {
         let sent = BootInstant::now();
         let convert = |error| from_driver("the keep-alive stream", error);
         self.requests.keep_alive().await.map_err(convert)?;
         match self.responses.message().await.map_err(convert)? {
             Some(response) if response.ttl() > 0 => {
+                // A cluster that was restored from a snapshot has copies of the leases.
+                endpoints.identity.verify(self.endpoint.name(), response.cluster_id())?;
                 Ok(Acknowledgement::new(sent, response.header()))
             }
             Some(_) => Err(lease_not_found()),

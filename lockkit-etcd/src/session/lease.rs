@@ -47,7 +47,8 @@ struct State {
     /// How many claims may have a key on the lease.
     claims: usize,
     status: Status,
-    retired_at: Option<BootInstant>,
+    /// When keep-alives stop. Set once the lease is retired.
+    extendable_until: Option<BootInstant>,
     /// Whether a claim was dropped without deleting its key, which must then last until expiry.
     abandoned: bool,
     /// The error of the last keep-alive, if it failed.
@@ -58,6 +59,10 @@ impl State {
     /// The earliest time at which the server may have last restarted the TTL.
     fn restarted(&self) -> BootInstant {
         self.sent - self.shortfall
+    }
+
+    fn is_extendable_at(&self, now: BootInstant) -> bool {
+        self.status != Status::Ended && self.extendable_until.is_none_or(|until| now < until)
     }
 }
 
@@ -113,7 +118,7 @@ impl ServerLease {
                 waiters_until: sent,
                 claims: 0,
                 status: Status::Open,
-                retired_at: None,
+                extendable_until: None,
                 abandoned: false,
                 last_error: None,
             }),
@@ -194,15 +199,19 @@ impl ServerLease {
 
     /// Retires the lease and lets it expire, together with the key of a dropped claim.
     pub(crate) fn abandon(&self) {
-        self.state().abandoned = true;
+        let mut state = self.state();
+        (state.abandoned, state.extendable_until) = (true, Some(BootInstant::now()));
+        drop(state);
         self.advance_to(Status::Retired);
     }
 
-    /// Allows a retired lease to be extended for one more TTL. While etcd is out of space, claims
-    /// cannot move to a new lease, and a delayed create request cannot leave an orphaned key.
+    /// Allows a retired or abandoned lease to be extended for one more TTL. While etcd is out of
+    /// space, claims cannot move to a new lease, and an orphaned key blocks no claim that etcd would
+    /// accept.
     pub(crate) fn restart_grace_period(&self) {
-        if let Some(since) = &mut self.state().retired_at {
-            *since = BootInstant::now();
+        let mut state = self.state();
+        if state.status == Status::Retired {
+            state.extendable_until = Some(BootInstant::now() + self.ttl);
         }
     }
 
@@ -210,7 +219,7 @@ impl ServerLease {
         let mut state = self.state();
         state.status = state.status.max(status);
         if state.status >= Status::Retired {
-            state.retired_at.get_or_insert_with(BootInstant::now);
+            state.extendable_until.get_or_insert_with(|| BootInstant::now() + self.ttl);
         }
         drop(state);
         self.changed.notify_one();
@@ -238,13 +247,7 @@ impl ServerLease {
     /// Whether the lease may be extended. Keep-alives also preserve orphaned keys, so they stop
     /// when the lease is abandoned, or one TTL after it was retired.
     pub(crate) fn is_extendable(&self) -> bool {
-        self.is_extendable_at(&self.state(), BootInstant::now())
-    }
-
-    fn is_extendable_at(&self, state: &State, now: BootInstant) -> bool {
-        state.status != Status::Ended
-            && !state.abandoned
-            && state.retired_at.is_none_or(|since| now < since + self.ttl)
+        self.state().is_extendable_at(BootInstant::now())
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -413,7 +416,7 @@ impl ServerLease {
                 state.status = Status::Closed;
                 Action::Revoke
             }
-            _ if now < state.waiters_until && self.is_extendable_at(&state, now) => {
+            _ if now < state.waiters_until && state.is_extendable_at(now) => {
                 Action::ExtendAt(state.sent + self.refresh_interval())
             }
             // Poll, because dropping a reference to an open lease does not wake the task.
@@ -502,6 +505,7 @@ mod tests {
         let (lease, now) = lease();
         drop(lease.join(now));
         lease.abandon();
+        assert!(!lease.is_extendable());
         assert_eq!(lease.next_action(), Action::CheckAt(now + TTL));
         let lease = lease_with_age(TTL);
         lease.abandon();

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use conformance_tests::servers::{Etcd, Framing, Proxy};
 use lockkit_core::url::ConnectUrl;
-use lockkit_core::{Guard, LockExt, Request};
+use lockkit_core::{DistributedLock, Guard, LockExt, Request};
 use lockkit_etcd::EtcdLock;
 
 pub(crate) const PREFIX: &str = "t:";
@@ -38,6 +38,13 @@ pub(crate) fn unprefixed_client(server: &Etcd, params: &str) -> EtcdLock {
 /// Acquires a lock, and panics on failure.
 pub(crate) async fn must_acquire(lock: &EtcdLock, request: impl Into<Request>) -> Guard {
     lock.acquire(request).await.unwrap()
+}
+
+/// Part of the warning that the installed etcd may cause.
+pub(crate) const OLD_VERSION: &str = "revoke live leases";
+
+pub(crate) fn has_warning(lock: &EtcdLock, text: &str) -> bool {
+    lock.core().warnings().iter().any(|warning| warning.contains(text))
 }
 
 /// Polls `done` until it returns `true`. Panics after `limit`.

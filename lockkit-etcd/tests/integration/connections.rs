@@ -4,7 +4,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use conformance_tests::servers::{Etcd, EtcdCluster, Toward};
+use conformance_tests::servers::{Etcd, EtcdCluster, Toward, free_port};
+use etcd_client::{Client, MemberAddOptions};
 use lockkit_core::{BootInstant, DistributedLock, Guard, LockExt};
 use tokio::runtime::Builder;
 
@@ -45,6 +46,28 @@ async fn first_host_without_a_leader_does_not_prevent_start_up() {
     eventually(Duration::from_secs(20), "the member has no leader", || has_leader() == 0).await;
     client(&hosts, "").ping().await.unwrap();
     client(&hosts, "").try_acquire("k").await.unwrap().unwrap().release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_learner_is_passed_over() {
+    let voter = Etcd::start().unwrap();
+    let mut admin = Client::connect([voter.address().to_string()], None).await.unwrap();
+    let voter_url = admin.member_list().await.unwrap().members()[0].peer_urls()[0].clone();
+    let url = format!("http://127.0.0.1:{}", free_port().unwrap());
+    admin.member_add([url.clone()], Some(MemberAddOptions::new().with_is_learner())).await.unwrap();
+    let learner = Etcd::builder()
+        .arg("--name=learner")
+        .arg(format!("--listen-peer-urls={url}"))
+        .arg(format!("--initial-advertise-peer-urls={url}"))
+        .arg(format!("--initial-cluster=standalone={voter_url},learner={url}"))
+        .arg("--initial-cluster-state=existing");
+    let learner = learner.start().unwrap();
+    let open = || client(&[learner.address(), voter.address()], TIMES);
+    open().ping().await.unwrap();
+    let lock = open();
+    assert_renewed(&must_acquire(&lock, "k").await).await;
+    let status = lock.servers().await.unwrap().remove(0);
+    assert!(status.dangers.iter().any(|(topic, _)| *topic == "role"), "{status:?}");
 }
 
 #[test]

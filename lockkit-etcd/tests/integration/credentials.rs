@@ -9,7 +9,7 @@ use etcd_client::{Client, ConnectOptions, Permission};
 use lockkit_core::{Credentials, DistributedLock, Error, LockExt};
 use lockkit_etcd::EtcdLock;
 
-use crate::clients::{PREFIX, client, must_acquire};
+use crate::clients::{PREFIX, client, has_warning, must_acquire};
 use crate::connections::{TIMES, assert_renewed};
 
 async fn root(server: &Etcd) -> Client {
@@ -62,6 +62,53 @@ async fn held_lock_survives_a_new_password_from_the_provider() {
         lock
     };
     check_rotation(Etcd::builder().arg(tokens), &file, open).await;
+}
+
+/// An etcd user has only one password, so the new one is wrong until the server has it too.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn held_lock_survives_a_password_that_is_published_first() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("password");
+    let server = Etcd::builder().user("app", "first", PREFIX).start().unwrap();
+    let proxy = Proxy::start_framed(server.address(), Framing::Raw).unwrap();
+    fs::write(&file, "first").unwrap();
+    let params = format!("{TIMES}&username=app&password_file={}", file.display());
+    let lock = client(&[proxy.address()], &params);
+    let guard = must_acquire(&lock, "held").await;
+    fs::write(&file, "second").unwrap();
+    // The outage makes the client discard its login.
+    proxy.refuse();
+    proxy.cut(Cut::Reset);
+    lock.ping().await.unwrap_err();
+    proxy.accept().unwrap();
+    assert_renewed(&guard).await;
+    assert!(has_warning(&lock, "previous"), "{:?}", lock.core().warnings());
+    root(&server).await.user_change_password("app", "second").await.unwrap();
+    assert_renewed(&guard).await;
+    guard.release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn held_lock_survives_enabling_and_disabling_authentication() {
+    let server = Etcd::start().unwrap();
+    let mut admin = Client::connect([server.address().to_string()], None).await.unwrap();
+    for (name, password) in [server.root(), ("app", "secret")] {
+        admin.user_add(name, password, None).await.unwrap();
+        admin.role_add(name).await.unwrap();
+        admin.user_grant_role(name, name).await.unwrap();
+    }
+    admin.role_grant_permission("app", Permission::read_write(PREFIX).with_prefix()).await.unwrap();
+    let lock = client(&[server.address()], &format!("{TIMES}&username=app&password=secret"));
+    let guard = must_acquire(&lock, "held").await;
+    assert!(has_warning(&lock, "not enabled"), "{:?}", lock.core().warnings());
+    let assert_works = async || {
+        lock.try_acquire("other").await.unwrap().unwrap().release().await.unwrap();
+        assert_renewed(&guard).await;
+    };
+    admin.auth_enable().await.unwrap();
+    assert_works().await;
+    root(&server).await.auth_disable().await.unwrap();
+    assert_works().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -39,6 +39,8 @@ async fn one_request_to_acquire_and_one_to_release() {
     let server = Etcd::start().unwrap();
     let lock = client(&[server.address()], "ttl=30s");
     must_acquire(&lock, "warm").await.release().await.unwrap();
+    // Waits for the deployment check, which the first acquire has started.
+    lock.ping().await.unwrap();
     let before = server.messages_by_method().unwrap();
     for n in 0..10 {
         must_acquire(&lock, format!("a{n}")).await.release().await.unwrap();
@@ -58,6 +60,8 @@ async fn claims_share_a_lease_and_waiters_a_stream() {
     let server = Etcd::start().unwrap();
     // The long TTL avoids a keep-alive, whose proxy detection would count as a watch.
     let lock = client(&[server.address()], "ttl=600s&poll_min=25s&poll_max=25s");
+    lock.ping().await.unwrap();
+    let before = server.messages("Watch").unwrap();
     let mut held = Vec::new();
     for n in 0..50 {
         held.push(must_acquire(&lock, format!("a{n}")).await);
@@ -70,7 +74,7 @@ async fn claims_share_a_lease_and_waiters_a_stream() {
     };
     let waiters: Vec<_> = (0..5).map(|_| tokio::spawn(acquire_and_release())).collect();
     server.wait_until_watchers(5, TEST_TIMEOUT).unwrap();
-    assert_eq!(server.messages_by_method().unwrap()["Watch"], 5, "expected one watch per waiter");
+    assert_eq!(server.messages("Watch").unwrap() - before, 5, "expected one watch per waiter");
     let start = Instant::now();
     first.release().await.unwrap();
     for waiter in waiters {

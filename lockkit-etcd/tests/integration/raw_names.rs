@@ -41,7 +41,7 @@ async fn every_operation_uses_the_unencoded_name() {
         must_acquire(&lock, name).await.release().await.unwrap();
         lock.bare(key(name)).await.unwrap();
     }
-    assert!(lock.core().warnings().is_empty());
+    assert!(lock.core().warnings().iter().all(|warning| warning.contains(OLD_VERSION)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -66,7 +66,7 @@ async fn a_nested_claim_blocks_the_outer_name_but_is_not_its_holder() {
                 "deleted a nested claim"
             );
         }
-        assert!(other.core().warnings()[0].contains("nested name"));
+        assert!(has_warning(other, "nested name"));
     }
     assert!(!waiter.is_finished());
     inner.release().await.unwrap();

@@ -236,7 +236,9 @@ fn redlock() {
 fn etcd() {
     let server = Etcd::start().unwrap();
     let url = format!("etcd://{}", server.address());
-    Service { url: &url, work_unit: " log entries", ..DEFAULTS }.check_all_commands();
+    // The installed version decides whether there is a warning.
+    let warns = Cli::new(&url).expect(0, &["list"]).warnings_with("revoke live leases") > 0;
+    Service { url: &url, warns, work_unit: " log entries", ..DEFAULTS }.check_all_commands();
 }
 
 #[test]

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use conformance_tests::servers::{
-    Cluster, EtcdCluster, MariaDb, PgBouncer, Postgres, Proxy, Redis, Sentinels, Toward, Zookeeper,
-    ZookeeperEnsemble,
+    Cluster, Etcd, EtcdCluster, MariaDb, PgBouncer, Postgres, Proxy, Redis, Sentinels, Toward,
+    Zookeeper, ZookeeperEnsemble,
 };
 
 use super::Cli;
@@ -46,6 +46,26 @@ fn probes_all_etcd_members() {
     let [leader, follower, down] = members.map(|member| member.address().to_string());
     members[2].process().kill().unwrap();
     assert_reachability(&format!("etcd://{leader}"), &down, &[leader.clone(), follower]);
+}
+
+#[test]
+fn reports_separate_etcd_clusters() {
+    let servers = [Etcd::start().unwrap(), Etcd::start().unwrap()];
+    let url = format!("etcd://{},{}", servers[0].address(), servers[1].address());
+    let output = Cli::new(&url).expect(64, &["doctor"]);
+    let is_reported = |line: &str| line.starts_with("ERROR") && line.contains("separate etcd");
+    assert!(output.stdout.lines().any(is_reported), "{}", output.stdout);
+}
+
+/// Whether there is a warning depends on the installed version.
+#[test]
+fn reports_the_etcd_version_once() {
+    let server = Etcd::start().unwrap();
+    let output = Cli::new(&format!("etcd://{}", server.address())).start(&["doctor"]).wait();
+    let is_about_version = |line: &&str| line.contains(" version ") || line.contains("upgrade");
+    let lines: Vec<_> = output.stdout.lines().filter(is_about_version).collect();
+    let [line] = lines[..] else { panic!("{}", output.stdout) };
+    assert_eq!(line.starts_with("WARNING  version"), line.contains("revoke live leases"), "{line}");
 }
 
 #[test]

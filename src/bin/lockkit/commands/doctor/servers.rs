@@ -14,11 +14,16 @@ const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(1);
 /// information is denied or unavailable.
 pub(super) async fn check(lock: &LockClient, findings: &mut Vec<Finding>) {
     let minimum = lock.core().capabilities().least_version;
-    for server in lock.servers().await.unwrap_or_default() {
+    for mut server in lock.servers().await.unwrap_or_default() {
+        let version = check_version(&server, minimum).map(|version| {
+            // The backend may know of a fault in a supported version.
+            let faults = server.dangers.extract_if(.., |(check, _)| *check == "version");
+            faults.fold(version, |(_, text), (_, fault)| (Severity::Warning, text + "; " + &fault))
+        });
         let mut add_finding = |check, severity, text: String| {
             findings.push(Finding { check, severity, text: format!("{}: {text}", server.name) });
         };
-        if let Some((severity, text)) = check_version(&server, minimum) {
+        if let Some((severity, text)) = version {
             add_finding("version", severity, text);
         }
         if let Some((severity, text)) = server.clock.as_ref().map(check_clock) {

@@ -1,0 +1,40 @@
+//! No request that extends a claim succeeds without a majority.
+
+use std::time::Duration;
+
+use conformance_tests::servers::EtcdCluster;
+use lockkit_core::{Attempt, Claim, DistributedLock, Key, Mode, Stage};
+
+use crate::batches::{LIMIT, hold};
+use crate::clients::*;
+
+/// The leader still acknowledges keep-alives until it notices that its followers are gone.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_without_followers_extends_no_claim() {
+    const TTL: Duration = Duration::from_secs(60);
+    let cluster = EtcdCluster::start().unwrap();
+    let leader = cluster.leader().unwrap();
+    let lock = client(&[cluster.members()[leader].address()], "");
+    let mut holders = hold(&lock, 2, TTL).await;
+    let [renewing, lingering] = &mut holders[..] else { unreachable!() };
+    renewing.renew(LIMIT).await.unwrap();
+    let claim = || Claim::new(Key::new("detached").unwrap(), Mode::Exclusive, TTL);
+    let first = claim();
+    let tokens = [first.token];
+    let (mut detached, mut resuming) = (lock.contend(first), lock.contend(claim()));
+    assert!(matches!(detached.attempt(Stage::Try, LIMIT).await, Ok(Attempt::Granted { .. })));
+    detached.linger(TTL, LIMIT).await.unwrap();
+
+    for next in [1, 2] {
+        cluster.members()[(leader + next) % 3].process().kill().unwrap();
+    }
+    let timeout = Duration::from_secs(1);
+    let (renewal, linger, resume) = tokio::join!(
+        renewing.renew(timeout),
+        lingering.linger(TTL, timeout),
+        resuming.resume(&tokens, timeout),
+    );
+    renewal.expect_err("a renewal was reported");
+    linger.expect_err("`min_hold` was reported");
+    resume.expect_err("a resume was reported");
+}
