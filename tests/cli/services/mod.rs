@@ -5,6 +5,7 @@ mod baseline;
 mod compatibility;
 mod doctor;
 mod failover;
+mod full_store;
 mod migration;
 mod outages;
 mod schema;

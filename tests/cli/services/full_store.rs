@@ -1,0 +1,34 @@
+//! An operator can find and release a lock while the store accepts no new ones.
+
+use conformance_tests::servers::{Etcd, Redis};
+
+use super::Cli;
+use crate::sandbox::eventually;
+
+fn check_commands(url: &str, fill: impl FnOnce()) {
+    let cli = Cli::new(url);
+    let (_job, fence) = cli.hold("held");
+    fill();
+    cli.expect(69, &["run", "--no-wait", "other", "--", "true"]);
+    cli.expect(0, &["inspect", "held"]);
+    assert!(cli.expect(0, &["list"]).stdout.starts_with("held "));
+    cli.expect(0, &["release", "--fence", &fence.to_string(), "held"]);
+    cli.expect(1, &["inspect", "held"]);
+}
+
+#[test]
+fn etcd() {
+    let server = Etcd::builder().arg("--quota-backend-bytes=1000000").start().unwrap();
+    check_commands(&format!("etcd://{}", server.address()), || {
+        eventually("etcd is out of space", || server.put("fill", vec![0; 300_000], 0).is_err());
+        eventually("the alarm is raised", || server.put("small", "", 0).is_err());
+    });
+}
+
+#[test]
+fn redis() {
+    let server = Redis::start().unwrap();
+    check_commands(&format!("redis://{}", server.address()), || {
+        server.command(&["CONFIG", "SET", "maxmemory", "1"]).unwrap();
+    });
+}
