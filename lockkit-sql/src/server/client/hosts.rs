@@ -20,7 +20,7 @@ use super::candidate::Candidate;
 use super::connection::Connection;
 use super::refusal::Refusals;
 use crate::server::config::DriverOptions;
-use crate::server::error::{SqlError, SqlErrorExt};
+use crate::server::error::{SqlError, SqlErrorExt, read_only};
 
 /// The minimum time before a host is passed over, however short `op_timeout` is.
 const MIN_DELAY: Duration = Duration::from_millis(250);
@@ -101,12 +101,14 @@ impl Hosts {
         self.candidates.get(self.current.load(Ordering::Relaxed))
     }
 
-    /// Whether `conn` leads to another server than the current one, although both may accept
-    /// writes. Using it would split the client's locks between them.
+    /// Whether `conn` leads to another server than the current one, although both may respond.
+    /// Using it would split the client's locks between them, or read outdated ones.
     pub(super) fn is_superseded(&self, conn: &Connection) -> bool {
+        let must_be_current =
+            self.several_writable.load(Ordering::Relaxed) || conn.refusals.is_host_passed_over();
         self.current().is_some_and(|current| {
             current.has_moved_from(&conn.address)
-                || self.several_writable.load(Ordering::Relaxed) && current.name != conn.address
+                || must_be_current && self.candidates.len() > 1 && current.name != conn.address
         })
     }
 
@@ -120,7 +122,8 @@ impl Hosts {
     ) -> Opened {
         let no_server = || SqlError::configuration("cannot connect: no server is configured");
         let current = self.current.load(Ordering::Relaxed);
-        let refused = self.refused.get(current).ok_or_else(no_server)?.load(Ordering::Relaxed);
+        let had_refused: Vec<_> = self.refused.iter().map(|r| r.load(Ordering::Relaxed)).collect();
+        let refused = *had_refused.get(current).ok_or_else(no_server)?;
         let first = (current + usize::from(refused)) % self.candidates.len();
         // The wait for credentials must not count against the first host.
         let (address, options) = self.candidates[first].options(&self.core, self.timeout).await?;
@@ -140,9 +143,12 @@ impl Hosts {
             } else {
                 Some(search.next_result().await)
             };
+            let result = result.map(|(rank, opened)| {
+                let index = self.index(&search, rank);
+                (rank, opened.and_then(|conn| self.attach(conn, index, had_refused[index])))
+            });
             match result {
-                Some((rank, Ok(mut conn))) => {
-                    conn.refusals = Refusals::of(&self.refused[self.index(&search, rank)]);
+                Some((rank, Ok(conn))) => {
                     self.select(search, rank, on_several_writable);
                     return Ok(conn);
                 }
@@ -177,6 +183,16 @@ impl Hosts {
             due = Instant::now() + if has_untried { self.delay() } else { REPEAT_DELAY };
         }
         Err(final_error.or(last_error).unwrap_or_else(no_server))
+    }
+
+    /// Links a new connection to the host at `index`. Fails if that host has begun to refuse writes
+    /// during the search, because selecting it would undo the move to another host.
+    fn attach(&self, mut conn: Box<Connection>, index: usize, had_refused: bool) -> Opened {
+        conn.refusals = Refusals::of(&self.refused[index]);
+        if conn.refusals.is_host_passed_over() && !had_refused {
+            return Err(read_only(&conn.address));
+        }
+        Ok(conn)
     }
 
     /// Makes the host with this `rank` the current one.

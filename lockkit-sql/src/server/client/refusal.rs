@@ -30,6 +30,10 @@ impl Refusals {
         self.host.store(true, Ordering::Relaxed);
     }
 
+    pub(super) fn is_host_passed_over(&self) -> bool {
+        self.host.load(Ordering::Relaxed)
+    }
+
     /// Records the error of a request on `driver`.
     pub(super) fn record(&mut self, driver: &DriverConnection, error: &sqlx::Error) {
         let error = summarize(error);

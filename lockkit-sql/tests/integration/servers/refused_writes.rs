@@ -66,10 +66,17 @@ async fn a_host_that_refuses_only_actual_changes_is_passed_over() {
                 ),
             });
         }
-        for params in STRATEGIES.map(|strategy| format!("strategy={strategy}")) {
+        // The long timeout keeps the client from trying the reader while the writer is slow.
+        for params in STRATEGIES.map(|name| format!("strategy={name}&connect_timeout=60s")) {
             let lock = client_of(&writer, &[reader.address(), writer.address()], &params);
             assert_uses(&lock, &writer, &params).await;
         }
+
+        // Connections that were opened to the reader in advance must not report the lock as lost.
+        let lock = client_of(&writer, &[reader.address(), writer.address()], "connect_timeout=60s");
+        let guard = grant(&lock, KEY).await;
+        guard.extend().await.unwrap();
+        guard.release().await.unwrap();
     }
 }
 

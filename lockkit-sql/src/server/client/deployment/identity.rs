@@ -38,8 +38,8 @@ impl CurrentStore {
     /// Records a new connection to `host`, and reports if it leads to another store.
     ///
     /// An address that moves to another store only causes a warning, because that is how an
-    /// upgrade through logical replication ends. `has_several_hosts` is `false` for an application's
-    /// pool, whose address can change.
+    /// upgrade through logical replication ends. `has_several_hosts` is `false` for an
+    /// application's pool, whose address can change.
     ///
     /// # Errors
     /// If the client requires failover safety, and has failed over to a host of another store.

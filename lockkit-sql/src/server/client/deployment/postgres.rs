@@ -97,8 +97,8 @@ fn asynchronous_commits(values: &Values) -> Option<Finding> {
 }
 
 fn pooled_renewals(values: &Values) -> Option<Finding> {
-    let text = "with synchronous standbys, a `for-update` renewal needs a second connection: locks \
-                are lost if holders use up the pooler's server pool; enlarge it, or use the \
+    let text = "with synchronous standbys, a `for-update` renewal needs a second connection: \
+                locks are lost if holders use up the pooler's server pool; enlarge it, or use the \
                 strategy `table`";
     (!values.get("standby_names")?.is_empty()).then(|| Finding::warning("backend", text))
 }
