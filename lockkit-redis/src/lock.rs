@@ -33,8 +33,9 @@ use crate::format::namespace::Namespace;
 ///   failures can produce two holders. Where fencing tokens are available, the protected resource
 ///   can use them to reject the older holder.
 /// - With `wait_replicas`, a grant that too few replicas confirm in time is rolled back and
-///   reported as an error. Renewals need the same confirmation. This reduces the risk of losing a
-///   claim in a failover, but a replica without the claim can still be promoted.
+///   reported as an error. Renewals, detaching and a release with `min_hold` need the same
+///   confirmation. This reduces the risk of losing a claim in a failover, but a replica without
+///   the claim can still be promoted.
 /// - Every key and channel starts with the prefix. A released lock leaves no data behind.
 /// - If a key is deleted manually, its holder is notified within TTL/3.
 #[derive(Clone)]

@@ -2,6 +2,7 @@
 //! backend.
 
 mod baseline;
+mod deployment;
 mod holders;
 mod list;
 mod preflight;

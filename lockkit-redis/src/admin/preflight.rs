@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkit_core::{Mode, Prefix, Result, Token};
+use lockkit_core::{Core, Mode, Prefix, Result, Token};
 
+use super::deployment::{self, Usage};
 use crate::client::node::ConnectionRole;
 use crate::client::request::Request;
 use crate::client::{Client, info};
@@ -17,7 +18,7 @@ use crate::contender::redlock::RedlockBackend;
 use crate::contender::redlock::fan_out::FanOut;
 use crate::contender::redlock::instance::Instance;
 use crate::contender::single::SinglePrimaryBackend;
-use crate::error::{BackendError, BackendErrorExt, driver_error};
+use crate::error::{BackendError, BackendErrorExt, Code};
 use crate::format::keys::Keys;
 use crate::format::redisson::Redisson;
 use crate::format::scripts::{self, AcquireArgs};
@@ -29,20 +30,21 @@ const PROBE_TTL: Duration = Duration::from_secs(1);
 impl SinglePrimaryBackend {
     pub(crate) async fn ping(&self) -> Result<()> {
         let timeout = self.core.op_timeout();
-        for node in self.client.topology.primaries().await? {
-            let Some(info) = info::fetch(&node, timeout).await? else { continue };
-            let server = node.address().to_string();
-            info::check_supported(&server, &info)?;
-            let replicas =
-                info::asynchronous_replicas(&server, &info, Some(self.options.wait_replicas));
-            for warning in info::warnings(&server, &info, false).into_iter().chain(replicas) {
-                self.core.warn(warning);
+        let primaries = self.client.topology.primaries().await?;
+        if let Some((host, finding)) = self.check_hosts().await {
+            finding.report(&self.core, host)?;
+        }
+        for node in primaries {
+            let info = info::fetch(&node, timeout).await?;
+            info::check_supported(&node.address().to_string(), &info)?;
+            for finding in deployment::check_server(&info, self.usage()) {
+                finding.report(&self.core, node.address())?;
             }
         }
-        self.check_permissions(timeout).await
+        Ok(tolerate_full_server(&self.core, self.check_permissions(timeout).await)?)
     }
 
-    async fn check_permissions(&self, timeout: Duration) -> Result<()> {
+    async fn check_permissions(&self, timeout: Duration) -> Result<(), BackendError> {
         let token = Token::new();
         let keys = Keys::probe(&self.namespace.prefix, token);
         let set = Request::Set {
@@ -54,13 +56,7 @@ impl SinglePrimaryBackend {
             read_time: true,
             read_holder: true,
         };
-        // Checks only the permission to run `WAIT`. The replicas need not confirm.
-        let set = self.replicated(set, Duration::from_millis(1));
-        let set = self.client.send(keys.slot(), ConnectionRole::Background, &set, timeout).await?;
-        // `send` checked only the reply to `SET`, not those to `TIME`, `GET` and `WAIT`.
-        for reply in set.values {
-            reply.extract_error().map_err(|error| driver_error(&"the server", error))?;
-        }
+        self.client.check(keys.slot(), &set, timeout).await?;
         let release = Request::Script {
             script: &scripts::RELEASE_PLAIN,
             keys: vec![keys.base().to_vec()],
@@ -69,7 +65,7 @@ impl SinglePrimaryBackend {
         self.client.check(keys.slot(), &release, timeout).await?;
         let RedisOptions { fair, layout, .. } = self.options;
         let features = Features { fair, layout, redisson: self.redisson, owners: true };
-        Ok(check_scripts(&self.client, &self.namespace.prefix, features, timeout).await?)
+        check_scripts(&self.client, &self.namespace.prefix, features, timeout).await
     }
 }
 
@@ -79,29 +75,22 @@ impl RedlockBackend {
     pub(crate) async fn ping(&self) -> Result<()> {
         let timeout = self.core.op_timeout();
         let mut results = FanOut::new(&self.instances, |_, instance| {
-            let prefix = self.namespace.prefix.clone();
+            let (core, prefix) = (self.core.clone(), self.namespace.prefix.clone());
             async move {
                 let info = instance.verify(timeout).await?;
-                check_instance_permissions(&instance, &prefix, timeout).await?;
+                let checked = check_instance_permissions(&instance, &prefix, timeout).await;
+                tolerate_full_server(&core, checked)?;
                 Ok(info)
             }
         });
         let mut failed = Vec::new();
         while let Some((index, result)) = results.next().await {
             match result {
-                Ok(Some(info)) => {
-                    let server = self.instances[index].address().to_string();
-                    let replicas = info::asynchronous_replicas(&server, &info, None);
-                    for warning in info::warnings(&server, &info, true).into_iter().chain(replicas)
-                    {
-                        self.core.warn(warning);
+                Ok(info) => {
+                    for finding in deployment::check_server(&info, Usage::RedlockInstance) {
+                        finding.report(&self.core, self.instances[index].address())?;
                     }
                 }
-                Ok(None) => self.core.warn(format!(
-                    "{} rejected `INFO`, so lockkit cannot detect whether it is listed under two \
-                     addresses and votes twice; allow `INFO` for this user",
-                    self.instances[index].address()
-                )),
                 // Configuration and permission errors are fatal even if a quorum is available.
                 Err(error) if !error.is_retryable() => return Err(error.into()),
                 Err(error) => failed.push((index, error)),
@@ -114,6 +103,21 @@ impl RedlockBackend {
             self.core.warn(format!("a Redlock instance is unavailable and cannot vote: {error}"));
         }
         Ok(())
+    }
+}
+
+/// A full server rejects the temporary keys, but an operator must be able to connect to it, to
+/// inspect and release its locks.
+fn tolerate_full_server(
+    core: &Core,
+    checked: Result<(), BackendError>,
+) -> Result<(), BackendError> {
+    match checked {
+        Err(error) if error.code == Some(Code::OutOfMemory) => {
+            core.warn(format!("{}; free memory or raise `maxmemory`", error.message()));
+            Ok(())
+        }
+        checked => checked,
     }
 }
 

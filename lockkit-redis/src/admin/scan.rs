@@ -79,7 +79,7 @@ async fn fingerprint(
 ) -> Result<Vec<String>, BackendError> {
     let (mut parts, mut slots) = (Vec::new(), 0_usize);
     for node in nodes {
-        parts.push(info::fetch(node, timeout).await?.unwrap_or_default().run_id().to_owned());
+        parts.push(info::fetch(node, timeout).await?.run_id().to_owned());
         if topology.is_cluster() {
             let members = query(node, &[b"CLUSTER", b"NODES"], timeout).await?;
             let members = reply::text(&members).unwrap_or_default();

@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use lockkit_core::{Reading, Result, Server, Work};
 
+use super::deployment::{self, Finding, Usage};
 use crate::client::info::Info;
 use crate::client::node::Node;
 use crate::client::request::command;
@@ -12,24 +13,20 @@ use crate::contender::single::SinglePrimaryBackend;
 use crate::error::BackendError;
 use crate::format::reply;
 
-async fn query_server(node: &Node, timeout: Duration) -> Result<Server, BackendError> {
+async fn query_server(
+    node: &Node,
+    usage: Usage,
+    timeout: Duration,
+) -> Result<Server, BackendError> {
     let sent = SystemTime::now();
     let commands = vec![command(&[b"TIME"]), command(&[b"INFO"])];
     let replies = node.query(commands, timeout).await?;
     let time = replies.first().and_then(|time| reply::time(time).ok());
     let clock = time.and_then(|micros| Reading::of_micros(micros, sent));
-    // The user's ACL may deny `INFO`.
-    let info = replies.get(1).and_then(|info| reply::text(info).ok());
-    let mut server = describe(&node.address().to_string(), &Info::parse(&info.unwrap_or_default()));
+    let info = Info::from_reply(replies.get(1));
+    let mut server = describe(&node.address().to_string(), &info);
     server.clock = clock;
-    if let Some(redis::Value::ServerError(rejection)) = replies.get(1) {
-        let text = format!(
-            "`INFO` was rejected, so the server's version, role, persistence and eviction policy \
-             are unknown: {}",
-            redis::RedisError::from(rejection.clone())
-        );
-        server.dangers.push(("rights", text));
-    }
+    server.dangers.extend(deployment::check_server(&info, usage).map(Finding::into_danger));
     Ok(server)
 }
 
@@ -39,11 +36,6 @@ fn describe(name: &str, info: &Info) -> Server {
     server.version = info.version();
     let done = field("total_commands_processed").and_then(|done| done.parse().ok());
     server.work = done.map(|done| Work { done, what: "commands" });
-    if field("aof_enabled").is_some_and(|enabled| enabled != "1") {
-        let text =
-            "the append-only file is disabled (`appendonly no`): a restart can free held locks";
-        server.dangers.push(("disk", text.to_owned()));
-    }
     let mut fact = |topic, text: &str| server.facts.push((topic, text.to_owned()));
     match field("role") {
         Some("master") => {
@@ -69,15 +61,24 @@ impl SinglePrimaryBackend {
         let mut servers = Vec::new();
         let (mut last_error, nodes) = (None, self.client.topology.primaries().await?);
         for node in nodes {
-            match query_server(&node, self.core.op_timeout()).await {
+            match query_server(&node, self.usage(), self.core.op_timeout()).await {
                 Ok(server) => servers.push(server),
                 Err(error) => last_error = Some(error),
             }
         }
-        match last_error {
-            Some(error) if servers.is_empty() => Err(error.into()),
-            _ => Ok(servers),
+        if let Some(error) = last_error.filter(|_| servers.is_empty()) {
+            return Err(error.into());
         }
+        if let Some((host, finding)) = self.check_hosts().await {
+            let name = host.to_string();
+            if !servers.iter().any(|server| server.name == name) {
+                servers.push(Server::new(&name));
+            }
+            if let Some(server) = servers.iter_mut().find(|server| server.name == name) {
+                server.dangers.push(finding.into_danger());
+            }
+        }
+        Ok(servers)
     }
 }
 
@@ -85,12 +86,9 @@ impl RedlockBackend {
     pub(crate) async fn servers(&self) -> Result<Vec<Server>> {
         let (mut servers, mut failed) = (Vec::new(), Vec::new());
         for (index, instance) in self.instances.iter().enumerate() {
-            match query_server(&instance.node, self.core.op_timeout()).await {
-                Ok(mut server) => {
-                    // The preflight check emits a more specific persistence warning for Redlock.
-                    server.dangers.retain(|(topic, _)| *topic != "disk");
-                    servers.push(server);
-                }
+            match query_server(&instance.node, Usage::RedlockInstance, self.core.op_timeout()).await
+            {
+                Ok(server) => servers.push(server),
                 Err(error) => failed.push((index, error)),
             }
         }
@@ -116,6 +114,5 @@ mod tests {
         assert_eq!(server.work, Some(Work { done: 12, what: "commands" }));
         let topic: Vec<_> = server.facts.iter().map(|(topic, _)| *topic).collect();
         assert_eq!(topic, ["role", "memory"]);
-        assert_eq!(server.dangers.len(), 1, "expected a warning about `appendonly no`");
     }
 }

@@ -8,6 +8,7 @@ use lockkit_core::{Error, Key, Result};
 use redis::Value;
 use tokio::time::timeout;
 
+use super::deployment::{Usage, warn_about_job_records};
 use super::scan::scan_all;
 use crate::client::info;
 use crate::client::node::ConnectionRole;
@@ -15,7 +16,7 @@ use crate::client::request::Request;
 use crate::contender::redlock::RedlockBackend;
 use crate::contender::redlock::fan_out::FanOut;
 use crate::contender::single::SinglePrimaryBackend;
-use crate::error::{BackendError, driver_error};
+use crate::error::BackendError;
 use crate::format::keys::Keys;
 use crate::format::namespace::Namespace;
 use crate::format::reply;
@@ -26,32 +27,26 @@ const MAX_MINORITY_WAIT: Duration = Duration::from_millis(500);
 
 impl SinglePrimaryBackend {
     pub(crate) async fn watermark(&self, name: &Key) -> Result<u64> {
-        let (slot, request) = request(&scripts::READ_WATERMARK, &self.namespace, name, None);
-        let timeout = self.core.op_timeout();
-        let response =
-            self.client.send(slot, ConnectionRole::Background, &request, timeout).await?;
-        parse(name, &response.first())
+        parse(name, &self.run_on_watermark(&scripts::READ_WATERMARK, name, None).await?)
     }
 
     pub(crate) async fn raise_watermark(&self, name: &Key, value: i64) -> Result<()> {
-        let raise = request(&scripts::RAISE_WATERMARK, &self.namespace, name, Some(value));
-        let slot = raise.0;
-        self.write_watermark(name, "raised", raise, |reply| parse(name, reply).map(drop)).await?;
+        parse(name, &self.run_on_watermark(&scripts::RAISE_WATERMARK, name, Some(value)).await?)?;
+        let slot = Keys::watermark(&self.namespace.prefix, name).slot();
         if is_job_record(name)
             && let Ok(node) = self.client.topology.node(slot).await
         {
             // The client may have skipped the preflight check, or the primary may have changed.
-            if node.durability.is_unknown() {
+            if node.latest_info.is_unknown() {
                 let _ = info::fetch(&node, self.core.op_timeout()).await;
             }
-            node.durability.warn(&self.core, node.address(), Some(self.options.wait_replicas));
+            warn_about_job_records(&self.core, &node, self.usage());
         }
         Ok(())
     }
 
     pub(crate) async fn remove_watermark(&self, name: &Key) -> Result<bool> {
-        let remove = request(&scripts::REMOVE_WATERMARK, &self.namespace, name, None);
-        self.write_watermark(name, "removed", remove, reply::applied).await
+        reply::applied(&self.run_on_watermark(&scripts::REMOVE_WATERMARK, name, None).await?)
     }
 
     pub(crate) async fn list_watermarks(&self, name_prefix: &str) -> Result<Vec<Key>> {
@@ -62,30 +57,16 @@ impl SinglePrimaryBackend {
         Ok(names(&self.namespace, name_prefix, &stored))
     }
 
-    /// Sends a write and waits for `wait_replicas`. `verb` describes the write in an error.
-    async fn write_watermark<T>(
+    async fn run_on_watermark(
         &self,
+        script: &'static Script,
         name: &Key,
-        verb: &str,
-        (slot, request): (u16, Request),
-        parse: impl FnOnce(&Value) -> Result<T>,
-    ) -> Result<T> {
+        value: Option<i64>,
+    ) -> Result<Value> {
+        let (slot, request) = request(script, &self.namespace, name, value);
         let timeout = self.core.op_timeout();
-        let request = self.replicated(request, self.options.wait_timeout.min(timeout * 3 / 4));
-        let response =
-            self.client.send(slot, ConnectionRole::Background, &request, timeout).await?;
-        let mut replies = response.values.into_iter();
-        let result = parse(&replies.next().unwrap_or(Value::Nil))?;
-        let Some(wait) = replies.next() else { return Ok(result) };
-        let wait = wait.extract_error().map_err(|error| driver_error(&"the server", error))?;
-        let (confirmed, required) = (reply::number(Some(&wait))?, self.options.wait_replicas);
-        if confirmed < i64::from(required) {
-            return Err(Error::unavailable(format!(
-                "the watermark `{name}` was {verb} on the primary, but the write reached \
-                 {confirmed} of the {required} replicas that `wait_replicas` requires"
-            )));
-        }
-        Ok(result)
+        let result = self.client.send(slot, ConnectionRole::Background, &request, timeout).await;
+        Ok(result.map_err(|error| error.context(format!("watermark `{name}`")))?.first())
     }
 }
 
@@ -107,7 +88,7 @@ impl RedlockBackend {
         self.raise_on_instances(name, value).await?;
         if is_job_record(name) {
             for instance in &self.instances {
-                instance.node.durability.warn(&self.core, instance.address(), None);
+                warn_about_job_records(&self.core, &instance.node, Usage::RedlockInstance);
             }
         }
         Ok(())

@@ -20,6 +20,7 @@ use tokio::time::sleep;
 use super::batch::Batcher;
 use super::connector::{Connector, OpenConnection, Peer};
 use super::proxy;
+use super::replica_wait::SharedWait;
 use super::request::{Response, command};
 use super::stale::Liveness;
 use crate::error::{BackendError, BackendErrorExt, Code, driver_error};
@@ -37,6 +38,7 @@ pub(crate) struct ManagedConnection {
     runtime: Option<Handle>,
     batcher: Batcher,
     pub(super) liveness: Liveness,
+    pub(super) shared_wait: SharedWait,
     state: Mutex<State>,
 }
 
@@ -70,8 +72,8 @@ impl ManagedConnection {
             backoff,
             not_before: None,
         });
-        let (batcher, liveness) = (Batcher::default(), Liveness::default());
-        Arc::new(Self { address, connector, peer, runtime, batcher, liveness, state })
+        let (batcher, liveness, shared_wait) = Default::default();
+        Arc::new(Self { address, connector, peer, runtime, batcher, liveness, shared_wait, state })
     }
 
     pub(super) fn address(&self) -> &Address {
@@ -193,14 +195,22 @@ impl ManagedConnection {
         self.liveness.is_idle(now) && self.state.lock().open.is_some()
     }
 
-    /// Whether the server sends any reply on a temporary connection.
+    /// Whether a request can be sent without connecting first.
+    pub(super) fn is_open(&self) -> bool {
+        self.state.lock().open.as_ref().is_some_and(|open| open.is_closed() != Some(true))
+    }
+
+    /// Whether the server sends any reply to a script on a temporary connection. A `PING` would
+    /// also get a reply while the server pauses writes, as it does during a failover.
     pub(super) async fn responds_on_new_connection(&self) -> bool {
-        match self.connector.connect(&self.address, self.peer).await {
-            Ok(mut open) => {
-                open.multiplexed.send_packed_command(&command(&[b"PING"])).await.is_ok()
-            }
-            Err(_) => false,
-        }
+        let Ok(mut open) = self.connector.connect(&self.address, self.peer).await else {
+            return false;
+        };
+        let probe = match self.peer {
+            Peer::Server | Peer::Primary => command(&[b"EVAL", b"return 0", b"0"]),
+            Peer::Sentinel => command(&[b"PING"]),
+        };
+        open.multiplexed.send_packed_command(&probe).await.is_ok()
     }
 
     /// Makes the next request reconnect. In-flight requests finish on the old connection.

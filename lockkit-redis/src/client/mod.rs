@@ -6,11 +6,10 @@
 mod batch;
 pub(crate) mod connection;
 pub(crate) mod connector;
-mod durability;
 pub(crate) mod info;
 pub(crate) mod node;
 mod proxy;
-mod replica_wait;
+pub(crate) mod replica_wait;
 pub(crate) mod request;
 mod role;
 mod stale;
@@ -29,10 +28,12 @@ use redis::{ServerError, ServerErrorKind, Value};
 use tokio::runtime::Handle;
 
 use self::node::{ConnectionRole, Node};
-use self::replica_wait::ReplicaWaitPool;
+use self::replica_wait::{Confirmation, ReplicaWaitPool, Wait};
 use self::request::{Encoding, Request, Response};
 use self::topology::Topology;
-use crate::error::{BackendError, BackendErrorExt, Code, publish_error, script_error};
+use crate::error::{
+    BackendError, BackendErrorExt, Code, driver_error, publish_error, script_error,
+};
 use crate::format::redisson;
 
 const MAX_REDIRECTS: u32 = 4;
@@ -42,6 +43,8 @@ const MAX_REDIRECTS: u32 = 4;
 pub(crate) struct Client {
     core: Core,
     pub(crate) topology: Topology,
+    /// `None` without `wait_replicas`.
+    wait: Option<Wait>,
     replica_wait_pool: ReplicaWaitPool,
     closed: AtomicBool,
     /// Whether every denied notification to or from Redisson deserves a warning.
@@ -50,10 +53,16 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn new(core: Core, topology: Topology, expects_redisson: bool) -> Arc<Self> {
+    pub(crate) fn new(
+        core: Core,
+        topology: Topology,
+        wait: Option<Wait>,
+        expects_redisson: bool,
+    ) -> Arc<Self> {
         Arc::new(Self {
             core,
             topology,
+            wait,
             replica_wait_pool: ReplicaWaitPool::new(),
             closed: AtomicBool::new(false),
             expects_redisson,
@@ -62,7 +71,8 @@ impl Client {
     }
 
     /// Sends `request` and returns one reply per command. The first reply is never an error, but
-    /// later ones may be.
+    /// later ones may be. Fails if the request [needs replicas](Request::needs_replicas) and too few
+    /// confirm it.
     ///
     /// A failure to notify waiters is only a warning, because the operation has taken effect.
     pub(crate) async fn send(
@@ -72,34 +82,52 @@ impl Client {
         request: &Request,
         timeout: Duration,
     ) -> Result<Response, BackendError> {
-        let mut response = match self.dispatch(slot, role, request, timeout).await {
-            // A server that refuses new connections still renews a job's lock, so it must also get
-            // the job's record.
-            Err(error) if error.outcome == Outcome::NotSent && request.is_on_watermark() => {
-                Box::pin(self.dispatch(slot, ConnectionRole::Renewal, request, timeout)).await?
-            }
-            result => result?,
-        };
+        let (response, confirmation) = self.send_unconfirmed(slot, role, request, timeout).await?;
+        confirmation.check("the write took effect on the primary, but")?;
+        Ok(response)
+    }
+
+    /// Like [`send`](Self::send), but the caller checks the confirmation, because it needs the reply
+    /// in either case.
+    pub(crate) async fn send_unconfirmed(
+        &self,
+        slot: u16,
+        role: ConnectionRole<'_>,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<(Response, Confirmation), BackendError> {
+        // A quarter of the timeout is reserved for a rollback.
+        let wait = self.wait.filter(|_| request.needs_replicas());
+        let wait = wait.map(|wait| Wait { timeout: wait.timeout.min(timeout * 3 / 4), ..wait });
+        let mut response = self.dispatch(slot, role, request, wait, timeout).await?;
+        let confirmation = wait.map(|wait| Confirmation::parse(wait, response.values.pop()));
         if let Some(error) = self.take_publish_error(&mut response) {
             self.core.warn(format!(
                 "waiters fall back to polling, because publishing a notification failed: {}",
                 publish_error(&error)
             ));
         }
-        Ok(response)
+        Ok((response, confirmation.unwrap_or_default()))
     }
 
-    /// Like [`send`](Self::send), for the preflight check, in which a failed notification is an
-    /// error.
+    /// Like [`send`](Self::send), for the preflight check: every command and notification must
+    /// succeed, but the replicas need not confirm.
     pub(crate) async fn check(
         &self,
         slot: u16,
         request: &Request,
         timeout: Duration,
     ) -> Result<(), BackendError> {
+        // One brief `WAIT` shows whether the user may run it.
+        let wait = self.wait.filter(|_| matches!(request, Request::Set { .. }));
+        let wait = wait.map(|wait| Wait { timeout: Duration::from_millis(1), ..wait });
         let mut response =
-            self.dispatch(slot, ConnectionRole::Background, request, timeout).await?;
-        self.take_publish_error(&mut response).map_or(Ok(()), |error| Err(publish_error(&error)))
+            self.dispatch(slot, ConnectionRole::Background, request, wait, timeout).await?;
+        if let Some(error) = self.take_publish_error(&mut response) {
+            return Err(publish_error(&error));
+        }
+        let mut results = response.values.into_iter().map(Value::extract_error);
+        results.find_map(Result::err).map_or(Ok(()), |e| Err(driver_error(&"the server", e)))
     }
 
     /// Returns the error of a notification to lockkit's waiters. A denied notification to Redisson
@@ -128,23 +156,26 @@ impl Client {
         slot: u16,
         role: ConnectionRole<'_>,
         request: &Request,
+        wait: Option<Wait>,
         timeout: Duration,
     ) -> Result<Response, BackendError> {
-        let replicated = matches!(request, Request::Replicated { .. });
         // The less frequent paths are boxed to keep the future of an uncontended acquire small.
         let result = match role {
-            ConnectionRole::Caller(_) | ConnectionRole::Background if replicated => {
+            ConnectionRole::Caller(_) | ConnectionRole::Background if wait.is_some() => {
                 Box::pin(with_timeout(timeout, async {
                     let reserved = self.replica_wait_pool.reserve().await;
                     let role = ConnectionRole::ReplicaWait(reserved.index);
-                    self.route(slot, role, request, timeout).await
+                    self.route(slot, role, request, wait, timeout).await
                 }))
                 .await
             }
             ConnectionRole::Caller(runtime) => {
                 self.send_from_caller(slot, runtime, request, timeout).await
             }
-            _ => Box::pin(with_timeout(timeout, self.route(slot, role, request, timeout))).await,
+            _ => {
+                Box::pin(with_timeout(timeout, self.route(slot, role, request, wait, timeout)))
+                    .await
+            }
         };
         if self.is_closed() {
             self.topology.disconnect();
@@ -171,7 +202,8 @@ impl Client {
         request: &Request,
         timeout: Duration,
     ) -> Result<Response, BackendError> {
-        let mut routed = pin!(self.route(slot, ConnectionRole::Caller(runtime), request, timeout));
+        let mut routed =
+            pin!(self.route(slot, ConnectionRole::Caller(runtime), request, None, timeout));
         let result = match until_taken_over(routed.as_mut()).await {
             Some(result) => result,
             None => {
@@ -189,7 +221,7 @@ impl Client {
         match result {
             // The guard has outlived the runtime on which it was acquired.
             Err(error) if error.code == Some(Code::RuntimeShutDown) => {
-                let routed = self.route(slot, ConnectionRole::Background, request, timeout);
+                let routed = self.route(slot, ConnectionRole::Background, request, None, timeout);
                 Box::pin(with_timeout(timeout, routed)).await
             }
             result => result,
@@ -197,18 +229,20 @@ impl Client {
     }
 
     /// Sends `request` to the primary of `slot`, and repeats it after a redirect or a `NOSCRIPT`
-    /// error. The caller enforces `timeout`.
+    /// error. Each copy has its own `wait`. The caller enforces `timeout`.
     async fn route(
         &self,
         slot: u16,
         role: ConnectionRole<'_>,
         request: &Request,
+        wait: Option<Wait>,
         timeout: Duration,
     ) -> Result<Response, BackendError> {
         // Even if a discovery query went unacknowledged, `request` itself has not been sent.
         let mut node =
             self.topology.node(slot).await.map_err(|e| e.with_outcome(Outcome::NotSent))?;
-        let (mut encoding, mut redirects, mut sent_twice) = (Encoding::default(), 0, false);
+        let mut encoding = Encoding { wait, ..Encoding::default() };
+        let (mut redirects, mut sent_twice) = (0, false);
         // A replica in a cluster redirects all writes, even if it is writable.
         let checks_role = request.requires_primary() && !self.topology.is_cluster();
         loop {

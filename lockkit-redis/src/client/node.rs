@@ -1,5 +1,6 @@
 //! The connections of one client to one server.
 
+use std::iter::once;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +15,7 @@ use tokio::time::timeout;
 
 use super::connection::ManagedConnection;
 use super::connector::{Connector, Peer};
-use super::durability::Durability;
+use super::info::LatestInfo;
 use super::replica_wait::{REPLICA_WAIT_CONNECTIONS, SharedWait};
 use super::request::{Encoding, Request, Response, command};
 use super::role::RoleCheck;
@@ -32,10 +33,9 @@ pub(crate) struct Node {
     connector: Arc<Connector>,
     peer: Peer,
     role_check: RoleCheck,
-    pub(crate) durability: Durability,
+    pub(crate) latest_info: LatestInfo,
     /// Whether a script has succeeded on this server.
     has_run_script: AtomicBool,
-    renewal_wait: SharedWait,
     renewals: Arc<ManagedConnection>,
     background: Arc<ManagedConnection>,
     replica_wait: [Arc<ManagedConnection>; REPLICA_WAIT_CONNECTIONS],
@@ -71,9 +71,8 @@ impl Node {
             connector,
             peer,
             role_check: RoleCheck::default(),
-            durability: Durability::default(),
+            latest_info: LatestInfo::default(),
             has_run_script: AtomicBool::new(false),
-            renewal_wait: SharedWait::default(),
             renewals,
             background,
             replica_wait,
@@ -107,32 +106,37 @@ impl Node {
         checks_role: bool,
         timeout: Duration,
     ) -> Result<(Response, bool), BackendError> {
-        let connection = self.connection(role);
+        let mut connection = self.connection(role);
+        let is_renewal = matches!(role, ConnectionRole::Renewal);
+        let overdue_after = timeout / OVERDUE_DIVISOR;
+        let blocks_for = encoding.wait.map_or(Duration::ZERO, |wait| wait.timeout);
+        // Check in advance if it would be too late or unsafe to repeat the request.
+        let is_risky = (blocks_for > overdue_after && !is_renewal) || request.is_forced_release();
+        if is_risky && connection.is_idle(BootInstant::now()) {
+            Box::pin(self.confirm_or_replace(&connection, timeout)).await?;
+        }
+        // Held locks come first, so new claims do not compete for the remaining connections.
+        if !request.is_attempt() && !connection.is_open() {
+            connection = Box::pin(self.open_or_borrow(connection, timeout / 2)).await;
+        }
         let role_query = checks_role.then(|| self.role_check.query()).flatten();
-        let commands = |request: &Request| {
+        let commands = |encoding| {
             let mut commands = request.commands(encoding);
             if let Some(query) = role_query {
                 commands.push(command(&[query.command]));
             }
             commands
         };
-        let overdue_after = timeout / OVERDUE_DIVISOR;
-        let (mut response, confirmed) = match (role, request) {
-            (ConnectionRole::Renewal, Request::Replicated { request, replicas, timeout }) => {
-                let send =
-                    self.renewal_wait.send(&connection, commands(request), *replicas, *timeout);
-                let send = self.monitor(&connection, overdue_after + *timeout, Box::pin(send));
-                let (response, confirmed) = send.await?;
+        let overdue_after = overdue_after + blocks_for;
+        let (mut response, confirmed) = match encoding.wait {
+            Some(wait) if is_renewal => {
+                let commands = commands(Encoding { wait: None, ..encoding });
+                let send = Box::pin(SharedWait::send(&connection, commands, wait));
+                let (response, confirmed) = self.monitor(&connection, overdue_after, send).await?;
                 (response, Some(confirmed))
             }
             _ => {
-                // Check in advance if it would be too late or unsafe to repeat the request.
-                let is_risky = request.blocks_for() > overdue_after || request.is_forced_release();
-                if is_risky && connection.is_idle(BootInstant::now()) {
-                    Box::pin(self.confirm_or_replace(&connection, timeout)).await?;
-                }
-                let overdue_after = overdue_after + request.blocks_for();
-                let send = pin!(connection.send(commands(request)));
+                let send = pin!(connection.send(commands(encoding)));
                 (self.monitor(&connection, overdue_after, send).await?, None)
             }
         };
@@ -153,6 +157,26 @@ impl Node {
         }
         response.values.extend(confirmed);
         Ok((response, demoted))
+    }
+
+    /// Returns `wanted` if it opens within `limit`, and otherwise any open connection. A server can
+    /// refuse new connections and still serve the others: at its connection limit, or after a
+    /// password has changed.
+    async fn open_or_borrow(
+        &self,
+        wanted: Arc<ManagedConnection>,
+        limit: Duration,
+    ) -> Arc<ManagedConnection> {
+        let any_open = || {
+            // The callers' connections are last, because their runtimes may be blocked.
+            let callers = self.callers.all();
+            let all = once(&self.background).chain(&self.replica_wait).chain([&self.renewals]);
+            all.chain(&callers).find(|connection| connection.is_open()).cloned()
+        };
+        if any_open().is_none() || matches!(timeout(limit, wanted.get()).await, Ok(Ok(_))) {
+            return wanted;
+        }
+        any_open().unwrap_or(wanted)
     }
 
     /// Sends read-only administrative commands to this server, without following redirects. Repeats

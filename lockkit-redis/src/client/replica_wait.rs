@@ -1,8 +1,8 @@
-//! Keeps `WAIT`, which blocks its connection until replicas confirm, from delaying other requests.
+//! Waits for replicas to confirm a write (`wait_replicas`).
 //!
-//! An acquire attempt reserves a connection from a small pool. Concurrent renewals share one
-//! `WAIT`, which covers all earlier writes on its connection. Without sharing, a client would be
-//! limited to one renewal per round trip to the replicas.
+//! `WAIT` blocks its connection, so a write reserves a connection from a small pool. Concurrent
+//! renewals instead share one `WAIT`, which covers all earlier writes on its connection. Without
+//! sharing, a client would be limited to one renewal per round trip to the replicas.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,26 +12,77 @@ use redis::{Cmd, Value};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::connection::ManagedConnection;
-use super::request::{Response, wait_command};
-use crate::error::BackendError;
+use super::request::Response;
+use crate::error::{BackendError, driver_error};
+use crate::format::reply;
+use crate::format::value::millis;
 
-/// The send time and the reply of the latest `WAIT` on a server's renewal connection.
+/// The arguments of `WAIT`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Wait {
+    pub(crate) replicas: u32,
+    pub(crate) timeout: Duration,
+}
+
+impl Wait {
+    pub(super) fn command(self) -> Cmd {
+        redis::cmd("WAIT").arg(self.replicas).arg(millis(self.timeout)).take()
+    }
+}
+
+/// How many replicas have confirmed a request. The default is for a request that needs none.
+#[derive(Debug, Default)]
+#[must_use = "a write counts only if enough replicas have confirmed it"]
+pub(crate) struct Confirmation {
+    confirmed: u32,
+    required: u32,
+    /// The permanent error, if any, with which the server rejected `WAIT`.
+    rejection: Option<Box<BackendError>>,
+}
+
+impl Confirmation {
+    pub(super) fn parse(wait: Wait, reply: Option<Value>) -> Self {
+        let count = reply::number(reply.as_ref()).ok();
+        let error = reply.and_then(|reply| reply.extract_error().err());
+        let error = error.map(|error| driver_error(&"the server", error));
+        Self {
+            confirmed: count.and_then(|count| u32::try_from(count).ok()).unwrap_or(0),
+            required: wait.replicas,
+            rejection: error.filter(|error| !error.is_retryable()).map(Box::new),
+        }
+    }
+
+    /// Fails if too few replicas have confirmed the request, which `subject` names.
+    pub(crate) fn check(self, subject: &str) -> Result<(), BackendError> {
+        let Self { confirmed, required, rejection } = self;
+        if confirmed >= required {
+            return Ok(());
+        }
+        Err(match rejection {
+            Some(rejection) => *rejection,
+            None => BackendError::unknown(format!(
+                "{subject} reached {confirmed} of the {required} replicas that `wait_replicas` \
+                 requires"
+            )),
+        })
+    }
+}
+
+/// The send time and the reply of the latest `WAIT` on one connection.
 #[derive(Debug, Default)]
 pub(crate) struct SharedWait(tokio::sync::Mutex<Option<(Instant, Value)>>);
 
 impl SharedWait {
     /// Sends `commands`. Returns their replies, and the reply to a `WAIT` that was sent after them.
-    pub(crate) async fn send(
-        &self,
+    pub(super) async fn send(
         connection: &Arc<ManagedConnection>,
         commands: Vec<Cmd>,
-        replicas: u32,
-        timeout: Duration,
+        wait: Wait,
     ) -> Result<(Response, Value), BackendError> {
         let (_, generation) = connection.get().await?;
         let response = connection.send(commands).await?;
         let written = Instant::now();
-        let mut latest = self.0.lock().await;
+        let mut latest = connection.shared_wait.0.lock().await;
         let reply = match &*latest {
             Some((sent, reply)) if *sent > written => reply.clone(),
             _ => {
@@ -39,8 +90,8 @@ impl SharedWait {
                 // this `WAIT`.
                 tokio::task::yield_now().await;
                 let sent = Instant::now();
-                let wait = connection.send(vec![wait_command(replicas, timeout)]).await;
-                let reply = wait.map_err(|error| error.with_outcome(Outcome::Unknown))?.first();
+                let result = connection.send(vec![wait.command()]).await;
+                let reply = result.map_err(|error| error.with_outcome(Outcome::Unknown))?.first();
                 *latest = Some((sent, reply.clone()));
                 reply
             }
@@ -54,10 +105,10 @@ impl SharedWait {
     }
 }
 
-/// The number of connections per server for grants that wait for replicas.
+/// The number of connections per server for writes that wait for replicas.
 pub(super) const REPLICA_WAIT_CONNECTIONS: usize = 4;
 
-/// Tracks which of the connections for replicated grants are free, by index.
+/// Tracks which of the connections for replicated writes are free, by index.
 #[derive(Debug)]
 pub(crate) struct ReplicaWaitPool {
     free: Mutex<Vec<usize>>,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use redis::{Cmd, ServerError, Value};
 
+use super::replica_wait::Wait;
 use crate::format::keys::Keys;
 use crate::format::scripts::{self, Script};
 use crate::format::value::millis;
@@ -33,8 +34,6 @@ pub(crate) enum Request {
     Delete { keys: Vec<Vec<u8>> },
     /// Runs a Lua script.
     Script { script: &'static Script, keys: Vec<Vec<u8>>, args: Vec<Vec<u8>> },
-    /// Follows `request` with `WAIT`, which covers only the writes on its own connection.
-    Replicated { request: Box<Request>, replicas: u32, timeout: Duration },
 }
 
 /// The replies to a request, one per command.
@@ -64,13 +63,15 @@ impl Response {
     }
 }
 
-/// Adjustments for repeating a request that a server rejected.
+/// How a request is encoded for one server.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Encoding {
     /// Sends `ASKING`, for a cluster node that is still importing the slot.
     pub(crate) asking: bool,
     /// Uses `EVAL` instead of `EVALSHA`, for a server that has not cached the script.
     pub(crate) with_source: bool,
+    /// Appends `WAIT`, which covers only the writes on its own connection.
+    pub(crate) wait: Option<Wait>,
 }
 
 impl Encoding {
@@ -102,10 +103,6 @@ pub(crate) fn command(parts: &[&[u8]]) -> Cmd {
     command
 }
 
-pub(super) fn wait_command(replicas: u32, timeout: Duration) -> Cmd {
-    redis::cmd("WAIT").arg(replicas).arg(millis(timeout)).take()
-}
-
 impl Request {
     /// Runs `script` with all keys of a lock.
     pub(crate) fn script(script: &'static Script, keys: &Keys, args: Vec<Vec<u8>>) -> Self {
@@ -118,47 +115,43 @@ impl Request {
             Self::Set { .. } | Self::Delete { .. } => None,
             Self::ReleasePlain { .. } => Some(&scripts::RELEASE_PLAIN),
             Self::Script { script, .. } => Some(script),
-            Self::Replicated { request, .. } => request.runs(),
         }
+    }
+
+    fn runs_any(&self, scripts: &[&Script]) -> bool {
+        self.runs().is_some_and(|script| scripts.iter().any(|other| script.sha == other.sha))
     }
 
     /// A forced release must not be repeated, because it could remove the next holder's claim.
     pub(crate) fn is_forced_release(&self) -> bool {
-        matches!(self, Self::Script { script, .. } if script.sha == scripts::FORCE_RELEASE.sha)
+        self.runs_any(&[&scripts::FORCE_RELEASE])
     }
 
-    /// How long a healthy server may withhold its response.
-    pub(crate) fn blocks_for(&self) -> Duration {
-        match self {
-            Self::Replicated { timeout, .. } => *timeout,
-            _ => Duration::ZERO,
-        }
+    /// Whether the request can create a claim.
+    pub(super) fn is_attempt(&self) -> bool {
+        matches!(self, Self::Set { .. }) || self.runs_any(&[&scripts::ACQUIRE])
     }
 
     /// Whether the request can grant, resume or renew a claim.
-    pub(crate) fn starts_lease(&self) -> bool {
-        match self {
-            Self::Set { .. } => true,
-            Self::ReleasePlain { .. } | Self::Delete { .. } => false,
-            Self::Script { script, .. } => {
-                [&scripts::ACQUIRE, &scripts::RESUME, &scripts::RENEW, &scripts::RENEW_BATCH]
-                    .iter()
-                    .any(|other| script.sha == other.sha)
-            }
-            Self::Replicated { request, .. } => request.starts_lease(),
-        }
+    pub(super) fn starts_lease(&self) -> bool {
+        self.is_attempt()
+            || self.runs_any(&[&scripts::RESUME, &scripts::RENEW, &scripts::RENEW_BATCH])
+    }
+
+    /// Whether the caller relies on the write to survive a failover, so that `wait_replicas`
+    /// applies. A lost release only keeps the key busy until its TTL ends.
+    pub(super) fn needs_replicas(&self) -> bool {
+        self.starts_lease()
+            || self.runs_any(&[
+                &scripts::LINGER,
+                &scripts::RAISE_WATERMARK,
+                &scripts::REMOVE_WATERMARK,
+            ])
     }
 
     /// Whether the response is valid only if it comes from the primary.
-    pub(crate) fn requires_primary(&self) -> bool {
-        self.starts_lease() || self.is_on_watermark()
-    }
-
-    /// Whether the request reads, raises or removes a watermark.
-    pub(crate) fn is_on_watermark(&self) -> bool {
-        let watermarks =
-            [&scripts::READ_WATERMARK, &scripts::RAISE_WATERMARK, &scripts::REMOVE_WATERMARK];
-        self.runs().is_some_and(|script| watermarks.iter().any(|w| w.sha == script.sha))
+    pub(super) fn requires_primary(&self) -> bool {
+        self.needs_replicas() || self.runs_any(&[&scripts::READ_WATERMARK])
     }
 
     pub(crate) fn commands(&self, encoding: Encoding) -> Vec<Cmd> {
@@ -191,10 +184,9 @@ impl Request {
                 let parts: Vec<_> = [eval, script, count].into_iter().chain(arguments).collect();
                 add(&parts);
             }
-            Self::Replicated { request, replicas, timeout } => {
-                commands = request.commands(encoding);
-                encoding.push(&mut commands, wait_command(*replicas, *timeout));
-            }
+        }
+        if let Some(wait) = encoding.wait {
+            encoding.push(&mut commands, wait.command());
         }
         commands
     }

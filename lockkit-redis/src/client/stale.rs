@@ -62,8 +62,8 @@ pub(super) async fn unless_stale<T>(
         biased;
         result = request => result,
         () = found_stale(connection, sent, overdue_after) => Err(BackendError::unknown(format!(
-            "an idle connection to {} stopped responding, although the server is reachable; a \
-             firewall or NAT gateway may have dropped it",
+            "an idle connection to {} stopped responding, although the server responds on a new \
+             connection",
             connection.address()
         ))),
     };

@@ -24,7 +24,7 @@ pub struct RedisOptions {
     pub fair: bool,
     /// How exclusive claims without an owner are stored. Default: [`Layout::String`].
     pub layout: Layout,
-    /// How many replicas must confirm a grant or renewal before it counts; see
+    /// How many replicas must confirm a write that grants or extends a claim; see
     /// [`RedisLock`](crate::RedisLock). Default: 0.
     pub wait_replicas: u32,
     /// How long to wait for the replicas' confirmation. Default: 100 ms.

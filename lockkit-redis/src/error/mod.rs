@@ -18,6 +18,8 @@ pub(crate) enum Code {
     RuntimeShutDown,
     /// A connection that had been idle failed, so a new one is likely to work.
     StaleConnection,
+    /// The server has reached `maxmemory`. It still serves existing claims.
+    OutOfMemory,
 }
 
 pub(crate) trait BackendErrorExt {
@@ -56,7 +58,8 @@ fn convert(server: &impl fmt::Display, error: RedisError, command: Option<&str>)
         (None, Some((class, cause))) => (class, format!("{server} {cause}")),
         (None, None) => (ErrorClass::Unavailable, format!("connection to {server} failed")),
     };
-    let converted = BackendError::new(class, Outcome::Unknown, message);
+    let code = is_out_of_memory(&error).then_some(Code::OutOfMemory);
+    let converted = BackendError::new(class, Outcome::Unknown, message).with_code(code);
     if echoes_password(&error) { converted } else { converted.with_source(error) }
 }
 
@@ -95,6 +98,11 @@ const REPLICA: Diagnosis = (
 const BAD_CREDENTIALS: Diagnosis = (ErrorClass::Permission, "rejected the username or password");
 const ACL_DENIED: Diagnosis =
     (ErrorClass::Permission, "denied a permission that locks require; check the user's ACL");
+
+/// Before Redis 7.0, the error of a script has no specific code.
+fn is_out_of_memory(error: &RedisError) -> bool {
+    error.code() == Some("OOM") || error.to_string().contains("-OOM command not allowed")
+}
 
 /// An "unknown command" error quotes the arguments. For `AUTH` and `HELLO ... AUTH`, these include
 /// the password.
@@ -142,7 +150,7 @@ fn classify_by_code(error: &RedisError) -> Diagnosis {
         "NOAUTH" => (ErrorClass::Permission, "requires a password"),
         "WRONGPASS" => BAD_CREDENTIALS,
         "NOPERM" => ACL_DENIED,
-        "OOM" => (
+        _ if is_out_of_memory(error) => (
             ErrorClass::Unavailable,
             "is out of memory and rejects new claims (renewals and releases still work)",
         ),
@@ -168,7 +176,10 @@ fn classify_by_code(error: &RedisError) -> Diagnosis {
             ErrorClass::Configuration,
             "has no database with this number; check `db` or the URL's path",
         ),
-        _ if contains("max number of clients") => (ErrorClass::Unavailable, "has too many clients"),
+        _ if contains("max number of clients") => (
+            ErrorClass::Unavailable,
+            "has too many clients (`maxclients`) and refuses new connections",
+        ),
         _ => (ErrorClass::Unavailable, "rejected the request"),
     }
 }

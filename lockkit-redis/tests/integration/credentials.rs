@@ -1,4 +1,4 @@
-//! Passwords and certificates that are replaced while a lock is held.
+//! Passwords and certificates that are replaced, and logins that are refused, while a lock is held.
 
 use std::fs;
 use std::sync::Arc;
@@ -143,6 +143,32 @@ async fn a_held_lock_survives_a_password_file_that_is_updated_late() {
         let rejected = || !run_command(&server, &["ACL", "LOG"]).members().is_empty();
         eventually(TEST_TIMEOUT, "a renewal uses the old password", rejected).await;
         fs::write(&file, "new").unwrap();
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_held_lock_survives_on_open_connections_if_its_password_is_revoked() {
+    let deployments = Deployments::start();
+    let locks = deployments.clients("password=old", "sentinel_password=first");
+    assert_survive(&locks, async || {
+        deployments.servers.iter().for_each(|server| set_password(server, "app", "new"));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_held_lock_survives_the_connection_limit_and_new_clients_name_it() {
+    let deployments = Deployments::start();
+    let clients = || deployments.clients("password=old", "sentinel_password=first");
+    assert_survive(&clients(), async || {
+        for server in &deployments.servers {
+            run_command(server, &["CONFIG", "SET", "maxclients", "1"]);
+        }
+        for lock in clients() {
+            let text = lock.ping().await.unwrap_err().to_string();
+            assert!(text.contains("`maxclients`") && !text.contains("TLS"), "{text}");
+        }
     })
     .await;
 }

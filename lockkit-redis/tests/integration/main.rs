@@ -7,6 +7,7 @@
 mod cluster;
 mod credentials;
 mod current_servers;
+mod deployment;
 mod faults;
 mod handover;
 mod helpers;

@@ -1,5 +1,6 @@
 //! Opens connections: the socket, TLS, authentication and database selection.
 
+mod refusal;
 mod socket;
 
 use std::io;
@@ -7,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use lockkit_core::support::{ErrorClass, Outcome};
 use lockkit_core::url::Address;
 use lockkit_core::{Core, on_lock_thread};
@@ -19,6 +21,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use self::refusal::{Refusal, Watched};
 use self::socket::{Stream, connect_tcp, connect_unix, speaks_plain_text};
 use super::request::command;
 use super::role::is_replica;
@@ -60,7 +63,7 @@ pub(crate) struct OpenConnection {
 impl OpenConnection {
     async fn handshake(
         login: &RedisConnectionInfo,
-        stream: Box<dyn Stream>,
+        stream: Watched,
         config: AsyncConnectionConfig,
     ) -> RedisResult<Self> {
         let (multiplexed, io) =
@@ -124,7 +127,8 @@ impl Connector {
             }
             Ok(connection)
         };
-        self.with_deadline(address, deadline, open).await
+        // Erasing the type keeps the futures of requests within the compiler's recursion limit.
+        self.with_deadline(address, deadline, open.boxed()).await
     }
 
     fn config(&self) -> AsyncConnectionConfig {
@@ -148,8 +152,25 @@ impl Connector {
             let multiplexed = opened.map_err(|error| driver_error(address, error))?;
             return Ok(OpenConnection { multiplexed, io_task: None });
         }
-        let opened = OpenConnection::handshake(login, self.stream(address).await?, config).await;
-        opened.map_err(|error| self.login_error(address, peer, login, error))
+        let handshake = |stream| OpenConnection::handshake(login, stream, config);
+        self.log_in(address, peer, login, handshake).await
+    }
+
+    /// Opens a socket and runs the Redis `handshake` on it.
+    async fn log_in<T, F: Future<Output = RedisResult<T>>>(
+        &self,
+        address: &Address,
+        peer: Peer,
+        login: &RedisConnectionInfo,
+        handshake: impl FnOnce(Watched) -> F,
+    ) -> Result<T, BackendError> {
+        let refusal = Refusal::default();
+        let stream = refusal.watch(self.stream(address).await?);
+        let opened = handshake(stream).await;
+        match refusal.get() {
+            Some(refusal) => Err(driver_error(address, refusal)),
+            None => opened.map_err(|error| self.login_error(address, peer, login, error)),
+        }
     }
 
     /// Opens a pub/sub connection.
@@ -166,8 +187,7 @@ impl Connector {
                 let opened = self.without_blocking_renewals(open).await;
                 return opened.map_err(|error| driver_error(address, error));
             }
-            let opened = PubSub::new(&login, self.stream(address).await?).await;
-            opened.map_err(|error| self.login_error(address, peer, &login, error))
+            self.log_in(address, peer, &login, |stream| PubSub::new(&login, stream)).await
         };
         self.with_deadline(address, deadline, open).await
     }

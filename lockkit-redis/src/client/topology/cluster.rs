@@ -367,6 +367,11 @@ impl Cluster {
         })
     }
 
+    /// The hosts of the URL, with connections of their own.
+    pub(super) fn seeds(&self) -> Vec<Arc<Node>> {
+        self.seeds.iter().map(|seed| Node::new(seed.clone(), Arc::clone(&self.connector))).collect()
+    }
+
     pub(super) fn nodes(&self) -> Vec<Arc<Node>> {
         self.state.lock().members.iter().map(|member| Arc::clone(&member.node)).collect()
     }

@@ -1,6 +1,7 @@
 //! Finds the primary that serves a key, and follows failovers.
 
 pub(crate) mod cluster;
+mod identity;
 mod members;
 mod primary_discovery;
 pub(crate) mod sentinel;
@@ -8,13 +9,15 @@ mod sentinel_watcher;
 mod slots;
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use lockkit_core::Member;
+use lockkit_core::url::Address;
 use redis::{ServerError, ServerErrorKind};
 
 use self::cluster::Cluster;
 use self::sentinel::Sentinels;
+use super::connector::Peer;
 use super::node::Node;
 use crate::error::{BackendError, READONLY_IN_SCRIPT};
 
@@ -114,6 +117,22 @@ impl Topology {
             Self::Single(_) => Ok(Vec::new()),
             Self::Sentinel(sentinels) => sentinels.members().await,
             Self::Cluster(cluster) => cluster.members().await,
+        }
+    }
+
+    /// Returns two hosts of the URL that belong to separate deployments. Uses temporary connections,
+    /// so that an unresponsive host affects no other request.
+    pub(crate) async fn separate_hosts(&self, timeout: Duration) -> Option<(Address, Address)> {
+        match self {
+            Self::Single(_) => None,
+            Self::Sentinel(sentinels) => {
+                let (addresses, connector, master) = sentinels.subscription_settings();
+                let node =
+                    |address| Node::with_peer(address, Arc::clone(&connector), Peer::Sentinel);
+                let hosts: Vec<_> = addresses.into_iter().map(node).collect();
+                identity::separate_groups(&hosts, &master, timeout).await
+            }
+            Self::Cluster(cluster) => identity::separate_clusters(&cluster.seeds(), timeout).await,
         }
     }
 

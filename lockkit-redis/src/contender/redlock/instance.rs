@@ -58,7 +58,7 @@ impl Instance {
         let node = Node::new(address, Arc::clone(connector));
         Arc::new(Self {
             index,
-            client: Client::new(core.clone(), Topology::Single(Arc::clone(&node)), false),
+            client: Client::new(core.clone(), Topology::Single(Arc::clone(&node)), None, false),
             node,
             pending_releases: PendingReleases::default(),
             run_ids: Arc::clone(run_ids),
@@ -81,15 +81,13 @@ impl Instance {
         self.tasks.closed().await;
     }
 
-    /// Checks that the server is supported and differs from the other instances. Returns `None`,
-    /// and accepts the server, if it rejects `INFO`.
-    pub(crate) async fn verify(&self, timeout: Duration) -> Result<Option<Info>, BackendError> {
+    /// Checks that the server is supported and differs from the other instances. Accepts a server
+    /// that rejects `INFO`.
+    pub(crate) async fn verify(&self, timeout: Duration) -> Result<Arc<Info>, BackendError> {
         let info = info::fetch(&self.node, timeout).await?;
-        if let Some(info) = &info {
-            info::check_supported(&self.address().to_string(), info)
-                .map_err(|error| BackendError::from_error(&error, Outcome::NotSent))?;
-            self.register_run_id(info.run_id())?;
-        }
+        info::check_supported(&self.address().to_string(), &info)
+            .map_err(|error| BackendError::from_error(&error, Outcome::NotSent))?;
+        self.register_run_id(info.run_id())?;
         self.verified.store(true, Ordering::Release);
         Ok(info)
     }

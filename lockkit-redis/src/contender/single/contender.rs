@@ -14,9 +14,10 @@ use redis::Value;
 use super::SinglePrimaryBackend;
 use super::pending_token_writes::FenceWrite;
 use crate::client::node::ConnectionRole;
+use crate::client::replica_wait::Confirmation;
 use crate::client::request::{Request, Response};
 use crate::contender::remaining;
-use crate::error::{BackendError, BackendErrorExt, Code, driver_error};
+use crate::error::{BackendError, BackendErrorExt, Code};
 use crate::format::keys::Keys;
 use crate::format::reply::{self, AcquireReply};
 use crate::format::scripts::{self, AcquireArgs};
@@ -40,10 +41,6 @@ pub(crate) struct SingleContender {
     /// Earlier claim tokens, whose delayed acquire attempts may still take effect.
     retired_tokens: Vec<Token>,
     attempted: bool,
-    /// How many replicas have confirmed the last attempt, resume or renewal.
-    replicas: u32,
-    /// The permanent error, if any, with which the server rejected the last `WAIT`.
-    wait_error: Option<Box<BackendError>>,
 }
 
 impl SingleContender {
@@ -60,8 +57,6 @@ impl SingleContender {
             rollback_in_doubt: false,
             retired_tokens: Vec::new(),
             attempted: false,
-            replicas: 0,
-            wait_error: None,
         }
     }
 
@@ -71,7 +66,7 @@ impl SingleContender {
         sender: Sender,
         request: &Request,
         timeout: Duration,
-    ) -> Result<Response, BackendError> {
+    ) -> Result<(Response, Confirmation), BackendError> {
         let role = match sender {
             Sender::Caller => {
                 self.caller.for_request().map_or(ConnectionRole::Background, ConnectionRole::Caller)
@@ -79,9 +74,10 @@ impl SingleContender {
             Sender::Watchdog => ConnectionRole::Renewal,
             Sender::Background => ConnectionRole::Background,
         };
-        let result = self.backend.client.send(self.keys.slot(), role, request, timeout).await;
+        let result =
+            self.backend.client.send_unconfirmed(self.keys.slot(), role, request, timeout).await;
         self.needs_full_release |= match &result {
-            Ok(response) => response.sent_twice,
+            Ok((response, _)) => response.sent_twice,
             Err(error) => error.is_in_doubt(),
         };
         result
@@ -90,18 +86,22 @@ impl SingleContender {
     /// Sends a request that ends the claim, and repeats it if the connection was stale.
     async fn end_claim(&mut self, request: &Request, timeout: Duration) -> Result<Released> {
         let start = BootInstant::now();
-        let response = match self.send(Sender::Caller, request, timeout).await {
+        let (response, confirmation) = match self.send(Sender::Caller, request, timeout).await {
             // A rollback must fail instead: its first copy could still delete the next grant.
             Err(error) if error.code == Some(Code::StaleConnection) && !self.rollback_in_doubt => {
                 let remaining = remaining(timeout, start);
                 let again = Box::pin(self.send(Sender::Caller, request, remaining)).await;
-                Response { sent_twice: true, ..again.map_err(|error| error.in_doubt_if(true))? }
+                let (response, confirmation) = again.map_err(|error| error.in_doubt_if(true))?;
+                (Response { sent_twice: true, ..response }, confirmation)
             }
             result => result?,
         };
         let sent_twice = response.sent_twice;
         match reply::applied(&response.first())? {
-            true => Ok(Released::Freed),
+            true => {
+                confirmation.check("the claim's new expiry")?;
+                Ok(Released::Freed)
+            }
             // The first copy of the request may have released the claim.
             false if sent_twice => Err(Error::unavailable(
                 "the connection failed during the release; the claim no longer exists, but it may \
@@ -120,12 +120,12 @@ impl SingleContender {
         &mut self,
         args: &[Vec<u8>],
         timeout: Duration,
-    ) -> Result<Option<Value>> {
+    ) -> Result<Option<(Response, Confirmation)>> {
         if !self.backend.client.topology.is_cluster() || self.claim.mode != Mode::Exclusive {
             return Ok(None);
         }
         match self.send_renewal(vec![self.keys.base().to_vec()], args.to_vec(), timeout).await {
-            Ok(reply) => Ok(Some(reply)),
+            Ok(renewed) => Ok(Some(renewed)),
             // The key may now contain shared claims or permits, for which the script needs the
             // helper keys.
             Err(error) if !error.is_in_doubt() => Ok(None),
@@ -133,18 +133,14 @@ impl SingleContender {
         }
     }
 
-    /// Runs the renewal script and counts the replicas that confirm it.
     async fn send_renewal(
         &mut self,
         keys: Vec<Vec<u8>>,
         args: Vec<Vec<u8>>,
         timeout: Duration,
-    ) -> Result<Value, BackendError> {
-        let request =
-            self.replicated(Request::Script { script: &scripts::RENEW, keys, args }, timeout);
-        let mut response = self.send(Sender::Watchdog, &request, timeout).await?;
-        self.count_replicas(&mut response.values);
-        Ok(response.first())
+    ) -> Result<(Response, Confirmation), BackendError> {
+        let request = Request::Script { script: &scripts::RENEW, keys, args };
+        self.send(Sender::Watchdog, &request, timeout).await
     }
 
     fn token(&self) -> Vec<u8> {
@@ -158,7 +154,7 @@ impl SingleContender {
         stage: Stage,
         sent: BootInstant,
         timeout: Duration,
-    ) -> Result<Option<Attempt>> {
+    ) -> Result<Option<(Attempt, Confirmation)>> {
         let fences = self.backend.options.fences;
         let request = Request::Set {
             base: Arc::clone(self.keys.base()),
@@ -167,10 +163,8 @@ impl SingleContender {
             read_time: fences,
             read_holder: stage == Stage::Try,
         };
-        let request = self.replicated(request, timeout);
-        let Response { mut values, sent_twice } =
+        let (Response { values, sent_twice }, confirmation) =
             self.send(Sender::Caller, &request, timeout).await?;
-        self.count_replicas(&mut values);
         if matches!(values.first(), Some(Value::Okay)) {
             let received = BootInstant::now();
             let fence = values.get(1).filter(|_| fences).map(reply::time).transpose()?;
@@ -179,7 +173,7 @@ impl SingleContender {
             if let Some(fence) = fence {
                 self.backend.check_clock(fence, sent, received);
             }
-            return Ok(Some(self.granted(fence, sent, received)));
+            return Ok(Some((self.granted(fence, sent, received), confirmation)));
         }
         if sent_twice {
             // The first copy of the request may have created the key.
@@ -195,7 +189,7 @@ impl SingleContender {
             }
             Some(_) => return Ok(None),
         };
-        Ok(Some(Attempt::Busy { wake: Wake::never(), holder, free_in: None }))
+        Ok(Some((Attempt::Busy { wake: Wake::never(), holder, free_in: None }, confirmation)))
     }
 
     async fn attempt_with_script(
@@ -203,7 +197,7 @@ impl SingleContender {
         stage: Stage,
         wake: Wake,
         timeout: Duration,
-    ) -> Result<Attempt> {
+    ) -> Result<(Attempt, Confirmation)> {
         let options = &self.backend.options;
         let (fair, fences) = (options.fair, options.fences);
         // A fair waiter joins the queue on its first attempt, and subscribes afterwards.
@@ -222,14 +216,11 @@ impl SingleContender {
         let sender = if stage == Stage::Wait { Sender::Background } else { Sender::Caller };
         // The script may create a queue entry or a writer-intent marker.
         self.needs_full_release |= waits;
-        let request = self.replicated(request, timeout);
         let sent = BootInstant::now();
-        let mut values = self.send(sender, &request, timeout).await?.values;
-        self.count_replicas(&mut values);
-        let reply = values.into_iter().next().unwrap_or(Value::Nil);
-        match reply::acquire(&self.claim.key, self.claim.mode, &reply)? {
+        let (response, confirmation) = self.send(sender, &request, timeout).await?;
+        let attempt = match reply::acquire(&self.claim.key, self.claim.mode, &response.first())? {
             AcquireReply::Granted { fence } => {
-                Ok(self.granted(Some(fence).filter(|_| fences), sent, BootInstant::now()))
+                self.granted(Some(fence).filter(|_| fences), sent, BootInstant::now())
             }
             AcquireReply::Busy { holder, mut free_in } => {
                 // Without a foreign holder, Redisson's channels would only repeat lockkit's
@@ -244,9 +235,10 @@ impl SingleContender {
                     let refresh_in = value::queue_entry_ttl(self.claim.ttl) / 3;
                     free_in = Some(free_in.map_or(refresh_in, |free_in| free_in.min(refresh_in)));
                 }
-                Ok(Attempt::Busy { wake, holder, free_in })
+                Attempt::Busy { wake, holder, free_in }
             }
-        }
+        };
+        Ok((attempt, confirmation))
     }
 
     /// The cheaper release, for a plain claim that stored only its base key.
@@ -264,70 +256,40 @@ impl SingleContender {
         Request::script(&scripts::RELEASE, &self.keys, args)
     }
 
-    /// Adds `WAIT` if required, and reserves a quarter of `timeout` for a rollback.
-    fn replicated(&self, request: Request, timeout: Duration) -> Request {
-        let timeout = self.backend.options.wait_timeout.min(timeout * 3 / 4);
-        self.backend.replicated(request, timeout)
-    }
-
-    /// Removes the reply to `WAIT`, if one was sent, and records its count.
-    fn count_replicas(&mut self, replies: &mut Vec<Value>) {
-        if self.backend.options.wait_replicas > 0 {
-            let reply = replies.pop();
-            let count = reply::number(reply.as_ref()).ok();
-            let error = reply.and_then(|reply| reply.extract_error().err());
-            let error = error.map(|error| driver_error(&"the server", error));
-            self.wait_error = error.filter(|error| !error.is_retryable()).map(Box::new);
-            self.replicas = count.and_then(|count| u32::try_from(count).ok()).unwrap_or(0);
-        }
-    }
-
-    fn check_wait_error(&mut self) -> Result<()> {
-        self.wait_error.take().map_or(Ok(()), |error| Err((*error).into()))
-    }
-
-    /// Fails if too few replicas confirmed the last request, which `operation` names.
-    fn check_replicas(&mut self, operation: &str) -> Result<()> {
-        self.check_wait_error()?;
-        let (confirmed, required) = (self.replicas, self.backend.options.wait_replicas);
-        if confirmed < required {
-            return Err(Error::unavailable(format!(
-                "the {operation} reached {confirmed} of the {required} replicas that \
-                 `wait_replicas` requires"
-            )));
-        }
-        Ok(())
-    }
-
     /// Rolls back a grant that too few replicas confirmed. While they do not confirm, a rival's new
     /// claim is about to be rolled back too, so it is no evidence of a holder.
-    async fn require_replicas(&mut self, attempt: Attempt, timeout: Duration) -> Result<Attempt> {
-        let (confirmed, required) = (self.replicas, self.backend.options.wait_replicas);
-        if confirmed >= required {
-            return Ok(attempt);
-        }
+    async fn require_replicas(
+        &mut self,
+        (attempt, confirmation): (Attempt, Confirmation),
+        timeout: Duration,
+    ) -> Result<Attempt> {
+        let subject = match attempt {
+            Attempt::Busy { .. } => "the new claim of another caller",
+            _ => "the claim",
+        };
+        let Err(shortfall) = confirmation.check(subject) else { return Ok(attempt) };
         if let Attempt::Busy { holder, .. } = &attempt {
             // The fast path does not report the age, but the script of the next attempt does.
             let is_new = |holder: &Holder| {
                 holder.token.is_some()
                     && holder.held_for.is_none_or(|age| age < self.backend.core.op_timeout())
             };
-            if holder.as_ref().is_some_and(is_new) {
-                self.check_replicas("new claim of another caller")?;
-            }
-            return Ok(attempt);
+            return if holder.as_ref().is_some_and(is_new) {
+                Err(shortfall.into())
+            } else {
+                Ok(attempt)
+            };
         }
         self.needs_full_release = true;
         // Set before awaiting, so that the flag remains if the engine cancels this attempt.
         self.rollback_in_doubt = true;
         let rollback = self.release(timeout).await;
         self.rollback_in_doubt = rollback.is_err();
-        self.check_wait_error()?;
+        if !shortfall.is_retryable() {
+            return Err(shortfall.into());
+        }
         let verb = if rollback.is_ok() { "was" } else { "is being" };
-        Err(Error::unavailable(format!(
-            "the claim reached {confirmed} of the {required} replicas that `wait_replicas` \
-             requires, and {verb} rolled back"
-        )))
+        Err(Error::unavailable(format!("{shortfall}, and {verb} rolled back")))
     }
 
     /// Releases the claim and generates a new claim token. A delayed rollback could otherwise
@@ -346,7 +308,7 @@ impl SingleContender {
     async fn release_retired_tokens(&mut self, timeout: Duration) -> Result<()> {
         for token in self.retired_tokens.clone() {
             let release = self.full_release(token);
-            self.send(Sender::Caller, &release, timeout).await?;
+            let _ = self.send(Sender::Caller, &release, timeout).await?;
         }
         Ok(())
     }
@@ -419,15 +381,16 @@ impl Contender for SingleContender {
         let args =
             vec![self.token(), millis(self.claim.ttl).to_string().into(), fence.into_bytes()];
         let sent = BootInstant::now();
-        let reply = match self.renew_base_key(&args, timeout).await? {
-            Some(reply) => reply,
+        let (response, confirmation) = match self.renew_base_key(&args, timeout).await? {
+            Some(renewed) => renewed,
             None => self.send_renewal(self.keys.all().to_vec(), args, timeout).await?,
         };
+        let reply = response.first();
         if !reply::applied(&reply)? {
             return Ok(Renewal::Gone);
         }
         // A replica that stops confirming may have been promoted.
-        self.check_replicas("renewal")?;
+        confirmation.check("the renewal")?;
         Ok(Renewal::Extended(Lease::new(sent, self.claim.ttl)))
     }
 
@@ -465,15 +428,14 @@ impl Contender for SingleContender {
         // The claim may come from a client with another `layout`, or with a fair queue.
         self.needs_full_release = true;
         let args = scripts::resume_args(from, self.claim.token, &self.claim);
-        let request = self.replicated(Request::script(&scripts::RESUME, &self.keys, args), timeout);
+        let request = Request::script(&scripts::RESUME, &self.keys, args);
         let sent = BootInstant::now();
-        let mut response = self.send(Sender::Caller, &request, timeout).await?;
-        self.count_replicas(&mut response.values);
+        let (response, confirmation) = self.send(Sender::Caller, &request, timeout).await?;
         let reply = reply::acquire(&self.claim.key, self.claim.mode, &response.first())?;
         let AcquireReply::Granted { fence } = reply else { return Ok(Resumption::Gone) };
         // Unlike a grant, this is not rolled back: a retry needs the claim, and if the engine gives
         // up, it releases it.
-        self.check_replicas("resumed claim")?;
+        confirmation.check("the resumed claim")?;
         self.fence = Some(fence).filter(|_| self.backend.options.fences);
         Ok(Resumption::Resumed { fence: self.fence, lease: Lease::new(sent, self.claim.ttl) })
     }

@@ -5,15 +5,16 @@ pub(crate) mod contender;
 pub(crate) mod pending_token_writes;
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use lockkit_core::url::Address;
 use lockkit_core::{BootInstant, Claim, Core, Key, Mode};
+use tokio::sync::OnceCell;
 
 use self::clock::ServerClock;
 use self::pending_token_writes::DeferredFenceWrites;
 use crate::client::Client;
 use crate::client::connector::Connector;
-use crate::client::request::Request;
+use crate::client::replica_wait::Wait;
 use crate::client::topology::Topology;
 use crate::config::options::{Layout, RedisOptions};
 use crate::format::keys::Keys;
@@ -31,6 +32,8 @@ pub(crate) struct SinglePrimaryBackend {
     pub(crate) namespace: Namespace,
     pub(crate) options: RedisOptions,
     pub(crate) redisson: Redisson,
+    /// The result of comparing the URL's hosts, which a client does once.
+    pub(crate) separate_hosts: OnceCell<Option<(Address, Address)>>,
     notifier: Notifier,
     shard_notifiers: ShardNotifiers,
     clock: ServerClock,
@@ -50,7 +53,9 @@ impl SinglePrimaryBackend {
             Layout::Hash if topology.is_cluster() => Redisson::Sharded,
             Layout::Hash => Redisson::Classic,
         };
-        let client = Client::new(core.clone(), topology, namespace.suggests_sharing());
+        let wait = Wait { replicas: options.wait_replicas, timeout: options.wait_timeout };
+        let wait = (wait.replicas > 0).then_some(wait);
+        let client = Client::new(core.clone(), topology, wait, namespace.suggests_sharing());
         let source = Source::new(&client, connector);
         let notifier = Notifier::new(core.clone(), vec![Arc::clone(&source)], 1);
         let shard_notifiers = ShardNotifiers::new(core.clone(), source);
@@ -61,6 +66,7 @@ impl SinglePrimaryBackend {
             namespace,
             options,
             redisson,
+            separate_hosts: OnceCell::new(),
             notifier,
             shard_notifiers,
             clock: ServerClock::default(),
@@ -90,14 +96,6 @@ impl SinglePrimaryBackend {
             && claim.owner.is_none()
             && self.options.layout == Layout::String
             && !self.options.fair
-    }
-
-    /// Adds `WAIT` to `request` if `wait_replicas` is set.
-    pub(crate) fn replicated(&self, request: Request, timeout: Duration) -> Request {
-        match self.options.wait_replicas {
-            0 => request,
-            replicas => Request::Replicated { request: Box::new(request), replicas, timeout },
-        }
     }
 
     /// Emits a warning if the server's clock has stepped since the previous grant.

@@ -31,6 +31,8 @@ async fn check_demotion(lock: &RedisLock, servers: &[&Redis], read_only: &str) {
     tokio::time::sleep(ms(20)).await;
     for holder in &mut holders {
         assert!(!renews(holder).await, "a demoted primary renewed the claim");
+        let kept = holder.linger(ms(90_000), TEST_TIMEOUT).await;
+        assert!(kept.is_err(), "a demoted primary kept the claim for `min_hold`: {kept:?}");
     }
     for request in [long_lived("new-x"), long_lived("new-s").shared()] {
         let error = lock.try_acquire(request).await.expect_err("a demoted primary granted a claim");

@@ -1,6 +1,7 @@
 //! Fault injection on a single server: crashes, pauses, error replies, missing permissions, and
 //! dropped or delayed traffic.
 
+mod confirmation;
 mod contention;
 mod crashes;
 mod demotion;

@@ -1,7 +1,7 @@
 //! Servers that are out of memory, loading, demoted, or that reject the credentials.
 
-use conformance_tests::servers::{Proxy, Redis, Resp};
-use lockkit_core::LossReason;
+use conformance_tests::servers::{Nodes, Proxy, Redis, Resp};
+use lockkit_core::{LossReason, Which};
 
 use super::*;
 
@@ -103,6 +103,33 @@ async fn out_of_memory_blocks_acquire_but_not_renewal_or_release() {
     let waiting = spawn_waiter(&lock, long_lived(KEY));
     run_command(&server, &["CONFIG", "SET", "maxmemory", "0"]);
     drop(within(PROMPTLY, "the waiter acquires once memory is available", waiting).await.unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_operator_can_connect_to_full_servers_and_free_their_locks() {
+    let nodes = Nodes::start(3).unwrap();
+    let requests = [long_lived("a"), long_lived("b").shared(), long_lived("c").owner("me")];
+    let limit_memory = |bytes| {
+        for node in nodes.iter() {
+            run_command(node, &["CONFIG", "SET", "maxmemory", bytes]);
+        }
+    };
+    for url in [url(&nodes[0], ""), format!("redlock://{}?prefix=redlock:", nodes.hosts())] {
+        limit_memory("0");
+        let (lock, mut guards) = (client_at(&url), Vec::new());
+        for request in requests.clone() {
+            guards.push(must_acquire(&lock, request).await);
+        }
+        limit_memory("1");
+        let operator = client_at(&url);
+        operator.ping().await.unwrap();
+        assert!(has_warning(&operator, "out of memory"), "{:?}", operator.core().warnings());
+        assert!(!operator.list("", None).await.unwrap().keys.is_empty());
+        for guard in &guards {
+            assert!(operator.inspect(guard.key()).await.unwrap().is_some());
+            assert!(operator.force_release(guard.key(), Which::Whoever).await.unwrap());
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,7 +1,7 @@
 //! Connections that no longer work, or are slow to open, while the servers are healthy.
 
 use conformance_tests::servers::{Action, Cluster, Nodes, Rule, Sentinels, Stale};
-use lockkit_core::{Key, Which};
+use lockkit_core::{Claim, Key, Mode, Stage, Which};
 use tokio::runtime::Builder;
 use tokio::time::sleep;
 
@@ -91,6 +91,21 @@ async fn a_slow_server_is_not_mistaken_for_a_stale_connection() {
     let attempts = proxied.proxy.rule(Rule::requests("NX"));
     let _guard = must_try_acquire(&lock, long_lived("key"), "slow").await;
     assert_eq!(attempts.count(), 1);
+}
+
+/// `FAILOVER` and `CLUSTER FAILOVER` pause writes, but the server still responds to `PING`.
+#[tokio::test]
+async fn paused_writes_are_not_mistaken_for_a_stale_connection() {
+    let server = Redis::start().unwrap();
+    let lock = client(&server, "");
+    let claim = Claim::new(Key::new("key").unwrap(), Mode::Exclusive, ms(60_000));
+    let mut holder = lock.contend(claim);
+    holder.attempt(Stage::Try, TEST_TIMEOUT).await.unwrap();
+    holder.renew(TEST_TIMEOUT).await.unwrap();
+    sleep(IDLE).await;
+    run_command(&server, &["CLIENT", "PAUSE", "60000", "WRITE"]);
+    let error = holder.renew(ms(1_000)).await.unwrap_err();
+    assert!(error.to_string().contains("timed out"), "{error}");
 }
 
 #[tokio::test]

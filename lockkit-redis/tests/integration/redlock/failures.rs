@@ -162,3 +162,25 @@ async fn quorum_errors_name_each_failed_instance() {
     nodes[1].process().resume().unwrap();
     within(TEST_TIMEOUT, "no keys", wait_until_empty(&nodes[1..])).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_instance_that_refuses_writes_is_passed_over() {
+    let nodes = Nodes::start(3).unwrap();
+    let primary = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let demote = format!("REPLICAOF 127.0.0.1 {}", primary.local_addr().unwrap().port());
+    let run = |line: &str| nodes[0].command(&line.split(' ').collect::<Vec<_>>()).unwrap();
+    for (refuse, accept) in [
+        ("CONFIG SET maxmemory 1", "CONFIG SET maxmemory 0"),
+        ("CONFIG SET min-replicas-to-write 1", "CONFIG SET min-replicas-to-write 0"),
+        (&demote, "REPLICAOF NO ONE"),
+        ("CLIENT PAUSE 60000 WRITE", "CLIENT UNPAUSE"),
+    ] {
+        run(refuse);
+        let client = redlock(&nodes, "");
+        client.ping().await.unwrap_or_else(|error| panic!("{refuse}: {error}"));
+        let guard = client.acquire(refuse).await.unwrap();
+        guard.extend().await.unwrap();
+        guard.release().await.unwrap();
+        run(accept);
+    }
+}
