@@ -87,8 +87,12 @@ pub(crate) fn connect_failed(servers: &str, tls: bool, error: ZkError) -> Reques
         ZkError::AuthFailed => (Permission, AUTH_FAILED.to_owned()),
         ZkError::BadArguments(_) => (Configuration, "invalid connection settings".to_owned()),
         _ => {
-            let tls_hint = if tls { " and that the TLS certificates are trusted" } else { "" };
-            let hint = format!("check that a majority of servers are running{tls_hint}");
+            let tls_hint = if tls { ", and that the TLS certificates are trusted" } else { "" };
+            // A server closes the connection without a reason in all of these cases.
+            let hint = format!(
+                "check that a majority of servers are running and below their connection limit \
+                 (`maxClientCnxns`){tls_hint}"
+            );
             (Unavailable, format!("cannot connect to ZooKeeper at {servers}; {hint}"))
         }
     };

@@ -222,6 +222,7 @@ fn capabilities() -> Capabilities {
         Capabilities::new("zookeeper", Consistency::Cp(CONSISTENCY), LeaseKind::Session);
     capabilities.smallest_ttl = Duration::from_secs(1);
     capabilities.fencing = Fencing::Strict;
+    capabilities.has_one_fence_counter = true;
     capabilities.failover = Failover::Safe;
     capabilities.fair = true;
     capabilities.shared = true;

@@ -1,6 +1,8 @@
 //! Operations that do not belong to a claim: inspection, forced release, watermarks and diagnostics.
 
 pub(crate) mod baseline;
+mod deployment;
+mod identity;
 mod inspect;
 mod list;
 mod list_raw;

@@ -1,6 +1,5 @@
 //! The availability and permission check behind `ping`.
 
-use lockkit_core::Result;
 use zookeeper_client::{Client, CreateMode, Error as ZkError, MultiWriteError};
 
 use crate::error::{RequestResult, access_denied, classify_create};
@@ -9,14 +8,18 @@ use crate::store::Store;
 /// The permissions that the second to fourth operations of the probe need from the `acl` option.
 const LOCK_NODE_PERMISSIONS: [&str; 3] = ["CREATE", "READ", "DELETE"];
 
-impl Store {
-    /// Checks that the ensemble accepts writes and that the user has the permissions that
-    /// locks need.
-    pub(crate) async fn ping(&self) -> Result<()> {
-        self.with_retries(|| self.probe()).await
-    }
+/// What the user can do in the parent of the lock nodes. Held locks work in every case.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Access {
+    Unrestricted,
+    CannotDelete,
+    /// Not an error, because an operator must be able to connect, to inspect and release locks.
+    QuotaExceeded,
+}
 
-    async fn probe(&self) -> RequestResult<()> {
+impl Store {
+    /// Returns the parent of the lock nodes, or its nearest existing ancestor, and the access to it.
+    pub(super) async fn probe(&self) -> RequestResult<(&str, Access)> {
         let session = self.default_session().await?;
         let mut parent = self.namespace.parent();
         loop {
@@ -25,28 +28,23 @@ impl Store {
                 Err(MultiWriteError::RequestFailed { source }) => {
                     return Err(classify_create(parent, source));
                 }
-                Ok(()) => return Ok(()),
+                Ok(()) => return Ok((parent, Access::Unrestricted)),
             };
             match (index, error) {
                 // The first acquire creates the parent, so check its nearest existing ancestor.
                 (0, ZkError::NoNode) if !parent.is_empty() => {
                     parent = parent.rsplit_once('/').map_or("", |(ancestor, _)| ancestor);
                 }
+                (_, ZkError::QuotaExceeded) => return Ok((parent, Access::QuotaExceeded)),
                 (0, error) => return Err(classify_create(parent, error)),
                 (1..=3, ZkError::NoAuth) => {
                     let target = "the lock nodes that the `acl` option creates";
                     return Err(access_denied(LOCK_NODE_PERMISSIONS[index - 1], target));
                 }
-                // Locks work without this permission.
                 (4, ZkError::NoAuth) if parent == self.namespace.parent() => {
-                    let parent = if parent.is_empty() { "/" } else { parent };
-                    self.core.warn(format!(
-                        "the DELETE permission on `{parent}` is missing, so unused lock nodes \
-                         remain until the server removes them; grant it"
-                    ));
-                    return Ok(());
+                    return Ok((parent, Access::CannotDelete));
                 }
-                _ => return Ok(()),
+                _ => return Ok((parent, Access::Unrestricted)),
             }
         }
     }

@@ -33,6 +33,11 @@ impl Store {
                 servers.push(parse_status(address, &response));
             }
         }
+        // The findings apply to the whole URL. `ping` reports the errors.
+        if let Some(first) = servers.first_mut() {
+            let findings = self.check_deployment().await.unwrap_or_default();
+            first.dangers.extend(findings.into_iter().map(|finding| ("backend", finding.text)));
+        }
         Ok(servers)
     }
 }
@@ -65,6 +70,10 @@ fn parse_status(address: &str, response: &str) -> Server {
         let text = "is not serving requests: it has no leader or is still starting";
         server.dangers.push(("role", text.to_owned()));
     }
+    if field("Mode:") == Some("read-only") {
+        let text = "is read-only because it has no quorum, so clients skip it";
+        server.dangers.push(("role", text.to_owned()));
+    }
     server
 }
 
@@ -89,5 +98,6 @@ mod tests {
         assert_eq!(parse_status("a:1", forbidden), Server::new("a:1"));
         let down = "This ZooKeeper instance is not currently serving requests\n";
         assert_eq!(parse_status("a:1", down).dangers.len(), 1);
+        assert_eq!(parse_status("a:1", "Mode: read-only\n").dangers.len(), 1);
     }
 }

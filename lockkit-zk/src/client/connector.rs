@@ -92,6 +92,16 @@ impl Connector {
         timeout: Duration,
         existing: Option<SessionInfo>,
     ) -> RequestResult<Opened> {
+        self.open_at(&self.servers, timeout, existing).await
+    }
+
+    /// Like [`Self::open`], but uses only the comma-separated `servers`.
+    pub(crate) async fn open_at(
+        &self,
+        servers: &str,
+        timeout: Duration,
+        existing: Option<SessionInfo>,
+    ) -> RequestResult<Opened> {
         let not_sent = |error| RequestError::from_error(&error, Outcome::NotSent);
         let mut connector = Client::connector()
             // The protocol encodes the timeout as an `i32` of milliseconds.
@@ -114,12 +124,12 @@ impl Connector {
         let connected = match &self.certificates {
             Some(certificates) => {
                 let tls = certificates.options(self.connection_timeout(timeout)).await;
-                connector.with_tls(tls.map_err(not_sent)?).secure_connect(&self.servers).await
+                connector.with_tls(tls.map_err(not_sent)?).secure_connect(servers).await
             }
-            None => connector.connect(&self.servers).await,
+            None => connector.connect(servers).await,
         };
         Ok(Opened {
-            zk: connected.map_err(|error| connect_failed(&self.servers, self.uses_tls(), error))?,
+            zk: connected.map_err(|error| connect_failed(servers, self.uses_tls(), error))?,
             digest: credentials.filter(|_| !uses_sasl),
             is_resumable: uses_sasl && self.has_rotating_credentials(),
         })

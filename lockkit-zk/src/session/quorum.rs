@@ -111,7 +111,7 @@ fn has_changed(states: &mut StateWatcher) -> bool {
 }
 
 /// Commits a transaction that changes nothing, so it triggers no watch and needs no permission.
-async fn commit_no_op(zk: &Client, path: &str) -> Result<(), ZkError> {
+pub(crate) async fn commit_no_op(zk: &Client, path: &str) -> Result<(), ZkError> {
     const ANY_VERSION: i32 = -1;
     let mut transaction = zk.new_multi_writer();
     transaction.add_check_version(path, ANY_VERSION)?;

@@ -30,6 +30,8 @@ pub(crate) struct Store {
     /// A separate session for the benchmark baseline, opened on first use.
     pub(crate) baseline_session: tokio::sync::Mutex<Option<zookeeper_client::Client>>,
     pub(crate) containers: Containers,
+    /// The hosts of the URL that do not share this client's data, once they have been compared.
+    pub(crate) separate_hosts: tokio::sync::OnceCell<Vec<String>>,
     /// Whether this client has begun to extend the ACLs of all watermarks.
     acls_extended: AtomicBool,
     options: ZkOptions,
@@ -43,8 +45,17 @@ impl Store {
         options: ZkOptions,
     ) -> Result<Self> {
         let namespace = Namespace::new(root, &Prefix::new(&options.prefix)?, options.layout)?;
-        let (baseline_session, containers, acls_extended) = Default::default();
-        Ok(Self { core, sessions, namespace, baseline_session, containers, acls_extended, options })
+        let (baseline_session, containers, separate_hosts, acls_extended) = Default::default();
+        Ok(Self {
+            core,
+            sessions,
+            namespace,
+            baseline_session,
+            containers,
+            separate_hosts,
+            acls_extended,
+            options,
+        })
     }
 
     pub(crate) fn has_raw_names(&self) -> bool {

@@ -14,7 +14,8 @@ use super::fixture::*;
 async fn assert_starts_despite(unusable: &Proxy, usable: SocketAddr, params: &str) {
     let before = unusable.total();
     while unusable.total() == before {
-        client(&[unusable.address(), usable], params).ping().await.unwrap();
+        // `ping` would contact every server.
+        client(&[unusable.address(), usable], params).list("none", None).await.unwrap();
     }
 }
 

@@ -4,6 +4,7 @@ mod authority;
 mod batches;
 mod connections;
 mod contention;
+mod deployment;
 mod disconnects;
 mod ensemble;
 mod external_changes;

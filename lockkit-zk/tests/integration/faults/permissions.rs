@@ -1,7 +1,7 @@
 //! Authentication, ACLs and quotas.
 
 use conformance_tests::servers::{Cut, Framing, Proxy, Zookeeper};
-use lockkit_core::{DistributedLock, Error, LockExt, Renewal};
+use lockkit_core::{DistributedLock, Error, LockExt, Renewal, Which};
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
 
 use super::fixture::*;
@@ -47,7 +47,15 @@ async fn an_exhausted_quota_fails_acquires_but_not_renewals() {
     let error = lock.try_acquire("b").await.unwrap_err();
     assert!(matches!(error, Error::Unavailable(_)), "{error:?}");
     assert!(error.to_string().contains("quota"), "{error}");
-    guard.release().await.unwrap();
+    guard.extend().await.unwrap();
+
+    let operator = open(&format!("zk://{}/full?prefix=&{LONG_TIMEOUTS}", server.address()));
+    operator.ping().await.unwrap();
+    assert!(operator.core().warnings().iter().any(|warning| warning.contains("quota")));
+    assert_eq!(operator.list("", None).await.unwrap().keys, [guard.key().clone()]);
+    assert!(operator.inspect(guard.key()).await.unwrap().is_some());
+    assert!(operator.force_release(guard.key(), Which::Whoever).await.unwrap());
+    drop(guard);
 
     // After a reconnect, the quota leaves no room for the node that identifies the session.
     let proxy = Proxy::start_framed(server.address(), Framing::Raw).unwrap();

@@ -152,9 +152,11 @@ fn classify_handover(
 async fn collect_warnings(clients: &[LockClient; 2], findings: &mut Vec<Finding>) {
     sleep(WARNING_DELAY).await;
     for message in clients.iter().flat_map(|client| client.core().warnings()) {
-        // Compare only the end of the text, because a finding may start with a server's name.
+        // Compare only the end of the text, because a finding may start with a server's name,
+        // and a warning with a side of a migration.
         let is_duplicate = |finding: &Finding| {
-            finding.severity == Severity::Warning && finding.text.ends_with(&*message)
+            finding.severity == Severity::Warning
+                && (finding.text.ends_with(&*message) || message.ends_with(&finding.text))
         };
         if !findings.iter().any(is_duplicate) {
             add_finding(findings, "backend", Severity::Warning, message.to_string());
