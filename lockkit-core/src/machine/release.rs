@@ -155,6 +155,14 @@ impl Machine {
                 held.schedule_renewal();
                 self.phase = Phase::Lingering(held.clone());
             }
+            // No earlier request can have removed a claim whose `min_hold` is still running.
+            (
+                Phase::Releasing(Releasing { held: Some(held), .. }),
+                Ok(Some(Released::NotFound)),
+            ) if now < held.min_hold_end => {
+                held.may_be_absent = false;
+                self.finish_release(now, sent, Ok(Released::NotFound));
+            }
             (_, Ok(released)) => {
                 self.finish_release(now, sent, Ok(released.unwrap_or(Released::NotFound)));
             }

@@ -18,6 +18,16 @@ async fn a_lost_response_does_not_shorten_min_hold() {
     fixture.assert_expires_in("k", MS(500)).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_retried_release_reports_a_claim_that_is_gone_before_min_hold_ends() {
+    let fixture = fixture();
+    let guard = fixture.faulty.acquire(Request::new("k").min_hold(MS(500))).await.unwrap();
+    assert!(fixture.other.force_release(guard.key(), Which::Whoever).await.unwrap());
+    fixture.faulty.next(Op::Linger, Fault::Refuse);
+    let result = guard.release().await;
+    assert!(matches!(result, Err(lockkit_core::Error::Lost(_))), "{result:?}");
+}
+
 /// The engine normally repeats the release to undo an in-doubt attempt. That would also delete the
 /// claim kept for `min_hold`, which has the same token.
 #[tokio::test(start_paused = true)]

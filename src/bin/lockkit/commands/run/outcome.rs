@@ -73,7 +73,7 @@ impl Outcome {
             (_, Err(error)) => {
                 stderr::print(format_args!(
                     "the release was not acknowledged, so the key may stay locked for up to its \
-                     TTL: {error}"
+                     TTL, and a `--min-hold` may end early: {error}"
                 ));
                 Self { exit, lost: false }
             }
