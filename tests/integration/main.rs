@@ -8,7 +8,7 @@ mod capabilities;
 #[cfg(feature = "config")]
 mod config;
 mod connect;
-#[cfg(all(feature = "cp"))]
+#[cfg(feature = "cp")]
 mod fencing;
 mod full_disk;
 mod layering;
