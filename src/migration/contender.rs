@@ -14,7 +14,7 @@ use lockkit_core::{
 use tokio::time::{Instant, timeout_at};
 
 use super::pair::{Pair, Progress, remaining, timed_out};
-use super::stores::{Stores, same_locks};
+use super::stores::Stores;
 use super::tokens::Side;
 
 #[derive(Debug)]
@@ -62,7 +62,7 @@ impl MigratingContender {
                 Progress::Busy { side, mut wake, holder, free_in } => {
                     let blocker = holder.as_ref().and_then(|holder| holder.token);
                     if side == Side::New && blocker == Some(self.claim.token) {
-                        return Err(same_locks());
+                        return Err(self.stores.blocked_by_own_claim());
                     }
                     if side == Side::New && stage == Stage::Try {
                         self.withdraw();

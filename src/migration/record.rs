@@ -15,7 +15,7 @@ use lockkit_core::{DistributedLock, Key, Result};
 
 use super::tokens::Side;
 
-const ADOPTED: &str = "only the new store has a cut-over record, which an earlier version of lockkit \
+const ADOPTED: &str = "only the new store has the latest cut-over record, which an earlier version of lockkit \
     wrote, so this client continues after that cut-over; if it was another application's, whose old \
     URL differs only in its scheme or parameters, add `migration_id=NAME` to the new URL";
 
@@ -88,9 +88,7 @@ impl Record {
             && shared > Side::New.context(new_store.watermark(&names.attributed).await)?
         {
             stored = shared;
-            if old == 0 {
-                new_store.core().warn(ADOPTED);
-            }
+            new_store.core().warn(ADOPTED);
         }
         let record = self.known.fetch_max(stored, Ordering::AcqRel).max(stored);
         Ok(Reading {

@@ -82,6 +82,18 @@ impl Stores {
         }
     }
 
+    /// The error of a claim whose key in the old store is what makes the new one busy. A Redlock may
+    /// share only a minority of its servers, and then works again once the others do.
+    pub(super) fn blocked_by_own_claim(&self) -> Error {
+        if self.client(Side::New).core().capabilities().name != "redlock" {
+            return same_locks();
+        }
+        Error::unavailable(
+            "the new store has no available majority apart from the servers that it shares with \
+             the old one",
+        )
+    }
+
     pub(super) fn report_failure_of_new(&self) {
         self.new_is_failing.store(true, Ordering::Release);
     }

@@ -73,6 +73,9 @@ async fn a_redis_grows_into_a_redlock_that_includes_it() {
         }
         guard.release().await.unwrap();
     }
+    servers[0].process().kill().unwrap();
+    let error = migration.try_acquire("k").await.unwrap_err();
+    assert!(error.is_retryable(), "{error}");
 }
 
 #[tokio::test]

@@ -8,6 +8,7 @@ use lockkit_core::{Member, Result, Server, Work};
 
 use crate::config::DEFAULT_PORT;
 use crate::deployment::{Finding, HostStatus};
+use crate::error::Code;
 use crate::format::probe_key;
 use crate::shared::Shared;
 
@@ -25,7 +26,13 @@ impl Shared {
         let response = self.endpoints.txn(None, txn, self.core.op_timeout());
         let (response, ()) = tokio::join!(response, self.deployment.ensure_checked());
         self.deployment.admit()?;
-        response?;
+        match response {
+            // Held locks can still be renewed, inspected and released.
+            Err(failed) if failed.error.code == Some(Code::OutOfSpace) => {
+                self.core.warn(failed.error.message());
+            }
+            response => drop(response?),
+        }
         // The check may have timed out while the connection was still opening.
         self.deployment.ensure_checked().await;
         self.deployment.admit()

@@ -39,9 +39,10 @@ async fn assert_locks_survive_a_full_database() {
     assert!(renew_all(&mut holders).await.is_empty(), "a claim was reported as gone");
     holders[0].renew(LIMIT).await.unwrap();
     assert!(lock.inspect(&Key::new("k0").unwrap()).await.unwrap().is_some());
-    for error in [lock.try_acquire("new").await.unwrap_err(), lock.ping().await.unwrap_err()] {
-        assert!(error.to_string().contains("out of space"), "{error}");
-    }
+    let error = lock.try_acquire("new").await.unwrap_err();
+    assert!(error.to_string().contains("out of space"), "{error}");
+    lock.ping().await.unwrap();
+    assert!(lock.core().warnings().iter().any(|warning| warning.contains("out of space")));
     for holder in &mut holders {
         holder.release(LIMIT).await.unwrap();
     }

@@ -32,3 +32,14 @@ fn redis() {
         server.command(&["CONFIG", "SET", "maxmemory", "1"]).unwrap();
     });
 }
+
+/// A replica also accepts no new locks, but its data may be outdated.
+#[test]
+fn a_replica_is_not_taken_for_a_full_store() {
+    let primary = Redis::start().unwrap();
+    let replica = Redis::builder().replica_of(&primary).start().unwrap();
+    let url = format!("redis://{}", replica.address());
+    for args in [&["inspect", "key"][..], &["list"]] {
+        Cli::new(&url).expect(69, args);
+    }
+}

@@ -153,13 +153,12 @@ fn spawn(stdin: OwnedFd, share_group: bool) -> io::Result<Pid> {
 
 fn poll_state(command: Pid) -> Option<Report> {
     let poll = |options| waitid(WaitId::Pid(command), options | WaitIdOptions::NOHANG).ok()?;
-    match poll(WaitIdOptions::EXITED | WaitIdOptions::NOWAIT) {
-        Some(status) => {
-            let code = status.exit_status().map(|code| (code & 0xff) << 8);
-            code.or(status.terminating_signal()).map(Report::Exited)
-        }
-        None => poll(WaitIdOptions::STOPPED)?.stopping_signal().map(Report::Stopped),
-    }
+    // On macOS, this also returns a stopped child, which has neither a code nor a terminating signal.
+    let exited = poll(WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).and_then(|status| {
+        let code = status.exit_status().map(|code| (code & 0xff) << 8);
+        code.or(status.terminating_signal()).map(Report::Exited)
+    });
+    exited.or_else(|| poll(WaitIdOptions::STOPPED)?.stopping_signal().map(Report::Stopped))
 }
 
 fn kill(descendants: Descendants) {

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::child::Child;
 use super::descendants::Scope;
-use super::procfs;
+use super::{orphans, procfs};
 use crate::output::stderr::{self, with_sigttou_blocked};
 
 /// The time from Ctrl-Z until the command is resumed, and between checks for `fg`. An editor must
@@ -32,6 +32,7 @@ const RESUME_DELAY: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub(crate) struct Terminal {
     tty: Option<OwnedFd>,
+    shares_group: bool,
     /// The modes from before the command used the terminal in the foreground.
     saved_modes: Option<Termios>,
     /// The separate group that lockkit has moved to the foreground.
@@ -55,7 +56,10 @@ impl Terminal {
             tcgetpgrp(stdin()).ok()?;
             stdin().as_fd().try_clone_to_owned().ok()
         });
-        let mut terminal = Self { tty, saved_modes: None, handed_to: None, suspension: None };
+        // If the supervisor dies, only a group tells the command's descendants from inherited children.
+        let shares_group = tty.is_some() && procfs::is_available() && !orphans::has_children();
+        let mut terminal =
+            Self { tty, shares_group, saved_modes: None, handed_to: None, suspension: None };
         // In a pipeline or a script's background job, the modes may belong to another program.
         let interactive = stdin().is_terminal() && stdout().is_terminal();
         if terminal.shares_group() && interactive && terminal.foreground() == own_group() {
@@ -66,7 +70,7 @@ impl Terminal {
 
     /// Whether the command stays in lockkit's process group.
     pub(crate) fn shares_group(&self) -> bool {
-        self.tty.is_some() && procfs::is_available()
+        self.shares_group
     }
 
     /// Handles a job control signal that lockkit received, probably along with its whole group.

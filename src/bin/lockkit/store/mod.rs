@@ -50,24 +50,13 @@ pub(crate) async fn connect(
 
 /// Connects without retrying, for interactive commands.
 pub(crate) async fn connect_once(store: &StoreArgs) -> Result<LockClient, Exit> {
-    let lock = connect(&SelectedStore::resolve(store)?, Duration::ZERO).await?;
-    warnings::follow(lock.core());
-    Ok(lock)
+    connect_selected(&SelectedStore::resolve(store)?).await
 }
 
-/// Connects for a command that only reads or deletes locks.
-///
-/// A ping fails whenever an acquire would, but a store that is full or cannot commit may still
-/// serve such a command. If it does not, the command's own request reports the error.
-pub(crate) async fn connect_for_admin(selection: &SelectedStore) -> Result<LockClient, Exit> {
-    let lock = selection.open()?;
-    warnings::register(lock.core());
-    match lock.ping().await {
-        Ok(()) | Err(Error::Unavailable(_)) => {}
-        Err(error) => return Err(error.into()),
-    }
+/// Like [`connect_once`], for a caller that also needs the selection.
+pub(crate) async fn connect_selected(selection: &SelectedStore) -> Result<LockClient, Exit> {
+    let lock = connect(selection, Duration::ZERO).await?;
     warnings::follow(lock.core());
-    stderr::flush();
     Ok(lock)
 }
 

@@ -14,14 +14,13 @@ use crate::output::exit::Exit;
 use crate::output::stderr;
 use crate::output::stdout::{print, print_json};
 use crate::store::key_state::KeyState;
-use crate::store::selection::SelectedStore;
 use crate::store::{self, LockClient};
 
 /// The maximum number of concurrent `inspect` requests.
 const CONCURRENCY: usize = 16;
 
 pub(crate) async fn list(args: ListArgs) -> Result<Exit, Exit> {
-    let lock = store::connect_for_admin(&SelectedStore::resolve(&args.store)?).await?;
+    let lock = store::connect_once(&args.store).await?;
     let limit = usize::try_from(args.limit.get()).unwrap_or(usize::MAX);
     let (mut held, mut cursor, mut truncated) = (BTreeMap::new(), None::<Cursor>, false);
     loop {

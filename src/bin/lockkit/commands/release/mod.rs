@@ -13,7 +13,6 @@ use crate::output::stderr;
 use crate::output::stdout::{print, print_json};
 use crate::store;
 use crate::store::key_state::KeyState;
-use crate::store::selection::SelectedStore;
 
 /// The JSON output. Its field names are stable.
 #[derive(Debug, Serialize)]
@@ -25,7 +24,7 @@ struct Outcome<'a> {
 
 pub(crate) async fn release(args: ReleaseArgs) -> Result<Exit, Exit> {
     let key = Key::new(args.key.as_str())?;
-    let lock = store::connect_for_admin(&SelectedStore::resolve(&args.store)?).await?;
+    let lock = store::connect_once(&args.store).await?;
     let before = KeyState::fetch(&lock, &key).await?;
     let mut selector = args.selector();
     let interactive = !args.yes && std::io::stdin().is_terminal();
