@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use conformance_tests::servers::{Etcd, MariaDb, Postgres, Proxy, Redis, Toward, Zookeeper};
+use conformance_tests::servers::{
+    Etcd, Framing, MariaDb, Postgres, Proxy, Redis, Toward, Zookeeper,
+};
 use lockkit::migration::{Migration, Side};
 use lockkit::{DistributedLock, Error, Key, LockExt, Memory, Request};
 use lockkit_core::testing::{Faulty, Op};
@@ -20,7 +22,7 @@ async fn fence(lock: &dyn DistributedLock) -> u64 {
 
 /// `url` has `{}` in place of the server's address.
 async fn check_silent_new_store(url: &str, server: std::net::SocketAddr) {
-    let proxy = Proxy::start(server).unwrap();
+    let proxy = Proxy::start_framed(server, Framing::Raw).unwrap();
     let proxied = url.replace("{}", &proxy.address().to_string());
     let new = lockkit::open(&format!("{proxied}?op_timeout=15s")).unwrap();
     let alone = Memory::new();

@@ -24,6 +24,8 @@ async fn a_retried_release_reports_a_claim_that_is_gone_before_min_hold_ends() {
     let guard = fixture.faulty.acquire(Request::new("k").min_hold(MS(500))).await.unwrap();
     assert!(fixture.other.force_release(guard.key(), Which::Whoever).await.unwrap());
     fixture.faulty.next(Op::Linger, Fault::Refuse);
+    assert!(guard.release().await.is_err());
+    // This call waits for the retry.
     let result = guard.release().await;
     assert!(matches!(result, Err(lockkit_core::Error::Lost(_))), "{result:?}");
 }
