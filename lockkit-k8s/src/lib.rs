@@ -1,0 +1,1 @@
+//! The Kubernetes Lease backend of lockkit.
