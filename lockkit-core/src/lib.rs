@@ -1,7 +1,7 @@
 //! The lock trait, shared lock engine and in-memory backend of lockkit.
 //!
 //! Applications depend on the facade crate `lockkit` and call the methods of [`LockExt`]. Backends
-//! implement [`DistributedLock`] and [`Contender`].
+//! implement [`DistributedLock`], [`Contender`] and [`Admin`].
 //!
 //! # Terms
 //! - The *store* is the system that records locks, such as Redis or a database.
@@ -15,12 +15,13 @@
 // Each line imports only from the lines below it:
 //
 //   blocking, tower, memory, testing   adapters, the in-memory backend, fault injection
+//   tls       certificates and the crypto provider, for the built-in backends
 //   ext       `LockExt` and its recipes
 //   api       `DistributedLock`, `Core`, futures and guards
 //   driver    runs each claim's state machine: requests, local queue, re-entrancy
 //   events    delivery to subscribers and streams
 //   runtime   background threads and timers
-//   backend   `Contender`, leases, notifications, URLs, credentials
+//   backend   `Contender`, `Admin`, leases, notifications, URLs, credentials
 //   machine   the claim life cycle as a pure state machine
 //   types     plain data
 //   util      mutex, backoff, redaction
@@ -38,16 +39,19 @@ mod runtime;
 pub mod support;
 #[cfg(feature = "testing")]
 pub mod testing;
+#[cfg(feature = "tls")]
+#[doc(hidden)]
+pub mod tls;
 #[cfg(feature = "tower")]
 pub mod tower;
 mod types;
 mod util;
 
 pub use crate::api::{
-    Acquire, Bare, Core, DistributedLock, Guard, Guards, Interrupted, Require, TryAcquire,
+    Acquire, Bare, Core, Descriptor, DistributedLock, Guard, Guards, Interrupted, Require, TryAcquire,
 };
 pub use crate::backend::{
-    Attempt, Bell, Claim, Contender, Credentials, CredentialsError, CredentialsProvider,
+    Admin, Attempt, Bell, Claim, Contender, Credentials, CredentialsError, CredentialsProvider,
     FenceOffset, Lease, Names, Renewal, Resumption, Settings, SharedLease, Wake, url,
 };
 pub use crate::events::{Events, Subscriber};

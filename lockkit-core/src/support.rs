@@ -1,7 +1,9 @@
 //! Building blocks for backends and the command-line tool. Applications do not need them.
 
 #[doc(hidden)]
-pub use crate::api::{record_fence_offset, schedule_offset_check};
+pub use crate::api::{Hint, record_fence_offset, schedule_offset_check};
+#[doc(hidden)]
+pub use crate::backend::ConnectionSlot;
 pub use crate::backend::{
     BackendError, Disconnect, ErrorClass, Outcome, Reconnect, RenewBatch, RenewalBatcher,
     check_watermark, keep_connected, rejected,
@@ -12,4 +14,6 @@ pub use crate::ext::job::JobRun;
 pub use crate::ext::job::calendar::latest_occurrence;
 pub use crate::ext::job::record::copy_job_records;
 pub use crate::runtime::{CallerRuntime, can_drive_connections, unless_stalled};
+#[doc(hidden)]
+pub use crate::util::fnv1a;
 pub use crate::util::{Backoff, Mutex, jitter};

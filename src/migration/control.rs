@@ -123,7 +123,7 @@ impl Migration {
             Err(error) => {
                 let _ = old.release().await;
                 Err(match error {
-                    Error::NotAcquired(busy) if busy.last_error.is_none() => same_locks(),
+                    error if error.is_busy() => same_locks(),
                     error => error.about(Side::New.label()),
                 })
             }

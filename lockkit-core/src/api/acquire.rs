@@ -111,7 +111,7 @@ impl Future for TryAcquire {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         Poll::Ready(match ready!(Pin::new(&mut self.0).poll(cx)) {
             Ok(guard) => Ok(Some(guard)),
-            Err(Error::NotAcquired(busy)) if busy.last_error.is_none() => Ok(None),
+            Err(error) if error.is_busy() => Ok(None),
             Err(error) => Err(error),
         })
     }

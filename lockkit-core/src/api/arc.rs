@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use super::{Acquire, Bare, Core, DistributedLock, TryAcquire};
-use crate::backend::{Claim, Contender};
+use crate::backend::{Admin, Claim, Contender};
 use crate::types::{Cursor, Holder, Key, Member, Page, Request, Result, Server, Which};
 
 // This is not implemented for every `Arc<T>`, because the trait's methods would then take precedence
@@ -19,6 +19,10 @@ impl DistributedLock for Arc<dyn DistributedLock> {
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
         (**self).contend(claim)
+    }
+
+    fn admin(&self) -> Option<Arc<dyn Admin>> {
+        (**self).admin()
     }
 
     async fn ping(&self) -> Result<()> {

@@ -1,15 +1,17 @@
 //! The trait that every backend implements.
 
 use std::fmt::Debug;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 
+use super::admin::AdminAdapter;
 use super::{Acquire, Bare, Core, TryAcquire};
-use crate::backend::{Claim, Contender};
-use crate::types::{
-    Cursor, Error, Holder, Key, Member, Mode, Page, Request, Result, Server, Which,
-};
+use crate::backend::{Admin, Claim, Contender, check_watermark};
+#[cfg(doc)]
+use crate::types::Error;
+use crate::types::{Cursor, Holder, Key, Member, Mode, Page, Request, Result, Server, Which};
 
 /// A client of a lock service. Every backend implements this trait.
 ///
@@ -23,6 +25,15 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// Creates the [`Contender`] that performs the backend operations for `claim`. Performs no I/O.
     fn contend(&self, claim: Claim) -> Box<dyn Contender>;
 
+    /// Returns the backend's [`Admin`]. Performs no I/O. The default implementations of
+    /// [`ping`](Self::ping), inspection, diagnostics, forced release and watermarks call it, and
+    /// report [`Error::Unsupported`] if there is none.
+    ///
+    /// Applications and wrappers call those methods instead, because a backend may override them.
+    fn admin(&self) -> Option<Arc<dyn Admin>> {
+        None
+    }
+
     /// Checks that the store is reachable and accepts requests from this client.
     ///
     /// # Errors
@@ -31,7 +42,10 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     ///
     /// # Cancel safety
     /// Cancel-safe.
-    async fn ping(&self) -> Result<()>;
+    async fn ping(&self) -> Result<()> {
+        let adapter = AdminAdapter::of(self, "implementation of `ping`", true)?;
+        adapter.call((), |admin, (), timeout| admin.ping(timeout)).await
+    }
 
     /// Returns the holder of `key`, or `None` if the key is free.
     ///
@@ -42,8 +56,10 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// # Cancel safety
     /// Cancel-safe.
     async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        let _ = key;
-        Err(Error::unsupported(self.core().capabilities().name, "holder inspection"))
+        let is_supported = self.core().capabilities().inspection;
+        let adapter = AdminAdapter::of(self, "holder inspection", is_supported)?;
+        let holder = adapter.call(key.clone(), |admin, key, timeout| admin.inspect(key, timeout));
+        Ok(holder.await?.map(|holder| self.core().settings().fence_offset.apply_to(holder)))
     }
 
     /// Returns one page of the held keys that start with `prefix`. Pass `None` as `from` for the
@@ -61,8 +77,13 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// # Cancel safety
     /// Cancel-safe.
     async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
-        let _ = (prefix, from);
-        Err(Error::unsupported(self.core().capabilities().name, "support for listing keys"))
+        let is_supported = self.core().capabilities().inspection;
+        let adapter = AdminAdapter::of(self, "support for listing keys", is_supported)?;
+        let page = adapter
+            .call((prefix.to_owned(), from.cloned()), |admin, (prefix, from), timeout| {
+                admin.list(prefix, from.as_ref(), timeout)
+            });
+        page.await
     }
 
     /// Returns diagnostics from each server. If there are several, unresponsive ones are omitted.
@@ -75,14 +96,13 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// # Cancel safety
     /// Cancel-safe.
     async fn servers(&self) -> Result<Vec<Server>> {
-        Err(Error::unsupported(self.core().capabilities().name, "server diagnostics"))
+        AdminAdapter::of(self, "server diagnostics", true)?.servers().await
     }
 
     /// Returns the cluster membership as reported by the reachable servers, including members that
     /// are down or not in this client's configuration.
     ///
-    /// The default implementation, for servers that are unaware of each other, returns an empty
-    /// list.
+    /// The list is empty if the servers are unaware of each other.
     ///
     /// # Errors
     /// Any error of [`ping`](Self::ping). Also fails if the user may not read the membership.
@@ -90,7 +110,8 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// # Cancel safety
     /// Cancel-safe.
     async fn members(&self) -> Result<Vec<Member>> {
-        Ok(Vec::new())
+        let Ok(adapter) = AdminAdapter::of(self, "members", true) else { return Ok(Vec::new()) };
+        adapter.call((), |admin, (), timeout| admin.members(timeout)).await
     }
 
     /// Returns the baseline operation for benchmarks, which acquires and releases `key` with the
@@ -116,8 +137,8 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// # Cancel safety
     /// If cancelled after the first poll, the release may still take effect.
     async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
-        let _ = (key, which);
-        Err(Error::unsupported(self.core().capabilities().name, "forced release"))
+        let is_supported = self.core().capabilities().forced_release;
+        AdminAdapter::of(self, "forced release", is_supported)?.force_release(key, which).await
     }
 
     /// Returns the high-water mark `name`, or zero if it has never been raised.
@@ -135,8 +156,8 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// # Cancel safety
     /// Cancel-safe.
     async fn watermark(&self, name: &Key) -> Result<u64> {
-        let _ = name;
-        Err(Error::unsupported(self.core().capabilities().name, "watermarks"))
+        let adapter = AdminAdapter::of(self, "watermarks", true)?;
+        adapter.call(name.clone(), |admin, name, timeout| admin.watermark(name, timeout)).await
     }
 
     /// Atomically sets the [watermark](Self::watermark) `name` to `value`, unless it is already
@@ -149,8 +170,12 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// # Cancel safety
     /// If cancelled after the first poll, the write may still take effect.
     async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
-        let _ = (name, value);
-        Err(Error::unsupported(self.core().capabilities().name, "watermarks"))
+        let adapter = AdminAdapter::of(self, "watermarks", true)?;
+        check_watermark(value)?;
+        let raised = adapter.call((name.clone(), value), |admin, (name, value), timeout| {
+            admin.raise_watermark(name, *value, timeout)
+        });
+        raised.await
     }
 
     /// Deletes the [watermark](Self::watermark) `name`, and returns whether it existed. If a response
@@ -162,8 +187,10 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// # Cancel safety
     /// If cancelled after the first poll, the deletion may still take effect.
     async fn remove_watermark(&self, name: &Key) -> Result<bool> {
-        let _ = name;
-        Err(Error::unsupported(self.core().capabilities().name, "watermarks"))
+        let adapter = AdminAdapter::of(self, "watermarks", true)?;
+        adapter
+            .call(name.clone(), |admin, name, timeout| admin.remove_watermark(name, timeout))
+            .await
     }
 
     /// Returns the names of the [watermarks](Self::watermark) that start with `prefix`, in any order.
@@ -175,8 +202,19 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// # Cancel safety
     /// Cancel-safe.
     async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
-        let _ = prefix;
-        Err(Error::unsupported(self.core().capabilities().name, "watermarks"))
+        let adapter = AdminAdapter::of(self, "watermarks", true)?;
+        let (mut names, mut from) = (Vec::new(), None::<Cursor>);
+        loop {
+            let page = adapter.call((prefix.to_owned(), from), |admin, (prefix, from), timeout| {
+                admin.list_watermarks(prefix, from.as_ref(), timeout)
+            });
+            let Page { keys, next } = page.await?;
+            names.extend(keys);
+            if next.is_none() {
+                return Ok(names);
+            }
+            from = next;
+        }
     }
 
     /// Closes connections and sessions. The default implementation does nothing.

@@ -1,10 +1,12 @@
 //! The lock trait, its futures and its guards.
 
 mod acquire;
+mod admin;
 mod arc;
 mod bare;
 mod combined;
 mod core;
+mod descriptor;
 mod fence_order;
 mod guard;
 mod guards;
@@ -18,6 +20,7 @@ mod resume;
 pub use self::acquire::{Acquire, TryAcquire};
 pub use self::bare::Bare;
 pub use self::core::Core;
+pub use self::descriptor::{Descriptor, Hint};
 pub use self::guard::{Guard, Interrupted};
 pub use self::guards::Guards;
 pub use self::lock::DistributedLock;

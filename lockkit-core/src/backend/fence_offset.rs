@@ -14,9 +14,9 @@ use crate::types::{Error, Holder, Released, Result, Stage, Token, Which};
 /// It keeps tokens increasing after a move to another store or a restore from a backup. All clients
 /// of a lock must use the same offset. Stored claims do not include it.
 ///
-/// The engine applies it to grants. A backend applies it in
-/// [`inspect`](crate::DistributedLock::inspect) and
-/// [`force_release`](crate::DistributedLock::force_release).
+/// The engine applies it to grants and around [`Admin`](crate::Admin). A backend that overrides
+/// [`inspect`](crate::DistributedLock::inspect) or
+/// [`force_release`](crate::DistributedLock::force_release) applies it there itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct FenceOffset(u64);
 

@@ -1,6 +1,8 @@
 //! The interface that backends implement, and the parts that they share.
 
+mod admin;
 mod batch;
+mod connection_slot;
 mod contender;
 mod credentials;
 mod error;
@@ -15,7 +17,9 @@ pub mod url;
 mod wake;
 mod watermark;
 
+pub use self::admin::Admin;
 pub use self::batch::{RenewBatch, RenewalBatcher};
+pub use self::connection_slot::ConnectionSlot;
 pub use self::contender::{Attempt, Claim, Contender, Lease, Renewal, Resumption};
 pub(crate) use self::credentials::CredentialsCache;
 pub use self::credentials::{Credentials, CredentialsError, CredentialsProvider};

@@ -118,6 +118,12 @@ impl Error {
         matches!(self, Self::NotAcquired(_))
     }
 
+    /// Whether an acquire failed because another caller holds the key.
+    #[doc(hidden)]
+    pub fn is_busy(&self) -> bool {
+        matches!(self, Self::NotAcquired(details) if details.last_error.is_none())
+    }
+
     /// Whether the claim was lost.
     pub fn is_lost(&self) -> bool {
         matches!(self, Self::Lost(_))

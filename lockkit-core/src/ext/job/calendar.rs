@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::record::{RecordNames, future_record_error, schedules_prefix, to_millis, to_time};
-use super::run::{JobRun, Record, is_busy, retry};
+use super::run::{JobRun, Record, retry};
 use super::schedule::Schedule;
 use crate::api::{DistributedLock, Guard};
 use crate::ext::exclusive_key;
@@ -178,7 +178,7 @@ impl JobRun {
                 Ok(Err(ScheduleOutcome::TooLate)) if has_started().await? => {
                     let probe = request.timeout(Duration::ZERO);
                     break match lock.acquire_with(probe).await {
-                        Err(error) if is_busy(&error) => ScheduleOutcome::RunningElsewhere,
+                        Err(error) if error.is_busy() => ScheduleOutcome::RunningElsewhere,
                         acquired => {
                             // A failed release is retried in the background.
                             let _ = acquired?.release().await;
@@ -187,7 +187,7 @@ impl JobRun {
                     };
                 }
                 Ok(Err(skipped)) => break skipped,
-                Err(error) if is_busy(&error) => error,
+                Err(error) if error.is_busy() => error,
                 Err(error) => return Err(error),
             };
             if has_started().await? {

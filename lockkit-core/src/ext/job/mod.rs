@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 use self::period::Period;
 use self::record::{RecordNames, future_record_error, to_millis, to_time};
 pub use self::run::JobRun;
-use self::run::{Record, is_busy};
+use self::run::Record;
 use super::exclusive_key;
 use crate::api::{DistributedLock, Guard};
 use crate::types::{Error, Request, Result};
@@ -94,7 +94,7 @@ impl JobRun {
             })
         };
         match Self::claim(lock, request, names, decide).await {
-            Err(error) if is_busy(&error) => Ok(JobOutcome::RunningElsewhere),
+            Err(error) if error.is_busy() => Ok(JobOutcome::RunningElsewhere),
             claimed => Ok(claimed?.map_or_else(|skipped| skipped, JobOutcome::Ran)),
         }
     }

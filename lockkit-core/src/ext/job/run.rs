@@ -137,11 +137,6 @@ impl JobRun {
     }
 }
 
-/// Whether an acquire failed because another caller holds the key.
-pub(super) fn is_busy(error: &Error) -> bool {
-    matches!(error, Error::NotAcquired(busy) if busy.last_error.is_none())
-}
-
 /// Repeats a read or write of the record after transient errors, for up to `limit`.
 pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
     core: &Core,

@@ -9,6 +9,7 @@ use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ZonedDateTime};
 
 use crate::types::{Error, Result};
+use crate::util::fnv1a;
 
 /// In bytes. Error messages quote the expression and the zone.
 const MAX_LENGTH: usize = 512;
@@ -70,8 +71,7 @@ impl Schedule {
 
     /// **Frozen**, because it is part of a stored name: the 64-bit FNV-1a hash of `text`.
     pub(super) fn id(&self) -> u64 {
-        let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-        self.text.bytes().fold(0xcbf2_9ce4_8422_2325, step)
+        fnv1a(&self.text)
     }
 
     /// The latest occurrence at or before `time`. Both are Unix milliseconds.

@@ -1,0 +1,80 @@
+//! Runs the methods of an [`Admin`] as its documentation describes.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Core, DistributedLock};
+use crate::backend::Admin;
+use crate::types::{Error, Fencing, Key, Result, Server, Which};
+
+type Response<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
+
+/// A method of [`Admin`], with its arguments other than the timeout in `A`.
+type Method<A, T> = for<'a> fn(&'a dyn Admin, &'a A, Duration) -> Response<'a, T>;
+
+pub(super) struct AdminAdapter<'a> {
+    core: &'a Core,
+    admin: Arc<dyn Admin>,
+}
+
+impl<'a> AdminAdapter<'a> {
+    /// Fails, naming `capability`, unless `lock` has an [`Admin`] and `is_supported` is set.
+    pub(super) fn of(
+        lock: &'a (impl DistributedLock + ?Sized),
+        capability: &str,
+        is_supported: bool,
+    ) -> Result<Self> {
+        let core = lock.core();
+        let adapter = lock.admin().filter(|_| is_supported).map(|admin| Self { core, admin });
+        adapter.ok_or_else(|| Error::unsupported(core.capabilities().name, capability))
+    }
+
+    /// Calls a method that is safe to repeat.
+    pub(super) async fn call<A, T>(&self, args: A, method: Method<A, T>) -> Result<T>
+    where
+        A: Clone + Send + Sync + 'static,
+        T: Send + 'static,
+    {
+        self.core.run_with_retry(|| self.attempt(args.clone(), method)).await
+    }
+
+    pub(super) async fn servers(&self) -> Result<Vec<Server>> {
+        let attempt = || {
+            let (admin, timeout) = (Arc::clone(&self.admin), self.core.op_timeout());
+            async move { admin.servers(timeout).await }
+        };
+        self.core.run_with_retry(attempt).await
+    }
+
+    /// Makes one attempt, because a second one could release the next holder.
+    pub(super) async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
+        let capabilities = self.core.capabilities();
+        if matches!(which, Which::Fence(_)) && capabilities.fencing == Fencing::None {
+            let missing = "fencing tokens; select the holder by its claim token";
+            return Err(Error::unsupported(capabilities.name, missing));
+        }
+        let Some(which) = self.core.settings().fence_offset.remove_from(which) else {
+            return Ok(false);
+        };
+        let attempt = self.attempt((key.clone(), which), |admin, (key, which), timeout| {
+            admin.force_release(key, *which, timeout)
+        });
+        self.core.run(attempt).await
+    }
+
+    fn attempt<A, T>(&self, args: A, method: Method<A, T>) -> Response<'static, T>
+    where
+        A: Send + Sync + 'static,
+        T: 'static,
+    {
+        let (admin, timeout) = (Arc::clone(&self.admin), self.core.op_timeout());
+        Box::pin(async move {
+            let response = method(&*admin, &args, timeout);
+            match admin.timeout_error(timeout) {
+                Some(error) => tokio::time::timeout(timeout, response).await.map_err(|_| error)?,
+                None => response.await,
+            }
+        })
+    }
+}

@@ -1,0 +1,7 @@
+//! The hash function for stored names.
+
+/// Returns the 64-bit FNV-1a hash of `text`. **Frozen**, because its results are stored.
+pub fn fnv1a(text: &str) -> u64 {
+    let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+    text.bytes().fold(0xcbf2_9ce4_8422_2325, step)
+}
