@@ -24,7 +24,8 @@ say "the oldest libraries that the manifests allow"
 
 say "the packages, each built from what it would contain"
 # A new target directory: cargo would reuse an earlier build of the same package version.
-CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false \
+# lockkit-k8s leaves the version of k8s-openapi to the application, so this build must select one.
+K8S_OPENAPI_ENABLED_VERSION=1.37 CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false \
     cargo publish --locked --workspace --dry-run --allow-dirty --quiet --target-dir "$SCRATCH/target"
 
 # Last, because it fails if the advisory database is unreachable.

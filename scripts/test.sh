@@ -11,8 +11,9 @@ full=("${standard[@]}" timing examples features interop mysql current-servers de
 logs=${CARGO_TARGET_DIR:-target}/test-logs
 
 usage() {
-    printf 'Usage: scripts/test.sh [--full] [PART...]\n\nStandard parts: %s\nWith --full, also: %s\n' \
+    printf 'Usage: scripts/test.sh [--full] [--strict] [PART...]\n\nStandard parts: %s\nWith --full, also: %s\n' \
         "${standard[*]}" "${full[*]:${#standard[@]}}"
+    echo "--strict fails if the Kubernetes tests cannot run."
 }
 
 # contains WORD LIST...
@@ -41,16 +42,18 @@ show_failures() {
 
 # Parts select their tests by name, and libtest does not report what a filter misses.
 ran_its_tests() {
-    local tagged ran
-    tagged=$(git grep --untracked -F "\"full tier: $1\"" -- '*.rs' | wc -l)
+    local tagged ran files=('*.rs')
+    [ -z "$LOCKKIT_SKIP_KUBERNETES" ] || files+=(':!lockkit-k8s' ':!*kubernetes*')
+    tagged=$(git grep --untracked -F "\"full tier: $1\"" -- "${files[@]}" | wc -l)
     ran=$(grep --text -c '^test .* \.\.\. ok' "$logs/$1.log")
     ((ran >= tagged)) || { echo "only $ran of the $tagged tests of this part ran" && false; }
 }
 
-tier=standard limit=40m available=("${standard[@]}") parts=()
+tier=standard limit=40m strict=false available=("${standard[@]}") parts=()
 for argument in "$@"; do
     case $argument in
         --full) tier=full limit=120m available=("${full[@]}") ;;
+        --strict) strict=true ;;
         -h | --help) usage && exit ;;
         *) parts+=("$argument") ;;
     esac
@@ -63,6 +66,8 @@ done
 install_build_tools
 install_linters
 install_servers
+export LOCKKIT_SKIP_KUBERNETES=
+install_kubernetes || LOCKKIT_SKIP_KUBERNETES=1
 if contains interop "${parts[@]}"; then install_foreign_clients; fi
 if contains deployments "${parts[@]}"; then install_deployments; fi
 
@@ -84,6 +89,10 @@ omitted=() deferred=${full[*]}
 for part in "${full[@]}"; do contains "$part" "${parts[@]}" || omitted+=("$part"); done
 [ "$tier" = standard ] || deferred=${omitted[*]}
 echo "Parts not run: ${omitted[*]:-none}"
+if [ -n "$LOCKKIT_SKIP_KUBERNETES" ]; then
+    echo "Kubernetes: not run, because kube-apiserver could not be installed (see docs/testing.md)"
+    if $strict; then failed+=(kubernetes); fi
+fi
 awk -f scripts/test/summary.awk -v deferred="$deferred" -v list="$logs/not-run.txt" "${written[@]}" ||
     failed+=(summary)
 [ ${#failed[@]} = 0 ] || fail "failed: ${failed[*]}"

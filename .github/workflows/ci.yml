@@ -19,7 +19,8 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/setup
-      - run: scripts/test.sh
+      - uses: mamba-org/setup-micromamba@v2
+      - run: scripts/test.sh --strict
 
   semver:
     name: API compatibility

@@ -44,14 +44,13 @@ jobs:
         with:
           fetch-depth: 0 # The releases are built from history.
       - uses: ./.github/actions/setup
-      - if: matrix.part == 'mysql' || matrix.part == 'current-servers'
-        uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v2
       - if: matrix.part == 'current-servers'
         uses: actions/setup-go@v5
         with:
           go-version: stable
           cache: false
-      - run: scripts/test.sh --full ${{ matrix.part }}
+      - run: scripts/test.sh --full --strict ${{ matrix.part }}
 
   latest-dependencies:
     name: Latest dependencies
@@ -60,5 +59,6 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/setup
+      - uses: mamba-org/setup-micromamba@v2
       - run: cargo update
-      - run: scripts/test.sh
+      - run: scripts/test.sh --strict

@@ -4,7 +4,8 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 . scripts/lib.sh
 
-backends=(etcd mysql postgres redis sqlite zk)
+# Without `cli`, the application selects the version of k8s-openapi.
+backends=(etcd "k8s,lockkit-k8s/latest" mysql postgres redis sqlite zk)
 others=(blocking cli config metrics sqlite tower tracing)
 
 # subsets SIZE PREFIX FEATURE...: prints every subset of at most SIZE features, one per line.
@@ -20,11 +21,12 @@ subsets() {
 }
 
 tree=$(cargo tree --locked -p lockkit --no-default-features --edges normal --prefix none)
-if grep -E '^(sqlx|libsqlite3|redis|rustls|etcd|tonic|zookeeper)' <<<"$tree"; then
+if grep -E '^(sqlx|libsqlite3|redis|rustls|etcd|tonic|kube|k8s|zookeeper)' <<<"$tree"; then
     fail "the facade without features depends on a database driver"
 fi
 
-{ subsets 2 "" "${backends[@]}" && subsets 3 "" "${others[@]}" && subsets 2 "" blocking schedule testing; } |
+{ subsets 2 "" "${backends[@]}" && subsets 3 "" "${others[@]}" && subsets 2 "" blocking schedule testing &&
+    echo cli,k8s; } |
     sort -u | while read -r features; do
     say "features: ${features:-none}"
     cargo clippy --quiet --locked -p lockkit --no-default-features --features "$features" -- "$@"

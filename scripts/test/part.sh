@@ -24,7 +24,14 @@ unlinted=(
     scripts/planted-bugs.py
 )
 
-run_tests() { cargo test "${workspace[@]}" --no-fail-fast "$@"; }
+# Outside lockkit-k8s, every test that needs kube-apiserver has `kubernetes` in its name.
+run_tests() {
+    if [ -n "${LOCKKIT_SKIP_KUBERNETES:-}" ]; then
+        [[ " $* " == *" -- "* ]] || set -- "$@" --
+        set -- --exclude lockkit-k8s "$@" --skip kubernetes
+    fi
+    cargo test "${workspace[@]}" --no-fail-fast "$@"
+}
 
 run_suite() {
     [ "$tier" = standard ] || set -- --include-ignored "$@"

@@ -30,11 +30,30 @@ install_servers() {
     compgen -G "/usr/lib/postgresql/*/bin/postgres" >/dev/null || install_package postgresql PostgreSQL
     install_missing mariadb mariadb-client
     install_missing openssl openssl
+    install_missing curl curl
     install_missing setpriv util-linux
     install_missing faketime faketime
     # Provides a terminal for the CLI tests.
     install_missing script bsdutils
     install_missing ps procps
+}
+
+# Finds kube-apiserver, or installs it in a cache directory and adds that to PATH. Debian does not
+# package it, so this returns 1 if conda-forge is unavailable.
+install_kubernetes() {
+    PATH=${LOCKKIT_SERVER_PATH:+$LOCKKIT_SERVER_PATH:}$PATH command -v kube-apiserver >/dev/null && return 0
+    local version=1.34.3
+    local prefix=${LOCKKIT_DOWNLOADS:-${XDG_CACHE_HOME:-$HOME/.cache}/lockkit}/kubernetes-$version
+    if [ ! -d "$prefix" ]; then
+        say "\`kube-apiserver\` is missing: micromamba create kubernetes-server=$version"
+        command -v micromamba >/dev/null || { echo "micromamba is missing" >&2 && return 1; }
+        # An interrupted installation must not count as complete. The programs are relocatable.
+        rm -rf "$prefix.partial"
+        micromamba create --yes --quiet --prefix "$prefix.partial" --override-channels \
+            --channel conda-forge "kubernetes-server=$version" || return 1
+        mv "$prefix.partial" "$prefix" || return 1
+    fi
+    export PATH=$PATH:$prefix/bin
 }
 
 install_deployments() {
