@@ -30,7 +30,7 @@
 //! - [`Capabilities`] describes a backend's guarantees. Pass [`Require`] to [`connect_with`] to
 //!   reject an unsuitable backend at start-up.
 //! - [`migration`] moves locks to another store without downtime.
-//! - [`backend`] contains the types for implementing another backend.
+//! - [`backend`] contains the types for implementing and registering another backend.
 //!
 //! # Features
 //! No feature is enabled by default. The in-process [`Memory`] backend (`memory:`) is always
@@ -53,7 +53,7 @@
 //! | `metrics` | `Metrics`, a [`Subscriber`] for the `metrics` crate |
 //! | `tracing` | `Traces`, a [`Subscriber`] for the `tracing` crate |
 //! | `testing` | The `testing` module: a lock for your own tests, which follows tokio's paused time |
-//! | `cli` | The `lockkit` command-line tool |
+//! | `cli` | The `lockkit` command-line tool, and the `cli` module for building it with your own backend |
 
 // This crate re-exports `lockkit-core` and the backends, and adds:
 //   connect           backend selection by URL scheme
@@ -61,10 +61,12 @@
 //   blocking          synchronous versions of the connect functions
 //   config/           named locks
 //   metrics, traces   event subscribers
-//   bin/lockkit/      the command-line tool
+//   cli/              the command-line tool
 
 #[cfg(feature = "blocking")]
 pub mod blocking;
+#[cfg(all(feature = "cli", unix))]
+pub mod cli;
 #[cfg(feature = "config")]
 pub mod config;
 mod connect;
@@ -87,13 +89,13 @@ pub use lockkit_core::{
 };
 #[cfg(feature = "schedule")]
 pub use lockkit_core::{Occurrence, Schedule, ScheduleOutcome};
-#[cfg(feature = "etcd")]
+#[cfg(feature = "etcd-no-provider")]
 pub use lockkit_etcd::{self as etcd, EtcdLock};
-#[cfg(feature = "redis")]
+#[cfg(feature = "redis-no-provider")]
 pub use lockkit_redis::{self as redis, RedisLock};
-#[cfg(any(feature = "postgres", feature = "mysql", feature = "sqlite"))]
+#[cfg(any(feature = "postgres-no-provider", feature = "mysql-no-provider", feature = "sqlite"))]
 pub use lockkit_sql as sql;
-#[cfg(any(feature = "postgres", feature = "mysql"))]
+#[cfg(any(feature = "postgres-no-provider", feature = "mysql-no-provider"))]
 pub use lockkit_sql::SqlLock;
 #[cfg(feature = "sqlite")]
 pub use lockkit_sql::SqliteLock;
@@ -111,11 +113,14 @@ pub mod testing {
     pub use lockkit_core::testing::TestLock;
 }
 
-/// Types for implementing a backend. Start with [`Contender`](backend::Contender).
+/// Types for implementing a backend. Start with [`Contender`](backend::Contender), and
+/// [`register`](backend::register) the result.
 pub mod backend {
+    pub use crate::connect::registry::register;
+
     pub use lockkit_core::{
-        Attempt, Bell, Claim, Clock, Contender, Core, Lease, Released, Renewal, Resumption,
-        SharedLease, Stage, Wake, encoding, listing, url,
+        Admin, Attempt, Bell, Claim, Clock, Contender, Core, Descriptor, Lease, Released, Renewal,
+        Resumption, SharedLease, Stage, Wake, encoding, listing, url,
     };
 }
 

@@ -18,6 +18,7 @@
 
 // Each module imports only from those below it.
 //
+// descriptor   URL schemes, and hints for other formats
 // lock         the public type and its capabilities
 // admin/       ping, inspect, list, force release, watermarks, server information, benchmark baseline
 // contender/   acquire, renew, release and resume one claim
@@ -35,6 +36,7 @@ mod client;
 mod config;
 mod contender;
 mod deployment;
+mod descriptor;
 mod error;
 mod format;
 mod lock;
@@ -43,4 +45,5 @@ mod session;
 mod shared;
 
 pub use config::EtcdOptions;
+pub use descriptor::DESCRIPTOR;
 pub use lock::EtcdLock;

@@ -17,6 +17,7 @@
 
 // Each module imports only from the modules below it:
 //
+// descriptor    URL schemes, and hints for other formats
 // lock          the public type
 // admin/        inspect, list, forced release, watermarks, server information, preflight, baseline
 // contender/    acquire, renew and release, on a single primary or with Redlock
@@ -30,10 +31,12 @@ mod admin;
 mod client;
 mod config;
 mod contender;
+mod descriptor;
 mod error;
 mod format;
 mod lock;
 mod notify;
 
 pub use config::options::{Layout, RedisOptions};
+pub use descriptor::DESCRIPTOR;
 pub use lock::RedisLock;

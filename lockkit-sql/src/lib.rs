@@ -24,16 +24,23 @@
 //! # }).unwrap();
 //! ```
 
-// server/  PostgreSQL, MySQL and MariaDB
-// sqlite/  SQLite
-// common/  types and decisions that both use, without I/O
+// descriptor  URL schemes, and the output of `lockkit schema`
+// server/     PostgreSQL, MySQL and MariaDB
+// sqlite/     SQLite
+// common/     types and decisions that both use, without I/O
 mod common;
+#[cfg(any(feature = "server", feature = "sqlite"))]
+mod descriptor;
 #[cfg(feature = "server")]
 mod server;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 
 pub use common::strategy::Strategy;
+#[cfg(feature = "sqlite")]
+pub use descriptor::SQLITE_DESCRIPTOR;
+#[cfg(feature = "server")]
+pub use descriptor::{MYSQL_DESCRIPTOR, POSTGRES_DESCRIPTOR};
 #[cfg(feature = "server")]
 pub use server::{
     SqlLock, SqlOptions, mysql_schema, mysql_watermark_schema, postgres_schema,

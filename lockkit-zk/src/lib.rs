@@ -16,6 +16,7 @@
 
 // Each module imports only from those below it:
 //
+// descriptor  URL schemes, and hints for other formats
 // lock        the public type and its capabilities
 // admin/      inspection, forced release, watermarks, diagnostics, benchmark baseline
 // contender/  acquire, wait, renew and release for one claim
@@ -32,6 +33,7 @@ mod admin;
 mod client;
 mod config;
 mod contender;
+mod descriptor;
 mod error;
 mod format;
 mod lock;
@@ -40,4 +42,5 @@ mod session;
 mod store;
 
 pub use config::{Layout, ZkOptions};
+pub use descriptor::DESCRIPTOR;
 pub use lock::ZkLock;

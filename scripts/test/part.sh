@@ -190,6 +190,7 @@ part_portable_clock() {
 part_external_backend() {
     local manifest=(--manifest-path examples/lockfile/Cargo.toml)
     cargo fmt "${manifest[@]}" --check
+    manifest+=(--all-features)
     cargo clippy --quiet --locked "${manifest[@]}" --all-targets -- "${lints[@]}"
     cargo test --locked "${manifest[@]}"
 }

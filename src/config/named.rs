@@ -7,7 +7,7 @@ use lockkit_core::{DistributedLock, Require, Result};
 
 use super::depends_on_working_directory;
 
-const RELATIVE_PATH: &str = "the SQLite path is relative, so processes in different working \
+const RELATIVE_PATH: &str = "the path in the URL is relative, so processes in different working \
                              directories can hold the same key at the same time; use an absolute path";
 
 /// The URL and requirements of one lock, after environment overrides.

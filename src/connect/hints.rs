@@ -3,22 +3,14 @@
 //! Any part of such a string may be a secret, so hints consist of fixed text and placeholders. The
 //! strings are not converted: a wrong guess could drop a TLS option or select another store.
 
+use lockkit_core::Descriptor;
+use lockkit_core::support::Hint;
 use lockkit_core::url::{Address, closest};
 
-use super::schemes;
+use super::built_in::missing_feature;
+use super::registry;
 
-const POSTGRES: &str = "`postgres://USER:PASSWORD@HOST:PORT/DATABASE`";
-const MYSQL: &str = "`mysql://USER:PASSWORD@HOST:PORT/DATABASE`";
-const SQLITE: &str = "`sqlite:/PATH/TO/FILE`";
-const REDIS: &str = "`redis://:PASSWORD@HOST:PORT`, or `rediss://…` for TLS";
-const REDIS_TLS: &str = "`rediss://:PASSWORD@HOST:PORT`";
-const REDIS_SOCKET: &str = "`redis+unix:///PATH/TO/SOCKET`";
-const SENTINEL: &str = "`redis+sentinel://HOST:PORT,HOST:PORT/NAME`, with `?tls=true` for TLS";
-const CLUSTER: &str = "`redis+cluster://HOST:PORT,HOST:PORT`, with `?tls=true` for TLS";
-const ETCD: &str = "`etcd://HOST:PORT,HOST:PORT`, or `etcds://…` for TLS";
-const ETCD_TLS: &str = "`etcds://HOST:PORT,HOST:PORT`";
-const ZOOKEEPER: &str = "`zk://HOST:PORT,HOST:PORT/CHROOT`, or `zks://…` for TLS";
-const ANY_SERVER: &str = "`SCHEME://HOST:PORT`, where the scheme is `redis://`, `etcd://`, \
+const ANY_SERVER: &str = "`SCHEME://HOST:PORT`, with a scheme such as `redis://`, `etcd://`, \
                           `zk://`, `postgres://` or `mysql://`";
 
 /// Explains how to write the trimmed `text`, which could not be opened. Returns `None` if its form
@@ -35,12 +27,18 @@ pub(super) fn right_spelling(text: &str) -> Option<String> {
 /// A known scheme is not enough: in `redis:6379` it is a host, and in `mysql:pw@host` a user.
 fn is_lockkit_url(text: &str) -> bool {
     text.split_once(':').is_some_and(|(scheme, rest)| {
-        is_known(scheme) && (rest.starts_with(['/', '?']) || matches!(scheme, "sqlite" | "memory"))
+        let is_known = registry::schemes().contains(&scheme) || missing_feature(scheme).is_some();
+        is_known && rest.starts_with(['/', '?']) || hostless_schemes().contains(&scheme)
     })
 }
 
-fn is_known(scheme: &str) -> bool {
-    schemes::names().any(|name| name == scheme)
+/// The schemes whose URLs need no `//`.
+fn hostless_schemes() -> Vec<&'static str> {
+    let has_no_hosts = |backend: &Descriptor| {
+        backend.schemes.iter().all(|scheme| (backend.default_port)(scheme).is_none())
+    };
+    let enabled = registry::all().into_iter().filter(has_no_hosts).flat_map(|b| b.schemes).copied();
+    enabled.chain(missing_feature("sqlite")).collect()
 }
 
 /// A URL that was copied together with its surroundings, or a reference to one.
@@ -59,10 +57,10 @@ fn pasted_text(text: &str) -> Option<String> {
              so pass the value"
                 .to_owned()
         }
-        "redis-cli" | "valkey-cli" => command_line(&format!("{REDIS} (`--tls`)")),
-        "psql" => command_line(POSTGRES),
-        "mysql" | "mariadb" if first_word != text => command_line(MYSQL),
-        "etcdctl" => command_line(ETCD),
+        "redis-cli" | "valkey-cli" => command_line(&format!("{} (`--tls`)", form("redis"))),
+        "psql" => command_line(&form("postgres")),
+        "mysql" | "mariadb" if first_word != text => command_line(&form("mysql")),
+        "etcdctl" => command_line(&form("etcd")),
         _ if assigns_url => {
             "the URL is preceded by `NAME=`; pass only the part after the `=`, without quotes"
                 .to_owned()
@@ -85,15 +83,16 @@ fn other_scheme(text: &str) -> Option<String> {
     let is_pdo = ["host=", "dbname=", "unix_socket="].iter().any(|key| rest.starts_with(key));
     match (scheme, rest.strip_prefix("//")) {
         ("jdbc" | "r2dbc", _) => {
-            let form = rest.split(':').find_map(form_of_scheme).unwrap_or(ANY_SERVER);
+            let form = rest.split(':').find_map(form_of_scheme).unwrap_or(ANY_SERVER.to_owned());
             Some(format!("`{scheme}:` URLs are not supported; write {form}"))
         }
         ("file", _) => Some(format!(
-            "`file:` URLs are not supported; for a SQLite database, write {SQLITE} (Prisma \
-             resolves a relative path against its schema's directory)"
+            "`file:` URLs are not supported; for a SQLite database, write {} (Prisma \
+             resolves a relative path against its schema's directory)",
+            form("sqlite")
         )),
         ("http" | "https", Some(_)) => {
-            let form = if scheme == "http" { "`etcd://HOST:PORT,HOST:PORT`" } else { ETCD_TLS };
+            let form = form(if scheme == "http" { "etcd" } else { "etcds" });
             Some(format!(
                 "`{scheme}:` does not identify a backend; for etcd, write {form}. HTTP gateways to \
                  other stores are not supported"
@@ -104,15 +103,14 @@ fn other_scheme(text: &str) -> Option<String> {
             Some(format!("`{scheme}:` does not identify a backend; write {form}"))
         }
         (_, Some(_)) => Some(format!("unknown scheme `{scheme}:`; {}", suggestion(scheme)?)),
-        _ if is_pdo => Some(not_a_url("a PDO data source name", form_of_scheme(scheme)?)),
-        // Only these URLs have no `//`.
-        _ => closest(scheme, ["sqlite", "memory"])
+        _ if is_pdo => Some(not_a_url("a PDO data source name", &form_of_scheme(scheme)?)),
+        _ => closest(scheme, hostless_schemes())
             .map(|similar| format!("unknown scheme; did you mean `{similar}:`?")),
     }
 }
 
 fn suggestion(scheme: &str) -> Option<String> {
-    let similar = || closest(scheme, schemes::names());
+    let similar = || closest(scheme, registry::schemes());
     let misspelled = || similar().map(|similar| format!("did you mean `{similar}:`?"));
     // Aliases come first: the closest match for `rediss+cluster` would silently drop TLS.
     let by_alias = |scheme| form_of_scheme(scheme).map(|form| format!("write {form}"));
@@ -120,22 +118,24 @@ fn suggestion(scheme: &str) -> Option<String> {
     by_alias(scheme).or_else(misspelled).or_else(|| by_alias(scheme.split_once('+')?.0))
 }
 
-/// Returns the URL form for another library's name of a backend.
-fn form_of_scheme(scheme: &str) -> Option<&'static str> {
-    Some(match scheme {
-        "postgres" | "postgresql" | "pgsql" | "pg" | "psql" | "postgis" => POSTGRES,
-        "mysql" | "mysql2" | "mariadb" | "trilogy" => MYSQL,
-        "sqlite" | "sqlite3" => SQLITE,
-        "redis" | "valkey" => REDIS,
-        "rediss" | "redis+tls" | "redis+ssl" | "valkey+tls" | "valkey+ssl" => REDIS_TLS,
-        "redis+socket" | "redis-socket" => REDIS_SOCKET,
-        "sentinel" | "rediss+sentinel" | "rediss-sentinel" | "valkeys+sentinel" => SENTINEL,
-        "rediss+cluster" | "rediss-cluster" | "valkeys+cluster" => CLUSTER,
-        "etcd" | "etcd3" => ETCD,
-        "etcd+https" | "etcd3+https" => ETCD_TLS,
-        "zk" | "zookeeper" | "kazoo" => ZOOKEEPER,
-        _ => return None,
+fn hints() -> impl Iterator<Item = &'static Hint> {
+    registry::all().into_iter().flat_map(|backend| backend.hints)
+}
+
+/// Returns the URL form for lockkit's or another library's name of a backend.
+fn form_of_scheme(scheme: &str) -> Option<String> {
+    let hint = hints().find(|hint| hint.schemes.contains(&scheme));
+    hint.map(|hint| hint.form.to_owned()).or_else(|| {
+        let feature = missing_feature(scheme)?;
+        Some(format!(
+            "a `{feature}:` URL, after enabling feature `{feature}` of the crate `lockkit`"
+        ))
     })
+}
+
+/// Returns the URL form of a built-in backend.
+fn form(scheme: &str) -> String {
+    form_of_scheme(scheme).unwrap_or_else(|| ANY_SERVER.to_owned())
 }
 
 fn key_value_pairs(text: &str) -> Option<String> {
@@ -150,14 +150,15 @@ fn key_value_pairs(text: &str) -> Option<String> {
     let first_key = text.split_once('=')?.0.trim();
     let ado_net = "an ADO.NET connection string";
     if matches!(first_key, "data source" | "datasource" | "filename") && !has_key(';', &ADO_NET) {
-        Some(not_a_url(ado_net, SQLITE))
+        Some(not_a_url(ado_net, &form("sqlite")))
     } else if has_key(';', &ADO_NET) {
-        Some(not_a_url(ado_net, &format!("{POSTGRES} or {MYSQL}")))
+        Some(not_a_url(ado_net, &format!("{} or {}", form("postgres"), form("mysql"))))
     } else if LIBPQ.contains(&first_key) {
-        let form = format!("{POSTGRES}, with other keywords as parameters: `?sslmode=verify-full`");
-        Some(not_a_url("a libpq keyword string", &form))
+        let keywords = "with other keywords as parameters: `?sslmode=verify-full`";
+        Some(not_a_url("a libpq keyword string", &format!("{}, {keywords}", form("postgres"))))
     } else if has_key(',', &STACK_EXCHANGE) {
-        Some(not_a_url("a StackExchange.Redis connection string", &format!("{REDIS} (`ssl=True`)")))
+        let form = format!("{} (`ssl=True`)", form("redis"));
+        Some(not_a_url("a StackExchange.Redis connection string", &form))
     } else {
         None
     }
@@ -167,7 +168,8 @@ fn go_dsn(text: &str) -> Option<String> {
     let address = text.rsplit('@').next()?;
     let is_dsn = address.starts_with("tcp(") || address.starts_with("unix(");
     let has_default_address = text.contains("@/") && !text.contains("://");
-    (is_dsn || has_default_address).then(|| not_a_url("a Go MySQL data source name", MYSQL))
+    (is_dsn || has_default_address)
+        .then(|| not_a_url("a Go MySQL data source name", &form("mysql")))
 }
 
 fn not_a_url(found: &str, form: &str) -> String {
@@ -180,9 +182,9 @@ fn path(text: &str) -> Option<String> {
     let advice = if path == ":memory:" {
         "for locks within one process, write `memory:`".to_owned()
     } else if path.ends_with(".sock") {
-        format!("for a Redis socket, write {REDIS_SOCKET}")
+        format!("for a Redis socket, write {}", form("redis+unix"))
     } else if is_database || (path.starts_with(['/', '.', '~']) && !path.starts_with("//")) {
-        format!("for a SQLite database, write {SQLITE}")
+        format!("for a SQLite database, write {}", form("sqlite"))
     } else {
         return None;
     };
@@ -200,15 +202,6 @@ fn form_of_hosts(text: &str) -> Option<&'static str> {
     let hosts = text.rsplit('@').next()?.split(['/', '?']).next()?;
     let addresses: Option<Vec<_>> =
         hosts.split(',').map(|host| Address::parse(host.trim(), 0)).collect();
-    let by_port = |address: &Address| match address.port {
-        6379 => Some(REDIS),
-        6380 => Some(REDIS_TLS),
-        26379 => Some(SENTINEL),
-        2379 => Some(ETCD),
-        2181 | 2281 => Some(ZOOKEEPER),
-        5432 | 6432 => Some(POSTGRES),
-        3306 => Some(MYSQL),
-        _ => None,
-    };
-    Some(addresses?.iter().find_map(by_port).unwrap_or(ANY_SERVER))
+    let by_port = |address: &Address| hints().find(|hint| hint.ports.contains(&address.port));
+    Some(addresses?.iter().find_map(by_port).map_or(ANY_SERVER, |hint| hint.form))
 }

@@ -5,18 +5,11 @@ use std::sync::Arc;
 use lockkit_core::url::{ConnectUrl, Params};
 use lockkit_core::{DistributedLock, Error, Result};
 
-use super::open_store;
+use super::{open_store, registry};
 use crate::migration::{Migration, Origin, Side, url};
 
-/// The parameters that select a namespace on a server.
-const NAMESPACE: [&str; 4] = ["prefix", "schema", "table", "strategy"];
-
-/// The other parameters that select a server or a database.
-#[rustfmt::skip]
-const LOCATION: [&str; 12] = [
-    "host", "hostaddr", "port", "socket", "unix_socket", "socketPath", "db", "dbname", "search_path",
-    "currentSchema", "options[search_path]", "options",
-];
+/// The parameters that select a namespace, on every backend.
+pub(crate) const NAMESPACE: [&str; 4] = ["prefix", "schema", "table", "strategy"];
 
 impl Migration {
     /// Creates a client for the URL `migrate:OLD|NEW`, which connects on first use.
@@ -39,7 +32,9 @@ impl Migration {
             Side::New.context(open_part(new, take_id))?,
         ];
         let backend = clients[0].core().capabilities().name;
-        Self::with_origin(clients, id.as_deref(), Some(origin(ConnectUrl::parse(old)?, backend)))
+        let old = ConnectUrl::parse(old)?;
+        let location = registry::find(&old)?.location_parameters;
+        Self::with_origin(clients, id.as_deref(), Some(origin(old, backend, location)))
     }
 }
 
@@ -67,7 +62,7 @@ fn has_password(url: ConnectUrl) -> bool {
 
 /// Identifies the store at `url`, without its credentials and settings. The address covers the
 /// servers, path and namespace. **The hashes are stored, so they must not change.**
-fn origin(url: ConnectUrl, backend: &str) -> Origin {
+fn origin(url: ConnectUrl, backend: &str, location: &[&'static str]) -> Origin {
     let mut text =
         url.rest().rsplit('@').next().unwrap_or_default().trim_start_matches('/').to_owned();
     let mut params = url.into_params();
@@ -80,7 +75,7 @@ fn origin(url: ConnectUrl, backend: &str) -> Origin {
     };
     append(&mut text, &NAMESPACE);
     let address = fnv1a(&text);
-    append(&mut text, &LOCATION);
+    append(&mut text, location);
     Origin { address, location: fnv1a(&format!("{backend}:{text}")) }
 }
 
@@ -94,7 +89,7 @@ mod tests {
     use super::*;
 
     fn origin_of(url: &str) -> Origin {
-        origin(ConnectUrl::parse(url).unwrap(), "redis")
+        origin(ConnectUrl::parse(url).unwrap(), "redis", &["db"])
     }
 
     #[test]
@@ -112,7 +107,7 @@ mod tests {
     fn the_location_covers_the_backend_and_every_locating_parameter() {
         let hash = |url: &str| origin_of(url).location;
         assert_eq!(hash("rediss://u:pw@a?ttl=5s&db=1&prefix=p"), fnv1a("redis:a&prefix=p&db=1"));
-        for name in NAMESPACE.iter().chain(&LOCATION) {
+        for name in NAMESPACE.iter().chain(&["db"]) {
             assert_ne!(hash(&format!("redis://a?{name}=1")), hash(&format!("redis://a?{name}=2")));
         }
     }

@@ -1,8 +1,9 @@
 //! Creates a client from a URL.
 
+mod built_in;
 mod hints;
-mod migration;
-mod schemes;
+pub(crate) mod migration;
+pub(crate) mod registry;
 mod warnings;
 
 use std::sync::Arc;
@@ -142,7 +143,7 @@ fn open_checked(
     params.refuse(&[ID_PARAMETER], "it belongs in the new URL of a migration")?;
     params.refuse(&[PROVIDER_PARAMETER], "it belongs in a URL of a migration")?;
     let omits_offset = params.clone().text_or_empty("fence_offset").is_none();
-    let lock = schemes::open(&url)?;
+    let lock = (registry::find(&url)?.open)(&url)?;
     lock.core().check_settings()?;
     // An explicit zero states that the store's offset does not apply to this client.
     if omits_offset || lock.core().settings().fence_offset != FenceOffset::ZERO {

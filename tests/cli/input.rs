@@ -49,7 +49,7 @@ fn files_from_windows_select_the_same_store() {
 #[test]
 fn a_baseline_from_windows_is_read() {
     let sandbox = Sandbox::new();
-    let report = include_str!("../../src/bin/lockkit/commands/compare/golden.json");
+    let report = include_str!("../../src/cli/commands/compare/golden.json");
     for bytes in encodings(report) {
         std::fs::write(sandbox.path("file"), bytes).unwrap();
         let args = ["compare", "--tasks", "63", "--baseline", "file", "sqlite:a.db"];

@@ -14,7 +14,7 @@ const ROOTS: [(&str, &str); 9] = [
     ("lockkit-sql/src/server", "crate::server::"),
     ("lockkit-sql/src/sqlite", "crate::sqlite::"),
     ("lockkit-zk/src", "crate::"),
-    ("src/bin/lockkit", "crate::"),
+    ("src/cli", "crate::cli::"),
 ];
 
 fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> {

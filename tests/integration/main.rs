@@ -17,6 +17,7 @@ mod migration;
 mod migration_servers;
 #[cfg(feature = "testing")]
 mod recipe_failures;
+mod registry;
 #[cfg(all(feature = "schedule", feature = "testing"))]
 mod schedule;
 #[cfg(feature = "testing")]

@@ -19,6 +19,9 @@ impl Subject for FileBackend {
     async fn connect(&self, url: &ConnectUrl) -> Result<Arc<dyn DistributedLock>> {
         Ok(Arc::new(FileLock::from_url(url)?))
     }
+    fn supports_migration(&self) -> bool {
+        true
+    }
     fn runs_table(&self) -> PathBuf {
         concat!(env!("CARGO_MANIFEST_DIR"), "/RUNS.md").into()
     }

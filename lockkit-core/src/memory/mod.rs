@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::api::{Core, DistributedLock};
+use crate::api::{Core, Descriptor, DistributedLock};
 use crate::backend::url::{ConnectUrl, decode};
 use crate::backend::{Claim, Contender, Settings, check_watermark};
 use crate::types::{
@@ -49,6 +49,13 @@ const CAPABILITIES: Capabilities = {
 };
 
 impl Memory {
+    #[doc(hidden)]
+    pub const DESCRIPTOR: Descriptor = {
+        let mut d = Descriptor::new(&["memory"], |url| Ok(Arc::new(Self::from_url(url)?)));
+        d.variant_parameters = &["fair"];
+        d
+    };
+
     /// Creates a client of a new, private store.
     pub fn new() -> Self {
         Self::from_store(Arc::default(), false, Settings::default())

@@ -4,7 +4,7 @@ pub(crate) mod capabilities;
 mod connect;
 mod foreign;
 pub(crate) mod options;
-mod servers;
+pub(crate) mod servers;
 mod transport;
 
 use lockkit_core::url::{ConnectUrl, Params};

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use lockkit_core::url::{Address, Authority, ConnectUrl, Params, decode};
 use lockkit_core::{Error, Result};
 
-const REDIS_PORT: u16 = 6379;
-const SENTINEL_PORT: u16 = 26379;
+pub(crate) const REDIS_PORT: u16 = 6379;
+pub(crate) const SENTINEL_PORT: u16 = 26379;
 
 /// Fewer than three instances tolerate no failure, and each instance adds a request to every
 /// operation.

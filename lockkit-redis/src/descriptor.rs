@@ -1,0 +1,58 @@
+//! Describes this backend to the code that selects one by URL.
+
+use std::sync::Arc;
+
+use lockkit_core::Descriptor;
+use lockkit_core::support::Hint;
+
+use crate::config::servers::{REDIS_PORT, SENTINEL_PORT};
+use crate::lock::RedisLock;
+
+/// Selects [`RedisLock`] for Redis, Valkey and Redlock URLs.
+pub const DESCRIPTOR: Descriptor = {
+    let mut d = Descriptor::new(SCHEMES, |url| Ok(Arc::new(RedisLock::from_url(url)?)));
+    d.location_parameters = &["db"];
+    d.variant_parameters = &["fair", "fences", "wait_replicas"];
+    d.default_port = |scheme| match scheme.rsplit('+').next() {
+        Some("unix") => None,
+        Some("sentinel") => Some(SENTINEL_PORT),
+        _ => Some(REDIS_PORT),
+    };
+    d.hints = HINTS;
+    d
+};
+
+#[rustfmt::skip]
+const SCHEMES: &[&str] = &[
+    "redis", "rediss", "redis+sentinel", "redis+cluster", "redis+unix",
+    "valkey", "valkeys", "valkey+sentinel", "valkey+cluster", "valkey+unix",
+    "unix", "redlock",
+];
+
+const HINTS: &[Hint] = &[
+    Hint {
+        form: "`redis://:PASSWORD@HOST:PORT`, or `rediss://…` for TLS",
+        schemes: &["redis", "valkey"],
+        ports: &[REDIS_PORT],
+    },
+    Hint {
+        form: "`rediss://:PASSWORD@HOST:PORT`",
+        schemes: &["rediss", "redis+tls", "redis+ssl", "valkey+tls", "valkey+ssl"],
+        ports: &[6380],
+    },
+    Hint {
+        form: "`redis+unix:///PATH/TO/SOCKET`",
+        schemes: &["redis+unix", "redis+socket", "redis-socket"],
+        ports: &[],
+    },
+    Hint {
+        form: "`redis+sentinel://HOST:PORT,HOST:PORT/NAME`, with `?tls=true` for TLS",
+        schemes: &["sentinel", "rediss+sentinel", "rediss-sentinel", "valkeys+sentinel"],
+        ports: &[SENTINEL_PORT],
+    },
+    Hint {
+        form: "`redis+cluster://HOST:PORT,HOST:PORT`, with `?tls=true` for TLS",
+        schemes: &["rediss+cluster", "rediss-cluster", "valkeys+cluster"],
+        ports: &[],
+    },
+];

@@ -1,0 +1,98 @@
+//! Describes the SQL backends to the code that selects one by URL.
+
+use std::sync::Arc;
+
+use lockkit_core::support::Hint;
+use lockkit_core::url::Params;
+use lockkit_core::{Descriptor, Result};
+
+use crate::common::strategy::Strategy;
+#[cfg(feature = "server")]
+use crate::server::{self, SqlLock, transactions};
+#[cfg(feature = "sqlite")]
+use crate::sqlite::{SqliteLock, sqlite_schema, sqlite_watermark_schema};
+
+/// Selects [`SqliteLock`] for `sqlite:` URLs.
+#[cfg(feature = "sqlite")]
+pub const SQLITE_DESCRIPTOR: Descriptor = {
+    let mut d = Descriptor::new(&["sqlite"], |url| Ok(Arc::new(SqliteLock::from_url(url)?)));
+    d.has_path = true;
+    d.variant_parameters = &["strategy"];
+    d.schema = Some(|params| schema(params, sqlite_schema, sqlite_watermark_schema, None));
+    d.hints =
+        &[Hint { form: "`sqlite:/PATH/TO/FILE`", schemes: &["sqlite", "sqlite3"], ports: &[] }];
+    d
+};
+
+/// Selects [`SqlLock`] for `postgres:` and `postgresql:` URLs.
+#[cfg(feature = "server")]
+pub const POSTGRES_DESCRIPTOR: Descriptor = {
+    let mut d = server_descriptor(&["postgres", "postgresql"]);
+    d.schema = Some(|params| {
+        let fences = Some(transactions::POSTGRES_TABLE);
+        schema(params, server::postgres_schema, server::postgres_watermark_schema, fences)
+    });
+    d.default_port = |_| Some(5432);
+    // Raw names of advisory locks are numbers.
+    d.restricts_raw_names = true;
+    d.hints = &[Hint {
+        form: "`postgres://USER:PASSWORD@HOST:PORT/DATABASE`",
+        schemes: &["postgres", "postgresql", "pgsql", "pg", "psql", "postgis"],
+        ports: &[5432, 6432],
+    }];
+    d
+};
+
+/// Selects [`SqlLock`] for `mysql:` and `mariadb:` URLs.
+#[cfg(feature = "server")]
+pub const MYSQL_DESCRIPTOR: Descriptor = {
+    let mut d = server_descriptor(&["mysql", "mariadb"]);
+    d.schema = Some(|params| {
+        let fences = Some(transactions::MYSQL_TABLE);
+        schema(params, server::mysql_schema, server::mysql_watermark_schema, fences)
+    });
+    d.default_port = |_| Some(3306);
+    d.hints = &[Hint {
+        form: "`mysql://USER:PASSWORD@HOST:PORT/DATABASE`",
+        schemes: &["mysql", "mysql2", "mariadb", "trilogy"],
+        ports: &[3306],
+    }];
+    d
+};
+
+#[cfg(feature = "server")]
+const fn server_descriptor(schemes: &'static [&'static str]) -> Descriptor {
+    #[rustfmt::skip]
+    const LOCATION: &[&str] = &[
+        "host", "hostaddr", "port", "socket", "unix_socket", "socketPath", "db", "dbname",
+        "search_path", "currentSchema", "options[search_path]", "options",
+    ];
+    let mut d = Descriptor::new(schemes, |url| Ok(Arc::new(SqlLock::from_url(url)?)));
+    d.location_parameters = LOCATION;
+    d.variant_parameters = &["strategy", "durability"];
+    d
+}
+
+type Statements = fn(Strategy, Option<&str>) -> Result<String>;
+
+/// Returns the SQL of every table that lockkit can use, and says what each optional one is for.
+fn schema(
+    params: &mut Params,
+    locks: Statements,
+    watermarks: Statements,
+    fences: Option<&str>,
+) -> Result<String> {
+    let (strategy, table) = (Strategy::read(params)?, params.text("table")?);
+    let (locks, watermarks) =
+        (locks(strategy, table.as_deref())?, watermarks(strategy, table.as_deref())?);
+    let fences = fences.map(|create| {
+        format!(
+            "\n-- For begin_fenced, check_fence and lock_in_transaction, in the database of the \
+             protected data.\n{create};\n"
+        )
+    });
+    Ok(format!(
+        "{locks}\n-- For scheduled jobs, and for a migration between stores.\n{watermarks}{}",
+        fences.unwrap_or_default()
+    ))
+}

@@ -1,0 +1,151 @@
+//! Defines and parses the command line.
+
+use std::borrow::Cow;
+
+use clap::error::{ContextKind, ErrorKind};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
+use lockkit_core::url::{months_warning, shown};
+
+use crate::cli::commands::compare::args::CompareArgs;
+use crate::cli::commands::doctor::args::DoctorArgs;
+use crate::cli::commands::forget::args::ForgetArgs;
+use crate::cli::commands::generate::args::{CompletionsArgs, ManArgs, SchemaArgs};
+use crate::cli::commands::inspect::args::InspectArgs;
+use crate::cli::commands::list::args::ListArgs;
+use crate::cli::commands::migrate::args::MigrateArgs;
+use crate::cli::commands::release::args::ReleaseArgs;
+use crate::cli::commands::run::args::RunArgs;
+use crate::cli::commands::watch::args::WatchArgs;
+use crate::cli::output::exit::{self, Exit};
+use crate::cli::output::{stderr, warnings};
+use crate::cli::process::exec_shim;
+
+/// Distributed locks on the command line.
+#[derive(Debug, Parser)]
+#[command(name = "lockkit", version)]
+struct Cli {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+#[allow(clippy::large_enum_variant, reason = "a process has only one")]
+pub(crate) enum Command {
+    Run(RunArgs),
+    Inspect(InspectArgs),
+    List(ListArgs),
+    Watch(WatchArgs),
+    Release(ReleaseArgs),
+    Forget(ForgetArgs),
+    Doctor(DoctorArgs),
+    Migrate(MigrateArgs),
+    Compare(CompareArgs),
+    Schema(SchemaArgs),
+    Completions(CompletionsArgs),
+    Man(ManArgs),
+}
+
+/// The command-line definition, from which completions and manual pages are generated.
+pub(crate) fn definition() -> clap::Command {
+    Cli::command()
+}
+
+/// Parses the command line, and prints the help or version if requested.
+pub(crate) fn parse() -> Result<Command, Exit> {
+    let mut definition = definition();
+    let parsed = definition.try_get_matches_from_mut(std::env::args_os()).and_then(|matches| {
+        warn_about_months(&definition, &matches);
+        Cli::from_arg_matches(&matches)
+    });
+    match parsed {
+        Ok(cli) => Ok(cli.command),
+        Err(error) if !error.use_stderr() => {
+            let _ = error.print();
+            Err(Exit::silent(0))
+        }
+        Err(error) if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            let _ = error.print();
+            Err(Exit::silent(exit::USAGE))
+        }
+        Err(mut error) => {
+            // clap suggests passing an unknown flag as a value, but it is more likely a typo than a
+            // key.
+            error.remove(ContextKind::Suggested);
+            let text = redact(&error.render().to_string(), lossy_args());
+            let mut text = text.trim_end().trim_start_matches("error: ").to_owned();
+            if lacks_separator(lossy_args().skip(1)) {
+                text.push_str("\n\nWrite `--` between the key and the command.");
+            }
+            stderr::print_lines(&text);
+            Err(Exit::silent(exit::USAGE))
+        }
+    }
+}
+
+/// Warns about each `DURATION` flag that uses the unit `M`.
+fn warn_about_months(definition: &clap::Command, matches: &ArgMatches) {
+    let Some((name, matches)) = matches.subcommand() else { return };
+    let args = definition.find_subcommand(name).into_iter().flat_map(clap::Command::get_arguments);
+    for arg in args.filter(|arg| arg.get_value_names().is_some_and(|names| names == ["DURATION"])) {
+        let flag = format!("--{}", arg.get_long().unwrap_or_default());
+        for value in matches.get_raw(arg.get_id().as_str()).into_iter().flatten() {
+            if let Some(warning) = months_warning(&flag, &value.to_string_lossy()) {
+                warnings::print_once(warning.into());
+            }
+        }
+    }
+}
+
+/// The process arguments, with invalid UTF-8 replaced.
+fn lossy_args() -> impl Iterator<Item = String> {
+    std::env::args_os().map(|arg| arg.to_string_lossy().into_owned())
+}
+
+/// Whether the arguments look like `run KEY CMD` without the `--` separator.
+fn lacks_separator(args: impl Iterator<Item = String>) -> bool {
+    let args: Vec<_> = args.collect();
+    args.len() > 2 && args[0] == "run" && !args.iter().any(|arg| arg == "--")
+}
+
+/// Redacts misplaced URLs and `NAME=value` arguments in an error, as they may contain passwords.
+fn redact(text: &str, args: impl Iterator<Item = String>) -> String {
+    args.fold(text.to_owned(), |text, arg| {
+        if let Some(name) = exec_shim::assigned_variable(&arg) {
+            return text.replace(&arg, &format!("{name}=…"));
+        }
+        let arg = arg
+            .split_once('=')
+            .filter(|(flag, _)| flag.starts_with('-'))
+            .map_or(arg.as_str(), |(_, value)| value);
+        // clap splits lists at commas and quotes a single element.
+        std::iter::once(arg).chain(arg.split(',')).fold(text, |text, part| match shown(part) {
+            Cow::Owned(safe) => text.replace(part, &safe),
+            Cow::Borrowed(_) => text,
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_definition_is_valid() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn misplaced_secrets_are_redacted() {
+        let args = ["lockkit", "--ulr=redis://:s3cret@h", "redis://u:s3cret@h"];
+        let text = redact(
+            "what is 'redis://u:s3cret@h' or '--ulr=redis://:s3cret@h'?",
+            args.iter().map(ToString::to_string),
+        );
+        assert_eq!(text, "what is 'redis:…' or '--ulr=redis:…'?");
+        let args = ["--workload", "redlock://u:s3cret@a,b,c"].map(str::to_owned);
+        let text = redact("what is 'redlock://u:s3cret@a'?", args.into_iter());
+        assert_eq!(text, "what is 'redlock:…'?");
+        let text = redact("what is 'PW=s3cret'?", ["PW=s3cret".to_owned()].into_iter());
+        assert_eq!(text, "what is 'PW=…'?");
+    }
+}

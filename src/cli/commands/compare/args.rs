@@ -1,0 +1,125 @@
+//! The arguments of `lockkit compare`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+
+use crate::cli::commands::parsers;
+use crate::cli::store::args::Requirements;
+
+const DETAILS: &str = "\
+The lock services take turns in short rounds, so background load affects them equally. lockkit exits \
+with 2 if it observes two concurrent holders or a fencing token that does not increase. It injects no \
+server faults, so a clean run does not prove that a service is safe.
+
+The cost of a cycle (acquire and release) is a ratio: its duration divided by that of the store's raw \
+lock and unlock commands, measured in the same rounds. --baseline compares costs with the JSON report \
+of an earlier run.
+
+A regression counts if it exceeds --max-regression after allowing for the noise of both runs (two \
+standard errors of the median over the rounds, plus any increase in CPU contention), and if two \
+additional runs confirm it.
+
+Exit codes:
+    0  no safety violation or regression
+    1  regression against the baseline
+    2  safety violation
+   64  usage or configuration error
+   69  a lock service is unavailable
+   70  internal or operating system error
+   75  another process holds the benchmark keys
+   76  a lock was lost: it was force-released, or the store lost data
+   77  permission denied by a lock service or the file system
+  128+n  interrupted by signal n";
+
+/// Benchmark lock services and check them for safety violations.
+#[derive(Debug, Args)]
+#[command(after_help = DETAILS)]
+pub(crate) struct CompareArgs {
+    /// The workloads to run.
+    #[arg(
+        long,
+        value_name = "WORKLOAD",
+        value_enum,
+        value_delimiter = ',',
+        default_value = "uncontended,contended,hot-key,handover,crash"
+    )]
+    pub(crate) workload: Vec<WorkloadKind>,
+
+    /// The number of concurrent tasks.
+    #[arg(long, value_name = "N", default_value_t = 8)]
+    #[arg(value_parser = clap::value_parser!(u16).range(2..=64))]
+    pub(crate) tasks: u16,
+
+    /// How long each workload runs on each lock service, over all rounds.
+    #[arg(long, value_name = "DURATION", value_parser = parsers::nonzero_duration, default_value = "3s")]
+    pub(crate) duration: Duration,
+
+    /// Write the report as JSON, in the format described in `docs/compare.md`.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) json: Option<PathBuf>,
+
+    /// Write the report as Markdown, for a comment on a pull request.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) markdown: Option<PathBuf>,
+
+    /// Write the report as one HTML page with charts.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) html: Option<PathBuf>,
+
+    /// Compare with the JSON of an earlier run.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) baseline: Option<PathBuf>,
+
+    /// The maximum allowed increase in cost over the baseline.
+    #[arg(long, value_name = "PERCENT", value_parser = parse_percent, default_value = "25%")]
+    pub(crate) max_regression: f64,
+
+    #[command(flatten)]
+    pub(crate) requirements: Requirements,
+
+    /// The lock services, for example `sqlite:/tmp/locks.db` or `redis://localhost`. `NAME=URL`
+    /// sets the name used in reports and baselines. The URLs, including passwords, are visible in
+    /// the process list.
+    #[arg(required = true, value_name = "URL")]
+    pub(crate) urls: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum WorkloadKind {
+    /// Acquire and release, with a separate key for each task.
+    Uncontended,
+    /// Acquire and release one key, with a separate client for each task.
+    Contended,
+    /// Like `contended`, but each client holds the key for 5 ms. Shows whether clients starve.
+    HotKey,
+    /// The time from a release until a waiter acquires the lock.
+    Handover,
+    /// The time from killing a holder until a waiter acquires the lock.
+    Crash,
+}
+
+/// Parses `25%` as 0.25.
+fn parse_percent(text: &str) -> Result<f64, String> {
+    // The `%` is required, because `0.25` could mean 25% or 0.25%.
+    let number = text.strip_suffix('%').and_then(|number| number.trim().parse::<f64>().ok());
+    number
+        .filter(|number| number.is_finite() && *number >= 0.0)
+        .map(|number| number / 100.0)
+        .ok_or_else(|| "expected a percentage, such as 25%".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_percentages() {
+        assert_eq!(parse_percent("25%"), Ok(0.25));
+        assert_eq!(parse_percent("150 %"), Ok(1.5));
+        for invalid in ["", "%", "-1%", "inf%", "0.2x", "0.25", "25"] {
+            assert!(parse_percent(invalid).is_err(), "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Detects regressions against a baseline report, the JSON output of an earlier run.
+
+use std::fmt;
+use std::path::Path;
+
+use super::args::WorkloadKind;
+use super::report::{Cost, FORMAT, Report, Service};
+use crate::cli::output::exit::Exit;
+use crate::cli::store::text_file;
+
+/// The baseline cost and current cost of one workload on one lock service.
+pub(super) struct Comparison {
+    pub(super) service: String,
+    pub(super) workload: &'static str,
+    pub(super) before: Cost,
+    pub(super) now: Cost,
+}
+
+/// Reads the JSON of an earlier run.
+pub(super) fn read(path: &Path) -> Result<Report, Exit> {
+    let text = text_file::read(path)?;
+    let invalid = |reason: String| {
+        let path = path.display();
+        Exit::usage(format!("{path} is not a report from `lockkit compare --json`: {reason}"))
+    };
+    let report: Report = serde_json::from_str(&text).map_err(|e| invalid(e.to_string()))?;
+    if report.format == FORMAT {
+        return Ok(report);
+    }
+    Err(invalid(format!("found format {}, expected {FORMAT}", report.format)))
+}
+
+/// Rejects a baseline with a different number of tasks, whose costs are not comparable.
+pub(super) fn check_tasks(baseline: &Report, tasks: u16) -> Result<(), Exit> {
+    if baseline.tasks == tasks {
+        return Ok(());
+    }
+    let expected = baseline.tasks;
+    Err(Exit::usage(format!("the baseline used {expected} tasks; pass `--tasks {expected}`")))
+}
+
+/// Fails before measuring if there would be nothing to compare: no selected workload reports a
+/// cost, or none of the services is in the baseline.
+pub(super) fn check_overlap<'a>(
+    baseline: &Report,
+    mut names: impl Iterator<Item = &'a str>,
+    workloads: &[WorkloadKind],
+) -> Result<(), Exit> {
+    if !workloads
+        .iter()
+        .any(|kind| matches!(kind, WorkloadKind::Uncontended | WorkloadKind::Contended))
+    {
+        let text = "--baseline requires the `uncontended` or `contended` workload";
+        return Err(Exit::usage(text));
+    }
+    if names.any(|name| baseline.services.iter().any(|service| service.name == name)) {
+        return Ok(());
+    }
+    Err(no_overlap(baseline))
+}
+
+fn no_overlap(baseline: &Report) -> Exit {
+    let names: Vec<_> = baseline.services.iter().map(|s| s.name.as_str()).collect();
+    Exit::usage(format!(
+        "no service and workload of this run is in the baseline, which contains {}; use \
+         `NAME=URL` to match a name",
+        names.join(", ")
+    ))
+}
+
+/// Compares every workload that is in both reports.
+pub(super) fn compare_reports(baseline: &Report, now: &Report) -> Result<Vec<Comparison>, Exit> {
+    let before = |name: &str| baseline.services.iter().find(|service| service.name == name);
+    let pairs = now.services.iter().filter_map(|now| Some((before(&now.name)?, now)));
+    let comparisons: Vec<_> =
+        pairs.flat_map(|(before, now)| compare_service(before, now)).collect();
+    if comparisons.is_empty() {
+        return Err(no_overlap(baseline));
+    }
+    Ok(comparisons)
+}
+
+/// Returns the names of the services that are not in the baseline.
+pub(super) fn missing_services<'a>(baseline: &Report, now: &'a Report) -> Vec<&'a str> {
+    let known = |name: &&str| baseline.services.iter().any(|service| service.name == *name);
+    now.services.iter().map(|service| service.name.as_str()).filter(|name| !known(name)).collect()
+}
+
+fn compare_service(before: &Service, now: &Service) -> Vec<Comparison> {
+    let costs = |service: &Service| {
+        let all = &service.workloads;
+        [&all.uncontended, &all.contended].map(|cycles| cycles.as_ref().map(|cycles| cycles.cost))
+    };
+    let workloads = ["uncontended", "contended"].into_iter().zip(costs(before)).zip(costs(now));
+    let comparison = |((workload, before), cost): ((_, Option<Cost>), Option<Cost>)| {
+        Some(Comparison { service: now.name.clone(), workload, before: before?, now: cost? })
+    };
+    workloads.filter_map(comparison).collect()
+}
+
+/// Keeps the better of two runs for each workload, because background load can slow down one run.
+pub(super) fn keep_best(comparisons: &mut [Comparison], rerun: &[Comparison]) {
+    for comparison in comparisons {
+        let same = |other: &&Comparison| {
+            other.service == comparison.service && other.workload == comparison.workload
+        };
+        if let Some(other) = rerun.iter().find(same)
+            && other.minimum_change() < comparison.minimum_change()
+        {
+            comparison.now = other.now;
+        }
+    }
+}
+
+impl Comparison {
+    /// The relative increase in cost: 0.25 means 25% more than the baseline.
+    pub(super) fn change(&self) -> f64 {
+        self.now.ratio / self.before.ratio - 1.0
+    }
+
+    /// The relative uncertainty of the change: the noise of both runs, plus an allowance for
+    /// increased CPU contention.
+    pub(super) fn noise(&self) -> f64 {
+        let relative = |cost: Cost| cost.noise / cost.ratio;
+        (1.0 + relative(self.before).hypot(relative(self.now))) * self.contention_factor() - 1.0
+    }
+
+    /// The factor by which increased CPU contention may have inflated the cost. A contended lock
+    /// wakes more threads than the store's raw lock commands do, and each thread waits for a CPU.
+    fn contention_factor(&self) -> f64 {
+        match (self.workload, self.before.stretch, self.now.stretch) {
+            // Cap the allowance, because a regression may itself cause more wake-ups.
+            ("contended", Some(before), Some(now)) => (now / before).clamp(1.0, 2.0),
+            _ => 1.0,
+        }
+    }
+
+    /// The smallest change that is consistent with the noise.
+    fn minimum_change(&self) -> f64 {
+        (1.0 + self.change()) / (1.0 + self.noise()) - 1.0
+    }
+
+    /// Whether the cost increased by more than `limit`, after allowing for noise.
+    pub(super) fn exceeds(&self, limit: f64) -> bool {
+        self.minimum_change() > limit
+    }
+}
+
+impl fmt::Display for Comparison {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (change, noise) = (self.change() * 100.0, self.noise() * 100.0);
+        write!(f, "{} {} by {change:.0} % (± {noise:.0} %)", self.service, self.workload)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each argument is a cost ratio and its noise.
+    fn comparison(before: (f64, f64), now: (f64, f64)) -> Comparison {
+        let cost = |(ratio, noise)| Cost { ratio, noise, stretch: None };
+        let service = "redis".to_owned();
+        Comparison { service, workload: "contended", before: cost(before), now: cost(now) }
+    }
+
+    #[test]
+    fn a_change_within_the_noise_is_not_a_regression() {
+        assert!(!comparison((2.0, 0.1), (2.0, 0.1)).exceeds(0.0));
+        assert!(!comparison((2.0, 0.1), (2.5, 0.1)).exceeds(0.25));
+        assert!(!comparison((2.0, 1.0), (4.0, 2.0)).exceeds(0.25));
+        assert!(comparison((2.0, 0.1), (4.0, 0.2)).exceeds(0.25));
+        assert!(!comparison((4.0, 0.1), (2.0, 0.1)).exceeds(0.0));
+    }
+
+    #[test]
+    fn cpu_contention_is_not_a_regression() {
+        let mut comparison = comparison((2.0, 0.1), (4.0, 0.2));
+        (comparison.before.stretch, comparison.now.stretch) = (Some(2.0), Some(1.5));
+        assert!(comparison.exceeds(0.25));
+        comparison.now.stretch = Some(3.5);
+        assert!(!comparison.exceeds(0.25));
+    }
+
+    #[test]
+    fn one_fast_rerun_clears_a_regression() {
+        let mut comparisons = [comparison((2.0, 0.1), (4.0, 0.2))];
+        keep_best(&mut comparisons, &[comparison((2.0, 0.1), (4.4, 0.2))]);
+        assert!(comparisons[0].exceeds(0.25));
+        keep_best(&mut comparisons, &[comparison((2.0, 0.1), (2.1, 0.1))]);
+        assert!(!comparisons[0].exceeds(0.25));
+    }
+}

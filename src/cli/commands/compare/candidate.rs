@@ -1,0 +1,102 @@
+//! Names and connects the lock services to compare.
+
+use std::time::Duration;
+
+use crate::Capabilities;
+use crate::connect::registry;
+use crate::migration;
+
+use super::args::CompareArgs;
+use crate::cli::output::exit::Exit;
+use crate::cli::store::location::with_params;
+use crate::cli::store::selection::SelectedStore;
+use crate::cli::store::{self, LockClient};
+
+/// How long to retry connecting, in case the service is still starting.
+const CONNECT_RETRY_TIME: Duration = Duration::from_secs(5);
+
+/// A lock service under test.
+pub(crate) struct Candidate {
+    pub(crate) name: String,
+    pub(crate) url: String,
+    /// One client per task, each with its own connections.
+    pub(crate) clients: Vec<LockClient>,
+}
+
+impl Candidate {
+    pub(crate) fn capabilities(&self) -> &Capabilities {
+        self.clients[0].core().capabilities()
+    }
+}
+
+pub(crate) async fn connect_all(args: &CompareArgs) -> Result<Vec<Candidate>, Exit> {
+    let mut candidates: Vec<Candidate> = Vec::new();
+    for (arg, number) in args.urls.iter().zip(1..) {
+        let (name, url) = split_name(arg.trim());
+        // In an invalid argument, the apparent name or scheme may be part of a secret.
+        crate::open(url).map_err(|error| Exit::from(error).context(&format!("URL {number}")))?;
+        let (name, count) = match name {
+            Some(name) => (name.to_owned(), 1),
+            None => (
+                default_name(url),
+                candidates.iter().filter(|c| same_default_name(&c.url, url)).count() + 1,
+            ),
+        };
+        let name = if count > 1 { format!("{name} #{count}") } else { name };
+        if candidates.iter().any(|candidate| candidate.name == name) {
+            return Err(Exit::usage(format!("two lock services have the name `{name}`")));
+        }
+        candidates.push(connect(name, url.trim(), args).await?);
+    }
+    Ok(candidates)
+}
+
+async fn connect(name: String, url: &str, args: &CompareArgs) -> Result<Candidate, Exit> {
+    let selection = SelectedStore::from_url(url, &args.requirements).for_test_keys();
+    let mut clients = Vec::new();
+    for _ in 0..args.tasks {
+        let client = store::connect(&selection, CONNECT_RETRY_TIME).await;
+        clients.push(client.map_err(|exit| exit.context(&name))?);
+    }
+    Ok(Candidate { name, url: selection.url().to_owned(), clients })
+}
+
+/// Splits `NAME=URL`. The name is optional. Other text with a `=`, such as a libpq keyword string,
+/// stays whole so that the error can identify it.
+fn split_name(arg: &str) -> (Option<&str>, &str) {
+    let is_name = |name: &str| !name.is_empty() && !name.contains([':', '/', '?']);
+    let has_scheme = |url: &str| url.split_once(':').is_some_and(|(start, _)| !start.contains('='));
+    match arg.split_once('=') {
+        Some((name, url)) if is_name(name) && has_scheme(url) => (Some(name), url),
+        _ => (None, arg),
+    }
+}
+
+/// Returns the scheme and the parameters that affect results. The address and credentials are
+/// omitted, because reports are published and a baseline must still match after a port changes.
+fn default_name(url: &str) -> String {
+    if let Ok(Some([old, new])) = migration::url::split(url) {
+        return format!("{} to {}", default_name(old), default_name(new));
+    }
+    let Some((url, backend)) = registry::parse(url) else { return "?".to_owned() };
+    with_params(url.scheme().to_owned(), url, backend.variant_parameters)
+}
+
+fn same_default_name(url: &str, other: &str) -> bool {
+    default_name(url) == default_name(other)
+}
+
+#[cfg(test)]
+#[cfg(all(feature = "redis", feature = "etcd"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_explicit_or_derived_without_secrets() {
+        assert_eq!(split_name("fast=redis://h?fair=true"), (Some("fast"), "redis://h?fair=true"));
+        assert_eq!(split_name("redis://h?fair=true"), (None, "redis://h?fair=true"));
+        assert_eq!(default_name("redis://u:s3cret@h:1/0?fair=true&ttl=5s"), "redis?fair=true");
+        assert_eq!(default_name("sqlite:/tmp/x.db"), "sqlite");
+        assert_eq!(default_name("migrate:redis://h?fair=true|etcd://e"), "redis?fair=true to etcd");
+    }
+}

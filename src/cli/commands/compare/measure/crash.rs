@@ -1,0 +1,84 @@
+//! The `crash` workload: kills a holder and measures how long a waiter needs to acquire its lock.
+
+use std::time::{Duration, Instant};
+
+use crate::{Error, LockExt, Request};
+use lockkit_measure::{Faults, Witness};
+use tokio::task::JoinSet;
+
+use super::holder::Holder;
+use crate::cli::commands::compare::candidate::Candidate;
+use crate::cli::commands::compare::report::Crashes;
+use crate::cli::output::exit::{self, Exit};
+use crate::cli::store::LockClient;
+use crate::cli::store::key_state::millis;
+
+/// The number of holders to kill on each lock service.
+const HOLDERS: usize = 3;
+
+/// The lower bound on the TTL. It applies even if the backend allows a shorter TTL, so that
+/// renewals succeed on a busy machine.
+const MIN_TTL: Duration = Duration::from_secs(2);
+
+/// Tests all services concurrently. They mostly wait for leases to expire, so they do not
+/// interfere.
+pub(super) async fn run(candidates: &[Candidate]) -> Result<Vec<Crashes>, Exit> {
+    let mut trials = JoinSet::new();
+    let ttls = candidates.iter().map(|c| c.capabilities().smallest_ttl.max(MIN_TTL));
+    let mut crashes: Vec<_> =
+        ttls.map(|ttl| Crashes { ttl_ms: millis(ttl), ..Default::default() }).collect();
+    for (index, candidate) in candidates.iter().enumerate() {
+        let ttl = Duration::from_millis(crashes[index].ttl_ms);
+        for number in 0..HOLDERS {
+            let client = candidate.clients[number % candidate.clients.len()].clone();
+            let (url, key) = (candidate.url.clone(), format!("measure:crash:{index}:{number}"));
+            let name = candidate.name.clone();
+            trials.spawn(async move {
+                let result = kill_and_recover(client, url, key, ttl).await;
+                result.map(|result| (index, result)).map_err(|exit| exit.context(&name))
+            });
+        }
+    }
+    while let Some(result) = trials.join_next().await {
+        let (index, (recovery_time, faults)) = result.map_err(task_failed)??;
+        crashes[index].free_after_ms.push(millis(recovery_time));
+        crashes[index].faults += faults.into();
+    }
+    for crashes in &mut crashes {
+        crashes.free_after_ms.sort_unstable();
+    }
+    Ok(crashes)
+}
+
+/// Kills one holder. Returns the time until the waiter acquired the lock, and any violations.
+async fn kill_and_recover(
+    client: LockClient,
+    url: String,
+    key: String,
+    ttl: Duration,
+) -> Result<(Duration, Faults), Exit> {
+    let request = Request::new(key.as_str()).timeout(ttl * 3 + Duration::from_secs(30));
+    let start = move || Holder::start(&url, &key, ttl);
+    let mut holder = tokio::task::spawn_blocking(start).await.map_err(task_failed)??;
+    let checker = Witness::default();
+    checker.enter(holder.fence);
+    let waiter = tokio::spawn(async move {
+        let guard = client.acquire(request).await?;
+        Ok::<_, Error>((guard, Instant::now()))
+    });
+    // Let the waiter start waiting before the holder is killed.
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    let killed_at = Instant::now();
+    holder.kill();
+    let (guard, acquired_at) = waiter.await.map_err(task_failed)??;
+    if acquired_at > killed_at {
+        checker.leave();
+    }
+    checker.enter(guard.fence());
+    guard.release().await?;
+    Ok((acquired_at.saturating_duration_since(killed_at), checker.faults()))
+}
+
+fn task_failed(error: tokio::task::JoinError) -> Exit {
+    Exit::new(exit::INTERNAL, format!("a benchmark task failed: {error}"))
+}

@@ -1,0 +1,153 @@
+//! `lockkit compare`: benchmarks lock services and reports the results.
+
+pub(crate) mod args;
+mod baseline;
+mod candidate;
+pub(crate) mod measure;
+mod render;
+mod report;
+
+use std::path::Path;
+
+use self::args::CompareArgs;
+use self::baseline::Comparison;
+use self::candidate::Candidate;
+use self::report::Report;
+use crate::cli::output::exit::{self, Exit};
+use crate::cli::output::stderr;
+use crate::cli::output::stdout::{json, print};
+use crate::cli::process::signals::Signals;
+use crate::cli::store;
+
+/// The number of additional runs that must confirm a regression.
+const CONFIRMATION_RUNS: usize = 2;
+
+pub(crate) async fn compare(args: CompareArgs) -> Result<Exit, Exit> {
+    // Check the output paths first, so that a typo does not waste a whole run.
+    let paths = [&args.json, &args.markdown, &args.html];
+    paths.into_iter().flatten().try_for_each(|path| check_parent_directory(path))?;
+    let baseline = args.baseline.as_deref().map(baseline::read).transpose()?;
+    if let Some(baseline) = &baseline {
+        baseline::check_tasks(baseline, args.tasks)?;
+    }
+    let mut signals = Signals::register()?;
+    let candidates = tokio::select! {
+        signal = signals.next() => return Err(Exit::signal(signal, "connecting")),
+        candidates = candidate::connect_all(&args) => candidates?,
+    };
+    if let Some(baseline) = &baseline {
+        baseline::check_overlap(
+            baseline,
+            candidates.iter().map(|c| c.name.as_str()),
+            &args.workload,
+        )?;
+    }
+    // A signal drops the benchmark future, which starts the release of all its locks.
+    let outcome = tokio::select! {
+        signal = signals.next() => Err(Exit::signal(signal, "measuring")),
+        outcome = measure_and_compare(&args, &candidates, baseline.as_ref()) => outcome,
+    };
+    store::close_all(candidates.iter().flat_map(|candidate| &candidate.clients)).await;
+    let (report, comparisons) = outcome?;
+    let exit = exit_status(&report, &comparisons, args.max_regression);
+    match write_reports(&args, &report, &comparisons) {
+        // A safety violation or regression takes precedence over an output error.
+        Err(write_error) if exit.code != 0 => {
+            write_error.reason.iter().for_each(stderr::print);
+            Ok(exit)
+        }
+        written => written.map(|()| exit),
+    }
+}
+
+async fn measure_and_compare(
+    args: &CompareArgs,
+    candidates: &[Candidate],
+    baseline: Option<&Report>,
+) -> Result<(Report, Vec<Comparison>), Exit> {
+    let mut report = measure::run(args, candidates).await?;
+    let Some(baseline) = baseline else { return Ok((report, Vec::new())) };
+    let mut comparisons = baseline::compare_reports(baseline, &report)?;
+    for name in baseline::missing_services(baseline, &report) {
+        stderr::print(format!(
+            "the baseline has no `{name}`, so it is not checked for regressions"
+        ));
+    }
+    for _ in 0..CONFIRMATION_RUNS {
+        if !comparisons.iter().any(|comparison| comparison.exceeds(args.max_regression)) {
+            break;
+        }
+        stderr::print("slower than the baseline; measuring again to confirm");
+        let rerun = measure::run(args, candidates).await?;
+        baseline::keep_best(&mut comparisons, &baseline::compare_reports(baseline, &rerun)?);
+        if !rerun.is_safe() {
+            // Report a safety violation even if it occurred only in a confirmation run.
+            report = rerun;
+        }
+    }
+    Ok((report, comparisons))
+}
+
+fn write_reports(
+    args: &CompareArgs,
+    report: &Report,
+    comparisons: &[Comparison],
+) -> Result<(), Exit> {
+    let sections = render::sections(report, comparisons, args.max_regression);
+    // Write the files first, because stdout may be closed. One failure does not skip the others.
+    let saved = [
+        save(args.json.as_deref(), || json(report)),
+        save(args.markdown.as_deref(), || Ok(render::markdown::page(&sections))),
+        save(args.html.as_deref(), || Ok(render::html::page(report, &sections))),
+    ];
+    let printed = print(render::text::page(&sections));
+    saved.into_iter().chain([printed]).collect()
+}
+
+fn check_parent_directory(path: &Path) -> Result<(), Exit> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let found = std::fs::metadata(parent.unwrap_or(Path::new(".")));
+    found.map(drop).map_err(|error| Exit::file("write", path, &error))
+}
+
+fn save(path: Option<&Path>, text: impl FnOnce() -> Result<String, Exit>) -> Result<(), Exit> {
+    let Some(path) = path else { return Ok(()) };
+    std::fs::write(path, text()? + "\n").map_err(|error| Exit::file("write", path, &error))
+}
+
+fn exit_status(report: &Report, comparisons: &[Comparison], limit: f64) -> Exit {
+    if !report.is_safe() {
+        return Exit::new(exit::SAFETY_VIOLATION, "safety violation; see the `Safety` table");
+    }
+    let slower: Vec<_> =
+        comparisons.iter().filter(|v| v.exceeds(limit)).map(ToString::to_string).collect();
+    if slower.is_empty() {
+        return Exit::silent(0);
+    }
+    Exit::new(exit::REGRESSION, format!("slower than the baseline: {}", slower.join("; ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_safety_violation_takes_precedence_over_a_regression() {
+        let mut report: Report = serde_json::from_str(report::GOLDEN).unwrap();
+        let comparisons = baseline::compare_reports(&report, &report).unwrap();
+        assert_eq!(exit_status(&report, &comparisons, 0.0).code, 0);
+        assert_eq!(exit_status(&report, &comparisons, -0.9).code, exit::REGRESSION);
+        for service in &mut report.services {
+            service.workloads.crash.as_mut().unwrap().faults.fences_out_of_order = 1;
+        }
+        assert_eq!(exit_status(&report, &comparisons, -0.9).code, exit::SAFETY_VIOLATION);
+    }
+
+    #[test]
+    fn format_1_round_trips() {
+        let report: Report = serde_json::from_str(report::GOLDEN).unwrap();
+        let (old, new): (serde_json::Value, _) =
+            (serde_json::from_str(report::GOLDEN).unwrap(), serde_json::to_value(&report).unwrap());
+        assert_eq!(old, new);
+    }
+}

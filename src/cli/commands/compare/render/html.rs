@@ -1,0 +1,142 @@
+//! The report as a self-contained HTML page with charts.
+
+use maud::{DOCTYPE, Markup, PreEscaped, html};
+
+use super::{Section, TITLE, format_micros};
+use crate::cli::commands::compare::args::WorkloadKind;
+use crate::cli::commands::compare::report::{Percentiles, Report};
+use crate::cli::output::escaped;
+
+const STYLE: &str = include_str!("page.css");
+
+pub(in crate::cli::commands::compare) fn page(report: &Report, sections: &[Section]) -> String {
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { (TITLE) }
+                style { (PreEscaped(STYLE)) }
+            }
+            body {
+                h1 { (TITLE) }
+                @for content in sections { (section(report, content)) }
+            }
+        }
+    };
+    page.into_string()
+}
+
+fn section(report: &Report, content: &Section) -> Markup {
+    html! {
+        section {
+            h2 { (content.title) }
+            @for text in &content.paragraphs {
+                p class=[text.alert.then_some("alert")] { (text.content) }
+            }
+            @if let Some(workload) = content.charts { (charts(report, workload)) }
+            @if !content.rows.is_empty() { (table(content)) }
+            dl {
+                @for (term, explanation) in &content.notes {
+                    dt { (term) }
+                    dd { (with_code_spans(explanation)) }
+                }
+            }
+        }
+    }
+}
+
+fn table(content: &Section) -> Markup {
+    html! {
+        div.scroll {
+            table {
+                tr { @for name in &content.columns { th scope="col" { (name) } } }
+                @for row in &content.rows {
+                    tr {
+                        @for cell in row {
+                            td class=[cell.alert.then_some("alert")] { (cell.content) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Renders text between backticks as code.
+fn with_code_spans(text: &str) -> Markup {
+    html! {
+        @for (index, part) in text.split('`').enumerate() {
+            @if index % 2 == 1 { code { (part) } } @else { (part) }
+        }
+    }
+}
+
+fn charts(report: &Report, workload: WorkloadKind) -> Markup {
+    let (mut rates, mut latencies) = (Vec::new(), Vec::new());
+    for service in &report.services {
+        let (name, results) = (service.name.as_str(), &service.workloads);
+        let (cycles, handovers) = match workload {
+            WorkloadKind::Uncontended => (results.uncontended.as_ref(), None),
+            WorkloadKind::Contended => (results.contended.as_ref(), None),
+            WorkloadKind::Handover => (None, results.handover.as_ref()),
+            WorkloadKind::HotKey | WorkloadKind::Crash => (None, None),
+        };
+        rates.extend(cycles.map(|cycles| (name, cycles.per_second)));
+        latencies.extend(cycles.map(|cycles| (name, &cycles.acquire_us)));
+        latencies.extend(handovers.map(|handovers| (name, &handovers.time_us)));
+    }
+    html! {
+        @if !rates.is_empty() { (throughput_chart(&rates)) }
+        @if !latencies.is_empty() { (latency_chart(&latencies)) }
+    }
+}
+
+fn throughput_chart(rates: &[(&str, f64)]) -> Markup {
+    let max = rates.iter().map(|&(_, rate)| rate).fold(1.0, f64::max);
+    html! {
+        h3 { "Cycles per second (higher is better)" }
+        @for (name, rate) in rates {
+            div.row {
+                span.name { (escaped(name)) }
+                div.track { i.bar style=(format!("width:{:.1}%", 100.0 * rate / max)) {} }
+                span.value { (format!("{rate:.0}")) }
+            }
+        }
+    }
+}
+
+/// Draws percentiles on a shared logarithmic axis that starts and ends at a power of ten.
+fn latency_chart(latencies: &[(&str, &Percentiles)]) -> Markup {
+    let log = |micros: f64| micros.max(1.0).log10();
+    let highest = |times: &Percentiles| times.p999.or(times.p99).unwrap_or(times.p50);
+    let all = || latencies.iter().map(|&(_, times)| times);
+    let min = all().map(|times| log(times.p50)).fold(f64::INFINITY, f64::min).floor();
+    let max = all().map(|times| log(highest(times))).fold(min + 1.0, f64::max).ceil();
+    let percent = |micros| 100.0 * (log(micros) - min) / (max - min);
+    let left = |micros| format!("left:{:.1}%", percent(micros));
+    let ticks = || (min as i32..=max as i32).map(|power| 10f64.powi(power));
+    html! {
+        h3 { "Time to acquire (lower is better)" }
+        div.legend { "Logarithmic scale:" i.dot {} "p50" i.dot.p99 {} "p99" i.dot.p999 {} "p99.9" }
+        @for (name, times) in latencies {
+            @let width = percent(highest(times)) - percent(times.p50);
+            div.row {
+                span.name { (escaped(name)) }
+                div.track {
+                    @for tick in ticks() { i.tick style=(left(tick)) {} }
+                    i.range style=(format!("{};width:{width:.1}%", left(times.p50))) {}
+                    @if let Some(time) = times.p999 { i.dot.p999 style=(left(time)) {} }
+                    @if let Some(time) = times.p99 { i.dot.p99 style=(left(time)) {} }
+                    i.dot style=(left(times.p50)) {}
+                }
+                span.value { (format_micros(times.p50)) }
+            }
+        }
+        div.row.axis {
+            span {}
+            div.track { @for tick in ticks() { span style=(left(tick)) { (format_micros(tick)) } } }
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! The arguments of `lockkit doctor`.
+
+use clap::Args;
+
+use crate::cli::store::args::StoreArgs;
+
+const DETAILS: &str = "\
+lockkit connects, checks that each server is reachable, acquires and releases the key `lockkit:doctor`, \
+and passes a second key between two clients to test release notifications. On SQL \
+databases, it also reports a table that scheduled jobs or fencing checks cannot use. That is not a \
+warning, because locks do not need those tables.
+
+With --json, prints one object:
+  backend       the name of the backend
+  severity      the worst finding: \"ok\", \"warning\" or \"error\"
+  findings      objects with `check`, `severity` and `text`
+  capabilities  as in the report of `lockkit compare`
+
+Exit codes:
+    0  no problems found
+    1  locking works, but there are warnings
+   64  usage or configuration error
+   69  the lock service is unavailable
+   70  internal or operating system error
+   75  a concurrent or recently killed `lockkit doctor` holds the test keys
+   77  permission denied by the lock service or the file system";
+
+/// Check a lock service, and report its capabilities and risky settings.
+#[derive(Debug, Args)]
+#[command(after_help = DETAILS)]
+pub(crate) struct DoctorArgs {
+    #[command(flatten)]
+    pub(crate) store: StoreArgs,
+
+    /// Print JSON.
+    #[arg(long)]
+    pub(crate) json: bool,
+
+    /// The lock service, as an alternative to --url or LOCKKIT_URL.
+    #[arg(value_name = "URL", conflicts_with_all = ["url", "url_file", "name", "migrate_from"])]
+    pub(crate) service: Option<String>,
+}

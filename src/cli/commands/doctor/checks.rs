@@ -1,0 +1,180 @@
+//! Runs the checks in order: reachability, server settings, locking and notifications.
+
+use std::time::{Duration, Instant};
+
+use crate::{Error, Guard, LeaseKind, LockExt, Request};
+use tokio::time::sleep;
+
+use super::members;
+use super::servers;
+use super::{Finding, Severity};
+use crate::cli::commands::compare::measure::handover;
+use crate::cli::store::LockClient;
+
+const KEY: &str = "lockkit:doctor";
+
+/// How long to wait for warnings that a backend raises in the background.
+const WARNING_DELAY: Duration = Duration::from_millis(100);
+
+/// The number of slow hand-overs after which notifications are considered broken.
+const MAX_HANDOVERS: usize = 5;
+
+/// The most round trips that a hand-over with a notification is expected to take.
+const HANDOVER_ROUND_TRIPS: u32 = 5;
+
+/// The name and error of a failed check. Later checks depend on it and are skipped.
+type FailedCheck = (&'static str, Error);
+
+/// Uses the lock service as an application would, and appends the results to `findings`.
+pub(super) async fn run_all(
+    url: &str,
+    clients: &[LockClient; 2],
+    findings: &mut Vec<Finding>,
+) -> Result<(), FailedCheck> {
+    let result = run_until_failure(url, clients, findings).await;
+    // Collect warnings after a failure too, because they may explain it.
+    collect_warnings(clients, findings).await;
+    result
+}
+
+async fn run_until_failure(
+    url: &str,
+    clients: &[LockClient; 2],
+    findings: &mut Vec<Finding>,
+) -> Result<(), FailedCheck> {
+    let lock = &clients[0];
+    // Keep the result of the first request: its error best explains a bad URL.
+    let first = lock.ping().await;
+    members::check(url, lock, findings).await;
+    first.map_err(|error| ("answer", error))?;
+    let start = Instant::now();
+    lock.ping().await.map_err(|error| ("answer", error))?;
+    add_finding(findings, "answer", Severity::Ok, format!("the ping took {:.1?}", start.elapsed()));
+    servers::check(lock, findings).await;
+    let guard = lock.acquire(Request::new(KEY).label("lockkit doctor"));
+    let guard = guard.await.map_err(|error| ("lock", error))?;
+    check_ttl(lock, &guard, findings);
+    guard.release().await.map_err(|error| ("lock", error))?;
+    check_notifications(clients, findings).await.map_err(|error| ("wake-up", error))
+}
+
+fn add_finding(findings: &mut Vec<Finding>, check: &'static str, severity: Severity, text: String) {
+    findings.push(Finding { check, severity, text });
+}
+
+/// Checks that the server grants the requested TTL. etcd and ZooKeeper impose their own limits.
+fn check_ttl(lock: &LockClient, guard: &Guard, findings: &mut Vec<Finding>) {
+    let requested = lock.core().settings().ttl;
+    let granted = match lock.core().capabilities().lease {
+        // A guard is valid for only two thirds of the session timeout.
+        LeaseKind::Session => guard.remaining() * 3 / 2,
+        _ => guard.remaining(),
+    };
+    let granted = Duration::from_millis(u64::try_from(granted.as_millis()).unwrap_or(u64::MAX));
+    let (severity, text) = if granted < requested * 8 / 10 {
+        let text = format!(
+            "requested a TTL of {}, but the server grants about {}, its maximum",
+            humantime::format_duration(requested),
+            humantime::format_duration(granted),
+        );
+        (Severity::Warning, text)
+    } else if granted > requested * 12 / 10 {
+        let text = format!(
+            "requested a TTL of {}, but the server grants about {}, its minimum; a crashed holder \
+             blocks the key for that long",
+            humantime::format_duration(requested),
+            humantime::format_duration(granted),
+        );
+        (Severity::Warning, text)
+    } else {
+        (
+            Severity::Ok,
+            format!("acquired a lock with a TTL of {}", humantime::format_duration(requested)),
+        )
+    };
+    add_finding(findings, "lock", severity, text);
+}
+
+/// Checks that a release notifies a waiter, if the backend supports that. Poolers, proxies and
+/// missing permissions can block notifications, in which case waiters fall back to polling.
+async fn check_notifications(
+    clients: &[LockClient; 2],
+    findings: &mut Vec<Finding>,
+) -> crate::Result<()> {
+    let lock = &clients[0];
+    clients[1].ping().await?;
+    let poll_interval = lock.core().settings().poll.0;
+    let (mut series, mut shortest) = (handover::Series::default(), Duration::MAX);
+    let mut round_trip = Duration::MAX;
+    for _ in 0..MAX_HANDOVERS {
+        let start = Instant::now();
+        lock.ping().await?;
+        round_trip = round_trip.min(start.elapsed());
+        // Retry, because the subscription may still be connecting or the machine may be busy.
+        series.round(clients, Duration::ZERO).await?;
+        shortest = series.shortest().unwrap_or(shortest);
+        if shortest < poll_interval * 8 / 10 {
+            break;
+        }
+    }
+    let (severity, text) = match lock.core().capabilities().push {
+        true => classify_handover(shortest, round_trip, poll_interval),
+        false => (Severity::Ok, format!("waiters poll; a hand-over took {shortest:.1?}")),
+    };
+    add_finding(findings, "wake-up", severity, text);
+    Ok(())
+}
+
+/// Decides from the duration of a hand-over whether the waiter was notified.
+fn classify_handover(
+    took: Duration,
+    round_trip: Duration,
+    poll_interval: Duration,
+) -> (Severity, String) {
+    if took < poll_interval * 8 / 10 {
+        (Severity::Ok, format!("a waiter acquired the lock {took:.1?} after its release"))
+    } else if took < round_trip.saturating_mul(HANDOVER_ROUND_TRIPS) {
+        let text = format!(
+            "not tested: with a round trip of {round_trip:.1?}, a hand-over of {took:.1?} does not \
+             show whether the waiter was notified; raise `poll_min` to test it"
+        );
+        (Severity::Ok, text)
+    } else {
+        let text = format!(
+            "a hand-over took {took:.1?}, so the waiter polled instead of being notified; check \
+             whether a pooler, proxy or missing permission blocks notifications"
+        );
+        (Severity::Warning, text)
+    }
+}
+
+/// Adds the warnings of both clients, except those that a check has already reported.
+async fn collect_warnings(clients: &[LockClient; 2], findings: &mut Vec<Finding>) {
+    sleep(WARNING_DELAY).await;
+    for message in clients.iter().flat_map(|client| client.core().warnings()) {
+        // Compare only the end of the text, because a finding may start with a server's name,
+        // and a warning with a side of a migration.
+        let is_duplicate = |finding: &Finding| {
+            finding.severity == Severity::Warning
+                && (finding.text.ends_with(&*message) || message.ends_with(&finding.text))
+        };
+        if !findings.iter().any(is_duplicate) {
+            add_finding(findings, "backend", Severity::Warning, message.to_string());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_hand_over_is_a_warning_unless_the_round_trip_explains_it() {
+        let ms = Duration::from_millis;
+        let severity = |took, round_trip| classify_handover(ms(took), ms(round_trip), ms(100)).0;
+        assert_eq!(severity(5, 1), Severity::Ok);
+        assert_eq!(severity(110, 1), Severity::Warning);
+        assert_eq!(severity(110, 50), Severity::Ok);
+        assert_eq!(severity(900, 50), Severity::Warning);
+    }
+}

@@ -1,0 +1,20 @@
+//! `lockkit forget`: deletes the record of a job.
+
+pub(crate) mod args;
+
+use crate::{Key, LockExt};
+
+use self::args::ForgetArgs;
+use crate::cli::output::exit::{Exit, NO_RECORD};
+use crate::cli::output::stdout::print;
+use crate::cli::store;
+
+pub(crate) async fn forget(args: ForgetArgs) -> Result<Exit, Exit> {
+    let key = Key::new(args.key.as_str())?;
+    let lock = store::connect_once(&args.store).await?;
+    if !lock.forget_job(&key).await? {
+        return Err(Exit::new(NO_RECORD, format!("`{key}` has no job record")));
+    }
+    print(format_args!("the job record of `{key}` was deleted"))?;
+    Ok(Exit::silent(0))
+}

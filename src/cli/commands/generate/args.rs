@@ -1,0 +1,43 @@
+//! The arguments of `lockkit schema`, `completions` and `man`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use clap_complete::Shell;
+
+/// Print what to create in a store: SQL tables or a Kubernetes Role.
+///
+/// On SQL, lockkit creates the lock table and the table of job records on first use. Use this
+/// command if you manage the schema yourself and set `migrate=false` in the URL. For PostgreSQL and
+/// MySQL, it also prints `lockkit_fences`, which only the library's transaction functions use.
+#[derive(Debug, Args)]
+pub(crate) struct SchemaArgs {
+    /// The URL scheme of the backend, such as postgres, mysql or sqlite.
+    pub(crate) backend: String,
+
+    /// The locking strategy, as in the URL's `strategy` parameter. The default is `table`.
+    #[arg(long, value_name = "STRATEGY")]
+    #[arg(value_parser = ["table", "version", "for-update", "advisory"])]
+    pub(crate) strategy: Option<String>,
+
+    /// Override the default table name.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) table: Option<String>,
+}
+
+/// Print a shell completion script.
+///
+/// For example: lockkit completions bash > ~/.local/share/bash-completion/completions/lockkit
+#[derive(Debug, Args)]
+pub(crate) struct CompletionsArgs {
+    /// The shell to generate the script for.
+    pub(crate) shell: Shell,
+}
+
+/// Write manual pages: lockkit.1, lockkit-run.1 and so on.
+#[derive(Debug, Args)]
+pub(crate) struct ManArgs {
+    /// The output directory, for example ~/.local/share/man/man1. It is created if necessary.
+    #[arg(value_name = "DIR")]
+    pub(crate) directory: PathBuf,
+}

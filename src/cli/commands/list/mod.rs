@@ -1,0 +1,93 @@
+//! `lockkit list`: prints the held keys and their holders.
+
+pub(crate) mod args;
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use crate::{Cursor, Error, Key};
+use tokio::task::JoinSet;
+
+use self::args::ListArgs;
+use crate::cli::output::escaped;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::stderr;
+use crate::cli::output::stdout::{print, print_json};
+use crate::cli::store::key_state::KeyState;
+use crate::cli::store::{self, LockClient};
+
+/// The maximum number of concurrent `inspect` requests.
+const CONCURRENCY: usize = 16;
+
+pub(crate) async fn list(args: ListArgs) -> Result<Exit, Exit> {
+    let lock = store::connect_once(&args.store).await?;
+    let limit = usize::try_from(args.limit.get()).unwrap_or(usize::MAX);
+    let (mut held, mut cursor, mut truncated) = (BTreeMap::new(), None::<Cursor>, false);
+    loop {
+        let page = lock.list(&args.prefix, cursor.as_ref()).await?;
+        // Some stores return the same key on more than one page.
+        let new: Vec<_> = page.keys.into_iter().filter(|key| !held.contains_key(key)).collect();
+        let remaining = limit - held.len();
+        truncated |= new.len() > remaining;
+        held.extend(fetch_holders(&lock, new.into_iter().take(remaining)).await?);
+        cursor = page.next;
+        if cursor.is_none() || truncated || held.len() >= limit {
+            break;
+        }
+    }
+    truncated |= cursor.is_some();
+    if args.json {
+        held.values().try_for_each(print_json)?;
+    } else if !held.is_empty() {
+        print(Lines(&held))?;
+    }
+    if truncated {
+        stderr::print(format_args!(
+            "there may be more than {limit} keys; narrow the prefix or raise --limit"
+        ));
+    }
+    Ok(Exit::silent(0))
+}
+
+/// Inspects the keys, and omits those that were released since they were listed.
+async fn fetch_holders(
+    lock: &LockClient,
+    keys: impl Iterator<Item = Key>,
+) -> Result<Vec<(Key, KeyState)>, Exit> {
+    let (mut keys, mut requests, mut held) = (keys, JoinSet::new(), Vec::new());
+    loop {
+        for key in keys.by_ref().take(CONCURRENCY.saturating_sub(requests.len())) {
+            let lock = LockClient::clone(lock);
+            requests.spawn(async move { (KeyState::fetch(&lock, &key).await, key) });
+        }
+        match requests.join_next().await {
+            // It was released, and data that is not a claim now blocks it.
+            Some(Ok((Err(Error::Configuration(_)), _))) => {}
+            Some(Ok((state, key))) => {
+                let state = state?;
+                held.extend(state.holder().is_some().then_some((key, state)));
+            }
+            Some(Err(_)) => {}
+            None => return Ok(held),
+        }
+    }
+}
+
+/// Displays one line per key.
+struct Lines<'a>(&'a BTreeMap<Key, KeyState>);
+
+impl fmt::Display for Lines<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let keys: Vec<_> = self.0.keys().map(|key| escaped(key.as_str())).collect();
+        // Cap the padding, so that one long key does not widen every line.
+        let width = keys.iter().map(|key| key.chars().count()).max().unwrap_or(0).min(40);
+        for (index, (key, state)) in keys.iter().zip(self.0.values()).enumerate() {
+            let separator = if index == 0 { "" } else { "\n" };
+            write!(f, "{separator}{key:<width$}  ")?;
+            if let Some(holder) = state.holder() {
+                write!(f, "{holder}")?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,138 @@
+//! The output of `lockkit migrate`.
+
+use std::fmt;
+
+use crate::backend::Core;
+use crate::migration::{Migration, Side, TokenSource};
+use crate::{Capabilities, Capability, Failover, FenceOffset};
+use serde::Serialize;
+
+use super::args::MigrateArgs;
+use super::next_url::{masked, standalone};
+
+/// The JSON field names are stable.
+#[derive(Debug, Serialize)]
+pub(super) struct Report {
+    old: &'static str,
+    new: &'static str,
+    lost: Vec<&'static str>,
+    gained: Vec<&'static str>,
+    tokens_from: Option<&'static str>,
+    fence_offset: Option<u64>,
+    #[serde(skip)]
+    notes: Vec<String>,
+    #[serde(skip)]
+    next_step: String,
+}
+
+impl Report {
+    pub(super) fn new(
+        migration: &Migration,
+        urls: [&str; 2],
+        tokens: Option<TokenSource>,
+        args: &MigrateArgs,
+    ) -> Self {
+        let cores = [Side::Old, Side::New].map(|side| migration.store(side).core());
+        let [old, new] = cores.map(Core::capabilities);
+        let offsets = cores.map(|core| core.settings().fence_offset);
+        Self {
+            old: old.name,
+            new: new.name,
+            lost: only_in(old, new),
+            gained: only_in(new, old),
+            tokens_from: tokens.map(|tokens| if tokens.store == Side::Old { "old" } else { "new" }),
+            fence_offset: tokens.map(|tokens| tokens.offset.get()),
+            notes: notes(old, new),
+            next_step: next_step(urls, offsets, tokens, args),
+        }
+    }
+}
+
+fn only_in(store: &Capabilities, other: &Capabilities) -> Vec<&'static str> {
+    let missing = |capability: &Capability| store.has(*capability) && !other.has(*capability);
+    Capability::all().filter(missing).map(Capability::name).collect()
+}
+
+/// The changes that no capability name expresses.
+fn notes(old: &Capabilities, new: &Capabilities) -> Vec<String> {
+    let mut notes = Vec::new();
+    if new.smallest_ttl > old.smallest_ttl {
+        let [old, new] = [old, new].map(|store| humantime::format_duration(store.smallest_ttl));
+        notes.push(format!("the minimum TTL rises from {old} to {new}"));
+    }
+    match (old.failover, new.failover) {
+        (Failover::Safe, Failover::IfSynchronous) => {
+            notes.push("locks survive a failover only if replication is synchronous".to_owned());
+        }
+        (Failover::IfSynchronous, Failover::Unsafe) => {
+            notes.push(
+                "locks do not survive a failover, even if replication is synchronous".to_owned(),
+            );
+        }
+        _ => {}
+    }
+    notes
+}
+
+fn next_step(
+    [old_url, new_url]: [&str; 2],
+    [old_offset, new_offset]: [FenceOffset; 2],
+    tokens: Option<TokenSource>,
+    args: &MigrateArgs,
+) -> String {
+    let roll_out = |url, offset| {
+        format!(
+            "give every instance this URL, without `migrate_from`:\n  {}",
+            standalone(url, offset)
+        )
+    };
+    // A check cannot tell whose record it has found.
+    let next = match args.cut_over || args.roll_back {
+        true => "Next,",
+        false => {
+            "If that was done for another application, stop here and add `migration_id=NAME` to the \
+             new URL.\nOtherwise,"
+        }
+    };
+    match tokens {
+        None if args.roll_back => format!("Next, {}", roll_out(old_url, old_offset)),
+        None if args.cut_over => format!("Next, {}", roll_out(new_url, new_offset)),
+        None => format!(
+            "No cut-over is needed for fencing tokens. When every instance has `migrate_from`, run \
+             `lockkit migrate --cut-over` if there are job records to copy, and {}",
+            roll_out(new_url, new_offset)
+        ),
+        Some(TokenSource { store: Side::New, offset, .. }) => {
+            format!("The cut-over is recorded. {next} {}", roll_out(new_url, offset))
+        }
+        Some(TokenSource { offset, .. }) if offset != old_offset => {
+            format!("The migration is rolled back. {next} {}", roll_out(old_url, offset))
+        }
+        Some(_) => format!(
+            "The cut-over has not taken place. Give every instance this configuration, and then run \
+             `lockkit migrate --cut-over`:\n  url = \"{}\"\n  migrate_from = \"{}\"",
+            masked(new_url),
+            masked(old_url)
+        ),
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let list =
+            |names: &[&str]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+        writeln!(f, "stores               {} to {}; both work", self.old, self.new)?;
+        writeln!(f, "capabilities lost    {}", list(&self.lost))?;
+        writeln!(f, "gained afterwards    {}", list(&self.gained))?;
+        for note in &self.notes {
+            writeln!(f, "note                 {note}")?;
+        }
+        match self.tokens_from.zip(self.fence_offset) {
+            Some((store, offset)) => {
+                writeln!(f, "fencing tokens       the {store} store's, plus {offset}")?;
+            }
+            None => writeln!(f, "fencing tokens       none during the migration")?,
+        }
+        write!(f, "\n{}", self.next_step)
+    }
+}

@@ -1,0 +1,99 @@
+//! `--schedule` and `--once-per`: decides whether the job is due, and records its success.
+
+use std::time::{Duration, SystemTime};
+
+use crate::{Error, JobOutcome, Key, Request, Schedule, ScheduleOutcome};
+use lockkit_core::support::JobRun;
+use tokio::time::sleep;
+
+use super::args::RunArgs;
+use super::next_interruption;
+use crate::cli::output::exit::{self, Exit};
+use crate::cli::output::time;
+use crate::cli::process::signals::Signals;
+use crate::cli::store::LockClient;
+
+/// How long to keep trying to record a success after a signal.
+const RECORD_TIMEOUT_AFTER_SIGNAL: Duration = Duration::from_secs(2);
+
+/// Acquires the lock if the job is due. Otherwise returns the exit status, which may be 0.
+pub(super) async fn begin(
+    lock: &LockClient,
+    args: &RunArgs,
+    key: &Key,
+    request: Request,
+    period: Duration,
+) -> Result<JobRun, Exit> {
+    match JobRun::begin(&**lock, request, period).await? {
+        JobOutcome::Ran(run) => Ok(run),
+        JobOutcome::AlreadyDone { last_success } => Err(args.skipped(format_args!(
+            "the job `{key}` is already done; its last success started at {}",
+            time::with_age(last_success)
+        ))),
+        JobOutcome::RunningElsewhere => Err(running_elsewhere(args, key)),
+    }
+}
+
+/// Like [`begin`], and also returns the time of the occurrence.
+pub(super) async fn begin_occurrence(
+    lock: &LockClient,
+    args: &RunArgs,
+    key: &Key,
+    request: Request,
+    schedule: &Schedule,
+) -> Result<(JobRun, SystemTime), Exit> {
+    let occurrence = JobRun::begin_occurrence(&**lock, request, schedule).await;
+    let occurrence = occurrence.map_err(|error| args.acquire_failed(&error))?;
+    let [at, next] = [occurrence.scheduled_at, occurrence.next_due].map(time::occurrence);
+    let reason = |why: &str, detail: &str| {
+        format!("{why}: the run of `{key}` at {at} {detail}; it is next due at {next}")
+    };
+    // These two are always printed, because no machine runs the occurrence.
+    let not_run = |reason: String| Exit::new(0, format!("skipped: {reason}"));
+    Err(match occurrence.outcome {
+        ScheduleOutcome::Ran(run) => return Ok((run, occurrence.scheduled_at)),
+        ScheduleOutcome::AlreadyDone => args.skipped(reason("already done", "has succeeded")),
+        ScheduleOutcome::FirstSeen => {
+            not_run(reason("first seen", "precedes the first use of this schedule"))
+        }
+        ScheduleOutcome::TooLate => not_run(reason("too late", "is older than --max-delay")),
+        _ => running_elsewhere(args, key),
+    })
+}
+
+fn running_elsewhere(args: &RunArgs, key: &Key) -> Exit {
+    let reason = format!("the job `{key}` is running elsewhere");
+    match args.fails_if_busy() {
+        true => Exit::new(args.conflict_exit_code, reason),
+        false => args.skipped(reason),
+    }
+}
+
+/// Records that the command succeeded. A signal does not cancel this immediately, because the
+/// finished job would run again.
+pub(super) async fn record_success(
+    lock: &LockClient,
+    run: &JobRun,
+    signals: &mut Signals,
+) -> Result<(), Exit> {
+    let record = async {
+        // Detect a forced release since the last renewal. `record_success` reports the loss.
+        let _ = run.guard().extend().await;
+        run.record_success(&**lock).await
+    };
+    let interrupted = async {
+        let signal = next_interruption(signals).await;
+        sleep(RECORD_TIMEOUT_AFTER_SIGNAL).await;
+        Exit::signal(signal, "recording the success, so the job may run again")
+    };
+    tokio::select! {
+        result = record => result.map_err(|error| match error {
+            Error::Lost(lost) => Exit::new(
+                exit::LOST,
+                format!("{lost}; the command exited with 0, but no success was recorded"),
+            ),
+            error => error.into(),
+        }),
+        exit = interrupted => Err(exit),
+    }
+}

@@ -1,0 +1,175 @@
+//! `lockkit run`: acquires a lock, runs a command and releases the lock.
+
+mod acquire;
+pub(crate) mod args;
+mod hold;
+mod job;
+mod outcome;
+mod request;
+
+use std::time::Duration;
+
+use crate::LockExt;
+use humantime::format_duration;
+use rustix::process::Signal;
+
+use self::acquire::Acquired;
+use self::args::RunArgs;
+use self::outcome::{Ending, Outcome};
+use crate::cli::output::exit::Exit;
+use crate::cli::output::{time, warnings};
+use crate::cli::process::child::{self, Child, Launch};
+use crate::cli::process::orphans::OrphanReaper;
+use crate::cli::process::signals::{JOB_CONTROL, Signals};
+use crate::cli::process::terminal::{self, Terminal};
+use crate::cli::process::timing::ShutdownTiming;
+use crate::cli::process::{exec_shim, procfs};
+use crate::cli::store::selection::SelectedStore;
+use crate::cli::store::{LockClient, location};
+
+/// How long to wait before exiting if the store has not acknowledged the release.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs the command under the lock.
+pub(crate) async fn run(args: RunArgs) -> Result<Exit, Exit> {
+    let key = args.key()?;
+    validate(&args)?;
+    let mut signals = Signals::register()?;
+    let reaper = OrphanReaper::start()?;
+    let selection = SelectedStore::resolve(&args.store)?;
+    let lock = acquire::connect(&args, &selection, &mut signals).await?;
+    args.log(format_args!("connected to {}", location::describe(selection.url())));
+    warnings::follow(lock.core());
+    let timing = ShutdownTiming::new(args.ttl.unwrap_or(lock.core().settings().ttl), args.grace)?;
+    let request = request::build(&lock, &args, &key, selection.url());
+    let acquired = acquire::acquire(&lock, &args, &key, request, &mut signals).await?;
+    let guard = acquired.guard();
+    let timing = timing.fit_to_lease(guard.remaining());
+    let ending = run_command(&acquired, &lock, &args, timing, &reaper, &mut signals).await;
+    let ending = ending.unwrap_or_else(Ending::NotStarted);
+    Ok(finish(&acquired, &lock, &args, &ending, &mut signals).await)
+}
+
+/// Checks what can be checked without connecting.
+fn validate(args: &RunArgs) -> Result<(), Exit> {
+    args.schedule()?;
+    if let Some(ttl) = args.ttl {
+        ShutdownTiming::new(ttl, args.grace)?;
+    }
+    if args.max_hold.is_some() && args.max_hold <= args.min_hold {
+        return Err(Exit::usage("--max-hold must be longer than --min-hold"));
+    }
+    if let Some(command) = args.command.first() {
+        // Check that the command exists before acquiring. Otherwise a machine that lacks it would
+        // keep the lock for `--min-hold` and block the machines that can run it.
+        exec_shim::check_executable(command).map_err(|error| {
+            Exit::new(exec_shim::error_code(&error), exec_shim::error_message(command, &error))
+        })?;
+    }
+    Ok(())
+}
+
+/// Runs the command while the lock is held. Fails if it cannot be started.
+async fn run_command(
+    acquired: &Acquired,
+    lock: &LockClient,
+    args: &RunArgs,
+    timing: ShutdownTiming,
+    reaper: &OrphanReaper,
+    signals: &mut Signals,
+) -> Result<Ending, Exit> {
+    let guard = acquired.guard();
+    if cfg!(target_os = "linux") && !procfs::is_available() {
+        let warning = "/proc is not mounted for this PID namespace, so processes that leave the \
+                       command's process group can outlive the lock";
+        warnings::print_once(warning.into());
+    }
+    let mut terminal = Terminal::open();
+    let share_group = terminal.shares_group();
+    // A suspended lockkit cannot renew the lock.
+    signals.add(if share_group { &JOB_CONTROL } else { &[Signal::TSTP] })?;
+    let launch = Launch {
+        command: &args.command,
+        environment: &environment(acquired, lock),
+        share_group,
+        deadline: hold::supervisor_deadline(guard, timing).ok_or_else(child::lost_before_start)?,
+    };
+    let mut child = Child::start(&launch, reaper).await?;
+    let cause =
+        hold::monitor(guard, timing, args.max_hold, &mut child, &mut terminal, signals).await;
+    let status = child.finish();
+    terminal.restore(status.is_none_or(|status| status.code().is_none()));
+    args.log(child::describe(status));
+    Ok(Ending::Ran(cause, status))
+}
+
+fn environment(acquired: &Acquired, lock: &LockClient) -> [(&'static str, Option<String>); 4] {
+    let guard = acquired.guard();
+    let scheduled_at = match acquired {
+        Acquired::Job(_, occurrence) => occurrence.map(time::occurrence),
+        Acquired::Lock(_) => None,
+    };
+    [
+        ("LOCKKIT_SCHEDULED_AT", scheduled_at),
+        ("LOCKKIT_KEY", Some(guard.key().as_str().to_owned())),
+        ("LOCKKIT_FENCE", guard.fence().map(|fence| fence.to_string())),
+        ("LOCKKIT_BACKEND", Some(lock.core().capabilities().name.to_owned())),
+    ]
+}
+
+/// Records a job's success, releases the lock and closes the client.
+async fn finish(
+    acquired: &Acquired,
+    lock: &LockClient,
+    args: &RunArgs,
+    ending: &Ending,
+    signals: &mut Signals,
+) -> Exit {
+    let (guard, mut exit) = (acquired.guard(), ending.exit(args));
+    if let Acquired::Job(run, _) = acquired
+        && ending.is_success()
+    {
+        match job::record_success(lock, run, signals).await {
+            Ok(()) => args.log(format_args!("recorded the success of `{}`", guard.key())),
+            Err(failure) => exit = failure,
+        }
+    }
+    let mut min_hold = args.min_hold.unwrap_or_default();
+    if args.release_on_failure && !ending.is_success() {
+        guard.skip_min_hold();
+        min_hold = Duration::ZERO;
+    }
+    let released = guard.release().await;
+    if released.is_ok() && min_hold.is_zero() {
+        args.log(format_args!("released `{}`", guard.key()));
+    } else if released.is_ok() {
+        let (key, min_hold) = (guard.key(), format_duration(min_hold));
+        args.log(format_args!("`{key}` is released once it has been held for {min_hold}"));
+    }
+    let outcome = Outcome::new(ending, exit, released);
+    if !outcome.lost {
+        close(lock, min_hold, signals).await;
+    }
+    outcome.exit
+}
+
+/// Waits until the release is acknowledged and, if the lock depends on this process, until
+/// `min_hold` has elapsed. A signal ends the wait.
+async fn close(lock: &LockClient, min_hold: Duration, signals: &mut Signals) {
+    tokio::select! {
+        _ = next_interruption(signals) => {}
+        _ = lock.close(min_hold + RELEASE_TIMEOUT) => {}
+    }
+}
+
+/// Waits for a signal after the command has exited. Ignores job control signals, because suspending
+/// this process would let the lock expire.
+async fn next_interruption(signals: &mut Signals) -> Signal {
+    loop {
+        match signals.next().await {
+            Signal::TSTP => terminal::print_suspend_refusal(),
+            Signal::TTIN | Signal::TTOU => {}
+            signal => return signal,
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Schedules the shutdown of the command, so that it exits before the lease expires.
+
+use std::time::Duration;
+
+use crate::cli::output::exit::Exit;
+
+/// ```text
+///              SIGTERM                SIGKILL  supervisor's SIGKILL  deadline
+///                 |------- grace -------|-- margin/2 --|-- margin/2 --|
+/// ```
+/// The deadline is that of the guard: the lease cannot expire before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ShutdownTiming {
+    pub(crate) ttl: Duration,
+    pub(crate) grace: Duration,
+}
+
+impl ShutdownTiming {
+    /// `grace` defaults to TTL/6.
+    pub(crate) fn new(ttl: Duration, grace: Option<Duration>) -> Result<Self, Exit> {
+        let grace = grace.unwrap_or(ttl / 6);
+        if grace > ttl / 3 {
+            return Err(Exit::usage(format!(
+                "--grace {} is too long: it must be at most a third of the TTL ({}), so that a \
+                 renewal can fail and be retried before the command must be stopped",
+                humantime::format_duration(grace),
+                humantime::format_duration(ttl),
+            )));
+        }
+        Ok(Self { ttl, grace })
+    }
+
+    /// Shortens the grace period if the lease is so short that SIGTERM would be due between two
+    /// successful renewals. `remaining` is the lease validity just after the grant.
+    pub(crate) fn fit_to_lease(self, remaining: Duration) -> Self {
+        // Compute the validity that remains just before a renewal, and reserve a quarter of it for
+        // the renewal's round trip. A lease that is shorter than the TTL is renewed earlier: on
+        // ZooKeeper, halfway through the lease.
+        let before_renewal = remaining.saturating_sub((self.ttl / 3).min(remaining / 2));
+        let lead_time = before_renewal.mul_f32(0.75);
+        Self { grace: self.grace.min(lead_time.saturating_sub(self.margin())), ..self }
+    }
+
+    /// The time from SIGKILL to the deadline, which allows for scheduling delays.
+    pub(crate) fn margin(self) -> Duration {
+        (self.ttl / 40).clamp(Duration::from_millis(20), Duration::from_secs(1))
+    }
+
+    /// The time from SIGTERM to the deadline.
+    pub(crate) fn lead_time(self) -> Duration {
+        self.grace + self.margin()
+    }
+
+    /// How often to send the deadline to the supervisor. Even if a renewal succeeds just before
+    /// SIGTERM is due, the new deadline must arrive before the supervisor kills the command.
+    pub(crate) fn update_interval(self) -> Duration {
+        let until_kill = self.grace + self.margin() / 2;
+        (self.ttl / 12).min(until_kill / 2).clamp(Duration::from_millis(5), Duration::from_secs(1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TTL: Duration = Duration::from_secs(30);
+
+    #[test]
+    fn grace_defaults_to_a_sixth_of_the_ttl_and_is_at_most_a_third() {
+        assert_eq!(ShutdownTiming::new(TTL, None).unwrap().grace, TTL / 6);
+        assert_eq!(ShutdownTiming::new(TTL, Some(TTL / 3)).unwrap().grace, TTL / 3);
+        let refused =
+            ShutdownTiming::new(TTL, Some(TTL / 3 + Duration::from_nanos(1))).unwrap_err();
+        assert_eq!(refused.code, 64);
+    }
+
+    #[test]
+    fn a_full_lease_keeps_the_maximum_grace() {
+        let timing = ShutdownTiming::new(TTL, Some(TTL / 3)).unwrap();
+        assert_eq!(timing.fit_to_lease(TTL * 99 / 100), timing);
+    }
+
+    #[test]
+    fn a_late_renewal_reaches_the_supervisor_in_time() {
+        for grace in [Duration::ZERO, TTL / 100, TTL / 3] {
+            let timing = ShutdownTiming::new(TTL, Some(grace)).unwrap();
+            assert!(
+                timing.update_interval() < timing.lead_time() - timing.margin() / 2,
+                "{timing:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_short_lease_shortens_the_grace() {
+        // On ZooKeeper, a guard is valid for two thirds of the session timeout.
+        let timing = ShutdownTiming::new(TTL, Some(TTL / 3)).unwrap().fit_to_lease(TTL * 2 / 3);
+        assert!(timing.lead_time() < TTL / 3, "{timing:?}");
+        assert!(timing.grace > TTL / 6, "{timing:?}");
+        // A grace period remains even if the server grants much less than the requested TTL.
+        let requested = ShutdownTiming::new(TTL * 4, Some(TTL / 3)).unwrap();
+        assert!(
+            requested.fit_to_lease(TTL * 2 / 3).grace > TTL / 6,
+            "{:?}",
+            requested.fit_to_lease(TTL * 2 / 3)
+        );
+        // An expired lease must not cause an underflow.
+        assert_eq!(timing.fit_to_lease(Duration::ZERO).grace, Duration::ZERO);
+    }
+}

@@ -1,0 +1,73 @@
+//! The flags that select a store and state its required capabilities.
+
+use std::path::PathBuf;
+
+use crate::{Capability, Require};
+use clap::Args;
+use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
+
+/// The flags that select a store.
+#[derive(Debug, Args)]
+pub(crate) struct StoreArgs {
+    /// The URL of the lock service, for example `sqlite:/var/lib/jobs/locks.db`.
+    ///
+    /// Without --url, --url-file or --lock, lockkit checks LOCKKIT_URL_FILE, then LOCKKIT_URL. An
+    /// empty value is an error. If neither is set, it uses a local, per-user SQLite file:
+    /// $XDG_STATE_HOME/lockkit/locks.db, or ~/.local/state/lockkit/locks.db.
+    #[arg(long, value_name = "URL", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) url: Option<String>,
+
+    /// Read the URL from a file, which keeps passwords out of the command line and environment.
+    #[arg(long, value_name = "FILE", conflicts_with = "url")]
+    pub(crate) url_file: Option<PathBuf>,
+
+    /// Use the URL and requirements of this named lock in the configuration file.
+    #[arg(long = "lock", value_name = "NAME", conflicts_with_all = ["url", "url_file"])]
+    pub(crate) name: Option<String>,
+
+    /// The configuration file, with a `[lock.NAME]` table for each lock [default: $LOCKKIT_CONFIG,
+    /// or lockkit.toml].
+    #[arg(long, value_name = "FILE", requires = "name")]
+    pub(crate) config: Option<PathBuf>,
+
+    /// Also hold each key in the lock service at this URL, while moving away from it (see `lockkit
+    /// migrate`).
+    ///
+    /// If the new URL comes from the environment, so can this one: LOCKKIT_MIGRATE_FROM. The value
+    /// `none` ignores that variable.
+    #[arg(long, value_name = "URL", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) migrate_from: Option<String>,
+
+    /// Read environment variables such as LOCKKIT_URL from a file of NAME=value lines. The process
+    /// environment takes precedence. `lockkit run` does not pass the file's variables to its
+    /// command.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) env_file: Option<PathBuf>,
+
+    #[command(flatten)]
+    pub(crate) requirements: Requirements,
+}
+
+/// The `--require` flag.
+#[derive(Debug, Args)]
+pub(crate) struct Requirements {
+    /// Refuse a lock service that lacks one of these capabilities.
+    ///
+    /// `cp`: favours mutual exclusion over availability when servers fail; `fenced`: issues fencing
+    /// tokens; `strictly-fenced`: fencing tokens increase as long as the store keeps its committed
+    /// data; `fair`: first come, first served; `failover-safe`: a failover cannot lose a held lock,
+    /// which rules out asynchronous replication; `detach`: a lock can be handed to another process.
+    #[arg(long, value_name = "CAPABILITY", value_delimiter = ',', value_parser = capability_parser())]
+    pub(crate) require: Vec<Capability>,
+}
+
+impl Requirements {
+    pub(crate) fn all(&self) -> Require {
+        self.require.iter().copied().fold(Require::nothing(), Require::and)
+    }
+}
+
+fn capability_parser() -> impl TypedValueParser<Value = Capability> {
+    PossibleValuesParser::new(Capability::all().map(Capability::name))
+        .try_map(|name| name.parse::<Capability>())
+}

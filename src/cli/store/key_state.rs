@@ -1,0 +1,153 @@
+//! A snapshot of a key's holder, as text and as JSON.
+
+use std::fmt;
+use std::time::{Duration, SystemTime};
+
+use crate::{Error, Holder, Key, Mode};
+use serde::Serialize;
+
+use super::LockClient;
+use crate::cli::output::escaped;
+
+/// The state of a key at one instant. `lockkit inspect --help` documents the JSON form. Fields may
+/// be added, but existing ones must not change.
+#[derive(Debug, Serialize)]
+pub(crate) struct KeyState {
+    key: String,
+    backend: &'static str,
+    at: String,
+    state: &'static str,
+    holder: Option<HolderJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+    #[serde(skip)]
+    inspected: Option<Holder>,
+}
+
+/// The JSON form of [`Holder`].
+#[derive(Debug, Serialize)]
+struct HolderJson {
+    mode: &'static str,
+    limit: Option<u32>,
+    label: Option<String>,
+    fence: Option<u64>,
+    token: Option<String>,
+    held_for_ms: Option<u64>,
+    claimed_ago_ms: Option<u64>,
+    expires_in_ms: Option<u64>,
+    holders: usize,
+    waiting: Option<usize>,
+}
+
+impl KeyState {
+    pub(crate) async fn fetch(lock: &LockClient, key: &Key) -> crate::Result<Self> {
+        let inspected = lock.inspect(key).await?;
+        let state = if inspected.is_some() { "held" } else { "free" };
+        Ok(Self {
+            holder: inspected.as_ref().map(HolderJson::from),
+            inspected,
+            ..Self::new(lock, key, state)
+        })
+    }
+
+    /// The state of a key if the store is unavailable or cannot report holders.
+    pub(crate) fn unknown(lock: &LockClient, key: &Key, error: &Error) -> Self {
+        Self { error: Some(error.to_string()), ..Self::new(lock, key, "unknown") }
+    }
+
+    fn new(lock: &LockClient, key: &Key, state: &'static str) -> Self {
+        Self {
+            key: key.as_str().to_owned(),
+            backend: lock.core().capabilities().name,
+            at: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
+            state,
+            holder: None,
+            error: None,
+            inspected: None,
+        }
+    }
+
+    pub(crate) fn holder(&self) -> Option<&Holder> {
+        self.inspected.as_ref()
+    }
+
+    /// Whether both snapshots have the same state and holders, ignoring times and waiters.
+    pub(crate) fn has_same_holders(&self, other: &Self) -> bool {
+        let identity = |state: &Self| {
+            state.inspected.as_ref().map(|h| (h.mode, h.fence, h.token, h.label.clone(), h.holders))
+        };
+        self.state == other.state && identity(self) == identity(other)
+    }
+
+    /// Formats the state as one timestamped line.
+    pub(crate) fn log_line(&self) -> String {
+        let description = match (&self.inspected, &self.error) {
+            (Some(holder), _) => holder.to_string(),
+            (None, Some(error)) => format!("unknown: {}", escaped(error)),
+            (None, None) => "free".to_owned(),
+        };
+        format!("{} {description}", self.at)
+    }
+}
+
+impl fmt::Display for KeyState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let key = self.key.escape_debug();
+        if self.error.is_some() {
+            return write!(f, "the holder of `{key}` is unknown");
+        }
+        let Some(holder) = &self.holder else { return write!(f, "`{key}` is free") };
+        write!(f, "`{key}` is held")?;
+        let mut line = |name: &str, value: Option<String>| write_field(f, name, value);
+        line("by", holder.label.as_ref().map(|label| label.escape_debug().to_string()))?;
+        line("mode", self.inspected.as_ref().map(|inspected| inspected.mode.to_string()))?;
+        line("holders", (holder.holders > 1).then(|| holder.holders.to_string()))?;
+        line("fence", holder.fence.map(|fence| fence.to_string()))?;
+        line("token", holder.token.clone())?;
+        line("for", holder.held_for_ms.map(format_ms))?;
+        let claimed_ago = holder.claimed_ago_ms.map(format_ms);
+        line("claimed", claimed_ago.map(|ago| ago + " ago, including any wait"))?;
+        let left = holder.expires_in_ms.map(format_ms);
+        line("free in", left.map(|left| left + " at the latest, unless renewed"))?;
+        line("waiting", holder.waiting.filter(|n| *n > 0).map(|waiting| waiting.to_string()))
+    }
+}
+
+/// Appends a line to the text form of a [`KeyState`], unless `value` is `None`.
+pub(crate) fn write_field(
+    f: &mut fmt::Formatter<'_>,
+    name: &str,
+    value: Option<String>,
+) -> fmt::Result {
+    value.map_or(Ok(()), |value| write!(f, "\n  {name:<9} {value}"))
+}
+
+impl From<&Holder> for HolderJson {
+    fn from(holder: &Holder) -> Self {
+        let (mode, limit) = match holder.mode {
+            Mode::Shared => ("shared", None),
+            Mode::Permit { limit } => ("permit", Some(limit.get())),
+            _ => ("exclusive", None),
+        };
+        Self {
+            mode,
+            limit,
+            label: holder.label.clone(),
+            fence: holder.fence,
+            token: holder.token.map(|token| token.to_string()),
+            held_for_ms: holder.held_for.map(millis),
+            claimed_ago_ms: holder.claimed_ago.map(millis),
+            expires_in_ms: holder.expires_in.map(millis),
+            holders: holder.holders,
+            waiting: holder.waiting,
+        }
+    }
+}
+
+pub(crate) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn format_ms(millis: u64) -> String {
+    humantime::format_duration(Duration::from_millis(millis)).to_string()
+}

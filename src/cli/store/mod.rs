@@ -1,0 +1,83 @@
+//! Selects a store, connects to it, and builds and inspects keys.
+
+pub(crate) mod args;
+mod default_path;
+mod env_file;
+pub(crate) mod key_state;
+pub(crate) mod key_template;
+pub(crate) mod location;
+pub(crate) mod selection;
+pub(crate) mod text_file;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::{DistributedLock, Error, LockExt};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use self::args::StoreArgs;
+use self::selection::SelectedStore;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::stderr;
+use crate::cli::output::warnings;
+
+pub(crate) type LockClient = Arc<dyn DistributedLock>;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Connects, and retries for `retry_for` if the store is unavailable: it may be starting or busy.
+pub(crate) async fn connect(
+    selection: &SelectedStore,
+    retry_for: Duration,
+) -> Result<LockClient, Exit> {
+    let start = Instant::now();
+    let lock = loop {
+        let lock = selection.open()?;
+        warnings::register(lock.core());
+        match lock.ping().await {
+            Ok(()) => break lock,
+            Err(Error::Unavailable(_)) if start.elapsed() < retry_for => {
+                sleep(RETRY_INTERVAL).await;
+            }
+            Err(error) => return Err(Exit::from(error)),
+        }
+    };
+    warnings::print_new();
+    stderr::flush();
+    Ok(lock)
+}
+
+/// Connects without retrying, for interactive commands.
+pub(crate) async fn connect_once(store: &StoreArgs) -> Result<LockClient, Exit> {
+    connect_selected(&SelectedStore::resolve(store)?).await
+}
+
+/// Like [`connect_once`], for a caller that also needs the selection.
+pub(crate) async fn connect_selected(selection: &SelectedStore) -> Result<LockClient, Exit> {
+    let lock = connect(selection, Duration::ZERO).await?;
+    warnings::follow(lock.core());
+    Ok(lock)
+}
+
+/// The timeout for each of the two waits in [`close_all`].
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Closes the clients and waits for their pending releases. They close concurrently, so an
+/// unavailable store does not delay the clients of other stores.
+pub(crate) async fn close_all<'a>(clients: impl Iterator<Item = &'a LockClient> + Clone) {
+    // Aborted tasks are dropped asynchronously. Each drops its guard before its client handle, so
+    // once no other handle remains, every release has started.
+    let handles_dropped = async {
+        while clients.clone().any(|client| Arc::strong_count(client) > 1) {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    let _ = timeout(CLEANUP_TIMEOUT, handles_dropped).await;
+    let mut closing = JoinSet::new();
+    for client in clients {
+        let client = Arc::clone(client);
+        closing.spawn(async move { client.close(CLEANUP_TIMEOUT).await });
+    }
+    closing.join_all().await;
+}

@@ -1,0 +1,238 @@
+//! Selects the store from the command line, the environment and configuration files.
+
+use std::path::{Path, PathBuf};
+
+use crate::Require;
+use crate::backend::Core;
+use crate::backend::url::ConnectUrl;
+use crate::config::{Config, NamedLock, depends_on_working_directory};
+use crate::connect::registry;
+use crate::migration;
+
+use super::LockClient;
+use super::args::{Requirements, StoreArgs};
+use super::default_path;
+use super::env_file::{Variable, Variables};
+use super::text_file;
+use crate::cli::output::exit::Exit;
+
+const URL: &str = "LOCKKIT_URL";
+const URL_FILE: &str = "LOCKKIT_URL_FILE";
+const CONFIG: &str = "LOCKKIT_CONFIG";
+const MIGRATE_FROM: &str = "LOCKKIT_MIGRATE_FROM";
+
+/// The selected store and the requirements for its clients.
+pub(crate) struct SelectedStore {
+    source: Source,
+    /// Replaces the URL of `source`.
+    adapted_url: Option<String>,
+    require: Require,
+    warnings: Vec<String>,
+}
+
+enum Source {
+    Url(String),
+    Named(NamedLock),
+}
+
+/// A source, with a warning if other processes are likely to select a different store.
+type Resolved = (Source, Option<String>);
+
+impl SelectedStore {
+    /// Selects a URL that was given as a positional argument.
+    pub(crate) fn from_url(url: &str, requirements: &Requirements) -> Self {
+        Self {
+            source: Source::Url(url.to_owned()),
+            require: requirements.all(),
+            warnings: Vec::new(),
+            adapted_url: None,
+        }
+    }
+
+    /// Selects the store. Flags take precedence, so that a forgotten environment variable cannot
+    /// send a forced release to the wrong store.
+    pub(crate) fn resolve(store: &StoreArgs) -> Result<Self, Exit> {
+        let variables = Variables::read(store.env_file.as_deref())?;
+        let (source, warning) = if let Some(name) = &store.name {
+            from_config(name, store.config.as_deref(), &variables)?
+        } else if let Some(path) = &store.url_file {
+            from_url_file(path)?
+        } else if let Some(url) = &store.url {
+            (Source::Url(url.clone()), None)
+        } else {
+            from_variables(&variables)?
+        };
+        let (old, old_warning) = old_url(store, &variables)?;
+        let source = match (source, old) {
+            (source, None) => source,
+            (Source::Url(new), Some(old)) => Source::Url(migration::url::join(&old, &new)),
+            (Source::Named(lock), Some(old)) => Source::Named(lock.migrating_from(&old)),
+        };
+        let warnings = warning.into_iter().chain(old_warning).collect();
+        Ok(Self { source, require: store.requirements.all(), warnings, adapted_url: None })
+    }
+
+    /// Adapts the selection for a command that locks keys of its own. Some backends reject them
+    /// as raw names, and no other library uses them.
+    pub(crate) fn for_test_keys(self) -> Self {
+        let restricts =
+            |url: &str| registry::parse(url).is_some_and(|(_, b)| b.restricts_raw_names);
+        let adapt = |url: &str| match restricts(url) {
+            true => {
+                url.replace("?names=raw", "?names=encoded").replace("&names=raw", "&names=encoded")
+            }
+            false => url.to_owned(),
+        };
+        let adapted = match migration::url::split(self.url().trim()) {
+            Ok(Some([old, new])) => migration::url::join(&adapt(old), &adapt(new)),
+            _ => adapt(self.url().trim()),
+        };
+        Self { adapted_url: (adapted != self.url().trim()).then_some(adapted), ..self }
+    }
+
+    /// The URL, which may contain a password.
+    pub(crate) fn url(&self) -> &str {
+        match (&self.adapted_url, &self.source) {
+            (Some(url), _) | (None, Source::Url(url)) => url,
+            (None, Source::Named(lock)) => lock.url(),
+        }
+    }
+
+    /// Creates a client that enforces the requirements. Does not connect.
+    pub(crate) fn open(&self) -> Result<LockClient, Exit> {
+        let lock = match &self.source {
+            Source::Named(lock) if self.adapted_url.is_none() => lock.open(),
+            _ => crate::open(self.url()),
+        }?;
+        self.prepare(lock.core())?;
+        Ok(lock)
+    }
+
+    /// Applies the requirements and warnings to a new client of [`url`](Self::url).
+    pub(crate) fn prepare(&self, core: &Core) -> Result<(), Exit> {
+        self.require.enforce(core)?;
+        if let Source::Named(lock) = &self.source {
+            lock.require().enforce(core)?;
+        }
+        let is_memory = |url| ConnectUrl::parse(url).is_ok_and(|url| url.scheme() == "memory");
+        if migration::url::stores(self.url()).into_iter().any(is_memory) {
+            return Err(Exit::usage(
+                "`memory:` is not shared between processes; use `sqlite:` or a server",
+            ));
+        }
+        self.warnings.iter().for_each(|warning| core.warn(warning.as_str()));
+        Ok(())
+    }
+}
+
+/// Returns the URL of the store to migrate from, and a warning.
+fn old_url(
+    store: &StoreArgs,
+    variables: &Variables,
+) -> Result<(Option<String>, Option<String>), Exit> {
+    let has_flag = store.name.is_some() || store.url_file.is_some() || store.url.is_some();
+    let variable = variables.first([MIGRATE_FROM]).filter(|variable| variable.value != "none");
+    let (url, warning) = match (&store.migrate_from, variable) {
+        (Some(url), _) if url != "none" => (url.clone(), None),
+        // Ignoring the variable could give two holders, and using it could involve the wrong store.
+        (None, Some(variable)) if has_flag => {
+            return Err(Exit::usage(format!(
+                "{variable} is set, but a flag selects the store; add `--migrate-from URL` if this \
+                 store is being migrated, or else `--migrate-from none`"
+            )));
+        }
+        (None, Some(variable)) => url_in(&variable)?,
+        _ => return Ok((None, None)),
+    };
+    if !has_flag && variables.first([URL_FILE, URL]).is_none() {
+        return Err(Exit::usage(format!(
+            "a migration needs the new store too; set --url or {URL}"
+        )));
+    }
+    Ok((Some(url), warning))
+}
+
+fn from_config(name: &str, flag: Option<&Path>, variables: &Variables) -> crate::Result<Resolved> {
+    let path = flag.map(PathBuf::from).or_else(|| variables.get(CONFIG).map(Into::into));
+    let warning = (path.is_none() && variables.first([CONFIG]).is_some())
+        .then(|| format!("{CONFIG} is empty; using {} in the working directory", Config::FILE));
+    let path = path.unwrap_or_else(|| PathBuf::from(Config::FILE));
+    let config = Config::read_with(path, variables.file_entries())?;
+    Ok((Source::Named(config.lock(name)?.clone()), warning))
+}
+
+fn from_url_file(path: &Path) -> Result<Resolved, Exit> {
+    let text = text_file::read(path)?;
+    let url = text.trim();
+    if url.lines().count() != 1 {
+        return Err(Exit::usage(format!(
+            "URL file {} must contain exactly one line, the URL",
+            path.display()
+        )));
+    }
+    Ok((Source::Url(url.to_owned()), relative_path_warning(url, path)))
+}
+
+/// Selects the store from `LOCKKIT_URL_FILE` or `LOCKKIT_URL`. An empty value usually means that a
+/// secret is missing, so it causes an error or a warning: skipping it silently would select a
+/// different store than on machines that have the secret.
+fn from_variables(variables: &Variables) -> Result<Resolved, Exit> {
+    let Some(variable) = variables.first([URL_FILE, URL]) else {
+        return Ok((Source::Url(default_path::url()?), fallback_warning(variables)));
+    };
+    // Deployment templates often define both variables and fill in one.
+    if variable.is_blank()
+        && let Some(url) = variables.first([URL]).filter(|url| !url.is_blank())
+    {
+        let ignored = format!("{variable} is empty; using {url}");
+        let (source, warning) = from_variable(&url)?;
+        return Ok((source, Some(warning.map_or(ignored.clone(), |w| format!("{ignored}; {w}")))));
+    }
+    from_variable(&variable)
+}
+
+fn from_variable(variable: &Variable<'_>) -> Result<Resolved, Exit> {
+    if variable.name == URL_FILE && !variable.is_blank() {
+        return from_url_file(Path::new(&variable.value));
+    }
+    url_in(variable).map(|(url, warning)| (Source::Url(url), warning))
+}
+
+fn url_in(variable: &Variable<'_>) -> Result<(String, Option<String>), Exit> {
+    if variable.is_blank() {
+        return Err(Exit::usage(format!("{variable} is empty; give it a value or unset it")));
+    }
+    let url = variable.value.to_str();
+    let url = url.ok_or_else(|| Exit::usage(format!("{variable} is not UTF-8")))?;
+    let warning = variable.file.and_then(|path| relative_path_warning(url, path));
+    Ok((url.to_owned(), warning))
+}
+
+fn relative_path_warning(url: &str, file: &Path) -> Option<String> {
+    depends_on_working_directory(url).then(|| {
+        format!(
+            "the path in {} is relative, so processes in different working directories can \
+             hold the same key at the same time; use an absolute path",
+            file.display()
+        )
+    })
+}
+
+/// Warns about the default store if there is configuration that was probably meant to replace it.
+fn fallback_warning(variables: &Variables) -> Option<String> {
+    let needs_lock_flag = |name: &String| {
+        name == CONFIG || (name.starts_with("LOCKKIT_LOCK_") && name.ends_with("_URL"))
+    };
+    let cause = if let Some(name) = variables.names().find(needs_lock_flag) {
+        format!("{name} is ignored without --lock NAME")
+    } else if let Some(path) = variables.path() {
+        format!("{} sets neither {URL} nor {URL_FILE}", path.display())
+    } else if Path::new(Config::FILE).exists() {
+        format!("{} is ignored without --lock NAME", Config::FILE)
+    } else {
+        return None;
+    };
+    Some(format!(
+        "{cause}; using the default SQLite file, which is not shared with other users or machines"
+    ))
+}
