@@ -14,6 +14,7 @@ mod disk;
 mod error;
 mod etcd;
 mod http;
+mod kubernetes;
 mod launch;
 mod mariadb;
 mod network;
@@ -37,6 +38,9 @@ pub use clock::WallClock;
 pub use disk::SmallDisk;
 pub use error::{Fault, Result};
 pub use etcd::{Etcd, EtcdBuilder, EtcdCluster, EtcdClusterBuilder, EtcdKey, EtcdLease};
+pub use kubernetes::{
+    KubeApi, KubeNamespace, KubeResponse, KubeUser, Kubernetes, KubernetesBuilder,
+};
 pub use launch::Launch;
 pub use mariadb::{MariaDb, MariaDbBuilder};
 pub use pgbouncer::PgBouncer;

@@ -3,6 +3,7 @@
 mod cluster;
 mod etcd;
 mod etcd_cluster;
+mod kubernetes;
 mod mariadb;
 mod postgres;
 mod process;
