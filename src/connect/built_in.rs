@@ -17,6 +17,7 @@ built_in! {
     "redis-no-provider" => lockkit_redis::DESCRIPTOR, ["redis", "valkey", "redlock", "unix"];
     "etcd-no-provider" => lockkit_etcd::DESCRIPTOR, ["etcd"];
     "zk" => lockkit_zk::DESCRIPTOR, ["zk", "zookeeper"];
+    "k8s-no-provider" => lockkit_k8s::DESCRIPTOR, ["k8s"];
     "postgres-no-provider" => lockkit_sql::POSTGRES_DESCRIPTOR, ["postgres"];
     "mysql-no-provider" => lockkit_sql::MYSQL_DESCRIPTOR, ["mysql", "mariadb"];
 }

@@ -1,0 +1,127 @@
+//! The operations that do not belong to a claim.
+
+pub(crate) mod baseline;
+mod servers;
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use lockkit_core::{Admin, Cursor, Error, Holder, Key, Page, Result, Server, Which};
+
+pub(crate) use self::servers::VERBS;
+use crate::client::Budget;
+use crate::expiry::Observed;
+use crate::format::{Record, Scope};
+use crate::shared::Shared;
+
+#[async_trait]
+impl Admin for Shared {
+    async fn ping(&self, timeout: Duration) -> Result<()> {
+        servers::ping(self, timeout).await
+    }
+
+    async fn servers(&self, timeout: Duration) -> Result<Vec<Server>> {
+        Ok(vec![servers::describe(self, timeout).await?])
+    }
+
+    async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
+        let lease = self.leases.get(&self.locks.name(key)?, Budget::new(timeout)).await?;
+        Ok(lease.and_then(|lease| lease.holder()))
+    }
+
+    async fn list(&self, prefix: &str, from: Option<&Cursor>, timeout: Duration) -> Result<Page> {
+        self.page(&self.locks, prefix, from, timeout, Observed::is_held).await
+    }
+
+    async fn force_release(&self, key: &Key, which: Which, timeout: Duration) -> Result<bool> {
+        let (name, budget) = (self.locks.name(key)?, Budget::new(timeout));
+        let mut first = None;
+        while let Some(lease) = self.leases.get(&name, budget).await? {
+            let is_selected = lease.holder().is_some_and(|holder| match which {
+                Which::Fence(fence) => holder.fence == Some(fence),
+                Which::Token(token) => holder.token == Some(token),
+                which => which == Which::Whoever,
+            });
+            // After a conflict, do not release a later holder.
+            let identity = lease.record.identity();
+            if !is_selected || first.get_or_insert_with(|| identity.to_owned()) != identity {
+                break;
+            }
+            if self.leases.free(&lease.record, budget).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
+        let lease = self.leases.get(&self.watermarks.name(name)?, Budget::new(timeout)).await?;
+        lease.map_or(Ok(0), |lease| parse_watermark(name, &lease.record))
+    }
+
+    async fn raise_watermark(&self, name: &Key, value: u64, timeout: Duration) -> Result<()> {
+        let (lease_name, budget) = (self.watermarks.name(name)?, Budget::new(timeout));
+        loop {
+            let base = match self.leases.get(&lease_name, budget).await? {
+                Some(lease) if parse_watermark(name, &lease.record)? > value => return Ok(()),
+                Some(lease) => lease.record,
+                None => self.watermarks.new_record(name, &lease_name),
+            };
+            if self.leases.write(&base.with_watermark(value), budget).await?.is_some() {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn remove_watermark(&self, name: &Key, timeout: Duration) -> Result<bool> {
+        let (name, budget) = (self.watermarks.name(name)?, Budget::new(timeout));
+        while let Some(lease) = self.leases.get(&name, budget).await? {
+            if self.leases.delete(&lease.record, budget).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn list_watermarks(
+        &self,
+        prefix: &str,
+        from: Option<&Cursor>,
+        timeout: Duration,
+    ) -> Result<Page> {
+        self.page(&self.watermarks, prefix, from, timeout, |_| true).await
+    }
+
+    /// Each request has a deadline of its own, after which its connection is discarded.
+    fn timeout_error(&self, _: Duration) -> Option<Error> {
+        None
+    }
+}
+
+impl Shared {
+    async fn page(
+        &self,
+        scope: &Scope,
+        prefix: &str,
+        from: Option<&Cursor>,
+        timeout: Duration,
+        is_listed: fn(&Observed) -> bool,
+    ) -> Result<Page> {
+        // Other programs do not label their Leases.
+        let selector = if scope.is_raw() { String::new() } else { scope.selector() };
+        let from = String::from_utf8_lossy(from.map_or(&[], Cursor::as_bytes));
+        let (leases, next) = self.leases.list(&selector, &from, Budget::new(timeout)).await?;
+        let keys = leases.iter().filter(|l| is_listed(l)).filter_map(|l| scope.key(&l.record));
+        let keys = keys.filter(|key| key.as_str().starts_with(prefix));
+        Ok(Page::new(keys.collect(), next.map(Cursor::new)))
+    }
+}
+
+fn parse_watermark(name: &Key, record: &Record) -> Result<u64> {
+    record.watermark().ok_or_else(|| {
+        Error::configuration(format!(
+            "the watermark `{name}` in the Lease `{}` is not a number; another program has changed it",
+            record.name()
+        ))
+    })
+}

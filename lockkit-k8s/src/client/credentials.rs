@@ -1,0 +1,157 @@
+//! Loads the server's address and the credentials from a kubeconfig or the pod's service account.
+
+use std::env;
+
+use k8s_openapi::ByteString;
+use kube::client::ConfigExt;
+use kube::client::middleware::AuthLayer;
+use kube::config::{AuthInfo, Kubeconfig, KubeconfigError};
+use lockkit_core::tls::{client_config, provider};
+use lockkit_core::url::{TlsPem, shown};
+use lockkit_core::{Core, Error, Result};
+use rustls::ClientConfig;
+use secrecy::ExposeSecret;
+
+use crate::config::Source;
+use crate::error::describe_auth_error;
+
+const UNVERIFIED: &str = "the kubeconfig sets `insecure-skip-tls-verify`, so an attacker on the \
+                          network can read the token and grant locks; set `certificate-authority`";
+
+/// A snapshot of the files. Only a credential plugin's token is refreshed in place.
+pub(super) struct Credentials {
+    pub(super) config: kube::Config,
+    pub(super) auth: Option<AuthLayer>,
+    pub(super) tls: Option<ClientConfig>,
+    pub(super) has_token_file: bool,
+}
+
+impl Credentials {
+    /// Blocks. Pins the context in `source`, so that `kubectl config use-context` does not affect
+    /// later loads.
+    pub(super) fn load(source: &mut Source, core: &Core) -> Result<Self> {
+        let mut config = load_config(source)?;
+        let user = &mut config.auth_info;
+        // kube would neither trim the token nor ignore a file that is being rewritten.
+        let token_file = user.token_file.take().filter(|_| user.token.is_none());
+        if let Some(path) = &token_file {
+            let token = String::from_utf8_lossy(&read_file(path)?).trim().to_owned();
+            if token.is_empty() {
+                return Err(Error::configuration(format!("the token file `{path}` is empty")));
+            }
+            user.token = Some(token.into());
+        }
+        // kube panics on a token that is not a valid header value.
+        let is_printable = |token: &str| token.bytes().all(|byte| byte.is_ascii_graphic());
+        let id_token = user.auth_provider.iter().flat_map(|provider| {
+            ["id-token", "access-token"].map(|name| provider.config.get(name).map(String::as_str))
+        });
+        let token = user.token.as_ref().map(ExposeSecret::expose_secret);
+        if !id_token.chain([token]).flatten().all(is_printable) {
+            return Err(Error::configuration("the Kubernetes token contains invalid characters"));
+        }
+        let auth = config.auth_layer().map_err(|error| match error {
+            kube::Error::Auth(error) => Error::configuration(describe_auth_error(&error)),
+            _ => Error::configuration("the kubeconfig's user is invalid"),
+        })?;
+        if auth.is_none() && config.auth_info.exec.is_some() {
+            return Err(unsupported("a credential plugin that returns no token"));
+        }
+        let uses_tls = config.cluster_url.scheme_str() != Some("http");
+        let tls = uses_tls.then(|| load_tls(&config, core)).transpose()?;
+        Ok(Self { config, auth, tls, has_token_file: token_file.is_some() })
+    }
+}
+
+/// Unlike `kube::Config::infer`, this never falls back from a broken kubeconfig to another cluster.
+fn load_config(source: &mut Source) -> Result<kube::Config> {
+    let is_set = |name| env::var_os(name).is_some_and(|value| !value.is_empty());
+    let mut kubeconfig = match &source.kubeconfig {
+        Some(path) => Kubeconfig::read_from(path),
+        None if source.context.is_none()
+            && !is_set("KUBECONFIG")
+            && is_set("KUBERNETES_SERVICE_HOST") =>
+        {
+            return kube::Config::incluster().map_err(|error| {
+                Error::configuration(format!("cannot use the pod's service account: {error}"))
+            });
+        }
+        None => Kubeconfig::read(),
+    }
+    .map_err(describe)?;
+    kubeconfig.current_context = source.context.clone().or(kubeconfig.current_context);
+    source.context.clone_from(&kubeconfig.current_context);
+
+    let context = kubeconfig.contexts.iter().find(|c| Some(&c.name) == source.context.as_ref());
+    let name = context.and_then(|named| named.context.as_ref()).map(|context| &context.cluster);
+    let cluster = kubeconfig.clusters.iter().find(|named| Some(&named.name) == name);
+    let proxy = cluster.and_then(|named| named.cluster.as_ref()?.proxy_url.as_ref());
+    if proxy.is_some_and(|url| !url.is_empty()) {
+        return Err(unsupported("`proxy-url`"));
+    }
+    kube::Config::try_from(kubeconfig).map_err(describe)
+}
+
+fn describe(error: KubeconfigError) -> Error {
+    Error::configuration(match error {
+        // The parser quotes the file, which contains secrets.
+        KubeconfigError::Parse(_) => "the kubeconfig is malformed".to_owned(),
+        KubeconfigError::ReadConfig(error, path) => format!(
+            "cannot read the kubeconfig `{}`: {error}; outside a pod, set `KUBECONFIG` or the URL \
+             parameter `kubeconfig` to its path",
+            shown(&path.to_string_lossy())
+        ),
+        error => format!("invalid kubeconfig: {error}"),
+    })
+}
+
+fn unsupported(what: &str) -> Error {
+    Error::configuration(format!(
+        "the kubeconfig uses {what}, which is supported only through `K8sLock::from_client` or \
+         `kubectl proxy`"
+    ))
+}
+
+fn load_tls(config: &kube::Config, core: &Core) -> Result<ClientConfig> {
+    let AuthInfo {
+        client_certificate_data, client_certificate, client_key_data, client_key, ..
+    } = &config.auth_info;
+    let certificate = load_pem(client_certificate_data.as_deref(), client_certificate.as_deref())?;
+    let key_data = client_key_data.as_ref().map(ExposeSecret::expose_secret);
+    let client = match (certificate, load_pem(key_data, client_key.as_deref())?) {
+        (None, None) => None,
+        // A missing half is reported as malformed.
+        (certificate, key) => Some((certificate.unwrap_or_default(), key.unwrap_or_default())),
+    };
+    // kube has already decoded the CA certificates. An empty list must not select the system's.
+    let ca =
+        config.root_cert.as_ref().map(|roots| roots.iter().flat_map(|der| to_pem(der)).collect());
+    if config.accept_invalid_certs {
+        core.warn(UNVERIFIED);
+    }
+    // Reported separately, because the other errors name URL parameters.
+    provider()?;
+    client_config(&TlsPem { ca, client }, !config.accept_invalid_certs).map_err(|_| {
+        Error::configuration(
+            "the cluster's CA certificate is missing or malformed, or the client's certificate and \
+             key are not a valid pair",
+        )
+    })
+}
+
+fn to_pem(der: &[u8]) -> Vec<u8> {
+    let base64 = serde_json::to_value(ByteString(der.to_vec())).unwrap_or_default();
+    let base64 = base64.as_str().unwrap_or_default();
+    format!("-----BEGIN CERTIFICATE-----\n{base64}\n-----END CERTIFICATE-----\n").into_bytes()
+}
+
+fn load_pem(base64: Option<&str>, path: Option<&str>) -> Result<Option<Vec<u8>>> {
+    let Some(base64) = base64 else { return path.map(read_file).transpose() };
+    let decoded = serde_json::from_value::<ByteString>(base64.into());
+    let invalid = |_| Error::configuration("the kubeconfig's certificate or key is not base64");
+    Ok(Some(decoded.map_err(invalid)?.0))
+}
+
+fn read_file(path: &str) -> Result<Vec<u8>> {
+    std::fs::read(path).map_err(|e| Error::configuration(format!("cannot read `{path}`: {e}")))
+}

@@ -1,0 +1,271 @@
+//! Sends requests to the API server, and repeats those that it has rejected only temporarily.
+
+mod connector;
+mod credentials;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::header::{ACCEPT, CONTENT_TYPE, DATE, RETRY_AFTER, USER_AGENT};
+use http::{Method, Request, Response, StatusCode};
+use k8s_openapi::jiff::fmt::rfc2822::DateTimeParser;
+use kube::client::Body;
+use lockkit_core::BootInstant;
+use lockkit_core::support::Mutex;
+use serde_json::Value;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+pub(crate) use self::connector::Connector;
+use crate::error::{Code, K8sError, K8sResult, from_driver, from_status};
+
+/// The most concurrent requests of holders, and of all others. Each needs a connection.
+const MAX_IN_FLIGHT: usize = 16;
+
+/// After this long without a response, the open connections may have died silently.
+const STALE_AFTER: Duration = Duration::from_secs(1);
+
+const MAX_RETRY_AFTER_SECONDS: u64 = 8;
+
+/// The time limit and the priority of one operation, which may take several requests.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Budget {
+    timeout: Duration,
+    deadline: Instant,
+    is_for_holder: bool,
+}
+
+impl Budget {
+    pub(crate) fn new(timeout: Duration) -> Self {
+        let timeout = timeout.min(Duration::from_secs(86_400));
+        Self { timeout, deadline: Instant::now() + timeout, is_for_holder: false }
+    }
+
+    /// For renewals and releases. They have their own connections and ignore `Retry-After`.
+    pub(crate) fn for_holder(timeout: Duration) -> Self {
+        Self { is_for_holder: true, ..Self::new(timeout) }
+    }
+
+    fn halfway(self) -> Instant {
+        self.deadline - self.deadline.saturating_duration_since(Instant::now()) / 2
+    }
+}
+
+/// When a response was sent and received.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ResponseTime {
+    pub(crate) received: BootInstant,
+    /// The `Date` header, in Unix seconds.
+    pub(crate) date: Option<i64>,
+}
+
+enum Transport {
+    Own(Arc<Connector>),
+    External(kube::Client),
+}
+
+pub(crate) struct Client {
+    transport: Transport,
+    holder_slots: Semaphore,
+    other_slots: Semaphore,
+    throttled_until: Mutex<Instant>,
+    /// `None` if there has been no response since the connections were closed.
+    last_response: Mutex<Option<Instant>>,
+}
+
+impl Client {
+    pub(crate) fn new(connector: Connector) -> Self {
+        Self::with_transport(Transport::Own(Arc::new(connector)))
+    }
+
+    pub(crate) fn external(client: kube::Client) -> Self {
+        Self::with_transport(Transport::External(client))
+    }
+
+    fn with_transport(transport: Transport) -> Self {
+        Self {
+            transport,
+            holder_slots: Semaphore::new(MAX_IN_FLIGHT),
+            other_slots: Semaphore::new(MAX_IN_FLIGHT),
+            throttled_until: Mutex::new(Instant::now()),
+            last_response: Mutex::default(),
+        }
+    }
+
+    /// The server's display name.
+    pub(crate) fn name(&self) -> &str {
+        self.connector().map_or("the Kubernetes API server", |connector| connector.name())
+    }
+
+    pub(crate) fn default_namespace(&self) -> String {
+        match &self.transport {
+            Transport::Own(connector) => connector.default_namespace(),
+            Transport::External(client) => client.default_namespace().to_owned(),
+        }
+    }
+
+    /// Closes the connections. The next request opens a new one.
+    pub(crate) fn disconnect(&self) {
+        *self.last_response.lock() = None;
+        if let Some(connector) = self.connector() {
+            connector.disconnect();
+        }
+    }
+
+    /// Sends a request and returns the JSON of a successful response.
+    pub(crate) async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+        budget: Budget,
+    ) -> K8sResult<(Value, ResponseTime)> {
+        let request = Call { method, path, body, streams: false };
+        let (_, json, time) =
+            self.send(&request, budget).await.map_err(|e| e.context(self.name()))?;
+        Ok((json, time))
+    }
+
+    /// Sends a `GET` and returns the unread body of a successful response.
+    pub(crate) async fn stream(&self, path: &str, budget: Budget) -> K8sResult<Body> {
+        let request = Call { method: Method::GET, path, body: None, streams: true };
+        Ok(self.send(&request, budget).await?.0)
+    }
+
+    fn connector(&self) -> Option<&Arc<Connector>> {
+        match &self.transport {
+            Transport::Own(connector) => Some(connector),
+            Transport::External(_) => None,
+        }
+    }
+
+    async fn send(&self, call: &Call<'_>, budget: Budget) -> K8sResult<Reply> {
+        let (mut has_reloaded, mut is_ready) = (false, false);
+        loop {
+            let error = match self.send_once(call, budget).await {
+                Ok(reply) => return Ok(reply),
+                Err(error) => error,
+            };
+            match (error.code, self.connector()) {
+                // The next round waits for `Retry-After`, or fails if there is no time for that.
+                (Some(Code::Throttled), _) if !budget.is_for_holder => {}
+                (Some(Code::Unauthenticated), Some(connector)) if !has_reloaded => {
+                    has_reloaded = true;
+                    timeout_at(budget.deadline, connector.reload()).await.map_err(|_| {
+                        K8sError::rejected(format!("{error}; new credentials are being loaded"))
+                    })?;
+                }
+                // A starting server forbids everything until it has loaded the Roles.
+                (Some(Code::Forbidden), _) if !is_ready => {
+                    let readiness =
+                        Call { method: Method::GET, path: "/readyz", ..Call::default() };
+                    self.send_once(&readiness, budget).await.map_err(|_| {
+                        K8sError::rejected(format!("the server is not ready, and replied {error}"))
+                    })?;
+                    is_ready = true;
+                }
+                _ => return Err(error),
+            }
+        }
+    }
+
+    async fn send_once(&self, call: &Call<'_>, budget: Budget) -> K8sResult<Reply> {
+        // A request that is sent with little time left would only break its connection.
+        let (send_by, now) = (budget.halfway(), Instant::now());
+        let not_before = if budget.is_for_holder { now } else { *self.throttled_until.lock() };
+        let timed_out = || format!("the request timed out after {:?}", budget.timeout);
+        if now >= budget.deadline {
+            return Err(K8sError::not_sent(timed_out()));
+        } else if not_before > send_by {
+            return Err(from_status(StatusCode::TOO_MANY_REQUESTS, &Value::Null).with_code(None));
+        } else if not_before > now {
+            sleep_until(not_before).await;
+        }
+        let slots = if budget.is_for_holder { &self.holder_slots } else { &self.other_slots };
+        let _slot = timeout_at(send_by, slots.acquire()).await.map_err(|_| {
+            K8sError::not_sent(format!("timed out behind {MAX_IN_FLIGHT} unanswered requests"))
+        })?;
+
+        let sent = Instant::now();
+        // Leave time for a retry on a new connection. A holder retries until its lease ends.
+        let may_be_stale = self.last_response.lock().is_some_and(|at| at + STALE_AFTER < sent);
+        let leaves_time = may_be_stale && !budget.is_for_holder && self.connector().is_some();
+        let deadline = if leaves_time { budget.halfway() } else { budget.deadline };
+        let reply = timeout_at(deadline, self.exchange(call)).await;
+        let reply = reply.unwrap_or_else(|_| Err(K8sError::unknown(timed_out())));
+        if reply.is_err() && self.last_response.lock().is_none_or(|at| at < sent) {
+            self.disconnect();
+            // The cause may be a replaced CA, or a credential plugin that outlasts each request.
+            if let Some(connector) = self.connector() {
+                connector.reload_if_older(STALE_AFTER);
+            }
+        }
+        reply
+    }
+
+    async fn exchange(&self, call: &Call<'_>) -> K8sResult<Reply> {
+        let client = match &self.transport {
+            Transport::Own(connector) => connector.client()?,
+            Transport::External(client) => client.clone(),
+        };
+        let response = client.send(call.to_request()?).await.map_err(|e| from_driver(&e))?;
+        *self.last_response.lock() = Some(Instant::now());
+        let date = header(&response, DATE.as_str())
+            .and_then(|date| DateTimeParser::new().parse_timestamp(date).ok())
+            .map(|date| date.as_second());
+        let time = ResponseTime { received: BootInstant::now(), date };
+        let status = response.status();
+        if status == StatusCode::TOO_MANY_REQUESTS {
+            let seconds = header(&response, RETRY_AFTER.as_str()).and_then(|s| s.parse().ok());
+            let delay = Duration::from_secs(seconds.unwrap_or(1).clamp(1, MAX_RETRY_AFTER_SECONDS));
+            *self.throttled_until.lock() = Instant::now() + delay;
+        }
+        if call.streams && status.is_success() {
+            return Ok((response.into_body(), Value::Null, time));
+        }
+        let body = response.into_body().collect_bytes().await.map_err(|e| from_driver(&e))?;
+        let json = serde_json::from_slice(&body).unwrap_or_default();
+        if status.is_success() {
+            Ok((Body::empty(), json, time))
+        } else {
+            Err(from_status(status, &json))
+        }
+    }
+}
+
+impl fmt::Debug for Client {
+    /// Omits the credentials.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client").finish_non_exhaustive()
+    }
+}
+
+/// The unread body of a stream, or else the parsed body.
+type Reply = (Body, Value, ResponseTime);
+
+#[derive(Default)]
+struct Call<'a> {
+    method: Method,
+    path: &'a str,
+    body: Option<&'a Value>,
+    streams: bool,
+}
+
+impl Call<'_> {
+    fn to_request(&self) -> K8sResult<Request<Body>> {
+        let request = Request::builder()
+            .method(&self.method)
+            .uri(self.path)
+            .header(ACCEPT, "application/json")
+            .header(CONTENT_TYPE, "application/json")
+            // The server also uses the product name as the field manager.
+            .header(USER_AGENT, concat!("lockkit/", env!("CARGO_PKG_VERSION")));
+        let body = self.body.map_or_else(Body::empty, |json| json.to_string().into_bytes().into());
+        request.body(body).map_err(|e| K8sError::configuration(format!("invalid request: {e}")))
+    }
+}
+
+fn header<'a>(response: &'a Response<Body>, name: &str) -> Option<&'a str> {
+    response.headers().get(name)?.to_str().ok()
+}

@@ -1,0 +1,220 @@
+//! Acquires, renews, releases and resumes one claim.
+//!
+//! Every write except a create is conditional on one version of one Lease. A delayed or repeated
+//! request therefore has no effect once any other write has succeeded.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use async_trait::async_trait;
+use k8s_openapi::jiff::Timestamp;
+use lockkit_core::{
+    Attempt, BootInstant, Claim, Contender, Error, Lease, Released, Renewal, Result, Resumption,
+    Stage, Token, Wake,
+};
+
+use crate::client::Budget;
+use crate::expiry::Observed;
+use crate::format::{Record, StoredClaim};
+use crate::shared::Shared;
+
+/// An attempt reports a busy key after losing this many races for it.
+const MAX_CONFLICTS: u32 = 3;
+
+const NO_STAMP: &str = "a Lease has no `managedFields`, so a client can take it over only after \
+    observing it for its whole duration, and a process that tries once always finds it busy; stop \
+    the program that erases them, and delete the Lease";
+
+#[derive(Debug)]
+pub(crate) struct K8sContender {
+    shared: Arc<Shared>,
+    claim: Claim,
+    name: String,
+    /// The wall clock is read only once, so that `renewTime` advances even if that clock does not.
+    /// The server ignores a write that changes nothing, and client-go would not notice it.
+    created: (Timestamp, BootInstant),
+    held: Option<Held>,
+}
+
+#[derive(Debug)]
+struct Held {
+    /// The last version that is known to have this claim.
+    lease: Observed,
+    fence: u64,
+}
+
+impl K8sContender {
+    pub(crate) fn new(shared: Arc<Shared>, claim: Claim, name: String) -> Self {
+        let wall_clock = Timestamp::try_from(SystemTime::now()).unwrap_or_default();
+        Self { shared, claim, name, created: (wall_clock, BootInstant::now()), held: None }
+    }
+
+    async fn read(&self, budget: Budget) -> Result<Option<Observed>> {
+        let current = self.shared.leases.get(&self.name, budget).await?;
+        Ok(current.map(|current| match &self.held {
+            Some(held) => current.or_as_seen_in(&held.lease),
+            None => current,
+        }))
+    }
+
+    /// Stores this claim in place of `base`. Without a `fence`, this is a new grant. Returns the
+    /// fencing token and the lease, or `None` on a conflict.
+    async fn write(
+        &mut self,
+        base: &Record,
+        ttl: Duration,
+        fence: Option<u64>,
+        budget: Budget,
+    ) -> Result<Option<(u64, Lease)>> {
+        let ((wall_clock, created), sent) = (self.created, BootInstant::now());
+        let now = wall_clock.checked_add(sent.since(created)).unwrap_or(wall_clock);
+        let label = self.claim.label.as_deref().map(str::to_owned);
+        let next =
+            base.with_claim(&StoredClaim { token: self.claim.token, ttl, fence, label }, now);
+        let Some(lease) = self.shared.leases.write(&next, budget).await? else { return Ok(None) };
+        // A mutating admission webhook can change any field, or undo the whole write.
+        let stored = &lease.record;
+        if !self.is_in(stored)
+            || stored.version() == base.version()
+            || stored.duration() < Some(ttl)
+        {
+            return Err(Error::configuration(format!(
+                "the API server did not store the Lease `{}` as written; exempt it from mutating \
+                 admission webhooks and policies",
+                self.name
+            )));
+        }
+        let fence = fence.or_else(|| stored.version().parse().ok()).ok_or_else(|| {
+            Error::configuration("the API server's resource versions are not integers")
+        })?;
+        self.held = Some(Held { lease, fence });
+        Ok(Some((fence, Lease::new(sent, ttl))))
+    }
+
+    /// Makes the held claim expire after `ttl`. Returns `None` if it is gone.
+    async fn extend(&mut self, ttl: Duration, timeout: Duration) -> Result<Option<Lease>> {
+        let budget = Budget::for_holder(timeout);
+        let Some(Held { lease, fence }) = &self.held else { return Ok(None) };
+        let fence = Some(*fence);
+        // A request without a response may have extended the version that seems to have expired.
+        let mut current =
+            if lease.is_held() { Some(lease.clone()) } else { self.read(budget).await? };
+        while let Some(base) = current.filter(|current| self.holds(current)) {
+            if let Some((_, lease)) = self.write(&base.record, ttl, fence, budget).await? {
+                return Ok(Some(lease));
+            }
+            current = self.read(budget).await?;
+        }
+        Ok(None)
+    }
+
+    fn is_in(&self, record: &Record) -> bool {
+        record.token() == Some(self.claim.token)
+    }
+
+    /// A delayed create can store the claim token again, after other holders have come and gone.
+    /// That Lease has another `uid`, and does not continue the grant.
+    fn holds(&self, current: &Observed) -> bool {
+        let is_granted_lease = |held: &Held| held.lease.record.uid() == current.record.uid();
+        self.is_in(&current.record)
+            && current.is_held()
+            && self.held.as_ref().is_none_or(is_granted_lease)
+    }
+
+    fn check_uncoordinated(&self, record: &Record) -> Result<()> {
+        if !record.is_coordinated() {
+            return Ok(());
+        }
+        Err(Error::configuration(format!(
+            "the Lease `{}` belongs to a coordinated leader election (it has `strategy` or \
+             `preferredHolder`); use another key",
+            self.name
+        )))
+    }
+}
+
+#[async_trait]
+impl Contender for K8sContender {
+    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
+        let budget = Budget::new(timeout);
+        let (wake, is_probably_absent) = match stage {
+            Stage::Wait => self.shared.notifier.subscribe(&self.name),
+            Stage::Try | Stage::First => (Wake::never(), true),
+        };
+        // A Lease with a raw name often exists already, and the Role may not allow `create`.
+        let creates_first = is_probably_absent && !self.shared.locks.is_raw();
+        let mut current = if creates_first { None } else { self.read(budget).await? };
+        let mut conflicts = 0;
+        loop {
+            let is_own = current.as_ref().is_some_and(|current| self.is_in(&current.record));
+            if let Some(current) = &current {
+                self.check_uncoordinated(&current.record)?;
+                if let Some(holder) = current.holder().filter(|_| !is_own) {
+                    if stage == Stage::Try && current.record.write_stamp().is_none() {
+                        self.shared.core.warn(NO_STAMP);
+                    }
+                    let free_in = holder.expires_in;
+                    return Ok(Attempt::Busy { wake, holder: Some(holder), free_in });
+                }
+            }
+            if conflicts >= MAX_CONFLICTS && !is_own {
+                return Ok(Attempt::Busy { wake, holder: None, free_in: Some(Duration::ZERO) });
+            }
+            let new_record = || self.shared.locks.new_record(&self.claim.key, &self.name);
+            let base = current.map_or_else(new_record, |current| current.record);
+            if let Some((fence, lease)) = self.write(&base, self.claim.ttl, None, budget).await? {
+                self.shared.sweeper.start_if_due();
+                return Ok(Attempt::Granted { fence: Some(fence), lease });
+            }
+            conflicts += 1;
+            current = self.read(budget).await?;
+        }
+    }
+
+    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
+        Ok(self.extend(self.claim.ttl, timeout).await?.map_or(Renewal::Gone, Renewal::Extended))
+    }
+
+    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+        let budget = Budget::for_holder(timeout);
+        let mut current = match &self.held {
+            Some(held) => Some(held.lease.clone()),
+            None => self.read(budget).await?,
+        };
+        let mut released = Released::NotFound;
+        while let Some(own) = current.filter(|current| self.is_in(&current.record)) {
+            let was_held = self.holds(&own);
+            if self.shared.leases.free(&own.record, budget).await? {
+                released = if was_held { Released::Freed } else { Released::NotFound };
+                break;
+            }
+            current = self.read(budget).await?;
+        }
+        self.held = None;
+        Ok(released)
+    }
+
+    async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
+        let lease = self.extend(remaining, timeout).await?;
+        Ok(Some(lease.map_or(Released::NotFound, |_| Released::Freed)))
+    }
+
+    async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
+        let budget = Budget::for_holder(timeout);
+        while let Some(current) = self.read(budget).await?.filter(Observed::is_held) {
+            let is_resumable = |claim: &StoredClaim| {
+                from.contains(&claim.token) || claim.token == self.claim.token
+            };
+            // A detached claim always has its fencing token, which a delayed create has not.
+            let fence = current.record.claim().filter(is_resumable).and_then(|claim| claim.fence);
+            if fence.is_none() {
+                break;
+            }
+            let written = self.write(&current.record, self.claim.ttl, fence, budget).await?;
+            if let Some((_, lease)) = written {
+                return Ok(Resumption::Resumed { fence, lease });
+            }
+        }
+        Ok(Resumption::Gone)
+    }
+}
