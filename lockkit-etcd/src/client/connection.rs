@@ -7,10 +7,9 @@ use std::time::{Duration, Instant};
 
 use etcd_client::Client;
 use lockkit_core::BootInstant;
-use lockkit_core::support::{ErrorClass, Mutex, can_drive_connections};
+use lockkit_core::support::{ConnectionSlot, ErrorClass, can_drive_connections};
 use lockkit_core::url::Address;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
 
 use super::connector::{Connector, Opened};
 use crate::error::{
@@ -23,7 +22,12 @@ pub(crate) struct Connection {
     source: ClientSource,
     /// The runtime that drives the connection. `None` means the background runtime.
     caller_runtime: Option<Handle>,
-    state: Mutex<State>,
+    /// The current client, and when it was created.
+    slot: ConnectionSlot<(Arc<Client>, Instant), BackendError>,
+    /// The latest generation that has credentials but found authentication disabled, or zero.
+    skipped_login: AtomicU64,
+    /// Set if the caller's runtime has no I/O or timers, or has shut down.
+    runtime_unusable: AtomicBool,
     /// Whether the current client has received a response. Until then it may still be connecting.
     responded: AtomicBool,
     /// When the current client becomes [idle](Self::is_idle), in nanoseconds since boot.
@@ -40,26 +44,6 @@ pub(crate) enum ClientSource {
     },
 }
 
-#[derive(Default)]
-struct State {
-    client: Option<Arc<Client>>,
-    /// Incremented for each new client, so that the failure of an old client does not discard its
-    /// replacement.
-    generation: u64,
-    /// The latest generation that has credentials but found authentication disabled.
-    skipped_login: Option<u64>,
-    connected_at: Option<Instant>,
-    /// Receives the result of the connection attempt in progress.
-    connecting: Option<watch::Receiver<Option<ConnectResult>>>,
-    /// Set if the caller's runtime has no I/O or timers, or has shut down.
-    runtime_unusable: bool,
-    /// If set, a new client is passed to the calls that are waiting for it but is not cached.
-    closed: bool,
-}
-
-type ConnectResult = Result<Connected, BackendError>;
-
-#[derive(Clone)]
 pub(crate) struct Connected {
     pub(crate) client: Arc<Client>,
     pub(crate) generation: u64,
@@ -78,14 +62,16 @@ impl Connection {
         Arc::new(Self {
             source,
             caller_runtime,
-            state: Mutex::new(State { runtime_unusable, ..State::default() }),
+            slot: ConnectionSlot::default(),
+            skipped_login: AtomicU64::new(0),
+            runtime_unusable: AtomicBool::new(runtime_unusable),
             responded: AtomicBool::new(false),
             idle_from: AtomicU64::new(u64::MAX),
         })
     }
 
-    /// Returns the driver client, connecting if necessary. Concurrent callers share one connection
-    /// attempt, which runs in a separate task because a handshake may outlast a call's timeout.
+    /// Returns the driver client, connecting if necessary. Must be polled in the context of the
+    /// background runtime.
     pub(crate) async fn client(self: &Arc<Self>) -> Result<Connected, BackendError> {
         let (address, connector) = match &self.source {
             ClientSource::External(client) => {
@@ -93,36 +79,32 @@ impl Connection {
             }
             ClientSource::Managed { address, connector } => (address, connector),
         };
-        let (mut connecting, attempt) = {
-            let mut state = self.state.lock();
-            if let Some(client) = &state.client {
-                return Ok(Connected { client: Arc::clone(client), generation: state.generation });
-            }
-            match &state.connecting {
-                Some(connecting) => (connecting.clone(), None),
-                None => {
-                    let (result_tx, connecting) = watch::channel(None);
-                    state.connecting = Some(connecting.clone());
-                    let attempt = ConnectAttempt { connection: Arc::clone(self), result_tx };
-                    (connecting, Some(attempt.run(address.clone(), Arc::clone(connector))))
-                }
+        let ((client, _), generation) = match self.slot.current() {
+            Some(current) => current,
+            None => {
+                let open = Arc::clone(self).open(address.clone(), Arc::clone(connector));
+                // Boxed to keep the future small when the connection is already open.
+                let opened = Box::pin(self.slot.connect(self.caller_runtime(), open)).await;
+                opened.ok_or_else(|| {
+                    BackendError::not_sent("the connection attempt was cancelled")
+                })??
             }
         };
-        // Spawn after unlocking: a runtime that has shut down drops the task immediately, and
-        // `ConnectAttempt::drop` takes the mutex.
-        if let Some(attempt) = attempt {
-            match &self.caller_runtime {
-                Some(caller_runtime) => drop(caller_runtime.spawn(attempt)),
-                // Calls are always polled in the context of the background runtime.
-                None => drop(tokio::spawn(attempt)),
-            }
+        Ok(Connected { client, generation })
+    }
+
+    async fn open(
+        self: Arc<Self>,
+        address: Address,
+        connector: Arc<Connector>,
+    ) -> Result<(Arc<Client>, Instant), BackendError> {
+        let Opened { client, skipped_login } = connector.connect(&address).await?;
+        if skipped_login {
+            self.skipped_login.store(self.slot.generation() + 1, Ordering::Relaxed);
         }
-        match connecting.wait_for(Option::is_some).await.as_deref() {
-            Ok(Some(result)) => result.clone(),
-            Ok(None) | Err(_) => {
-                Err(BackendError::not_sent("the connection attempt was cancelled"))
-            }
-        }
+        self.responded.store(false, Ordering::Relaxed);
+        self.assume_alive_for(connector.timeout().max(ASSUME_ALIVE_FOR));
+        Ok((Arc::new(client), Instant::now()))
     }
 
     pub(crate) fn caller_runtime(&self) -> Option<&Handle> {
@@ -151,8 +133,7 @@ impl Connection {
 
     /// Whether the client of this generation is still in use and is not idle.
     pub(crate) fn is_alive(&self, generation: u64) -> bool {
-        let state = self.state.lock();
-        state.generation == generation && state.client.is_some() && !self.is_idle()
+        self.slot.is_open_and(|_, current| current == generation && !self.is_idle())
     }
 
     pub(crate) fn is_external(&self) -> bool {
@@ -165,7 +146,7 @@ impl Connection {
     }
 
     pub(crate) fn is_runtime_unusable(&self) -> bool {
-        self.state.lock().runtime_unusable
+        self.runtime_unusable.load(Ordering::Relaxed) || self.slot.was_interrupted()
     }
 
     /// Discards the client of this generation after a timeout, so that the next call reconnects. A
@@ -178,8 +159,7 @@ impl Connection {
 
     /// Like [`discard`](Self::discard), for the current client.
     pub(crate) fn discard_current(&self) {
-        let generation = self.state.lock().generation;
-        self.discard(generation);
+        self.discard(self.slot.generation());
     }
 
     /// Converts the error of a request, and discards its client if the login or the transport
@@ -197,13 +177,13 @@ impl Connection {
         } else {
             from_driver(endpoint, error)
         };
-        let skipped_login = self.state.lock().skipped_login >= Some(generation);
+        let skipped_login = (1..=self.skipped_login.load(Ordering::Relaxed)).contains(&generation);
         if skipped_login && error.class == ErrorClass::Permission {
             // Authentication has been enabled since the client connected.
             error.code = Some(Code::StaleAuthToken);
         }
         if task_ended && self.caller_runtime.is_some() {
-            self.state.lock().runtime_unusable = true;
+            self.runtime_unusable.store(true, Ordering::Relaxed);
         }
         if task_ended || error.code.is_some_and(Code::needs_login) {
             self.discard_if_older(generation, Duration::ZERO);
@@ -215,61 +195,23 @@ impl Connection {
     }
 
     fn discard_if_older(&self, generation: u64, min_age: Duration) {
-        let mut state = self.state.lock();
-        let old = state.connected_at.is_none_or(|connected_at| connected_at.elapsed() >= min_age);
-        if state.generation == generation && old {
-            state.client = None;
-            self.idle_from.store(u64::MAX, Ordering::Relaxed);
-        }
+        self.slot.discard_if(|(_, created), current| {
+            let discards = current == generation && created.elapsed() >= min_age;
+            if discards {
+                self.idle_from.store(u64::MAX, Ordering::Relaxed);
+            }
+            discards
+        });
     }
 
     /// Drops the client and stops caching new ones. Clean-up may still need to connect, and a
     /// leaked acquire future would keep a cached client open indefinitely.
     pub(crate) fn close(&self) {
-        let mut state = self.state.lock();
-        state.closed = true;
-        state.client = None;
+        self.slot.close();
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.state.lock().closed
-    }
-}
-
-/// A connection attempt. Dropping it unfinished allows the next call to start another.
-struct ConnectAttempt {
-    connection: Arc<Connection>,
-    result_tx: watch::Sender<Option<ConnectResult>>,
-}
-
-impl ConnectAttempt {
-    async fn run(self, address: Address, connector: Arc<Connector>) {
-        let connected = connector.connect(&address).await;
-        let result = connected.map(|Opened { client, skipped_login }| {
-            let client = Arc::new(client);
-            let mut state = self.connection.state.lock();
-            state.generation += 1;
-            if skipped_login {
-                state.skipped_login = Some(state.generation);
-            }
-            state.connected_at = Some(Instant::now());
-            self.connection.responded.store(false, Ordering::Relaxed);
-            self.connection.assume_alive_for(connector.timeout().max(ASSUME_ALIVE_FOR));
-            state.client = (!state.closed).then(|| Arc::clone(&client));
-            Connected { client, generation: state.generation }
-        });
-        self.connection.state.lock().connecting = None;
-        self.result_tx.send_replace(Some(result));
-    }
-}
-
-impl Drop for ConnectAttempt {
-    fn drop(&mut self) {
-        if self.result_tx.borrow().is_none() {
-            let mut state = self.connection.state.lock();
-            state.connecting = None;
-            state.runtime_unusable = self.connection.caller_runtime.is_some();
-        }
+        self.slot.is_closed()
     }
 }
 

@@ -9,12 +9,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lockkit_core::BootInstant;
-use lockkit_core::support::{Backoff, Mutex, Outcome};
+use lockkit_core::support::{Backoff, ConnectionSlot, Mutex, Outcome};
 use lockkit_core::url::Address;
 use redis::aio::MultiplexedConnection;
 use redis::{Cmd, Pipeline, RedisResult, Value};
 use tokio::runtime::Handle;
-use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::batch::Batcher;
@@ -39,19 +38,9 @@ pub(crate) struct ManagedConnection {
     batcher: Batcher,
     pub(super) liveness: Liveness,
     pub(super) shared_wait: SharedWait,
-    state: Mutex<State>,
-}
-
-#[derive(Debug)]
-struct State {
-    open: Option<OpenConnection>,
-    /// Counts the opened connections, so that a failure on an old connection does not discard its
-    /// replacement.
-    generation: u64,
-    connecting: Option<watch::Receiver<Option<ConnectResult>>>,
-    backoff: Backoff,
-    /// The earliest time for the next connection attempt.
-    not_before: Option<Instant>,
+    slot: ConnectionSlot<OpenConnection, BackendError>,
+    /// The delays between failed connection attempts, and the earliest time for the next attempt.
+    backoff: Mutex<(Backoff, Instant)>,
 }
 
 /// A connection and its generation. An error always has [`Outcome::NotSent`].
@@ -65,15 +54,19 @@ impl ManagedConnection {
         runtime: Option<Handle>,
     ) -> Arc<Self> {
         let backoff = Backoff::exponential(MIN_RECONNECT_DELAY, MAX_RECONNECT_DELAY);
-        let state = Mutex::new(State {
-            open: None,
-            generation: 0,
-            connecting: None,
+        let backoff = Mutex::new((backoff, Instant::now()));
+        let (batcher, liveness, shared_wait, slot) = Default::default();
+        Arc::new(Self {
+            address,
+            connector,
+            peer,
+            runtime,
+            batcher,
+            liveness,
+            shared_wait,
+            slot,
             backoff,
-            not_before: None,
-        });
-        let (batcher, liveness, shared_wait) = Default::default();
-        Arc::new(Self { address, connector, peer, runtime, batcher, liveness, shared_wait, state })
+        })
     }
 
     pub(super) fn address(&self) -> &Address {
@@ -99,8 +92,7 @@ impl ManagedConnection {
         }
         let (mut may_reconnect, mut sent_twice) = (true, false);
         loop {
-            let current = self.state.lock().current();
-            let ((mut open, generation), keep_until) = match current {
+            let ((mut open, generation), keep_until) = match self.slot.current() {
                 Some(current) => (current, None),
                 None => {
                     let start = Instant::now();
@@ -142,8 +134,7 @@ impl ManagedConnection {
 
     /// Returns the open connection, connecting if necessary.
     pub(crate) async fn get(self: &Arc<Self>) -> ConnectResult {
-        let current = self.state.lock().current();
-        match current {
+        match self.slot.current() {
             Some(current) => Ok(current),
             // Boxed to keep the future small when the connection is already open.
             None => Box::pin(self.connect()).await,
@@ -152,52 +143,46 @@ impl ManagedConnection {
 
     /// The number of connections that have been opened.
     pub(super) fn generation(&self) -> u64 {
-        self.state.lock().generation
+        self.slot.generation()
     }
 
     /// Starts a connection attempt, or joins the one in progress.
     async fn connect(self: &Arc<Self>) -> ConnectResult {
-        let (mut connecting, attempt) = {
-            let mut state = self.state.lock();
-            if let Some(current) = state.current() {
-                return Ok(current);
-            }
-            match &state.connecting {
-                Some(connecting) => (connecting.clone(), None),
-                None => {
-                    let (result, connecting) = watch::channel(None);
-                    state.connecting = Some(connecting.clone());
-                    let delay = state.not_before.map(|at| at.duration_since(Instant::now()));
-                    let attempt =
-                        ConnectAttempt { connection: Arc::clone(self), result, done: false };
-                    (connecting, Some(attempt.run(delay.unwrap_or_default())))
-                }
-            }
-        };
-        // Spawn after unlocking `state`: a runtime that has shut down drops the `ConnectAttempt`
-        // immediately, and its `Drop` locks `state`.
-        if let Some(attempt) = attempt {
-            match &self.runtime {
-                Some(runtime) => drop(runtime.spawn(attempt)),
-                // Requests are always polled in the context of the background runtime.
-                None => drop(tokio::spawn(attempt)),
-            }
-        }
-        let result = connecting.wait_for(Option::is_some).await.ok().and_then(|r| r.clone());
+        // Requests are always polled in the context of the background runtime.
+        let result = self.slot.connect(self.runtime.as_ref(), Arc::clone(self).open()).await;
         result.ok_or_else(|| {
             BackendError::not_sent("cannot connect: the caller's runtime has shut down")
                 .with_code(Code::RuntimeShutDown)
         })?
     }
 
+    async fn open(self: Arc<Self>) -> Result<OpenConnection, BackendError> {
+        let delay = self.backoff.lock().1.duration_since(Instant::now());
+        if !delay.is_zero() {
+            sleep(delay).await;
+        }
+        let error = match self.connector.connect(&self.address, self.peer).await {
+            Ok(open) => {
+                self.liveness.confirm();
+                self.backoff.lock().0.reset();
+                return Ok(open);
+            }
+            Err(error) if self.generation() == 0 => proxy::explain(&self.address, error).await,
+            Err(error) => error,
+        };
+        let (backoff, not_before) = &mut *self.backoff.lock();
+        *not_before = Instant::now() + backoff.next_delay();
+        Err(error.with_outcome(Outcome::NotSent))
+    }
+
     /// Whether the connection is open, but has not been confirmed to work recently.
     pub(super) fn is_idle(&self, now: BootInstant) -> bool {
-        self.liveness.is_idle(now) && self.state.lock().open.is_some()
+        self.liveness.is_idle(now) && self.slot.is_open_and(|_, _| true)
     }
 
     /// Whether a request can be sent without connecting first.
     pub(super) fn is_open(&self) -> bool {
-        self.state.lock().open.as_ref().is_some_and(|open| open.is_closed() != Some(true))
+        self.slot.is_open_and(|open, _| open.is_closed() != Some(true))
     }
 
     /// Whether the server sends any reply to a script on a temporary connection. A `PING` would
@@ -215,8 +200,7 @@ impl ManagedConnection {
 
     /// Makes the next request reconnect. In-flight requests finish on the old connection.
     pub(super) fn disconnect(&self) {
-        let open = self.state.lock().open.take();
-        drop(open);
+        self.slot.discard_if(|_, _| true);
     }
 }
 
@@ -233,61 +217,6 @@ async fn send_pipeline(
     }
 }
 
-impl State {
-    fn current(&self) -> Option<(OpenConnection, u64)> {
-        Some((self.open.clone()?, self.generation))
-    }
-}
-
-/// A connection attempt. If a runtime shutdown drops it, the next request starts a new one.
-struct ConnectAttempt {
-    connection: Arc<ManagedConnection>,
-    result: watch::Sender<Option<ConnectResult>>,
-    done: bool,
-}
-
-impl ConnectAttempt {
-    async fn run(mut self, delay: Duration) {
-        if !delay.is_zero() {
-            sleep(delay).await;
-        }
-        let ManagedConnection { connector, address, peer, liveness, state, .. } = &*self.connection;
-        let opened = match connector.connect(address, *peer).await {
-            Err(error) if self.connection.generation() == 0 => {
-                Err(proxy::explain(address, error).await)
-            }
-            opened => opened,
-        };
-        let mut state = state.lock();
-        state.connecting = None;
-        self.done = true;
-        let result = match opened {
-            Ok(open) => {
-                liveness.confirm();
-                state.generation += 1;
-                state.open = Some(open.clone());
-                state.backoff.reset();
-                state.not_before = None;
-                Ok((open, state.generation))
-            }
-            Err(error) => {
-                state.not_before = Some(Instant::now() + state.backoff.next_delay());
-                Err(error.with_outcome(Outcome::NotSent))
-            }
-        };
-        drop(state);
-        self.result.send_replace(Some(result));
-    }
-}
-
-impl Drop for ConnectAttempt {
-    fn drop(&mut self) {
-        if !self.done {
-            self.connection.state.lock().connecting = None;
-        }
-    }
-}
-
 /// Discards the connection if a request fails or is cancelled before its response arrives.
 struct DiscardOnDrop<'a> {
     connection: &'a ManagedConnection,
@@ -300,14 +229,8 @@ struct DiscardOnDrop<'a> {
 
 impl Drop for DiscardOnDrop<'_> {
     fn drop(&mut self) {
-        if !self.armed || self.keep_until.is_some_and(|until| Instant::now() < until) {
-            return;
-        }
-        let mut state = self.connection.state.lock();
-        if state.generation == self.generation {
-            let open = state.open.take();
-            drop(state);
-            drop(open);
+        if self.armed && self.keep_until.is_none_or(|until| Instant::now() >= until) {
+            self.connection.slot.discard_if(|_, generation| generation == self.generation);
         }
     }
 }
