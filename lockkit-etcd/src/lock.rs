@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{check_watermark, rejected};
+use lockkit_core::support::rejected;
 use lockkit_core::url::{ConnectUrl, TlsFiles};
 use lockkit_core::{
-    Bare, Capabilities, Claim, Consistency, Contender, Core, Cursor, DistributedLock, Failover,
-    Fencing, Holder, Key, LeaseKind, Member, Names, Page, Prefix, Result, Server, Settings, Which,
+    Admin, Bare, Capabilities, Claim, Consistency, Contender, Core, DistributedLock, Failover,
+    Fencing, Key, LeaseKind, Names, Prefix, Result, Settings,
 };
 
 use crate::admin::baseline;
@@ -82,15 +82,6 @@ impl EtcdLock {
     fn new(core: Core, endpoints: Vec<Endpoint>, prefix: Prefix, names: Option<Names>) -> Self {
         Self { shared: Arc::new(Shared::new(core, endpoints, prefix, names)) }
     }
-
-    /// Runs a request that is safe to repeat.
-    async fn query<T, F>(&self, request: impl Fn(Arc<Shared>) -> F) -> Result<T>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T>> + Send + 'static,
-    {
-        self.core().run_with_retry(|| request(Arc::clone(&self.shared))).await
-    }
 }
 
 impl fmt::Debug for EtcdLock {
@@ -114,74 +105,12 @@ impl DistributedLock for EtcdLock {
         }
     }
 
-    async fn ping(&self) -> Result<()> {
-        self.query(|shared| async move { shared.ping().await }).await
-    }
-
-    async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        self.query(|shared| {
-            let key = key.clone();
-            async move { shared.inspect(&key).await }
-        })
-        .await
-    }
-
-    async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
-        self.query(|shared| {
-            let (prefix, from) = (prefix.to_owned(), from.cloned());
-            async move { shared.list(&prefix, from.as_ref()).await }
-        })
-        .await
-    }
-
-    async fn servers(&self) -> Result<Vec<Server>> {
-        self.query(|shared| async move { shared.servers().await }).await
-    }
-
-    async fn members(&self) -> Result<Vec<Member>> {
-        self.query(|shared| async move { shared.members().await }).await
+    fn admin(&self) -> Option<Arc<dyn Admin>> {
+        Some(self.shared.clone())
     }
 
     fn bare(&self, key: Key) -> Bare {
         baseline::cycle(&self.shared, &key)
-    }
-
-    async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
-        let (shared, key) = (Arc::clone(&self.shared), key.clone());
-        self.core().run(async move { shared.force_release(&key, which).await }).await
-    }
-
-    async fn watermark(&self, name: &Key) -> Result<u64> {
-        self.query(|shared| {
-            let name = name.clone();
-            async move { shared.watermark(&name).await }
-        })
-        .await
-    }
-
-    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
-        check_watermark(value)?;
-        self.query(|shared| {
-            let name = name.clone();
-            async move { shared.raise_watermark(&name, value).await }
-        })
-        .await
-    }
-
-    async fn remove_watermark(&self, name: &Key) -> Result<bool> {
-        self.query(|shared| {
-            let name = name.clone();
-            async move { shared.remove_watermark(&name).await }
-        })
-        .await
-    }
-
-    async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
-        self.query(|shared| {
-            let prefix = prefix.to_owned();
-            async move { shared.list_watermarks(&prefix).await }
-        })
-        .await
     }
 
     async fn disconnect(&self) {

@@ -2,13 +2,13 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::check_watermark;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
-    Bare, Claim, Contender, Core, Cursor, DistributedLock, Holder, Key, Member, Page, Result,
-    Server, Settings, Which,
+    Admin, Bare, Claim, Contender, Core, Cursor, DistributedLock, Error, Holder, Key, Member, Page,
+    Result, Server, Settings, Which,
 };
 
 use crate::client::connector::Connector;
@@ -52,7 +52,7 @@ enum Backend {
 /// Awaits a method that both variants of [`Backend`] have.
 macro_rules! dispatch {
     ($backend:ident.$method:ident($($argument:expr),*)) => {
-        match &$backend {
+        match $backend {
             Backend::Single(single) => single.$method($($argument),*).await,
             Backend::Redlock(redlock) => redlock.$method($($argument),*).await,
         }
@@ -73,7 +73,7 @@ impl RedisLock {
     /// common ones of redis-py, Celery, go-redis, ioredis and Lettuce.
     ///
     /// # Errors
-    /// [`Error::Configuration`](lockkit_core::Error::Configuration) if the hosts or parameters are
+    /// [`Error::Configuration`] if the hosts or parameters are
     /// invalid, or if a TLS file or password file cannot be read.
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
         Self::new(config::parse_url(url)?)
@@ -90,7 +90,7 @@ impl RedisLock {
     /// `CryptoProvider`. The first connection installs a provider if there is none.
     ///
     /// # Errors
-    /// [`Error::Configuration`](lockkit_core::Error::Configuration) if the prefix contains a brace
+    /// [`Error::Configuration`] if the prefix contains a brace
     /// or is too long.
     pub fn from_client(
         client: &redis::Client,
@@ -159,46 +159,8 @@ impl DistributedLock for RedisLock {
         }
     }
 
-    async fn ping(&self) -> Result<()> {
-        let ping = || {
-            let backend = self.backend.clone();
-            async move { dispatch!(backend.ping()) }
-        };
-        self.core().run_with_retry(ping).await
-    }
-
-    async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        let inspect = || {
-            let (backend, key) = (self.backend.clone(), key.clone());
-            async move { dispatch!(backend.inspect(&key)) }
-        };
-        self.core().run_with_retry(inspect).await
-    }
-
-    async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
-        let list = || {
-            let (backend, prefix, from) = (self.backend.clone(), prefix.to_owned(), from.cloned());
-            async move { dispatch!(backend.list(&prefix, from.as_ref())) }
-        };
-        self.core().run_with_retry(list).await
-    }
-
-    async fn servers(&self) -> Result<Vec<Server>> {
-        let query = || {
-            let backend = self.backend.clone();
-            async move { dispatch!(backend.servers()) }
-        };
-        self.core().run_with_retry(query).await
-    }
-
-    async fn members(&self) -> Result<Vec<Member>> {
-        // Redlock instances are independent, so they have no membership to report.
-        let Backend::Single(single) = &self.backend else { return Ok(Vec::new()) };
-        let query = || {
-            let single = Arc::clone(single);
-            async move { Ok(single.client.topology.members().await?) }
-        };
-        self.core().run_with_retry(query).await
+    fn admin(&self) -> Option<Arc<dyn Admin>> {
+        Some(Arc::new(self.backend.clone()))
     }
 
     fn bare(&self, key: Key) -> Bare {
@@ -208,49 +170,60 @@ impl DistributedLock for RedisLock {
         }
     }
 
-    async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
-        let (backend, key) = (self.backend.clone(), key.clone());
-        let force_release = async move { dispatch!(backend.force_release(&key, which)) };
-        self.core().run(force_release).await
-    }
-
-    async fn watermark(&self, name: &Key) -> Result<u64> {
-        let read = || {
-            let (backend, name) = (self.backend.clone(), name.clone());
-            async move { dispatch!(backend.watermark(&name)) }
-        };
-        self.core().run_with_retry(read).await
-    }
-
-    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
-        let value = check_watermark(value)?;
-        let raise = || {
-            let (backend, name) = (self.backend.clone(), name.clone());
-            async move { dispatch!(backend.raise_watermark(&name, value)) }
-        };
-        self.core().run_with_retry(raise).await
-    }
-
-    async fn remove_watermark(&self, name: &Key) -> Result<bool> {
-        let remove = || {
-            let (backend, name) = (self.backend.clone(), name.clone());
-            async move { dispatch!(backend.remove_watermark(&name)) }
-        };
-        self.core().run_with_retry(remove).await
-    }
-
-    async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
-        let list = || {
-            let (backend, prefix) = (self.backend.clone(), prefix.to_owned());
-            async move { dispatch!(backend.list_watermarks(&prefix)) }
-        };
-        self.core().run_with_retry(list).await
-    }
-
     async fn disconnect(&self) {
         match &self.backend {
             Backend::Single(single) => single.client.close(),
             Backend::Redlock(redlock) => redlock.close().await,
         }
+    }
+}
+
+#[async_trait]
+impl Admin for Backend {
+    async fn ping(&self, _: Duration) -> Result<()> {
+        dispatch!(self.ping())
+    }
+
+    async fn inspect(&self, key: &Key, _: Duration) -> Result<Option<Holder>> {
+        dispatch!(self.inspect(key))
+    }
+
+    async fn list(&self, prefix: &str, from: Option<&Cursor>, _: Duration) -> Result<Page> {
+        dispatch!(self.list(prefix, from))
+    }
+
+    async fn servers(&self, _: Duration) -> Result<Vec<Server>> {
+        dispatch!(self.servers())
+    }
+
+    async fn members(&self, _: Duration) -> Result<Vec<Member>> {
+        // Redlock instances are independent, so they have no membership to report.
+        let Self::Single(single) = self else { return Ok(Vec::new()) };
+        Ok(single.client.topology.members().await?)
+    }
+
+    async fn force_release(&self, key: &Key, which: Which, _: Duration) -> Result<bool> {
+        dispatch!(self.force_release(key, which))
+    }
+
+    async fn watermark(&self, name: &Key, _: Duration) -> Result<u64> {
+        dispatch!(self.watermark(name))
+    }
+
+    async fn raise_watermark(&self, name: &Key, value: u64, _: Duration) -> Result<()> {
+        dispatch!(self.raise_watermark(name, value))
+    }
+
+    async fn remove_watermark(&self, name: &Key, _: Duration) -> Result<bool> {
+        dispatch!(self.remove_watermark(name))
+    }
+
+    async fn list_watermarks(&self, prefix: &str, _: Option<&Cursor>, _: Duration) -> Result<Page> {
+        Ok(Page::new(dispatch!(self.list_watermarks(prefix))?, None))
+    }
+
+    /// Each request has its own timeout, so that scans and quorums can outlast one.
+    fn timeout_error(&self, _: Duration) -> Option<Error> {
+        None
     }
 }

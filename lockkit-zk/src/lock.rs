@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{check_watermark, rejected};
+use lockkit_core::support::rejected;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
-    Bare, Capabilities, Claim, Consistency, Contender, Core, Cursor, DistributedLock, Failover,
-    Fencing, Holder, Key, LeaseKind, Member, Page, Result, Server, Settings, Which,
+    Admin, Bare, Capabilities, Claim, Consistency, Contender, Core, DistributedLock, Failover,
+    Fencing, Key, LeaseKind, Result, Settings,
 };
 use tokio::runtime::Handle;
 
@@ -96,15 +96,6 @@ impl ZkLock {
         let sessions = SessionPool::new(source, core.settings().ttl);
         Ok(Self { store: Arc::new(Store::new(core, sessions, root, options)?) })
     }
-
-    /// Runs a request that is safe to repeat.
-    async fn query<T, F>(&self, request: impl Fn(Arc<Store>) -> F) -> Result<T>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T>> + Send + 'static,
-    {
-        self.core().run_with_retry(|| request(Arc::clone(&self.store))).await
-    }
 }
 
 impl fmt::Debug for ZkLock {
@@ -128,76 +119,14 @@ impl DistributedLock for ZkLock {
         }
     }
 
-    async fn ping(&self) -> Result<()> {
-        self.query(|store| async move { store.ping().await }).await
-    }
-
-    async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        self.query(|store| {
-            let key = key.clone();
-            async move { store.inspect(&key).await }
-        })
-        .await
-    }
-
-    async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
-        self.query(|store| {
-            let (prefix, from) = (prefix.to_owned(), from.cloned());
-            async move { store.list(&prefix, from.as_ref()).await }
-        })
-        .await
-    }
-
-    async fn servers(&self) -> Result<Vec<Server>> {
-        self.query(|store| async move { store.servers().await }).await
-    }
-
-    async fn members(&self) -> Result<Vec<Member>> {
-        self.query(|store| async move { store.members().await }).await
+    fn admin(&self) -> Option<Arc<dyn Admin>> {
+        Some(self.store.clone())
     }
 
     fn bare(&self, key: Key) -> Bare {
         let (lock, runtime) = (self.store.lock_path(&key), Handle::try_current().ok());
         let store = Arc::clone(&self.store);
         Bare::new(self.core(), async move { baseline::cycle(store, lock?, runtime).await })
-    }
-
-    async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
-        let (store, key) = (Arc::clone(&self.store), key.clone());
-        self.core().run(async move { store.force_release(&key, which).await }).await
-    }
-
-    async fn watermark(&self, name: &Key) -> Result<u64> {
-        self.query(|store| {
-            let name = name.clone();
-            async move { store.watermark(&name).await }
-        })
-        .await
-    }
-
-    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
-        check_watermark(value)?;
-        self.query(|store| {
-            let name = name.clone();
-            async move { store.raise_watermark(&name, value).await }
-        })
-        .await
-    }
-
-    async fn remove_watermark(&self, name: &Key) -> Result<bool> {
-        self.query(|store| {
-            let name = name.clone();
-            async move { store.remove_watermark(&name).await }
-        })
-        .await
-    }
-
-    async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
-        self.query(|store| {
-            let prefix = prefix.to_owned();
-            async move { store.list_watermarks(&prefix).await }
-        })
-        .await
     }
 
     async fn disconnect(&self) {

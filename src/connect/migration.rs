@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use lockkit_core::support::fnv1a;
 use lockkit_core::url::{ConnectUrl, Params};
 use lockkit_core::{DistributedLock, Error, Result};
 
@@ -77,11 +78,6 @@ fn origin(url: ConnectUrl, backend: &str, location: &[&'static str]) -> Origin {
     let address = fnv1a(&text);
     append(&mut text, location);
     Origin { address, location: fnv1a(&format!("{backend}:{text}")) }
-}
-
-fn fnv1a(text: &str) -> u64 {
-    let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    text.bytes().fold(0xcbf2_9ce4_8422_2325, step)
 }
 
 #[cfg(test)]

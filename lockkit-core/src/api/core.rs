@@ -354,6 +354,8 @@ impl Core {
     {
         let op_timeout = self.op_timeout();
         let deadline = BootInstant::now() + timing::try_timeout(op_timeout, self.connect_timeout());
+        // A backend may give up slightly early to report a more precise error. That is a timeout too.
+        let margin = op_timeout / 8;
         let mut attempts = 0_u32;
         loop {
             let sent = BootInstant::now();
@@ -361,7 +363,7 @@ impl Core {
             let now = BootInstant::now();
             attempts = attempts.saturating_add(1);
             let retries = matches!(result, Err(Error::Unavailable(_)))
-                && now < deadline
+                && now + margin < deadline
                 && timing::retries_at_once(attempts, now.since(sent), op_timeout);
             if !retries {
                 return result;

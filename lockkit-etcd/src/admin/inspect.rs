@@ -58,8 +58,8 @@ impl Shared {
         Ok((response.take_kvs(), count))
     }
 
-    pub(crate) async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        let (keys, timeout) = (self.keys(key)?, self.core.op_timeout());
+    pub(super) async fn read_holder(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
+        let keys = self.keys(key)?;
         let (queue, count) = self.read_queue(&keys, timeout).await?;
         let holders = holders(&keys, &queue);
         let Some(first) = holders.first() else {
@@ -70,7 +70,7 @@ impl Shared {
         holder.holders = holders.len();
         holder.waiting = Some(count.saturating_sub(holders.len() + unrelated));
         holder.expires_in = self.expires_in(holders.into_iter(), timeout).await?;
-        Ok(Some(self.core.settings().fence_offset.apply_to(holder)))
+        Ok(Some(holder))
     }
 
     /// The time until the last lease of these keys expires, if known.
@@ -97,11 +97,13 @@ impl Shared {
         Ok(last)
     }
 
-    pub(crate) async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
-        let Some(which) = self.core.settings().fence_offset.remove_from(which) else {
-            return Ok(false);
-        };
-        let (keys, timeout) = (self.keys(key)?, self.core.op_timeout());
+    pub(super) async fn delete_holders(
+        &self,
+        key: &Key,
+        which: Which,
+        timeout: Duration,
+    ) -> Result<bool> {
+        let keys = self.keys(key)?;
         let (queue, _) = self.read_queue(&keys, timeout).await?;
         if queue.first().is_some_and(|first| !is_claim(&keys, first)) {
             self.core.warn(BLOCKED_BY_UNRELATED_KEY);

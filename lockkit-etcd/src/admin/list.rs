@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use etcd_client::{GetOptions, KeyValue, SortOrder, SortTarget};
 use lockkit_core::listing::behind;
@@ -19,7 +20,12 @@ const PAGE_SIZE: i64 = 1000;
 const CONCURRENT_LOOKUPS: usize = 32;
 
 impl Shared {
-    pub(crate) async fn list(&self, name_prefix: &str, from: Option<&Cursor>) -> Result<Page> {
+    pub(super) async fn read_held_keys(
+        &self,
+        name_prefix: &str,
+        from: Option<&Cursor>,
+        timeout: Duration,
+    ) -> Result<Page> {
         let (prefix, names) = (self.prefix.as_bytes(), self.names());
         let range = [prefix, names.stored_prefix(name_prefix).as_bytes()].concat();
         let from = from.map_or(range.clone(), |from| [prefix, from.as_bytes()].concat());
@@ -31,7 +37,7 @@ impl Shared {
             let start = start.clone();
             async move { client.kv_client().get(start, Some(options)).await }
         };
-        let response = self.endpoints.call(self.core.op_timeout(), send).await?.value;
+        let response = self.endpoints.call(timeout, send).await?.value;
         let page = self.with_leases(response.kvs()).await?;
         let held = page.iter().filter_map(|kv| lock_name(prefix, names, kv));
         let mut keys: Vec<_> = held.filter(|name| name.starts_with(name_prefix)).collect();

@@ -1,6 +1,7 @@
 //! Reports the health and membership of the cluster.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use etcd_client::{Client, Compare, CompareOp, GetOptions, Txn, TxnOp};
 use lockkit_core::url::Address;
@@ -16,14 +17,14 @@ impl Shared {
     /// Checks that a majority responds and that the user can read and write under the prefix. etcd
     /// authorizes both branches of a transaction, so the write never has to run. The permission to
     /// write also covers deletes. The first ping also runs the deployment checks.
-    pub(crate) async fn ping(&self) -> Result<()> {
+    pub(super) async fn probe(&self, timeout: Duration) -> Result<()> {
         let key = probe_key(&self.prefix);
         let never = Compare::version(key.clone(), CompareOp::Less, 0);
         let txn = Txn::new()
             .when([never])
             .and_then([TxnOp::put(key.clone(), Vec::new(), None)])
             .or_else([TxnOp::get(key, Some(GetOptions::new().with_keys_only()))]);
-        let response = self.endpoints.txn(None, txn, self.core.op_timeout());
+        let response = self.endpoints.txn(None, txn, timeout);
         let (response, ()) = tokio::join!(response, self.deployment.ensure_checked());
         self.deployment.admit()?;
         match response {
@@ -39,7 +40,7 @@ impl Shared {
     }
 
     /// Returns the status of every endpoint that responds. Fails only if none does.
-    pub(crate) async fn servers(&self) -> Result<Vec<Server>> {
+    pub(super) async fn read_statuses(&self) -> Result<Vec<Server>> {
         let (mut statuses, mut last_error) = (Vec::new(), None);
         for endpoint in self.endpoints.all() {
             match self.deployment.read_status(endpoint).await {
@@ -62,9 +63,9 @@ impl Shared {
         Ok(servers)
     }
 
-    pub(crate) async fn members(&self) -> Result<Vec<Member>> {
+    pub(super) async fn read_members(&self, timeout: Duration) -> Result<Vec<Member>> {
         let send = |client: Arc<Client>| async move { client.cluster_client().member_list().await };
-        let response = self.endpoints.call(self.core.op_timeout(), send).await?.value;
+        let response = self.endpoints.call(timeout, send).await?.value;
         // A gRPC proxy lists itself instead of the members, in a response without a header.
         if response.header().is_none() {
             return Ok(Vec::new());

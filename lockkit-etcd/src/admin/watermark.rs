@@ -1,10 +1,11 @@
 //! Reads, raises, removes and lists watermarks.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use etcd_client::{Client, Compare, CompareOp, GetOptions, GetResponse, Txn, TxnOp, TxnOpResponse};
 use lockkit_core::listing::{behind, stored_prefix};
-use lockkit_core::{Error, Key, Result, encoding};
+use lockkit_core::{Cursor, Error, Key, Page, Result, encoding};
 
 use crate::format::{value, watermark_key, watermark_prefix};
 use crate::shared::Shared;
@@ -13,22 +14,27 @@ use crate::shared::Shared;
 const PAGE_SIZE: i64 = 1000;
 
 impl Shared {
-    pub(crate) async fn watermark(&self, name: &Key) -> Result<u64> {
+    pub(super) async fn read_watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
         let key = &watermark_key(&self.prefix, name)[..];
         let get = |client: Arc<Client>| async move { client.kv_client().get(key, None).await };
-        parse(name, &self.endpoints.call(self.core.op_timeout(), get).await?.value)
+        parse(name, &self.endpoints.call(timeout, get).await?.value)
     }
 
-    pub(crate) async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
+    pub(super) async fn write_watermark(
+        &self,
+        name: &Key,
+        value: u64,
+        timeout: Duration,
+    ) -> Result<()> {
         // Fails on an invalid value, which the transaction would overwrite if it sorts lower.
-        self.watermark(name).await?;
+        self.read_watermark(name, timeout).await?;
         let (key, value) = (watermark_key(&self.prefix, name), value::encode_watermark(value));
         // A comparison with the value of a missing key is false.
         let txn = Txn::new()
             .when([Compare::value(key.clone(), CompareOp::Greater, value.clone())])
             .and_then([TxnOp::get(key.clone(), None)])
             .or_else([TxnOp::put(key, value, None)]);
-        let response = self.endpoints.txn(None, txn, self.core.op_timeout()).await?.value;
+        let response = self.endpoints.txn(None, txn, timeout).await?.value;
         match &response.op_responses()[..] {
             // Text that is not a number can compare as greater too.
             [TxnOpResponse::Get(higher)] => parse(name, higher).map(drop),
@@ -36,39 +42,36 @@ impl Shared {
         }
     }
 
-    pub(crate) async fn remove_watermark(&self, name: &Key) -> Result<bool> {
+    pub(super) async fn delete_watermark(&self, name: &Key, timeout: Duration) -> Result<bool> {
         let key = &watermark_key(&self.prefix, name)[..];
         let delete =
             |client: Arc<Client>| async move { client.kv_client().delete(key, None).await };
-        let response = self.endpoints.call(self.core.op_timeout(), delete).await?;
+        let response = self.endpoints.call(timeout, delete).await?;
         // If the request was sent twice, the other copy may have deleted the key.
         Ok(response.value.deleted() > 0 || response.in_doubt)
     }
 
-    pub(crate) async fn list_watermarks(&self, name_prefix: &str) -> Result<Vec<Key>> {
+    pub(super) async fn read_watermark_names(
+        &self,
+        name_prefix: &str,
+        from: Option<&Cursor>,
+        timeout: Duration,
+    ) -> Result<Page> {
         let prefix = watermark_prefix(&self.prefix);
-        let mut from = [&prefix, stored_prefix(name_prefix).as_bytes()].concat();
-        let end = behind(&from);
-        let mut names = Vec::new();
-        loop {
-            let get = |client: Arc<Client>| {
-                let options = GetOptions::new()
-                    .with_range(end.clone())
-                    .with_keys_only()
-                    .with_limit(PAGE_SIZE);
-                let from = from.clone();
-                async move { client.kv_client().get(from, Some(options)).await }
-            };
-            let page = self.endpoints.call(self.core.op_timeout(), get).await?.value;
-            let decoded = page.kvs().iter().filter_map(|kv| {
-                encoding::decode(std::str::from_utf8(kv.key().strip_prefix(&prefix[..])?).ok()?)
-            });
-            names.extend(decoded.filter(|name| name.starts_with(name_prefix)).flat_map(Key::new));
-            match page.kvs().last().filter(|_| page.more()) {
-                Some(last) => from = [last.key(), &[0]].concat(),
-                None => return Ok(names),
-            }
-        }
+        let range = [&prefix, stored_prefix(name_prefix).as_bytes()].concat();
+        let start = from.map_or(&range[..], Cursor::as_bytes);
+        let options =
+            &GetOptions::new().with_range(behind(&range)).with_keys_only().with_limit(PAGE_SIZE);
+        let get = |client: Arc<Client>| async move {
+            client.kv_client().get(start, Some(options.clone())).await
+        };
+        let page = self.endpoints.call(timeout, get).await?.value;
+        let decoded = page.kvs().iter().filter_map(|kv| {
+            encoding::decode(std::str::from_utf8(kv.key().strip_prefix(&prefix[..])?).ok()?)
+        });
+        let names = decoded.filter(|name| name.starts_with(name_prefix)).flat_map(Key::new);
+        let last = page.kvs().last().filter(|_| page.more());
+        Ok(Page::new(names.collect(), last.map(|kv| Cursor::new([kv.key(), &[0]].concat()))))
     }
 }
 

@@ -13,7 +13,6 @@ use crate::contender::redlock::fan_out::{FanOut, most_frequent};
 use crate::contender::redlock::{RedlockBackend, votes};
 use crate::contender::single::SinglePrimaryBackend;
 use crate::contender::single::pending_token_writes::FENCE_WRITE_DELAY;
-use crate::error::fencing_unsupported;
 use crate::format::redisson::Redisson;
 use crate::format::{reply, scripts};
 
@@ -48,8 +47,7 @@ impl SinglePrimaryBackend {
                 .client
                 .send(keys.slot(), ConnectionRole::Background, &request, timeout)
                 .await?;
-            let offset = self.core.settings().fence_offset;
-            let mut holder = reply::inspect(&response.first())?.map(|held| offset.apply_to(held));
+            let mut holder = reply::inspect(&response.first())?;
             if let Some(holder) = holder.as_mut().filter(|_| self.options.fair) {
                 holder.waiting.get_or_insert(0);
             }
@@ -69,12 +67,6 @@ impl SinglePrimaryBackend {
     }
 
     pub(crate) async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
-        if matches!(which, Which::Fence(_)) && !self.options.fences {
-            return Err(fencing_unsupported(&self.core));
-        }
-        let Some(which) = self.core.settings().fence_offset.remove_from(which) else {
-            return Ok(false);
-        };
         let (keys, timeout) = (self.keys(key), self.core.op_timeout());
         let args =
             scripts::force_release_args(&keys, which, self.redisson, self.namespace.is_raw());
@@ -130,9 +122,6 @@ impl RedlockBackend {
     }
 
     pub(crate) async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
-        if matches!(which, Which::Fence(_)) {
-            return Err(fencing_unsupported(&self.core));
-        }
         let keys = self.keys(key);
         let args =
             scripts::force_release_args(&keys, which, Redisson::Off, self.namespace.is_raw());

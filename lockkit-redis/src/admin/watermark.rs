@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::support::{Outcome, check_watermark};
+use lockkit_core::support::Outcome;
 use lockkit_core::{Error, Key, Result};
 use redis::Value;
 use tokio::time::timeout;
@@ -30,7 +30,7 @@ impl SinglePrimaryBackend {
         parse(name, &self.run_on_watermark(&scripts::READ_WATERMARK, name, None).await?)
     }
 
-    pub(crate) async fn raise_watermark(&self, name: &Key, value: i64) -> Result<()> {
+    pub(crate) async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
         parse(name, &self.run_on_watermark(&scripts::RAISE_WATERMARK, name, Some(value)).await?)?;
         let slot = Keys::watermark(&self.namespace.prefix, name).slot();
         if is_job_record(name)
@@ -61,7 +61,7 @@ impl SinglePrimaryBackend {
         &self,
         script: &'static Script,
         name: &Key,
-        value: Option<i64>,
+        value: Option<u64>,
     ) -> Result<Value> {
         let (slot, request) = request(script, &self.namespace, name, value);
         let timeout = self.core.op_timeout();
@@ -79,12 +79,12 @@ impl RedlockBackend {
         let highest = values.iter().copied().max().unwrap_or(0);
         if values.iter().any(|value| *value < highest) {
             // The value is valid even if this repair fails. The next read repeats it.
-            let _ = self.raise_on_instances(name, check_watermark(highest)?).await;
+            let _ = self.raise_on_instances(name, highest).await;
         }
         Ok(highest)
     }
 
-    pub(crate) async fn raise_watermark(&self, name: &Key, value: i64) -> Result<()> {
+    pub(crate) async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
         self.raise_on_instances(name, value).await?;
         if is_job_record(name) {
             for instance in &self.instances {
@@ -94,7 +94,7 @@ impl RedlockBackend {
         Ok(())
     }
 
-    async fn raise_on_instances(&self, name: &Key, value: i64) -> Result<()> {
+    async fn raise_on_instances(&self, name: &Key, value: u64) -> Result<()> {
         let results = self.run_on_watermark(&scripts::RAISE_WATERMARK, name, Some(value), parse);
         // Waiting for the minority also keeps a late raise from undoing a removal.
         self.gather(results).await.map(drop)
@@ -125,7 +125,7 @@ impl RedlockBackend {
         &self,
         script: &'static Script,
         name: &Key,
-        value: Option<i64>,
+        value: Option<u64>,
         parse: fn(&Key, &Value) -> Result<T>,
     ) -> FanOut<T> {
         let request = Arc::new(request(script, &self.namespace, name, value).1);
@@ -179,7 +179,7 @@ fn request(
     script: &'static Script,
     namespace: &Namespace,
     name: &Key,
-    value: Option<i64>,
+    value: Option<u64>,
 ) -> (u16, Request) {
     let keys = Keys::watermark(&namespace.prefix, name);
     let args = value.iter().map(|value| value.to_string().into()).collect();

@@ -6,7 +6,6 @@ use std::fmt;
 
 use lockkit_core::support::{ErrorClass, Outcome};
 use lockkit_core::url::Address;
-use lockkit_core::{Core, Error};
 use redis::{ErrorKind, RedisError, ServerError, ServerErrorKind};
 
 pub(crate) type BackendError = lockkit_core::support::BackendError<Code>;
@@ -182,14 +181,6 @@ fn classify_by_code(error: &RedisError) -> Diagnosis {
         ),
         _ => (ErrorClass::Unavailable, "rejected the request"),
     }
-}
-
-/// The error for [`Which::Fence`](lockkit_core::Which::Fence) on a client without fencing tokens.
-pub(crate) fn fencing_unsupported(core: &Core) -> Error {
-    Error::unsupported(
-        core.capabilities().name,
-        "fencing tokens; select the holder by its claim token",
-    )
 }
 
 #[cfg(test)]

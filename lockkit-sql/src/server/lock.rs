@@ -5,34 +5,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::check_watermark;
 use lockkit_core::url::{ConnectUrl, TlsFiles};
 use lockkit_core::{
-    Bare, Claim, Contender, Core, Cursor, DistributedLock, Error, Holder, Key, Page, Result,
-    Server, Settings, Which,
+    Admin, Bare, Claim, Contender, Core, DistributedLock, Error, Key, Result, Settings,
 };
 
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
-use crate::common::watermark::list_names;
-use crate::server::admin::Admin;
+use crate::server::admin::SqlAdmin;
 use crate::server::baseline::Baseline;
 use crate::server::capabilities::capabilities;
 use crate::server::client::candidate::{ApplicationPool, Candidate};
 use crate::server::client::connector::Connector;
 use crate::server::client::deployment::Usage;
-use crate::server::client::{Client, RequestOrder, survey};
+use crate::server::client::{Client, RequestOrder};
 use crate::server::config::location::Location;
 use crate::server::config::options::{POOL_SIZES, SqlOptions};
 use crate::server::config::{self, libpq};
-use crate::server::error::response_timeout;
 use crate::server::format::dialect::Dialect;
 use crate::server::format::schema::create_statements;
 use crate::server::strategy::LockStrategy;
 use crate::server::strategy::session::SessionStrategy;
 use crate::server::strategy::table::TableStrategy;
 use crate::server::strategy::version::VersionStrategy;
-use crate::server::watermark::Watermarks;
 
 /// Locks in PostgreSQL, MySQL or MariaDB.
 ///
@@ -46,9 +41,8 @@ pub struct SqlLock {
     core: Core,
     client: Arc<Client>,
     strategy: Arc<dyn LockStrategy>,
-    admin: Arc<Admin>,
+    admin: Arc<SqlAdmin>,
     baseline: Arc<Baseline>,
-    watermarks: Arc<Watermarks>,
 }
 
 impl SqlLock {
@@ -160,45 +154,16 @@ impl SqlLock {
             core.clone(),
         );
         let client = Arc::new(Client::new(connector, options.pool, schema));
-        let watermarks = Watermarks::new(Arc::clone(&client), core.clone(), options, table.clone());
-        Ok(Self {
-            core,
-            client: Arc::clone(&client),
-            admin: Arc::new(Admin::new(Arc::clone(&client), strategy, &table)),
-            baseline: Arc::new(Baseline::new(dialect, strategy, &table)),
-            watermarks: Arc::new(watermarks),
-            strategy: match strategy {
-                Strategy::Table => Arc::new(TableStrategy::new(client, &table)),
-                Strategy::Version => Arc::new(VersionStrategy::new(client, &table)),
-                Strategy::ForUpdate | Strategy::Advisory => {
-                    Arc::new(SessionStrategy::new(client, options, &table))
-                }
-            },
-        })
-    }
-
-    /// Limits `operation` to `op_timeout`, which `lockkit-core` enforces only for operations on
-    /// claims.
-    fn bounded<T, F>(&self, operation: F) -> impl Future<Output = Result<T>> + use<T, F>
-    where
-        F: Future<Output = Result<T>>,
-    {
-        let (address, timeout) =
-            (self.client.connector.address().to_owned(), self.core.op_timeout());
-        async move {
-            let result = tokio::time::timeout(timeout, operation).await;
-            result.map_err(|_| response_timeout(&address, timeout))?
-        }
-    }
-
-    /// Runs a request that is safe to repeat on the background runtime. `request` receives the
-    /// timeout of one attempt.
-    async fn run_repeatable<T, F>(&self, request: impl Fn(Duration) -> F) -> Result<T>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T>> + Send + 'static,
-    {
-        self.core.run_with_retry(|| self.bounded(request(self.core.op_timeout()))).await
+        let baseline = Arc::new(Baseline::new(dialect, strategy, &table));
+        let strategy: Arc<dyn LockStrategy> = match strategy {
+            Strategy::Table => Arc::new(TableStrategy::new(Arc::clone(&client), &table)),
+            Strategy::Version => Arc::new(VersionStrategy::new(Arc::clone(&client), &table)),
+            Strategy::ForUpdate | Strategy::Advisory => {
+                Arc::new(SessionStrategy::new(Arc::clone(&client), options, &table))
+            }
+        };
+        let admin = Arc::new(SqlAdmin::new(core.clone(), &client, &strategy, options, &table));
+        Ok(Self { core, client, strategy, admin, baseline })
     }
 }
 
@@ -221,60 +186,8 @@ impl DistributedLock for SqlLock {
         Arc::clone(&self.strategy).contend(claim)
     }
 
-    async fn ping(&self) -> Result<()> {
-        self.run_repeatable(|timeout| {
-            let strategy = Arc::clone(&self.strategy);
-            async move { strategy.ping(timeout).await }
-        })
-        .await
-    }
-
-    async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        let holder = self.run_repeatable(|timeout| {
-            let (strategy, key) = (Arc::clone(&self.strategy), key.clone());
-            async move { strategy.inspect(&key, timeout).await }
-        });
-        Ok(holder.await?.map(|holder| self.core.settings().fence_offset.apply_to(holder)))
-    }
-
-    async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
-        let capabilities = self.core.capabilities();
-        if !capabilities.inspection {
-            return Err(Error::unsupported(capabilities.name, "key listing"));
-        }
-        self.run_repeatable(|timeout| {
-            let (admin, prefix, from) = (Arc::clone(&self.admin), prefix.to_owned(), from.cloned());
-            async move { admin.list(&prefix, from.as_ref(), timeout).await }
-        })
-        .await
-    }
-
-    async fn servers(&self) -> Result<Vec<Server>> {
-        let server = self.run_repeatable(|timeout| {
-            let admin = Arc::clone(&self.admin);
-            async move { admin.server(timeout).await }
-        });
-        let mut server = server.await?;
-        let (connector, limit) = (Arc::clone(&self.client.connector), self.core.op_timeout());
-        let hosts = self.core.run(async move { Ok(survey::run(&connector, limit).await) });
-        if let Some(finding) = hosts.await? {
-            finding.describe(&mut server);
-        }
-        let jobs = self.run_repeatable(|timeout| {
-            let watermarks = Arc::clone(&self.watermarks);
-            async move { watermarks.diagnose(timeout).await }
-        });
-        let fences = self.run_repeatable(|timeout| {
-            let admin = Arc::clone(&self.admin);
-            async move { admin.diagnose_fences(timeout).await }
-        });
-        // These are not warnings, because locks need neither table.
-        for (topic, finding) in [("jobs", jobs.await), ("fences", fences.await)] {
-            let finding =
-                finding.unwrap_or_else(|error| Some(format!("cannot check the table: {error}")));
-            server.facts.extend(finding.map(|text| (topic, text)));
-        }
-        Ok(vec![server])
+    fn admin(&self) -> Option<Arc<dyn Admin>> {
+        Some(self.admin.clone())
     }
 
     fn bare(&self, key: Key) -> Bare {
@@ -282,54 +195,6 @@ impl DistributedLock for SqlLock {
         // Like a claim, the baseline uses a connection on the caller's runtime.
         let (order, timeout) = (RequestOrder::new(), self.core.op_timeout());
         Bare::new(&self.core, async move { baseline.write(&client, &key, &order, timeout).await })
-    }
-
-    async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
-        let which = match self.core.settings().fence_offset.remove_from(which) {
-            Some(which) => which,
-            None if self.core.capabilities().forced_release => return Ok(false),
-            // The strategy reports that it is unsupported.
-            None => which,
-        };
-        let (strategy, key, timeout) =
-            (Arc::clone(&self.strategy), key.clone(), self.core.op_timeout());
-        let release = async move { strategy.force_release(&key, which, timeout).await };
-        self.core.run(self.bounded(release)).await
-    }
-
-    async fn watermark(&self, name: &Key) -> Result<u64> {
-        self.run_repeatable(|timeout| {
-            let (watermarks, name) = (Arc::clone(&self.watermarks), name.clone());
-            async move { watermarks.read(&name, timeout).await }
-        })
-        .await
-    }
-
-    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
-        let value = check_watermark(value)?;
-        self.run_repeatable(|timeout| {
-            let (watermarks, name) = (Arc::clone(&self.watermarks), name.clone());
-            async move { watermarks.raise(&name, value, timeout).await }
-        })
-        .await
-    }
-
-    async fn remove_watermark(&self, name: &Key) -> Result<bool> {
-        self.run_repeatable(|timeout| {
-            let (watermarks, name) = (Arc::clone(&self.watermarks), name.clone());
-            async move { watermarks.remove(&name, timeout).await }
-        })
-        .await
-    }
-
-    async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
-        list_names(prefix, |range| {
-            self.run_repeatable(move |timeout| {
-                let (watermarks, range) = (Arc::clone(&self.watermarks), range.clone());
-                async move { watermarks.list(&range, timeout).await }
-            })
-        })
-        .await
     }
 
     async fn disconnect(&self) {
@@ -340,7 +205,7 @@ impl DistributedLock for SqlLock {
             Ok(())
         };
         // This fails only in a forked child, whose connections belong to its parent.
-        let _ = self.core.run(self.bounded(close)).await;
+        let _ = self.core.run(close).await;
     }
 }
 

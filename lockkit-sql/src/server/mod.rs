@@ -5,7 +5,8 @@
 //! | module | job |
 //! | --- | --- |
 //! | `lock` | the public client |
-//! | `admin`, `baseline`, `capabilities` | key listing and server information; benchmarks; guarantees |
+//! | `admin`, `baseline`, `capabilities` | operations outside claims; benchmarks; guarantees |
+//! | `diagnostics` | server information |
 //! | `watermark` | watermarks and their table |
 //! | `transactions` | locks and fencing checks in the application's transactions |
 //! | `strategy` | acquire, renew and release, for each strategy |
@@ -19,6 +20,7 @@ mod baseline;
 mod capabilities;
 mod client;
 mod config;
+mod diagnostics;
 mod error;
 mod format;
 mod lock;

@@ -132,7 +132,7 @@ impl Watermarks {
         }
     }
 
-    pub(crate) async fn raise(&self, name: &Key, value: i64, timeout: Duration) -> Result<()> {
+    pub(crate) async fn raise(&self, name: &Key, value: u64, timeout: Duration) -> Result<()> {
         let (client, dialect) = (&self.client, self.client.dialect);
         let raise = async |place: &Place| {
             self.write(&sql::raise(dialect, &self.table(place), name, value), timeout).await

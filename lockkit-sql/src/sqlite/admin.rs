@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use async_trait::async_trait;
 use lockkit_core::listing::behind;
-use lockkit_core::{Cursor, Error, Holder, Key, Page, Result, Which};
+use lockkit_core::{Admin, Cursor, Error, Holder, Key, Page, Result, Server, Which};
 use sqlx::Row;
 use sqlx::sqlite::SqliteRow;
 
@@ -11,34 +12,30 @@ use crate::common::snapshot::is_selected;
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
 use crate::common::version::{VersionRow, required_token};
+use crate::common::watermark::{page_of, remaining_names};
 use crate::sqlite::client::Client;
 use crate::sqlite::format::Statement;
 
 /// The number of keys that one page scans, whether or not they are held.
 const PAGE_SIZE: usize = 500;
 
-impl Client {
+#[async_trait]
+impl Admin for Client {
     /// Checks that this client can write to the table.
-    pub(super) async fn ping(&self, timeout: Duration) -> Result<()> {
+    async fn ping(&self, timeout: Duration) -> Result<()> {
         let db = &self.db;
         let probe = if db.uses_versions() { &db.versions.probe } else { &db.statements.probe };
         self.write(timeout, |_| sqlx::query(probe.sql())).await.map(drop)
     }
 
-    pub(super) async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
+    async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
         if self.db.uses_versions() {
             return Ok(self.read_version(key, timeout).await?.and_then(VersionRow::into_holder));
         }
         Ok(self.read_claims(key, timeout).await?.holder())
     }
 
-    /// Returns one page of the held keys that start with `prefix`.
-    pub(super) async fn list(
-        &self,
-        prefix: &str,
-        from: Option<&Cursor>,
-        timeout: Duration,
-    ) -> Result<Page> {
+    async fn list(&self, prefix: &str, from: Option<&Cursor>, timeout: Duration) -> Result<Page> {
         let db = &self.db;
         let list = if db.uses_versions() { &db.versions.list } else { &db.statements.list };
         let from = from.map_or(prefix.as_bytes(), Cursor::as_bytes);
@@ -56,12 +53,7 @@ impl Client {
     }
 
     /// Releases the unexpired claims that `which` selects, and returns whether there were any.
-    pub(super) async fn force_release(
-        &self,
-        key: &Key,
-        which: Which,
-        timeout: Duration,
-    ) -> Result<bool> {
+    async fn force_release(&self, key: &Key, which: Which, timeout: Duration) -> Result<bool> {
         let (name, boot) = (key.as_str().as_bytes(), &self.db.boot.id[..]);
         if self.db.uses_versions() {
             let row = self.read_version(key, timeout).await?;
@@ -95,6 +87,56 @@ impl Client {
             }
             _ => Err(Error::unsupported("sqlite", "forced release with this holder selector")),
         }
+    }
+
+    /// SQLite has no server, so this describes the file only if there is something to report.
+    async fn servers(&self, timeout: Duration) -> Result<Vec<Server>> {
+        let finding = self.bounded(timeout, self.diagnose_watermarks(timeout)).await?;
+        let Some(finding) = finding else { return Ok(Vec::new()) };
+        let mut file = Server::new(self.db.path.display().to_string());
+        file.facts.push(("jobs", finding));
+        Ok(vec![file])
+    }
+
+    async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
+        self.bounded(timeout, self.read_watermark(name, timeout)).await
+    }
+
+    async fn raise_watermark(&self, name: &Key, value: u64, timeout: Duration) -> Result<()> {
+        self.bounded(timeout, self.write_watermark(name, value.cast_signed(), timeout)).await
+    }
+
+    async fn remove_watermark(&self, name: &Key, timeout: Duration) -> Result<bool> {
+        self.bounded(timeout, self.delete_watermark(name, timeout)).await
+    }
+
+    async fn list_watermarks(
+        &self,
+        prefix: &str,
+        from: Option<&Cursor>,
+        timeout: Duration,
+    ) -> Result<Page> {
+        let names = self.read_watermark_names(remaining_names(prefix, from), timeout);
+        Ok(page_of(&self.bounded(timeout, names).await?))
+    }
+
+    /// A statement that times out on a locked file reports the cause, which cancelling would hide.
+    fn timeout_error(&self, _: Duration) -> Option<Error> {
+        None
+    }
+}
+
+impl Client {
+    /// Limits `request` to `timeout` even if the disk hangs.
+    async fn bounded<T>(
+        &self,
+        timeout: Duration,
+        request: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        tokio::time::timeout(timeout, request).await.map_err(|_| {
+            let file = self.db.path.display();
+            Error::unavailable(format!("a request to `{file}` timed out after {timeout:?}"))
+        })?
     }
 }
 

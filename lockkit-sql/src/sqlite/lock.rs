@@ -6,17 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::check_watermark;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
-    Bare, Capabilities, Claim, Consistency, Contender, Core, Cursor, DistributedLock, Error,
-    Failover, Fencing, Holder, Key, LeaseKind, Page, Result, Server, Settings, Which,
+    Admin, Bare, Capabilities, Claim, Consistency, Contender, Core, DistributedLock, Error,
+    Failover, Fencing, Key, LeaseKind, Result, Settings,
 };
 use sqlx::ConnectOptions;
 use sqlx::sqlite::{SqliteConnectOptions, SqlitePool};
 
 use crate::common::strategy::Strategy;
-use crate::common::watermark::list_names;
 use crate::sqlite::admin::Baseline;
 use crate::sqlite::client::Client;
 use crate::sqlite::client::database::Database;
@@ -129,22 +127,6 @@ impl SqliteLock {
         let renewals = BatchRenewer::batcher(Arc::clone(&client));
         Ok(Self { core, client, notifier, renewals, baseline })
     }
-
-    /// Runs `request` on the background runtime, and limits it to `op_timeout` even if the disk
-    /// hangs.
-    async fn run_bounded<T: Send + 'static>(
-        &self,
-        request: impl Future<Output = Result<T>> + Send + 'static,
-    ) -> Result<T> {
-        let (client, timeout) = (Arc::clone(&self.client), self.core.op_timeout());
-        let timed_out = move |_| {
-            let file = client.db.path.display();
-            Error::unavailable(format!("a request to `{file}` timed out after {timeout:?}"))
-        };
-        let bounded =
-            async move { tokio::time::timeout(timeout, request).await.map_err(timed_out)? };
-        self.core.run(bounded).await
-    }
 }
 
 fn capabilities(strategy: Strategy) -> Capabilities {
@@ -217,74 +199,14 @@ impl DistributedLock for SqliteLock {
         Box::new(TableContender::new(client, notifier, renewals, claim))
     }
 
-    async fn ping(&self) -> Result<()> {
-        let (client, timeout) = (Arc::clone(&self.client), self.core.op_timeout());
-        self.core.run(async move { client.ping(timeout).await }).await
-    }
-
-    async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        let (client, key, timeout) =
-            (Arc::clone(&self.client), key.clone(), self.core.op_timeout());
-        let holder = self.core.run(async move { client.inspect(&key, timeout).await }).await?;
-        Ok(holder.map(|holder| self.core.settings().fence_offset.apply_to(holder)))
-    }
-
-    async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
-        let (client, timeout) = (Arc::clone(&self.client), self.core.op_timeout());
-        let (prefix, from) = (prefix.to_owned(), from.cloned());
-        self.core.run(async move { client.list(&prefix, from.as_ref(), timeout).await }).await
-    }
-
-    /// SQLite has no server, so this describes the file only if there is something to report.
-    async fn servers(&self) -> Result<Vec<Server>> {
-        let (client, timeout) = (Arc::clone(&self.client), self.core.op_timeout());
-        let finding = self.run_bounded(async move { client.diagnose_watermarks(timeout).await });
-        let Some(finding) = finding.await? else { return Ok(Vec::new()) };
-        let mut file = Server::new(self.client.db.path.display().to_string());
-        file.facts.push(("jobs", finding));
-        Ok(vec![file])
+    fn admin(&self) -> Option<Arc<dyn Admin>> {
+        Some(self.client.clone())
     }
 
     fn bare(&self, key: Key) -> Bare {
         let (client, timeout) = (Arc::clone(&self.client), self.core.op_timeout());
         let baseline = self.baseline.clone();
         Bare::new(&self.core, async move { baseline.write(&client, &key, timeout).await })
-    }
-
-    async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
-        let Some(which) = self.core.settings().fence_offset.remove_from(which) else {
-            return Ok(false);
-        };
-        let (client, key, timeout) =
-            (Arc::clone(&self.client), key.clone(), self.core.op_timeout());
-        self.core.run(async move { client.force_release(&key, which, timeout).await }).await
-    }
-
-    async fn watermark(&self, name: &Key) -> Result<u64> {
-        let (client, name, timeout) =
-            (Arc::clone(&self.client), name.clone(), self.core.op_timeout());
-        self.run_bounded(async move { client.watermark(&name, timeout).await }).await
-    }
-
-    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
-        let value = check_watermark(value)?;
-        let (client, name, timeout) =
-            (Arc::clone(&self.client), name.clone(), self.core.op_timeout());
-        self.run_bounded(async move { client.raise_watermark(&name, value, timeout).await }).await
-    }
-
-    async fn remove_watermark(&self, name: &Key) -> Result<bool> {
-        let (client, name, timeout) =
-            (Arc::clone(&self.client), name.clone(), self.core.op_timeout());
-        self.run_bounded(async move { client.remove_watermark(&name, timeout).await }).await
-    }
-
-    async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
-        list_names(prefix, |range| {
-            let (client, timeout) = (Arc::clone(&self.client), self.core.op_timeout());
-            self.run_bounded(async move { client.list_watermarks(range, timeout).await })
-        })
-        .await
     }
 
     async fn disconnect(&self) {

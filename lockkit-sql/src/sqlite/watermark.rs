@@ -12,7 +12,7 @@ use crate::sqlite::client::dedicated::{BoundQuery, ConnectionGuard};
 use crate::sqlite::error::explain;
 
 impl Client {
-    pub(super) async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
+    pub(super) async fn read_watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
         let read = || sqlx::query(self.db.watermarks.read.sql()).bind(name.as_str().as_bytes());
         match self.select_watermarks(read, timeout).await?.first() {
             Some(row) => self.db.table.decode_watermark(row.try_get(0).ok()),
@@ -21,7 +21,7 @@ impl Client {
     }
 
     /// Returns one page of the names in `range`.
-    pub(super) async fn list_watermarks(
+    pub(super) async fn read_watermark_names(
         &self,
         range: Range<Vec<u8>>,
         timeout: Duration,
@@ -67,7 +67,7 @@ impl Client {
         }
     }
 
-    pub(super) async fn raise_watermark(
+    pub(super) async fn write_watermark(
         &self,
         name: &Key,
         value: i64,
@@ -75,7 +75,7 @@ impl Client {
     ) -> Result<()> {
         let mut conn = self.writer.acquire(&self.db, timeout).await?;
         loop {
-            let raised = self.try_raise_watermark(&mut conn, name, value).await;
+            let raised = self.try_write_watermark(&mut conn, name, value).await;
             let restored = conn.force_sync(false).await;
             match raised.and_then(|raised| restored.map(|()| raised)) {
                 Ok(_) if !conn.is_current().await? => conn.refresh().await?,
@@ -94,7 +94,7 @@ impl Client {
     }
 
     /// Returns `false` if the table is missing and may not be created. Leaves `fsync` forced.
-    async fn try_raise_watermark(
+    async fn try_write_watermark(
         &self,
         conn: &mut ConnectionGuard<'_>,
         name: &Key,
@@ -114,10 +114,10 @@ impl Client {
     }
 
     /// Returns whether the watermark existed.
-    pub(super) async fn remove_watermark(&self, name: &Key, timeout: Duration) -> Result<bool> {
+    pub(super) async fn delete_watermark(&self, name: &Key, timeout: Duration) -> Result<bool> {
         let mut conn = self.writer.acquire(&self.db, timeout).await?;
         loop {
-            let removed = self.try_remove_watermark(&mut conn, name).await;
+            let removed = self.try_delete_watermark(&mut conn, name).await;
             let restored = conn.force_sync(false).await;
             match removed.and_then(|removed| restored.map(|()| removed)) {
                 Ok(_) if !conn.is_current().await? => conn.refresh().await?,
@@ -128,7 +128,7 @@ impl Client {
     }
 
     /// May leave `fsync` forced.
-    async fn try_remove_watermark(
+    async fn try_delete_watermark(
         &self,
         conn: &mut ConnectionGuard<'_>,
         name: &Key,

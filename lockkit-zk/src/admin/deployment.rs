@@ -16,7 +16,7 @@ pub(super) struct Finding {
 impl Store {
     /// Checks that the ensemble accepts writes and that the user has the permissions that locks
     /// need, and reports the findings.
-    pub(crate) async fn ping(&self) -> Result<()> {
+    pub(super) async fn report_deployment(&self) -> Result<()> {
         for Finding { text, is_failover_risk } in self.check_deployment().await? {
             if is_failover_risk {
                 self.core.report_failover_risk(&text)?;

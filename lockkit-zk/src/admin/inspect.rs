@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use lockkit_core::{Holder, Key, Result, Which};
+use lockkit_core::{Holder, Result, Which};
 
 use crate::error::RequestResult;
 use crate::format::queue::{self, WaitQueue};
@@ -24,12 +24,7 @@ impl Store {
         }
     }
 
-    pub(crate) async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        let lock = self.lock_path(key)?;
-        self.with_retries(|| self.inspect_once(&lock)).await
-    }
-
-    async fn inspect_once(&self, lock: &str) -> RequestResult<Option<Holder>> {
+    pub(super) async fn read_holder(&self, lock: &str) -> RequestResult<Option<Holder>> {
         loop {
             let (session, queue) = self.read_queue(lock).await?;
             let Some(head) = queue.head() else { return Ok(None) };
@@ -38,17 +33,13 @@ impl Store {
             let Some(mut holder) = nodes::read_holder(&session, &head).await? else { continue };
             holder.holders = queue.holders().len();
             holder.waiting = Some(queue.len() - holder.holders);
-            return Ok(Some(self.core.settings().fence_offset.apply_to(holder)));
+            return Ok(Some(holder));
         }
     }
 
-    pub(crate) async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
-        let lock = self.lock_path(key)?;
-        let Some(which) = self.core.settings().fence_offset.remove_from(which) else {
-            return Ok(false);
-        };
+    pub(super) async fn delete_holders(&self, lock: &str, which: Which) -> Result<bool> {
         // Select only once. Selecting again after a lost response could evict the next holder.
-        let selected = self.with_retries(|| self.select_holders(&lock, which)).await?;
+        let selected = self.with_retries(|| self.select_holders(lock, which)).await?;
         let mut deleted = false;
         for path in &selected {
             let tried = AtomicBool::new(false);

@@ -1,6 +1,6 @@
 //! Lists the keys that are held.
 
-use lockkit_core::{Cursor, Page, Result};
+use lockkit_core::Page;
 use zookeeper_client::Error as ZkError;
 
 use crate::error::{RequestResult, classify};
@@ -12,16 +12,7 @@ use crate::store::{Store, nodes};
 pub(super) const PAGE_SIZE: usize = 100;
 
 impl Store {
-    pub(crate) async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
-        if self.has_raw_names() {
-            let from = from.map_or(&[][..], Cursor::as_bytes);
-            return self.with_retries(|| self.read_raw_page(prefix, from)).await;
-        }
-        let from = from.map_or(prefix.as_bytes(), Cursor::as_bytes);
-        self.with_retries(|| self.read_page(prefix, from)).await
-    }
-
-    async fn read_page(&self, prefix: &str, from: &[u8]) -> RequestResult<Page> {
+    pub(super) async fn read_page(&self, prefix: &str, from: &[u8]) -> RequestResult<Page> {
         let session = self.default_session().await?;
         let parent = self.namespace.parent();
         let root = if parent.is_empty() { "/" } else { parent };

@@ -2,22 +2,19 @@
 
 use std::net::IpAddr;
 
+use lockkit_core::Member;
 use lockkit_core::url::Address;
-use lockkit_core::{Member, Result};
 
 use crate::client::SessionSource;
 use crate::config::DEFAULT_PORT;
-use crate::error::classify;
+use crate::error::{RequestResult, classify};
 use crate::store::Store;
 
 impl Store {
     /// Reads the ensemble's members from the configuration of the connected server.
-    pub(crate) async fn members(&self) -> Result<Vec<Member>> {
-        let config = self.with_retries(|| async {
-            let session = self.default_session().await?;
-            session.zk.get_config().await.map_err(|error| classify("/zookeeper/config", error))
-        });
-        let (config, _) = config.await?;
+    pub(super) async fn read_members(&self) -> RequestResult<Vec<Member>> {
+        let config = self.default_session().await?.zk.get_config().await;
+        let (config, _) = config.map_err(|error| classify("/zookeeper/config", error))?;
         let (addresses, tls) = match &self.sessions.source {
             SessionSource::Servers(connector) => (&*connector.servers, connector.uses_tls()),
             SessionSource::External(_) => ("", false),

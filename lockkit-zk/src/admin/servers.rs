@@ -17,7 +17,7 @@ const STATUS_COMMAND: &[u8] = b"srvr";
 const MAX_RESPONSE_LEN: u64 = 16 * 1024;
 
 impl Store {
-    pub(crate) async fn servers(&self) -> Result<Vec<Server>> {
+    pub(super) async fn read_statuses(&self, op_timeout: Duration) -> Result<Vec<Server>> {
         let SessionSource::Servers(connector) = &self.sessions.source else {
             let name = self.core.capabilities().name;
             return Err(Error::unsupported(name, "server information with `ZkLock::from_client`"));
@@ -29,7 +29,7 @@ impl Store {
         let mut servers = Vec::new();
         for address in connector.servers.split(',') {
             // Skip unresponsive servers. Availability is checked by `ping`.
-            if let Some(response) = fetch_status(address, self.core.op_timeout()).await {
+            if let Some(response) = fetch_status(address, op_timeout).await {
                 servers.push(parse_status(address, &response));
             }
         }

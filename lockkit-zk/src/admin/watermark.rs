@@ -15,12 +15,7 @@ use crate::session::Session;
 use crate::store::{Store, nodes};
 
 impl Store {
-    pub(crate) async fn watermark(&self, name: &Key) -> Result<u64> {
-        let path = self.namespace.watermark_path(name);
-        self.with_retries(|| self.read_watermark(&path)).await
-    }
-
-    async fn read_watermark(&self, path: &str) -> RequestResult<u64> {
+    pub(super) async fn read_watermark(&self, path: &str) -> RequestResult<u64> {
         let session = self.default_session().await?;
         self.extend_watermark_acls(&session.zk, path).await;
         Ok(values(&self.current_children(&session, path).await?).max().unwrap_or(0))
@@ -32,12 +27,7 @@ impl Store {
         Ok(nodes::list_after(barrier, session, path).await?.1)
     }
 
-    pub(crate) async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
-        let path = self.namespace.watermark_path(name);
-        self.with_retries(|| self.add_value(&path, value)).await
-    }
-
-    async fn add_value(&self, path: &str, value: u64) -> RequestResult<()> {
+    pub(super) async fn add_value(&self, path: &str, value: u64) -> RequestResult<()> {
         let session = self.default_session().await?;
         self.create_value(&session.zk, path, value).await?;
         self.extend_watermark_acls(&session.zk, path).await;
@@ -62,15 +52,11 @@ impl Store {
         }
     }
 
-    pub(crate) async fn remove_watermark(&self, name: &Key) -> Result<bool> {
-        let path = self.namespace.watermark_path(name);
-        // A retry may find nothing, because the response to a delete was lost.
-        let existed = AtomicBool::new(false);
-        self.with_retries(|| self.delete_values(&path, &existed)).await?;
-        Ok(existed.into_inner())
-    }
-
-    async fn delete_values(&self, path: &str, existed: &AtomicBool) -> RequestResult<()> {
+    pub(super) async fn delete_values(
+        &self,
+        path: &str,
+        existed: &AtomicBool,
+    ) -> RequestResult<()> {
         let session = self.default_session().await?;
         let mut stored: Vec<_> = values(&self.current_children(&session, path).await?).collect();
         existed.fetch_or(!stored.is_empty(), Ordering::Relaxed);
@@ -87,7 +73,7 @@ impl Store {
         }
     }
 
-    pub(crate) async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
+    pub(super) async fn read_watermark_names(&self, prefix: &str) -> Result<Vec<Key>> {
         let children = self.with_retries(|| self.read_parent()).await?;
         let names = children.iter().filter_map(|child| self.namespace.watermark_name(child));
         let names: Vec<_> = names.filter(|name| name.as_str().starts_with(prefix)).collect();

@@ -127,7 +127,7 @@ fn committed_only(dialect: Dialect) -> &'static str {
 /// MySQL does not wait for a semi-synchronous replica unless a row changes, and a retry may find its
 /// own value before any replica has it. The statement therefore changes the row twice: its first
 /// tuple stores the complement of the new value, and its second one restores the value.
-pub(crate) fn raise(dialect: Dialect, table: &str, name: &Key, value: i64) -> String {
+pub(crate) fn raise(dialect: Dialect, table: &str, name: &Key, value: u64) -> String {
     let name = literal(dialect, name.as_str().as_bytes());
     match dialect {
         Dialect::Postgres => format!(

@@ -225,8 +225,7 @@ impl RunArgs {
     }
 
     pub(crate) fn acquire_failed(&self, error: &Error) -> Exit {
-        let busy = matches!(error, Error::NotAcquired(details) if details.last_error.is_none());
-        if !busy || self.on_busy != Some(OnBusy::Skip) {
+        if !error.is_busy() || self.on_busy != Some(OnBusy::Skip) {
             return Exit::not_acquired(error, self.conflict_exit_code);
         }
         self.skipped(error)

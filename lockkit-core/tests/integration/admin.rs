@@ -1,0 +1,177 @@
+//! What the engine adds around a backend's `Admin`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use lockkit_core::support::rejected;
+use lockkit_core::{
+    Admin, Capabilities, Claim, Contender, Core, Cursor, DistributedLock, Error, FenceOffset,
+    Fencing, Holder, Key, Memory, Mode, Page, Result, Server, Settings, Which, on_lock_thread,
+};
+
+const TIMEOUT: Duration = Duration::from_millis(20);
+
+/// The store's fencing token of every key.
+const FENCE: u64 = 7;
+
+/// A store whose first `failures` requests fail, and whose slow requests outlast the timeout.
+#[derive(Debug, Default)]
+struct Store {
+    failures: u32,
+    limits_its_requests: bool,
+    requests: AtomicU32,
+}
+
+impl Store {
+    fn request(&self) -> Result<()> {
+        assert!(on_lock_thread());
+        match self.requests.fetch_add(1, Ordering::Relaxed) < self.failures {
+            true => Err(Error::unavailable("a stale connection")),
+            false => Ok(()),
+        }
+    }
+}
+
+#[async_trait]
+impl Admin for Store {
+    async fn ping(&self, timeout: Duration) -> Result<()> {
+        if !self.limits_its_requests {
+            std::future::pending::<()>().await;
+        }
+        tokio::time::sleep(timeout * 3).await;
+        Ok(())
+    }
+
+    async fn servers(&self, timeout: Duration) -> Result<Vec<Server>> {
+        tokio::time::sleep(timeout * 3).await;
+        Ok(vec![Server::new("slow")])
+    }
+
+    async fn inspect(&self, _: &Key, _: Duration) -> Result<Option<Holder>> {
+        let mut holder = Holder::new(Mode::Exclusive);
+        holder.fence = Some(FENCE);
+        self.request().map(|()| Some(holder))
+    }
+
+    async fn force_release(&self, _: &Key, which: Which, _: Duration) -> Result<bool> {
+        self.request().map(|()| which == Which::Fence(FENCE))
+    }
+
+    /// Gives up just before the timeout, as SQLite does on a locked file.
+    async fn watermark(&self, _: &Key, timeout: Duration) -> Result<u64> {
+        self.request()?;
+        tokio::time::sleep(timeout * 9 / 10).await;
+        Err(Error::unavailable("the file is locked"))
+    }
+
+    async fn raise_watermark(&self, _: &Key, _: u64, _: Duration) -> Result<()> {
+        self.request()
+    }
+
+    async fn list_watermarks(&self, _: &str, from: Option<&Cursor>, _: Duration) -> Result<Page> {
+        Ok(match from.map(Cursor::as_bytes) {
+            None => Page::new(vec![key("a")], Some(Cursor::new("empty"))),
+            Some(b"empty") => Page::new(Vec::new(), Some(Cursor::new("last"))),
+            Some(_) => Page::new(vec![key("b")], None),
+        })
+    }
+
+    fn timeout_error(&self, _: Duration) -> Option<Error> {
+        (!self.limits_its_requests).then(|| Error::unavailable("cancelled"))
+    }
+}
+
+#[derive(Debug)]
+struct Client(Core, Arc<Store>);
+
+impl Client {
+    fn new(store: Store, configure: impl FnOnce(&mut Capabilities, &mut Settings)) -> Self {
+        let mut capabilities = Memory::new().core().capabilities().clone();
+        let mut settings = Settings::default();
+        (settings.ttl, settings.op_timeout) =
+            (Duration::from_secs(600), Some(Duration::from_secs(60)));
+        configure(&mut capabilities, &mut settings);
+        Self(Core::new(capabilities, settings), Arc::new(store))
+    }
+
+    fn requests(&self) -> u32 {
+        self.1.requests.load(Ordering::Relaxed)
+    }
+}
+
+impl DistributedLock for Client {
+    fn core(&self) -> &Core {
+        &self.0
+    }
+
+    fn contend(&self, _: Claim) -> Box<dyn Contender> {
+        rejected(&Error::unavailable("no claims"))
+    }
+
+    fn admin(&self) -> Option<Arc<dyn Admin>> {
+        Some(self.1.clone())
+    }
+}
+
+fn key(name: &str) -> Key {
+    Key::new(name).unwrap()
+}
+
+#[tokio::test]
+async fn the_offset_is_applied_once() {
+    let offset = FenceOffset::new(100).unwrap();
+    let client = Client::new(Store::default(), |_, settings| settings.fence_offset = offset);
+    let client: Arc<dyn DistributedLock> = Arc::new(client);
+    assert_eq!(client.inspect(&key("k")).await.unwrap().unwrap().fence, Some(100 + FENCE));
+    assert!(!client.force_release(&key("k"), Which::Fence(FENCE)).await.unwrap());
+    assert!(client.force_release(&key("k"), Which::Fence(100 + FENCE)).await.unwrap());
+}
+
+#[tokio::test]
+async fn a_forced_release_is_not_repeated_but_a_read_is() {
+    let client = || Client::new(Store { failures: 1, ..Store::default() }, |_, _| {});
+    assert!(client().inspect(&key("k")).await.is_ok());
+    assert!(client().force_release(&key("k"), Which::Whoever).await.is_err());
+}
+
+#[tokio::test]
+async fn a_method_is_cancelled_unless_it_limits_its_own_requests() {
+    let client = |limits_its_requests| {
+        let store = Store { limits_its_requests, ..Store::default() };
+        Client::new(store, |_, settings| settings.op_timeout = Some(TIMEOUT))
+    };
+    assert!(client(false).ping().await.unwrap_err().to_string().contains("cancelled"));
+    assert_eq!(client(false).servers().await.unwrap().len(), 1);
+    client(true).ping().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_failure_just_before_the_timeout_is_not_repeated() {
+    let client = Client::new(Store::default(), |_, settings| {
+        settings.op_timeout = Some(TIMEOUT * 20);
+    });
+    client.watermark(&key("k")).await.unwrap_err();
+    assert_eq!(client.requests(), 1);
+}
+
+#[tokio::test]
+async fn invalid_calls_do_not_reach_the_backend() {
+    let client = Client::new(Store::default(), |capabilities, _| {
+        (capabilities.inspection, capabilities.fencing) = (false, Fencing::None);
+    });
+    let key = key("k");
+    assert!(matches!(client.inspect(&key).await, Err(Error::Unsupported(_))));
+    let by_fence = client.force_release(&key, Which::Fence(FENCE)).await;
+    assert!(matches!(by_fence, Err(Error::Unsupported(_))));
+    assert!(matches!(client.raise_watermark(&key, u64::MAX).await, Err(Error::Configuration(_))));
+    assert!(matches!(client.remove_watermark(&key).await, Err(Error::Unsupported(_))));
+    assert_eq!(client.requests(), 0);
+}
+
+#[tokio::test]
+async fn a_listing_of_watermarks_follows_every_cursor() {
+    let client = Client::new(Store::default(), |_, _| {});
+    assert_eq!(client.list_watermarks("").await.unwrap(), [key("a"), key("b")]);
+}

@@ -1,0 +1,146 @@
+//! Describes the server, and what keeps jobs and fenced transactions from working on it.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use lockkit_core::{Core, Reading, Result, Server, Work};
+
+use crate::server::client::connection::Request;
+use crate::server::client::deployment::privileges::{self, Privilege};
+use crate::server::client::{Client, survey};
+use crate::server::error::{Code, malformed, response_timeout};
+use crate::server::format::dialect::Dialect;
+use crate::server::format::statement::Statement;
+use crate::server::transactions;
+use crate::server::watermark::Watermarks;
+
+/// The version, the clock and, for PostgreSQL, the WAL position. Index 0 is for PostgreSQL, index 1
+/// for MySQL.
+const SERVER: [&str; 2] = [
+    "SELECT current_setting('server_version'),
+  (extract(epoch FROM clock_timestamp()) * 1000000)::bigint,
+  CASE WHEN pg_is_in_recovery() THEN 0 ELSE (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::bigint END",
+    "SELECT CAST(VERSION() AS BINARY), TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)), 0",
+];
+
+/// How many statements MySQL and MariaDB have run.
+const STATEMENT_COUNT: &str = "SHOW GLOBAL STATUS LIKE 'Questions'";
+
+/// Runs all checks, each within `op_timeout`. Fails only if the server cannot be read.
+pub(crate) async fn describe(
+    core: &Core,
+    client: &Arc<Client>,
+    watermarks: &Arc<Watermarks>,
+    privileges: &[Privilege],
+) -> Result<Server> {
+    let timeout = core.op_timeout();
+    let mut server = bounded(client, timeout, read_server(client, privileges, timeout)).await?;
+    if let Some(finding) = survey::run(&client.connector, timeout).await {
+        finding.describe(&mut server);
+    }
+    let jobs = core.run_with_retry(|| {
+        let (client, watermarks) = (Arc::clone(client), Arc::clone(watermarks));
+        async move { bounded(&client, timeout, watermarks.diagnose(timeout)).await }
+    });
+    let fences = core.run_with_retry(|| {
+        let client = Arc::clone(client);
+        async move { bounded(&client, timeout, diagnose_fences(&client, timeout)).await }
+    });
+    // These are not warnings, because locks need neither table.
+    for (topic, finding) in [("jobs", jobs.await), ("fences", fences.await)] {
+        let finding =
+            finding.unwrap_or_else(|error| Some(format!("cannot check the table: {error}")));
+        server.facts.extend(finding.map(|text| (topic, text)));
+    }
+    Ok(server)
+}
+
+async fn bounded<T>(
+    client: &Client,
+    timeout: Duration,
+    check: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    let timed_out = response_timeout(client.connector.address(), timeout);
+    tokio::time::timeout(timeout, check).await.map_err(|_| timed_out)?
+}
+
+/// Describes what keeps the functions of [`transactions`] from working in this database, with
+/// the remedy. It changes nothing.
+async fn diagnose_fences(client: &Client, timeout: Duration) -> Result<Option<String>> {
+    // PostgreSQL logs each statement that fails, so its catalog is searched first.
+    let (create, may_exist) = match client.dialect {
+        Dialect::Postgres => {
+            let find = Request::Text("SELECT count(to_regclass('lockkit_fences'))");
+            let found = client.execute_on_other_table(find, timeout).await?;
+            (transactions::POSTGRES_TABLE, found.number() > 0)
+        }
+        Dialect::MySql => (transactions::MYSQL_TABLE, true),
+    };
+    if may_exist {
+        let probe = privileges::probe_upsert("lockkit_fences");
+        match client.execute_on_other_table(Request::Text(&probe), timeout).await {
+            Ok(_) => return Ok(None),
+            Err(error) if matches!(error.code, Some(Code::MissingTable | Code::Denied)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(Some(format!(
+        "`begin_fenced`, `check_fence` and `lock_in_transaction` will not work in this \
+         database; to use them, run `{create}` and `GRANT SELECT, INSERT, UPDATE ON \
+         lockkit_fences TO user_name` as an administrator"
+    )))
+}
+
+/// Reads the server's version, clock and operation counter, and checks its configuration and
+/// the user's privileges.
+async fn read_server(
+    client: &Client,
+    privileges: &[Privilege],
+    timeout: Duration,
+) -> Result<Server> {
+    let text = SERVER[usize::from(client.dialect == Dialect::MySql)];
+    let statement = Statement::new(client.dialect, text, &[]);
+    let sent = SystemTime::now();
+    let response = client.execute(&client.requests, &statement, &[], timeout).await?;
+    let Some(row) = response.result.rows.first() else { return Ok(Server::default()) };
+    let read = || Ok((row.ascii(0)?, row.int(1)?, row.int(2)?));
+    let (version, micros, written) = read().map_err(malformed)?;
+    let mut server = Server::new(client.connector.address());
+    // As in `15.8 (Debian 15.8-0+deb12u1)`.
+    server.version = version.split(' ').next().map(str::to_owned);
+    server.clock = Reading::of_micros(u64::try_from(micros).unwrap_or(0), sent);
+    server.work = match client.dialect {
+        Dialect::Postgres => {
+            u64::try_from(written).ok().map(|done| Work { done, what: "bytes of log" })
+        }
+        Dialect::MySql => {
+            let statement = Statement::new(client.dialect, STATEMENT_COUNT, &[]);
+            let response = client.execute(&client.requests, &statement, &[], timeout).await?;
+            let count = response.result.rows.first().and_then(|row| row.ascii(1).ok());
+            count.and_then(|n| n.parse().ok()).map(|done| Work { done, what: "statements" })
+        }
+    };
+    if client.connector.is_pooled() {
+        let text = "a connection pooler is between this client and the server";
+        server.facts.push(("pooler", text.to_owned()));
+    }
+    let mut conn = client.requests.acquire(Instant::now() + timeout, None).await?;
+    let missing = privileges::find_missing(&mut conn, client.dialect, privileges);
+    if let Ok(Ok(missing)) = tokio::time::timeout(timeout / 4, missing).await {
+        server.dangers.extend(missing.into_iter().map(|text| ("privileges", text)));
+    } else {
+        let text = "cannot determine the user's privileges; the check did not complete";
+        server.facts.push(("privileges", text.to_owned()));
+    }
+    match tokio::time::timeout(timeout / 2, client.connector.check(&mut conn)).await {
+        Ok(Ok(report)) => {
+            report.findings.into_iter().for_each(|finding| finding.describe(&mut server));
+        }
+        _ => {
+            let text =
+                "cannot determine whether replication is synchronous; the check did not complete";
+            server.facts.push(("role", text.to_owned()));
+        }
+    }
+    Ok(server)
+}
