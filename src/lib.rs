@@ -44,6 +44,8 @@
 //! | `postgres` | `postgres:` URLs |
 //! | `mysql` | `mysql:` URLs, for MySQL and MariaDB |
 //! | `sqlite` | `sqlite:` URLs, for processes on one machine |
+//! | `redis-no-provider`, `etcd-no-provider`, `postgres-no-provider`, `mysql-no-provider`, `k8s-no-provider` | The backend without aws-lc-rs; see below |
+//! | `ring` | ring as the TLS crypto provider of those backends |
 //! | `ap` | The backend that favours availability: `redis` |
 //! | `cp` | The consensus-based backends: `etcd` and `zk` |
 //! | `blocking` | The `blocking` module: a synchronous version of the API |
@@ -54,6 +56,12 @@
 //! | `tracing` | `Traces`, a [`Subscriber`] for the `tracing` crate |
 //! | `testing` | The `testing` module: a lock for your own tests, which follows tokio's paused time |
 //! | `cli` | The `lockkit` command-line tool, and the `cli` module for building it with your own backend |
+//!
+//! The network backends use rustls with aws-lc-rs. If your application uses ring, rustls then has
+//! no default provider, and your own TLS code panics unless you install one. To avoid aws-lc-rs,
+//! use the `-no-provider` features, and either enable `ring` or install your own provider before
+//! you create a client. `zk` always builds aws-lc-rs, and the SQL driver encrypts only with
+//! aws-lc-rs or ring.
 
 // This crate re-exports `lockkit-core` and the backends, and adds:
 //   connect           backend selection by URL scheme

@@ -1,5 +1,4 @@
-//! Checks for backends that accept the URL parameters `tls_ca`, `tls_cert` and `tls_key` and set up
-//! TLS connections themselves.
+//! Checks for backends that read their TLS certificates from files.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -9,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use lockkit_core::{Attempt, Claim, DistributedLock, Key, Mode, Renewal, Stage};
 
-use crate::servers::Certificates;
+use crate::servers::{Certificates, Cut, Framing, Proxy};
 
 /// Returns the file that holds the system's root certificates, for the test to fill.
 ///
@@ -61,10 +60,7 @@ pub async fn check_tls_files<L: DistributedLock>(
     lock.ping().await.expect_err("`tls_ca` must replace the system roots");
 
     fs::copy(certificates.authority(), &ca).expect("rotate the authority");
-    let start = Instant::now();
-    while let Err(error) = lock.ping().await {
-        assert!(start.elapsed() < LIMIT, "the rotated `tls_ca` was not read: {error}");
-    }
+    connects(&lock, "the rotated `tls_ca` was not read").await;
 
     // These clients connect only after the files have become unresponsive.
     let locks = [("ca", open(&by_ca)), ("roots", open(&by_roots))];
@@ -85,6 +81,77 @@ pub async fn check_tls_files<L: DistributedLock>(
             matches!(renewed, Ok(Ok(Renewal::Extended(_)))),
             "an unresponsive TLS file blocked the holder ({key}): {renewed:?}"
         );
+    }
+}
+
+/// Returns the URL parameters `tls_ca`, `tls_cert` and `tls_key` for a client of `certificates`.
+#[must_use]
+pub fn url_parameters(certificates: &Certificates) -> String {
+    let (ca, (cert, key)) = (certificates.authority(), certificates.client());
+    format!("tls_ca={}&tls_cert={}&tls_key={}", ca.display(), cert.display(), key.display())
+}
+
+/// Checks that a client keeps its last valid certificates while a file is missing, empty or
+/// truncated, and while only half of the key pair has been replaced.
+///
+/// `server` requires a client certificate of `certificates`. `open` creates a client, without
+/// connecting, for the given address and files.
+///
+/// # Panics
+/// If a check fails.
+///
+/// # Cancel safety
+/// Cancel-safe: it changes only its own copies of the files.
+pub async fn check_rewritten_files<L: DistributedLock>(
+    server: SocketAddr,
+    certificates: &Certificates,
+    open: impl Fn(SocketAddr, &Certificates) -> L,
+) {
+    let paths = |files: &Certificates| [files.authority(), files.client().0, files.client().1];
+    let read = |files| paths(files).map(|path| fs::read(path).expect("read the file"));
+    let dir = tempfile::tempdir().expect("failed to create a directory");
+    let files = Certificates::make(dir.path()).expect("failed to create unrelated certificates");
+    let (valid, unrelated) = (read(certificates), read(&files));
+    let restore = || {
+        for (path, contents) in paths(&files).iter().zip(&valid) {
+            fs::write(path, contents).expect("restore the file");
+        }
+    };
+
+    // The files that this client starts with are well-formed, but not the last valid ones.
+    let proxy = Proxy::start_framed(server, Framing::Raw).expect("failed to start a proxy");
+    let rotated = open(proxy.address(), &files);
+    restore();
+    connects(&rotated, "the rotated files were not read").await;
+
+    for (index, path) in paths(&files).iter().enumerate() {
+        let states = [
+            ("missing", None),
+            ("empty", Some(&[][..])),
+            ("truncated", Some(&valid[index][..valid[index].len() / 2])),
+            ("of another key pair", Some(&unrelated[index][..])),
+        ];
+        // Another CA is a valid file.
+        for (state, contents) in states.into_iter().take(if index == 0 { 3 } else { 4 }) {
+            let new = open(server, &files);
+            let rewritten = contents.map_or_else(|| fs::remove_file(path), |c| fs::write(path, c));
+            rewritten.expect("rewrite the file");
+            let problem = format!("cannot connect while {} is {state}", path.display());
+            connects(&new, &problem).await;
+            if index == 1 && contents == Some(&unrelated[1]) {
+                proxy.cut(Cut::Reset);
+                connects(&rotated, &format!("after a rotation, {problem}")).await;
+            }
+            restore();
+        }
+    }
+}
+
+async fn connects(lock: &impl DistributedLock, problem: &str) {
+    let start = Instant::now();
+    while let Err(error) = lock.ping().await {
+        assert!(start.elapsed() < LIMIT, "{problem}: {error}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 

@@ -61,7 +61,7 @@ async fn error_names_the_missing_sqlite_feature() {
     assert!(config_error("sqlite:locks.db").await.contains("enable feature `sqlite`"));
 }
 
-#[cfg(not(feature = "redis"))]
+#[cfg(not(feature = "redis-no-provider"))]
 #[tokio::test]
 async fn error_names_the_missing_redis_feature() {
     for scheme in ["redis", "rediss", "redis+sentinel", "redis+cluster", "redlock"] {
@@ -71,7 +71,7 @@ async fn error_names_the_missing_redis_feature() {
     }
 }
 
-#[cfg(not(feature = "etcd"))]
+#[cfg(not(feature = "etcd-no-provider"))]
 #[tokio::test]
 async fn error_names_the_missing_etcd_feature() {
     for scheme in ["etcd", "etcds"] {

@@ -8,6 +8,7 @@ mod capabilities;
 #[cfg(feature = "config")]
 mod config;
 mod connect;
+mod crypto_providers;
 #[cfg(feature = "cp")]
 mod fencing;
 mod full_disk;

@@ -1,15 +1,16 @@
 //! Creates driver clients with the configured credentials, TLS settings and timeouts.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::{Certificate, Client, ConnectOptions, Identity, TlsOptions};
+use etcd_client::{Client, ConnectOptions};
 use lockkit_core::support::{Mutex, Outcome};
-use lockkit_core::url::{Address, TlsCache, TlsFiles, TlsPem};
+use lockkit_core::tls::{Tls, Validated};
+use lockkit_core::url::Address;
 use lockkit_core::{Core, Credentials};
-use rustls::RootCertStore;
 use tonic::transport::Endpoint;
 
-use super::unverified;
+use super::tls;
 use crate::config::{ConnectConfig, NO_USER};
 use crate::error::{BackendError, Code, connect_timeout, from_driver, from_new_tls_connection};
 
@@ -17,7 +18,7 @@ use crate::error::{BackendError, Code, connect_timeout, from_driver, from_new_tl
 pub(crate) struct Connector {
     core: Core,
     config: ConnectConfig,
-    tls: Option<TlsCache<Option<TlsOptions>>>,
+    tls: Option<Tls>,
     timeout: Duration,
     /// The credentials of the last successful login.
     accepted: Mutex<Option<Credentials>>,
@@ -43,9 +44,8 @@ const PING_TIMEOUT: Duration = Duration::from_secs(3);
 impl Connector {
     /// Blocks while it reads the TLS files.
     pub(crate) fn new(config: ConnectConfig, core: Core) -> lockkit_core::Result<Self> {
-        let verifies = !config.tls_insecure;
-        let build = move |pem| tls_options(pem, verifies);
-        let tls = config.tls.clone().map(|files| TlsCache::new(files, build)).transpose()?;
+        let tls = config.tls.clone().map(|files| Tls::new(files, !config.tls_insecure, &core));
+        let tls = tls.transpose()?;
         let timeout = config.connect_timeout.unwrap_or(core.op_timeout());
         Ok(Self { core, config, tls, timeout, accepted: Mutex::default() })
     }
@@ -90,13 +90,13 @@ impl Connector {
         address: &Address,
         credentials: &Credentials,
     ) -> Result<Client, BackendError> {
-        let (options, tls) = (self.options(credentials)?, self.tls().await?);
+        let options = self.options(credentials)?;
+        let tls = match &self.tls {
+            Some(tls) => Some(tls.get(self.timeout).await?),
+            None => None,
+        };
         match tokio::time::timeout(self.timeout, self.open(address, options, tls)).await {
             Ok(Ok(client)) => Ok(client),
-            // A failed handshake is a gRPC status, so this error comes from parsing the files.
-            Ok(Err(etcd_client::Error::TransportError(_))) if self.uses_tls() => {
-                Err(BackendError::configuration(TlsFiles::MALFORMED))
-            }
             Ok(Err(error)) if self.uses_tls() => Err(from_new_tls_connection(address, error)),
             Ok(Err(error)) => Err(from_driver(address, error)),
             Err(_) => Err(connect_timeout(address, self.timeout)),
@@ -109,22 +109,16 @@ impl Connector {
         &self,
         address: &Address,
         options: ConnectOptions,
-        tls: Option<TlsOptions>,
+        tls: Option<Arc<Validated>>,
     ) -> Result<Client, etcd_client::Error> {
-        let Some(tls) = tls else {
-            return Client::connect([format!("http://{address}")], Some(options)).await;
-        };
-        let url = format!("https://{address}");
-        if !self.config.tls_insecure {
-            return Client::connect([url], Some(options.with_tls(tls))).await;
-        }
+        let url = format!("http://{address}");
+        let Some(tls) = tls else { return Client::connect([url], Some(options)).await };
         // The driver applies the transport settings in `options` only to its own channels.
         let endpoint = Endpoint::from_shared(url)?
-            .connect_timeout(self.timeout)
             .http2_keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(false);
-        unverified::connect(endpoint, tls, options).await
+        tls::connect(address, endpoint, &tls.config, self.timeout, options).await
     }
 
     fn options(&self, credentials: &Credentials) -> Result<ConnectOptions, BackendError> {
@@ -146,34 +140,4 @@ impl Connector {
             )),
         }
     }
-
-    async fn tls(&self) -> Result<Option<TlsOptions>, BackendError> {
-        let Some(tls) = &self.tls else { return Ok(None) };
-        tls.get(self.timeout).await.map(Some).ok_or_else(|| {
-            BackendError::configuration("no system root certificates were found; set `tls_ca`")
-        })
-    }
-}
-
-/// Returns `None` if `tls_ca` is not set and the system has no root certificates. Blocks while it
-/// reads the system's certificates.
-fn tls_options(TlsPem { ca, client }: TlsPem, verifies: bool) -> Option<TlsOptions> {
-    let mut tls = match ca {
-        _ if !verifies => TlsOptions::new(),
-        Some(ca) => TlsOptions::new().ca_certificate(Certificate::from_pem(ca)),
-        None => {
-            // `with_native_roots` would read the certificates later, blocking the background
-            // runtime.
-            let mut store = RootCertStore::empty();
-            store.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            if store.is_empty() {
-                return None;
-            }
-            TlsOptions::new().trust_anchors(store.roots)
-        }
-    };
-    if let Some((cert, key)) = client {
-        tls = tls.identity(Identity::from_pem(cert, key));
-    }
-    Some(tls)
 }

@@ -5,7 +5,7 @@ mod connector;
 mod endpoint;
 mod identity;
 mod request;
-mod unverified;
+mod tls;
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -4,7 +4,9 @@ use std::fs;
 use std::time::Duration;
 
 use conformance_tests::servers::{Certificates, Data, Etcd, Framing, Proxy, Toward};
-use conformance_tests::tls_checks::{check_tls_files, private_system_roots};
+use conformance_tests::tls_checks::{
+    check_rewritten_files, check_tls_files, private_system_roots, url_parameters,
+};
 use lockkit_core::url::{ConnectUrl, TlsFiles};
 use lockkit_core::{DistributedLock, Error, LockExt};
 use lockkit_etcd::EtcdLock;
@@ -28,6 +30,15 @@ async fn files_replace_the_system_roots_and_are_reloaded_without_blocking() {
     let server = Etcd::builder().tls().start().unwrap();
     check_tls_files(&roots, server.address(), server.certificates().unwrap(), open).await;
     assert!(CryptoProvider::get_default().is_none(), "a provider was installed");
+}
+
+#[tokio::test]
+async fn last_valid_certificates_outlive_rewritten_files() {
+    let server = Etcd::builder().tls().start().unwrap();
+    check_rewritten_files(server.address(), server.certificates().unwrap(), |address, files| {
+        open(&format!("{address}?{}", url_parameters(files)))
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,18 +4,14 @@ use std::sync::Arc;
 
 use conformance_tests::passed_in_own_process;
 use conformance_tests::servers::{Certificates, Redis, RedisBuilder};
-use conformance_tests::tls_checks::{check_tls_files, private_system_roots};
+pub(crate) use conformance_tests::tls_checks::url_parameters as params;
+use conformance_tests::tls_checks::{check_rewritten_files, check_tls_files, private_system_roots};
 use lockkit_core::url::TlsFiles;
 use lockkit_core::{DistributedLock, Error, LockExt, Settings};
 use lockkit_redis::{RedisLock, RedisOptions};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
 use crate::helpers::single_server::*;
-
-pub(crate) fn params(certificates: &Certificates) -> String {
-    let (ca, (cert, key)) = (certificates.authority(), certificates.client());
-    format!("tls_ca={}&tls_cert={}&tls_key={}", ca.display(), cert.display(), key.display())
-}
 
 #[tokio::test]
 async fn files_replace_the_system_roots_and_are_reloaded_without_blocking() {
@@ -118,12 +114,12 @@ async fn discovered_servers_and_subscriptions_use_tls() {
 }
 
 #[tokio::test]
-async fn a_key_that_is_deleted_after_start_up_stays_in_use() {
+async fn the_last_valid_certificates_outlive_rewritten_files() {
     let server = Redis::builder().tls().start().unwrap();
-    let certificates = server.certificates().unwrap();
-    let lock = client_at(&format!("rediss://{}?{}", server.address(), params(certificates)));
-    std::fs::remove_file(certificates.client().1).unwrap();
-    lock.ping().await.unwrap();
+    check_rewritten_files(server.address(), server.certificates().unwrap(), |address, files| {
+        client_at(&format!("rediss://{address}?{}", params(files)))
+    })
+    .await;
 }
 
 #[tokio::test]

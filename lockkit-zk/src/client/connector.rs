@@ -72,7 +72,8 @@ impl Connector {
         core: Core,
     ) -> Result<Self, Error> {
         let servers: Vec<_> = servers.iter().map(Address::to_string).collect();
-        let certificates = options.tls.clone().map(Certificates::new).transpose()?;
+        let certificates =
+            options.tls.clone().map(|files| Certificates::new(files, &core)).transpose()?;
         Ok(Self { servers: servers.join(","), core, options, certificates })
     }
 

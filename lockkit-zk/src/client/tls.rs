@@ -1,10 +1,11 @@
 //! TLS options of the driver, which trusts only `tls_ca` and verifies host names.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
-use lockkit_core::Error;
-use lockkit_core::url::{Address, TlsCache, TlsFiles, TlsPem};
+use lockkit_core::tls::{Tls, install_provider};
+use lockkit_core::url::{Address, TlsFiles, TlsPem};
+use lockkit_core::{Core, Error};
 use rustls::pki_types::ServerName;
 use zookeeper_client::{TlsCa, TlsCerts, TlsDynamicCerts, TlsIdentity, TlsOptions};
 
@@ -22,45 +23,39 @@ pub(crate) fn remove_invalid_hosts(servers: &mut Vec<Address>) -> Result<Vec<Str
 /// connects or reconnects.
 #[derive(Debug)]
 pub(super) struct Certificates {
-    /// Each reload updates `current`, unless the files are malformed.
-    files: TlsCache<()>,
-    current: Arc<OnceLock<TlsDynamicCerts>>,
+    tls: Tls,
+    current: OnceLock<TlsDynamicCerts>,
 }
 
 impl Certificates {
     /// Blocks while it reads the files.
-    pub(super) fn new(files: TlsFiles) -> Result<Self, Error> {
-        let current = Arc::new(OnceLock::new());
-        let shared = Arc::clone(&current);
-        let files = TlsCache::new(files, move |pem| {
-            if let Some(certs) = parse(pem) {
-                shared.get_or_init(|| TlsDynamicCerts::new(certs.clone())).update(certs);
-            }
-        })?;
-        Ok(Self { files, current })
+    pub(super) fn new(files: TlsFiles, core: &Core) -> Result<Self, Error> {
+        Ok(Self { tls: Tls::new(files, true, core)?, current: OnceLock::new() })
     }
 
+    /// Passes the last valid contents of the files to the driver.
     pub(super) async fn reload(&self, connect_timeout: Duration) {
-        self.files.get(connect_timeout).await;
+        let validated = self.tls.get::<()>(connect_timeout).await;
+        if let Some(certs) = validated.ok().and_then(|validated| parse(&validated.pem)) {
+            self.current.get_or_init(|| TlsDynamicCerts::new(certs.clone())).update(certs);
+        }
     }
 
     /// Reloads the files, and returns the options for a new session.
     pub(super) async fn options(&self, connect_timeout: Duration) -> Result<TlsOptions, Error> {
-        // The driver accepts neither a rustls crypto provider nor a `ClientConfig`. Without a
-        // process-wide provider, it installs aws-lc-rs itself, or panics if two providers are
-        // compiled in. This call does not replace a provider that is already installed.
-        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        // The driver accepts neither a rustls crypto provider nor a `ClientConfig`.
+        install_provider()?;
         self.reload(connect_timeout).await;
         let certs = self.current.get().ok_or_else(|| Error::configuration(TlsFiles::MALFORMED))?;
         Ok(TlsOptions::new().with_certs(certs.clone()))
     }
 }
 
-fn parse(TlsPem { ca, client }: TlsPem) -> Option<TlsCerts> {
-    let text = |bytes: Vec<u8>| String::from_utf8(bytes).ok();
-    let mut certs = TlsCerts::builder().with_ca(TlsCa::from_pem(&text(ca?)?).ok()?);
+fn parse(TlsPem { ca, client }: &TlsPem) -> Option<TlsCerts> {
+    let text = |bytes| str::from_utf8(bytes).ok();
+    let mut certs = TlsCerts::builder().with_ca(TlsCa::from_pem(text(ca.as_ref()?)?).ok()?);
     if let Some((cert, key)) = client {
-        certs = certs.with_identity(TlsIdentity::from_pem(&text(cert)?, &text(key)?).ok()?);
+        certs = certs.with_identity(TlsIdentity::from_pem(text(cert)?, text(key)?).ok()?);
     }
     certs.build().ok()
 }

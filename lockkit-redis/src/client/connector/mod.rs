@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use lockkit_core::support::{ErrorClass, Outcome};
+use lockkit_core::tls::{Tls, install_provider};
 use lockkit_core::url::Address;
 use lockkit_core::{Core, on_lock_thread};
 use redis::aio::{MultiplexedConnection, PubSub};
@@ -26,7 +27,7 @@ use self::socket::{Stream, connect_tcp, connect_unix, speaks_plain_text};
 use super::request::command;
 use super::role::is_replica;
 use super::task::AbortOnDrop;
-use super::tls::{self, Tls};
+use super::tls;
 use crate::config::{ConnectOptions, Transport};
 use crate::error::{BackendError, driver_error};
 
@@ -82,7 +83,7 @@ impl Connector {
     /// Blocks while it reads the TLS files.
     pub(crate) fn new(options: ConnectOptions, core: &Core) -> lockkit_core::Result<Self> {
         let tls = match &options.transport {
-            Transport::Tls { files, verify } => Some(Tls::new(files.clone(), *verify)?),
+            Transport::Tls { files, verify } => Some(Tls::new(files.clone(), *verify, core)?),
             _ => None,
         };
         Ok(Self {
@@ -229,7 +230,7 @@ impl Connector {
         let Some(tls) = &self.tls else {
             return Ok(Box::new(stream));
         };
-        let handshake = tls.connect(address, stream, self.timeout, &self.core);
+        let handshake = tls::handshake(tls, address, stream, self.timeout);
         tokio::select! {
             biased;
             stream = handshake => Ok(Box::new(stream?)),
@@ -258,7 +259,7 @@ impl Connector {
             return Ok(None);
         };
         if matches!(info.addr(), ConnectionAddr::TcpTls { .. }) {
-            tls::ensure_default_provider();
+            install_provider().map_err(|e| BackendError::from_error(&e, Outcome::Rejected))?;
         }
         let client = redis::Client::open(info.clone().set_redis_settings(login.clone()));
         client.map(Some).map_err(|error| driver_error(address, error))

@@ -123,6 +123,8 @@ impl Candidate {
                 (pool.refresh(latest, core, timeout / 4).await, Login::default(), None)
             }
         };
+        tls::ensure_provider(&prepared.options)
+            .map_err(|error| SqlError::from_error(&error, Outcome::Rejected))?;
         let credentials = core.credentials(&login, timeout).await;
         let credentials =
             credentials.map_err(|error| SqlError::from_error(&error, Outcome::NotSent))?;

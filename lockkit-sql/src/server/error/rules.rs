@@ -146,6 +146,13 @@ fn driver_rule(error: &sqlx::Error) -> Rule {
             ErrorKind::InvalidData => TLS_FAILED,
             _ => DISCONNECTED,
         },
+        sqlx::Error::Tls(cause) if cause.to_string().contains("built without TLS") => (
+            Configuration,
+            Rejected,
+            None,
+            "cannot be reached over TLS: sqlx uses only its own crypto providers; enable \
+             lockkit's `ring` feature or a TLS feature of sqlx",
+        ),
         sqlx::Error::Tls(_) => TLS_FAILED,
         sqlx::Error::Configuration(_) => {
             (Configuration, Rejected, None, "cannot be reached with these connection options")

@@ -221,7 +221,7 @@ async fn client_certificates_are_read_again() {
         // Halfway through the rotation, the key does not match the certificate.
         write(&cert, std::fs::read(new.client().0).unwrap());
         assert_survives_reconnect(&db, &guard).await;
-        let has_warned = || lock.core().warnings().concat().contains("previous contents");
+        let has_warned = || lock.core().warnings().concat().contains("previous certificates");
         eventually(TTL, "the client warns", has_warned).await;
 
         write(&key, std::fs::read(new.client().1).unwrap());

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use conformance_tests::servers::{Certificates, MariaDb, Postgres};
+use conformance_tests::tls_checks::{check_rewritten_files, url_parameters};
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, Error, Settings};
 use lockkit_sql::{SqlLock, SqlOptions};
@@ -151,6 +152,22 @@ async fn the_spellings_of_drivers_verify_the_server() {
         let env = [("PGSSLMODE", "verify-full"), ("PGSSLROOTCERT", &wrong)];
         assert_outcome(&format!("{url}&tls_insecure=true"), &env, "is not verified").await;
         assert_outcome(&format!("{url}&ssl=true"), &[], "only if a CA").await;
+    }
+}
+
+#[tokio::test]
+async fn the_last_valid_certificates_outlive_rewritten_files() {
+    let postgres = Postgres::builder().tls().start().unwrap();
+    let mysql = MariaDb::builder().tls().start().unwrap();
+    for (url, server, certificates) in [
+        (postgres.url(), postgres.address(), postgres.certificates()),
+        (mysql.url(), mysql.address(), mysql.certificates()),
+    ] {
+        check_rewritten_files(server, certificates.unwrap(), |address, files| {
+            let url = url.replace(&server.to_string(), &address.to_string());
+            client(&format!("{url}?{}", url_parameters(files)))
+        })
+        .await;
     }
 }
 

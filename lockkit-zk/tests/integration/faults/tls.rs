@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use conformance_tests::servers::{Certificates, Zookeeper};
+use conformance_tests::tls_checks::{check_rewritten_files, url_parameters};
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, Error};
 use lockkit_zk::ZkLock;
@@ -10,6 +11,15 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::fixture::*;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_valid_certificates_outlive_rewritten_files() {
+    let server = Zookeeper::builder().tls().start().unwrap();
+    check_rewritten_files(server.address(), server.certificates().unwrap(), |address, files| {
+        open(&format!("zks://{address}?{}", url_parameters(files)))
+    })
+    .await;
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_certificate_must_match_the_host_and_tls_ca() {

@@ -7,11 +7,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use lockkit_core::Core;
-use lockkit_core::support::Mutex;
-use lockkit_core::url::{TlsCache, TlsFiles, TlsPem};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::CertifiedKey;
+use lockkit_core::tls::Tls;
+use lockkit_core::url::{TlsFiles, TlsPem};
 use sqlx::ConnectOptions;
 use sqlx::mysql::MySqlSslMode;
 use sqlx::postgres::PgSslMode;
@@ -19,11 +16,8 @@ use sqlx::postgres::PgSslMode;
 use super::{Input, handshake};
 use crate::server::config::DriverOptions;
 
-const UNUSABLE: &str = "the TLS files are malformed or the key does not match the certificate, so \
-                        a new connection uses their previous contents";
-
-/// The last usable contents of the files that a driver's options name.
-pub(crate) struct CertificateFiles(TlsCache<Option<TlsPem>>);
+/// The last valid contents of the files that a driver's options name.
+pub(crate) struct CertificateFiles(Tls);
 
 impl CertificateFiles {
     /// Blocks while it reads the files. Returns `None` if `options` use none or one is unreadable,
@@ -50,23 +44,16 @@ impl CertificateFiles {
         if files == TlsFiles::default() {
             return None;
         }
-        let (last, core) = (Mutex::new(None), core.clone());
-        let keep_usable = move |pem: TlsPem| {
-            let mut last = last.lock();
-            if last.as_ref() == Some(&pem) || is_usable(&pem) {
-                *last = Some(pem);
-            } else if last.is_some() {
-                core.warn(UNUSABLE);
-            }
-            last.clone()
-        };
-        TlsCache::new(files, keep_usable).ok().map(Self)
+        // The driver reads the system's roots itself, so only a CA file needs checking here.
+        let has_ca = files.ca.is_some();
+        Tls::new(files, has_ca, core).ok().map(Self)
     }
 
-    /// Replaces the paths in `options` with the files' contents. Files that have never been usable
+    /// Replaces the paths in `options` with the files' contents. Files that have never been valid
     /// remain paths, because the driver's error would quote the contents.
     pub(crate) async fn apply(&self, options: DriverOptions, timeout: Duration) -> DriverOptions {
-        let Some(TlsPem { ca, client }) = self.0.get(timeout).await else { return options };
+        let Ok(validated) = self.0.get::<()>(timeout).await else { return options };
+        let TlsPem { ca, client } = validated.pem.clone();
         match options {
             DriverOptions::Postgres(mut options) => {
                 if let Some(ca) = ca {
@@ -98,17 +85,4 @@ fn paths(options: &impl ConnectOptions, verifies: bool, parameters: [&str; 3]) -
             Input::Inline => None,
         });
     TlsFiles { ca: ca.filter(|_| verifies), client: cert.zip(key) }
-}
-
-fn is_usable(pem: &TlsPem) -> bool {
-    let certificates = |pem: &[u8]| {
-        let all: Vec<_> = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().ok()?;
-        (!all.is_empty()).then_some(all)
-    };
-    let pair = |(cert, key): &(Vec<u8>, Vec<u8>)| {
-        let (chain, key) = (certificates(cert)?, PrivateKeyDer::from_pem_slice(key).ok()?);
-        CertifiedKey::from_der(chain, key, &rustls::crypto::aws_lc_rs::default_provider()).ok()
-    };
-    pem.ca.as_deref().is_none_or(|ca| certificates(ca).is_some())
-        && pem.client.as_ref().is_none_or(|client| pair(client).is_some())
 }

@@ -14,13 +14,6 @@ use tokio::sync::oneshot;
 
 const PANICKED: &str = "the SQL driver panicked while connecting";
 
-/// For `verify-ca` only, sqlx uses the process-wide crypto provider. If none is installed, rustls
-/// would install a provider itself, or panic if two are compiled in.
-fn ensure_default_provider() {
-    // An error means that a provider is already installed.
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-}
-
 pub(crate) fn postgres_verifies(options: &PgConnectOptions) -> bool {
     matches!(options.get_ssl_mode(), PgSslMode::VerifyCa | PgSslMode::VerifyFull)
 }
@@ -30,16 +23,10 @@ pub(super) fn mysql_verifies(options: &MySqlConnectOptions) -> bool {
 }
 
 pub(crate) async fn postgres(options: PgConnectOptions) -> sqlx::Result<PgConnection> {
-    if matches!(options.get_ssl_mode(), PgSslMode::VerifyCa) {
-        ensure_default_provider();
-    }
     run(postgres_verifies(&options), async move { options.connect().await }).await
 }
 
 pub(crate) async fn mysql(options: MySqlConnectOptions) -> sqlx::Result<MySqlConnection> {
-    if matches!(options.get_ssl_mode(), MySqlSslMode::VerifyCa) {
-        ensure_default_provider();
-    }
     run(mysql_verifies(&options), async move { options.connect().await }).await
 }
 

@@ -5,8 +5,9 @@ pub(crate) mod handshake;
 
 use std::path::{Path, PathBuf};
 
-use lockkit_core::Core;
+use lockkit_core::tls::{install_provider, provider};
 use lockkit_core::url::TlsFiles;
+use lockkit_core::{Core, Result};
 use sqlx::ConnectOptions;
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
@@ -25,6 +26,10 @@ const SYSTEM_ROOTS: &str = "the SQL driver trusts the system's root certificates
 
 const ANY_HOST: &str = "the server's host name is not verified, so a certificate that a system \
                         root issued for any host is accepted; use `sslmode=verify-full`";
+
+const MAY_LACK_TLS: &str = "`sslmode=prefer` connects in plaintext unless the application enables a \
+                            TLS feature of sqlx; enable lockkit's `ring` feature, or set `sslmode` \
+                            to `require` or `disable`";
 
 /// A certificate or key in the driver's options.
 enum Input {
@@ -59,6 +64,23 @@ impl Input {
     }
 }
 
+/// Fails if `options` require TLS and there is no crypto provider. Call it before each connection:
+/// for `verify-ca` only, the driver uses the process-wide provider, and may panic without one.
+pub(crate) fn ensure_provider(options: &DriverOptions) -> Result<()> {
+    match options {
+        DriverOptions::Postgres(options) => match options.get_ssl_mode() {
+            PgSslMode::VerifyCa => install_provider(),
+            PgSslMode::Require | PgSslMode::VerifyFull => provider().map(drop),
+            PgSslMode::Disable | PgSslMode::Allow | PgSslMode::Prefer => Ok(()),
+        },
+        DriverOptions::MySql(options) => match options.get_ssl_mode() {
+            MySqlSslMode::VerifyCa => install_provider(),
+            MySqlSslMode::Required | MySqlSslMode::VerifyIdentity => provider().map(drop),
+            MySqlSslMode::Disabled | MySqlSslMode::Preferred => Ok(()),
+        },
+    }
+}
+
 /// Adjusts options that came from a URL or from a pool. Accesses the file system, so it must not
 /// run on the background runtime. If the URL is `insecure`, no CA turns verification on.
 pub(crate) fn enforce(options: DriverOptions, insecure: bool, core: &Core) -> DriverOptions {
@@ -89,9 +111,7 @@ fn postgres(mut options: PgConnectOptions, core: &Core) -> PgConnectOptions {
         return options.ssl_root_cert_from_pem(Vec::new()).ssl_mode(PgSslMode::VerifyFull);
     }
     if matches!(mode, PgSslMode::Allow | PgSslMode::Prefer) {
-        if ca.is_some() {
-            core.warn(UNUSED_CA);
-        }
+        warn_about_prefer(ca.as_ref(), false, core);
         return options;
     }
     if ca.is_none() {
@@ -119,16 +139,27 @@ fn postgres(mut options: PgConnectOptions, core: &Core) -> PgConnectOptions {
 fn mysql(mut options: MySqlConnectOptions, core: &Core) -> MySqlConnectOptions {
     let ca = Input::of(&options.clone().username("user").host("host"), "ssl-ca");
     match options.get_ssl_mode() {
-        MySqlSslMode::Preferred if ca.is_some() => core.warn(UNUSED_CA),
+        MySqlSslMode::Preferred => {
+            warn_about_prefer(ca.as_ref(), options.get_socket().is_some(), core)
+        }
         MySqlSslMode::Required if can_verify(ca.as_ref(), core) => {
             options = options.ssl_mode(MySqlSslMode::VerifyCa);
             warn_about_roots(ca.as_ref(), false, core);
         }
         MySqlSslMode::VerifyCa => warn_about_roots(ca.as_ref(), false, core),
         MySqlSslMode::VerifyIdentity => warn_about_roots(ca.as_ref(), true, core),
-        MySqlSslMode::Disabled | MySqlSslMode::Preferred | MySqlSslMode::Required => {}
+        MySqlSslMode::Disabled | MySqlSslMode::Required => {}
     }
     options
+}
+
+fn warn_about_prefer(ca: Option<&Input>, is_socket: bool, core: &Core) {
+    if ca.is_some() {
+        core.warn(UNUSED_CA);
+    }
+    if !is_socket && !cfg!(any(feature = "aws-lc-rs", feature = "ring")) {
+        core.warn(MAY_LACK_TLS);
+    }
 }
 
 /// Whether `require` verifies the certificate chain. As in libpq, it does if the CA exists.

@@ -1,0 +1,89 @@
+//! TLS for the built-in backends: certificates, verification and the crypto provider. Not part of
+//! the stable API.
+
+mod config;
+mod provider;
+mod unverified;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::ClientConfig;
+
+pub use self::config::client_config;
+pub use self::provider::{install_provider, provider};
+use crate::api::Core;
+use crate::backend::url::{TlsCache, TlsFiles, TlsPem};
+use crate::backend::{BackendError, Outcome};
+use crate::types::Result;
+use crate::util::Mutex;
+
+const USES_PREVIOUS: &str = "the TLS files are malformed or the key does not match the \
+                             certificate, so a new connection uses the previous certificates";
+
+/// The TLS settings of one client.
+///
+/// The files are read again for each new connection. While one is missing, malformed or only half
+/// of a key pair has been replaced, the last valid contents stay in use, so that a holder can
+/// still reconnect and renew.
+#[derive(Debug)]
+pub struct Tls(TlsCache<Result<Arc<Validated>, BackendError<()>>>);
+
+/// One valid version of a client's certificates.
+pub struct Validated {
+    /// For a backend that performs the handshake itself.
+    pub config: Arc<ClientConfig>,
+    /// The contents of the files, for a driver that performs the handshake.
+    pub pem: TlsPem,
+}
+
+impl Tls {
+    /// Reads the files, blocking the calling thread. Unless `verify` is set, any server is
+    /// accepted. `core` receives a warning when invalid files are ignored.
+    ///
+    /// # Errors
+    /// [`Error::Configuration`](crate::Error::Configuration) if there is no crypto [`provider`] or
+    /// a file cannot be read.
+    pub fn new(files: TlsFiles, verify: bool, core: &Core) -> Result<Self> {
+        // Seed the random number generator now. Seeding can take 100 ms, which is longer than a
+        // short TTL allows for a handshake.
+        let _ = provider()?.secure_random.fill(&mut [0]);
+        let (last_valid, core) = (Mutex::new(None), core.clone());
+        let validate = move |pem| match client_config(&pem, verify) {
+            Ok(config) => {
+                let validated = Arc::new(Validated { config: Arc::new(config), pem });
+                *last_valid.lock() = Some(Arc::clone(&validated));
+                Ok(validated)
+            }
+            Err(error) => {
+                let previous = last_valid.lock().clone();
+                let previous = previous.inspect(|_| core.warn(USES_PREVIOUS));
+                previous.ok_or_else(|| BackendError::from_error(&error, Outcome::Rejected))
+            }
+        };
+        TlsCache::new(files, validate).map(Self)
+    }
+
+    /// Returns the certificates for a new connection. Waits as long as [`TlsCache::get`].
+    ///
+    /// # Errors
+    /// A configuration error if the files have never been valid.
+    ///
+    /// # Cancel safety
+    /// Cancel-safe.
+    pub async fn get<C>(
+        &self,
+        connect_timeout: Duration,
+    ) -> Result<Arc<Validated>, BackendError<C>> {
+        let validated = self.0.get(connect_timeout).await;
+        validated.map_err(|error| BackendError::configuration(error.message()))
+    }
+}
+
+impl fmt::Debug for Validated {
+    /// Omits the contents, which include the private key.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Validated").finish_non_exhaustive()
+    }
+}
