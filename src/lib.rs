@@ -41,6 +41,7 @@
 //! | `redis` | `redis:`, `rediss:`, `redis+sentinel:`, `redis+cluster:` and `redlock:` URLs, Unix sockets, and the same for Valkey |
 //! | `etcd` | `etcd:` and `etcds:` URLs; needs `protoc` to build |
 //! | `zk` | `zk:` (or `zookeeper:`) and `zks:` URLs |
+//! | `k8s` | `k8s:` URLs, for Kubernetes Leases; the application also enables a version feature of `k8s-openapi` |
 //! | `postgres` | `postgres:` URLs |
 //! | `mysql` | `mysql:` URLs, for MySQL and MariaDB |
 //! | `sqlite` | `sqlite:` URLs, for processes on one machine |
@@ -99,6 +100,8 @@ pub use lockkit_core::{
 pub use lockkit_core::{Occurrence, Schedule, ScheduleOutcome};
 #[cfg(feature = "etcd-no-provider")]
 pub use lockkit_etcd::{self as etcd, EtcdLock};
+#[cfg(feature = "k8s-no-provider")]
+pub use lockkit_k8s::{self as k8s, K8sLock};
 #[cfg(feature = "redis-no-provider")]
 pub use lockkit_redis::{self as redis, RedisLock};
 #[cfg(any(feature = "postgres-no-provider", feature = "mysql-no-provider", feature = "sqlite"))]
