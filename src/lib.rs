@@ -147,6 +147,8 @@ mod guides {
     mod choosing {}
     #[doc = include_str!("../docs/connecting.md")]
     mod connecting {}
+    #[doc = include_str!("../docs/kubernetes.md")]
+    mod kubernetes {}
     #[doc = include_str!("../docs/operations.md")]
     mod operations {}
     #[cfg(feature = "schedule")]

@@ -14,6 +14,7 @@ use lockkit_core::{
 };
 
 use crate::client::Budget;
+use crate::error::{Code, K8sError, K8sResult};
 use crate::expiry::Observed;
 use crate::format::{Record, StoredClaim};
 use crate::shared::Shared;
@@ -65,7 +66,7 @@ impl K8sContender {
         ttl: Duration,
         fence: Option<u64>,
         budget: Budget,
-    ) -> Result<Option<(u64, Lease)>> {
+    ) -> K8sResult<Option<(u64, Lease)>> {
         let ((wall_clock, created), sent) = (self.created, BootInstant::now());
         let now = wall_clock.checked_add(sent.since(created)).unwrap_or(wall_clock);
         let label = self.claim.label.as_deref().map(str::to_owned);
@@ -78,14 +79,14 @@ impl K8sContender {
             || stored.version() == base.version()
             || stored.duration() < Some(ttl)
         {
-            return Err(Error::configuration(format!(
+            return Err(K8sError::configuration(format!(
                 "the API server did not store the Lease `{}` as written; exempt it from mutating \
                  admission webhooks and policies",
                 self.name
             )));
         }
         let fence = fence.or_else(|| stored.version().parse().ok()).ok_or_else(|| {
-            Error::configuration("the API server's resource versions are not integers")
+            K8sError::configuration("the API server's resource versions are not integers")
         })?;
         self.held = Some(Held { lease, fence });
         Ok(Some((fence, Lease::new(sent, ttl))))
@@ -162,9 +163,23 @@ impl Contender for K8sContender {
             }
             let new_record = || self.shared.locks.new_record(&self.claim.key, &self.name);
             let base = current.map_or_else(new_record, |current| current.record);
-            if let Some((fence, lease)) = self.write(&base, self.claim.ttl, None, budget).await? {
-                self.shared.sweeper.start_if_due();
-                return Ok(Attempt::Granted { fence: Some(fence), lease });
+            match self.write(&base, self.claim.ttl, None, budget).await {
+                Ok(Some((fence, lease))) => {
+                    // A Role for the Lease of another program may not allow a sweep.
+                    if base.is_deletable() {
+                        self.shared.sweeper.start_if_due();
+                    }
+                    return Ok(Attempt::Granted { fence: Some(fence), lease });
+                }
+                Ok(None) => {}
+                Err(error) if error.code == Some(Code::OverQuota) => {
+                    self.shared.sweeper.start_if_due();
+                    // The server checks the quota first, so the Lease may exist.
+                    if !creates_first || conflicts > 0 {
+                        return Err(error.into());
+                    }
+                }
+                Err(error) => return Err(error.into()),
             }
             conflicts += 1;
             current = self.read(budget).await?;

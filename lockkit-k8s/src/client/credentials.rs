@@ -1,6 +1,7 @@
 //! Loads the server's address and the credentials from a kubeconfig or the pod's service account.
 
 use std::env;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use k8s_openapi::ByteString;
 use kube::client::ConfigExt;
@@ -41,19 +42,7 @@ impl Credentials {
             }
             user.token = Some(token.into());
         }
-        // kube panics on a token that is not a valid header value.
-        let is_printable = |token: &str| token.bytes().all(|byte| byte.is_ascii_graphic());
-        let id_token = user.auth_provider.iter().flat_map(|provider| {
-            ["id-token", "access-token"].map(|name| provider.config.get(name).map(String::as_str))
-        });
-        let token = user.token.as_ref().map(ExposeSecret::expose_secret);
-        if !id_token.chain([token]).flatten().all(is_printable) {
-            return Err(Error::configuration("the Kubernetes token contains invalid characters"));
-        }
-        let auth = config.auth_layer().map_err(|error| match error {
-            kube::Error::Auth(error) => Error::configuration(describe_auth_error(&error)),
-            _ => Error::configuration("the kubeconfig's user is invalid"),
-        })?;
+        let auth = load_auth(&config)?;
         if auth.is_none() && config.auth_info.exec.is_some() {
             return Err(unsupported("a credential plugin that returns no token"));
         }
@@ -110,6 +99,20 @@ fn unsupported(what: &str) -> Error {
         "the kubeconfig uses {what}, which is supported only through `K8sLock::from_client` or \
          `kubectl proxy`"
     ))
+}
+
+/// kube panics on a token that is not a valid header value. A plugin's cannot be checked first.
+fn load_auth(config: &kube::Config) -> Result<Option<AuthLayer>> {
+    let invalid = || Error::configuration("the Kubernetes token contains invalid characters");
+    let token = config.auth_info.token.as_ref().map_or("", ExposeSecret::expose_secret);
+    if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(invalid());
+    }
+    let auth = catch_unwind(AssertUnwindSafe(|| config.auth_layer())).map_err(|_| invalid())?;
+    auth.map_err(|error| match error {
+        kube::Error::Auth(error) => Error::configuration(describe_auth_error(&error)),
+        _ => Error::configuration("the kubeconfig's user is invalid"),
+    })
 }
 
 fn load_tls(config: &kube::Config, core: &Core) -> Result<ClientConfig> {

@@ -174,9 +174,9 @@ impl Client {
         // A request that is sent with little time left would only break its connection.
         let (send_by, now) = (budget.halfway(), Instant::now());
         let not_before = if budget.is_for_holder { now } else { *self.throttled_until.lock() };
-        let timed_out = || format!("the request timed out after {:?}", budget.timeout);
+        let timed_out = |after| format!("the request timed out after {after:?}");
         if now >= budget.deadline {
-            return Err(K8sError::not_sent(timed_out()));
+            return Err(K8sError::not_sent(timed_out(budget.timeout)));
         } else if not_before > send_by {
             return Err(from_status(StatusCode::TOO_MANY_REQUESTS, &Value::Null).with_code(None));
         } else if not_before > now {
@@ -191,9 +191,13 @@ impl Client {
         // Leave time for a retry on a new connection. A holder retries until its lease ends.
         let may_be_stale = self.last_response.lock().is_some_and(|at| at + STALE_AFTER < sent);
         let leaves_time = may_be_stale && !budget.is_for_holder && self.connector().is_some();
-        let deadline = if leaves_time { budget.halfway() } else { budget.deadline };
+        let (deadline, timeout) = if leaves_time {
+            (budget.halfway(), budget.timeout / 2)
+        } else {
+            (budget.deadline, budget.timeout)
+        };
         let reply = timeout_at(deadline, self.exchange(call)).await;
-        let reply = reply.unwrap_or_else(|_| Err(K8sError::unknown(timed_out())));
+        let reply = reply.unwrap_or_else(|_| Err(K8sError::unknown(timed_out(timeout))));
         if reply.is_err() && self.last_response.lock().is_none_or(|at| at < sent) {
             self.disconnect();
             // The cause may be a replaced CA, or a credential plugin that outlasts each request.

@@ -1,0 +1,174 @@
+//! Throttling, broken connections and restarts.
+
+use std::time::{Duration, Instant};
+
+use conformance_tests::servers::{Cut, Data, KubeNamespace, KubeUser, Kubernetes, Stale, Toward};
+use lockkit_core::{DistributedLock, Error, LockExt, Renewal, Request};
+use serde_json::json;
+
+use crate::fixture::*;
+
+#[tokio::test]
+async fn a_release_notifies_a_waiter() {
+    let (namespace, user) = namespace();
+    // lockkit deletes the first Lease, and clears the second.
+    namespace.put_lease(&json!({ "metadata": { "name": "kept" } })).unwrap();
+    for (params, name) in [("", "deleted"), ("names=raw", "kept")] {
+        let other = namespace.user(&["*"]).unwrap();
+        let guard = client(&user, params).acquire(name).await.unwrap();
+        let waiter = tokio::spawn(client(&other, &format!("{params}&{NO_POLLING}")).acquire(name));
+        eventually("a watch", async || count_requests(&other, "watch") > 0).await;
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        guard.release().await.unwrap();
+        waiter.await.unwrap().unwrap().release().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_throttled_client_waits_for_retry_after() {
+    const FLOW_CONTROL: &str = "/apis/flowcontrol.apiserver.k8s.io/v1";
+    let (namespace, user) = namespace();
+    let (admin, name) = (namespace.server().admin(), namespace.name());
+    let limited = json!({
+        "nominalConcurrencyShares": 0, "borrowingLimitPercent": 0,
+        "limitResponse": { "type": "Reject" },
+    });
+    let level =
+        json!({ "metadata": { "name": name }, "spec": { "type": "Limited", "limited": limited } });
+    admin
+        .call("POST", &format!("{FLOW_CONTROL}/prioritylevelconfigurations"), Some(&level))
+        .unwrap();
+    let account = json!({ "namespace": name, "name": user.name() });
+    let schema = json!({ "metadata": { "name": name }, "spec": {
+        "matchingPrecedence": 50,
+        "priorityLevelConfiguration": { "name": name },
+        "rules": [{
+            "subjects": [{ "kind": "ServiceAccount", "serviceAccount": account }],
+            "resourceRules": [{ "verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "namespaces": ["*"] }],
+        }],
+    } });
+    admin.call("POST", &format!("{FLOW_CONTROL}/flowschemas"), Some(&schema)).unwrap();
+
+    // The level serves one request at a time. An update whose body never arrives occupies it.
+    let mut occupant = None;
+    eventually("the server throttles", async || {
+        occupant = Some(Occupant::start(&namespace, &user).await);
+        user.api().request("GET", &namespace.leases_path(), None).unwrap().status == 429
+    })
+    .await;
+
+    let (lock, before, start) =
+        (client(&user, ""), count_requests(&user, "create"), Instant::now());
+    let brief = Request::new("a").op_timeout(Duration::from_millis(1900));
+    eventually("a try fails", async || {
+        let error = lock.try_acquire(brief.clone()).await.unwrap_err();
+        assert!(matches!(error, Error::Unavailable(_)), "{error}");
+        error.to_string().contains("429")
+    })
+    .await;
+    let waiter = tokio::spawn(lock.acquire("a"));
+    eventually("two retries", async || count_requests(&user, "create") >= before + 3).await;
+    let sent = count_requests(&user, "create") - before;
+    assert!(sent as u64 <= start.elapsed().as_secs() + 1, "{sent} in {:?}", start.elapsed());
+    drop(occupant);
+    admin.call("DELETE", &format!("{FLOW_CONTROL}/flowschemas/{name}"), None).unwrap();
+    waiter.await.unwrap().unwrap().release().await.unwrap();
+}
+
+/// A request that stays in progress until it is dropped.
+struct Occupant(#[expect(dead_code, reason = "killed on drop")] tokio::process::Child);
+
+impl Occupant {
+    async fn start(namespace: &KubeNamespace<'_>, user: &KubeUser<'_>) -> Self {
+        let (server, token) = (namespace.server(), std::fs::read_to_string(user.token_file()));
+        let before = count_requests(user, "update");
+        let curl = tokio::process::Command::new("curl")
+            .args(["--disable", "--silent", "--noproxy", "*", "--http1.1", "--upload-file", "-"])
+            .args(["--header", &format!("Authorization: Bearer {}", token.unwrap())])
+            .args(["--header", "Content-Type: application/json", "--cacert"])
+            .arg(server.certificates().authority())
+            .arg(format!("https://{}{}/occupant", server.address(), namespace.leases_path()))
+            .stdin(std::process::Stdio::piped())
+            .stdout(std::process::Stdio::null())
+            .kill_on_drop(true)
+            .spawn();
+        eventually("the request arrives", async || count_requests(user, "update") > before).await;
+        Self(curl.unwrap())
+    }
+}
+
+#[tokio::test]
+async fn a_timeout_discards_all_idle_connections() {
+    let (namespace, user) = namespace();
+    let proxy = namespace.server().proxy().unwrap();
+    let lock = open(&url(&user.kubeconfig_via(proxy.address()).unwrap(), "")).unwrap();
+    let mut holder = contender(&lock, "a", LONG);
+    let (a, b) = (key("x"), key("y"));
+    tokio::try_join!(lock.inspect(&a), lock.inspect(&b), lock.ping()).unwrap();
+    grant(&mut holder).await;
+    // Waits for the sweep, whose response would count as a sign of life.
+    eventually("the sweep starts", async || count_requests(&user, "list") > 0).await;
+    lock.ping().await.unwrap();
+    proxy.forget(Stale::Discard);
+    assert!(holder.renew(Duration::from_millis(300)).await.unwrap_err().is_retryable());
+    assert!(matches!(holder.renew(LIMIT).await.unwrap(), Renewal::Extended(_)));
+}
+
+#[tokio::test]
+async fn a_slow_server_gets_a_bounded_number_of_connections() {
+    let (namespace, user) = namespace();
+    let proxy = namespace.server().proxy().unwrap();
+    let lock = open(&url(&user.kubeconfig_via(proxy.address()).unwrap(), "")).unwrap();
+    proxy.hold(Toward::Client);
+    let tasks: Vec<_> =
+        (0..50).map(|index| tokio::spawn(lock.acquire(index.to_string()))).collect();
+    eventually("the connections open", async || proxy.open() >= 16).await;
+    assert_eq!(proxy.open(), 16);
+    proxy.pass(Toward::Client);
+    for task in tasks {
+        task.await.unwrap().unwrap().release().await.unwrap();
+    }
+}
+
+/// Without its cache, the server serves watches from etcd's history. One test covers all cases that
+/// need their own server, because that is slow to start.
+#[tokio::test]
+async fn claims_and_waiters_survive_a_compaction_and_a_restart() {
+    let builder = Kubernetes::builder().audit().arg("--watch-cache=false");
+    let server = builder
+        .arg("--feature-gates=CoordinatedLeaderElection=true")
+        .arg("--runtime-config=coordination.k8s.io/v1beta1=true")
+        .start()
+        .unwrap();
+    let (namespace, proxy) = (server.namespace().unwrap(), server.proxy().unwrap());
+    let (user, other) = (namespace.user(&["*"]).unwrap(), namespace.user(&["*"]).unwrap());
+    let lock = client(&user, "");
+    let rival = open(&url(&other.kubeconfig_via(proxy.address()).unwrap(), NO_POLLING)).unwrap();
+
+    // The release happens while the watch is down, and its event is compacted away.
+    let guard = lock.acquire("a").await.unwrap();
+    let waiter = tokio::spawn(rival.acquire("a"));
+    eventually("a watch", async || count_requests(&other, "watch") > 0).await;
+    proxy.hold(Toward::Both);
+    guard.release().await.unwrap();
+    lock.acquire("b").await.unwrap().release().await.unwrap();
+    server.etcd().compact().unwrap();
+    proxy.cut(Cut::Reset);
+    proxy.pass(Toward::Both);
+    let guard = waiter.await.unwrap().unwrap();
+
+    // The waiter polls fast enough to reach the server before it has loaded the Roles.
+    let impatient = client(&user, "poll_min=10ms&poll_max=20ms");
+    let waiter = tokio::spawn(impatient.acquire(Request::new("a").timeout(LONG)));
+    eventually("a watch", async || count_requests(&user, "watch") > 0).await;
+    server.process().restart(Data::Kept).unwrap();
+    assert!(!waiter.is_finished(), "{:?}", waiter.await);
+    guard.release().await.unwrap();
+    assert!(waiter.await.unwrap().unwrap().fence() > guard.fence());
+    assert_eq!(impatient.core().warnings(), []);
+
+    let spec = json!({ "strategy": "OldestEmulationVersion" });
+    namespace.put_lease(&json!({ "metadata": { "name": "coordinated" }, "spec": spec })).unwrap();
+    let error = client(&user, "names=raw").acquire("coordinated").await.unwrap_err();
+    assert!(error.to_string().contains("coordinated leader election"), "{error}");
+}
