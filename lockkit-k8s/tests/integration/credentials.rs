@@ -1,24 +1,15 @@
 //! Tokens, certificates and kubeconfigs that change while a client runs.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use conformance_tests::servers::{Cut, Kubernetes};
 use conformance_tests::tls_checks::check_rewritten_files;
 use k8s_openapi::ByteString;
 use lockkit_core::{DistributedLock, Error, LockExt, Renewal};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::fixture::*;
-
-/// Writes a changed copy of the kubeconfig `from` to `directory`.
-fn edit_kubeconfig(from: &Path, directory: &Path, edit: impl FnOnce(&mut Value)) -> PathBuf {
-    let mut config = serde_json::from_slice(&fs::read(from).unwrap()).unwrap();
-    edit(&mut config);
-    let path = directory.join("kubeconfig");
-    fs::write(&path, config.to_string()).unwrap();
-    path
-}
 
 #[tokio::test]
 async fn a_lock_survives_the_rotation_of_its_token() {

@@ -157,10 +157,25 @@ async fn claims_and_waiters_survive_a_compaction_and_a_restart() {
     proxy.pass(Toward::Both);
     let guard = waiter.await.unwrap().unwrap();
 
-    // The waiter polls fast enough to reach the server before it has loaded the Roles.
-    let impatient = client(&user, "poll_min=10ms&poll_max=20ms");
+    // This waiter reaches the server before that has loaded the Roles: it retries quickly, and its
+    // certificate needs no lookup.
+    let bindings =
+        format!("/apis/rbac.authorization.k8s.io/v1/namespaces/{}/rolebindings", namespace.name());
+    let subjects = json!({ "subjects": [
+        { "kind": "User", "name": "lockkit test client" },
+        { "kind": "ServiceAccount", "name": other.name(), "namespace": namespace.name() },
+    ] });
+    server.admin().call("PATCH", &format!("{bindings}/{}", other.name()), Some(&subjects)).unwrap();
+    let (directory, (certificate, private_key)) =
+        (tempfile::tempdir().unwrap(), server.certificates().client());
+    let path = edit_kubeconfig(&user.kubeconfig(), directory.path(), |config| {
+        config["users"][0]["user"] =
+            json!({ "client-certificate": certificate, "client-key": private_key });
+    });
+    let impatient = open(&url(&path, "poll_min=10ms&poll_max=20ms")).unwrap();
+    eventually("the Role applies", async || impatient.ping().await.is_ok()).await;
     let waiter = tokio::spawn(impatient.acquire(Request::new("a").timeout(LONG)));
-    eventually("a watch", async || count_requests(&user, "watch") > 0).await;
+    eventually("the waiter starts", async || impatient.core().waiting() > 0).await;
     server.process().restart(Data::Kept).unwrap();
     assert!(!waiter.is_finished(), "{:?}", waiter.await);
     guard.release().await.unwrap();

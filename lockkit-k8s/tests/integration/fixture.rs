@@ -1,6 +1,7 @@
 //! Helpers for creating clients and Leases.
 
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use conformance_tests::servers::{KubeNamespace, KubeUser, Kubernetes};
@@ -36,6 +37,19 @@ pub(crate) fn url(kubeconfig: &Path, params: &str) -> String {
 
 pub(crate) fn client(user: &KubeUser<'_>, params: &str) -> K8sLock {
     open(&url(&user.kubeconfig(), params)).unwrap()
+}
+
+/// Writes a changed copy of the kubeconfig `from` to `directory`.
+pub(crate) fn edit_kubeconfig(
+    from: &Path,
+    directory: &Path,
+    edit: impl FnOnce(&mut Value),
+) -> PathBuf {
+    let mut config = serde_json::from_slice(&fs::read(from).unwrap()).unwrap();
+    edit(&mut config);
+    let path = directory.join("kubeconfig");
+    fs::write(&path, config.to_string()).unwrap();
+    path
 }
 
 pub(crate) fn key(name: &str) -> Key {
