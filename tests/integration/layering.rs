@@ -5,10 +5,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Each directory whose modules must not form a cycle, with its module path.
-const ROOTS: [(&str, &str); 9] = [
+const ROOTS: [(&str, &str); 10] = [
     ("conformance-tests/src", "crate::"),
     ("lockkit-core/src", "crate::"),
     ("lockkit-etcd/src", "crate::"),
+    ("lockkit-k8s/src", "crate::"),
     ("lockkit-redis/src", "crate::"),
     ("lockkit-sql/src", "crate::"),
     ("lockkit-sql/src/server", "crate::server::"),
