@@ -35,6 +35,7 @@ pub(crate) struct K8sContender {
     /// The server ignores a write that changes nothing, and client-go would not notice it.
     created: (Timestamp, BootInstant),
     held: Option<Held>,
+    first_attempt_failed: bool,
 }
 
 #[derive(Debug)]
@@ -47,7 +48,8 @@ struct Held {
 impl K8sContender {
     pub(crate) fn new(shared: Arc<Shared>, claim: Claim, name: String) -> Self {
         let wall_clock = Timestamp::try_from(SystemTime::now()).unwrap_or_default();
-        Self { shared, claim, name, created: (wall_clock, BootInstant::now()), held: None }
+        let created = (wall_clock, BootInstant::now());
+        Self { shared, claim, name, created, held: None, first_attempt_failed: false }
     }
 
     async fn read(&self, budget: Budget) -> Result<Option<Observed>> {
@@ -90,6 +92,58 @@ impl K8sContender {
         })?;
         self.held = Some(Held { lease, fence });
         Ok(Some((fence, Lease::new(sent, ttl))))
+    }
+
+    /// Takes the Lease unless another claim holds it.
+    async fn acquire(
+        &mut self,
+        stage: Stage,
+        wake: Wake,
+        is_probably_absent: bool,
+        budget: Budget,
+    ) -> Result<Attempt> {
+        // A Lease with a raw name often exists already, and the Role may not allow `create`.
+        let creates_first = is_probably_absent && !self.shared.locks.is_raw();
+        let mut current = if creates_first { None } else { self.read(budget).await? };
+        let mut conflicts = 0;
+        loop {
+            let is_own = current.as_ref().is_some_and(|current| self.is_in(&current.record));
+            if let Some(current) = &current {
+                self.check_uncoordinated(&current.record)?;
+                if let Some(holder) = current.holder().filter(|_| !is_own) {
+                    if stage == Stage::Try && current.record.write_stamp().is_none() {
+                        self.shared.core.warn(NO_STAMP);
+                    }
+                    let free_in = holder.expires_in;
+                    return Ok(Attempt::Busy { wake, holder: Some(holder), free_in });
+                }
+            }
+            if conflicts >= MAX_CONFLICTS && !is_own {
+                return Ok(Attempt::Busy { wake, holder: None, free_in: Some(Duration::ZERO) });
+            }
+            let new_record = || self.shared.locks.new_record(&self.claim.key, &self.name);
+            let base = current.map_or_else(new_record, |current| current.record);
+            match self.write(&base, self.claim.ttl, None, budget).await {
+                Ok(Some((fence, lease))) => {
+                    // A Role for the Lease of another program may not allow a sweep.
+                    if base.is_deletable() {
+                        self.shared.sweeper.start_if_due();
+                    }
+                    return Ok(Attempt::Granted { fence: Some(fence), lease });
+                }
+                Ok(None) => {}
+                Err(error) if error.code == Some(Code::OverQuota) => {
+                    self.shared.sweeper.start_if_due();
+                    // The server checks the quota first, so the Lease may exist.
+                    if !creates_first || conflicts > 0 {
+                        return Err(error.into());
+                    }
+                }
+                Err(error) => return Err(error.into()),
+            }
+            conflicts += 1;
+            current = self.read(budget).await?;
+        }
     }
 
     /// Makes the held claim expire after `ttl`. Returns `None` if it is gone.
@@ -138,52 +192,18 @@ impl K8sContender {
 impl Contender for K8sContender {
     async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
         let budget = Budget::new(timeout);
-        let (wake, is_probably_absent) = match stage {
-            Stage::Wait => self.shared.notifier.subscribe(&self.name),
-            Stage::Try | Stage::First => (Wake::never(), true),
-        };
-        // A Lease with a raw name often exists already, and the Role may not allow `create`.
-        let creates_first = is_probably_absent && !self.shared.locks.is_raw();
-        let mut current = if creates_first { None } else { self.read(budget).await? };
-        let mut conflicts = 0;
-        loop {
-            let is_own = current.as_ref().is_some_and(|current| self.is_in(&current.record));
-            if let Some(current) = &current {
-                self.check_uncoordinated(&current.record)?;
-                if let Some(holder) = current.holder().filter(|_| !is_own) {
-                    if stage == Stage::Try && current.record.write_stamp().is_none() {
-                        self.shared.core.warn(NO_STAMP);
-                    }
-                    let free_in = holder.expires_in;
-                    return Ok(Attempt::Busy { wake, holder: Some(holder), free_in });
-                }
+        // A failed first attempt is repeated as it was. A watch and a read for each waiter that has
+        // timed out would keep an overloaded server from ever reaching the writes.
+        if stage != Stage::Wait || self.first_attempt_failed {
+            self.first_attempt_failed = true;
+            let attempt = self.acquire(stage, Wake::never(), true, budget).await?;
+            self.first_attempt_failed = false;
+            if stage != Stage::Wait || !matches!(attempt, Attempt::Busy { .. }) {
+                return Ok(attempt);
             }
-            if conflicts >= MAX_CONFLICTS && !is_own {
-                return Ok(Attempt::Busy { wake, holder: None, free_in: Some(Duration::ZERO) });
-            }
-            let new_record = || self.shared.locks.new_record(&self.claim.key, &self.name);
-            let base = current.map_or_else(new_record, |current| current.record);
-            match self.write(&base, self.claim.ttl, None, budget).await {
-                Ok(Some((fence, lease))) => {
-                    // A Role for the Lease of another program may not allow a sweep.
-                    if base.is_deletable() {
-                        self.shared.sweeper.start_if_due();
-                    }
-                    return Ok(Attempt::Granted { fence: Some(fence), lease });
-                }
-                Ok(None) => {}
-                Err(error) if error.code == Some(Code::OverQuota) => {
-                    self.shared.sweeper.start_if_due();
-                    // The server checks the quota first, so the Lease may exist.
-                    if !creates_first || conflicts > 0 {
-                        return Err(error.into());
-                    }
-                }
-                Err(error) => return Err(error.into()),
-            }
-            conflicts += 1;
-            current = self.read(budget).await?;
         }
+        let (wake, is_deleted) = self.shared.notifier.subscribe(&self.name);
+        self.acquire(stage, wake, is_deleted, budget).await
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {

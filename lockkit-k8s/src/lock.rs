@@ -104,7 +104,7 @@ impl DistributedLock for K8sLock {
         let close = async move {
             // Otherwise a short-lived process would never delete an expired Lease.
             let _ = tokio::time::timeout(shared.core.op_timeout(), shared.sweeper.idle()).await;
-            shared.leases.client.disconnect();
+            shared.leases.client.close();
             Ok(())
         };
         // This fails in a forked child, whose connections belong to the parent.

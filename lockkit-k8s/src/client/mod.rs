@@ -5,6 +5,7 @@ mod credentials;
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use http::header::{ACCEPT, CONTENT_TYPE, DATE, RETRY_AFTER, USER_AGENT};
@@ -72,6 +73,7 @@ pub(crate) struct Client {
     throttled_until: Mutex<Instant>,
     /// `None` if there has been no response since the connections were closed.
     last_response: Mutex<Option<Instant>>,
+    is_closed: AtomicBool,
 }
 
 impl Client {
@@ -90,6 +92,7 @@ impl Client {
             other_slots: Semaphore::new(MAX_IN_FLIGHT),
             throttled_until: Mutex::new(Instant::now()),
             last_response: Mutex::default(),
+            is_closed: AtomicBool::new(false),
         }
     }
 
@@ -105,8 +108,14 @@ impl Client {
         }
     }
 
+    /// Closes the connections. Later requests still work, but do not keep theirs open.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        self.disconnect();
+    }
+
     /// Closes the connections. The next request opens a new one.
-    pub(crate) fn disconnect(&self) {
+    fn disconnect(&self) {
         *self.last_response.lock() = None;
         if let Some(connector) = self.connector() {
             connector.disconnect();
@@ -213,6 +222,10 @@ impl Client {
             Transport::Own(connector) => connector.client()?,
             Transport::External(client) => client.clone(),
         };
+        if self.is_closed.load(Ordering::SeqCst) {
+            // This request then has the only handle of the pool.
+            self.disconnect();
+        }
         let response = client.send(call.to_request()?).await.map_err(|e| from_driver(&e))?;
         *self.last_response.lock() = Some(Instant::now());
         let date = header(&response, DATE.as_str())
