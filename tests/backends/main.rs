@@ -9,6 +9,8 @@
 #[cfg(feature = "etcd")]
 mod etcd;
 mod faults;
+#[cfg(feature = "k8s")]
+mod kubernetes;
 mod leftovers;
 mod memory;
 mod migration;
@@ -37,6 +39,7 @@ const PLAN: Plan<'_> = Plan {
         "redis",
         "etcd",
         "zookeeper",
+        "kubernetes",
         "postgres",
         "mariadb",
     ],
@@ -59,6 +62,8 @@ fn single_stores() -> Vec<&'static dyn Subject> {
         erase(&etcd::ALL),
         #[cfg(feature = "zk")]
         erase(&zookeeper::ALL),
+        #[cfg(feature = "k8s")]
+        erase(&[kubernetes::KubernetesBackend]),
         #[cfg(any(feature = "postgres", feature = "mysql"))]
         erase(&pinned::ALL),
         #[cfg(any(feature = "postgres", feature = "mysql"))]

@@ -30,11 +30,13 @@ const fn pair(name: &'static str, old: &'static str, new: &'static str) -> Migra
     Migrating { name, stores: [old, new], cut_over: false, has_chaos_test: false }
 }
 
-static ALL: [Migrating; 6] = [
+static ALL: [Migrating; 8] = [
     Migrating { cut_over: true, ..pair("migration-memory", "memory-fair", "memory") },
     pair("migration-redis-etcd", "redis", "etcd"),
     Migrating { cut_over: true, ..pair("migration-etcd-postgres", "etcd", "postgres") },
     Migrating { cut_over: true, ..pair("migration-zookeeper-etcd", "zookeeper", "etcd") },
+    Migrating { cut_over: true, ..pair("migration-redis-kubernetes", "redis", "kubernetes") },
+    Migrating { cut_over: true, ..pair("migration-kubernetes-etcd", "kubernetes", "etcd") },
     pair("migration-redis-prefix", "redis", "redis-hash"),
     Migrating {
         has_chaos_test: true,

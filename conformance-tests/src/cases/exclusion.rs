@@ -167,7 +167,7 @@ async fn thousand_names_in_one_client(t: Test) {
     let (client, other) = (t.client().await, t.client().await);
     let keys: Vec<String> = (0..1000).map(|_| t.key("n")).collect();
     let tasks = keys.iter().map(|key| {
-        let (client, request) = (Arc::clone(&client), t.request(key).ttl(Duration::from_secs(30)));
+        let (client, request) = (Arc::clone(&client), t.request(key).ttl(t.long_ttl()));
         tokio::spawn(async move { must_acquire(&*client, request).await })
     });
     let mut guards = Vec::new();

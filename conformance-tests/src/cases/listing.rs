@@ -105,7 +105,7 @@ async fn more_than_a_page(t: Test) {
     let client = t.client().await;
     let mut keys: Vec<_> = (0..MANY).map(|_| t.key("many")).collect();
     let tasks = keys.iter().map(|key| {
-        let (client, request) = (Arc::clone(&client), t.request(key).ttl(Duration::from_secs(30)));
+        let (client, request) = (Arc::clone(&client), t.request(key).ttl(t.long_ttl()));
         tokio::spawn(async move { must_acquire(&*client, request).await })
     });
     let mut guards = Vec::new();

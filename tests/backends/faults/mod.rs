@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "a failure to inject a fault must fail the run")]
 
 pub(crate) mod etcd;
+#[cfg(feature = "k8s")]
+pub(crate) mod kubernetes;
 pub(crate) mod redis;
 pub(crate) mod sql;
 pub(crate) mod sql_deployment;
