@@ -1,4 +1,5 @@
-//! Distributed locks on Redis, etcd, ZooKeeper, PostgreSQL, MySQL and SQLite, behind one trait.
+//! Distributed locks on Redis, etcd, ZooKeeper, Kubernetes, PostgreSQL, MySQL and SQLite, behind
+//! one trait.
 //!
 //! A URL selects the backend. lockkit renews held locks in the background, notifies the holder when
 //! a lock is lost, and lets the lock of a crashed holder expire. Its futures run on any executor.
@@ -104,7 +105,11 @@ pub use lockkit_etcd::{self as etcd, EtcdLock};
 pub use lockkit_k8s::{self as k8s, K8sLock};
 #[cfg(feature = "redis-no-provider")]
 pub use lockkit_redis::{self as redis, RedisLock};
-#[cfg(any(feature = "postgres-no-provider", feature = "mysql-no-provider", feature = "sqlite"))]
+#[cfg(any(
+    feature = "postgres-no-provider",
+    feature = "mysql-no-provider",
+    feature = "sqlite"
+))]
 pub use lockkit_sql as sql;
 #[cfg(any(feature = "postgres-no-provider", feature = "mysql-no-provider"))]
 pub use lockkit_sql::SqlLock;

@@ -10,7 +10,11 @@ use super::{open_store, registry};
 use crate::migration::{Migration, Origin, Side, url};
 
 /// The parameters that select a namespace, on every backend.
-pub(crate) const NAMESPACE: [&str; 4] = ["prefix", "schema", "table", "strategy"];
+const NAMESPACE: [&str; 4] = ["prefix", "schema", "table", "strategy"];
+
+const AMBIGUOUS_ORIGIN: &str = "the old URL takes its store from the environment, so this client \
+    would follow the cut-over of another application with the same two URLs; name the old store in \
+    its URL, or add `migration_id=NAME` to the new one";
 
 impl Migration {
     /// Creates a client for the URL `migrate:OLD|NEW`, which connects on first use.
@@ -35,7 +39,14 @@ impl Migration {
         let backend = clients[0].core().capabilities().name;
         let old = ConnectUrl::parse(old)?;
         let location = registry::find(&old)?.location_parameters;
-        Self::with_origin(clients, id.as_deref(), Some(origin(old, backend, location)))
+        let is_ambiguous =
+            id.is_none() && old.scheme() != "memory" && names_no_store(&old, location);
+        let migration =
+            Self::with_origin(clients, id.as_deref(), Some(origin(old, backend, location)))?;
+        if is_ambiguous {
+            migration.core().warn(AMBIGUOUS_ORIGIN);
+        }
+        Ok(migration)
     }
 }
 
@@ -59,6 +70,12 @@ fn has_password(url: ConnectUrl) -> bool {
     let in_user_info = url.rest().rsplit_once('@').is_some_and(|(user, _)| user.contains(':'));
     let is_password = |name: &str| matches!(name, "password" | "password_file" | "pass");
     in_user_info || !url.into_params().take_for_driver(is_password).is_empty()
+}
+
+/// Whether `url` leaves the choice of the store to the environment, as `k8s:` and `postgres:` do.
+fn names_no_store(url: &ConnectUrl, location: &[&str]) -> bool {
+    let parameters = url.clone().into_params().take_for_driver(|name| location.contains(&name));
+    url.rest().trim_start_matches('/').is_empty() && parameters.is_empty()
 }
 
 /// Identifies the store at `url`, without its credentials and settings. The address covers the

@@ -2,7 +2,7 @@
 
 mod built_in;
 mod hints;
-pub(crate) mod migration;
+mod migration;
 pub(crate) mod registry;
 mod warnings;
 

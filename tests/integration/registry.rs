@@ -65,3 +65,20 @@ fn a_relative_path_in_a_registered_backend_is_detected() {
     assert!(!depends_on_working_directory("files:/locks"));
     assert!(!depends_on_working_directory("memory:locks"));
 }
+
+#[test]
+fn a_migration_from_a_store_that_the_environment_selects_warns() {
+    let mut ambient = Descriptor::new(&["ambient"], |_| Ok(Arc::new(Memory::new())));
+    ambient.location_parameters = &["cluster"];
+    register(ambient).unwrap();
+    for (url, warns) in [
+        ("migrate:ambient:|memory:", true),
+        ("migrate:ambient://?ttl=5s|memory:", true),
+        ("migrate:ambient://a|memory:", false),
+        ("migrate:ambient:?cluster=a|memory:", false),
+        ("migrate:ambient:|memory:?migration_id=a", false),
+    ] {
+        let warnings = lockkit::open(url).unwrap().core().warnings();
+        assert_eq!(warnings.iter().any(|w| w.contains("migration_id")), warns, "{url}");
+    }
+}

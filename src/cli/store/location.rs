@@ -1,7 +1,6 @@
 //! Describes where a store is, without its credentials.
 
 use crate::backend::url::ConnectUrl;
-use crate::connect::migration::NAMESPACE;
 use crate::connect::registry;
 use crate::migration;
 
@@ -16,7 +15,8 @@ pub(crate) fn describe(url: &str) -> String {
         Some((_, hosts)) if !backend.has_path => format!("{}://{hosts}", url.scheme()),
         _ => format!("{}:{}", url.scheme(), url.rest()),
     };
-    let mut names = [backend.location_parameters, &NAMESPACE, &["names"]].concat();
+    let mut names =
+        [backend.location_parameters, &["schema", "table", "prefix", "strategy", "names"]].concat();
     // PostgreSQL's `options` sets arbitrary variables, which may be secret.
     names.retain(|name| *name != "options");
     with_params(location, url, &names)
@@ -44,6 +44,7 @@ mod tests {
             ("redis://user:s3@cret@h:1/2?prefix=app", "redis://h:1/2?prefix=app"),
             ("redis+sentinel://a,b/main?sentinel_password=s3cret", "redis+sentinel://a,b/main"),
             ("postgres://h/db?password=s3cret&table=t", "postgres://h/db?table=t"),
+            ("postgres://h?prefix=p&table=t&options=s3cret", "postgres://h?table=t&prefix=p"),
             ("migrate:redis://:s3cret@h|etcd://u:s3cret@e", "migrate:redis://h|etcd://e"),
             ("redis://:s3#cret@h", "unknown"),
         ] {

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use clap::Args;
 use clap_complete::Shell;
 
+use crate::connect::registry;
+
 /// Print what to create in a store: SQL tables or a Kubernetes Role.
 ///
 /// On SQL, lockkit creates the lock table and the table of job records on first use. Use this
@@ -12,7 +14,8 @@ use clap_complete::Shell;
 /// MySQL, it also prints `lockkit_fences`, which only the library's transaction functions use.
 #[derive(Debug, Args)]
 pub(crate) struct SchemaArgs {
-    /// The URL scheme of the backend, such as postgres, mysql or sqlite.
+    /// The backend. Only those that this program was built with are listed.
+    #[arg(value_parser = backends_with_schema())]
     pub(crate) backend: String,
 
     /// The locking strategy, as in the URL's `strategy` parameter. The default is `table`.
@@ -23,6 +26,11 @@ pub(crate) struct SchemaArgs {
     /// Override the default table name.
     #[arg(long, value_name = "NAME")]
     pub(crate) table: Option<String>,
+}
+
+fn backends_with_schema() -> Vec<&'static str> {
+    let backends = registry::all().into_iter().filter(|backend| backend.schema.is_some());
+    backends.flat_map(|backend| backend.schemes).copied().collect()
 }
 
 /// Print a shell completion script.
