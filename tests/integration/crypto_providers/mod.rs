@@ -17,7 +17,7 @@ fn run(command: &mut Command) -> String {
 
 /// The providers in the dependency graph of `package`.
 fn providers(package: &str, flags: &[&str]) -> Vec<&'static str> {
-    let tree = run(Command::new(env!("CARGO"))
+    let tree = run(Command::new("cargo")
         .args(["tree", "--locked", "--edges=no-dev", "--prefix=none", "--package", package])
         .args(flags));
     let is_built = |name: &&str| tree.lines().any(|line| line.split(' ').next() == Some(name));
@@ -66,7 +66,7 @@ fn build(features: &[String], rustls_features: &[&str]) -> PathBuf {
     fs::write(directory.join("Cargo.toml"), manifest).unwrap();
     fs::write(directory.join("src/main.rs"), include_str!("application.rs")).unwrap();
     fs::copy(root.join("Cargo.lock"), directory.join("Cargo.lock")).unwrap();
-    run(Command::new(env!("CARGO")).args(["build", "--target-dir=."]).current_dir(&directory));
+    run(Command::new("cargo").args(["build", "--target-dir=."]).current_dir(&directory));
     directory.join("debug/application")
 }
 
@@ -77,13 +77,16 @@ fn an_application_takes_locks_over_tls_with_each_provider() {
     let etcd = Etcd::builder().tls().start().unwrap();
     let postgres = Postgres::builder().tls().start().unwrap();
     let mysql = MariaDb::builder().tls().start().unwrap();
-    let kubernetes = Kubernetes::start().unwrap();
+    let has_kubernetes = std::env::var_os("LOCKKIT_SKIP_KUBERNETES").is_none_or(|v| v.is_empty());
+    let kubernetes = has_kubernetes.then(|| Kubernetes::start().unwrap());
     let url = |base: String, files| format!("{base}?op_timeout=9s&{}", url_parameters(files));
-    let others = [
+    let mut others = vec![
         url(format!("rediss://{}", redis.address()), redis.certificates().unwrap()),
         url(format!("etcds://{}", etcd.address()), etcd.certificates().unwrap()),
-        "k8s://default?op_timeout=9s".to_owned(),
     ];
+    others.extend(kubernetes.iter().map(|server| {
+        format!("k8s://default?op_timeout=9s&kubeconfig={}", server.kubeconfig().display())
+    }));
     let sql = [
         url(postgres.url(), postgres.certificates().unwrap()),
         url(mysql.url(), mysql.certificates().unwrap()),
@@ -94,7 +97,6 @@ fn an_application_takes_locks_over_tls_with_each_provider() {
             let output = run(Command::new(application)
                 .arg(url)
                 .env_clear()
-                .env("KUBECONFIG", kubernetes.kubeconfig())
                 .envs(variables.iter().map(|name| (name, "1"))));
             let matches = expected.iter().all(|part| output.contains(part));
             assert!(matches, "{url} with {variables:?}: expected {expected:?}: {output}");
