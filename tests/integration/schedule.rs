@@ -1,6 +1,7 @@
 //! `on_schedule`, in simulated time.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use lockkit::ScheduleOutcome::{AlreadyDone, FirstSeen, Ran, RunningElsewhere, TooLate};
@@ -8,6 +9,8 @@ use lockkit::testing::TestLock;
 use lockkit::{
     DistributedLock, Error, JobOutcome, Key, LockExt, Request, Schedule, ScheduleOutcome,
 };
+use lockkit_core::Stage;
+use lockkit_core::testing::{Fault, Faulty, Op};
 use tokio::time::{Instant, sleep};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -94,6 +97,23 @@ async fn only_a_run_of_the_occurrence_counts_as_running_elsewhere() {
     };
     assert!(matches!(lock.on_schedule("job", &schedule, job).await, Err(Error::Permission(_))));
     assert_eq!(call(&other, &schedule).await, TooLate);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_store_does_not_fail_a_call_that_finds_the_key_held() {
+    let lock = TestLock::starting_at(at("01-04T02:00:00")).unwrap();
+    let slow = Faulty::new(Arc::new(lock.another_client()));
+    for stage in [Stage::Try, Stage::First, Stage::Wait] {
+        slow.every(Op::Attempt(stage), Fault::Delay(Duration::from_millis(400)));
+    }
+    let manual = lock.acquire("job").await.unwrap();
+    let release = async {
+        sleep(Duration::from_secs(2)).await;
+        manual.release().await.unwrap();
+    };
+    let schedule = utc("0 2 * * *");
+    let call = slow.on_schedule("job", &schedule, |_, _| async { Ok::<_, Error>(()) });
+    assert_eq!(tokio::join!(call, release).0.unwrap().outcome, Ran(()));
 }
 
 #[tokio::test(start_paused = true)]

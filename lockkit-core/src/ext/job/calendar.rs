@@ -196,7 +196,9 @@ impl JobRun {
             if scheduler.now() >= *give_up_at.get_or_insert(scheduler.now() + START_TIMEOUT) {
                 return Err(busy);
             }
-            request = request.timeout(START_POLL);
+            // Unlike a short timeout, a try gives a slow store the time to respond.
+            scheduler.sleep_until(scheduler.now() + START_POLL).await;
+            request = request.timeout(Duration::ZERO);
         };
         if registered.is_err() {
             // Without this, the next occurrence could be skipped as the first of a new schedule.
