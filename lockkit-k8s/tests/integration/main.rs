@@ -9,5 +9,6 @@ mod expiry;
 mod faults;
 mod fixture;
 mod in_doubt;
+mod interop;
 mod permissions;
 mod storage;
