@@ -6,6 +6,7 @@
     feature = "redis",
     feature = "etcd",
     feature = "zk",
+    feature = "k8s",
     feature = "postgres",
     feature = "mysql"
 ))]
@@ -15,9 +16,18 @@ use std::path::Path;
 
 use lockkit::{Capabilities, Consistency, Failover, Fencing, LeaseKind, open};
 
+const KUBECONFIG: &str = "
+current-context: c
+contexts: [{ name: c, context: { cluster: c } }]
+clusters: [{ name: c, cluster: { server: 'http://h.invalid' } }]
+";
+
 /// Returns each table row's label and capabilities. `open` does not connect, so the hosts need not
 /// exist.
 fn backends() -> Vec<(&'static str, Capabilities)> {
+    let kubeconfig = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&kubeconfig, KUBECONFIG).unwrap();
+    let k8s = format!("k8s:?kubeconfig={}", kubeconfig.path().display());
     let all = [
         ("memory:", "memory:"),
         ("memory:?fair=true", "memory:?fair=true"),
@@ -30,6 +40,7 @@ fn backends() -> Vec<(&'static str, Capabilities)> {
         ("redlock:", "redlock://a,b,c"),
         ("etcd:", "etcd://h"),
         ("zk:", "zk://h"),
+        ("k8s:", &k8s),
         ("postgres:", "postgres://h"),
         ("postgres:?durability=relaxed", "postgres://h?durability=relaxed"),
         ("postgres:?strategy=version", "postgres://h?strategy=version"),
