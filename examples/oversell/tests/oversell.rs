@@ -21,8 +21,21 @@ fn rounds(output: &Output) -> (Value, Vec<Value>) {
 
 #[test]
 fn every_round_has_the_expected_outcome() {
-    let (summary, rounds) = rounds(&oversell(&["--json"]));
-    assert_eq!(summary["backend"], "sqlite");
+    assert_expected_outcomes(&oversell(&["--json"]), "sqlite");
+}
+
+#[cfg(feature = "k8s")]
+#[test]
+fn only_the_url_changes_on_kubernetes() {
+    let server = conformance_tests::servers::Kubernetes::start().unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_oversell"));
+    command.args(["--json", "--url", "k8s://default"]).env("KUBECONFIG", server.kubeconfig());
+    assert_expected_outcomes(&command.output().unwrap(), "k8s");
+}
+
+fn assert_expected_outcomes(output: &Output, backend: &str) {
+    let (summary, rounds) = rounds(output);
+    assert_eq!(summary["backend"], backend);
     let names: Vec<_> = rounds.iter().map(|round| round["name"].as_str().unwrap()).collect();
     let expected = ["no lock", "in-process lock", "lockkit", "lockkit, one holder stopped"];
     assert_eq!(names, expected);

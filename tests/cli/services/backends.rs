@@ -248,6 +248,13 @@ fn zookeeper() {
     Service { url: &url, warns: true, work_unit: " requests", ..DEFAULTS }.check_all_commands();
 }
 
+#[cfg(feature = "k8s")]
+#[test]
+fn kubernetes() {
+    let url = super::kubernetes::new_url();
+    Service { url: &url, ..DEFAULTS }.check_all_commands();
+}
+
 /// The SQL strategies, and whether each supports inspection.
 const STRATEGIES: [(&str, bool); 4] =
     [("table", true), ("version", true), ("for-update", false), ("advisory", false)];

@@ -6,6 +6,8 @@ mod compatibility;
 mod doctor;
 mod failover;
 mod full_store;
+#[cfg(feature = "k8s")]
+mod kubernetes;
 mod migration;
 mod outages;
 mod schema;

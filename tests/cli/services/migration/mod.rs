@@ -144,6 +144,16 @@ fn from_redis_to_etcd_to_postgres_to_zookeeper() {
     shop.migrate(&postgres, &format!("zk://{}?{SETTINGS}", zookeeper.address()));
 }
 
+#[cfg(feature = "k8s")]
+#[test]
+fn from_redis_to_kubernetes_to_etcd() {
+    let (_servers, [redis, etcd]) = redis_and_etcd();
+    let kubernetes = format!("{}&{SETTINGS}", super::kubernetes::new_url());
+    let mut shop = Shop::open(&redis);
+    let kubernetes = shop.migrate(&redis, &kubernetes);
+    shop.migrate(&kubernetes, &etcd);
+}
+
 #[test]
 fn a_finished_migration_is_rolled_back() {
     let (_servers, [redis, etcd]) = redis_and_etcd();
