@@ -57,6 +57,10 @@ impl Subject for KubernetesBackend {
         faults::kubernetes::control_plane(started)
     }
 
+    fn chaos_ttl(&self) -> Duration {
+        Duration::from_secs(6)
+    }
+
     fn supports_migration(&self) -> bool {
         true
     }

@@ -61,7 +61,8 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
 /// `every_fault`, or as many as fit into five seconds.
 pub(crate) fn trial(subject: &'static dyn Subject, planned: bool, every_fault: bool) -> Trial {
     // The short TTL limits how long a paused holder blocks the others.
-    let args = ["--for", if every_fault { "0s" } else { "5s" }, "--ttl", "2s"];
+    let ttl = format!("--ttl={}ms", subject.chaos_ttl().as_millis());
+    let args = [format!("--for={}s", if every_fault { 0 } else { 5 }), ttl];
     let name = format!("{}::{SUBCOMMAND}", subject.name());
     Trial::ignorable_test(name, move || {
         if !planned {
