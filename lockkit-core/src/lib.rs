@@ -48,7 +48,8 @@ mod types;
 mod util;
 
 pub use crate::api::{
-    Acquire, Bare, Core, Descriptor, DistributedLock, Guard, Guards, Interrupted, Require, TryAcquire,
+    Acquire, Bare, Core, Descriptor, DistributedLock, Guard, Guards, Interrupted, Require,
+    TryAcquire,
 };
 pub use crate::backend::{
     Admin, Attempt, Bell, Claim, Contender, Credentials, CredentialsError, CredentialsProvider,

@@ -7,7 +7,7 @@ mod unverified;
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustls::ClientConfig;
 
@@ -18,6 +18,10 @@ use crate::backend::url::{TlsCache, TlsFiles, TlsPem};
 use crate::backend::{BackendError, Outcome};
 use crate::types::Result;
 use crate::util::Mutex;
+
+/// How long a configuration is reused while its files are unchanged. Building one may read the
+/// system's root certificates, which is slow, but those can change too.
+const MAX_AGE: Duration = Duration::from_secs(60);
 
 const USES_PREVIOUS: &str = "the TLS files are malformed or the key does not match the \
                              certificate, so a new connection uses the previous certificates";
@@ -36,6 +40,7 @@ pub struct Validated {
     pub config: Arc<ClientConfig>,
     /// The contents of the files, for a driver that performs the handshake.
     pub pem: TlsPem,
+    created: Instant,
 }
 
 impl Tls {
@@ -50,16 +55,21 @@ impl Tls {
         // short TTL allows for a handshake.
         let _ = provider()?.secure_random.fill(&mut [0]);
         let (last_valid, core) = (Mutex::new(None), core.clone());
-        let validate = move |pem| match client_config(&pem, verify) {
-            Ok(config) => {
-                let validated = Arc::new(Validated { config: Arc::new(config), pem });
-                *last_valid.lock() = Some(Arc::clone(&validated));
-                Ok(validated)
+        let validate = move |pem| {
+            let previous: Option<Arc<Validated>> = last_valid.lock().clone();
+            let is_current = |p: &&Arc<Validated>| p.pem == pem && p.created.elapsed() < MAX_AGE;
+            if let Some(current) = previous.as_ref().filter(is_current) {
+                return Ok(Arc::clone(current));
             }
-            Err(error) => {
-                let previous = last_valid.lock().clone();
-                let previous = previous.inspect(|_| core.warn(USES_PREVIOUS));
-                previous.ok_or_else(|| BackendError::from_error(&error, Outcome::Rejected))
+            match client_config(&pem, verify).map(Arc::new) {
+                Ok(config) => {
+                    let validated = Arc::new(Validated { config, pem, created: Instant::now() });
+                    *last_valid.lock() = Some(Arc::clone(&validated));
+                    Ok(validated)
+                }
+                Err(error) => previous
+                    .inspect(|_| core.warn(USES_PREVIOUS))
+                    .ok_or_else(|| BackendError::from_error(&error, Outcome::Rejected)),
             }
         };
         TlsCache::new(files, validate).map(Self)
