@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use http::header::{ACCEPT, CONTENT_TYPE, DATE, RETRY_AFTER, USER_AGENT};
 use http::{Method, Request, Response, StatusCode};
+use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::fmt::rfc2822::DateTimeParser;
 use kube::client::Body;
 use lockkit_core::BootInstant;
@@ -230,7 +231,7 @@ impl Client {
         *self.last_response.lock() = Some(Instant::now());
         let date = header(&response, DATE.as_str())
             .and_then(|date| DateTimeParser::new().parse_timestamp(date).ok())
-            .map(|date| date.as_second());
+            .map(Timestamp::as_second);
         let time = ResponseTime { received: BootInstant::now(), date };
         let status = response.status();
         if status == StatusCode::TOO_MANY_REQUESTS {

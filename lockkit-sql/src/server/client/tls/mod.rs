@@ -140,7 +140,7 @@ fn mysql(mut options: MySqlConnectOptions, core: &Core) -> MySqlConnectOptions {
     let ca = Input::of(&options.clone().username("user").host("host"), "ssl-ca");
     match options.get_ssl_mode() {
         MySqlSslMode::Preferred => {
-            warn_about_prefer(ca.as_ref(), options.get_socket().is_some(), core)
+            warn_about_prefer(ca.as_ref(), options.get_socket().is_some(), core);
         }
         MySqlSslMode::Required if can_verify(ca.as_ref(), core) => {
             options = options.ssl_mode(MySqlSslMode::VerifyCa);
