@@ -13,7 +13,7 @@ use crate::types::{Error, Result};
 
 const NO_SYSTEM_ROOTS: &str = "no system root certificates were found; set `tls_ca`";
 
-/// Builds a configuration that uses the chosen [`provider`]. Unless `verify` is set, it accepts any
+/// Builds a configuration that uses the chosen provider. Unless `verify` is set, it accepts any
 /// server. To verify without a CA, it reads the system's root certificates, which blocks.
 ///
 /// # Errors
