@@ -116,10 +116,12 @@ fn an_application_takes_locks_over_tls_with_each_provider() {
     // The application's own provider. With `custom-provider`, rustls never picks one itself.
     let custom = build(&no_provider, &["ring", "custom-provider"]);
     expect(&custom, &own, &others, &["locked; installed and used"]);
-    for urls in [&others[..], &sql, &verify_ca] {
+    for urls in [&others[..], &verify_ca] {
         expect(&custom, &[], urls, &["configuration: ", "needs a rustls crypto provider"]);
     }
-    expect(&custom, &own, &sql, &["configuration: ", "sqlx uses only its own crypto providers"]);
+    for variables in [&own[..], &[]] {
+        expect(&custom, variables, &sql, &["configuration: ", "sqlx uses only its own crypto"]);
+    }
     let plain = Postgres::start().unwrap();
     expect(&custom, &[], &[plain.url()], &["locked", "connects in plaintext"]);
 

@@ -5,7 +5,7 @@ pub(crate) mod handshake;
 
 use std::path::{Path, PathBuf};
 
-use lockkit_core::tls::{install_provider, provider};
+use lockkit_core::tls::install_provider;
 use lockkit_core::url::TlsFiles;
 use lockkit_core::{Core, Result};
 use sqlx::ConnectOptions;
@@ -64,21 +64,14 @@ impl Input {
     }
 }
 
-/// Fails if `options` require TLS and there is no crypto provider. Call it before each connection:
-/// for `verify-ca` only, the driver uses the process-wide provider, and may panic without one.
+/// Call it before each connection: for `verify-ca` only, the driver uses the process-wide crypto
+/// provider, and may panic without one.
 pub(crate) fn ensure_provider(options: &DriverOptions) -> Result<()> {
-    match options {
-        DriverOptions::Postgres(options) => match options.get_ssl_mode() {
-            PgSslMode::VerifyCa => install_provider(),
-            PgSslMode::Require | PgSslMode::VerifyFull => provider().map(drop),
-            PgSslMode::Disable | PgSslMode::Allow | PgSslMode::Prefer => Ok(()),
-        },
-        DriverOptions::MySql(options) => match options.get_ssl_mode() {
-            MySqlSslMode::VerifyCa => install_provider(),
-            MySqlSslMode::Required | MySqlSslMode::VerifyIdentity => provider().map(drop),
-            MySqlSslMode::Disabled | MySqlSslMode::Preferred => Ok(()),
-        },
-    }
+    let verifies_ca = match options {
+        DriverOptions::Postgres(options) => matches!(options.get_ssl_mode(), PgSslMode::VerifyCa),
+        DriverOptions::MySql(options) => matches!(options.get_ssl_mode(), MySqlSslMode::VerifyCa),
+    };
+    if verifies_ca { install_provider() } else { Ok(()) }
 }
 
 /// Adjusts options that came from a URL or from a pool. Accesses the file system, so it must not
