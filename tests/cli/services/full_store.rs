@@ -8,6 +8,10 @@ use crate::sandbox::eventually;
 fn check_commands(url: &str, fill: impl FnOnce()) {
     let cli = Cli::new(url);
     let (_job, fence) = cli.hold("held");
+    // Redis stores the fencing token after the grant, which a full server would refuse.
+    eventually("the fencing token is stored", || {
+        cli.expect(0, &["inspect", "--json", "held"]).stdout.contains(&format!("\"fence\":{fence}"))
+    });
     fill();
     cli.expect(69, &["run", "--no-wait", "other", "--", "true"]);
     cli.expect(0, &["inspect", "held"]);
