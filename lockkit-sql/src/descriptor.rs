@@ -8,7 +8,7 @@ use lockkit_core::{Descriptor, Result};
 
 use crate::common::strategy::Strategy;
 #[cfg(feature = "server")]
-use crate::server::{self, SqlLock, transactions};
+use crate::server::{self, Dialect, SqlLock, transactions};
 #[cfg(feature = "sqlite")]
 use crate::sqlite::{SqliteLock, sqlite_schema, sqlite_watermark_schema};
 
@@ -32,7 +32,7 @@ pub const POSTGRES_DESCRIPTOR: Descriptor = {
         let fences = Some(transactions::POSTGRES_TABLE);
         schema(params, server::postgres_schema, server::postgres_watermark_schema, fences)
     });
-    d.default_port = |_| Some(5432);
+    d.default_port = |_| Some(Dialect::Postgres.default_port());
     // Raw names of advisory locks are numbers.
     d.restricts_raw_names = true;
     d.hints = &[Hint {
@@ -51,7 +51,7 @@ pub const MYSQL_DESCRIPTOR: Descriptor = {
         let fences = Some(transactions::MYSQL_TABLE);
         schema(params, server::mysql_schema, server::mysql_watermark_schema, fences)
     });
-    d.default_port = |_| Some(3306);
+    d.default_port = |_| Some(Dialect::MySql.default_port());
     d.hints = &[Hint {
         form: "`mysql://USER:PASSWORD@HOST:PORT/DATABASE`",
         schemes: &["mysql", "mysql2", "mariadb", "trilogy"],

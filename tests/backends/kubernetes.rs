@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime};
 use conformance_tests::histories::Fault;
 use conformance_tests::servers::{self, KubeApi, Kubernetes, Started};
 use conformance_tests::{Subject, async_trait};
+use lockkit_core::encoding::encode;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, LockExt};
 use serde_json::Value;
@@ -107,7 +108,6 @@ fn translate(url: &ConnectUrl) -> Result<String> {
         pairs.push(("kubeconfig".to_owned(), kubeconfig));
     }
     pairs.extend(params.take_for_driver(|_| true));
-    let encode = |text: &str| text.bytes().map(|byte| format!("%{byte:02X}")).collect::<String>();
     let query: Vec<_> =
         pairs.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
     Ok(format!("k8s:{rest}?{}", query.join("&")))

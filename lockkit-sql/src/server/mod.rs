@@ -31,6 +31,7 @@ pub mod transactions;
 mod watermark;
 
 pub use config::options::SqlOptions;
+pub(crate) use format::dialect::Dialect;
 pub use format::schema::{
     mysql_schema, mysql_watermark_schema, postgres_schema, postgres_watermark_schema,
 };

@@ -1,5 +1,6 @@
 //! `lockkit schema`: prints what an administrator creates in a store.
 
+use lockkit_core::encoding::encode;
 use lockkit_core::url::ConnectUrl;
 
 use super::args::SchemaArgs;
@@ -9,10 +10,9 @@ use crate::connect::registry;
 
 pub(crate) fn schema(args: &SchemaArgs) -> Result<Exit, Exit> {
     let flags = [("strategy", &args.strategy), ("table", &args.table)];
-    let query = flags.into_iter().filter_map(|(name, value)| {
-        let encoded: String = value.as_ref()?.bytes().map(|byte| format!("%{byte:02X}")).collect();
-        Some(format!("&{name}={encoded}"))
-    });
+    let query = flags
+        .into_iter()
+        .filter_map(|(name, value)| Some(format!("&{name}={}", encode(value.as_ref()?))));
     let url = ConnectUrl::parse(&format!("{}:?{}", args.backend, query.collect::<String>()))?;
     let scheme = url.scheme().to_owned();
     let schema = registry::find(&url)?.schema;
