@@ -3,6 +3,7 @@
 pub(crate) mod args;
 mod baseline;
 mod candidate;
+mod fault_report;
 pub(crate) mod measure;
 mod render;
 mod report;

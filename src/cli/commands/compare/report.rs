@@ -8,6 +8,7 @@ use lockkit_measure::{Histogram, Median};
 use serde::{Deserialize, Serialize};
 
 use super::args::CompareArgs;
+use super::fault_report::Trial;
 use crate::cli::output::capabilities::CapabilityReport;
 
 pub(super) const FORMAT: u32 = 1;
@@ -35,6 +36,9 @@ pub(super) struct Service {
     pub(super) name: String,
     pub(super) capabilities: CapabilityReport,
     pub(super) workloads: Workloads,
+    /// Missing if no fault was selected, and in older reports.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) injected_faults: Vec<Trial>,
 }
 
 /// The results by workload, or `None` for a workload that was not selected.

@@ -130,6 +130,7 @@ pub(super) async fn run(args: &CompareArgs, candidates: &[Candidate]) -> Result<
             handover: record.handovers.report(),
             crash: crashes.next(),
         },
+        injected_faults: Vec::new(),
     });
     Ok(Report::new(args, rounds, services.collect()))
 }

@@ -1,0 +1,91 @@
+//! The results of fault injection in the JSON report. `docs/compare.md` describes them.
+//!
+//! Do not rename or change fields while the report's `format` is 1. New fields may be added.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// One fault, injected once into one lock service.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Trial {
+    /// The name of a built-in fault, or the `NAME` of `--fault`.
+    pub(super) fault: String,
+    /// Whether `--fault` defined the fault.
+    pub(super) custom: bool,
+    #[serde(flatten)]
+    pub(super) outcome: Outcome,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(tag = "result", rename_all = "snake_case")]
+pub(super) enum Outcome {
+    Tested(Box<Observed>),
+    /// There is no evidence that the fault happened.
+    NotTested {
+        reason: String,
+    },
+}
+
+/// What the holder processes observed.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Observed {
+    pub(super) ttl_ms: u64,
+    pub(super) grants: u64,
+    /// The total time in which two holds overlapped, rounded up.
+    pub(super) two_holders_ms: u64,
+    pub(super) fences_out_of_order: u64,
+    /// Whether the overlap or the fencing tokens contradict what the backend declares.
+    pub(super) violation: bool,
+    /// The writes that a holder made after a later holder's first write.
+    pub(super) stale_writes: u64,
+    /// How many of those a resource that checks fencing tokens would have rejected.
+    pub(super) stale_writes_rejected: u64,
+    /// Whether every holder that lost its lock was notified before a rival acquired it. `None` if no
+    /// running holder lost its lock.
+    pub(super) notified_first: Option<bool>,
+    /// The longest time without a new grant.
+    pub(super) longest_gap_ms: u64,
+    /// The number of failed acquires, lost locks and failed releases, by operation and reason.
+    pub(super) errors: BTreeMap<String, u64>,
+    /// The time from the end of the fault until the next grant, or `None` if there was none.
+    pub(super) recovery_ms: Option<u64>,
+    pub(super) timeline: Timeline,
+}
+
+/// The history of a trial. Times are in milliseconds since its start.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Timeline {
+    pub(super) duration_ms: u64,
+    pub(super) fault_from_ms: u64,
+    pub(super) fault_until_ms: u64,
+    /// The number of holder processes.
+    pub(super) holders: usize,
+    /// The holder that the fault affected, or `None` if it affected all.
+    pub(super) target: Option<usize>,
+    /// Sorted by start.
+    pub(super) holds: Vec<Hold>,
+}
+
+/// One grant. The hold ends with its release, its loss, its guard's deadline or its process.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Hold {
+    pub(super) holder: usize,
+    pub(super) from_ms: u64,
+    pub(super) until_ms: u64,
+    pub(super) fence: Option<u64>,
+    /// When the holder was notified of a loss.
+    pub(super) notified_ms: Option<u64>,
+    /// The time of the holder's last stale write.
+    pub(super) stale_write_ms: Option<u64>,
+}
+
+impl Trial {
+    /// Returns the observations, unless the fault was not tested.
+    pub(super) fn observed(&self) -> Option<&Observed> {
+        match &self.outcome {
+            Outcome::Tested(observed) => Some(observed),
+            Outcome::NotTested { .. } => None,
+        }
+    }
+}
