@@ -8,7 +8,7 @@ use lockkit_measure::{Histogram, Median};
 use serde::{Deserialize, Serialize};
 
 use super::args::CompareArgs;
-use super::fault_report::Trial;
+use super::fault_report::{Observed, Trial};
 use crate::cli::output::capabilities::CapabilityReport;
 
 pub(super) const FORMAT: u32 = 1;
@@ -147,11 +147,21 @@ impl Report {
 
     /// Whether the run observed no safety violation.
     pub(super) fn is_safe(&self) -> bool {
-        !self.services.iter().any(|service| service.violations().any())
+        self.services.iter().all(Service::is_safe)
     }
 }
 
 impl Service {
+    /// Whether neither a workload nor a fault contradicted what the backend declares.
+    pub(super) fn is_safe(&self) -> bool {
+        !self.violations().any() && self.tested_faults().all(|(_, observed)| !observed.violation)
+    }
+
+    /// The name and observations of each fault that was tested.
+    pub(super) fn tested_faults(&self) -> impl Iterator<Item = (&str, &Observed)> {
+        self.injected_faults.iter().filter_map(|trial| Some((&*trial.fault, trial.observed()?)))
+    }
+
     /// The measured grants that were checked for a second holder while other clients competed.
     pub(super) fn contended_grants(&self) -> u64 {
         let Workloads { contended, hot_key, crash, .. } = &self.workloads;
