@@ -1,0 +1,82 @@
+# shellcheck shell=bash
+# Shared by the store scripts. They take an action (start, failover, majority or stop) as their
+# argument, and these variables from the environment:
+#
+#   LOCKKIT_SERVICE  the service's name, which `lockkit compare` sets for a fault command
+#   STORES           a directory with one subdirectory per service, which contains `first-port`
+#   TTL              the locks' TTL in seconds
+set -euo pipefail
+cd "$STORES/$LOCKKIT_SERVICE"
+# shellcheck disable=SC2034 # The store scripts use it.
+first_port=$(<first-port)
+
+# A fault command that fails makes the report say "not tested".
+fail() {
+    echo "$LOCKKIT_SERVICE: $*" >&2
+    exit 1
+}
+
+# launch NAME COMMAND...: starts a server in its own session, so that it outlives the fault command.
+launch() {
+    setsid "${@:2}" </dev/null >>"$1.log" 2>&1 &
+    echo $! >"$1.pid"
+}
+
+# signal SIGNAL NAME
+signal() { kill -s "$1" "$(<"$2.pid")"; }
+
+# pause NAME: pauses a server until `resume` is called or the script fails.
+pause() {
+    paused=$1
+    trap resume EXIT
+    signal STOP "$paused"
+}
+
+resume() {
+    trap - EXIT
+    signal CONT "$paused"
+}
+
+# A zombie counts as exited, because a container may have no init process that reaps it.
+is_running() { grep -qs '^State:[[:space:]]*[^Z[:space:]]' "/proc/$(<"$1.pid")/status"; }
+
+# crash NAME: ends a server, even a paused one, without a clean shutdown.
+crash() {
+    signal "${crash_signal:-KILL}" "$1" 2>/dev/null || true
+    signal CONT "$1" 2>/dev/null || true
+    while is_running "$1"; do sleep 0.02; done
+    rm "$1.pid"
+}
+
+stop() {
+    local file
+    for file in *.pid; do
+        [ ! -e "$file" ] || crash "${file%.pid}"
+    done
+}
+
+# wait_until DESCRIPTION COMMAND...: fails after a minute, or as soon as a server has exited.
+wait_until() {
+    local deadline=$((SECONDS + 60)) file
+    while true; do
+        for file in *.pid; do
+            is_running "${file%.pid}" || fail "${file%.pid} exited: $(tail -n 3 "${file%.pid}.log")"
+        done
+        if "${@:2}" >/dev/null 2>&1; then return; fi
+        ((SECONDS < deadline)) || fail "timed out waiting until $1"
+        sleep 0.1
+    done
+}
+
+# lag_until_a_grant COMMAND...: waits for one TTL, so that the locks on a paused replica expire, and
+# then until the output of COMMAND shows a new grant. That is the worst moment for a crash: the new
+# holder will not contact the store for TTL/3. A store that has stopped granting gets half a TTL.
+lag_until_a_grant() {
+    sleep "$TTL"
+    local deadline=$((SECONDS + TTL / 2)) before
+    before=$("$@")
+    while [ "$("$@")" = "$before" ] && ((SECONDS < deadline)); do sleep 0.1; done
+}
+
+# Long enough for every lock to expire, and for the gap between grants to be unmistakable.
+outage() { sleep $((2 * TTL)); }
