@@ -7,12 +7,11 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use lockkit_core::BootInstant;
+use lockkit_measure::history::{Broken, Outcome, RunContext, check, count_declared_overlaps};
 
-use super::checker::{Broken, RunContext, check, count_declared_overlaps};
 use super::child::ChildConfig;
 use super::fault::{Fault, FaultLog, Scene};
 use super::process::{History, Message, Process, receive_until};
-use super::record::Outcome;
 use super::timeline;
 
 /// How long to wait for the next message from any worker, including during shutdown.

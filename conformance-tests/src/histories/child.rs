@@ -10,10 +10,9 @@ use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
     BootInstant, DistributedLock, Error, Event, LockExt, Mode, Request, Subscriber,
 };
+use lockkit_measure::history::{Holder, Outcome, Pass, watch_stalls};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::holder::Holder;
-use super::record::{Outcome, Pass, Stall};
 use super::workload::{Workload, workloads};
 use crate::util::{parse_url, runtime};
 
@@ -31,9 +30,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How often a holder checks its guard.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-
-/// A sleep that overruns by more than this is reported as a stall.
-const STALL_THRESHOLD: Duration = Duration::from_millis(20);
 
 /// The configuration of one worker process.
 #[derive(Debug, Clone)]
@@ -123,7 +119,7 @@ async fn run_workers(lock: Arc<dyn DistributedLock>, config: ChildConfig) {
         sleep(Duration::from_millis(50)).await;
     }
     let process = config.index;
-    std::thread::spawn(move || watch_stalls(process));
+    std::thread::spawn(move || watch_stalls(process, |stall| println!("{}", stall.to_line())));
     println!("ready");
     let stop = Arc::new(AtomicBool::new(false));
     if process == 1 {
@@ -158,19 +154,6 @@ impl Subscriber for BlockedSubscriber {
     fn on_event(&self, _: &Event) {
         while !self.stop.load(Ordering::Relaxed) {
             std::thread::sleep(Duration::from_millis(50));
-        }
-    }
-}
-
-/// Reports every interval in which this process does not run. Never returns.
-fn watch_stalls(process: usize) {
-    const STEP: Duration = Duration::from_millis(5);
-    loop {
-        let from = BootInstant::now() + STEP;
-        std::thread::sleep(STEP);
-        let to = BootInstant::now();
-        if to.since(from) > STALL_THRESHOLD {
-            println!("{}", Stall { process, from, to }.to_line());
         }
     }
 }

@@ -33,22 +33,17 @@
 //! | `HISTORIES_PASSES` | Overrides the required number of grants, for long runs |
 
 mod chaos;
-mod checker;
-#[cfg(test)]
-mod checker_tests;
 mod child;
 mod fault;
-mod holder;
 mod process;
-mod record;
 mod routes;
 mod timeline;
 mod workload;
 
 pub use chaos::{Storm, Told};
-pub use checker::Broken;
 pub use child::child;
 pub(crate) use child::run_if_worker;
 pub use fault::{Fault, Scene};
-pub use record::{Hold, Outcome, Pass, Stall};
+#[doc(inline)]
+pub use lockkit_measure::history::{Broken, Hold, Outcome, Pass, Stall};
 pub use routes::Routes;

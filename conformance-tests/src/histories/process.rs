@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use lockkit_core::BootInstant;
 use lockkit_core::support::Mutex;
+use lockkit_measure::history::{OpenHolds, Pass, Stall};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::child::ChildConfig;
-use super::record::{OpenHolds, Pass, Stall};
 
 /// A message from a worker process.
 #[derive(Debug)]

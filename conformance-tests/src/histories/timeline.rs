@@ -1,21 +1,14 @@
 //! Draws a violation as an SVG timeline, with nearby faults and operations on the same key.
 
-use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use lockkit_core::BootInstant;
-
-use super::checker::Broken;
-use super::record::{Outcome, Pass};
+use lockkit_measure::history::{Broken, Outcome, Pass};
+use lockkit_measure::timeline::{Band, Bar, BarKind, Mark, MarkKind, Row, Timeline};
 
 /// The time shown before and after the violation.
 const MARGIN: Duration = Duration::from_millis(500);
-
-// Dimensions in pixels.
-const WIDTH: f64 = 1200.0;
-const ROW_HEIGHT: f64 = 18.0;
-const LABEL_WIDTH: f64 = 130.0;
 
 /// The name, start and end of each injected fault.
 pub(super) type FaultIntervals = [(&'static str, BootInstant, BootInstant)];
@@ -27,7 +20,7 @@ pub(super) fn save(
     faults: &FaultIntervals,
 ) -> Option<PathBuf> {
     let path = std::env::temp_dir().join(format!("lockkit-history-{}.svg", std::process::id()));
-    std::fs::write(&path, draw(violation, passes, faults)).ok()?;
+    std::fs::write(&path, describe(violation, passes, faults).to_svg()).ok()?;
     Some(path)
 }
 
@@ -48,119 +41,73 @@ fn involved(violation: &Broken) -> Vec<&Pass> {
     }
 }
 
-/// Maps instants to x coordinates.
-struct Scale {
-    from: BootInstant,
-    width: Duration,
-}
-
-impl Scale {
-    fn x(&self, at: BootInstant) -> f64 {
-        let fraction = at.since(self.from).as_secs_f64() / self.width.as_secs_f64();
-        LABEL_WIDTH + fraction.min(1.0) * (WIDTH - LABEL_WIDTH)
-    }
-}
-
-fn draw(violation: &Broken, passes: &[Pass], faults: &FaultIntervals) -> String {
+fn describe(violation: &Broken, passes: &[Pass], faults: &FaultIntervals) -> Timeline {
     let involved = involved(violation);
     let (key, spans) = (&involved[0].key, involved.iter().map(|pass| span(pass)));
     // Zoom in on the ends of the holds and the return of the last acquire. Otherwise a long wait or
     // hold would fill the image.
     let from = involved.last().map_or(involved[0].asked, |last| last.ended);
     let (first, last) = spans.fold((from, from), |(a, b), (_, until)| (a.min(until), b.max(until)));
-    let first = BootInstant::from_nanos(first.as_nanos().saturating_sub(nanos(MARGIN)));
-    let scale = Scale { from: first, width: (last + MARGIN).since(first) };
-    let is_visible =
-        |(from, until): (BootInstant, BootInstant)| from <= last + MARGIN && until >= first;
+    let (first, last) = (first - MARGIN, last + MARGIN);
+    let is_visible = |(from, until): (BootInstant, BootInstant)| from <= last && until >= first;
     let mut shown: Vec<_> =
         passes.iter().filter(|p| p.key == *key && is_visible(span(p))).collect();
     shown.sort_by_key(|pass| pass.asked);
-    let faults: Vec<_> = faults.iter().filter(|(_, from, to)| is_visible((*from, *to))).collect();
-    let height = ROW_HEIGHT * (shown.len() + faults.len() + 3) as f64;
-    let title = violation.to_string();
-    let title = escape(title.lines().next().unwrap_or_default().trim_end_matches(':'));
-    let mut svg = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" height=\"{height}\" \
-         font-family=\"monospace\" font-size=\"11\">\n\
-         <rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n\
-         <text x=\"4\" y=\"14\" font-weight=\"bold\">{}: {title}</text>\n",
-        escape(key)
-    );
-    let mut row = RowWriter { svg: &mut svg, scale: &scale, y: ROW_HEIGHT * 1.5 };
-    for (name, from, to) in faults {
-        row.bar(*from, *to, "#f5c06a");
-        row.name(name);
+    let faults = faults.iter().filter(|(_, from, to)| is_visible((*from, *to)));
+    let faults = faults.map(|(name, from, to)| Band {
+        label: (*name).to_owned(),
+        from: from.since(first),
+        until: to.since(first),
+    });
+    let summary = violation.to_string();
+    let summary = summary.split(':').next().unwrap_or_default();
+    let rows = shown.into_iter().map(|pass| row(pass, first, involved.contains(&pass), violation));
+    let heading = Row { label: format!("{key}: {summary}"), ..Row::default() };
+    Timeline {
+        title: heading.label.clone(),
+        duration: last.since(first),
+        faults: faults.collect(),
+        rows: std::iter::once(heading).chain(rows).collect(),
     }
-    for pass in shown {
-        let highlighted = involved.contains(&pass);
-        row.pass(pass, highlighted);
-    }
-    let seconds = scale.width.as_secs_f64();
-    let _ = writeln!(
-        svg,
-        "<text x=\"4\" y=\"{}\">grey: waiting; green: held; red: violation; orange: fault; \
-         line: deadline; {seconds:.3} s in total</text>\n</svg>",
-        height - 6.0
-    );
-    svg
 }
 
-/// Appends rows to the image, from top to bottom.
-struct RowWriter<'a> {
-    svg: &'a mut String,
-    scale: &'a Scale,
-    y: f64,
-}
-
-impl RowWriter<'_> {
-    fn bar(&mut self, from: BootInstant, to: BootInstant, color: &str) {
-        let (x, end) = (self.scale.x(from), self.scale.x(to));
-        let (y, width, height) = (self.y, (end - x).max(1.0), ROW_HEIGHT - 4.0);
-        let _ = writeln!(
-            self.svg,
-            "<rect x=\"{x:.1}\" y=\"{y}\" width=\"{width:.1}\" height=\"{height}\" fill=\"{color}\"/>"
-        );
-    }
-
-    /// Labels the current row and advances to the next.
-    fn name(&mut self, name: &str) {
-        let _ = writeln!(self.svg, "<text x=\"4\" y=\"{}\">{}</text>", self.y + 11.0, escape(name));
-        self.y += ROW_HEIGHT;
-    }
-
-    fn pass(&mut self, pass: &Pass, highlighted: bool) {
-        self.bar(pass.asked, pass.ended, "#cccccc");
-        let mut name = format!("process {}", pass.process);
-        match &pass.outcome {
-            Outcome::Refused(reason) => name = format!("{name} {reason}"),
-            Outcome::Granted(hold) => {
-                if let Some((from, until)) = hold.believed {
-                    self.bar(from, until, if highlighted { "#d9534f" } else { "#7cc47c" });
-                }
-                self.bar(hold.deadline, hold.deadline, "black");
-                name = hold.fence.map_or(name.clone(), |fence| {
-                    // Large fencing tokens differ in their last digits.
-                    format!("{name} #{}", fence % 1_000_000)
-                });
+/// Describes one lock cycle, with times relative to `start`.
+fn row(pass: &Pass, start: BootInstant, is_involved: bool, violation: &Broken) -> Row {
+    let bar = |kind, from: BootInstant, until: BootInstant| Bar {
+        kind,
+        from: from.since(start),
+        until: until.since(start),
+        tooltip: format!("{:?}", until.since(from)),
+    };
+    let mark = |kind, at: BootInstant, tooltip: &str| {
+        (at >= start).then(|| Mark { kind, at: at.since(start), tooltip: tooltip.to_owned() })
+    };
+    let mut row = Row { label: format!("process {}", pass.process), ..Row::default() };
+    row.bars.push(bar(BarKind::Waiting, pass.asked, pass.ended));
+    match &pass.outcome {
+        Outcome::Refused(reason) => row.label += &format!(", {reason}"),
+        Outcome::Granted(hold) => {
+            let overlaps = is_involved && matches!(violation, Broken::Overlap(..));
+            let kind = if overlaps { BarKind::Overlap } else { BarKind::Held };
+            row.bars.extend(hold.believed.map(|(from, until)| bar(kind, from, until)));
+            row.marks.extend(mark(MarkKind::Deadline, hold.deadline, "deadline"));
+            if let Some((at, reason)) = &hold.loss {
+                row.marks.extend(mark(MarkKind::Notified, *at, reason));
             }
+            row.label.extend(hold.fence.map(|fence| format!(", fencing token {fence}")));
         }
-        self.name(&name);
     }
-}
-
-fn nanos(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
-}
-
-fn escape(raw: &str) -> String {
-    raw.replace('&', "&amp;").replace('<', "&lt;")
+    if is_involved {
+        row.label += " (violation)";
+    }
+    row
 }
 
 #[cfg(test)]
 mod tests {
     use lockkit_core::Mode;
+    use lockkit_measure::history::Hold;
 
-    use super::super::record::Hold;
     use super::*;
 
     #[test]
@@ -183,8 +130,10 @@ mod tests {
         let passes = [held(0, 10_000, 12_000), held(1, 11_900, 12_100), held(2, 90_000, 91_000)];
         let violation = Broken::Overlap(passes[0].clone(), passes[1].clone());
         let faults = [("server killed", at(11_000), at(11_800)), ("later", at(80_000), at(81_000))];
-        let svg = draw(&violation, &passes, &faults);
-        assert_eq!(svg.matches("#d9534f").count(), 2, "{svg}");
+        let timeline = describe(&violation, &passes, &faults);
+        let bars = timeline.rows.iter().flat_map(|row| &row.bars);
+        assert_eq!(bars.filter(|bar| bar.kind == BarKind::Overlap).count(), 2);
+        let svg = timeline.to_svg();
         assert!(svg.contains("server killed") && !svg.contains("later"), "{svg}");
         assert!(svg.contains("process 1") && !svg.contains("process 2"), "{svg}");
         assert!(svg.contains("a&lt;b") && !svg.contains("a<b"), "{svg}");

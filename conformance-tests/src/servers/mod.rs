@@ -48,6 +48,7 @@ pub use ports::{free_port, on_free_port};
 pub use postgres::{Postgres, PostgresBuilder};
 pub use process::{Data, Process};
 pub use program::Program;
+#[doc(inline)]
 pub use proxy::{Action, Cut, Framing, Hits, Proxy, Rule, Stale, Toward};
 pub use redis::{
     Cluster, ClusterBuilder, Nodes, Redis, RedisBuilder, Reply, Resp, Sentinels, SentinelsBuilder,

@@ -11,25 +11,26 @@ use super::record::{Hold, Outcome, Pass, Stall};
 /// The configuration of a run and the faults injected into it. The checker uses them to distinguish
 /// violations from expected effects. Each pair of instants is a start and an end.
 #[derive(Debug, Clone, Default)]
-pub(super) struct RunContext {
+pub struct RunContext {
     /// Intervals in which a process did not run, including injected pauses.
-    pub(super) stalls: Vec<Stall>,
+    pub stalls: Vec<Stall>,
     /// Intervals in which a fault revoked claims.
-    pub(super) revocations: Vec<(BootInstant, BootInstant)>,
+    pub revocations: Vec<(BootInstant, BootInstant)>,
     /// Intervals in which a fault may have dropped volatile claims.
-    pub(super) volatile_losses: Vec<(BootInstant, BootInstant)>,
+    pub volatile_losses: Vec<(BootInstant, BootInstant)>,
     /// Intervals in which two servers may have granted locks independently.
-    pub(super) split_brains: Vec<(BootInstant, BootInstant)>,
+    pub split_brains: Vec<(BootInstant, BootInstant)>,
     /// Intervals in which clients may have been connected to a server that lacks newer claims.
-    pub(super) stale_servers: Vec<(BootInstant, BootInstant)>,
-    /// Selects the keys whose claims are [volatile](super::Storm::volatile).
-    pub(super) volatile: Option<fn(&str) -> bool>,
+    pub stale_servers: Vec<(BootInstant, BootInstant)>,
+    /// Selects the keys whose claims are volatile: the store may drop them, as it does with a
+    /// lock that is held by a connection.
+    pub volatile: Option<fn(&str) -> bool>,
     /// Whether fencing tokens are unique across all keys, not only per key.
-    pub(super) global_fences: bool,
+    pub global_fences: bool,
     /// The TTL of all claims.
-    pub(super) ttl: Duration,
+    pub ttl: Duration,
     /// The intervals of all injected faults, or `None` if they were not recorded.
-    pub(super) faults: Option<Vec<(BootInstant, BootInstant)>>,
+    pub faults: Option<Vec<(BootInstant, BootInstant)>>,
 }
 
 /// A violation of a lock guarantee.
@@ -79,7 +80,7 @@ impl fmt::Display for Broken {
 /// How far an acquire may overrun its timeout. This is generous because workers, servers and
 /// proxies share one machine. It only has to catch hangs; the conformance cases check tighter
 /// bounds.
-pub(super) const SLACK: Duration = Duration::from_secs(3);
+pub const SLACK: Duration = Duration::from_secs(3);
 
 /// How long a key with waiters may have no holder while faults are being injected.
 pub(super) const MAX_IDLE_UNDER_FAULTS: Duration = Duration::from_secs(40);
@@ -105,7 +106,7 @@ impl HeldInterval<'_> {
 }
 
 /// Returns all violations in `passes`.
-pub(super) fn check(passes: &[Pass], context: &RunContext) -> Vec<Broken> {
+pub fn check(passes: &[Pass], context: &RunContext) -> Vec<Broken> {
     let mut violations = Vec::new();
     let mut keys: BTreeMap<&str, Vec<HeldInterval<'_>>> = BTreeMap::new();
     let mut fences = HashSet::new();
@@ -165,7 +166,7 @@ pub(super) fn check(passes: &[Pass], context: &RunContext) -> Vec<Broken> {
 
 /// Counts the overlaps that are allowed only because they happened during a fault that the backend
 /// declares as an exception to mutual exclusion.
-pub(super) fn count_declared_overlaps(passes: &[Pass], context: &RunContext) -> usize {
+pub fn count_declared_overlaps(passes: &[Pass], context: &RunContext) -> usize {
     let (revocations, volatile_losses, split_brains) = Default::default();
     let strict = RunContext {
         revocations,
@@ -205,8 +206,8 @@ fn check_permit_limit(grants: &[HeldInterval<'_>], limit: usize, violations: &mu
     let mut holders: Vec<&HeldInterval<'_>> = Vec::new();
     for grant in grants {
         holders.retain(|before| grant.from < before.until);
-        if holders.len() >= limit {
-            violations.push(Broken::Overlap(holders[0].pass.clone(), grant.pass.clone()));
+        if let Some(oldest) = holders.first().filter(|_| holders.len() >= limit) {
+            violations.push(Broken::Overlap(oldest.pass.clone(), grant.pass.clone()));
         }
         holders.push(grant);
     }
@@ -268,6 +269,11 @@ impl RunContext {
         let (reported_at, kind) = hold.loss.as_ref()?;
         let by_store = SERVER_LOSS_REASONS.contains(&kind.as_str()) && *reported_at < hold.deadline;
         Some((*reported_at, by_store))
+    }
+
+    /// The time allowed for stale leases, retry backoff and leader elections after a fault.
+    fn recovery_time(&self) -> Duration {
+        self.ttl.saturating_mul(2).saturating_add(SLACK)
     }
 
     fn is_volatile(&self, pass: &Pass) -> bool {
@@ -364,7 +370,7 @@ impl RunContext {
             let since = *free_since.get_or_insert(pass.asked);
             let free = pass.ended.since(since);
             let max_idle = if self.is_fault_free(since, pass.ended) {
-                2 * self.ttl + SLACK
+                self.recovery_time()
             } else {
                 MAX_IDLE_UNDER_FAULTS
             };
@@ -390,11 +396,9 @@ impl RunContext {
         from: BootInstant,
         to: BootInstant,
     ) -> bool {
-        // Allow for stale leases, retry backoff and leader elections after a fault.
-        let recovery_time = 2 * self.ttl + SLACK;
         let mut intervals =
             faults.iter().copied().chain(stalls.map(|stall| (stall.from, stall.to)));
-        !intervals.any(|(since, end)| since <= to && from <= end + recovery_time)
+        !intervals.any(|(since, end)| since <= to && from <= end + self.recovery_time())
     }
 
     /// Returns how far the acquire exceeded its timeout plus [`SLACK`], excluding the time in which
@@ -403,7 +407,7 @@ impl RunContext {
         let stalls = self.stalls.iter().filter(|stall| stall.process == pass.process);
         let stalled =
             stalls.map(|stall| pass.ended.min(stall.to).since(pass.asked.max(stall.from)));
-        let allowed = pass.limit + SLACK + stalled.sum::<Duration>();
+        let allowed = stalled.fold(pass.limit.saturating_add(SLACK), Duration::saturating_add);
         pass.ended.since(pass.asked).checked_sub(allowed).filter(|overrun| !overrun.is_zero())
     }
 }

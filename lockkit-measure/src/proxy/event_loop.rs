@@ -1,56 +1,52 @@
 //! The proxy's event loop. One thread owns all connections, so control commands and I/O events
 //! never run concurrently.
 
-use std::io::Read;
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::io::{self, ErrorKind, Read};
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixStream;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::net::sockopt::set_socket_linger;
+use rustix::io::Errno;
 use rustix::net::{Shutdown, shutdown};
 
-use super::frames::Framing;
-use super::link::{Item, Link, Policy};
-use super::rule::{Action, Hits, Rule};
-use super::{Cut, Stale, Toward};
-use crate::servers::Result;
+use super::connect::Connector;
+use super::link::Link;
+use super::{Counters, Cut, Filter, Item, Policy, Stale, Toward};
 
-/// A control command from the test, which runs between I/O events.
+/// A control command, which runs between I/O events.
 pub(super) type Command = Box<dyn FnOnce(&mut EventLoop) + Send>;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Creates the filter of a new connection.
+pub(super) type NewFilter = Box<dyn FnMut() -> Option<Box<dyn Filter>> + Send>;
 
 /// The settings and counters of one direction, shared by all connections.
 #[derive(Debug)]
 struct Direction {
     policy: Policy,
     delay: Duration,
-    /// The pause between bytes, or zero to forward whole frames.
+    /// The pause between bytes, or zero to forward whole items.
     drip: Duration,
     bytes: u64,
-    frames: u64,
 }
 
 impl Direction {
     fn new() -> Self {
         let (delay, drip) = (Duration::ZERO, Duration::ZERO);
-        Self { policy: Policy::Pass, delay, drip, bytes: 0, frames: 0 }
+        Self { policy: Policy::Pass, delay, drip, bytes: 0 }
     }
 }
 
-#[derive(Debug)]
 pub(super) struct EventLoop {
     address: SocketAddr,
     listener: Option<TcpListener>,
-    server: SocketAddr,
-    framing: Framing,
+    server: Vec<SocketAddr>,
+    new_filter: NewFilter,
     directions: [Direction; 2],
-    rules: Vec<(Rule, Hits)>,
     links: Vec<Link>,
     handshake_delay: Duration,
-    total: u64,
+    accepted: u64,
     stopped: bool,
 }
 
@@ -59,6 +55,8 @@ pub(super) struct EventLoop {
 enum Event {
     Commands,
     Connection,
+    /// A pending attempt to connect to the server has ended.
+    Connected,
     /// The fields of `Read` and `Write` are the link index and the direction.
     Read(usize, usize),
     Write(usize, usize),
@@ -67,28 +65,33 @@ enum Event {
 impl EventLoop {
     pub(super) fn listen(
         address: SocketAddr,
-        server: SocketAddr,
-        framing: Framing,
-    ) -> Result<(SocketAddr, Self)> {
+        server: Vec<SocketAddr>,
+        new_filter: NewFilter,
+    ) -> io::Result<(SocketAddr, Self)> {
         let mut event_loop = Self {
             address,
             listener: None,
             server,
-            framing,
+            new_filter,
             directions: [Direction::new(), Direction::new()],
-            rules: Vec::new(),
             links: Vec::new(),
             handshake_delay: Duration::ZERO,
-            total: 0,
+            accepted: 0,
             stopped: false,
         };
         event_loop.accept()?;
-        Ok((address, event_loop))
+        Ok((event_loop.address, event_loop))
     }
 
-    pub(super) fn run(mut self, wake_socket: &UnixStream, commands: &Receiver<Command>) {
+    /// Runs until it is stopped, or can no longer poll or accept. Continuing after such an error
+    /// would inject a fault that the caller did not request.
+    pub(super) fn run(
+        mut self,
+        wake_socket: &UnixStream,
+        commands: &Receiver<Command>,
+    ) -> io::Result<()> {
         while !self.stopped {
-            for event in self.wait(wake_socket) {
+            for event in self.wait(wake_socket)? {
                 match event {
                     Event::Commands => {
                         self.run_commands(wake_socket, commands);
@@ -96,25 +99,33 @@ impl EventLoop {
                         // remaining events again.
                         break;
                     }
-                    Event::Connection => self.connect(),
+                    Event::Connection => self.add_link()?,
+                    // Handled below, together with attempts that have timed out.
+                    Event::Connected => {}
                     Event::Read(link, dir) => self.read(link, dir),
                     Event::Write(link, dir) => self.links[link].write(dir, Instant::now()),
                 }
             }
+            self.links.iter_mut().for_each(Link::poll_connect);
             self.links.retain(|link| !link.is_closed());
         }
+        Ok(())
     }
 
     /// Waits for events. Commands are listed first, so that they apply to data that arrives at the
     /// same time.
-    fn wait(&self, wake_socket: &UnixStream) -> Vec<Event> {
+    fn wait(&self, wake_socket: &UnixStream) -> io::Result<Vec<Event>> {
         let now = Instant::now();
-        let mut next: Option<Instant> = None;
+        let mut timers = Vec::new();
         let mut interests = vec![(Event::Commands, PollFd::new(wake_socket, PollFlags::IN))];
         if let Some(listener) = &self.listener {
             interests.push((Event::Connection, PollFd::new(listener, PollFlags::IN)));
         }
         for (i, link) in self.links.iter().enumerate() {
+            if let Some(deadline) = link.connect_deadline() {
+                interests.push((Event::Connected, PollFd::new(link.target(0), PollFlags::OUT)));
+                timers.push(deadline);
+            }
             for dir in [0, 1] {
                 if link.wants_to_read(dir) {
                     interests
@@ -126,19 +137,21 @@ impl EventLoop {
                         let end = PollFd::new(link.target(dir), PollFlags::OUT);
                         interests.push((Event::Write(i, dir), end));
                     }
-                    Some(due) => next = Some(next.map_or(due, |next| next.min(due))),
+                    Some(due) => timers.push(due),
                     None => {}
                 }
             }
         }
         let (events, mut fds): (Vec<_>, Vec<_>) = interests.into_iter().unzip();
-        let timeout = next.and_then(|next| Timespec::try_from(next - now).ok());
-        if poll(&mut fds, timeout.as_ref()).is_err() {
-            // A signal interrupted the poll. The caller retries.
-            return Vec::new();
+        let timeout = timers.into_iter().min().map(|next| next.saturating_duration_since(now));
+        let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
+        match poll(&mut fds, timeout.as_ref()) {
+            Ok(_) => {}
+            Err(Errno::INTR | Errno::AGAIN) => return Ok(Vec::new()),
+            Err(error) => return Err(error.into()),
         }
         let ready = events.into_iter().zip(&fds).filter(|(_, end)| !end.revents().is_empty());
-        ready.map(|(event, _)| event).collect()
+        Ok(ready.map(|(event, _)| event).collect())
     }
 
     fn run_commands(&mut self, mut wake_socket: &UnixStream, commands: &Receiver<Command>) {
@@ -149,15 +162,19 @@ impl EventLoop {
         }
     }
 
-    fn connect(&mut self) {
-        let Some(Ok((client, _))) = self.listener.as_ref().map(TcpListener::accept) else { return };
-        self.total += 1;
-        let server = TcpStream::connect_timeout(&self.server, CONNECT_TIMEOUT);
-        match server {
-            Ok(server) => self.links.extend(Link::new(client, server, self.handshake_delay).ok()),
-            // Reset the client's connection, as an unreachable server would.
-            Err(_) => drop(set_socket_linger(&client, Some(Duration::ZERO))),
-        }
+    fn add_link(&mut self) -> io::Result<()> {
+        use ErrorKind::{ConnectionAborted, Interrupted, WouldBlock};
+        let client = match self.listener.as_ref().map(TcpListener::accept) {
+            Some(Ok((client, _))) => client,
+            Some(Err(e)) if !matches!(e.kind(), ConnectionAborted | Interrupted | WouldBlock) => {
+                return Err(e);
+            }
+            _ => return Ok(()),
+        };
+        self.accepted += 1;
+        let connector = Connector::new(self.server.clone());
+        self.links.extend(Link::new(client, connector, (self.new_filter)(), self.handshake_delay));
+        Ok(())
     }
 
     fn read(&mut self, link: usize, dir: usize) {
@@ -168,54 +185,19 @@ impl EventLoop {
         }
         let (read, end) = self.links[link].read(dir, &mut buffer);
         self.directions[dir].bytes += read as u64;
-        self.links[link].partial_frame(dir).extend_from_slice(&buffer[..read]);
-        while let Some(length) = self.framing.first(self.links[link].partial_frame(dir)) {
-            let frame = self.links[link].partial_frame(dir).drain(..length).collect();
-            self.frame(link, dir, frame);
-        }
-        if let Some(end) = end {
-            let partial_frame = std::mem::take(self.links[link].partial_frame(dir));
-            self.push(link, dir, Item::Bytes(partial_frame), Duration::ZERO);
-            self.push(link, dir, end, Duration::ZERO);
+        let bytes = &buffer[..read];
+        let items = match &mut self.links[link].filter {
+            Some(filter) => {
+                let toward = if dir == 0 { Toward::Server } else { Toward::Client };
+                filter.receive(toward, bytes, end.is_some())
+            }
+            None if bytes.is_empty() => Vec::new(),
+            None => vec![(Item::Bytes(bytes.to_vec()), Duration::ZERO)],
+        };
+        for (item, latency) in items.into_iter().chain(end.map(|end| (end, Duration::ZERO))) {
+            self.push(link, dir, item, latency);
         }
         self.flush(link, dir);
-    }
-
-    /// Applies the rules to one frame.
-    fn frame(&mut self, link: usize, dir: usize, frame: Vec<u8>) {
-        self.directions[dir].frames += 1;
-        let is_push = dir == 1 && self.framing.is_push(&frame);
-        if !is_push {
-            let number = self.links[link].count(dir);
-            if dir == 1
-                && let Some(cut) = self.links[link].cut_for_response(number)
-            {
-                return self.push(link, dir, Item::Cut(cut), Duration::ZERO);
-            }
-        }
-        match self.action(dir, &frame) {
-            Action::Count => self.push(link, dir, Item::Bytes(frame), Duration::ZERO),
-            Action::Delay(latency) => self.push(link, dir, Item::Bytes(frame), latency),
-            Action::Lose => {}
-            Action::Cut(cut) => self.push(link, dir, Item::Cut(cut), Duration::ZERO),
-            Action::CutAtAnswer(cut) => {
-                self.links[link].cut_at_response(self.framing == Framing::Raw, cut);
-                self.push(link, dir, Item::Bytes(frame), Duration::ZERO);
-            }
-        }
-    }
-
-    fn action(&mut self, dir: usize, frame: &[u8]) -> Action {
-        for (rule, hits) in &mut self.rules {
-            if rule.times > 0 && rule.toward.directions().contains(&dir) && rule.matches(frame) {
-                rule.times -= 1;
-                hits.increment();
-                if rule.action != Action::Count {
-                    return rule.action;
-                }
-            }
-        }
-        Action::Count
     }
 
     fn push(&mut self, link: usize, dir: usize, item: Item, latency: Duration) {
@@ -244,7 +226,7 @@ impl EventLoop {
         }
     }
 
-    pub(super) fn set_server(&mut self, server: SocketAddr) {
+    pub(super) fn set_server(&mut self, server: Vec<SocketAddr>) {
         self.server = server;
     }
 
@@ -270,10 +252,11 @@ impl EventLoop {
         }
     }
 
-    pub(super) fn accept(&mut self) -> Result<()> {
+    pub(super) fn accept(&mut self) -> io::Result<()> {
         if self.listener.is_none() {
             let listener = TcpListener::bind(self.address)?;
             listener.set_nonblocking(true)?;
+            self.address = listener.local_addr()?;
             self.listener = Some(listener);
         }
         Ok(())
@@ -313,30 +296,13 @@ impl EventLoop {
         }
     }
 
-    pub(super) fn add_rule(&mut self, rule: Rule) -> Hits {
-        let hits = Hits::default();
-        self.rules.push((rule, hits.clone()));
-        hits
-    }
-
-    pub(super) fn clear_rules(&mut self) {
-        self.rules.clear();
-    }
-
-    pub(super) fn open(&self) -> usize {
-        self.links.iter().filter(|link| link.is_open()).count()
-    }
-
-    pub(super) fn total(&self) -> u64 {
-        self.total
-    }
-
-    pub(super) fn bytes(&self, toward: Toward) -> u64 {
-        toward.directions().iter().map(|&dir| self.directions[dir].bytes).sum()
-    }
-
-    pub(super) fn frames(&self, toward: Toward) -> u64 {
-        toward.directions().iter().map(|&dir| self.directions[dir].frames).sum()
+    pub(super) fn counters(&self) -> Counters {
+        Counters {
+            accepted: self.accepted,
+            open: self.links.iter().filter(|link| link.is_open()).count(),
+            client_bytes: self.directions[0].bytes,
+            server_bytes: self.directions[1].bytes,
+        }
     }
 
     pub(super) fn stop(&mut self) {

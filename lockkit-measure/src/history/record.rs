@@ -51,7 +51,7 @@ pub struct Hold {
 }
 
 /// The reason in [`Hold::loss`] when the holder could not observe how its claim ended.
-pub(super) const OUTCOME_UNKNOWN: &str = "unheard";
+pub const OUTCOME_UNKNOWN: &str = "unheard";
 
 /// Marks a completed cycle. Records need a prefix because the test harness also writes to stdout.
 const PASS_PREFIX: &str = "PASS ";
@@ -63,7 +63,9 @@ const ACQUIRED_PREFIX: &str = "ACQUIRED ";
 const RELEASING_PREFIX: &str = "RELEASING ";
 
 impl Pass {
-    pub(super) fn to_line(&self) -> String {
+    /// Encodes a completed cycle. The key and the reasons must not contain spaces.
+    #[doc(hidden)]
+    pub fn to_line(&self) -> String {
         let Self { key, mode, asked, ended, limit, outcome, .. } = self;
         let head = format!(
             "{PASS_PREFIX}{key} {} {} {} {}",
@@ -85,17 +87,20 @@ impl Pass {
     }
 
     /// Returns the line that a worker prints as soon as it holds the lock.
-    pub(super) fn to_acquired_line(&self) -> String {
+    #[doc(hidden)]
+    pub fn to_acquired_line(&self) -> String {
         self.to_line().replacen(PASS_PREFIX, ACQUIRED_PREFIX, 1)
     }
 
     /// Returns the line that a worker prints before it releases the lock.
-    pub(super) fn to_releasing_line(&self) -> String {
+    #[doc(hidden)]
+    pub fn to_releasing_line(&self) -> String {
         format!("{RELEASING_PREFIX}{} {}", self.key, self.asked.as_nanos())
     }
 
     /// Parses an output line of worker `process`. Returns `None` unless it is a completed cycle.
-    pub(super) fn from_line(process: usize, line: &str) -> Option<Self> {
+    #[doc(hidden)]
+    pub fn from_line(process: usize, line: &str) -> Option<Self> {
         Self::parse_after(PASS_PREFIX, process, line)
     }
 
@@ -140,12 +145,15 @@ impl Pass {
 /// The locks that a worker currently holds. If the worker is killed, the parent completes their
 /// records.
 #[derive(Debug, Default)]
-pub(super) struct OpenHolds(Vec<Pass>);
+pub struct OpenHolds(Vec<Pass>);
 
 impl OpenHolds {
     /// Applies an `ACQUIRED` or `RELEASING` line. Returns `false` for any other line.
-    pub(super) fn track(&mut self, process: usize, line: &str) -> bool {
+    ///
+    /// A worker can repeat the `ACQUIRED` line of a hold to report a renewed deadline.
+    pub fn track(&mut self, process: usize, line: &str) -> bool {
         if let Some(pass) = Pass::parse_after(ACQUIRED_PREFIX, process, line) {
+            self.0.retain(|open| (&open.key, open.asked) != (&pass.key, pass.asked));
             self.0.push(pass);
             return true;
         }
@@ -155,8 +163,8 @@ impl OpenHolds {
     }
 
     /// Completes the records of a worker that was killed at `at`. Each lock counts as held until
-    /// the kill or its first deadline, whichever is earlier; later renewals and losses are unknown.
-    pub(super) fn end_at(self, at: BootInstant) -> impl Iterator<Item = Pass> {
+    /// the kill or its last reported deadline, whichever is earlier.
+    pub fn end_at(self, at: BootInstant) -> impl Iterator<Item = Pass> {
         self.0.into_iter().map(move |mut pass| {
             if let Outcome::Granted(hold) = &mut pass.outcome {
                 let until = |(from, _)| (from, at.min(hold.deadline).max(from));
@@ -201,12 +209,15 @@ pub struct Stall {
 const STALL_PREFIX: &str = "STALL ";
 
 impl Stall {
-    pub(super) fn to_line(&self) -> String {
+    /// Encodes the stall.
+    #[doc(hidden)]
+    pub fn to_line(&self) -> String {
         format!("{STALL_PREFIX}{} {}", self.from.as_nanos(), self.to.as_nanos())
     }
 
     /// Parses an output line of worker `process`. Returns `None` unless it is a stall.
-    pub(super) fn from_line(process: usize, line: &str) -> Option<Self> {
+    #[doc(hidden)]
+    pub fn from_line(process: usize, line: &str) -> Option<Self> {
         let (from, to) = line.split_once(STALL_PREFIX)?.1.split_once(' ')?;
         Some(Self { process, from: parse_instant(from)?, to: parse_instant(to)? })
     }
@@ -269,7 +280,7 @@ mod tests {
         };
         for (killed, until) in [(30, 30), (50, 40)] {
             let mut held = OpenHolds::default();
-            for pass in [pass("a", 10), pass("a", 11), pass("b", 11)] {
+            for pass in [pass("a", 10), pass("a", 10), pass("a", 11), pass("b", 11)] {
                 assert!(held.track(3, &pass.to_acquired_line()));
             }
             assert!(held.track(3, &pass("a", 11).to_releasing_line()));

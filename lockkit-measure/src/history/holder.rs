@@ -5,13 +5,15 @@ use lockkit_core::{BootInstant, Error, Guard};
 use super::record::{Hold, OUTCOME_UNKNOWN};
 
 /// A guard, with the observations made by polling it.
-pub(super) struct Holder {
+#[derive(Debug)]
+pub struct Holder {
     guard: Guard,
     hold: Hold,
 }
 
 impl Holder {
-    pub(super) fn new(guard: Guard) -> Self {
+    /// Starts observing `guard`. The hold begins with the first [`poll`](Self::poll).
+    pub fn new(guard: Guard) -> Self {
         let hold = Hold {
             fence: guard.fence(),
             believed: None,
@@ -22,7 +24,7 @@ impl Holder {
     }
 
     /// Records the guard's state, and returns whether the lock is still held.
-    pub(super) fn poll(&mut self) -> bool {
+    pub fn poll(&mut self) -> bool {
         // Read the clock first. A lost lock never becomes held again, so if the check below finds
         // the lock held, it was also held at `now`.
         let now = BootInstant::now();
@@ -37,8 +39,7 @@ impl Holder {
             let from = self.hold.believed.map_or(now, |(from, _)| from);
             self.hold.believed = Some((from, now));
         } else if self.hold.loss.is_none() {
-            let reason =
-                self.guard.loss().expect("a guard without a deadline must be lost").reason.reason();
+            let reason = self.guard.loss().map_or(OUTCOME_UNKNOWN, |lost| lost.reason.reason());
             self.hold.loss = Some((BootInstant::now(), reason.to_owned()));
             if reason == "expired"
                 && let Some((_, until)) = &mut self.hold.believed
@@ -51,11 +52,16 @@ impl Holder {
     }
 
     /// Returns the observations so far.
-    pub(super) fn hold(&self) -> &Hold {
+    pub fn hold(&self) -> &Hold {
         &self.hold
     }
 
-    pub(super) async fn release(mut self) -> Hold {
+    /// Releases the lock and returns the observations. A failed release is recorded as a loss.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the release continues in the background and the observations are
+    /// lost.
+    pub async fn release(mut self) -> Hold {
         self.poll();
         let result = self.guard.release().await;
         let reason = match result {
@@ -70,7 +76,7 @@ impl Holder {
     }
 
     /// Drops the guard. The release runs in the background, so its outcome is unknown.
-    pub(super) fn drop(mut self) -> Hold {
+    pub fn drop(mut self) -> Hold {
         self.poll();
         self.record_loss(OUTCOME_UNKNOWN);
         self.hold

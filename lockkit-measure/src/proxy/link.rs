@@ -3,56 +3,36 @@
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use rustix::net::sockopt::set_socket_linger;
 
-use super::{Cut, Stale};
+use super::connect::Connector;
+use super::{Cut, Filter, Item, Stale};
 
 /// How many bytes may be queued in one direction before the proxy stops reading.
 const BUFFER_SIZE: usize = 1 << 20;
 
-/// How the proxy treats traffic in one direction.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Policy {
-    Pass,
-    Hold,
-    Discard,
-}
-
-/// An item queued for delivery.
-#[derive(Debug)]
-pub(super) enum Item {
-    Bytes(Vec<u8>),
-    /// The sender closed its write half.
-    Fin,
-    /// Closes the connection when it reaches the front of the queue.
-    Cut(Cut),
-}
-
 /// One direction of one connection.
 #[derive(Debug)]
 struct Flow {
-    partial_frame: Vec<u8>,
     queue: VecDeque<(Instant, Item)>,
     free_space: usize,
     /// How many bytes of the first queued item have been written.
     sent: usize,
     sender_open: bool,
     receiver_open: bool,
-    frames: u64,
 }
 
 impl Flow {
     fn new() -> Self {
         Self {
-            partial_frame: Vec::new(),
             queue: VecDeque::new(),
             free_space: BUFFER_SIZE,
             sent: 0,
             sender_open: true,
             receiver_open: true,
-            frames: 0,
         }
     }
 }
@@ -63,8 +43,9 @@ impl Flow {
 pub(super) struct Link {
     sockets: [TcpStream; 2],
     flows: [Flow; 2],
-    /// The sequence number of the response at which to close the connection.
-    pending_cut: Option<(u64, Cut)>,
+    /// Present until the connection to the server is established.
+    connector: Option<Connector>,
+    pub(super) filter: Option<Box<dyn Filter>>,
     closed: bool,
     /// Nothing is delivered before this time.
     ready_at: Instant,
@@ -72,24 +53,44 @@ pub(super) struct Link {
 }
 
 impl Link {
+    /// Starts connecting to the server. If that fails, the client's connection is reset.
     pub(super) fn new(
         client: TcpStream,
-        server: TcpStream,
+        mut connector: Connector,
+        filter: Option<Box<dyn Filter>>,
         delay: Duration,
-    ) -> std::io::Result<Self> {
-        let sockets = [client, server];
-        for socket in &sockets {
-            socket.set_nonblocking(true)?;
-            socket.set_nodelay(true)?;
-        }
-        Ok(Self {
-            sockets,
+    ) -> Option<Self> {
+        let configured = client.set_nonblocking(true).and_then(|()| client.set_nodelay(true));
+        let Some(server) = configured.ok().and_then(|()| connector.try_next()) else {
+            // An error means that the client is already gone.
+            let _ = set_socket_linger(&client, Some(Duration::ZERO));
+            return None;
+        };
+        Some(Self {
+            sockets: [client, server],
             flows: [Flow::new(), Flow::new()],
-            pending_cut: None,
+            connector: Some(connector),
+            filter,
             closed: false,
             ready_at: Instant::now() + delay,
             stale: None,
         })
+    }
+
+    /// When the pending attempt to connect to the server times out.
+    pub(super) fn connect_deadline(&self) -> Option<Instant> {
+        self.connector.as_ref().map(Connector::deadline)
+    }
+
+    /// Checks the pending attempt to connect to the server. If every address has failed, resets the
+    /// client's connection.
+    pub(super) fn poll_connect(&mut self) {
+        let Some(connector) = &mut self.connector else { return };
+        match connector.poll(&mut self.sockets[1]) {
+            Poll::Pending => {}
+            Poll::Ready(true) => self.connector = None,
+            Poll::Ready(false) => self.cut(Cut::Reset),
+        }
     }
 
     pub(super) fn source(&self, dir: usize) -> &TcpStream {
@@ -111,13 +112,15 @@ impl Link {
     }
 
     pub(super) fn wants_to_read(&self, dir: usize) -> bool {
-        !self.closed && self.flows[dir].sender_open && self.flows[dir].free_space > 0
+        let connected = dir == 0 || self.connector.is_none();
+        connected && !self.closed && self.flows[dir].sender_open && self.flows[dir].free_space > 0
     }
 
     /// When the next item is due.
     pub(super) fn due(&self, dir: usize) -> Option<Instant> {
         let flow = &self.flows[dir];
-        let open = !self.closed && flow.receiver_open;
+        let connected = dir == 1 || self.connector.is_none();
+        let open = connected && !self.closed && flow.receiver_open;
         flow.queue.front().filter(|_| open).map(|(due, _)| *due)
     }
 
@@ -138,29 +141,6 @@ impl Link {
                 (0, Some(Item::Cut(Cut::Reset)))
             }
         }
-    }
-
-    /// The received bytes that do not form a complete frame yet.
-    pub(super) fn partial_frame(&mut self, dir: usize) -> &mut Vec<u8> {
-        &mut self.flows[dir].partial_frame
-    }
-
-    /// Counts a frame and returns its sequence number.
-    pub(super) fn count(&mut self, dir: usize) -> u64 {
-        self.flows[dir].frames += 1;
-        self.flows[dir].frames
-    }
-
-    /// Arranges to close the connection when the response to the latest request arrives.
-    pub(super) fn cut_at_response(&mut self, raw: bool, cut: Cut) {
-        let number = if raw { self.flows[1].frames + 1 } else { self.flows[0].frames };
-        self.pending_cut.get_or_insert((number, cut));
-    }
-
-    /// Returns how to close the connection, if the response with this sequence number triggers
-    /// that.
-    pub(super) fn cut_for_response(&self, response: u64) -> Option<Cut> {
-        self.pending_cut.and_then(|(number, cut)| (response >= number).then_some(cut))
     }
 
     /// Queues `item` for delivery after `delay`, and at least `pause` after the previous item.
