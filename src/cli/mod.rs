@@ -27,7 +27,7 @@ use std::process::ExitCode;
 use tokio::runtime::Builder;
 
 use crate::cli::command_line::Command;
-use crate::cli::commands::compare::measure::holder;
+use crate::cli::commands::compare::faults::holder_program;
 use crate::cli::commands::{
     compare, doctor, forget, generate, inspect, list, migrate, release, run, watch,
 };
@@ -46,7 +46,7 @@ pub fn main() -> ExitCode {
     let code = match args.next().as_deref().and_then(std::ffi::OsStr::to_str) {
         Some(exec_shim::SUBCOMMAND) => exec_shim::main(args),
         Some(supervisor::SUBCOMMAND) => supervisor::main(args),
-        Some(holder::SUBCOMMAND) => holder::main(),
+        Some(holder_program::SUBCOMMAND) => holder_program::main(),
         _ => run_cli(),
     };
     stderr::flush_before_exit();

@@ -48,7 +48,8 @@ fn everything_is_measured_and_reported() {
     for text in [&output.stdout, &markdown, &html] {
         for part in [
             "Summary",
-            "grants, no server faults injected",
+            "no faults injected",
+            "What was measured",
             "When two holders are possible",
             "Contended",
             "fairness",

@@ -50,9 +50,14 @@ fn service_names_are_escaped_in_reports_and_baseline_errors() {
     let files = ["--json", "json", "--markdown", "md", "--html", "html"];
     let service = format!("{HOSTILE}=sqlite:a.db");
     let output = lockkit(&sandbox, &[&compare[..], &files, &[&service]].concat());
-    for text in [output.stdout, sandbox.read("md"), sandbox.read("html")] {
+    let in_markdown = ESCAPED.replace('\\', r"\\").replace('[', r"\[");
+    for (text, name) in [
+        (output.stdout, ESCAPED),
+        (sandbox.read("md"), &in_markdown),
+        (sandbox.read("html"), ESCAPED),
+    ] {
         assert_plain(&text);
-        assert!(text.contains(ESCAPED), "{text}");
+        assert!(text.contains(name), "{text}");
     }
     let report: Value = serde_json::from_str(&sandbox.read("json")).unwrap();
     assert_eq!(report["services"][0]["name"], HOSTILE);

@@ -22,7 +22,7 @@ use crate::cli::output::stderr;
 pub(crate) const SUBCOMMAND: &str = ".exec-shim";
 
 /// The path by which lockkit starts its helper processes.
-pub(super) fn current_exe() -> PathBuf {
+pub(crate) fn current_exe() -> PathBuf {
     if procfs::is_available() {
         // This works even if the file has been replaced.
         return "/proc/self/exe".into();

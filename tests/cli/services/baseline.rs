@@ -1,4 +1,4 @@
-//! `compare --baseline` detects a real regression and accepts an unchanged service.
+//! `compare --baseline` detects a slower or less safe service, and accepts an unchanged one.
 
 use std::time::Duration;
 
@@ -30,4 +30,32 @@ fn a_doubled_cost_is_a_regression() {
     assert!(slower.count() > 0);
     proxy.clear_rules();
     compare(0, ["--baseline", "baseline"]);
+}
+
+#[test]
+fn a_new_warning_is_less_safe_and_reports_omit_the_address_and_password() {
+    let server = Redis::start().unwrap();
+    server.command(&["ACL", "SETUSER", "app", "on", ">s3cret", "~*", "&*", "+@all"]).unwrap();
+    let (cli, address) = (Cli::new(""), server.address().to_string());
+    let url = format!("cache=redis://app:s3cret@{address}");
+    let args =
+        "compare --duration 100ms --tasks 2 --workload uncontended --max-regression 1000000%";
+    let compare = |code, flags: &str| {
+        let args: Vec<_> = args.split(' ').chain(flags.split(' ')).chain([&*url]).collect();
+        cli.expect(code, &args)
+    };
+    compare(0, "--json baseline");
+    server.command(&["CONFIG", "SET", "maxmemory", "100mb"]).unwrap();
+    server.command(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]).unwrap();
+    let output = compare(1, "--baseline baseline --json json --markdown md --html html");
+    let message = "less safe than the baseline: cache: new `backend` warning: the server may evict";
+    assert!(output.stderr.contains(message), "{output:?}");
+    assert!(!output.stderr.contains("measuring again"), "{output:?}");
+    let files = ["json", "md", "html"].map(|name| cli.sandbox.read(name));
+    for report in files.iter().chain([&output.stdout]) {
+        for part in ["server 1", "a primary with 0 replicas", "appendonly", "allkeys-lru"] {
+            assert!(report.contains(part), "{part}: {report}");
+        }
+        assert!(!report.contains("s3cret") && !report.contains(&address), "{report}");
+    }
 }

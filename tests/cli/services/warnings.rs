@@ -24,7 +24,9 @@ fn every_command_prints_a_warning_once() {
             1,
             "expected one warning: {args:?}: {output:?}"
         );
-        assert!(!output.stdout.contains("allkeys-lru"), "{output:?}");
+        // The report of `compare` describes the deployment.
+        let expected = usize::from(args[0] == "compare");
+        assert_eq!(output.stdout.matches("allkeys-lru").count(), expected, "{output:?}");
     }
     let watch = cli.start(&["watch", "key"]);
     eventually("watch prints the warning", || watch.stderr().contains("allkeys-lru"));

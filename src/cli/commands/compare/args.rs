@@ -3,15 +3,29 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::{ArgGroup, Args, ValueEnum};
 
 use crate::cli::commands::parsers;
 use crate::cli::store::args::Requirements;
 
 const DETAILS: &str = "\
 The lock services take turns in short rounds, so background load affects them equally. lockkit exits \
-with 2 if it observes two concurrent holders or a fencing token that does not increase. It injects no \
-server faults, so a clean run does not prove that a service is safe.
+with 2 if it observes two concurrent holders or a fencing token that does not increase, unless the \
+backend declares that possible under the injected fault. A clean run does not prove that a service \
+is safe.
+
+Faults follow the workloads. For each fault and service, three holder processes contend for one \
+key. --faults takes about a minute per service, and never stops or reconfigures a server:
+  kill       the holder is killed
+  pause      the holder is paused past its TTL
+  partition  the holder is cut off from the store
+  reset      all connections are reset
+  slow       all traffic is delayed by TTL/30 each way
+  host       one of the URL's hosts stops responding
+
+--fault runs its command with `sh -c`, once per service, with the service's name in LOCKKIT_SERVICE \
+and the fault's in LOCKKIT_FAULT. The fault lasts while the command runs, and counts as a failover. \
+If a fault cannot be injected or its command fails, it is reported as not tested.
 
 The cost of a cycle (acquire and release) is a ratio: its duration divided by that of the store's raw \
 lock and unlock commands, measured in the same rounds. --baseline compares costs with the JSON report \
@@ -23,7 +37,7 @@ additional runs confirm it.
 
 Exit codes:
     0  no safety violation or regression
-    1  regression against the baseline
+    1  slower or less safe than the baseline
     2  safety violation
    64  usage or configuration error
    69  a lock service is unavailable
@@ -33,9 +47,9 @@ Exit codes:
    77  permission denied by a lock service or the file system
   128+n  interrupted by signal n";
 
-/// Benchmark lock services and check them for safety violations.
+/// Benchmark lock services, inject faults and check for safety violations.
 #[derive(Debug, Args)]
-#[command(after_help = DETAILS)]
+#[command(after_help = DETAILS, group = ArgGroup::new("any_fault").multiple(true))]
 pub(crate) struct CompareArgs {
     /// The workloads to run.
     #[arg(
@@ -55,6 +69,25 @@ pub(crate) struct CompareArgs {
     /// How long each workload runs on each lock service, over all rounds.
     #[arg(long, value_name = "DURATION", value_parser = parsers::nonzero_duration, default_value = "3s")]
     pub(crate) duration: Duration,
+
+    /// Inject the built-in faults, which affect only lockkit's own processes and connections.
+    #[arg(long, group = "any_fault")]
+    pub(crate) faults: bool,
+
+    /// Run a shell command as a fault, such as a failover. Can be repeated.
+    #[arg(long, value_name = "NAME=COMMAND", group = "any_fault")]
+    pub(crate) fault: Vec<String>,
+
+    /// The TTL of the lock during faults, or the backend's minimum if that is longer. A failover
+    /// that takes longer than the TTL hides an overlap, so use your application's TTL to test one.
+    #[arg(long, value_name = "DURATION", value_parser = parse_ttl, default_value = "3s")]
+    #[arg(requires = "any_fault")]
+    pub(crate) fault_ttl: Duration,
+
+    /// The time limit of each --fault command.
+    #[arg(long, value_name = "DURATION", value_parser = parsers::nonzero_duration, default_value = "60s")]
+    #[arg(requires = "any_fault")]
+    pub(crate) fault_timeout: Duration,
 
     /// Write the report as JSON, in the format described in `docs/compare.md`.
     #[arg(long, value_name = "FILE")]
@@ -98,6 +131,11 @@ pub(crate) enum WorkloadKind {
     Handover,
     /// The time from killing a holder until a waiter acquires the lock.
     Crash,
+}
+
+fn parse_ttl(text: &str) -> Result<Duration, String> {
+    let ttl = parsers::nonzero_duration(text)?;
+    if ttl <= Duration::from_secs(3600) { Ok(ttl) } else { Err("must be at most 1h".to_owned()) }
 }
 
 /// Parses `25%` as 0.25.

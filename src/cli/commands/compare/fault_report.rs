@@ -48,8 +48,12 @@ pub(super) struct Observed {
     pub(super) longest_gap_ms: u64,
     /// The number of failed acquires, lost locks and failed releases, by operation and reason.
     pub(super) errors: BTreeMap<String, u64>,
-    /// The time from the end of the fault until the next grant, or `None` if there was none.
+    /// The time from the end of the fault until the next grant, apart from an ordinary hold, or
+    /// `None` if there was no grant.
     pub(super) recovery_ms: Option<u64>,
+    /// Why the fault would count as not tested, had no violation been observed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) caveat: Option<String>,
     pub(super) timeline: Timeline,
 }
 

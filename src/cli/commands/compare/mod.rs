@@ -3,7 +3,10 @@
 pub(crate) mod args;
 mod baseline;
 mod candidate;
+mod deployment;
 mod fault_report;
+pub(crate) mod faults;
+mod less_safe;
 pub(crate) mod measure;
 mod render;
 mod report;
@@ -13,6 +16,7 @@ use std::path::Path;
 use self::args::CompareArgs;
 use self::baseline::Comparison;
 use self::candidate::Candidate;
+use self::faults::fault::Fault;
 use self::report::Report;
 use crate::cli::output::exit::{self, Exit};
 use crate::cli::output::stderr;
@@ -24,6 +28,7 @@ use crate::cli::store;
 const CONFIRMATION_RUNS: usize = 2;
 
 pub(crate) async fn compare(args: CompareArgs) -> Result<Exit, Exit> {
+    let faults = Fault::selected(&args)?;
     // Check the output paths first, so that a typo does not waste a whole run.
     let paths = [&args.json, &args.markdown, &args.html];
     paths.into_iter().flatten().try_for_each(|path| check_parent_directory(path))?;
@@ -43,15 +48,32 @@ pub(crate) async fn compare(args: CompareArgs) -> Result<Exit, Exit> {
             &args.workload,
         )?;
     }
+    faults::announce(&args, &faults, &candidates);
+    let mut inspections = Vec::new();
     // A signal drops the benchmark future, which starts the release of all its locks.
-    let outcome = tokio::select! {
+    let mut outcome = tokio::select! {
         signal = signals.next() => Err(Exit::signal(signal, "measuring")),
-        outcome = measure_and_compare(&args, &candidates, baseline.as_ref()) => outcome,
+        outcome = async {
+            inspections = deployment::inspect_all(&candidates).await;
+            measure_and_compare(&args, &candidates, baseline.as_ref()).await
+        } => outcome,
+    };
+    let interruption = match &mut outcome {
+        Ok((report, _)) => faults::run(&args, &faults, &candidates, report, &mut signals).await,
+        Err(_) => None,
     };
     store::close_all(candidates.iter().flat_map(|candidate| &candidate.clients)).await;
-    let (report, comparisons) = outcome?;
-    let exit = exit_status(&report, &comparisons, args.max_regression);
-    match write_reports(&args, &report, &comparisons) {
+    let (mut report, comparisons) = outcome?;
+    // This must follow the faults, because it removes the addresses from their results.
+    for (inspection, service) in inspections.into_iter().zip(&mut report.services) {
+        inspection.attach_to(service);
+    }
+    let less_safe = baseline.map(|old| less_safe::changes(&old, &report)).unwrap_or_default();
+    let mut exit = exit_status(&report, &comparisons, &less_safe, args.max_regression);
+    if let Some(interruption) = interruption {
+        std::mem::replace(&mut exit, interruption).reason.iter().for_each(stderr::print);
+    }
+    match write_reports(&args, &report, &comparisons, &less_safe) {
         // A safety violation or regression takes precedence over an output error.
         Err(write_error) if exit.code != 0 => {
             write_error.reason.iter().for_each(stderr::print);
@@ -93,8 +115,9 @@ fn write_reports(
     args: &CompareArgs,
     report: &Report,
     comparisons: &[Comparison],
+    less_safe: &[String],
 ) -> Result<(), Exit> {
-    let sections = render::sections(report, comparisons, args.max_regression);
+    let sections = render::sections(report, comparisons, less_safe, args.max_regression);
     // Write the files first, because stdout may be closed. One failure does not skip the others.
     let saved = [
         save(args.json.as_deref(), || json(report)),
@@ -116,9 +139,18 @@ fn save(path: Option<&Path>, text: impl FnOnce() -> Result<String, Exit>) -> Res
     std::fs::write(path, text()? + "\n").map_err(|error| Exit::file("write", path, &error))
 }
 
-fn exit_status(report: &Report, comparisons: &[Comparison], limit: f64) -> Exit {
+fn exit_status(
+    report: &Report,
+    comparisons: &[Comparison],
+    less_safe: &[String],
+    limit: f64,
+) -> Exit {
     if !report.is_safe() {
-        return Exit::new(exit::SAFETY_VIOLATION, "safety violation; see the `Safety` table");
+        return Exit::new(exit::SAFETY_VIOLATION, "safety violation; see the summary");
+    }
+    if !less_safe.is_empty() {
+        let changes = less_safe.join("; ");
+        return Exit::new(exit::REGRESSION, format!("less safe than the baseline: {changes}"));
     }
     let slower: Vec<_> =
         comparisons.iter().filter(|v| v.exceeds(limit)).map(ToString::to_string).collect();
@@ -136,12 +168,12 @@ mod tests {
     fn a_safety_violation_takes_precedence_over_a_regression() {
         let mut report: Report = serde_json::from_str(report::GOLDEN).unwrap();
         let comparisons = baseline::compare_reports(&report, &report).unwrap();
-        assert_eq!(exit_status(&report, &comparisons, 0.0).code, 0);
-        assert_eq!(exit_status(&report, &comparisons, -0.9).code, exit::REGRESSION);
+        assert_eq!(exit_status(&report, &comparisons, &[], 0.0).code, 0);
+        assert_eq!(exit_status(&report, &comparisons, &[], -0.9).code, exit::REGRESSION);
         for service in &mut report.services {
             service.workloads.crash.as_mut().unwrap().faults.fences_out_of_order = 1;
         }
-        assert_eq!(exit_status(&report, &comparisons, -0.9).code, exit::SAFETY_VIOLATION);
+        assert_eq!(exit_status(&report, &comparisons, &[], -0.9).code, exit::SAFETY_VIOLATION);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use lockkit_measure::{Histogram, Median};
 use serde::{Deserialize, Serialize};
 
 use super::args::CompareArgs;
+use super::deployment::Deployment;
 use super::fault_report::{Observed, Trial};
 use crate::cli::output::capabilities::CapabilityReport;
 
@@ -35,6 +36,9 @@ pub(super) struct Report {
 pub(super) struct Service {
     pub(super) name: String,
     pub(super) capabilities: CapabilityReport,
+    /// Missing in older reports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) deployment: Option<Deployment>,
     pub(super) workloads: Workloads,
     /// Missing if no fault was selected, and in older reports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -155,6 +159,10 @@ impl Service {
     /// Whether neither a workload nor a fault contradicted what the backend declares.
     pub(super) fn is_safe(&self) -> bool {
         !self.violations().any() && self.tested_faults().all(|(_, observed)| !observed.violation)
+    }
+
+    pub(super) fn trial(&self, fault: &str) -> Option<&Trial> {
+        self.injected_faults.iter().find(|trial| trial.fault == fault)
     }
 
     /// The name and observations of each fault that was tested.

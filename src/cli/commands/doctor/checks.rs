@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::members;
 use super::servers;
-use super::{Finding, Severity};
+use super::{Examination, Finding, Severity};
 use crate::cli::commands::compare::measure::handover;
 use crate::cli::store::LockClient;
 
@@ -25,32 +25,32 @@ const HANDOVER_ROUND_TRIPS: u32 = 5;
 /// The name and error of a failed check. Later checks depend on it and are skipped.
 type FailedCheck = (&'static str, Error);
 
-/// Uses the lock service as an application would, and appends the results to `findings`.
-pub(super) async fn run_all(
+/// Uses the lock service as an application would, and appends the results to `examination`.
+pub(in crate::cli::commands) async fn run_all(
     url: &str,
     clients: &[LockClient; 2],
-    findings: &mut Vec<Finding>,
+    examination: &mut Examination,
 ) -> Result<(), FailedCheck> {
-    let result = run_until_failure(url, clients, findings).await;
+    let result = run_until_failure(url, clients, examination).await;
     // Collect warnings after a failure too, because they may explain it.
-    collect_warnings(clients, findings).await;
+    collect_warnings(clients, &mut examination.findings).await;
     result
 }
 
 async fn run_until_failure(
     url: &str,
     clients: &[LockClient; 2],
-    findings: &mut Vec<Finding>,
+    examination: &mut Examination,
 ) -> Result<(), FailedCheck> {
-    let lock = &clients[0];
+    let (lock, findings) = (&clients[0], &mut examination.findings);
     // Keep the result of the first request: its error best explains a bad URL.
     let first = lock.ping().await;
-    members::check(url, lock, findings).await;
+    examination.members = members::check(url, lock, findings).await;
     first.map_err(|error| ("answer", error))?;
     let start = Instant::now();
     lock.ping().await.map_err(|error| ("answer", error))?;
     add_finding(findings, "answer", Severity::Ok, format!("the ping took {:.1?}", start.elapsed()));
-    servers::check(lock, findings).await;
+    examination.servers = servers::check(lock, findings).await;
     let guard = lock.acquire(Request::new(KEY).label("lockkit doctor"));
     let guard = guard.await.map_err(|error| ("lock", error))?;
     check_ttl(lock, &guard, findings);

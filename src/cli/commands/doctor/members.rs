@@ -9,7 +9,7 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::{Finding, Severity};
+use super::{Finding, Member, Severity};
 use crate::cli::store::LockClient;
 use crate::connect::registry;
 
@@ -17,7 +17,11 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Probes every server. A client needs only some of them, so locking does not reveal which are
 /// down.
-pub(super) async fn check(url: &str, lock: &LockClient, findings: &mut Vec<Finding>) {
+pub(super) async fn check(
+    url: &str,
+    lock: &LockClient,
+    findings: &mut Vec<Finding>,
+) -> Vec<Member> {
     let addresses = stores(url).into_iter().filter_map(url_addresses).flatten();
     let from_url = spawn_probes(addresses.collect());
     // If the member list is denied or unavailable, still report the servers in the URL.
@@ -32,13 +36,16 @@ pub(super) async fn check(url: &str, lock: &LockClient, findings: &mut Vec<Findi
         for server in &mut servers {
             if server.in_url && probes.iter().any(|probe| probe.is_same_server(&server.probes[0])) {
                 (server.description, known) = (Some(description.clone()), true);
+                server.aliases.extend(probes.iter().map(|probe| probe.address.clone()));
             }
         }
         if !known {
-            servers.push(Server { description: Some(description), in_url: false, probes });
+            let (description, aliases) = (Some(description), Vec::new());
+            servers.push(Server { description, in_url: false, probes, aliases });
         }
     }
     findings.extend(servers.iter().map(Server::finding));
+    servers.into_iter().map(Server::into_member).collect()
 }
 
 /// A server and the results of probing it.
@@ -48,11 +55,18 @@ struct Server {
     in_url: bool,
     /// One probe per address.
     probes: Vec<Probe>,
+    /// The addresses in the member list, if the server is in the URL.
+    aliases: Vec<String>,
 }
 
 impl Server {
     fn from_url(probe: Probe) -> Self {
-        Self { description: None, in_url: true, probes: vec![probe] }
+        Self { description: None, in_url: true, probes: vec![probe], aliases: Vec::new() }
+    }
+
+    fn into_member(self) -> Member {
+        let probed = self.probes.into_iter().map(|probe| probe.address);
+        Member { description: self.description, addresses: probed.chain(self.aliases).collect() }
     }
 
     fn finding(&self) -> Finding {

@@ -10,6 +10,7 @@ use std::fmt;
 use serde::Serialize;
 
 use self::args::DoctorArgs;
+pub(super) use self::checks::run_all;
 use crate::cli::output::capabilities::CapabilityReport;
 use crate::cli::output::escaped;
 use crate::cli::output::exit::{Exit, WARNINGS};
@@ -20,7 +21,7 @@ use crate::cli::store::selection::SelectedStore;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Severity {
+pub(super) enum Severity {
     Ok,
     Warning,
     Error,
@@ -28,10 +29,27 @@ enum Severity {
 
 /// The result of one check. Scripts match on the values of `check`, so do not rename them.
 #[derive(Debug, Serialize)]
-struct Finding {
-    check: &'static str,
-    severity: Severity,
-    text: String,
+pub(super) struct Finding {
+    pub(super) check: &'static str,
+    pub(super) severity: Severity,
+    pub(super) text: String,
+}
+
+/// The results of all checks. `lockkit compare` also uses the data behind the findings.
+#[derive(Default)]
+pub(super) struct Examination {
+    pub(super) findings: Vec<Finding>,
+    /// The servers in the URL, followed by the other members of their cluster.
+    pub(super) members: Vec<Member>,
+    /// The servers that described themselves.
+    pub(super) servers: Vec<crate::Server>,
+}
+
+pub(super) struct Member {
+    /// The role, possibly followed by a name. `None` if the server is not in the member list.
+    pub(super) description: Option<String>,
+    /// Every known `host:port` of the server.
+    pub(super) addresses: Vec<String>,
 }
 
 /// The report. Its JSON field names are stable.
@@ -50,13 +68,14 @@ pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Exit> {
     };
     let selection = selection.for_test_keys();
     let clients = [selection.open()?, selection.open()?];
-    let (mut signals, mut findings) = (Signals::register()?, Vec::new());
+    let (mut signals, mut examination) = (Signals::register()?, Examination::default());
     let result = tokio::select! {
         signal = signals.next() => Err(Exit::signal(signal, "running checks")),
-        result = checks::run_all(selection.url(), &clients, &mut findings) => Ok(result),
+        result = run_all(selection.url(), &clients, &mut examination) => Ok(result),
     };
     // Clean up after a signal too, or a leftover lock would block the next `lockkit doctor`.
     store::close_all(clients.iter()).await;
+    let mut findings = examination.findings;
     let code = match result? {
         Ok(()) => None,
         Err((check, error)) => {

@@ -10,12 +10,13 @@ use crate::cli::store::LockClient;
 /// A larger offset means that the clocks are not synchronized.
 const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(1);
 
-/// Adds findings for each server. Ignores errors, because locking can work even if server
-/// information is denied or unavailable.
-pub(super) async fn check(lock: &LockClient, findings: &mut Vec<Finding>) {
+/// Adds findings for each server, and returns the servers. Ignores errors, because locking can
+/// work even if server information is denied or unavailable.
+pub(super) async fn check(lock: &LockClient, findings: &mut Vec<Finding>) -> Vec<Server> {
     let minimum = lock.core().capabilities().least_version;
-    for mut server in lock.servers().await.unwrap_or_default() {
-        let version = check_version(&server, minimum).map(|version| {
+    let mut servers = lock.servers().await.unwrap_or_default();
+    for server in &mut servers {
+        let version = check_version(server, minimum).map(|version| {
             // The backend may know of a fault in a supported version.
             let faults = server.dangers.extract_if(.., |(check, _)| *check == "version");
             faults.fold(version, |(_, text), (_, fault)| (Severity::Warning, text + "; " + &fault))
@@ -35,6 +36,7 @@ pub(super) async fn check(lock: &LockClient, findings: &mut Vec<Finding>) {
             entries.iter().for_each(|(check, text)| add_finding(check, severity, text.clone()));
         }
     }
+    servers
 }
 
 fn check_version(server: &Server, minimum: Option<&str>) -> Option<(Severity, String)> {

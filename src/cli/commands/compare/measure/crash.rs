@@ -1,13 +1,13 @@
 //! The `crash` workload: kills a holder and measures how long a waiter needs to acquire its lock.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::{Error, LockExt, Request};
 use lockkit_measure::{Faults, Witness};
 use tokio::task::JoinSet;
 
-use super::holder::Holder;
 use crate::cli::commands::compare::candidate::Candidate;
+use crate::cli::commands::compare::faults::holder::{Holder, now, wait_until};
 use crate::cli::commands::compare::report::Crashes;
 use crate::cli::output::exit::{self, Exit};
 use crate::cli::store::LockClient;
@@ -19,6 +19,9 @@ const HOLDERS: usize = 3;
 /// The lower bound on the TTL. It applies even if the backend allows a shorter TTL, so that
 /// renewals succeed on a busy machine.
 const MIN_TTL: Duration = Duration::from_secs(2);
+
+/// How long a holder may take to acquire its lock.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Tests all services concurrently. They mostly wait for leases to expire, so they do not
 /// interfere.
@@ -58,25 +61,32 @@ async fn kill_and_recover(
     ttl: Duration,
 ) -> Result<(Duration, Faults), Exit> {
     let request = Request::new(key.as_str()).timeout(ttl * 3 + Duration::from_secs(30));
-    let start = move || Holder::start(&url, &key, ttl);
-    let mut holder = tokio::task::spawn_blocking(start).await.map_err(task_failed)??;
+    let mut holder =
+        Holder::start(&url, &key, ttl, true).map_err(|error| Exit::new(exit::INTERNAL, error))?;
+    let started = || (holder.last_grant().is_some() || holder.has_failed()).then_some(());
+    wait_until(START_TIMEOUT, started).await;
+    let Some(grant) = holder.last_grant() else {
+        let cause = holder.last_error().map(|error| format!(": {error}")).unwrap_or_default();
+        let reason = format!("the holder process failed to acquire its lock{cause}");
+        return Err(Exit::new(exit::UNAVAILABLE, reason));
+    };
     let checker = Witness::default();
-    checker.enter(holder.fence);
+    checker.enter(grant.fence);
     let waiter = tokio::spawn(async move {
         let guard = client.acquire(request).await?;
-        Ok::<_, Error>((guard, Instant::now()))
+        Ok::<_, Error>((guard, now()))
     });
     // Let the waiter start waiting before the holder is killed.
     tokio::time::sleep(Duration::from_millis(100)).await;
-    let killed_at = Instant::now();
-    holder.kill();
+    let killed_at = now();
+    holder.crash();
     let (guard, acquired_at) = waiter.await.map_err(task_failed)??;
-    if acquired_at > killed_at {
+    if !holder.held_at(acquired_at) {
         checker.leave();
     }
     checker.enter(guard.fence());
     guard.release().await?;
-    Ok((acquired_at.saturating_duration_since(killed_at), checker.faults()))
+    Ok((Duration::from_nanos(acquired_at.saturating_sub(killed_at)), checker.faults()))
 }
 
 fn task_failed(error: tokio::task::JoinError) -> Exit {

@@ -4,7 +4,6 @@
 mod cpu_time;
 mod crash;
 pub(crate) mod handover;
-pub(crate) mod holder;
 mod hot_key;
 mod server_work;
 
@@ -123,6 +122,7 @@ pub(super) async fn run(args: &CompareArgs, candidates: &[Candidate]) -> Result<
     let services = candidates.iter().zip(records).map(|(candidate, record)| Service {
         name: candidate.name.clone(),
         capabilities: candidate.capabilities().into(),
+        deployment: None,
         workloads: Workloads {
             uncontended: summarize(record.uncontended),
             contended: summarize(record.contended),
@@ -137,7 +137,7 @@ pub(super) async fn run(args: &CompareArgs, candidates: &[Candidate]) -> Result<
 
 /// Creates a progress bar, which is drawn only if stderr is a terminal. It has no ticker thread, so
 /// it never redraws during a measurement.
-fn progress_bar(steps: u64) -> ProgressBar {
+pub(super) fn progress_bar(steps: u64) -> ProgressBar {
     stderr::flush();
     let style = ProgressStyle::with_template("{bar:30} {percent:>3}%  ETA {eta}  {wide_msg}")
         .unwrap_or_else(|_| ProgressStyle::default_bar());

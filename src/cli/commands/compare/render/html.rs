@@ -1,9 +1,10 @@
-//! The report as a self-contained HTML page with charts.
+//! The report as a self-contained HTML page with charts and timelines.
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-use super::{Section, TITLE, format_micros};
+use super::{Figure, Section, TITLE, Text, Tone, code_spans, format_micros, timeline};
 use crate::cli::commands::compare::args::WorkloadKind;
+use crate::cli::commands::compare::fault_report::Trial;
 use crate::cli::commands::compare::report::{Percentiles, Report};
 use crate::cli::output::escaped;
 
@@ -33,29 +34,42 @@ fn section(report: &Report, content: &Section) -> Markup {
         section {
             h2 { (content.title) }
             @for text in &content.paragraphs {
-                p class=[text.alert.then_some("alert")] { (text.content) }
+                p class=[class(text)] { (with_code_spans(&text.content)) }
             }
-            @if let Some(workload) = content.charts { (charts(report, workload)) }
-            @if !content.rows.is_empty() { (table(content)) }
-            dl {
-                @for (term, explanation) in &content.notes {
-                    dt { (term) }
-                    dd { (with_code_spans(explanation)) }
+            @for (heading, items) in &content.lists {
+                h3 { (heading) }
+                ul {
+                    @for item in items { li class=[class(item)] { (with_code_spans(&item.content)) } }
                 }
             }
+            @if let Some(Figure::Charts(workload)) = content.figure { (charts(report, workload)) }
+            @if !content.rows.is_empty() { (table(content)) }
+            @if !content.notes.is_empty() {
+                dl {
+                    @for (term, explanation) in &content.notes {
+                        dt { (term) }
+                        dd { (with_code_spans(explanation)) }
+                    }
+                }
+            }
+            @if let Some(Figure::Timelines(fault)) = &content.figure { (timelines(report, fault)) }
         }
     }
 }
 
+/// On a narrow screen, each row of a `cards` table becomes a list of its labelled cells.
 fn table(content: &Section) -> Markup {
+    let is_cards = content.prose || matches!(content.figure, Some(Figure::Timelines(_)));
     html! {
         div.scroll {
-            table {
+            table.prose[content.prose].cards[is_cards] {
                 tr { @for name in &content.columns { th scope="col" { (name) } } }
                 @for row in &content.rows {
                     tr {
-                        @for cell in row {
-                            td class=[cell.alert.then_some("alert")] { (cell.content) }
+                        @for (cell, column) in row.iter().zip(&content.columns) {
+                            td data-label=[is_cards.then_some(column)] class=[class(cell)] {
+                                (cell.content)
+                            }
                         }
                     }
                 }
@@ -64,11 +78,31 @@ fn table(content: &Section) -> Markup {
     }
 }
 
-/// Renders text between backticks as code.
+fn class(text: &Text) -> Option<&'static str> {
+    match text.tone {
+        Tone::Plain => None,
+        Tone::Caution => Some("caution"),
+        Tone::Alert => Some("alert"),
+    }
+}
+
 fn with_code_spans(text: &str) -> Markup {
     html! {
-        @for (index, part) in text.split('`').enumerate() {
-            @if index % 2 == 1 { code { (part) } } @else { (part) }
+        @for (is_code, part) in code_spans(text) {
+            @if is_code { code { (part) } } @else { (part) }
+        }
+    }
+}
+
+fn timelines(report: &Report, fault: &str) -> Markup {
+    html! {
+        @for service in &report.services {
+            @if let Some(observed) = service.trial(fault).and_then(Trial::observed) {
+                figure data-service=(escaped(&service.name)) data-fault=(escaped(fault)) {
+                    figcaption { (escaped(&service.name)) }
+                    (PreEscaped(timeline::svg(&service.name, fault, &observed.timeline)))
+                }
+            }
         }
     }
 }

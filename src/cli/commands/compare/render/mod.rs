@@ -7,6 +7,7 @@ pub(super) mod markdown;
 #[cfg(test)]
 mod tests;
 pub(super) mod text;
+mod timeline;
 
 pub(super) use self::content::sections;
 use super::args::WorkloadKind;
@@ -19,37 +20,82 @@ const TITLE: &str = "Lock services compared";
 pub(super) struct Section {
     title: String,
     paragraphs: Vec<Text>,
-    /// The workload to draw charts for. Only HTML has charts.
-    charts: Option<WorkloadKind>,
+    /// Headings, each with its items.
+    lists: Vec<(String, Vec<Text>)>,
     columns: Vec<&'static str>,
     rows: Vec<Vec<Text>>,
+    /// Whether the cells are phrases, which are aligned left, rather than numbers.
+    prose: bool,
     /// Terms, usually column names, with their explanations.
     notes: Vec<(String, String)>,
+    /// Only HTML has figures.
+    figure: Option<Figure>,
+}
+
+enum Figure {
+    /// The charts of a workload, shown before its table.
+    Charts(WorkloadKind),
+    /// The timelines of the fault with this name.
+    Timelines(String),
 }
 
 impl Section {
-    /// Escapes control characters, which the names of services may contain.
+    /// Escapes control characters, which names and the texts of servers may contain.
     fn escaped(mut self) -> Self {
-        let texts = self.paragraphs.iter_mut().chain(self.rows.iter_mut().flatten());
-        let notes = self.notes.iter_mut().flat_map(|(term, explanation)| [term, explanation]);
-        for text in texts.map(|text| &mut text.content).chain(notes) {
-            *text = escaped(text);
+        let escape = |text: &mut String| *text = escaped(text);
+        escape(&mut self.title);
+        for (heading, items) in &mut self.lists {
+            escape(heading);
+            items.iter_mut().for_each(|item| escape(&mut item.content));
         }
+        let texts = self.paragraphs.iter_mut().chain(self.rows.iter_mut().flatten());
+        texts.for_each(|text| escape(&mut text.content));
+        self.notes.iter_mut().flat_map(|(term, explanation)| [term, explanation]).for_each(escape);
         self
     }
 }
 
-/// A paragraph or a table cell.
+/// A paragraph, a list item or a table cell.
 struct Text {
     content: String,
-    /// Highlights a safety violation or regression.
-    alert: bool,
+    tone: Tone,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Tone {
+    Plain,
+    /// A risk that does not affect the exit code.
+    Caution,
+    /// A safety violation or regression.
+    Alert,
+}
+
+impl Text {
+    fn caution(content: impl Into<String>) -> Self {
+        Self { content: content.into(), tone: Tone::Caution }
+    }
+
+    fn alert(content: impl Into<String>) -> Self {
+        Self::alert_if(true, content)
+    }
+
+    fn alert_if(alert: bool, content: impl Into<String>) -> Self {
+        Self { content: content.into(), tone: if alert { Tone::Alert } else { Tone::Plain } }
+    }
 }
 
 impl<T: Into<String>> From<T> for Text {
     fn from(content: T) -> Self {
-        Self { content: content.into(), alert: false }
+        Self::alert_if(false, content)
     }
+}
+
+/// Splits `text` into parts, with `true` for code between backticks. Text with an unmatched
+/// backtick or an empty span has no code.
+fn code_spans(text: &str) -> Vec<(bool, &str)> {
+    let parts: Vec<_> = [false, true].into_iter().cycle().zip(text.split('`')).collect();
+    let is_regular = parts.len() % 2 == 1 && !text.contains("``");
+    if is_regular { parts } else { vec![(false, text)] }
 }
 
 /// Formats microseconds with a suitable unit and about three digits.
@@ -59,5 +105,12 @@ fn format_micros(micros: f64) -> String {
         ..1e4 => format!("{:.1} ms", micros / 1e3),
         ..1e6 => format!("{:.0} ms", micros / 1e3),
         _ => format!("{:.1} s", micros / 1e6),
+    }
+}
+
+fn format_millis(millis: u64) -> String {
+    match millis {
+        ..1000 => format!("{millis} ms"),
+        _ => format_micros(millis as f64 * 1e3),
     }
 }

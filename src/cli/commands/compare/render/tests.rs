@@ -2,6 +2,8 @@
 
 use super::{html, markdown, sections, text};
 use crate::cli::commands::compare::baseline::{Comparison, compare_reports};
+use crate::cli::commands::compare::deployment::{Deployment, Server, Setting, Warning};
+use crate::cli::commands::compare::fault_report::{Hold, Observed, Outcome, Timeline, Trial};
 use crate::cli::commands::compare::report::{GOLDEN, HotKeyResults, Report, Violations};
 
 fn golden() -> Report {
@@ -25,7 +27,7 @@ fn with_hot_key(faults: Violations) -> Report {
 }
 
 fn pages(report: &Report, comparisons: &[Comparison]) -> [String; 3] {
-    let sections = sections(report, comparisons, 0.25);
+    let sections = sections(report, comparisons, &[], 0.25);
     [text::page(&sections), markdown::page(&sections), html::page(report, &sections)]
 }
 
@@ -42,7 +44,18 @@ fn assert_in_order(pages: &[String], parts: &[&str]) {
 
 #[test]
 fn the_summary_comes_first() {
-    let parts = ["Summary", "No safety violation", "4151/s", "3397/s", "1.7 ms", "2.0 s", "Safety"];
+    let parts = [
+        "Summary",
+        "No safety violation",
+        "sqlite (CP)",
+        "none in 1085",
+        "no faults",
+        "2.0 s",
+        "4151/s",
+        "3397/s",
+        "1.7 ms",
+        "Safety",
+    ];
     assert_in_order(&pages(&golden(), &[]), &parts);
 }
 
@@ -50,7 +63,7 @@ fn the_summary_comes_first() {
 fn a_clean_run_states_its_sample_size_and_the_limits_of_the_backend() {
     let report = golden();
     let parts = [
-        "0 in 1085 grants, no server faults injected",
+        "0 in 1085 grants",
         "0 in 2334 grants",
         "When two holders are possible",
         &report.services[0].capabilities.two_holders,
@@ -66,7 +79,7 @@ fn a_check_that_did_not_run_is_not_reported_as_passed() {
     service.capabilities.fence = "none".to_owned();
     let pages = pages(&report, &[]);
     assert_in_order(&pages, &["not tested", "no fencing tokens"]);
-    for absent in ["0 in ", "Contended:", "Hot key:", "Crash recovery", "baseline"] {
+    for absent in ["0 in ", "none in", "Contended:", "Hot key:", "Crash recovery", "baseline"] {
         assert!(pages.iter().all(|page| !page.contains(absent)), "{absent}");
     }
 }
@@ -107,11 +120,15 @@ fn the_summary_includes_the_baseline_result() {
 
 #[test]
 fn every_column_is_explained() {
-    let report = with_hot_key(Violations::default());
+    let mut report = with_hot_key(Violations::default());
+    report.services[0].injected_faults = vec![tested("pause", |_| {})];
     let comparisons = compare_reports(&report, &report).unwrap();
-    for section in sections(&report, &comparisons, 0.25) {
+    let sections = sections(&report, &comparisons, &[], 0.25);
+    let faults = sections.iter().find(|section| section.title == "Faults").unwrap();
+    for section in &sections {
         let mut explained = vec!["service", "workload"];
-        explained.extend(section.notes.iter().flat_map(|(terms, _)| terms.split(", ")));
+        let notes = if section.title.starts_with("Fault: ") { faults } else { section };
+        explained.extend(notes.notes.iter().flat_map(|(terms, _)| terms.split(", ")));
         for column in &section.columns {
             assert!(explained.contains(&column.trim_end_matches(" p50")), "{column}");
         }
@@ -122,7 +139,7 @@ fn every_column_is_explained() {
 }
 
 #[test]
-fn the_longest_capability_values_fit_in_120_columns() {
+fn the_longest_capability_values_fit_in_100_columns() {
     let mut report = golden();
     let service = &mut report.services[0];
     service.name = "postgres?strategy=for-update".to_owned();
@@ -130,15 +147,151 @@ fn the_longest_capability_values_fit_in_120_columns() {
     service.capabilities.fence = "unless a clock steps back".to_owned();
     service.capabilities.failover = Some("safe if synchronous".to_owned());
     let [text, ..] = pages(&report, &[]);
-    let (_, tables) = text.split_once("Capabilities: guarantees").unwrap();
-    assert!(tables.lines().all(|line| line.chars().count() <= 120), "{tables}");
+    assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
 }
 
 #[test]
-fn service_names_are_escaped() {
+fn the_contended_cost_appears_only_against_a_baseline() {
+    let report = golden();
+    assert!(pages(&report, &[]).iter().all(|page| !page.contains("4.66")));
+    let comparisons = compare_reports(&report, &report).unwrap();
+    assert_in_order(&pages(&report, &comparisons), &["4.66", "overhead"]);
+}
+
+#[test]
+fn a_less_safe_service_is_not_reported_as_free_of_regressions() {
+    let report = golden();
+    let comparisons = compare_reports(&report, &report).unwrap();
+    let text = text::page(&sections(&report, &comparisons, &["sqlite: worse".to_owned()], 0.25));
+    assert!(text.contains("LESS SAFE than the baseline: sqlite: worse."), "{text}");
+    assert!(!text.contains("No regression"), "{text}");
+}
+
+fn tested(fault: &str, change: impl FnOnce(&mut Observed)) -> Trial {
+    let mut observed =
+        Observed { ttl_ms: 3000, longest_gap_ms: 3100, recovery_ms: Some(7), ..<_>::default() };
+    change(&mut observed);
+    Trial { fault: fault.to_owned(), custom: false, outcome: Outcome::Tested(Box::new(observed)) }
+}
+
+fn not_tested(fault: &str, reason: &str) -> Trial {
+    Trial { outcome: Outcome::NotTested { reason: reason.to_owned() }, ..tested(fault, |_| {}) }
+}
+
+fn with_faults(trials: Vec<Trial>) -> Report {
     let mut report = golden();
-    report.services[0].name = "<b>a|b".to_owned();
-    let [_, markdown, html] = pages(&report, &[]);
-    assert!(markdown.contains(r"a\|b |"), "{markdown}");
-    assert!(html.contains("&lt;b&gt;") && !html.contains("<b>"), "{html}");
+    report.services[0].injected_faults = trials;
+    report
+}
+
+/// Returns the Markdown rows of the service: that of the summary, then one for each fault.
+fn rows(trials: Vec<Trial>) -> Vec<String> {
+    let [_, markdown, _] = pages(&with_faults(trials), &[]);
+    markdown.lines().filter_map(|line| Some(line.strip_prefix("| sqlite ")?.to_owned())).collect()
+}
+
+#[test]
+fn the_summary_names_the_fault_behind_each_result() {
+    let rows = rows(vec![
+        tested("pause", |seen| (seen.stale_writes, seen.stale_writes_rejected) = (2, 2)),
+        tested("failover", |seen| {
+            (seen.two_holders_ms, seen.stale_writes, seen.longest_gap_ms) = (1200, 3, 5000);
+            seen.notified_first = Some(false);
+            seen.errors.insert("lost".to_owned(), 4);
+        }),
+        not_tested("reset", "no connections"),
+    ]);
+    let expected = [
+        "(CP) | **1.2 s in failover (declared)** | **3 of 5 accepted in failover** \
+         | **1 of 3 not tested** | 5.0 s in failover | 4151/s | 3397/s |",
+        "| 3.0 s | none | 2 of 2 rejected | - | 3.1 s | 0 | 7 ms |",
+        "| 3.0 s | **1.2 s (declared)** | **3 of 3 accepted** | **no** | 5.0 s | 4 | 7 ms |",
+        "| - | **not tested** | - | - | - | - | - |",
+    ];
+    assert_eq!(rows[..4], expected);
+}
+
+#[test]
+fn faults_that_were_not_tested_are_not_reported_as_survived() {
+    let trials = vec![not_tested("reset", "no connections")];
+    assert_eq!(
+        rows(trials.clone())[0],
+        "(CP) | not tested | **1 of 1 not tested** | 4151/s | 3397/s |"
+    );
+    let pages = pages(&with_faults(trials), &[]);
+    assert_in_order(&pages, &["Fault: reset", "not tested: no connections"]);
+    assert!(pages.iter().all(|page| !page.contains("<svg") && !page.contains("none in")));
+}
+
+#[test]
+fn a_violation_or_missing_recovery_under_a_fault_is_summarized() {
+    let trials = vec![
+        tested("kill", |seen| (seen.two_holders_ms, seen.violation) = (5, true)),
+        tested("stop", |seen| (seen.recovery_ms, seen.caveat) = (None, Some("exit 3".into()))),
+    ];
+    let summary = &rows(trials.clone())[0];
+    assert!(summary.contains("**VIOLATION: 5 ms in kill**"), "{summary}");
+    assert!(summary.contains("**no recovery from stop**"), "{summary}");
+    let parts = ["SAFETY VIOLATION on sqlite", "VIOLATION", "may not have happened: exit 3"];
+    assert_in_order(&pages(&with_faults(trials), &[]), &parts);
+}
+
+#[test]
+fn a_timeline_draws_an_overlap_on_both_holders() {
+    let hold = |holder, from_ms, until_ms| Hold { holder, from_ms, until_ms, ..Hold::default() };
+    let stale = Hold { notified_ms: Some(30), stale_write_ms: Some(25), ..hold(0, 0, 30) };
+    let holds = vec![stale, hold(1, 20, 40), hold(0, 40, 50)];
+    let timeline = Timeline { duration_ms: 50, holders: 2, holds, ..Timeline::default() };
+    let [.., html] = pages(&with_faults(vec![tested("pause", |s| s.timeline = timeline)]), &[]);
+    assert_eq!(html.matches("ms: two holders").count(), 2, "{html}");
+    assert_in_order(&[html], &["20 to 30 ms: two holders", "30 ms: loss", "25 ms: last stale"]);
+}
+
+/// A deployment of three servers, two of which are identical. `text` is in every field.
+fn deployment(text: &str) -> Deployment {
+    let server = |name: &str, version: &str| Server {
+        name: name.to_owned(),
+        role: Some(text.to_owned()),
+        version: Some(format!("{version} {text}")),
+        settings: vec![Setting { check: "disk".to_owned(), text: text.to_owned() }],
+    };
+    let servers = vec![server("server 1", "7"), server("server 2", "8"), server("server 3", "7")];
+    let warning =
+        Warning { check: "disk".into(), servers: vec!["server 2".into()], text: text.into() };
+    Deployment { servers, warnings: vec![warning] }
+}
+
+#[test]
+fn identical_servers_are_grouped() {
+    let mut report = golden();
+    report.services[0].deployment = Some(deployment("x"));
+    let parts = ["servers 1, 3: x; version 7 x; x", "server 2: x;", "warning for server 2: x"];
+    assert_in_order(&pages(&report, &[]), &parts);
+}
+
+#[test]
+fn names_and_the_texts_of_servers_are_escaped() {
+    let hostile = "\u{1b}\u{202e}\n<b>\"a|b\" \\<i> [x](y) **z `";
+    let trials = vec![
+        tested(hostile, |seen| {
+            (seen.two_holders_ms, seen.caveat) = (1, Some(hostile.to_owned()));
+            seen.errors.insert(hostile.to_owned(), 1);
+        }),
+        not_tested("reset", &format!("`|<b>` {hostile}`")),
+    ];
+    let mut report = with_faults(trials);
+    report.services[0].name = hostile.to_owned();
+    report.services[0].deployment = Some(deployment("\u{1b}\n<b> [x](y) **z"));
+    let pages = pages(&report, &[]);
+    for page in &pages {
+        assert!(!page.contains(['\u{1b}', '\u{202e}']) && !page.contains("\n<b>"), "{page}");
+    }
+    let [_, markdown, html] = pages;
+    assert!(markdown.contains(r#"\<b\>"a\|b" \\\<i\> \[x\](y) \*\*z \`"#), "{markdown}");
+    for markup in ["<b>", "<i>", "[x]", "**z", "a|b"] {
+        assert!(!markdown.contains(markup), "{markup}: {markdown}");
+    }
+    assert!(!html.contains("<b>") && !html.contains("<i>") && !html.contains("\"a|b"), "{html}");
+    let (_, svg) = html.split_once("<svg").unwrap();
+    assert!(svg.split_once("</figure>").unwrap().0.contains("&lt;b&gt;&quot;a|b"), "{svg}");
 }

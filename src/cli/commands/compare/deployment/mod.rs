@@ -1,0 +1,200 @@
+//! Records what was measured: the servers and warnings that `lockkit doctor` finds.
+//!
+//! Do not rename or change fields while the report's `format` is 1. New fields may be added.
+
+mod redact;
+
+use serde::{Deserialize, Serialize};
+
+use self::redact::Redactor;
+use super::candidate::Candidate;
+use super::fault_report::Outcome;
+use super::report::Service;
+use crate::cli::commands::doctor::{self, Examination, Finding, Severity};
+
+/// The checks whose details describe a server's role and durability.
+const SETTINGS: [&str; 5] = ["role", "disk", "memory", "pooler", "proxy"];
+
+/// The checks whose results depend on timing or on a server's momentary health.
+const TRANSIENT: [&str; 6] = ["answer", "clock", "leader", "lock", "server", "wake-up"];
+
+/// A lock service as it was before the workloads. No text contains an address or a password.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Deployment {
+    pub(super) servers: Vec<Server>,
+    pub(super) warnings: Vec<Warning>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Server {
+    /// `server 1`, `server 2` and so on, starting with the hosts of the URL.
+    pub(super) name: String,
+    /// The role in the cluster's member list.
+    pub(super) role: Option<String>,
+    pub(super) version: Option<String>,
+    pub(super) settings: Vec<Setting>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Setting {
+    /// The name of the check in `lockkit doctor`.
+    pub(super) check: String,
+    pub(super) text: String,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Warning {
+    /// The name of the check in `lockkit doctor`.
+    pub(super) check: String,
+    /// The servers whose own settings or state caused the warning. Empty for other warnings.
+    pub(super) servers: Vec<String>,
+    pub(super) text: String,
+}
+
+impl Deployment {
+    /// The warnings about the servers' settings, which are the same in every run.
+    pub(super) fn lasting_warnings(&self) -> impl Iterator<Item = &Warning> {
+        let lasts = |warning: &&Warning| {
+            !warning.servers.is_empty() && !TRANSIENT.contains(&warning.check.as_str())
+        };
+        self.warnings.iter().filter(lasts)
+    }
+}
+
+/// A deployment, and the means to remove its addresses from the later results.
+pub(super) struct Inspection {
+    deployment: Deployment,
+    redactor: Redactor,
+}
+
+/// Runs the checks of `lockkit doctor`. A failed check is a warning: if it matters, a workload
+/// fails too.
+pub(super) async fn inspect_all(candidates: &[Candidate]) -> Vec<Inspection> {
+    let mut inspections = Vec::new();
+    for Candidate { url, clients, .. } in candidates {
+        let mut examination = Examination::default();
+        if let Some(clients) = clients.first_chunk()
+            && let Err((check, _)) = doctor::run_all(url, clients, &mut examination).await
+        {
+            // The error is omitted, because it may describe another holder of the test key.
+            let text = format!("the check `{check}` failed; run `lockkit doctor` for the cause");
+            examination.findings.push(Finding { check, severity: Severity::Warning, text });
+        }
+        inspections.push(Inspection::new(url, &examination));
+    }
+    inspections
+}
+
+impl Inspection {
+    fn new(url: &str, examination: &Examination) -> Self {
+        let mut redactor = Redactor::new(url);
+        let mut servers = Vec::new();
+        for member in &examination.members {
+            let name = redactor.add_server(&member.addresses);
+            // The rest of a description is a name, which is often a host name.
+            let role = member.description.as_ref().and_then(|description| {
+                let role = description.split(' ').next()?;
+                redactor.replace(&description.escape_debug().to_string(), role);
+                Some(role.to_owned())
+            });
+            servers.push(Server { name, role, ..Server::default() });
+        }
+        for reported in &examination.servers {
+            if redactor.server_name(&reported.name).is_none() {
+                let name = redactor.add_server(std::slice::from_ref(&reported.name));
+                servers.push(Server { name, ..Server::default() });
+            }
+        }
+        for reported in &examination.servers {
+            let name = redactor.server_name(&reported.name);
+            let Some(server) = servers.iter_mut().find(|s| Some(&*s.name) == name) else {
+                continue;
+            };
+            server.version = reported.version.as_deref().map(|version| redactor.apply(version));
+            let settings = reported.facts.iter().filter(|(check, _)| SETTINGS.contains(check));
+            server.settings = settings
+                .map(|&(check, ref text)| Setting {
+                    check: check.into(),
+                    text: redactor.apply(text),
+                })
+                .collect();
+        }
+        let warnings = warnings(examination, &redactor);
+        Self { deployment: Deployment { servers, warnings }, redactor }
+    }
+
+    /// Adds the deployment to its results, and removes its addresses from their texts.
+    pub(super) fn attach_to(self, service: &mut Service) {
+        for trial in &mut service.injected_faults {
+            let reason = match &mut trial.outcome {
+                Outcome::Tested(observed) => observed.caveat.as_mut(),
+                Outcome::NotTested { reason } => Some(reason),
+            };
+            if let Some(reason) = reason {
+                *reason = self.redactor.apply(reason);
+            }
+        }
+        service.deployment = Some(self.deployment);
+    }
+}
+
+/// Returns each distinct warning once, with the servers that it applies to.
+fn warnings(examination: &Examination, redactor: &Redactor) -> Vec<Warning> {
+    let mut warnings: Vec<Warning> = Vec::new();
+    for finding in examination.findings.iter().filter(|f| f.severity != Severity::Ok) {
+        let about_server = examination.servers.iter().find_map(|server| {
+            let text = finding.text.strip_prefix(&server.name)?.strip_prefix(": ")?;
+            Some((redactor.server_name(&server.name).map(str::to_owned), text))
+        });
+        let (server, text) = about_server.unwrap_or((None, &finding.text));
+        let (check, text) = (finding.check.to_owned(), redactor.apply(text));
+        match warnings.iter_mut().find(|known| known.check == check && known.text == text) {
+            Some(known) => known.servers.extend(server),
+            None => warnings.push(Warning { check, servers: Vec::from_iter(server), text }),
+        }
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::commands::doctor::Member;
+
+    #[test]
+    fn servers_are_numbered_and_equal_warnings_are_merged() {
+        let mut examination = Examination::default();
+        let warning = |check, text| Finding { check, severity: Severity::Warning, text };
+        for host in ["alpha", "beta", "gamma"] {
+            let addresses = vec![format!("{host}:1"), format!("{host}.internal:1")];
+            let description = Some(format!("member `{host}`"));
+            examination.members.push(Member { description, addresses });
+        }
+        for name in ["beta.internal:1", "delta:1"] {
+            let mut server = crate::Server::new(name);
+            server.version = Some("3.4".to_owned());
+            server.facts = vec![("role", "a follower of alpha:1".into()), ("jobs", "none".into())];
+            examination.servers.push(server);
+            examination.findings.push(warning("disk", format!("{name}: no fsync")));
+        }
+        let unreachable = "gamma:1 (member `gamma`) is unreachable";
+        examination.findings.push(warning("server", unreachable.to_owned()));
+
+        let deployment = Inspection::new("etcd://alpha:1", &examination).deployment;
+        let settings = serde_json::json!([{"check": "role", "text": "a follower of server 1"}]);
+        let expected = serde_json::json!({
+            "servers": [
+                {"name": "server 1", "role": "member", "version": null, "settings": []},
+                {"name": "server 2", "role": "member", "version": "3.4", "settings": settings},
+                {"name": "server 3", "role": "member", "version": null, "settings": []},
+                {"name": "server 4", "role": null, "version": "3.4", "settings": settings},
+            ],
+            "warnings": [
+                {"check": "disk", "servers": ["server 2", "server 4"], "text": "no fsync"},
+                {"check": "server", "servers": [], "text": "server 3 (member) is unreachable"},
+            ],
+        });
+        assert_eq!(serde_json::to_value(&deployment).unwrap(), expected);
+        assert_eq!(deployment.lasting_warnings().count(), 1);
+    }
+}

@@ -1,0 +1,223 @@
+//! Derives the results of a trial from the holders' histories.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use lockkit_measure::history::{self, Broken, Pass, RunContext};
+
+use super::fault::Declared;
+use super::holder::{Grant, History, nanos};
+use crate::cli::commands::compare::fault_report::{Hold, Observed, Outcome, Timeline};
+use crate::cli::store::key_state::millis;
+use crate::{BootInstant, Mode};
+
+const NANOS_PER_MILLI: u64 = 1_000_000;
+
+/// What a trial did, and when. Times are nanoseconds since boot.
+#[derive(Debug, Default)]
+pub(super) struct Injection {
+    pub(super) ttl: Duration,
+    pub(super) declared: Declared,
+    pub(super) start: u64,
+    /// When the fault started, if it did.
+    pub(super) from: Option<u64>,
+    /// When the last proxy applied it.
+    pub(super) active: u64,
+    pub(super) until: Option<u64>,
+    pub(super) end: u64,
+    /// The only holder that the fault affected, and the `requested` time of its grant.
+    pub(super) target: Option<(usize, u64)>,
+    pub(super) paused: bool,
+}
+
+impl Injection {
+    pub(super) fn new(ttl: Duration, declared: Declared) -> Self {
+        Self { ttl, declared, ..Self::default() }
+    }
+}
+
+/// A grant and its holder.
+type Held = (usize, Grant);
+
+/// A trial without `evidence` of its fault is not tested, unless it has found a violation.
+pub(super) fn outcome(
+    histories: &[History],
+    injection: &Injection,
+    evidence: Result<(), String>,
+) -> Outcome {
+    let observed = analyze(histories, injection);
+    match evidence {
+        Err(mut reason) if !observed.violation => {
+            if observed.two_holders_ms > 0 {
+                reason += &format!("; two holders overlapped for {} ms", observed.two_holders_ms);
+            }
+            Outcome::NotTested { reason }
+        }
+        evidence => Outcome::Tested(Box::new(Observed { caveat: evidence.err(), ..observed })),
+    }
+}
+
+fn analyze(histories: &[History], injection: &Injection) -> Observed {
+    let by_holder = histories.iter().enumerate();
+    let mut holds: Vec<Held> =
+        by_holder.flat_map(|(holder, h)| h.grants.iter().map(move |g| (holder, *g))).collect();
+    holds.sort_by_key(|(_, grant)| grant.from);
+    let (overlap, fences_out_of_order) = check(&holds, injection);
+    let stale = StaleWrites::find(histories);
+    let mut errors = BTreeMap::new();
+    for (kind, count) in histories.iter().flat_map(|history| &history.errors) {
+        *errors.entry(kind.clone()).or_default() += count;
+    }
+
+    let end = holds.iter().map(|(_, grant)| grant.until).fold(injection.end, u64::max);
+    let starts: Vec<_> = holds.iter().map(|(_, grant)| grant.from).chain([end]).collect();
+    let longest_gap = starts.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default();
+    let ms = |at: u64| at.saturating_sub(injection.start) / NANOS_PER_MILLI;
+    let hold = |&(holder, grant): &Held| Hold {
+        holder,
+        from_ms: ms(grant.from),
+        until_ms: ms(grant.until),
+        fence: grant.fence,
+        notified_ms: grant.notified.map(ms),
+        stale_write_ms: stale.last.get(&(holder, grant.requested)).copied().map(ms),
+    };
+    Observed {
+        ttl_ms: millis(injection.ttl),
+        grants: holds.len() as u64,
+        two_holders_ms: overlap.div_ceil(NANOS_PER_MILLI),
+        fences_out_of_order,
+        violation: (overlap > 0 && !injection.declared.overlap)
+            || (fences_out_of_order > 0 && !injection.declared.fences_out_of_order),
+        stale_writes: stale.count,
+        stale_writes_rejected: stale.rejected,
+        notified_first: notified_first(&holds, injection),
+        longest_gap_ms: longest_gap / NANOS_PER_MILLI,
+        errors,
+        recovery_ms: recovery(&holds, injection).map(|time| time / NANOS_PER_MILLI),
+        caveat: None,
+        timeline: Timeline {
+            duration_ms: ms(end),
+            fault_from_ms: ms(injection.from.unwrap_or(end)),
+            fault_until_ms: ms(injection.until.unwrap_or(end)),
+            holders: histories.len(),
+            target: injection.target.map(|(holder, _)| holder),
+            holds: holds.iter().map(hold).collect(),
+        },
+    }
+}
+
+/// Returns the total time with two holders, and the number of grants whose fencing token did not
+/// increase. The checker's other findings concern liveness, which a user's system does not promise.
+fn check(holds: &[Held], injection: &Injection) -> (u64, u64) {
+    let passes: Vec<_> = holds.iter().map(to_pass).collect();
+    let held = |pass: &Pass| passes.iter().position(|other| other == pass).map(|i| holds[i].1);
+    let (mut overlaps, mut out_of_order) = (Vec::new(), BTreeSet::new());
+    let context = RunContext { ttl: injection.ttl, ..RunContext::default() };
+    for finding in history::check(&passes, &context) {
+        let (Broken::Overlap(one, other) | Broken::Fence(one, other)) = &finding else { continue };
+        let (Some(earlier), Some(later)) = (held(one), held(other)) else { continue };
+        if matches!(finding, Broken::Overlap(..)) {
+            overlaps.push((later.from, later.until.min(earlier.until)));
+            continue;
+        }
+        // If a store may revoke a lock, it may do so before the acquire returns. That grant has the
+        // lower token, although its holder starts later.
+        let revoked_in_flight = injection.declared.overlap
+            && later.fence < earlier.fence
+            && later.requested < earlier.from
+            && later.notified.is_some();
+        if !revoked_in_flight {
+            out_of_order.insert((other.process, later.requested));
+        }
+    }
+    overlaps.sort_unstable();
+    let (mut total, mut covered) = (0, 0);
+    for (from, until) in overlaps {
+        // An overlap with a hold that was observed only once still counts.
+        total += until.max(from + 1).saturating_sub(from.max(covered));
+        covered = covered.max(until);
+    }
+    (total, out_of_order.len() as u64)
+}
+
+fn to_pass(&(process, grant): &Held) -> Pass {
+    let [asked, from, until, deadline] =
+        [grant.requested, grant.from, grant.until, grant.deadline].map(BootInstant::from_nanos);
+    let (fence, believed) = (grant.fence, Some((from, until)));
+    Pass {
+        process,
+        key: String::new(),
+        mode: Mode::Exclusive,
+        asked,
+        ended: from,
+        limit: from.since(asked),
+        outcome: history::Outcome::Granted(history::Hold { fence, believed, deadline, loss: None }),
+    }
+}
+
+/// The writes that followed a write under a later grant.
+#[derive(Default)]
+struct StaleWrites {
+    count: u64,
+    rejected: u64,
+    /// The time of the last one, by holder and `requested` time of the grant.
+    last: BTreeMap<(usize, u64), u64>,
+}
+
+impl StaleWrites {
+    /// Replays all writes against a resource that rejects tokens below the highest it has seen.
+    fn find(histories: &[History]) -> Self {
+        let mut writes = Vec::new();
+        for (holder, History { grants, writes: own, .. }) in histories.iter().enumerate() {
+            writes.extend(own.iter().filter_map(|&(i, at)| Some((at, holder, grants.get(i)?))));
+        }
+        writes.sort_by_key(|(at, ..)| *at);
+        let (mut stale, mut latest_grant, mut highest_fence) = (Self::default(), 0, None);
+        for (at, holder, grant) in writes {
+            if grant.from < latest_grant {
+                stale.count += 1;
+                stale.rejected += u64::from(grant.fence < highest_fence);
+                stale.last.insert((holder, grant.requested), at);
+            }
+            latest_grant = latest_grant.max(grant.from);
+            highest_fence = highest_fence.max(grant.fence);
+        }
+        stale
+    }
+}
+
+/// A holder has lost its lock if it was notified of that, or if a rival acquired it meanwhile.
+fn notified_first(holds: &[Held], injection: &Injection) -> Option<bool> {
+    let paused = injection.target.filter(|_| injection.paused);
+    let losses = holds.iter().enumerate().filter_map(|(index, &(holder, grant))| {
+        if paused == Some((holder, grant.requested)) {
+            return None;
+        }
+        let rival = holds[index + 1..].iter().find(|(other, _)| *other != holder);
+        let rival = rival.map_or(u64::MAX, |(_, grant)| grant.from);
+        if rival < grant.until {
+            return Some(false);
+        }
+        // A holder that has finished its work does not need the notification.
+        grant.notified.map(|at| grant.released || at <= rival)
+    });
+    losses.reduce(|all, first| all && first)
+}
+
+/// Returns the time from the end of the fault until the next grant. Waiting for a holder that kept
+/// its lock does not count, up to the length of an ordinary hold.
+fn recovery(holds: &[Held], injection: &Injection) -> Option<u64> {
+    let until = injection.until?;
+    let (before, after) = holds.split_at(holds.partition_point(|(_, grant)| grant.from < until));
+    let kept = before.last().filter(|(_, grant)| grant.released && grant.notified.is_none());
+    // The first hold precedes the fault. It is longer if the store grants a longer lease.
+    let first = before.first().filter(|(_, grant)| Some(grant.until) < injection.from);
+    let first = first.map_or(0, |(_, grant)| grant.until - grant.from);
+    let ordinary = first.max(nanos(injection.ttl / 2));
+    let busy = kept.map_or(0, |(_, grant)| grant.until.min(grant.from + ordinary));
+    let next = after.first().filter(|(_, grant)| grant.from <= injection.end)?;
+    Some(next.1.from.saturating_sub(until.max(busy)))
+}
+
+#[cfg(test)]
+mod tests;

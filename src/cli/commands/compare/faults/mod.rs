@@ -1,0 +1,91 @@
+//! Injects faults while holder processes contend for one key, one fault and one service at a time.
+
+mod analysis;
+mod command;
+pub(super) mod fault;
+pub(super) mod holder;
+pub(crate) mod holder_program;
+mod network;
+mod trial;
+
+use std::time::Duration;
+
+use self::fault::Fault;
+use self::trial::Subject;
+use super::args::CompareArgs;
+use super::candidate::Candidate;
+use super::fault_report::{Outcome, Trial};
+use super::measure::progress_bar;
+use super::report::Report;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::{escaped, stderr};
+use crate::cli::process::signals::Signals;
+
+const INTERRUPTED: &str = "the run was interrupted";
+
+/// Prints how long the trials will take.
+pub(super) fn announce(args: &CompareArgs, faults: &[Fault], candidates: &[Candidate]) {
+    if faults.is_empty() {
+        return;
+    }
+    let ttls: Duration = candidates.iter().map(|candidate| ttl(args, candidate)).sum();
+    let total: Duration = faults.iter().map(|f| ttls * if f.is_command() { 2 } else { 3 }).sum();
+    let total = humantime::format_duration(Duration::from_secs(total.as_secs().max(1)));
+    let commands = match faults.iter().any(Fault::is_command) {
+        true => ", plus the run time of the commands",
+        false => "",
+    };
+    stderr::print(format!("the faults follow the workloads and take about {total}{commands}"));
+}
+
+/// Adds one trial per fault to each service of `report`. After a signal, the remaining trials are
+/// not tested, and the result is the signal's exit status.
+pub(super) async fn run(
+    args: &CompareArgs,
+    faults: &[Fault],
+    candidates: &[Candidate],
+    report: &mut Report,
+    signals: &mut Signals,
+) -> Option<Exit> {
+    if faults.is_empty() {
+        return None;
+    }
+    let mut subjects: Vec<_> = candidates.iter().map(|c| Subject::new(c, ttl(args, c))).collect();
+    let (mut number, total) = (0, faults.len() * candidates.len());
+    let progress = progress_bar(total as u64);
+    let mut interruption = None;
+    // Services may share servers, so no command runs before the last built-in fault.
+    for fault in faults {
+        if fault.is_command() {
+            // The command's output would garble the bar.
+            progress.finish_and_clear();
+        }
+        for (subject, service) in subjects.iter_mut().zip(&mut report.services) {
+            number += 1;
+            let outcome = if interruption.is_some() {
+                Outcome::NotTested { reason: INTERRUPTED.to_owned() }
+            } else {
+                let label = format!("{}: {}", service.name, fault.name());
+                if progress.is_hidden() || progress.is_finished() {
+                    stderr::print(format!("fault {number} of {total}: {label}"));
+                } else {
+                    progress.set_message(escaped(&label));
+                }
+                let signal = async {
+                    interruption = Some(Exit::signal(signals.next().await, "injecting faults"));
+                };
+                trial::run(subject, fault, signal).await
+            };
+            let (fault, custom) = (fault.name().to_owned(), fault.is_command());
+            service.injected_faults.push(Trial { fault, custom, outcome });
+            progress.inc(1);
+        }
+    }
+    // A signal may have arrived during the last clean-up.
+    let late = || signals.try_receive().map(|late| Exit::signal(late.signal, "injecting faults"));
+    interruption.or_else(late)
+}
+
+fn ttl(args: &CompareArgs, candidate: &Candidate) -> Duration {
+    args.fault_ttl.max(candidate.capabilities().smallest_ttl)
+}

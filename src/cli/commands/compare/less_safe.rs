@@ -1,0 +1,207 @@
+//! Detects a lock service that is less safe than in the baseline.
+//!
+//! Each rule ignores results that can differ between two runs of an unchanged deployment, so a
+//! change needs no confirmation.
+
+use super::deployment::{Deployment, Warning};
+use super::fault_report::{Outcome, Trial};
+use super::report::{Report, Service};
+use crate::cli::output::capabilities::CapabilityReport;
+
+// The values of each capability, from the weakest to the strongest.
+const CONSISTENCY: &[&str] = &["AP", "CP"];
+const FENCING: &[&str] =
+    &["none", "unless the server crashes", "unless a clock steps back", "strict"];
+const FAILOVER: &[&str] = &["unsafe", "safe if synchronous", "safe"];
+
+/// Describes each change, starting with the name of its service.
+pub(super) fn changes(baseline: &Report, now: &Report) -> Vec<String> {
+    let mut all = Vec::new();
+    for now in &now.services {
+        let Some(before) = baseline.services.iter().find(|s| s.name == now.name) else { continue };
+        let mut changes = weaker_capabilities(&before.capabilities, &now.capabilities);
+        if let (Some(before), Some(now)) = (&before.deployment, &now.deployment) {
+            changes.extend(new_warnings(before, now));
+        }
+        changes.extend(now.injected_faults.iter().flat_map(|trial| worse_trial(before, trial)));
+        all.extend(changes.iter().map(|change| format!("{}: {change}", now.name)));
+    }
+    all
+}
+
+fn weaker_capabilities(before: &CapabilityReport, now: &CapabilityReport) -> Vec<String> {
+    let weaker = |name, order: &[&str], before: Option<&String>, now: Option<&String>| {
+        let (before, now) = (before?, now?);
+        let rank = |value| order.iter().position(|known| known == value);
+        (rank(now)? < rank(before)?).then(|| format!("{name} changed from `{before}` to `{now}`"))
+    };
+    let changes = [
+        weaker("consistency", CONSISTENCY, Some(&before.consistency), Some(&now.consistency)),
+        weaker("fencing", FENCING, Some(&before.fence), Some(&now.fence)),
+        weaker("failover", FAILOVER, before.failover.as_ref(), now.failover.as_ref()),
+    ];
+    changes.into_iter().flatten().collect()
+}
+
+/// Warnings are counted per check, because a text may contain a version or be reworded.
+fn new_warnings(before: &Deployment, now: &Deployment) -> Vec<String> {
+    // The baseline shows no warnings of servers that it could not read.
+    if before.servers.iter().all(|server| server.version.is_none()) && before.warnings.is_empty() {
+        return Vec::new();
+    }
+    let is_new = |warning: &&Warning| {
+        let count = |deployment: &Deployment| {
+            deployment.lasting_warnings().filter(|other| other.check == warning.check).count()
+        };
+        count(now) > count(before) && before.warnings.iter().all(|old| old.text != warning.text)
+    };
+    let new = now.lasting_warnings().filter(is_new);
+    new.map(|warning| format!("new `{}` warning: {}", warning.check, warning.text)).collect()
+}
+
+fn worse_trial(before: &Service, trial: &Trial) -> Vec<String> {
+    let fault = &trial.fault;
+    let Some((_, old)) = before.tested_faults().find(|(name, _)| name == fault) else {
+        return Vec::new();
+    };
+    let now = match &trial.outcome {
+        Outcome::Tested(now) => now,
+        Outcome::NotTested { reason } => {
+            return vec![format!("the fault `{fault}` is no longer tested: {reason}")];
+        }
+    };
+    // Only the user's own faults can affect the servers.
+    let may_lose_grants = trial.custom && may_lose_grants(before);
+    let may_overlap = may_lose_grants || before.capabilities.lease == "connection";
+    let may_accept = may_lose_grants || !before.capabilities.has_fencing_tokens();
+    let mut changes = Vec::new();
+    if !may_overlap && old.two_holders_ms == 0 && now.two_holders_ms > 0 {
+        changes.push(format!("two holders for {} ms under `{fault}`", now.two_holders_ms));
+    }
+    let accepted = now.stale_writes.saturating_sub(now.stale_writes_rejected);
+    if !may_accept && old.stale_writes <= old.stale_writes_rejected && accepted > 0 {
+        changes.push(format!("{accepted} stale writes not rejected under `{fault}`"));
+    }
+    changes
+}
+
+/// Whether `service` was known to be able to lose a grant in a server fault. If so, a trial without
+/// two holders was luck.
+fn may_lose_grants(service: &Service) -> bool {
+    let capabilities = &service.capabilities;
+    capabilities.consistency != "CP"
+        || capabilities.failover.as_deref() == Some("unsafe")
+        || service.deployment.iter().any(|found| found.lasting_warnings().next().is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::deployment::Server;
+    use super::super::fault_report::Observed;
+    use super::super::report::GOLDEN;
+    use super::*;
+
+    /// A CP service with strict fencing tokens, and no warnings or overlaps.
+    fn report(change: impl FnOnce(&mut Service)) -> Report {
+        let mut report: Report = serde_json::from_str(GOLDEN).unwrap();
+        let service = &mut report.services[0];
+        service.capabilities.failover = Some("safe if synchronous".to_owned());
+        let server = Server { version: Some("1".to_owned()), ..Server::default() };
+        service.deployment = Some(Deployment { servers: vec![server], warnings: Vec::new() });
+        for (fault, custom) in [("pause", false), ("failover", true)] {
+            let outcome = Outcome::Tested(Box::default());
+            service.injected_faults.push(Trial { fault: fault.to_owned(), custom, outcome });
+        }
+        change(service);
+        report
+    }
+
+    fn warn(service: &mut Service, check: &str, text: &str) {
+        let (check, text, servers) = (check.into(), text.into(), vec!["server 1".into()]);
+        service.deployment.as_mut().unwrap().warnings.push(Warning { check, servers, text });
+    }
+
+    fn overlap(service: &mut Service) {
+        let (two_holders_ms, stale_writes, stale_writes_rejected) = (40, 3, 1);
+        for trial in &mut service.injected_faults {
+            let observed =
+                Observed { two_holders_ms, stale_writes, stale_writes_rejected, ..<_>::default() };
+            trial.outcome = Outcome::Tested(Box::new(observed));
+        }
+    }
+
+    #[test]
+    fn an_overlap_counts_unless_the_baseline_had_reason_to_expect_it() {
+        let all = [
+            "sqlite: two holders for 40 ms under `pause`",
+            "sqlite: 2 stale writes not rejected under `pause`",
+            "sqlite: two holders for 40 ms under `failover`",
+            "sqlite: 2 stale writes not rejected under `failover`",
+        ];
+        let check = |setup: fn(&mut Service), expected: &[usize]| {
+            let mut now = report(setup);
+            overlap(&mut now.services[0]);
+            let expected: Vec<_> = expected.iter().map(|&index| all[index]).collect();
+            assert_eq!(changes(&report(setup), &now), expected);
+        };
+        check(|_| {}, &[0, 1, 2, 3]);
+        check(overlap, &[]);
+        check(|s| s.capabilities.consistency = "AP".into(), &[0, 1]);
+        check(|s| s.capabilities.failover = Some("unsafe".into()), &[0, 1]);
+        check(|s| warn(s, "role", "an asynchronous standby"), &[0, 1]);
+        check(|s| s.capabilities.lease = "connection".into(), &[1, 3]);
+        check(|s| s.capabilities.fence = "none".into(), &[0, 2]);
+    }
+
+    #[test]
+    fn a_selected_fault_must_still_be_tested() {
+        let untested =
+            report(|s| s.injected_faults[1].outcome = Outcome::NotTested { reason: "why".into() });
+        let expected = ["sqlite: the fault `failover` is no longer tested: why"];
+        assert_eq!(changes(&report(|_| {}), &untested), expected);
+        assert!(changes(&untested, &untested).is_empty());
+        assert!(changes(&report(|_| {}), &report(|s| s.injected_faults.clear())).is_empty());
+    }
+
+    #[test]
+    fn only_weaker_capabilities_count() {
+        let weak = report(|service| {
+            service.capabilities.consistency = "AP".into();
+            service.capabilities.fence = "none".into();
+            service.capabilities.failover = Some("unsafe".into());
+        });
+        let expected = [
+            "sqlite: consistency changed from `CP` to `AP`",
+            "sqlite: fencing changed from `strict` to `none`",
+            "sqlite: failover changed from `safe if synchronous` to `unsafe`",
+        ];
+        assert_eq!(changes(&report(|_| {}), &weak), expected);
+        assert!(changes(&weak, &report(|_| {})).is_empty());
+    }
+
+    #[test]
+    fn only_additional_lasting_warnings_count() {
+        let before = report(|service| warn(service, "backend", "replicas"));
+        assert!(changes(&before, &report(|s| warn(s, "backend", "reworded"))).is_empty());
+        let now = report(|service| {
+            warn(service, "backend", "replicas");
+            warn(service, "backend", "eviction");
+            warn(service, "clock", "2 s behind");
+            warn(service, "backend", "a host was slow");
+            service.deployment.as_mut().unwrap().warnings[3].servers.clear();
+        });
+        assert_eq!(changes(&before, &now), ["sqlite: new `backend` warning: eviction"]);
+        let unread = report(|service| service.deployment = Some(Deployment::default()));
+        assert!(changes(&unread, &now).is_empty());
+    }
+
+    #[test]
+    fn what_an_older_baseline_does_not_record_is_not_compared() {
+        let now = report(|service| {
+            warn(service, "disk", "no fsync");
+            overlap(service);
+            service.capabilities.failover = Some("unsafe".into());
+        });
+        assert!(changes(&serde_json::from_str(GOLDEN).unwrap(), &now).is_empty());
+    }
+}
