@@ -5,6 +5,7 @@ mod baseline;
 mod compatibility;
 mod doctor;
 mod failover;
+mod faults;
 mod full_store;
 #[cfg(feature = "k8s")]
 mod kubernetes;
