@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Compares lock services, on every machine and in CI: copy this file.
 #
-#   compare.sh redis=redis://localhost postgres=postgres://user:password@localhost/db
+#   compare.sh --faults redis=redis://localhost postgres=postgres://user:password@localhost/db
 #
 # Flags are those of `lockkit compare`. Without URLs it compares SQLite with what is installed here of
 # Redis, etcd, ZooKeeper, PostgreSQL and MariaDB, which it starts for itself on loopback ports and ends again.

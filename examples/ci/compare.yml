@@ -1,4 +1,4 @@
-# Benchmarks lock services on each pull request. Copy this file to
+# Benchmarks lock services and tests them under faults on each pull request. Copy this file to
 # `.github/workflows/` and `compare.sh` to `scripts/`, or call it from another workflow.
 name: Lock services
 
@@ -72,8 +72,10 @@ jobs:
           CANDIDATES: >-
             ${{ inputs.candidates || 'sqlite=sqlite:locks.db redis=redis://localhost
             postgres=postgres://postgres:locks@localhost/postgres' }}
+        # `--faults` takes about a minute per service, and fails the job if a service violates its
+        # guarantees or is less safe than in the baseline.
         # $CANDIDATES is unquoted, so that each URL becomes a separate argument.
-        run: '"$COMPARE" $CANDIDATES'
+        run: '"$COMPARE" --faults $CANDIDATES'
       - uses: actions/upload-artifact@v4
         if: always()
         with:

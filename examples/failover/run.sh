@@ -8,7 +8,7 @@
 #
 # Arguments are passed to `lockkit compare`, for example `--faults`. Requires Linux.
 #
-# OUT      the directory for report.html, report.md and report.json (default: failover-report)
+# OUT      the directory for report.html, report.md, report.json and timeline.svg (default: failover-report)
 # TTL      the locks' TTL in seconds (default: 12)
 # LOCKKIT  the program (default: a release build of this repository)
 set -euo pipefail
@@ -101,3 +101,7 @@ command='"$EXAMPLE/${LOCKKIT_SERVICE%-*}.sh" "$LOCKKIT_FAULT"'
     --fault-ttl "${TTL}s" --fault-timeout "$((2 * TTL + 120))s" \
     --html "$out/report.html" --markdown "$out/report.md" --json "$out/report.json" "$@" "${urls[@]}" &
 wait $!
+
+# The picture in docs/choosing.md.
+sed -n '/<figure data-service="redis-sentinel" data-fault="failover"/,/<\/figure>/p' "$out/report.html" |
+    sed -e 's/.*<\/figcaption>//' -e '/<\/figure>/{s/<\/figure>.*//;q}' -e '/^$/d' >"$out/timeline.svg"

@@ -122,12 +122,21 @@ check_recipe_examples() {
     "$target/debug/lockkit" run --url "$url" --no-wait scheduler:lock:leader -- true
 }
 
+check_failover_example() {
+    install_missing jq jq
+    local out=$target/tmp/failover-report
+    OUT=$out LOCKKIT=$target/debug/lockkit examples/failover/run.sh --workload handover --duration 100ms
+    jq --exit-status --from-file scripts/test/failover.jq "$out/report.json"
+    grep --quiet '>two holders<' "$out/timeline.svg"
+}
+
 part_examples() {
     cargo build --quiet "${workspace[@]}" --bins --examples
     for program in examples/released_before_commit examples/late_writer pitfalls; do
         "$target/debug/$program"
     done
     check_recipe_examples
+    check_failover_example
     scripts/check-alerts.sh
     cargo run --quiet --locked --release -p oversell -- --json
 }

@@ -1,0 +1,20 @@
+# Checks the JSON report of examples/failover/run.sh.
+
+def trial($service; $fault):
+    first(.services[] | select(.name == $service) | .injected_faults[] | select(.fault == $fault))
+    // error("\($service) has no result for \($fault)");
+
+def expect($service; $fault; $what; condition):
+    trial($service; $fault)
+    | (.result == "tested" and condition) or error("\($service), \($fault): expected \($what): \(del(.timeline))");
+
+[
+    ("failover", "majority") as $fault
+    | expect("redis-sentinel", "etcd", "postgres-async", "postgres-sync"; $fault; "a recovery"; .recovery_ms != null),
+      expect("etcd", "postgres-sync"; $fault; "no overlap"; .two_holders_ms == 0)
+] + [
+    expect("redis-sentinel"; "failover"; "an overlap"; .two_holders_ms > 0),
+    expect("redis-sentinel"; "failover"; "fencing to reject every stale write"; .stale_writes_rejected == .stale_writes),
+    expect("etcd", "postgres-sync"; "majority"; "grants to stop"; .longest_gap_ms > .ttl_ms)
+]
+| all
