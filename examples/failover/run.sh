@@ -104,4 +104,4 @@ wait $!
 
 # The picture in docs/choosing.md.
 sed -n '/<figure data-service="redis-sentinel" data-fault="failover"/,/<\/figure>/p' "$out/report.html" |
-    sed -e 's/.*<\/figcaption>//' -e '/<\/figure>/{s/<\/figure>.*//;q}' -e '/^$/d' >"$out/timeline.svg"
+    sed -e '1s/.*<\/figcaption>//' -e '/<\/figure>/{s/<\/figure>.*//;q}' -e '/^$/d' >"$out/timeline.svg"

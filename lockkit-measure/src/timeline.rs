@@ -94,7 +94,7 @@ const STYLE: &str = "\
 @media(prefers-color-scheme:dark){.lk-timeline{--bg:#14181d;--fg:#e6edf3;--grid:#343b44;\
 --wait:#9198a1;--held:#5c9ded;--bad:#ff6b61;--fault:#e3a72f}}\
 .lk-timeline svg{overflow:visible}\
-.lk-timeline text{fill:var(--fg)}\
+.lk-timeline text{fill:var(--fg);stroke:var(--bg);stroke-width:3;paint-order:stroke}\
 .lk-timeline .lk-bg{fill:var(--bg)}\
 .lk-timeline .lk-grid{stroke:var(--grid)}\
 .lk-timeline .lk-wait{fill:var(--wait)}\
@@ -105,7 +105,7 @@ const STYLE: &str = "\
 
 // Heights in pixels.
 const LINE: usize = 18;
-const ROW: usize = 42;
+const ROW: usize = 48;
 const PADDING: usize = 6;
 
 /// The margin at each side, in percent of the width.
@@ -113,7 +113,7 @@ const MARGIN: f64 = 3.0;
 
 /// The legend's columns fit a width of 330 pixels.
 const LEGEND_COLUMNS: usize = 3;
-const LEGEND_COLUMN_WIDTH: usize = 104;
+const LEGEND_COLUMN_WIDTH: usize = 108;
 
 const MAX_TICKS: u128 = 6;
 
@@ -138,7 +138,7 @@ impl MarkKind {
         match self {
             Self::Notified => ("notified", "M0-6 6 0 0 6-6 0z"),
             Self::StaleWrite => {
-                ("stale write", "M-6-4-4-6 0-2 4-6 6-4 2 0 6 4 4 6 0 2-4 6-6 4-2 0z")
+                ("last stale write", "M-6-4-4-6 0-2 4-6 6-4 2 0 6 4 4 6 0 2-4 6-6 4-2 0z")
             }
             Self::Deadline => ("deadline", "M-1-8h2v16h-2z"),
         }
@@ -252,10 +252,12 @@ impl Timeline {
             )?;
         }
         for mark in row.marks.iter().filter(|mark| mark.at <= self.duration) {
+            // A stale write often coincides with a notification.
+            let y = middle + if mark.kind == MarkKind::StaleWrite { 12 } else { 0 };
             // A path cannot use percentages, but a nested viewport can.
             writeln!(
                 svg,
-                r#"<svg x="{:.2}%" y="{middle}"><path class="lk-mark" d="{}"><title>{}</title></path></svg>"#,
+                r#"<svg x="{:.2}%" y="{y}"><path class="lk-mark" d="{}"><title>{}</title></path></svg>"#,
                 self.x(mark.at),
                 mark.kind.style().1,
                 Escaped(&mark.tooltip)

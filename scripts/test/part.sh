@@ -128,6 +128,7 @@ check_failover_example() {
     OUT=$out LOCKKIT=$target/debug/lockkit examples/failover/run.sh --workload handover --duration 100ms
     jq --exit-status --from-file scripts/test/failover.jq "$out/report.json"
     grep --quiet '>two holders<' "$out/timeline.svg"
+    python3 -c 'import sys, xml.dom.minidom as xml; xml.parse(sys.argv[1])' "$out/timeline.svg"
 }
 
 part_examples() {

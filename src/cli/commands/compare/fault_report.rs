@@ -51,7 +51,7 @@ pub(super) struct Observed {
     /// The time from the end of the fault until the next grant, apart from an ordinary hold, or
     /// `None` if there was no grant.
     pub(super) recovery_ms: Option<u64>,
-    /// Why the fault would count as not tested, had no violation been observed.
+    /// Why the fault would count as not tested, had no violation or overlap been observed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) caveat: Option<String>,
     pub(super) timeline: Timeline,

@@ -5,6 +5,7 @@
 
 use super::deployment::{Deployment, Warning};
 use super::fault_report::{Outcome, Trial};
+use super::faults::INTERRUPTED;
 use super::report::{Report, Service};
 use crate::cli::output::capabilities::CapabilityReport;
 
@@ -66,6 +67,7 @@ fn worse_trial(before: &Service, trial: &Trial) -> Vec<String> {
     };
     let now = match &trial.outcome {
         Outcome::Tested(now) => now,
+        Outcome::NotTested { reason } if reason == INTERRUPTED => return Vec::new(),
         Outcome::NotTested { reason } => {
             return vec![format!("the fault `{fault}` is no longer tested: {reason}")];
         }
@@ -155,8 +157,11 @@ mod tests {
 
     #[test]
     fn a_selected_fault_must_still_be_tested() {
-        let untested =
-            report(|s| s.injected_faults[1].outcome = Outcome::NotTested { reason: "why".into() });
+        let untested = |reason: &str| {
+            report(|s| s.injected_faults[1].outcome = Outcome::NotTested { reason: reason.into() })
+        };
+        assert!(changes(&report(|_| {}), &untested(INTERRUPTED)).is_empty());
+        let untested = untested("why");
         let expected = ["sqlite: the fault `failover` is no longer tested: why"];
         assert_eq!(changes(&report(|_| {}), &untested), expected);
         assert!(changes(&untested, &untested).is_empty());

@@ -21,7 +21,10 @@ use crate::cli::output::exit::Exit;
 use crate::cli::output::{escaped, stderr};
 use crate::cli::process::signals::Signals;
 
-const INTERRUPTED: &str = "the run was interrupted";
+pub(super) const INTERRUPTED: &str = "the run was interrupted";
+
+/// On a busy machine, a fault can miss the hold that it was aimed at.
+const BUILT_IN_RETRIES: u32 = 1;
 
 /// Prints how long the trials will take.
 pub(super) fn announce(args: &CompareArgs, faults: &[Fault], candidates: &[Candidate]) {
@@ -71,10 +74,18 @@ pub(super) async fn run(
                 } else {
                     progress.set_message(escaped(&label));
                 }
-                let signal = async {
-                    interruption = Some(Exit::signal(signals.next().await, "injecting faults"));
-                };
-                trial::run(subject, fault, signal).await
+                let mut retries = if fault.is_command() { 0 } else { BUILT_IN_RETRIES };
+                loop {
+                    let signal = async {
+                        interruption = Some(Exit::signal(signals.next().await, "injecting faults"));
+                    };
+                    match trial::run(subject, fault, signal).await {
+                        Outcome::NotTested { .. } if retries > 0 && interruption.is_none() => {
+                            retries -= 1;
+                        }
+                        outcome => break outcome,
+                    }
+                }
             };
             let (fault, custom) = (fault.name().to_owned(), fault.is_command());
             service.injected_faults.push(Trial { fault, custom, outcome });

@@ -29,7 +29,7 @@ struct UrlTemplate {
 
 impl UrlTemplate {
     fn parse(text: &str) -> Result<Self, String> {
-        const NO_HOSTS: &str = "the URL lists no TCP hosts to put a proxy in front of";
+        const NO_HOSTS: &str = "the URL lists no TCP hosts that a proxy can replace";
         if matches!(migration::url::split(text), Ok(Some(_))) {
             return Err(
                 "a migration identifies its stores by address, which a proxy changes".into()
@@ -88,7 +88,13 @@ impl Network {
         }
         let network = Self { template, servers };
         let route = network.route().map_err(proxy_failed)?;
-        let unusable = |error| format!("cannot lock through a proxy: {error}");
+        let unusable = |error: crate::Error| match error.to_string() {
+            // The message lists the certificate's host names, and reports are published.
+            text if text.contains("certificate") => {
+                "the server's TLS certificate is not valid for the proxy's address".to_owned()
+            }
+            text => format!("cannot lock through a proxy: {text}"),
+        };
         let client = crate::open(&route.url).map_err(unusable)?;
         let acquire = |timeout| client.acquire(Request::new(key).ttl(ttl).timeout(timeout));
         let bypassed = async {

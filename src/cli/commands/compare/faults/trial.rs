@@ -205,7 +205,9 @@ impl Trial<'_, '_> {
             Fault::Partition => self.routes[target].set_policy(Policy::Hold),
             Fault::Slow => self.routes.iter().try_for_each(|route| route.set_delay(ttl / 30)),
             Fault::Host => self.routes[target].sent().and_then(|sent| {
-                let busiest = (0..sent.len()).max_by_key(|&i| sent[i] - sent_earlier[i]);
+                // A queued waiter can be granted the lock without sending anything.
+                let traffic = |&i: &usize| (sent[i] - sent_earlier[i], sent[i]);
+                let busiest = (0..sent.len()).max_by_key(traffic);
                 let index = *host.insert(busiest.unwrap_or_default());
                 let mut proxies = self.routes.iter().map(|route| &route.proxies[index]);
                 proxies.try_for_each(|proxy| proxy.set_policy(Toward::Both, Policy::Hold))

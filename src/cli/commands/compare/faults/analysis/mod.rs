@@ -39,7 +39,8 @@ impl Injection {
 /// A grant and its holder.
 type Held = (usize, Grant);
 
-/// A trial without `evidence` of its fault is not tested, unless it has found a violation.
+/// A trial without `evidence` of its fault is not tested, unless it has found a violation or
+/// two holders.
 pub(super) fn outcome(
     histories: &[History],
     injection: &Injection,
@@ -47,10 +48,7 @@ pub(super) fn outcome(
 ) -> Outcome {
     let observed = analyze(histories, injection);
     match evidence {
-        Err(mut reason) if !observed.violation => {
-            if observed.two_holders_ms > 0 {
-                reason += &format!("; two holders overlapped for {} ms", observed.two_holders_ms);
-            }
+        Err(reason) if !observed.violation && observed.two_holders_ms == 0 => {
             Outcome::NotTested { reason }
         }
         evidence => Outcome::Tested(Box::new(Observed { caveat: evidence.err(), ..observed })),
@@ -179,7 +177,12 @@ impl StaleWrites {
                 stale.rejected += u64::from(grant.fence < highest_fence);
                 stale.last.insert((holder, grant.requested), at);
             }
-            latest_grant = latest_grant.max(grant.from);
+            let revoked_in_flight = grant.fence < highest_fence
+                && grant.requested < latest_grant
+                && grant.notified.is_some();
+            if !revoked_in_flight {
+                latest_grant = latest_grant.max(grant.from);
+            }
             highest_fence = highest_fence.max(grant.fence);
         }
         stale

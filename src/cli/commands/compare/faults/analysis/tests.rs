@@ -95,11 +95,22 @@ fn recovery_excludes_an_ordinary_hold() {
 }
 
 #[test]
-fn only_a_violation_is_reported_without_evidence_of_the_fault() {
-    let histories = [holder(grant(1000, 3000, 1), &[]), holder(grant(2000, 4000, 2), &[])];
-    let outcome = |declared| outcome(&histories, &injection(declared), Err("failed".to_owned()));
-    let Outcome::Tested(observed) = outcome(Declared::default()) else { panic!("dropped") };
-    assert_eq!((observed.violation, observed.caveat.as_deref()), (true, Some("failed")));
-    let Outcome::NotTested { reason } = outcome(DECLARED) else { panic!("tested") };
-    assert_eq!(reason, "failed; two holders overlapped for 1000 ms");
+fn a_grant_that_was_revoked_in_flight_makes_no_other_write_stale() {
+    let revoked = Grant { requested: 500 * MS, ..lost(grant(1100, 1200, 4), 1200) };
+    let histories = [holder(grant(1000, 2000, 5), &[1010, 1500]), holder(revoked, &[1110])];
+    assert_eq!(analyze(&histories, &injection(DECLARED)).stale_writes, 0);
+}
+
+#[test]
+fn only_two_holders_or_a_violation_are_reported_without_evidence_of_the_fault() {
+    let outcome = |second, declared| {
+        let histories = [holder(grant(1000, 3000, 1), &[]), holder(second, &[])];
+        outcome(&histories, &injection(declared), Err("failed".to_owned()))
+    };
+    for (declared, violation) in [(Declared::default(), true), (DECLARED, false)] {
+        let Outcome::Tested(seen) = outcome(grant(2000, 4000, 2), declared) else { panic!() };
+        assert_eq!((seen.violation, seen.caveat.as_deref()), (violation, Some("failed")));
+    }
+    let Outcome::NotTested { reason } = outcome(grant(3100, 4000, 2), DECLARED) else { panic!() };
+    assert_eq!(reason, "failed");
 }

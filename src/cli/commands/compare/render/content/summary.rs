@@ -95,6 +95,9 @@ fn verdict(report: &Report) -> Text {
         );
     }
     match &*names(|s| s.tested_faults().any(|(_, observed)| observed.two_holders_ms > 0)) {
+        "" if names(|s| s.tested_faults().next().is_some()).is_empty() => {
+            Text::caution("No safety violation was observed, but no fault could be tested.")
+        }
         "" => "No safety violation was observed in the faults that were tested.".into(),
         names => Text::caution(format!(
             "Two holders were observed on {names}. The backends declare that risk, so it is not a \
