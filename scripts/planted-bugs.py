@@ -5,7 +5,7 @@
   scripts/planted-bugs.py etcd fence those whose names have one of these words
   scripts/planted-bugs.py --check    only looks whether each still has its place; builds nothing
 
-`planted-bugs/` describes them: what is replaced where, the promise of `docs/guarantees.md` that it breaks,
+`planted-bugs/` describes them: what is replaced where, the promise of `docs/reference/guarantees.md` that it breaks,
 the test that must fail, and what that must say. All are built at once, into a copy of the tree below
 `target/`, where an environment variable chooses one: the tree itself never has any of them.
 """
@@ -92,7 +92,7 @@ def check(bugs):
                 wrong.append(f"{bug['name']}: {edit['file']} has {count} places like\n{edit['find']}")
         wrong += [f"{bug['name']}: there is no test {test}" for test in listed(bug["test"]) if not exists(test, runs)]
     kept = {bug["promise"] for bug in bugs}
-    wrong += [f"no bug breaks promise {n} of docs/guarantees.md" for n in range(1, PROMISES + 1) if n not in kept]
+    wrong += [f"no bug breaks promise {n} of docs/reference/guarantees.md" for n in range(1, PROMISES + 1) if n not in kept]
     return wrong
 
 

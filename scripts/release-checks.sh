@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks the crates as packages: licenses, advisories, minimal dependency versions and a publish
-# dry run. See docs/releasing.md.
+# dry run. See docs/internals/releasing.md.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/release/lib.sh

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs what is missing and runs the tests. See docs/testing.md.
+# Installs what is missing and runs the tests. See docs/internals/testing.md.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/lib.sh
@@ -90,7 +90,7 @@ for part in "${full[@]}"; do contains "$part" "${parts[@]}" || omitted+=("$part"
 [ "$tier" = standard ] || deferred=${omitted[*]}
 echo "Parts not run: ${omitted[*]:-none}"
 if [ -n "$LOCKKIT_SKIP_KUBERNETES" ]; then
-    echo "Kubernetes: not run, because kube-apiserver could not be installed (see docs/testing.md)"
+    echo "Kubernetes: not run, because kube-apiserver could not be installed (see docs/internals/testing.md)"
     if $strict; then failed+=(kubernetes); fi
 fi
 awk -f scripts/test/summary.awk -v deferred="$deferred" -v list="$logs/not-run.txt" "${written[@]}" ||

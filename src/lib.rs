@@ -148,23 +148,23 @@ mod readme {}
 /// Runs the guides' code blocks as doctests.
 #[cfg(all(doctest, feature = "metrics", feature = "tracing"))]
 mod guides {
-    #[doc = include_str!("../docs/choosing.md")]
+    #[doc = include_str!("../docs/guide/choosing.md")]
     mod choosing {}
-    #[doc = include_str!("../docs/connecting.md")]
+    #[doc = include_str!("../docs/reference/connecting.md")]
     mod connecting {}
-    #[doc = include_str!("../docs/kubernetes.md")]
+    #[doc = include_str!("../docs/backends/kubernetes.md")]
     mod kubernetes {}
-    #[doc = include_str!("../docs/operations.md")]
+    #[doc = include_str!("../docs/guide/operating.md")]
     mod operations {}
     #[cfg(feature = "schedule")]
-    #[doc = include_str!("../docs/recipes.md")]
+    #[doc = include_str!("../docs/reference/recipes.md")]
     mod recipes {}
     #[cfg(feature = "postgres")]
-    #[doc = include_str!("../docs/sql-connections.md")]
+    #[doc = include_str!("../docs/backends/sql-connections.md")]
     mod sql_connections {}
     #[cfg(feature = "testing")]
-    #[doc = include_str!("../docs/testing-your-code.md")]
+    #[doc = include_str!("../docs/guide/testing-your-code.md")]
     mod testing_your_code {}
-    #[doc = include_str!("../docs/usage.md")]
+    #[doc = include_str!("../docs/guide/getting-started.md")]
     mod usage {}
 }

@@ -1,4 +1,4 @@
-# Prometheus alert rules for lockkit. See `docs/operations.md` for troubleshooting.
+# Prometheus alert rules for lockkit. See `docs/guide/operating.md` for troubleshooting.
 # The thresholds are starting points; adjust them to your workload.
 groups:
   - name: lockkit

@@ -3,7 +3,7 @@
 //! A [`Migration`] is a client that holds each key in two stores. It excludes clients that still use
 //! only the old store, and clients that already use only the new one. Applications do not need this
 //! module: they select a migration by configuration, such as the URL `migrate:OLD|NEW`, and an
-//! operator runs `lockkit migrate`. `docs/migrating.md` is the runbook.
+//! operator runs `lockkit migrate`. `docs/guide/migrating.md` is the runbook.
 //!
 //! ```
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {

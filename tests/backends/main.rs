@@ -1,4 +1,4 @@
-//! The shared suite on every backend whose feature is enabled. See `docs/testing.md`.
+//! The shared suite on every backend whose feature is enabled. See `docs/internals/testing.md`.
 
 // The shared helpers are only all used when every backend is compiled in.
 #![cfg_attr(

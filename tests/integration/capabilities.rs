@@ -1,4 +1,4 @@
-//! Checks the capability tables in `docs/capabilities.md` against the code.
+//! Checks the capability tables in `docs/reference/capabilities.md` against the code.
 //! `UPDATE_TABLES=1 cargo test --all-features --test integration capabilities::` regenerates them.
 
 #![cfg(all(
@@ -123,7 +123,7 @@ fn page(backends: &[(&str, Capabilities)]) -> String {
 
 #[test]
 fn documented_capabilities_match_the_code() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/capabilities.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/capabilities.md");
     let page = page(&backends());
     if std::env::var_os("UPDATE_TABLES").is_some() {
         return std::fs::write(&path, &page).unwrap();

@@ -1,4 +1,4 @@
-//! Checks the module structure that `docs/architecture.md` describes.
+//! Checks the module structure that `docs/internals/architecture.md` describes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,5 +1,5 @@
 //! An example lockkit backend for processes on one machine. Each claim is a line in a text file,
-//! and an flock(2) on a second file serializes updates. See `docs/writing-a-backend.md`.
+//! and an flock(2) on a second file serializes updates. See `docs/internals/writing-a-backend.md`.
 
 mod admin;
 mod table;

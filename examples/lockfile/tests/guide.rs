@@ -1,8 +1,8 @@
-//! Checks that every Rust block in `docs/writing-a-backend.md` appears verbatim in this package.
+//! Checks that every Rust block in `docs/internals/writing-a-backend.md` appears verbatim in this package.
 
 #![cfg(test)] // Lets clippy treat helper functions as test code.
 
-const GUIDE: &str = include_str!("../../../docs/writing-a-backend.md");
+const GUIDE: &str = include_str!("../../../docs/internals/writing-a-backend.md");
 const CODE: [&str; 4] = [
     include_str!("../src/lib.rs"),
     include_str!("../src/admin.rs"),

@@ -1,7 +1,7 @@
 //! A simulated shop that exports lock metrics to Prometheus.
 //!
 //! Run `cargo run -p observed`, then `curl localhost:9464/metrics`. `dashboard.json` is a Grafana
-//! dashboard, `alerts.yaml` contains alert rules, and `docs/operations.md` explains how to respond.
+//! dashboard, `alerts.yaml` contains alert rules, and `docs/guide/operating.md` explains how to respond.
 #![allow(clippy::print_stdout, reason = "the example prints its metrics URL")]
 
 use std::error::Error;

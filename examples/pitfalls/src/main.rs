@@ -1,4 +1,4 @@
-//! Demonstrates nine common distributed locking mistakes and their fixes. `docs/pitfalls.md`
+//! Demonstrates nine common distributed locking mistakes and their fixes. `docs/reference/pitfalls.md`
 //! explains them.
 //!
 //! ```sh

@@ -1,7 +1,7 @@
 //! The stored format.
 //!
 //! **Frozen.** Two versions of lockkit that named a Lease differently could both hold its lock.
-//! `docs/protocol.md` describes the format, and golden tests pin it.
+//! `docs/reference/stored-formats.md` describes the format, and golden tests pin it.
 
 mod record;
 mod scope;

@@ -217,7 +217,7 @@ impl Kubernetes {
 fn require(program: Program) -> Result<()> {
     program.find().map(drop).map_err(|_| {
         Fault::new(format!(
-            "`{}` is missing; it is in conda-forge's package `{PACKAGE}` (see docs/testing.md)",
+            "`{}` is missing; it is in conda-forge's package `{PACKAGE}` (see docs/internals/testing.md)",
             program.name
         ))
     })

@@ -1,4 +1,4 @@
-//! The numbered guarantees of `docs/guarantees.md`, as assertions on a state machine's requests,
+//! The numbered guarantees of `docs/reference/guarantees.md`, as assertions on a state machine's requests,
 //! events and deadline.
 
 use super::client::Client;

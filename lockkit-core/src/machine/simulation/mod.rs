@@ -1,7 +1,7 @@
 //! Runs several state machines against a model store in simulated time.
 //!
 //! A seed determines a whole schedule: options, network faults, pauses, crashes and cancellations.
-//! Assertions name the guarantee in `docs/guarantees.md` that they check. To replay a failure with a
+//! Assertions name the guarantee in `docs/reference/guarantees.md` that they check. To replay a failure with a
 //! trace, run this test with `LOCKKIT_SIMULATION_SEED` set.
 
 mod checks;

@@ -8,9 +8,12 @@ use lockkit_core::{JobOutcome, Key, Which};
 use super::*;
 use crate::helpers::run_daily_job;
 
-/// The commands that docs/redis.md requires, except `select`.
+/// The commands that docs/backends/redis.md requires, except `select`.
 fn documented_commands() -> Vec<&'static str> {
-    let docs = include_str!("../../../../docs/redis.md").split("commands `select ").nth(1).unwrap();
+    let docs = include_str!("../../../../docs/backends/redis.md")
+        .split("commands `select ")
+        .nth(1)
+        .unwrap();
     docs.split('`').next().unwrap().split_whitespace().collect()
 }
 
@@ -129,7 +132,7 @@ async fn a_missing_permission_is_detected_on_connect() {
     wait_until_empty(&server).await;
 }
 
-/// Denies each command that docs/redis.md requires, one at a time. Other tests cover `select`
+/// Denies each command that docs/backends/redis.md requires, one at a time. Other tests cover `select`
 /// (needed only for a non-default database) and `subscribe` (causes only a warning).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_denied_command_is_detected_on_connect() {

@@ -74,7 +74,7 @@ async fn a_pinned_lock_needs_one_spare_connection_behind_a_pooler() {
 /// Runs the statements of the manual's section on watermarks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_documented_statements_let_a_restricted_user_run_jobs() {
-    let manual = include_str!("../../../../docs/sql.md").replace("user_name", "app");
+    let manual = include_str!("../../../../docs/backends/sql.md").replace("user_name", "app");
     let section = manual.split("### Watermarks").nth(1).unwrap();
     let statements: Vec<_> = section.split("```").nth(1).unwrap()[3..].split(';').collect();
     for db in Db::start_both() {

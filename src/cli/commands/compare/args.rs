@@ -89,7 +89,7 @@ pub(crate) struct CompareArgs {
     #[arg(requires = "any_fault")]
     pub(crate) fault_timeout: Duration,
 
-    /// Write the report as JSON, in the format described in `docs/compare.md`.
+    /// Write the report as JSON, in the format described in `docs/reference/compare.md`.
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
 

@@ -1,4 +1,4 @@
-//! The results of fault injection in the JSON report. `docs/compare.md` describes them.
+//! The results of fault injection in the JSON report. `docs/reference/compare.md` describes them.
 //!
 //! Do not rename or change fields while the report's `format` is 1. New fields may be added.
 

@@ -1,4 +1,4 @@
-//! The JSON report, which is also read back as a baseline. `docs/compare.md` describes it.
+//! The JSON report, which is also read back as a baseline. `docs/reference/compare.md` describes it.
 //!
 //! Do not rename or change fields while `format` is 1. New fields may be added.
 
