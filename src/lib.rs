@@ -145,26 +145,47 @@ pub mod backend {
 #[doc = include_str!("../README.md")]
 mod readme {}
 
-/// Runs the guides' code blocks as doctests.
-#[cfg(all(doctest, feature = "metrics", feature = "tracing"))]
+/// Runs the manual's code blocks as doctests. rustdoc takes an untagged or indented block for Rust,
+/// so every other block in these pages needs a language tag.
+#[cfg(all(
+    doctest,
+    feature = "metrics",
+    feature = "postgres",
+    feature = "schedule",
+    feature = "testing",
+    feature = "tracing"
+))]
 mod guides {
+    #[doc = include_str!("../docs/guide/cache-fills.md")]
+    mod cache_fills {}
     #[doc = include_str!("../docs/guide/choosing.md")]
     mod choosing {}
-    #[doc = include_str!("../docs/reference/connecting.md")]
-    mod connecting {}
-    #[doc = include_str!("../docs/backends/kubernetes.md")]
-    mod kubernetes {}
+    #[doc = include_str!("../docs/guide/fencing.md")]
+    mod fencing {}
+    #[doc = include_str!("../docs/guide/getting-started.md")]
+    mod getting_started {}
+    #[doc = include_str!("../docs/guide/jobs.md")]
+    mod jobs {}
+    #[doc = include_str!("../docs/guide/leaders.md")]
+    mod leaders {}
     #[doc = include_str!("../docs/guide/operating.md")]
-    mod operations {}
-    #[cfg(feature = "schedule")]
-    #[doc = include_str!("../docs/reference/recipes.md")]
-    mod recipes {}
-    #[cfg(feature = "postgres")]
-    #[doc = include_str!("../docs/backends/sql-connections.md")]
-    mod sql_connections {}
-    #[cfg(feature = "testing")]
+    mod operating {}
     #[doc = include_str!("../docs/guide/testing-your-code.md")]
     mod testing_your_code {}
-    #[doc = include_str!("../docs/guide/getting-started.md")]
-    mod usage {}
+    #[doc = include_str!("../docs/backends/etcd.md")]
+    mod etcd {}
+    #[doc = include_str!("../docs/backends/kubernetes.md")]
+    mod kubernetes {}
+    #[doc = include_str!("../docs/backends/redis.md")]
+    mod redis {}
+    #[doc = include_str!("../docs/backends/sql.md")]
+    mod sql {}
+    #[doc = include_str!("../docs/backends/sql-connections.md")]
+    mod sql_connections {}
+    #[doc = include_str!("../docs/backends/sqlite.md")]
+    mod sqlite {}
+    #[doc = include_str!("../docs/backends/zookeeper.md")]
+    mod zookeeper {}
+    #[doc = include_str!("../docs/reference/recipes.md")]
+    mod recipes {}
 }
