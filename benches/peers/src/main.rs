@@ -20,7 +20,7 @@ use process::{Peer, Process};
 use stores::STORES;
 use table::Record;
 use toolchain::Language;
-use work::{ROUNDS, WORKLOAD_NAMES, WORKLOADS, Work};
+use work::{WORKLOAD_NAMES, WORKLOADS, Work, Workload};
 
 /// The TTL in the workloads without faults.
 const TTL: Duration = Duration::from_secs(30);
@@ -122,8 +122,9 @@ async fn start_workers(groups: &mut [Group]) -> Vec<(&mut Candidate, Process)> {
     processes
 }
 
-/// Runs a warm-up round and the measured rounds. The peers run in random order, because a peer's
-/// results depend on which CPUs the threads were scheduled on during the previous peer's run.
+/// Runs a warm-up round and the measured rounds of each workload. In each round, the peers run in
+/// random order, because a peer's results depend on which CPUs the threads were scheduled on during
+/// the previous peer's run.
 async fn run_rounds(mut processes: Vec<(&mut Candidate, Process)>, names: &[&str]) {
     let workloads = WORKLOADS.iter().enumerate();
     let workloads: Vec<_> = workloads.filter(|(_, each)| names.contains(&each.name)).collect();
@@ -139,17 +140,22 @@ async fn run_rounds(mut processes: Vec<(&mut Candidate, Process)>, names: &[&str
             }
         }
     }
-    for round in 0..=ROUNDS {
-        eprint!("\rround {round} of {ROUNDS}");
-        for (index, workload) in workloads.iter().filter(|(_, each)| each.rounds.contains(&round)) {
+    // Finish one workload before the next. Otherwise idle connections would close during the long
+    // rounds, and the short rounds would measure reconnecting.
+    for (index, &Workload { name, work, rounds }) in workloads {
+        for round in 0..=rounds {
+            eprint!("\r{name}: round {round} of {rounds}");
+            let work = if round == 0 { work.warm_up() } else { work };
             fastrand::shuffle(&mut processes);
             for (candidate, process) in &mut processes {
-                process.send(&workload.work).await;
-                candidate.records[*index].add(process.receive().await, round > 0);
+                if candidate.peer.supports(&work) {
+                    process.send(&work).await;
+                    candidate.records[index].add(process.receive().await, round > 0);
+                }
             }
         }
+        eprintln!();
     }
-    eprintln!();
 }
 
 /// Runs the long-hold trial and then the crash trials. All peers run concurrently, because these

@@ -9,6 +9,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 use crate::toolchain::Language;
+use crate::work::Work;
 
 /// A lock implementation to benchmark.
 #[derive(Debug, Clone)]
@@ -35,6 +36,12 @@ impl Peer {
             "redisson" | "curator" => Language::Java,
             _ => Language::Rust,
         }
+    }
+
+    /// Returns whether `work` is meaningful for this peer. A waiter of `kube-lease-manager` sleeps
+    /// until the holder's Lease expires, so contention would measure only the TTL.
+    pub fn supports(&self, work: &Work) -> bool {
+        !(work.contended && self.kind == "kube-lease-manager")
     }
 
     /// Starts a worker and waits until it has connected. Fails if, for example, its toolchain or

@@ -1,10 +1,10 @@
 //! Starts each store's server and lists the peers that use it.
 
-use conformance_tests::servers::{Etcd, Postgres, Redis, Zookeeper};
+use conformance_tests::servers::{Etcd, Kubernetes, Postgres, Redis, Zookeeper};
 
 use crate::Group;
 
-pub const STORES: [&str; 4] = ["redis", "etcd", "zookeeper", "postgres"];
+pub const STORES: [&str; 5] = ["redis", "etcd", "zookeeper", "postgres", "kubernetes"];
 
 /// `store` must be one of [`STORES`].
 pub async fn start(store: &str) -> Group {
@@ -13,6 +13,7 @@ pub async fn start(store: &str) -> Group {
         "etcd" => etcd().await,
         "zookeeper" => zookeeper().await,
         "postgres" => postgres().await,
+        "kubernetes" => kubernetes().await,
         _ => panic!("unknown store `{store}`"),
     }
 }
@@ -23,7 +24,6 @@ async fn redis() -> Group {
     let peers = [
         ("baseline", "redis", &url[..]),
         ("lockkit", "lockkit", &format!("{url}?prefix=lockkit:")),
-        ("lockkit, guards dropped", "lockkit-dropped", &format!("{url}?prefix=dropped:")),
         ("lockkit, fences=false", "lockkit", &format!("{url}?prefix=nf:&fences=false")),
         ("lockkit, fair=true", "lockkit", &format!("{url}?prefix=fair:&fair=true")),
         ("rslock", "rslock", url),
@@ -74,4 +74,16 @@ async fn postgres() -> Group {
         ("sqlx's advisory lock", "sqlx", url),
     ];
     Group::new("PostgreSQL", server, url, &peers).await
+}
+
+async fn kubernetes() -> Group {
+    let server = Kubernetes::start().expect("failed to start Kubernetes");
+    let kubeconfig = &server.kubeconfig().display().to_string();
+    let url = &format!("k8s://default?kubeconfig={kubeconfig}");
+    let peers = [
+        ("baseline", "kubernetes", &kubeconfig[..]),
+        ("lockkit", "lockkit", url),
+        ("kube-lease-manager", "kube-lease-manager", kubeconfig),
+    ];
+    Group::new("Kubernetes", server, url, &peers).await
 }

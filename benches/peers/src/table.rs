@@ -19,7 +19,11 @@ pub struct Record {
     rates: Vec<f64>,
     /// Jain's index of each round.
     fairness: Vec<f64>,
-    /// In microseconds.
+    /// The median wait of each round, in milliseconds.
+    median_waits: Vec<f64>,
+    /// The longest wait of each round, in milliseconds.
+    longest_waits: Vec<f64>,
+    /// The waits of all rounds, in microseconds.
     waits: Histogram<u64>,
     timeouts: usize,
     failed: usize,
@@ -31,6 +35,8 @@ impl Default for Record {
         Self {
             rates: Vec::new(),
             fairness: Vec::new(),
+            median_waits: Vec::new(),
+            longest_waits: Vec::new(),
             waits: Histogram::new_with_max(60_000_000, 3).expect("invalid histogram bounds"),
             timeouts: 0,
             failed: 0,
@@ -46,6 +52,9 @@ impl Record {
         if measured {
             self.rates.push(sample.cycles as f64 / sample.seconds);
             self.fairness.extend(fairness(&sample.shares));
+            let millis: Vec<_> = sample.waits.iter().map(|wait| *wait as f64 / 1e3).collect();
+            self.median_waits.extend(median(&millis));
+            self.longest_waits.extend(millis.into_iter().reduce(f64::max));
             self.timeouts += sample.waits.iter().filter(|wait| **wait > TIMEOUT_MICROS).count();
             self.failed += sample.failed + sample.lost;
             sample.waits.into_iter().for_each(|wait| self.waits.saturating_record(wait));
@@ -53,7 +62,7 @@ impl Record {
     }
 
     fn rate(&self) -> Cell {
-        median(&self.rates).map(|rate| format!("{rate:.0}"))
+        spread(&self.rates, 0)
     }
 
     fn wait(&self, quantile: f64) -> Cell {
@@ -69,6 +78,14 @@ fn median(numbers: &[f64]) -> Option<f64> {
     Median::of(numbers.iter().copied()).map(|median| median.value)
 }
 
+/// Formats one value per round as `median (minimum–maximum)`.
+fn spread(rounds: &[f64], decimals: usize) -> Cell {
+    let median = median(rounds)?;
+    let min = rounds.iter().copied().reduce(f64::min)?;
+    let max = rounds.iter().copied().reduce(f64::max)?;
+    Some(format!("{median:.decimals$} ({min:.decimals$}–{max:.decimals$})"))
+}
+
 /// Formats the table of the workloads whose tasks share one client.
 pub fn one_client(groups: &[Group]) -> String {
     let header = [
@@ -80,6 +97,7 @@ pub fn one_client(groups: &[Group]) -> String {
         "8 on one key: cycles/s",
         "wait p50",
         "p99",
+        "longest (ms)",
         "failed",
     ];
     render(groups, "One client", header, |candidate, baseline| {
@@ -97,6 +115,7 @@ pub fn one_client(groups: &[Group]) -> String {
             contended.rate(),
             contended.wait(0.5),
             contended.wait(0.99),
+            spread(&contended.longest_waits, 0),
             contended.if_measured(contended.failed),
         ]
     })
@@ -108,10 +127,10 @@ pub fn separate_clients(groups: &[Group]) -> String {
         "hot key: cycles/s",
         "wait p50",
         "p99",
-        "longest",
+        "longest (ms)",
         "timeouts (1 s)",
         "Jain's index",
-        "hand-over p50",
+        "hand-over p50 (ms)",
         "p99",
     ];
     render(groups, "Separate clients", header, |candidate, _| {
@@ -120,10 +139,10 @@ pub fn separate_clients(groups: &[Group]) -> String {
             hot_key.rate(),
             hot_key.wait(0.5),
             hot_key.wait(0.99),
-            hot_key.wait(1.0),
+            spread(&hot_key.longest_waits, 0),
             hot_key.if_measured(hot_key.timeouts),
-            median(&hot_key.fairness).map(|index| format!("{index:.2}")),
-            handover.wait(0.5),
+            spread(&hot_key.fairness, 2),
+            spread(&handover.median_waits, 1),
             handover.wait(0.99),
         ]
     })

@@ -1,38 +1,33 @@
 //! The workloads, and the messages exchanged with worker processes. The Python, Go and Java workers
 //! use the same field names.
 
-use std::ops::RangeInclusive;
-
 use serde::{Deserialize, Serialize};
 
 pub const MAX_TASKS: usize = 16;
 
-/// The number of measured rounds. Round 0 is an additional warm-up round.
-pub const ROUNDS: usize = 7;
+/// The duration of a warm-up or uncontended round, in seconds.
+const SHORT_ROUND: f64 = 0.15;
 
 /// The names that select workloads on the command line.
 pub const WORKLOAD_NAMES: [&str; 5] = ["uncontended", "contended", "handover", "hot-key", "faults"];
 
 /// The workloads without faults. Those that take long with a polling lock run in fewer rounds.
 pub const WORKLOADS: [Workload; 6] = [
-    Workload { name: "uncontended", work: Work::uncontended(1), rounds: 0..=ROUNDS },
-    Workload {
-        name: "uncontended",
-        work: Work { main: true, ..Work::uncontended(1) },
-        rounds: 0..=ROUNDS,
-    },
-    Workload { name: "uncontended", work: Work::uncontended(MAX_TASKS), rounds: 0..=ROUNDS },
-    Workload { name: "contended", work: Work::contended(8), rounds: 0..=3 },
-    Workload { name: "handover", work: Work::HANDOVER, rounds: 0..=3 },
-    Workload { name: "hot-key", work: Work::HOT_KEY, rounds: ROUNDS..=ROUNDS },
+    Workload { name: "uncontended", work: Work::uncontended(1), rounds: 7 },
+    Workload { name: "uncontended", work: Work { main: true, ..Work::uncontended(1) }, rounds: 7 },
+    Workload { name: "uncontended", work: Work::uncontended(MAX_TASKS), rounds: 7 },
+    Workload { name: "contended", work: Work::contended(8), rounds: 5 },
+    Workload { name: "handover", work: Work::HANDOVER, rounds: 5 },
+    Workload { name: "hot-key", work: Work::HOT_KEY, rounds: 5 },
 ];
 
-/// A [`Work`] and the rounds in which it runs.
+/// A [`Work`] and how often it runs.
 pub struct Workload {
     /// One of [`WORKLOAD_NAMES`].
     pub name: &'static str,
     pub work: Work,
-    pub rounds: RangeInclusive<usize>,
+    /// The number of measured rounds, which follow one warm-up round.
+    pub rounds: usize,
 }
 
 /// A number of tasks that acquire and release in a loop.
@@ -88,7 +83,7 @@ impl Work {
             separate_clients: false,
             main: false,
             first: 0,
-            seconds: 0.15,
+            seconds: SHORT_ROUND,
             cycles: 0,
             hold: 0.0,
             handover: false,
@@ -104,6 +99,11 @@ impl Work {
     /// A single cycle that reports its grant and release.
     pub const fn claim(key: usize, hold: f64) -> Self {
         Self { first: key, cycles: 1, hold, report_events: true, ..Self::uncontended(1) }
+    }
+
+    /// Returns a short version of this work, which opens the same connections.
+    pub fn warm_up(self) -> Self {
+        Self { seconds: SHORT_ROUND, cycles: self.cycles.min(2), ..self }
     }
 
     /// Returns the index of the key that `task` locks.

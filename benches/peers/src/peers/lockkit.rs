@@ -11,13 +11,11 @@ use crate::worker::{ACQUIRE_TIMEOUT, Cycle, Locker};
 pub struct Lockkit {
     lock: Arc<dyn DistributedLock>,
     ttl: Duration,
-    /// Whether to await `release` instead of dropping the guard.
-    releases: bool,
 }
 
 impl Lockkit {
-    pub async fn new(url: &str, ttl: Duration, releases: bool) -> Self {
-        Self { lock: lockkit::connect(url).await.expect("failed to connect"), ttl, releases }
+    pub async fn new(url: &str, ttl: Duration) -> Self {
+        Self { lock: lockkit::connect(url).await.expect("failed to connect"), ttl }
     }
 }
 
@@ -34,6 +32,6 @@ impl Locker for Lockkit {
         let request = Request::new(cycle.key.as_str()).ttl(self.ttl).timeout(ACQUIRE_TIMEOUT);
         let Ok(guard) = self.lock.acquire(request).await else { return false };
         cycle.hold(guard.fence()).await;
-        !self.releases || guard.release().await.is_ok()
+        guard.release().await.is_ok()
     }
 }
