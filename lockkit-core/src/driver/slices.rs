@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use super::LiveClaim;
 use super::claim::State;
 use crate::machine::{Input, Status, TimeSlice, Usage};
-use crate::types::{BootInstant, Key};
+use crate::types::{BootInstant, Key, Mode};
 use crate::util::Mutex;
 
 /// The number of keys at which slices are evicted. Losing a slice only postpones the next yield.
@@ -39,12 +39,14 @@ impl LiveClaim {
             return;
         }
         let until = self.client.slices.0.lock().get(&self.claim.key).and_then(|slice| {
-            let after_notification =
-                notified.then(|| slice.yield_after_notification(now, fastrand::f64()));
+            let after_notification = notified.then(|| slice.yield_after_notification(now));
             slice.yield_after_release().max(after_notification.flatten())
         });
         if let Some(until) = until {
-            state.machine.handle(now, Input::Yield { until });
+            // All waiters then count their delays from the same release. With permits, releases can
+            // be so frequent that the delay would never end.
+            let restarts = notified && self.claim.mode == Mode::Exclusive;
+            state.machine.handle(now, Input::Yield { until, restarts });
         }
     }
 }

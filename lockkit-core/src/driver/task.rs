@@ -42,10 +42,7 @@ pub(super) async fn run(live: Arc<LiveClaim>) {
                 let direct = receiver.is_for_one_claim();
                 tokio::select! {
                     biased;
-                    () = receiver.woken() => {
-                        receiver = Wake::never();
-                        input = Some(Input::Notified { direct });
-                    }
+                    () = receiver.woken() => input = Some(Input::Notified { direct }),
                     notification = queue_changed(entry) => input = notification,
                     () = live.wake_task.notified() => {}
                     () = owner_acquired, if live.claim.owner.is_some() => {}

@@ -19,8 +19,9 @@ const FIRST_RETRY: Duration = Duration::from_millis(100);
 /// attempt refreshes an intent marker that blocks new readers for two seconds.
 const WRITER_POLL: Duration = Duration::from_millis(600);
 
-/// The longest time for which a starving waiter prefers its next poll to a notification.
-const MAX_IGNORE_NOTIFICATIONS: Duration = Duration::from_millis(10);
+/// A waiter that is still overtaken after this long sometimes defers its response to a notification.
+const DEFER_AFTER: Duration = Duration::from_millis(30);
+const MAX_DEFERRAL: Duration = Duration::from_millis(10);
 
 /// The schedule of attempts.
 #[derive(Debug)]
@@ -195,11 +196,10 @@ impl Machine {
         }
     }
 
-    /// A pending delay is not extended, so frequent notifications cannot postpone an attempt
-    /// indefinitely. No attempt is delayed beyond half of the caller's timeout.
-    pub(super) fn yield_until(&mut self, now: BootInstant, until: BootInstant) {
+    /// No attempt is delayed beyond half of the caller's timeout.
+    pub(super) fn yield_until(&mut self, now: BootInstant, until: BootInstant, restarts: bool) {
         let Phase::Acquiring(acquiring) = &mut self.phase else { return };
-        if self.options.is_try() || now < acquiring.not_before {
+        if self.options.is_try() || (now < acquiring.not_before && !restarts) {
             return;
         }
         let started = now - self.history.elapsed(now);
@@ -314,10 +314,11 @@ impl Machine {
         acquiring.notified = acquiring.subscribing;
         let poll = acquiring.poll.next_delay(free_in, self.rng.f64());
         let at = if acquiring.subscribing { now } else { now + poll };
-        if starving && self.rng.bool() {
-            // A client with a higher latency loses every race that starts with a notification. A
-            // poll at a random time can arrive between two holders, whatever its latency.
-            self.yield_until(now, at.min(now + MAX_IGNORE_NOTIFICATIONS));
+        if overtaken && waited >= DEFER_AFTER && self.rng.bool() {
+            // A race that starts with a notification is always won by the releasing client, or by
+            // the nearest one. An attempt at a random time can arrive between two holders.
+            let until = at.min(now + MAX_DEFERRAL.mul_f64(self.rng.f64()));
+            self.yield_until(now, until, false);
         }
         self.retry(now, at);
     }

@@ -110,6 +110,8 @@ pub(crate) enum Input {
     /// The client has used up its time slice of the key, so the next attempt should wait.
     Yield {
         until: BootInstant,
+        /// Whether it replaces a pending delay.
+        restarts: bool,
     },
     /// The store cannot keep up with the client's renewals, which have priority over new claims.
     Overloaded,

@@ -100,7 +100,7 @@ impl Machine {
             Input::HandedOff => self.start_waiting(now),
             Input::Turn(has_turn) => self.set_turn(has_turn),
             Input::Notified { direct } => self.on_notification(now, direct),
-            Input::Yield { until } => self.yield_until(now, until),
+            Input::Yield { until, restarts } => self.yield_until(now, until, restarts),
             Input::Overloaded => self.postpone_first_attempt(now),
             Input::OwnerHolds { until } => self.reenter(now, until),
             Input::Reject(error) => self.reject(now, error),

@@ -46,23 +46,25 @@ fn overtake(machine: &mut Machine, now: BootInstant) {
 fn yielding_takes_at_most_half_of_the_timeout() {
     for (timeout, delay) in [(0, 0), (20, 10), (5000, 50)] {
         let mut machine = started(MS(timeout), MS(100), 0);
-        machine.handle(START, Input::Yield { until: START + MS(50) });
+        machine.handle(START, Input::Yield { until: START + MS(50), restarts: false });
         assert_eq!(machine.next_request_at(), START + MS(delay));
     }
 }
 
 #[test]
-fn a_pending_delay_is_not_extended() {
+fn a_pending_delay_is_extended_only_by_a_restart() {
     let mut machine = started(MS(5000), MS(100), 0);
-    machine.handle(START, Input::Yield { until: START + MS(3) });
-    machine.handle(START + MS(2), Input::Yield { until: START + MS(5) });
+    machine.handle(START, Input::Yield { until: START + MS(3), restarts: false });
+    machine.handle(START + MS(2), Input::Yield { until: START + MS(5), restarts: false });
     assert_eq!(machine.next_request_at(), START + MS(3));
+    machine.handle(START + MS(2), Input::Yield { until: START + MS(5), restarts: true });
+    assert_eq!(machine.next_request_at(), START + MS(5));
 }
 
 #[test]
-fn a_starving_waiter_sometimes_defers_a_notification_but_only_briefly() {
-    let delay = |seed| {
-        let (mut machine, now) = (started(MS(5000), MS(60_000), seed), START + MS(500));
+fn an_overtaken_waiter_sometimes_defers_a_notification_but_only_briefly() {
+    let delay = |waited, seed| {
+        let (mut machine, now) = (started(MS(5000), MS(60_000), seed), START + MS(waited));
         overtake(&mut machine, START);
         overtake(&mut machine, START);
         machine.handle(now, Input::Notified { direct: false });
@@ -70,6 +72,7 @@ fn a_starving_waiter_sometimes_defers_a_notification_but_only_briefly() {
         machine.handle(now, Input::Notified { direct: false });
         machine.next_request_at().since(now).as_millis()
     };
-    let delays: std::collections::BTreeSet<_> = (0..32).map(delay).collect();
-    assert_eq!(delays, [0, 10].into());
+    assert!((0..64).all(|seed| delay(20, seed) == 0));
+    let delays: std::collections::BTreeSet<_> = (0..64).map(|seed| delay(40, seed)).collect();
+    assert!(delays.contains(&0) && delays.len() > 5 && delays.last() < Some(&10), "{delays:?}");
 }

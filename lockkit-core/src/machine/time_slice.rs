@@ -51,6 +51,8 @@ pub(crate) struct TimeSlice {
     /// The shortest round trip so far.
     round_trip: Duration,
     pause: Duration,
+    /// How long the last claim occupied the key.
+    occupied: Duration,
     released_at: BootInstant,
     /// Whether the client has used the key more than once.
     pub(crate) is_reused: bool,
@@ -65,6 +67,7 @@ impl TimeSlice {
             used_up_at: None,
             round_trip: usage.round_trip,
             pause: MIN_PAUSE,
+            occupied: Duration::ZERO,
             released_at: now,
             is_reused: false,
         };
@@ -99,6 +102,7 @@ impl TimeSlice {
         if had_rival {
             self.pauses = PAUSES_PER_SLICE;
         }
+        self.occupied = usage.occupied;
         self.used += usage.occupied;
         self.released_at = now;
         if self.used >= self.pause.saturating_mul(self.pauses).min(MAX_SLICE) {
@@ -111,10 +115,11 @@ impl TimeSlice {
         now.since(self.released_at) >= self.yield_period()
     }
 
-    /// How long after its last release the client yields. It spans many slices, so that every other
-    /// waiter can have one.
+    /// How long after its last release the client yields. It spans many contended slices, so that
+    /// every other waiter can have one.
     fn yield_period(&self) -> Duration {
-        MIN_YIELD_PERIOD.max(self.used.min(MAX_SLICE) * 16)
+        let slice = self.occupied.max(self.pause * PAUSES_PER_SLICE).min(self.used);
+        MIN_YIELD_PERIOD.max(slice.min(MAX_SLICE) * 16)
     }
 
     /// The earliest time for an attempt after this client's own release, if it must yield. Later
@@ -125,17 +130,12 @@ impl TimeSlice {
 
     /// The earliest time for an attempt after a notification at `now`, if the client must yield.
     ///
-    /// If all waiters yield, the one that has waited longest tends to have the shortest delay.
-    /// `random`, in `0.0..1.0`, breaks ties, which the first notified client would otherwise win.
-    pub(crate) fn yield_after_notification(
-        &self,
-        now: BootInstant,
-        random: f64,
-    ) -> Option<BootInstant> {
+    /// If all waiters yield, the one that has waited longest has the shortest delay.
+    pub(crate) fn yield_after_notification(&self, now: BootInstant) -> Option<BootInstant> {
         self.used_up_at?;
         let period = self.yield_period();
         let remaining = period.saturating_sub(now.since(self.released_at)).div_duration_f64(period);
-        Some(now + self.pause.mul_f64(remaining * (1.0 + random) / 2.0))
+        Some(now + self.pause.mul_f64(remaining))
     }
 }
 
@@ -223,10 +223,19 @@ mod tests {
         client.use_slice(true);
         let delay = |waited| {
             let now = client.now + MS(waited);
-            client.slice.yield_after_notification(now, 0.5).unwrap().since(now)
+            client.slice.yield_after_notification(now).unwrap().since(now)
         };
         assert!(delay(0) > delay(150) && delay(150) > Duration::ZERO);
         assert_eq!(delay(300), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_long_slice_of_short_holds_does_not_put_the_client_last_for_longer() {
+        let mut client = Client::new();
+        client.use_slice(false);
+        assert!(client.slice.is_stale(client.now + MS(300)));
+        client.hold(MS(100), true);
+        assert!(!client.slice.is_stale(client.now + MS(1500)));
     }
 
     #[test]

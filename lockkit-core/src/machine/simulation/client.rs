@@ -103,7 +103,7 @@ impl Client {
             let direct = world.rng.bool();
             self.input(world, Input::Notified { direct });
             match world.rng.u8(..8) {
-                0 => self.input(world, Input::Yield { until: world.now + MS(3) }),
+                0 => self.input(world, Input::Yield { until: world.now + MS(3), restarts: true }),
                 1 => self.input(world, Input::Overloaded),
                 _ => {}
             }
