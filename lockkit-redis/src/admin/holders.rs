@@ -45,7 +45,7 @@ impl SinglePrimaryBackend {
         loop {
             let response = self
                 .client
-                .send(keys.slot(), ConnectionRole::Background, &request, timeout)
+                .call(keys.slot(), ConnectionRole::Background, &request, timeout)
                 .await?;
             let mut holder = reply::inspect(&response.first())?;
             if let Some(holder) = holder.as_mut().filter(|_| self.options.fair) {
@@ -75,7 +75,7 @@ impl SinglePrimaryBackend {
         loop {
             let response = self
                 .client
-                .send(keys.slot(), ConnectionRole::Background, &request, timeout)
+                .call(keys.slot(), ConnectionRole::Background, &request, timeout)
                 .await?;
             let sent_twice = response.sent_twice;
             match reply::number(Some(&response.first()))? {
@@ -147,7 +147,7 @@ impl RedlockBackend {
         let timeout = self.core.op_timeout();
         let mut results = FanOut::new(&self.instances, |_, instance| {
             let request = request.clone();
-            async move { instance.send(ConnectionRole::Background, &request, timeout).await }
+            async move { instance.call(ConnectionRole::Background, &request, timeout).await }
         });
         let (mut replies, mut failed) = (Vec::new(), Vec::new());
         while let Some((index, result)) = results.next().await {

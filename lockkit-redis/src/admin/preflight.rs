@@ -130,7 +130,7 @@ async fn check_instance_permissions(
     let keys = Keys::probe(prefix, token);
     let (base, channel) = (Arc::clone(keys.base()), keys.channel());
     let release = Request::ReleasePlain { base, value: token.digits().to_vec(), channel };
-    instance.send(ConnectionRole::Background, &release, timeout).await?;
+    instance.call(ConnectionRole::Background, &release, timeout).await?;
     let features =
         Features { fair: false, layout: Layout::String, redisson: Redisson::Off, owners: false };
     let checked = check_scripts(&instance.client, prefix, features, timeout).await;
@@ -177,7 +177,7 @@ async fn run_steps(
         if let Err(error) = client.check(keys.slot(), &step, timeout).await {
             // Redis does not roll back a failed script, so it may have left keys without an expiry.
             let delete = Request::Delete { keys: keys.all().into() };
-            let _ = client.send(keys.slot(), ConnectionRole::Background, &delete, timeout).await;
+            let _ = client.call(keys.slot(), ConnectionRole::Background, &delete, timeout).await;
             return Err(error);
         }
     }

@@ -65,7 +65,7 @@ impl SinglePrimaryBackend {
     ) -> Result<Value> {
         let (slot, request) = request(script, &self.namespace, name, value);
         let timeout = self.core.op_timeout();
-        let result = self.client.send(slot, ConnectionRole::Background, &request, timeout).await;
+        let result = self.client.call(slot, ConnectionRole::Background, &request, timeout).await;
         Ok(result.map_err(|error| error.context(format!("watermark `{name}`")))?.first())
     }
 }

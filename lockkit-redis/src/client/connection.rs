@@ -12,11 +12,10 @@ use lockkit_core::BootInstant;
 use lockkit_core::support::{Backoff, ConnectionSlot, Mutex, Outcome};
 use lockkit_core::url::Address;
 use redis::aio::MultiplexedConnection;
-use redis::{Cmd, Pipeline, RedisResult, Value};
+use redis::{Pipeline, RedisResult, Value};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
-use super::batch::Batcher;
 use super::connector::{Connector, OpenConnection, Peer};
 use super::proxy;
 use super::replica_wait::SharedWait;
@@ -35,7 +34,6 @@ pub(crate) struct ManagedConnection {
     peer: Peer,
     /// The runtime that drives the connection. `None` selects the background runtime.
     runtime: Option<Handle>,
-    batcher: Batcher,
     pub(super) liveness: Liveness,
     pub(super) shared_wait: SharedWait,
     slot: ConnectionSlot<OpenConnection, BackendError>,
@@ -55,41 +53,23 @@ impl ManagedConnection {
     ) -> Arc<Self> {
         let backoff = Backoff::exponential(MIN_RECONNECT_DELAY, MAX_RECONNECT_DELAY);
         let backoff = Mutex::new((backoff, Instant::now()));
-        let (batcher, liveness, shared_wait, slot) = Default::default();
-        Arc::new(Self {
-            address,
-            connector,
-            peer,
-            runtime,
-            batcher,
-            liveness,
-            shared_wait,
-            slot,
-            backoff,
-        })
+        let (liveness, shared_wait, slot) = Default::default();
+        Arc::new(Self { address, connector, peer, runtime, liveness, shared_wait, slot, backoff })
     }
 
     pub(super) fn address(&self) -> &Address {
         &self.address
     }
 
-    /// Sends `commands` as a pipeline. Returns one reply per command, which may be an error reply.
+    /// Sends `pipeline`, and returns one reply per command, which may be an error reply. Reconnects
+    /// once if the connection was closed while idle.
     ///
-    /// Requests are usually cancelled because they time out. Cancelling all requests of a pipeline
-    /// therefore discards the connection as unresponsive.
-    pub(super) async fn send(
+    /// Requests are usually cancelled because they time out. Cancelling one therefore discards the
+    /// connection as unresponsive.
+    pub(super) async fn round_trip(
         self: &Arc<Self>,
-        commands: Vec<Cmd>,
+        pipeline: &Pipeline,
     ) -> Result<Response, BackendError> {
-        self.batcher.send(commands, |batch| Arc::clone(self).send_now(batch)).await
-    }
-
-    /// Sends `commands` without batching. Reconnects once if the connection was closed while idle.
-    async fn send_now(self: Arc<Self>, commands: Vec<Cmd>) -> Result<Response, BackendError> {
-        let mut pipeline = Pipeline::with_capacity(commands.len());
-        for command in commands {
-            pipeline.add_command(command);
-        }
         let (mut may_reconnect, mut sent_twice) = (true, false);
         loop {
             let ((mut open, generation), keep_until) = match self.slot.current() {
@@ -102,10 +82,10 @@ impl ManagedConnection {
                 }
             };
             let mut discard =
-                DiscardOnDrop { connection: &self, generation, keep_until, armed: true };
+                DiscardOnDrop { connection: self, generation, keep_until, armed: true };
             let was_closed = open.is_closed();
             let mut polls = 0_u32;
-            let mut request = pin!(send_pipeline(&mut open.multiplexed, &pipeline));
+            let mut request = pin!(send_pipeline(&mut open.multiplexed, pipeline));
             let result = poll_fn(|cx| {
                 polls = polls.saturating_add(1);
                 request.as_mut().poll(cx)
@@ -239,6 +219,7 @@ impl Drop for DiscardOnDrop<'_> {
 mod tests {
     use conformance_tests::servers::Redis;
 
+    use super::super::request::pipeline;
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_secs(20);
@@ -254,13 +235,13 @@ mod tests {
         let server = Redis::start().unwrap();
         let connection = connection(&server);
         let (open, _) = connection.get().await.unwrap();
-        connection.send(vec![command(&[b"QUIT"])]).await.unwrap();
+        connection.round_trip(&pipeline([command(&[b"QUIT"])])).await.unwrap();
         let start = Instant::now();
         while open.is_closed() != Some(true) {
             assert!(start.elapsed() < TIMEOUT, "the connection stayed open");
             sleep(Duration::from_millis(1)).await;
         }
-        let response = connection.send(vec![command(&[b"PING"])]).await.unwrap();
+        let response = connection.round_trip(&pipeline([command(&[b"PING"])])).await.unwrap();
         assert_eq!((response.sent_twice, connection.generation()), (false, 2));
     }
 
@@ -268,8 +249,8 @@ mod tests {
     async fn an_interrupted_request_is_in_doubt_and_is_not_resent() {
         let server = Redis::start().unwrap();
         let connection = connection(&server);
-        let error =
-            connection.send(vec![command(&[b"QUIT"]), command(&[b"PING"])]).await.unwrap_err();
+        let commands = pipeline([command(&[b"QUIT"]), command(&[b"PING"])]);
+        let error = connection.round_trip(&commands).await.unwrap_err();
         assert_eq!((error.outcome, connection.generation()), (Outcome::Unknown, 1));
     }
 }

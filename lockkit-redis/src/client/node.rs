@@ -17,8 +17,9 @@ use super::connection::ManagedConnection;
 use super::connector::{Connector, Peer};
 use super::info::LatestInfo;
 use super::replica_wait::{REPLICA_WAIT_CONNECTIONS, SharedWait};
-use super::request::{Encoding, Request, Response, command};
+use super::request::{Encoding, Response, command, pipeline};
 use super::role::RoleCheck;
+use super::route::Call;
 use super::stale::unless_stale;
 use crate::error::{BackendError, Code, server_error};
 
@@ -95,17 +96,16 @@ impl Node {
         }
     }
 
-    /// Sends `request`. Returns one reply for each of its commands, and whether the server has been
+    /// Sends a request. Returns one reply for each of its commands, and whether the server has been
     /// demoted to a replica. The server's role is queried only if `checks_role` is set. The caller
-    /// enforces `timeout`.
-    pub(crate) async fn send(
+    /// enforces the timeout.
+    pub(super) async fn exchange(
         &self,
-        role: ConnectionRole<'_>,
-        request: &Request,
-        encoding: Encoding,
+        call: &Call<'_>,
+        encoding: &Encoding,
         checks_role: bool,
-        timeout: Duration,
     ) -> Result<(Response, bool), BackendError> {
+        let Call { role, request, timeout, .. } = *call;
         let mut connection = self.connection(role);
         let is_renewal = matches!(role, ConnectionRole::Renewal);
         let overdue_after = timeout / OVERDUE_DIVISOR;
@@ -120,23 +120,21 @@ impl Node {
             connection = Box::pin(self.open_or_borrow(connection, timeout / 2)).await;
         }
         let role_query = checks_role.then(|| self.role_check.query()).flatten();
-        let commands = |encoding| {
-            let mut commands = request.commands(encoding);
-            if let Some(query) = role_query {
-                commands.push(command(&[query.command]));
-            }
-            commands
-        };
+        let shared_wait = encoding.wait.filter(|_| is_renewal);
+        let wait = encoding.wait.filter(|_| !is_renewal);
+        let mut commands = request.commands(Encoding { wait, ..*encoding });
+        if let Some(query) = role_query {
+            commands.add_command(command(&[query.command]));
+        }
         let overdue_after = overdue_after + blocks_for;
-        let (mut response, confirmed) = match encoding.wait {
-            Some(wait) if is_renewal => {
-                let commands = commands(Encoding { wait: None, ..encoding });
-                let send = Box::pin(SharedWait::send(&connection, commands, wait));
+        let (mut response, confirmed) = match shared_wait {
+            Some(wait) => {
+                let send = Box::pin(SharedWait::round_trip(&connection, &commands, wait));
                 let (response, confirmed) = self.monitor(&connection, overdue_after, send).await?;
                 (response, Some(confirmed))
             }
-            _ => {
-                let send = pin!(connection.send(commands(encoding)));
+            None => {
+                let send = pin!(connection.round_trip(&commands));
                 (self.monitor(&connection, overdue_after, send).await?, None)
             }
         };
@@ -186,12 +184,12 @@ impl Node {
         commands: Vec<Cmd>,
         limit: Duration,
     ) -> Result<Vec<Value>, BackendError> {
-        let connection = &self.background;
+        let (connection, commands) = (&self.background, pipeline(commands));
         let query = async {
-            let first = Box::pin(connection.send(commands.clone()));
+            let first = Box::pin(connection.round_trip(&commands));
             match self.monitor(connection, limit / OVERDUE_DIVISOR, first).await {
                 Err(error) if error.code == Some(Code::StaleConnection) => {
-                    connection.send(commands).await
+                    connection.round_trip(&commands).await
                 }
                 result => result,
             }

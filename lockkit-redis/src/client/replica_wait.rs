@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lockkit_core::support::{Mutex, Outcome};
-use redis::{Cmd, Value};
+use redis::{Cmd, Pipeline, Value};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::connection::ManagedConnection;
-use super::request::Response;
+use super::request::{Response, pipeline};
 use crate::error::{BackendError, driver_error};
 use crate::format::reply;
 use crate::format::value::millis;
@@ -74,13 +74,13 @@ pub(crate) struct SharedWait(tokio::sync::Mutex<Option<(Instant, Value)>>);
 
 impl SharedWait {
     /// Sends `commands`. Returns their replies, and the reply to a `WAIT` that was sent after them.
-    pub(super) async fn send(
+    pub(super) async fn round_trip(
         connection: &Arc<ManagedConnection>,
-        commands: Vec<Cmd>,
+        commands: &Pipeline,
         wait: Wait,
     ) -> Result<(Response, Value), BackendError> {
         let (_, generation) = connection.get().await?;
-        let response = connection.send(commands).await?;
+        let response = connection.round_trip(commands).await?;
         let written = Instant::now();
         let mut latest = connection.shared_wait.0.lock().await;
         let reply = match &*latest {
@@ -90,7 +90,7 @@ impl SharedWait {
                 // this `WAIT`.
                 tokio::task::yield_now().await;
                 let sent = Instant::now();
-                let result = connection.send(vec![wait.command()]).await;
+                let result = connection.round_trip(&pipeline([wait.command()])).await;
                 let reply = result.map_err(|error| error.with_outcome(Outcome::Unknown))?.first();
                 *latest = Some((sent, reply.clone()));
                 reply

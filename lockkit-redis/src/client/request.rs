@@ -4,7 +4,8 @@ use std::iter::once;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redis::{Cmd, ServerError, Value};
+use lockkit_core::Token;
+use redis::{Cmd, Pipeline, ServerError, Value};
 
 use super::replica_wait::Wait;
 use crate::format::keys::Keys;
@@ -85,12 +86,12 @@ impl Encoding {
         if self.with_source { b"EVAL" } else { b"EVALSHA" }
     }
 
-    fn push(self, commands: &mut Vec<Cmd>, next: Cmd) {
+    fn push(self, commands: &mut Pipeline, next: Cmd) {
         if self.asking {
             // `ASKING` applies only to the next command.
-            commands.push(command(&[b"ASKING"]));
+            commands.add_command(command(&[b"ASKING"]));
         }
-        commands.push(next);
+        commands.add_command(next);
     }
 }
 
@@ -103,10 +104,30 @@ pub(crate) fn command(parts: &[&[u8]]) -> Cmd {
     command
 }
 
+/// Combines `commands` into a pipeline.
+pub(super) fn pipeline(commands: impl IntoIterator<Item = Cmd>) -> Pipeline {
+    let mut pipeline = Pipeline::new();
+    for command in commands {
+        pipeline.add_command(command);
+    }
+    pipeline
+}
+
 impl Request {
     /// Runs `script` with all keys of a lock.
     pub(crate) fn script(script: &'static Script, keys: &Keys, args: Vec<Vec<u8>>) -> Self {
         Self::Script { script, keys: keys.all().into(), args }
+    }
+
+    /// Renews `claims`, each given as its base key and claim token.
+    pub(crate) fn renew_batch<'a>(
+        claims: impl Iterator<Item = (&'a Arc<[u8]>, Token)>,
+        ttl: Duration,
+    ) -> Self {
+        let mut keys_and_args = (Vec::new(), vec![millis(ttl).to_string().into_bytes()]);
+        keys_and_args.extend(claims.map(|(key, token)| (key.to_vec(), token.digits().to_vec())));
+        let (keys, args) = keys_and_args;
+        Self::Script { script: &scripts::RENEW_BATCH, keys, args }
     }
 
     /// The script that the request runs, if any.
@@ -154,8 +175,8 @@ impl Request {
         self.needs_replicas() || self.runs_any(&[&scripts::READ_WATERMARK])
     }
 
-    pub(crate) fn commands(&self, encoding: Encoding) -> Vec<Cmd> {
-        let mut commands = Vec::new();
+    pub(crate) fn commands(&self, encoding: Encoding) -> Pipeline {
+        let mut commands = Pipeline::new();
         let mut add = |parts: &[&[u8]]| encoding.push(&mut commands, command(parts));
         let mut digits = itoa::Buffer::new();
         match self {

@@ -11,7 +11,7 @@ use lockkit_core::support::{Mutex, Outcome};
 use redis::Value;
 
 use super::connection::ManagedConnection;
-use super::request::command;
+use super::request::{command, pipeline};
 use crate::error::BackendError;
 use crate::format::reply;
 
@@ -34,6 +34,8 @@ struct State {
     /// `None`, a replica does not count as demoted: the URL itself names a replica, which only
     /// causes a warning at connect.
     primary_at: Option<BootInstant>,
+    /// The send time of the last query.
+    queried_at: Option<BootInstant>,
 }
 
 /// A role query in flight.
@@ -47,10 +49,13 @@ pub(crate) struct RoleQuery {
 impl RoleCheck {
     /// The query to append to a grant or renewal, if one is due.
     pub(crate) fn query(&self) -> Option<RoleQuery> {
-        let (sent, state) = (BootInstant::now(), self.0.lock());
-        if state.primary_at.is_some_and(|at| sent < at + CACHED_FOR) {
+        let (sent, mut state) = (BootInstant::now(), self.0.lock());
+        let is_within = |at: Option<BootInstant>, age| at.is_some_and(|at| sent < at + age);
+        // One request refreshes the reply early. Once it has expired, every request must ask.
+        if is_within(state.primary_at, CACHED_FOR) && is_within(state.queried_at, CACHED_FOR / 2) {
             return None;
         }
+        state.queried_at = Some(sent);
         let index = state.rejected;
         Some(RoleQuery { command: COMMANDS.get(index)?, index, sent })
     }
@@ -65,14 +70,20 @@ impl RoleCheck {
         reply: &Value,
     ) -> Result<bool, BackendError> {
         let demoted = self.record(query, reply);
-        let Some(next) = self.query().filter(|next| next.index > query.index) else {
+        let Some(next) = self.query_after(query) else {
             return Ok(demoted);
         };
         // The acquire attempt or renewal has already run, so report an unknown outcome if this
         // query fails.
-        let response = connection.send(vec![command(&[next.command])]).await;
+        let response = connection.round_trip(&pipeline([command(&[next.command])])).await;
         let response = response.map_err(|error| error.with_outcome(Outcome::Unknown))?;
         Ok(self.record(next, &response.first()) || demoted)
+    }
+
+    /// The query that replaces `rejected`, if the server has rejected its command.
+    fn query_after(&self, rejected: RoleQuery) -> Option<RoleQuery> {
+        let is_rejected = self.0.lock().rejected > rejected.index;
+        is_rejected.then(|| self.query()).flatten()
     }
 
     fn record(&self, query: RoleQuery, reply: &Value) -> bool {

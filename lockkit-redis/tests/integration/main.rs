@@ -4,6 +4,7 @@
 
 #![cfg(test)] // Lets clippy treat helper functions as test code.
 
+mod batches;
 mod cluster;
 mod credentials;
 mod current_servers;

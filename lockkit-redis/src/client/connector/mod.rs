@@ -31,6 +31,9 @@ use super::tls;
 use crate::config::{ConnectOptions, Transport};
 use crate::error::{BackendError, driver_error};
 
+/// How many requests can wait for a connection's I/O task before their senders are suspended.
+const MAX_UNSENT_REQUESTS: usize = 4096;
+
 /// Opens connections to any server with one client's settings.
 #[derive(Debug)]
 pub(crate) struct Connector {
@@ -136,6 +139,7 @@ impl Connector {
         // Callers enforce their own deadlines, so a timer per request would only add overhead.
         AsyncConnectionConfig::new()
             .set_response_timeout(None)
+            .set_pipeline_buffer_size(MAX_UNSENT_REQUESTS)
             .set_connection_timeout(Some(self.timeout))
     }
 

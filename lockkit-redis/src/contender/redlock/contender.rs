@@ -132,7 +132,7 @@ impl RedlockContender {
             indices.into_iter().map(|index| Arc::clone(&self.backend.instances[index])).collect();
         let mut results = FanOut::new(&instances, |_, instance| {
             let request = Request::script(&scripts::INSPECT, &self.state.keys, Vec::new());
-            async move { instance.send(ConnectionRole::Background, &request, timeout).await }
+            async move { instance.call(ConnectionRole::Background, &request, timeout).await }
         });
         while let Some((_, result)) = results.next().await {
             let holder = result.ok().and_then(|response| reply::inspect(&response.first()).ok()?);

@@ -107,14 +107,14 @@ impl Instance {
     }
 
     /// Sends `request` and records whether the instance is failing.
-    pub(crate) async fn send(
+    pub(crate) async fn call(
         &self,
         role: ConnectionRole<'_>,
         request: &Request,
         timeout: Duration,
     ) -> Result<Response, BackendError> {
         // A standalone server ignores the slot.
-        let result = self.client.send(0, role, request, timeout).await;
+        let result = self.client.call(0, role, request, timeout).await;
         self.pending_releases.record_result(result.is_ok());
         result.map_err(|error| error.with_address(self.address()))
     }
@@ -126,7 +126,7 @@ impl Instance {
         request: &Request,
         timeout: Duration,
     ) -> Result<bool, BackendError> {
-        was_applied(self.send(role, request, timeout).await?)
+        was_applied(self.call(role, request, timeout).await?)
     }
 
     /// Whether the instance has just failed. It still gets every request, but once a majority has
@@ -158,7 +158,7 @@ impl Instance {
             verified.map_err(|e| e.with_address(self.address()).with_outcome(Outcome::NotSent))?;
             timeout = remaining(timeout, start);
         }
-        self.send(ConnectionRole::Background, request, timeout).await
+        self.call(ConnectionRole::Background, request, timeout).await
     }
 
     /// Releases a claim and returns whether it existed.
@@ -181,7 +181,7 @@ impl Instance {
         } else {
             Request::ReleasePlain { base: Arc::clone(keys.base()), value: token, channel }
         };
-        let response = self.send(ConnectionRole::Background, &request, timeout).await?;
+        let response = self.call(ConnectionRole::Background, &request, timeout).await?;
         let sent_twice = response.sent_twice;
         let freed = was_applied(response)?;
         if sent_twice && !freed {

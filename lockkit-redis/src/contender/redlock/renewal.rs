@@ -1,6 +1,5 @@
 //! Renews many exclusive claims with one script call per instance.
 
-use std::iter::once;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,8 +15,7 @@ use super::state::QuorumState;
 use crate::client::node::ConnectionRole;
 use crate::client::request::Request;
 use crate::error::BackendError;
-use crate::format::value::millis;
-use crate::format::{reply, scripts};
+use crate::format::reply;
 
 /// Once a majority has responded, a batch with unconfirmed claims waits for the other instances for
 /// its timeout divided by this value. One lost claim must not make the rest of the batch time out.
@@ -72,11 +70,9 @@ async fn extend(
 ) -> Result<Vec<usize>, BackendError> {
     let is_valid = |claim: &usize| claims[*claim].is_vote_valid(instance.index);
     let listed: Vec<_> = (0..claims.len()).filter(is_valid).collect();
-    let keys = listed.iter().map(|&claim| claims[claim].keys.base().to_vec()).collect();
-    let tokens = listed.iter().map(|&claim| claims[claim].token.digits().to_vec());
-    let args = once(millis(ttl).to_string().into_bytes()).chain(tokens).collect();
-    let request = Request::Script { script: &scripts::RENEW_BATCH, keys, args };
-    let response = instance.send(ConnectionRole::Renewal, &request, timeout).await?;
+    let items = listed.iter().map(|&claim| (claims[claim].keys.base(), claims[claim].token));
+    let request = Request::renew_batch(items, ttl);
+    let response = instance.call(ConnectionRole::Renewal, &request, timeout).await?;
     let applied = reply::each_applied(&response.first(), listed.len())
         .map_err(|error| BackendError::from_error(&error, Outcome::Unknown))?;
     let extended = listed.into_iter().zip(applied).filter_map(|(claim, ok)| ok.then_some(claim));

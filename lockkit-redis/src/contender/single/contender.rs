@@ -61,7 +61,7 @@ impl SingleContender {
     }
 
     /// Sends `request` and records whether it may have unacknowledged effects.
-    async fn send(
+    async fn call(
         &mut self,
         sender: Sender,
         request: &Request,
@@ -75,7 +75,7 @@ impl SingleContender {
             Sender::Background => ConnectionRole::Background,
         };
         let result =
-            self.backend.client.send_unconfirmed(self.keys.slot(), role, request, timeout).await;
+            self.backend.client.call_unconfirmed(self.keys.slot(), role, request, timeout).await;
         self.needs_full_release |= match &result {
             Ok((response, _)) => response.sent_twice,
             Err(error) => error.is_in_doubt(),
@@ -86,11 +86,11 @@ impl SingleContender {
     /// Sends a request that ends the claim, and repeats it if the connection was stale.
     async fn end_claim(&mut self, request: &Request, timeout: Duration) -> Result<Released> {
         let start = BootInstant::now();
-        let (response, confirmation) = match self.send(Sender::Caller, request, timeout).await {
+        let (response, confirmation) = match self.call(Sender::Caller, request, timeout).await {
             // A rollback must fail instead: its first copy could still delete the next grant.
             Err(error) if error.code == Some(Code::StaleConnection) && !self.rollback_in_doubt => {
                 let remaining = remaining(timeout, start);
-                let again = Box::pin(self.send(Sender::Caller, request, remaining)).await;
+                let again = Box::pin(self.call(Sender::Caller, request, remaining)).await;
                 let (response, confirmation) = again.map_err(|error| error.in_doubt_if(true))?;
                 (Response { sent_twice: true, ..response }, confirmation)
             }
@@ -109,6 +109,24 @@ impl SingleContender {
             )),
             false => Ok(Released::NotFound),
         }
+    }
+
+    async fn renew_individually(&mut self, timeout: Duration) -> Result<Renewal> {
+        let fence = self.fence.map(|fence| fence.to_string()).unwrap_or_default();
+        let args =
+            vec![self.token(), millis(self.claim.ttl).to_string().into(), fence.into_bytes()];
+        let sent = BootInstant::now();
+        let (response, confirmation) = match self.renew_base_key(&args, timeout).await? {
+            Some(renewed) => renewed,
+            None => self.send_renewal(self.keys.all().to_vec(), args, timeout).await?,
+        };
+        let reply = response.first();
+        if !reply::applied(&reply)? {
+            return Ok(Renewal::Gone);
+        }
+        // A replica that stops confirming may have been promoted.
+        confirmation.check("the renewal")?;
+        Ok(Renewal::Extended(Lease::new(sent, self.claim.ttl)))
     }
 
     /// Renews an exclusive claim in a cluster, declaring only its base key. Returns `None` if the
@@ -140,7 +158,7 @@ impl SingleContender {
         timeout: Duration,
     ) -> Result<(Response, Confirmation), BackendError> {
         let request = Request::Script { script: &scripts::RENEW, keys, args };
-        self.send(Sender::Watchdog, &request, timeout).await
+        self.call(Sender::Watchdog, &request, timeout).await
     }
 
     fn token(&self) -> Vec<u8> {
@@ -164,7 +182,7 @@ impl SingleContender {
             read_holder: stage == Stage::Try,
         };
         let (Response { values, sent_twice }, confirmation) =
-            self.send(Sender::Caller, &request, timeout).await?;
+            self.call(Sender::Caller, &request, timeout).await?;
         if matches!(values.first(), Some(Value::Okay)) {
             let received = BootInstant::now();
             let fence = values.get(1).filter(|_| fences).map(reply::time).transpose()?;
@@ -217,7 +235,7 @@ impl SingleContender {
         // The script may create a queue entry or a writer-intent marker.
         self.needs_full_release |= waits;
         let sent = BootInstant::now();
-        let (response, confirmation) = self.send(sender, &request, timeout).await?;
+        let (response, confirmation) = self.call(sender, &request, timeout).await?;
         let attempt = match reply::acquire(&self.claim.key, self.claim.mode, &response.first())? {
             AcquireReply::Granted { fence } => {
                 self.granted(Some(fence).filter(|_| fences), sent, BootInstant::now())
@@ -308,7 +326,7 @@ impl SingleContender {
     async fn release_retired_tokens(&mut self, timeout: Duration) -> Result<()> {
         for token in self.retired_tokens.clone() {
             let release = self.full_release(token);
-            let _ = self.send(Sender::Caller, &release, timeout).await?;
+            let _ = self.call(Sender::Caller, &release, timeout).await?;
         }
         Ok(())
     }
@@ -377,21 +395,12 @@ impl Contender for SingleContender {
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        let fence = self.fence.map(|fence| fence.to_string()).unwrap_or_default();
-        let args =
-            vec![self.token(), millis(self.claim.ttl).to_string().into(), fence.into_bytes()];
-        let sent = BootInstant::now();
-        let (response, confirmation) = match self.renew_base_key(&args, timeout).await? {
-            Some(renewed) => renewed,
-            None => self.send_renewal(self.keys.all().to_vec(), args, timeout).await?,
-        };
-        let reply = response.first();
-        if !reply::applied(&reply)? {
-            return Ok(Renewal::Gone);
+        let backend = Arc::clone(&self.backend);
+        if !backend.renews_in_batches(&self.claim) {
+            return Box::pin(self.renew_individually(timeout)).await;
         }
-        // A replica that stops confirming may have been promoted.
-        confirmation.check("the renewal")?;
-        Ok(Renewal::Extended(Lease::new(sent, self.claim.ttl)))
+        let (item, ttl) = ((Arc::clone(self.keys.base()), self.claim.token), self.claim.ttl);
+        backend.renewals.renew(item, ttl, timeout, |timeout| self.renew_individually(timeout)).await
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {
@@ -430,7 +439,7 @@ impl Contender for SingleContender {
         let args = scripts::resume_args(from, self.claim.token, &self.claim);
         let request = Request::script(&scripts::RESUME, &self.keys, args);
         let sent = BootInstant::now();
-        let (response, confirmation) = self.send(Sender::Caller, &request, timeout).await?;
+        let (response, confirmation) = self.call(Sender::Caller, &request, timeout).await?;
         let reply = reply::acquire(&self.claim.key, self.claim.mode, &response.first())?;
         let AcquireReply::Granted { fence } = reply else { return Ok(Resumption::Gone) };
         // Unlike a grant, this is not rolled back: a retry needs the claim, and if the engine gives

@@ -3,15 +3,18 @@
 mod clock;
 pub(crate) mod contender;
 pub(crate) mod pending_token_writes;
+mod renewal;
 
 use std::sync::Arc;
 
+use lockkit_core::support::RenewalBatcher;
 use lockkit_core::url::Address;
 use lockkit_core::{BootInstant, Claim, Core, Key, Mode};
 use tokio::sync::OnceCell;
 
 use self::clock::ServerClock;
 use self::pending_token_writes::DeferredFenceWrites;
+use self::renewal::BatchRenewer;
 use crate::client::Client;
 use crate::client::connector::Connector;
 use crate::client::replica_wait::Wait;
@@ -37,6 +40,7 @@ pub(crate) struct SinglePrimaryBackend {
     notifier: Notifier,
     shard_notifiers: ShardNotifiers,
     clock: ServerClock,
+    renewals: RenewalBatcher<BatchRenewer>,
     pending_token_writes: Arc<DeferredFenceWrites>,
 }
 
@@ -61,6 +65,7 @@ impl SinglePrimaryBackend {
         let shard_notifiers = ShardNotifiers::new(core.clone(), source);
         let pending_token_writes = DeferredFenceWrites::new(Arc::clone(&client));
         Self {
+            renewals: RenewalBatcher::new(BatchRenewer(Arc::clone(&client))),
             core,
             client,
             namespace,
@@ -90,12 +95,24 @@ impl SinglePrimaryBackend {
         }
     }
 
-    /// Whether `claim` is *plain*: a single string key that `SET NX` can create without a script.
-    fn is_plain(&self, claim: &Claim) -> bool {
+    /// Whether `claim` is stored as a single string key.
+    fn is_string(&self, claim: &Claim) -> bool {
         claim.mode == Mode::Exclusive
             && claim.owner.is_none()
             && self.options.layout == Layout::String
-            && !self.options.fair
+    }
+
+    /// Whether `claim` is *plain*: a string that `SET NX` can create without a script.
+    fn is_plain(&self, claim: &Claim) -> bool {
+        self.is_string(claim) && !self.options.fair
+    }
+
+    /// A script in a cluster is limited to one slot. With `wait_replicas`, a failed batch would hide
+    /// that one of its claims is gone.
+    fn renews_in_batches(&self, claim: &Claim) -> bool {
+        self.is_string(claim)
+            && !self.client.topology.is_cluster()
+            && self.options.wait_replicas == 0
     }
 
     /// Emits a warning if the server's clock has stepped since the previous grant.

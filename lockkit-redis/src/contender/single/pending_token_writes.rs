@@ -112,7 +112,7 @@ async fn run(writes: Weak<DeferredFenceWrites>) {
             let request = write.request(token);
             // If this write fails, the first renewal stores the fencing token.
             let _ =
-                client.send(write.slot, ConnectionRole::Background, &request, WRITE_TIMEOUT).await;
+                client.call(write.slot, ConnectionRole::Background, &request, WRITE_TIMEOUT).await;
         };
         join_all(due.into_iter().map(send)).await;
     }

@@ -1,9 +1,9 @@
 //! Concurrent renewals share a script call, and each claim still needs its own majority.
 
-use lockkit_core::{Attempt, Claim, Contender, Key, Mode, Renewal, Stage};
-use tokio::task::JoinSet;
+use lockkit_core::{Attempt, Claim, Contender, Key, Mode, Stage};
 
 use super::*;
+use crate::batches::{remaining_ttl, renew_all, script_calls};
 
 /// Holds the keys `0`, `1` and so on, on all instances.
 async fn hold(nodes: &Nodes, count: usize) -> (RedisLock, Vec<Box<dyn Contender>>) {
@@ -21,25 +21,6 @@ async fn hold(nodes: &Nodes, count: usize) -> (RedisLock, Vec<Box<dyn Contender>
     (client, holders)
 }
 
-/// Renews all claims concurrently. Returns whether each was extended, or `None` after an error.
-async fn renew_all(holders: Vec<Box<dyn Contender>>, timeout: Duration) -> Vec<Option<bool>> {
-    let mut tasks = JoinSet::new();
-    for (index, mut holder) in holders.into_iter().enumerate() {
-        tasks.spawn(async move {
-            let renewal = holder.renew(timeout).await.ok();
-            (index, renewal.map(|renewal| matches!(renewal, Renewal::Extended(_))))
-        });
-    }
-    let mut results = tasks.join_all().await;
-    results.sort_unstable();
-    results.into_iter().map(|(_, extended)| extended).collect()
-}
-
-fn remaining_ttl(node: &Redis, key: &str) -> Duration {
-    let millis = node.command(&["PTTL", &format!("lockkit:{key}")]).unwrap().number().unwrap();
-    Duration::from_millis(millis.try_into().unwrap())
-}
-
 #[tokio::test]
 async fn concurrent_renewals_share_a_script_call() {
     const CLAIMS: usize = 100;
@@ -53,8 +34,7 @@ async fn concurrent_renewals_share_a_script_call() {
     let extended = nodes.iter().filter(|node| remaining_ttl(node, "7") > LONG_TTL * 2).count();
     assert!(extended >= 2, "extended on {extended} instances");
     for node in nodes.iter() {
-        let stats = node.info("cmdstat_evalsha").unwrap().unwrap_or_default();
-        let calls: usize = stats.split(['=', ',']).nth(1).map_or(0, |n| n.parse().unwrap());
+        let calls = script_calls(node);
         assert!(calls <= 20, "{calls} script calls for {CLAIMS} renewals");
     }
 }

@@ -1,0 +1,96 @@
+//! Concurrent renewals on one primary share a script call.
+
+use std::time::Duration;
+
+use conformance_tests::servers::Redis;
+use lockkit_core::{Attempt, Claim, Contender, DistributedLock, Key, Mode, Renewal, Stage};
+use lockkit_redis::RedisLock;
+use tokio::task::JoinSet;
+
+use crate::helpers::single_server::{TEST_TIMEOUT, client, eventually, exists, run_command};
+
+const TTL: Duration = Duration::from_secs(600);
+
+/// Holds the keys `0`, `1` and so on. Each is renewed once, which stores its fencing token.
+async fn hold(client: &RedisLock, count: usize) -> Vec<Box<dyn Contender>> {
+    let mut holders = Vec::new();
+    for n in 0..count {
+        let key = Key::new(n.to_string()).unwrap();
+        let mut holder = client.contend(Claim::new(key, Mode::Exclusive, TTL));
+        let attempt = holder.attempt(Stage::Try, TEST_TIMEOUT).await.unwrap();
+        assert!(matches!(attempt, Attempt::Granted { .. }), "{attempt:?}");
+        assert!(matches!(holder.renew(TEST_TIMEOUT).await, Ok(Renewal::Extended(_))));
+        holders.push(holder);
+    }
+    holders
+}
+
+/// Renews all claims concurrently. Returns whether each was extended, or `None` after an error.
+pub(crate) async fn renew_all(
+    holders: Vec<Box<dyn Contender>>,
+    timeout: Duration,
+) -> Vec<Option<bool>> {
+    let mut tasks = JoinSet::new();
+    for (index, mut holder) in holders.into_iter().enumerate() {
+        tasks.spawn(async move {
+            let renewal = holder.renew(timeout).await.ok();
+            (index, renewal.map(|renewal| matches!(renewal, Renewal::Extended(_))))
+        });
+    }
+    let mut results = tasks.join_all().await;
+    results.sort_unstable();
+    results.into_iter().map(|(_, extended)| extended).collect()
+}
+
+pub(crate) fn remaining_ttl(node: &Redis, key: &str) -> Duration {
+    let millis = node.command(&["PTTL", &format!("lockkit:{key}")]).unwrap().number().unwrap();
+    Duration::from_millis(millis.try_into().unwrap())
+}
+
+pub(crate) fn script_calls(node: &Redis) -> usize {
+    let stats = node.info("cmdstat_evalsha").unwrap().unwrap_or_default();
+    stats.split(['=', ',']).nth(1).map_or(0, |n| n.parse().unwrap())
+}
+
+#[tokio::test]
+async fn concurrent_renewals_share_a_script_call() {
+    const CLAIMS: usize = 100;
+    for params in ["", "fences=false", "fair=true"] {
+        let server = Redis::start().unwrap();
+        let holders = hold(&client(&server, params), CLAIMS).await;
+        run_command(&server, &["PEXPIRE", "lockkit:7", "60000"]);
+        run_command(&server, &["CONFIG", "RESETSTAT"]);
+        assert_eq!(renew_all(holders, TEST_TIMEOUT).await, [Some(true); CLAIMS]);
+        assert!(remaining_ttl(&server, "7") > TTL / 2, "`{params}`: not extended");
+        let calls = script_calls(&server);
+        assert!(calls <= CLAIMS / 2, "`{params}`: {calls} script calls for {CLAIMS} renewals");
+    }
+}
+
+#[tokio::test]
+async fn a_batch_neither_restores_a_claim_nor_extends_a_rival() {
+    let server = Redis::start().unwrap();
+    let holders = hold(&client(&server, ""), 5).await;
+    run_command(&server, &["DEL", "lockkit:1", "lockkit:3"]);
+    let rival = format!("{}:f:1:", "a".repeat(32));
+    run_command(&server, &["SET", "lockkit:2", &rival, "PX", "60000"]);
+    run_command(&server, &["RPUSH", "lockkit:3", "not a lock"]);
+    let extended = renew_all(holders, TEST_TIMEOUT).await;
+    assert_eq!(extended, [true, false, false, false, true].map(Some));
+    assert!(!exists(&server, "lockkit:1"));
+    assert!(remaining_ttl(&server, "2") < TTL / 2, "extended the rival's claim");
+}
+
+/// A cluster with one shard can be used with a `redis:` URL.
+#[tokio::test]
+async fn claims_are_renewed_individually_if_the_server_rejects_the_batch() {
+    let server = Redis::builder().set("cluster-enabled", "yes").start().unwrap();
+    let slots: Vec<_> = (0..16384).map(|slot: u16| slot.to_string()).collect();
+    let slots = slots.iter().map(String::as_str);
+    run_command(&server, &["CLUSTER", "ADDSLOTS"].into_iter().chain(slots).collect::<Vec<_>>());
+    let is_up = || run_command(&server, &["CLUSTER", "INFO"]).text().contains("cluster_state:ok");
+    eventually(TEST_TIMEOUT, "the cluster is up", is_up).await;
+    let holders = hold(&client(&server, ""), 10).await;
+    assert_eq!(renew_all(holders, TEST_TIMEOUT).await, [Some(true); 10]);
+    assert!(server.info("errorstat_CROSSSLOT").unwrap().is_some(), "no batch was sent");
+}
