@@ -141,7 +141,7 @@ pub mod backend {
 }
 
 /// Runs the README's code blocks as doctests.
-#[cfg(all(doctest, feature = "schedule"))]
+#[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 mod readme {}
 

@@ -85,8 +85,8 @@ async fn send(
     encoding: Encoding,
 ) -> Result<Value, RedisError> {
     let mut reply = Value::Nil;
-    for command in request.commands(encoding).cmd_iter().cloned() {
-        reply = connection.multiplexed.send_packed_command(&command).await?.extract_error()?;
+    for command in request.commands(encoding).cmd_iter() {
+        reply = connection.multiplexed.send_packed_command(command).await?.extract_error()?;
     }
     Ok(reply)
 }

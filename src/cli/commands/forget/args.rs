@@ -5,7 +5,7 @@ use clap::Args;
 use crate::cli::commands::COMMON_EXIT_CODES;
 use crate::cli::store::args::StoreArgs;
 
-/// Delete the record of a job that uses `lockkit run --once-per`.
+/// Delete the record of a job that uses `lockkit run --once-per` or `--schedule`.
 ///
 /// The job is then due, and its periods start again at its next attempt. Use this for a retired
 /// job, to force another run, or if a machine with a wrong clock wrote the record.
