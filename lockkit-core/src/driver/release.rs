@@ -17,7 +17,7 @@ use crate::runtime::background;
 use crate::types::Result;
 
 /// How many times to poll a release request so that it is sent. One poll is not enough, because a
-/// backend may yield first in order to batch requests.
+/// backend may yield before it writes the request.
 const POLLS_TO_SEND: usize = 3;
 
 impl LiveClaim {

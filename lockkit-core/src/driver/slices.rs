@@ -38,14 +38,15 @@ impl LiveClaim {
         if !is_acquiring || !state.machine.options().takes_turns() {
             return;
         }
-        let until = self.client.slices.0.lock().get(&self.claim.key).and_then(|slice| {
-            let after_notification = notified.then(|| slice.yield_after_notification(now));
-            slice.yield_after_release().max(after_notification.flatten())
-        });
-        if let Some(until) = until {
-            // All waiters then count their delays from the same release. With permits, releases can
-            // be so frequent that the delay would never end.
-            let restarts = notified && self.claim.mode == Mode::Exclusive;
+        let (after_release, after_notification) = {
+            let slices = self.client.slices.0.lock();
+            let Some(slice) = slices.get(&self.claim.key) else { return };
+            (slice.yield_after_release(), slice.yield_after_notification(now).filter(|_| notified))
+        };
+        // With a restart, all waiters count their delays from the same release. Permits are released
+        // too often for that.
+        let restarts = after_notification.is_some() && self.claim.mode == Mode::Exclusive;
+        if let Some(until) = after_release.max(after_notification) {
             state.machine.handle(now, Input::Yield { until, restarts });
         }
     }

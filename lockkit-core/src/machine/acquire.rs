@@ -23,6 +23,9 @@ const WRITER_POLL: Duration = Duration::from_millis(600);
 const DEFER_AFTER: Duration = Duration::from_millis(30);
 const MAX_DEFERRAL: Duration = Duration::from_millis(10);
 
+/// Limits how long notifications can postpone an attempt. They may concern other keys.
+const MAX_RESTARTED_DELAY: Duration = Duration::from_millis(50);
+
 /// The schedule of attempts.
 #[derive(Debug)]
 pub(super) struct Acquiring {
@@ -35,6 +38,8 @@ pub(super) struct Acquiring {
     fallback_poll_at: BootInstant,
     /// No attempt is sent before this time, except after a direct notification.
     not_before: BootInstant,
+    /// The first restart of that delay since the last attempt.
+    restarted_at: Option<BootInstant>,
     /// Whether a notification has arrived since the last busy response.
     notified: bool,
     /// When the attempt in flight is next reported as stalled.
@@ -65,6 +70,7 @@ impl Acquiring {
             out_of_turn_at: now,
             fallback_poll_at: NEVER,
             not_before: now,
+            restarted_at: None,
             notified: false,
             stalled_at: NEVER,
             subscribing: false,
@@ -86,6 +92,7 @@ impl Acquiring {
         history: &mut AttemptHistory,
     ) -> Operation {
         self.fallback_poll_at = NEVER;
+        self.restarted_at = None;
         if !std::mem::take(&mut self.subscribing) {
             history.attempts = history.attempts.saturating_add(1);
         }
@@ -199,6 +206,8 @@ impl Machine {
     /// No attempt is delayed beyond half of the caller's timeout.
     pub(super) fn yield_until(&mut self, now: BootInstant, until: BootInstant, restarts: bool) {
         let Phase::Acquiring(acquiring) = &mut self.phase else { return };
+        let restarts =
+            restarts && until <= *acquiring.restarted_at.get_or_insert(now) + MAX_RESTARTED_DELAY;
         if self.options.is_try() || (now < acquiring.not_before && !restarts) {
             return;
         }

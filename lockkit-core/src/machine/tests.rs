@@ -62,6 +62,18 @@ fn a_pending_delay_is_extended_only_by_a_restart() {
 }
 
 #[test]
+fn continuous_notifications_postpone_an_attempt_only_briefly() {
+    let mut machine = started(MS(5000), MS(100), 0);
+    let attempt = (0..1000).step_by(2).find(|&at| {
+        let now = START + MS(at);
+        let is_due = at > 0 && machine.next_request_at() <= now;
+        machine.handle(now, Input::Yield { until: now + MS(8), restarts: true });
+        is_due
+    });
+    assert_eq!(attempt, Some(50));
+}
+
+#[test]
 fn an_overtaken_waiter_sometimes_defers_a_notification_but_only_briefly() {
     let delay = |waited, seed| {
         let (mut machine, now) = (started(MS(5000), MS(60_000), seed), START + MS(waited));

@@ -132,7 +132,7 @@ impl TimeSlice {
     ///
     /// If all waiters yield, the one that has waited longest has the shortest delay.
     pub(crate) fn yield_after_notification(&self, now: BootInstant) -> Option<BootInstant> {
-        self.used_up_at?;
+        self.used_up_at.filter(|_| !self.is_stale(now))?;
         let period = self.yield_period();
         let remaining = period.saturating_sub(now.since(self.released_at)).div_duration_f64(period);
         Some(now + self.pause.mul_f64(remaining))
@@ -223,10 +223,10 @@ mod tests {
         client.use_slice(true);
         let delay = |waited| {
             let now = client.now + MS(waited);
-            client.slice.yield_after_notification(now).unwrap().since(now)
+            client.slice.yield_after_notification(now).map(|until| until.since(now))
         };
-        assert!(delay(0) > delay(150) && delay(150) > Duration::ZERO);
-        assert_eq!(delay(300), Duration::ZERO);
+        assert!(delay(0) > delay(150) && delay(150) > Some(Duration::ZERO));
+        assert_eq!(delay(300), None);
     }
 
     #[test]
