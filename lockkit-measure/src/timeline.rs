@@ -113,7 +113,7 @@ const MARGIN: f64 = 3.0;
 
 /// The legend's columns fit a width of 330 pixels.
 const LEGEND_COLUMNS: usize = 3;
-const LEGEND_COLUMN_WIDTH: usize = 108;
+const LEGEND_COLUMN_WIDTH: usize = 104;
 
 const MAX_TICKS: u128 = 6;
 
@@ -138,7 +138,7 @@ impl MarkKind {
         match self {
             Self::Notified => ("notified", "M0-6 6 0 0 6-6 0z"),
             Self::StaleWrite => {
-                ("last stale write", "M-6-4-4-6 0-2 4-6 6-4 2 0 6 4 4 6 0 2-4 6-6 4-2 0z")
+                ("stale writes", "M-6-4-4-6 0-2 4-6 6-4 2 0 6 4 4 6 0 2-4 6-6 4-2 0z")
             }
             Self::Deadline => ("deadline", "M-1-8h2v16h-2z"),
         }

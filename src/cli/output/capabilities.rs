@@ -78,7 +78,7 @@ pub(crate) const FEATURES: [Field; 8] = [
     },
     Field { name: "permits", description: "semaphores", value: |report| yes_no(report.permits) },
     Field {
-        name: "cross-process re-entry",
+        name: "remote re-entry",
         description: "an owner can acquire its lock again from another process",
         value: |report| yes_no(report.stored_reentrancy),
     },

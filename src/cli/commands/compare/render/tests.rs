@@ -134,7 +134,8 @@ fn every_column_is_explained() {
         }
         assert!(section.rows.iter().all(|row| row.len() == section.columns.len()));
         let explanations: Vec<_> = section.notes.iter().map(|(_, text)| text.as_str()).collect();
-        assert_in_order(&pages(&report, &comparisons), &explanations);
+        let pages = pages(&report, &comparisons).map(|page| page.replace("&quot;", "\""));
+        assert_in_order(&pages, &explanations);
     }
 }
 
