@@ -48,7 +48,7 @@ fn everything_is_measured_and_reported() {
     for text in [&output.stdout, &markdown, &html] {
         for part in [
             "Summary",
-            "no faults injected",
+            "no faults were injected",
             "What was measured",
             "When two holders are possible",
             "Contended",

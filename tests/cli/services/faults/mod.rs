@@ -89,7 +89,8 @@ impl Run {
         assert_eq!(trial["result"], "not_tested", "{trial}");
         assert!(trial["reason"].as_str().unwrap().contains(reason), "{trial}");
         assert!(trial["two_holders_ms"].is_null(), "an untested fault has results: {trial}");
-        assert!(self.output.stdout.contains("not tested"), "{}", self.output.stdout);
+        let unwrapped = self.output.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(unwrapped.contains(trial["reason"].as_str().unwrap()), "{}", self.output.stdout);
     }
 
     #[track_caller]
