@@ -85,14 +85,12 @@ fn wrap(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// Splits `text` where a line may end, which is not between a number and its unit or its noise.
+/// Splits `text` where a line may end, which is not between a number and its unit.
 fn words(text: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
         match words.last_mut() {
-            Some(number) if ["s", "ms", "µs", "±"].contains(&word) || number.ends_with('±') => {
-                number.extend([" ", word]);
-            }
+            Some(number) if ["s", "ms", "µs"].contains(&word) => number.extend([" ", word]),
             _ => words.push(word.to_owned()),
         }
     }
