@@ -98,7 +98,11 @@ impl Network {
         let client = crate::open(&route.url).map_err(unusable)?;
         let acquire = |timeout| client.acquire(Request::new(key).ttl(ttl).timeout(timeout));
         let bypassed = async {
-            let guard = acquire(CONNECT_TIMEOUT).await.map_err(unusable)?;
+            let guard = match acquire(CONNECT_TIMEOUT).await {
+                Ok(guard) => guard,
+                // With a short TTL, an attempt can time out before it learns why connections fail.
+                Err(error) => return Err(unusable(client.ping().await.err().unwrap_or(error))),
+            };
             guard.release().await.map_err(unusable)?;
             route.set_policy(Policy::Hold).map_err(proxy_failed)?;
             // A client that finds the key busy has reached the store too.
