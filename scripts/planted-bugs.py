@@ -66,9 +66,13 @@ def target_and_filter(test):
 
 def suite():
     """What runs where, as the checked-in table has it."""
-    lines = (ROOT / "conformance-tests/RUNS.md").read_text().splitlines()
-    rows = [[cell.strip(" `") for cell in line.split("|")[1:-1]] for line in lines if line[:1] == "|"]
-    return {f"{name}::{row[0]}" for row in rows for name, cell in zip(rows[0], row) if cell == "runs"}
+    _, backends, *groups = (ROOT / "conformance-tests/RUNS.md").read_text().split("\n## ")
+    runs = set()
+    for group in groups:
+        skipped = ", ".join(re.findall(r"(?m)^Skipped on (.*?): ", group)).split(", ")
+        names = [name for name in re.findall(r"(?m)^- (.*)", backends) if name not in skipped]
+        runs |= {f"{name}::{case}" for name in names for case in re.findall(r"(?m)^- `(.*)`", group)}
+    return runs
 
 
 def exists(test, runs):

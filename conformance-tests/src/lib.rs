@@ -55,7 +55,7 @@
 //! | `LOCKKIT_ZOOKEEPER_CLASSPATH` | The `java -cp` class path of a ZooKeeper server to use instead of Debian's. Other servers are found through `PATH` |
 //! | `LOCKKIT_TIMING` | Makes the run a timing run, which enforces the [latency bounds](is_on_time). Use an idle machine |
 //! | `LOCKKIT_TTL_FACTOR` | Multiplies the TTLs of the cases by this integer, for a slow or distant server |
-//! | `LOCKKIT_UPDATE_RUNS` | Regenerates the backend's column of `RUNS.md` instead of checking it |
+//! | `LOCKKIT_UPDATE_RUNS` | Regenerates the backend's entries in `RUNS.md` instead of checking it |
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
