@@ -40,6 +40,9 @@ cargo package --locked --no-verify --allow-dirty --target-dir "$SCRATCH" "${pack
 for crate in $crates; do
     mkdir "$SCRATCH/$crate"
     tar -xzf "$SCRATCH/package/$crate"-[0-9]*.crate --strip-components 1 -C "$SCRATCH/$crate"
+    for file in README.md LICENSE-APACHE LICENSE-MIT; do
+        [ -s "$SCRATCH/$crate/$file" ] || fail "the package $crate has no $file"
+    done
 done
 
 # The packaged CLI expects its sibling crates in the registry. Redirect it to the unpacked ones,
