@@ -3,6 +3,7 @@
 mod backends;
 mod baseline;
 mod compatibility;
+mod deploy;
 mod doctor;
 mod failover;
 mod faults;
