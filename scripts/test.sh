@@ -5,7 +5,7 @@ cd "$(dirname "$0")/.."
 . scripts/lib.sh
 . scripts/test/setup.sh
 
-standard=(lint build tests conformance chaos)
+standard=(lint build docs tests conformance chaos)
 full=("${standard[@]}" timing examples features interop mysql current-servers deployments disk
     portable-clock external-backend planted-bugs semver compatibility targets install)
 logs=${CARGO_TARGET_DIR:-target}/test-logs

@@ -71,6 +71,11 @@ part_lint() {
 
 part_build() { run_tests --tests --no-run; }
 
+part_docs() {
+    part_build
+    scripts/test/docs.py "$target/debug/lockkit"
+}
+
 test_integration() { run_tests --test integration; }
 
 # The other test targets except the shared suite, then the doctests.
@@ -131,6 +136,17 @@ check_failover_example() {
     python3 -c 'import sys, xml.dom.minidom as xml; xml.parse(sys.argv[1])' "$out/timeline.svg"
 }
 
+# The verifier needs the service's program, so it checks a copy that names the one just built.
+check_systemd_units() {
+    install_missing systemd-analyze systemd
+    local units=$target/tmp/systemd-units
+    mkdir -p "$units"
+    cp examples/deploy/*.{service,timer} "$units"
+    sed -i "s|/usr/local/bin|$(realpath "$target/debug")|" "$units"/*.service
+    # Without this option, an unknown setting is only a warning.
+    systemd-analyze verify --recursive-errors=no "$units"/*
+}
+
 part_examples() {
     cargo build --quiet "${workspace[@]}" --bins --examples
     for program in examples/released_before_commit examples/late_writer pitfalls; do
@@ -138,6 +154,7 @@ part_examples() {
     done
     check_recipe_examples
     check_failover_example
+    check_systemd_units
     scripts/check-alerts.sh
     cargo run --quiet --locked --release -p oversell -- --json
 }

@@ -1,0 +1,132 @@
+#!/usr/bin/env python3
+"""Checks the links and code blocks of every Markdown file: `docs.py PATH_OF_LOCKKIT`.
+
+Commands are parsed but not run, because they name the reader's servers.
+"""
+
+import json
+import re
+import shlex
+import subprocess
+import sys
+import tomllib
+from collections.abc import Iterator
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+ROOT = Path(__file__).resolve().parents[2]
+BLOCK = re.compile(r"^ *```(\w*)[^\n]*\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
+# The files that compile the Rust blocks of the pages that they include.
+RUST_TESTS = ["src/lib.rs", "examples/lockfile/tests/guide.rs"]
+
+
+def output(*command: str) -> str:
+    return subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout
+
+
+@cache
+def packages() -> dict[str, Any]:
+    metadata = json.loads(output("cargo", "metadata", "--locked", "--no-deps", "--format-version=1"))
+    return {package["name"]: package for package in metadata["packages"]}
+
+
+def anchors(page: Path) -> set[str]:
+    headings = re.findall(r"^#+ (.*)", BLOCK.sub("", page.read_text()), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def check_links(page: Path) -> Iterator[str]:
+    prose = BLOCK.sub("", page.read_text())
+    for link in re.findall(r'(?:\]\(|src=")([^)"\s]+)', prose):
+        if "://" in link:
+            continue
+        path, _, anchor = link.partition("#")
+        target = page.parent / path if path else page
+        if not target.exists() or (anchor and anchor not in anchors(target)):
+            yield f"broken link to {link}"
+    for path in re.findall(r"`((?:docs|examples|scripts)/[\w./-]+)`", prose):
+        if not (ROOT / path).exists():
+            yield f"{path} does not exist"
+
+
+def check_features(package: str, features: list[str]) -> Iterator[str]:
+    if package not in packages():
+        yield f"there is no package `{package}`"
+        return
+    for feature in features:
+        if feature not in packages()[package]["features"]:
+            yield f"`{package}` has no feature `{feature}`"
+
+
+def check_command(words: list[str], lockkit: str) -> Iterator[str]:
+    own = words[: words.index("--")] if "--" in words else words
+    if own[0] == "lockkit":
+        # The arguments are parsed in order, so an invalid one is reported instead of the help.
+        result = subprocess.run([lockkit, *own[1:], "--help"], check=False, capture_output=True, text=True)
+        if result.returncode != 0:
+            yield f"{shlex.join(words)}: {result.stderr.strip()}"
+    elif own[0] == "cargo":
+        following = dict(zip(own, own[1:]))
+        features = following["--features"].split(",") if "--features" in following else []
+        yield from check_features(following.get("-p", "lockkit"), features)
+    elif own[0].startswith(("examples/", "scripts/")) and not (ROOT / own[0]).exists():
+        yield f"{own[0]} does not exist"
+
+
+def check_script(script: str, lockkit: str) -> Iterator[str]:
+    syntax = subprocess.run(["bash", "-n"], input=script, check=False, capture_output=True, text=True)
+    if syntax.returncode != 0:
+        yield syntax.stderr.strip()
+        return
+    for command in re.split(r"\n| \| | && ", script.replace("\\\n", " ")):
+        words = shlex.split(command, comments=True)
+        while words and re.match(r"\w+=", words[0]):
+            words.pop(0)
+        if words:
+            yield from check_command(words, lockkit)
+
+
+def check_toml(text: str) -> Iterator[str]:
+    try:
+        tables = tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        yield f"invalid TOML: {error}"
+        return
+    for table in ("dependencies", "dev-dependencies"):
+        yield from check_features("lockkit", tables.get(table, {}).get("lockkit", {}).get("features", []))
+
+
+def check_blocks(page: Path, lockkit: str) -> Iterator[str]:
+    for language, text in BLOCK.findall(page.read_text()):
+        match language:
+            case "rust":
+                include = f'../{page.relative_to(ROOT)}")'
+                if not any(include in (ROOT / test).read_text() for test in RUST_TESTS):
+                    yield f"no test compiles its Rust blocks; include it in {RUST_TESTS[0]}"
+            case "sh":
+                yield from check_script(text, lockkit)
+            case "console":
+                yield from check_script("\n".join(re.findall(r"^\$ (.*)", text, re.MULTILINE)), lockkit)
+            case "crontab":
+                yield from check_script(text.split(maxsplit=5)[5], lockkit)
+            case "toml":
+                yield from check_toml(text)
+
+
+def main() -> None:
+    lockkit = sys.argv[1]
+    names = output("git", "ls-files", "--cached", "--others", "--exclude-standard", "*.md").splitlines()
+    pages = [ROOT / name for name in names if (ROOT / name).exists()]
+    problems = [(page, text) for page in pages for text in [*check_links(page), *check_blocks(page, lockkit)]]
+    dockerfile = ROOT / "examples/deploy/Dockerfile"
+    steps = re.findall(r"^RUN (.*)", dockerfile.read_text().replace("\\\n", " "), re.MULTILINE)
+    problems += [(dockerfile, text) for text in check_script("\n".join(steps), lockkit)]
+    for path, text in problems:
+        print(f"{path.relative_to(ROOT)}: {text}")
+    print(f"{len(pages)} pages, {len(problems)} problems")
+    sys.exit(1 if problems else 0)
+
+
+if __name__ == "__main__":
+    main()
