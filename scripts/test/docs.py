@@ -12,6 +12,7 @@ import sys
 import tomllib
 from collections.abc import Iterator
 from functools import cache
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -67,7 +68,7 @@ def check_command(words: list[str], lockkit: str) -> Iterator[str]:
         if result.returncode != 0:
             yield f"{shlex.join(words)}: {result.stderr.strip()}"
     elif own[0] == "cargo":
-        following = dict(zip(own, own[1:]))
+        following = dict(pairwise(own))
         features = following["--features"].split(",") if "--features" in following else []
         yield from check_features(following.get("-p", "lockkit"), features)
     elif own[0].startswith(("examples/", "scripts/")) and not (ROOT / own[0]).exists():

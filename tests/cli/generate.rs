@@ -37,7 +37,7 @@ fn doctor_gives_the_statement_that_jobs_need_in_sqlite() {
     let doctor = |url| lockkit(&sandbox, &["doctor", url]).stdout;
     assert!(!doctor("sqlite:old.db").contains("will not work"));
     let report = doctor("sqlite:old.db?migrate=false");
-    let finding = report.lines().find(|line| line.starts_with("ok       jobs")).expect(&report);
+    let finding = report.lines().find(|line| line.starts_with("NOTE     jobs")).expect(&report);
     sandbox.create("old.db", finding.split('`').find(|s| s.starts_with("CREATE")).unwrap().into());
     assert!(!doctor("sqlite:old.db?migrate=false").contains("will not work"));
 }

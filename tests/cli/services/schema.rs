@@ -27,7 +27,7 @@ fn unusable(url: &str) -> Vec<String> {
     let output = Cli::new(url).start(&["doctor"]).wait();
     assert!(matches!(output.code, Some(0 | 1)), "{output:?}");
     let findings = output.stdout.lines().filter(|line| line.contains("will not work"));
-    findings.map(|line| line.strip_prefix("ok       ").unwrap().to_owned()).collect()
+    findings.map(|line| line.strip_prefix("NOTE     ").unwrap().to_owned()).collect()
 }
 
 /// `server` is the URL of the administrator, and `sql` runs statements in its database.

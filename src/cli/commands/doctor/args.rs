@@ -7,8 +7,8 @@ use crate::cli::store::args::StoreArgs;
 const DETAILS: &str = "\
 lockkit connects, checks that each server is reachable, acquires and releases the key `lockkit:doctor`, \
 and passes a second key between two clients to test release notifications. On SQL \
-databases, it also reports a table that scheduled jobs or fencing checks cannot use. That is not a \
-warning, because locks do not need those tables.
+databases, it also reports a table that scheduled jobs or fencing checks cannot use. That is only a \
+NOTE, with the severity \"ok\", because locks do not need those tables.
 
 With --json, prints one object:
   backend       the name of the backend

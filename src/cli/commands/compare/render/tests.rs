@@ -60,6 +60,23 @@ fn the_summary_comes_first() {
 }
 
 #[test]
+fn the_summary_of_a_clean_run_states_the_risk_of_a_failover() {
+    use crate::Failover::{IfSynchronous, Safe, Unsafe};
+    let pages = |failover| {
+        let mut capabilities = crate::open("memory:").unwrap().core().capabilities().clone();
+        capabilities.failover = failover;
+        let mut report = golden();
+        report.services.truncate(1);
+        report.services[0].capabilities = (&capabilities).into();
+        pages(&report, &[])
+    };
+    let risk = "A failover can admit two holders on sqlite";
+    assert_in_order(&pages(Unsafe), &["Summary", risk, ". A clean run", "sqlite (CP)"]);
+    assert_in_order(&pages(IfSynchronous), &["Summary", risk, " unless", "sqlite (CP)"]);
+    assert!(pages(Safe).iter().all(|page| !page.contains(risk)));
+}
+
+#[test]
 fn a_clean_run_states_its_sample_size_and_the_limits_of_the_backend() {
     let report = golden();
     let parts = [

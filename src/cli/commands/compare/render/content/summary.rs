@@ -69,9 +69,10 @@ pub(super) fn section(report: &Report, baseline_verdicts: Vec<Text>) -> Section 
     };
     let notes: Vec<_> =
         [SERVICE].into_iter().chain(columns.iter().map(|(note, _)| *note)).collect();
+    let paragraphs = [verdict(report)].into_iter().chain(baseline_verdicts);
     Section {
         title: "Summary".to_owned(),
-        paragraphs: [verdict(report)].into_iter().chain(baseline_verdicts).collect(),
+        paragraphs: paragraphs.chain(failover_risks(report)).collect(),
         columns: notes.iter().map(|(name, _)| *name).collect(),
         rows: report.services.iter().map(row).collect(),
         notes: owned(&notes),
@@ -80,11 +81,27 @@ pub(super) fn section(report: &Report, baseline_verdicts: Vec<Text>) -> Section 
     }
 }
 
+fn names(report: &Report, select: impl Fn(&Service) -> bool) -> String {
+    let selected = report.services.iter().filter(|service| select(service));
+    selected.map(|service| service.name.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+/// A failover causes an overlap only at some moments, so a clean run must not look like a guarantee.
+fn failover_risks(report: &Report) -> impl Iterator<Item = Text> {
+    let risks = [("unsafe", ""), ("safe if synchronous", " unless replication is synchronous")];
+    risks.into_iter().filter_map(|(failover, exception)| {
+        let names = names(report, |s| s.capabilities.failover.as_deref() == Some(failover));
+        (!names.is_empty()).then(|| {
+            Text::caution(format!(
+                "A failover can admit two holders on {names}{exception}. A clean run does not rule \
+                 that out."
+            ))
+        })
+    })
+}
+
 fn verdict(report: &Report) -> Text {
-    let names = |select: fn(&Service) -> bool| {
-        let selected = report.services.iter().filter(|service| select(service));
-        selected.map(|service| service.name.as_str()).collect::<Vec<_>>().join(", ")
-    };
+    let names = |select: fn(&Service) -> bool| names(report, select);
     if !report.is_safe() {
         return Text::alert(format!("SAFETY VIOLATION on {}.", names(|s| !s.is_safe())));
     }
