@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Checks the links and code blocks of every Markdown file: `docs.py PATH_OF_LOCKKIT`.
 
-Commands are parsed but not run, because they name the reader's servers.
+Commands are not run, because they name the reader's servers. lockkit's are checked for unknown flags
+and malformed values, but not for missing or conflicting arguments. SQL blocks are not checked.
 """
 
 import json
@@ -62,7 +63,7 @@ def check_features(package: str, features: list[str]) -> Iterator[str]:
 
 def check_command(words: list[str], lockkit: str) -> Iterator[str]:
     own = words[: words.index("--")] if "--" in words else words
-    if own[0] == "lockkit":
+    if Path(own[0]).name == "lockkit":
         # The arguments are parsed in order, so an invalid one is reported instead of the help.
         result = subprocess.run([lockkit, *own[1:], "--help"], check=False, capture_output=True, text=True)
         if result.returncode != 0:

@@ -96,8 +96,8 @@ impl fmt::Display for Diagnosis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for Finding { check, severity, text } in &self.findings {
             let severity = match severity {
-                // These checks report only problems, but locks do not need their tables.
-                Severity::Ok if matches!(*check, "jobs" | "fences") => "NOTE",
+                // These checks report nothing if they pass.
+                Severity::Ok if matches!(*check, "jobs" | "fences" | "privileges") => "NOTE",
                 Severity::Ok => "ok",
                 Severity::Warning => "WARNING",
                 Severity::Error => "ERROR",
