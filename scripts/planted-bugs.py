@@ -29,6 +29,8 @@ PROMISES = 14
 # Tests mostly wait, but each starts its servers.
 AT_A_TIME = 3
 LIMIT = 400
+# Some bugs show only in a race, which one run can miss, especially on a busy machine.
+ATTEMPTS = 5
 
 # Joins the crate that all others use.
 SWITCH = f"""
@@ -185,11 +187,14 @@ def outcome(programs, bug):
     """Whether a test found it and said what is wrong, and the lines about it."""
     start, said = time.monotonic(), []
     for test in listed(bug["test"]):
-        failed, output = run(programs, test, bug["name"], bug.get("timing", False))
+        for attempt in range(1, ATTEMPTS + 1):
+            failed, output = run(programs, test, bug["name"], bug.get("timing", False))
+            if failed:
+                break
         found = next((text for text in listed(bug["says"]) if text in output), None)
         if failed and found:
             lines = [line.strip() for line in output.splitlines() if found in line]
-            return True, f"caught  {bug['name']} ({time.monotonic() - start:.0f} s)\n        {lines[0][:160]}"
+            return True, f"caught  {bug['name']} ({time.monotonic() - start:.0f} s, attempt {attempt})\n        {lines[0][:160]}"
         said.append(f"{test} {'says something else:' if failed else 'passes'}\n{output[-3000:] if failed else ''}")
     return False, f"MISSED  {bug['name']} (promise {bug['promise']})\n" + "\n".join(said)
 

@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
-use conformance_tests::servers::Redis;
-use lockkit_core::{Attempt, Claim, Contender, DistributedLock, Key, Mode, Renewal, Stage};
+use conformance_tests::servers::{Proxy, Redis, Toward};
+use lockkit_core::{
+    Attempt, BootInstant, Claim, Contender, DistributedLock, Key, Mode, Renewal, Stage,
+};
 use lockkit_redis::RedisLock;
 use tokio::task::JoinSet;
 
-use crate::helpers::single_server::{TEST_TIMEOUT, client, eventually, exists, run_command};
+use crate::helpers::single_server::{
+    TEST_TIMEOUT, client, client_at, eventually, exists, run_command,
+};
 
 const TTL: Duration = Duration::from_secs(600);
 
@@ -79,6 +83,27 @@ async fn a_batch_neither_restores_a_claim_nor_extends_a_rival() {
     assert_eq!(extended, [true, false, false, false, true].map(Some));
     assert!(!exists(&server, "lockkit:1"));
     assert!(remaining_ttl(&server, "2") < TTL / 2, "extended the rival's claim");
+}
+
+#[tokio::test]
+async fn a_late_response_does_not_extend_the_lease() {
+    let server = Redis::start().unwrap();
+    let proxy = Proxy::start(server.address()).unwrap();
+    let client = client_at(&format!("redis://{}", proxy.address()));
+    let [mut a, mut b] = hold(&client, 2).await.try_into().unwrap();
+    let mut renew = async || tokio::try_join!(a.renew(TEST_TIMEOUT), b.renew(TEST_TIMEOUT));
+    // The first batch may have to load its script.
+    renew().await.unwrap();
+    run_command(&server, &["PEXPIRE", "lockkit:0", "60000"]);
+    proxy.hold(Toward::Client);
+    let (renewals, executed_by) = tokio::join!(renew(), async {
+        eventually(TEST_TIMEOUT, "the renewal", || remaining_ttl(&server, "0") > TTL / 2).await;
+        let now = BootInstant::now();
+        proxy.pass(Toward::Client);
+        now
+    });
+    let Ok((Renewal::Extended(lease), _)) = renewals else { panic!("{renewals:?}") };
+    assert!(lease.sent < executed_by, "the lease outlasts the claim");
 }
 
 /// A cluster with one shard can be used with a `redis:` URL.

@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockkit_core::support::Mutex;
-use lockkit_core::{DistributedLock, FenceOffset};
+use lockkit_core::{Attempt, Claim, DistributedLock, FenceOffset, Key, Mode, Stage};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use self::instance::History;
-use self::store::{Store, TTL, World};
+use self::store::{OP_TIMEOUT, Store, TTL, World};
 use super::{Migration, Side};
 
 const SCHEDULES: u64 = 2_000;
@@ -148,6 +148,27 @@ fn holders_exclude_each_other_and_fencing_tokens_increase() {
         let violation = result.unwrap_or_else(|_| Some("see the panic above".to_owned()));
         assert_eq!(violation, None, "LOCKKIT_SIMULATION_SEED={seed}");
     }
+}
+
+/// The schedules above seldom show a lease that is slightly too long, because of its drift margin.
+#[tokio::test(start_paused = true)]
+async fn a_lease_ends_before_either_store_frees_the_claim() {
+    let mut grants = 0;
+    for seed in 0..20 {
+        let world = World::new(seed);
+        let stores = [Store::new(&world), Store::new(&world)];
+        let [old, new] = stores.each_ref().map(|store| store.client(FenceOffset::ZERO));
+        let migration = Migration::new(old, new, None).unwrap();
+        let claim = Claim::new(Key::new("stock").unwrap(), Mode::Exclusive, TTL);
+        let attempt = migration.contend(claim).attempt(Stage::Try, OP_TIMEOUT).await;
+        let Ok(Attempt::Granted { lease, .. }) = attempt else { continue };
+        grants += 1;
+        for store in &stores {
+            let (.., expires) = store.state.lock().holder.unwrap();
+            assert!(lease.sent + lease.ttl <= expires, "seed {seed}: the lease outlasts a claim");
+        }
+    }
+    assert!(grants > 0);
 }
 
 #[test]

@@ -44,7 +44,7 @@ impl World {
 #[derive(Debug, Default)]
 pub(super) struct State {
     /// The claim token, fencing token and expiry of the holder.
-    holder: Option<(Token, u64, BootInstant)>,
+    pub(super) holder: Option<(Token, u64, BootInstant)>,
     queue: VecDeque<(Token, BootInstant)>,
     pub(super) last_fence: u64,
     pub(super) watermark: u64,

@@ -67,12 +67,14 @@ async fn holders_of_different_keys_can_use_the_whole_pool() {
     .await;
 }
 
-/// Overrides `txid_current`, which a lock query calls before it locks the row. Call number 2 waits
-/// for the advisory lock 1.
+/// Overrides `txid_current`, which a lock query calls before it locks the row. The second
+/// transaction that calls it waits for the advisory lock 1.
 const PAUSE_LOCK_QUERY: &str = "CREATE SCHEMA pause; CREATE SEQUENCE pause.calls START 100; \
     CREATE FUNCTION pause.txid_current() RETURNS bigint LANGUAGE plpgsql AS $$ \
     BEGIN \
-      IF nextval('pause.calls') = 2 THEN PERFORM pg_advisory_xact_lock(1); END IF; \
+      IF txid_current_if_assigned() IS NULL THEN \
+        IF nextval('pause.calls') = 2 THEN PERFORM pg_advisory_xact_lock(1); END IF; \
+      END IF; \
       RETURN pg_catalog.txid_current(); \
     END $$; \
     ALTER ROLE postgres SET search_path = pause, pg_catalog, public";

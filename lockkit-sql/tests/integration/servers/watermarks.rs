@@ -240,7 +240,12 @@ async fn the_table_belongs_to_the_owner_of_the_lock_table() {
 async fn a_repeated_raise_waits_for_a_semi_synchronous_replica() {
     let primary = MariaDb::builder().binary_log().start().unwrap();
     let connect = |timeout| client(&format!("{}?op_timeout={timeout}", primary.url()));
-    connect("10s").raise_watermark(&name(), 7).await.unwrap();
+    let raise = async || {
+        connect("10s").raise_watermark(&name(), 7).await.unwrap();
+        primary.sql("SELECT @@gtid_binlog_pos").unwrap()
+    };
+    // The error below does not show this, because the client also notices the missing replica.
+    assert_ne!(raise().await, raise().await, "a replica would have nothing to acknowledge");
     let wait = "SET GLOBAL rpl_semi_sync_master_timeout = 86400000; \
                 SET GLOBAL rpl_semi_sync_master_enabled = 1";
     primary.sql(wait).unwrap();
