@@ -238,7 +238,8 @@ async fn the_table_belongs_to_the_owner_of_the_lock_table() {
 /// The retry of a raise that timed out finds its own value, which no replica has yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repeated_raise_waits_for_a_semi_synchronous_replica() {
-    let primary = MariaDb::builder().binary_log().start().unwrap();
+    // The other formats also log a statement that changes nothing.
+    let primary = MariaDb::builder().binary_log().set("binlog-format", "ROW").start().unwrap();
     let connect = |timeout| client(&format!("{}?op_timeout={timeout}", primary.url()));
     let raise = async || {
         connect("10s").raise_watermark(&name(), 7).await.unwrap();
