@@ -52,10 +52,13 @@ check_release() {
 
     while read -r crate; do
         say "checking $crate against $revision"
+        local current=$SCRATCH/current/${crate//-/_}.json
+        jq --slurpfile current "$current" -f "$scripts/omit-moved.jq" \
+            "$released/${crate//-/_}.json" >"$SCRATCH/baseline.json"
         # With a fixed release type, a new version number does not excuse a break.
         cargo-semver-checks semver-checks --release-type minor \
-            --baseline-rustdoc "$released/${crate//-/_}.json" \
-            --current-rustdoc "$SCRATCH/current/${crate//-/_}.json" || broken+=("$crate ($revision)")
+            --baseline-rustdoc "$SCRATCH/baseline.json" --current-rustdoc "$current" ||
+            broken+=("$crate ($revision)")
     done <"$released/crates"
 }
 

@@ -2,6 +2,7 @@
 //!
 //! **Frozen.** The watermark `migration-offset` is the highest offset that is known to be in use.
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -17,6 +18,11 @@ pub(super) struct OffsetCheck {
     client: OnceLock<Weak<dyn DistributedLock>>,
     is_due: AtomicBool,
 }
+
+// `Core` is unwind safe, but the trait object hides that. The client is only used for requests, which
+// leave no partial state here.
+impl UnwindSafe for OffsetCheck {}
+impl RefUnwindSafe for OffsetCheck {}
 
 /// Records that the clients of this store use `offset`.
 ///

@@ -118,3 +118,10 @@ async fn an_interruption_converts_to_a_loss() {
     };
     assert!(work.await.unwrap_err().is_lost());
 }
+
+#[test]
+fn a_client_can_be_used_across_catch_unwind() {
+    let lock = Memory::new();
+    let name = std::panic::catch_unwind(|| lock.core().capabilities().name);
+    assert_eq!(name.unwrap(), "memory");
+}
