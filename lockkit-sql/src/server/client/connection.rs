@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use lockkit_core::BootInstant;
+use lockkit_core::support::Outcome;
 use sqlx::query::Query;
 use sqlx::{AssertSqlSafe, Connection as _, Either, Executor, Row as _};
 use tokio::runtime::{Handle, Id};
@@ -13,6 +14,7 @@ use tokio::sync::oneshot;
 use super::confirmation::ReplicaWait;
 use super::refusal::Refusals;
 use crate::server::config::location::Qualifier;
+use crate::server::error::summarize;
 use crate::server::format::dialect::on_primary;
 use crate::server::format::statement::{Bindings, Statement, Value};
 
@@ -176,8 +178,13 @@ impl DriverConnection {
                 // disconnected now, the pooler would end the server session, which may hold another
                 // client's advisory lock. `flush`, which sqlx does not document, waits for the rest
                 // without sending a request.
-                if *pooled && matches!(result, Err(sqlx::Error::Database(_))) {
-                    let _ = inner.flush().await;
+                if *pooled
+                    && let Err(first @ sqlx::Error::Database(_)) = &result
+                    && let Err(last @ sqlx::Error::Database(_)) = inner.flush().await
+                    && summarize(first).outcome == Outcome::Rejected
+                {
+                    // A rejection implies a usable connection, but the pooler has since ended it.
+                    return Err(last);
                 }
                 result
             }

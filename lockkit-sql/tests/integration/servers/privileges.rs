@@ -1,7 +1,12 @@
 //! Missing privileges and other permanent problems are named, and are not "unavailable".
 
+use std::net::SocketAddr;
+use std::time::Duration;
+
 use conformance_tests::servers::{MariaDb, PgBouncer, Postgres};
 use lockkit_core::{DistributedLock, Error, LockExt};
+use tokio::io::{self, AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::common::server::*;
 
@@ -109,8 +114,47 @@ async fn permanent_errors_of_a_pooler_are_not_unavailable() {
     let found = diagnosis(&url_of("unknown", &pooler.url())).await;
     assert!(found.contains("rejected the user name or password"), "{found}");
 
-    let lock = client(&format!("{}?strategy=for-update", pooler.url()));
-    let error = lock.try_acquire(generous_request(KEY)).await.unwrap_err();
+    assert_statement_mode_is_named(&format!("{}?strategy=for-update", pooler.url())).await;
+}
+
+/// The lock query fails because the table is missing. The pooler forwards that error, and only then
+/// learns that a transaction is open.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_poolers_error_is_reported_when_it_follows_the_servers() {
+    let server = Postgres::start().unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (port, address) = (listener.local_addr().unwrap().port(), server.address());
+    tokio::spawn(async move {
+        while let Ok((pooler, _)) = listener.accept().await {
+            tokio::spawn(relay_with_pause_after_errors(pooler, address));
+        }
+    });
+    let settings =
+        format!("pool_mode = statement\n[databases]\npostgres = host=127.0.0.1 port={port}");
+    let pooler = PgBouncer::start(&server, &settings).unwrap();
+    let url = format!("{}?strategy=for-update&migrate=false", pooler.url());
+    assert_statement_mode_is_named(&url).await;
+}
+
+async fn assert_statement_mode_is_named(url: &str) {
+    let error = client(url).try_acquire(contended_request(KEY)).await.unwrap_err();
     assert!(matches!(error, Error::Unsupported(_)), "{error:?}");
     assert!(error.to_string().contains("statement mode"), "{error}");
+}
+
+/// Keeps each `ErrorResponse` of a PostgreSQL server apart from the message that follows it.
+async fn relay_with_pause_after_errors(peer: TcpStream, server: SocketAddr) -> io::Result<()> {
+    peer.set_nodelay(true)?;
+    let (mut requests, mut to_peer) = peer.into_split();
+    let (mut responses, mut to_server) = TcpStream::connect(server).await?.into_split();
+    tokio::spawn(async move { io::copy(&mut requests, &mut to_server).await });
+    loop {
+        let (kind, length) = (responses.read_u8().await?, responses.read_u32().await?);
+        let mut message = [&[kind][..], &length.to_be_bytes()].concat();
+        (&mut responses).take(u64::from(length) - 4).read_to_end(&mut message).await?;
+        to_peer.write_all(&message).await?;
+        if kind == b'E' {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
 }
