@@ -202,8 +202,9 @@ async fn every_ending_of_a_claim_wakes_redisson_in_a_cluster() {
 #[ignore = "full tier: interop"]
 async fn a_rolled_back_or_cancelled_attempt_wakes_redisson() {
     let mut fixture = Fixture::single().await;
-    // No replica confirms, so the attempt stays in flight while its claim is stored.
-    let lock = client_at(&format!("{}&wait_replicas=1&wait_timeout=1s&op_timeout=2s", fixture.url));
+    // No replica confirms, so the attempt stays in flight while its claim is stored. Redisson must
+    // subscribe in that time, which is slow in a JVM that has just started.
+    let lock = client_at(&format!("{}&wait_replicas=1&wait_timeout=4s&op_timeout=5s", fixture.url));
     for kind in ["lock", "fair", "write"] {
         for cancel in [false, true] {
             let name = &*format!("{kind} {cancel}");
