@@ -137,7 +137,7 @@ async fn a_poolers_error_is_reported_when_it_follows_the_servers() {
 }
 
 async fn assert_statement_mode_is_named(url: &str) {
-    let error = client(url).try_acquire(contended_request(KEY)).await.unwrap_err();
+    let error = client(url).try_acquire(generous_request(KEY)).await.unwrap_err();
     assert!(matches!(error, Error::Unsupported(_)), "{error:?}");
     assert!(error.to_string().contains("statement mode"), "{error}");
 }
