@@ -1,4 +1,4 @@
-//! Migrations whose stores share a server or stop responding.
+//! Migrations whose stores share a server, stop responding or block writes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +9,8 @@ use conformance_tests::servers::{
 use lockkit::migration::{Migration, Side};
 use lockkit::{DistributedLock, Error, Key, LockExt, Memory, Request};
 use lockkit_core::testing::{Faulty, Op};
+use sqlx::{Connection as _, MySqlConnection};
+use tokio::sync::Mutex;
 
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -20,11 +22,9 @@ async fn fence(lock: &dyn DistributedLock) -> u64 {
     lock.with(patient(), async |guard| guard.fence().unwrap()).await.unwrap()
 }
 
-/// `url` has `{}` in place of the server's address.
-async fn check_silent_new_store(url: &str, server: std::net::SocketAddr) {
-    let proxy = Proxy::start_framed(server, Framing::Raw).unwrap();
-    let proxied = url.replace("{}", &proxy.address().to_string());
-    let new = lockkit::open(&format!("{proxied}?op_timeout=15s")).unwrap();
+/// Checks that a client stays out of the old store from `fail` until `recover`.
+async fn check_failing_new_store(url: &str, fail: impl AsyncFnOnce(), recover: impl AsyncFnOnce()) {
+    let new = lockkit::open(&format!("{url}?op_timeout=15s")).unwrap();
     let alone = Memory::new();
     let old = Faulty::new(Arc::new(alone.another_client()));
     let migration = Migration::new(old.clone(), new, None).unwrap();
@@ -33,7 +33,7 @@ async fn check_silent_new_store(url: &str, server: std::net::SocketAddr) {
 
     let attempts = || old.log().iter().filter(|entry| matches!(entry.op, Op::Attempt(_))).count();
     let before = attempts();
-    proxy.hold(Toward::Both);
+    fail().await;
     for _ in 0..3 {
         let request =
             patient().op_timeout(Duration::from_millis(200)).attempts(2.try_into().unwrap());
@@ -41,8 +41,16 @@ async fn check_silent_new_store(url: &str, server: std::net::SocketAddr) {
         fence(&alone).await;
     }
     assert!(attempts() - before <= 2, "{url}: the client keeps taking the key in the old store");
-    proxy.pass(Toward::Both);
+    recover().await;
     fence(&migration).await;
+}
+
+/// `url` has `{}` in place of the server's address.
+async fn check_silent_new_store(url: &str, server: std::net::SocketAddr) {
+    let proxy = Proxy::start_framed(server, Framing::Raw).unwrap();
+    let proxied = url.replace("{}", &proxy.address().to_string());
+    let hold = async || proxy.hold(Toward::Both);
+    check_failing_new_store(&proxied, hold, async || proxy.pass(Toward::Both)).await;
 }
 
 #[tokio::test]
@@ -58,6 +66,27 @@ async fn a_client_stays_out_of_the_old_store_while_the_new_one_is_silent() {
     {
         check_silent_new_store(&url.replace(&address.to_string(), "{}"), address).await;
     }
+}
+
+#[tokio::test]
+async fn a_client_stays_out_of_the_old_store_while_the_new_one_blocks_writes() {
+    let redis = Redis::start().unwrap();
+    let pause = async || drop(redis.command(&["CLIENT", "PAUSE", "600000", "WRITE"]).unwrap());
+    let resume = async || drop(redis.command(&["CLIENT", "UNPAUSE"]).unwrap());
+    check_failing_new_store(&format!("redis://{}", redis.address()), pause, resume).await;
+
+    let postgres = Postgres::start().unwrap();
+    let wait_for = async |names| postgres.reconfigure("synchronous_standby_names", names).unwrap();
+    let block = async || wait_for("absent").await;
+    check_failing_new_store(&postgres.url(), block, async || wait_for("").await).await;
+
+    let mariadb = MariaDb::start().unwrap();
+    let backup = Mutex::new(MySqlConnection::connect(&mariadb.url()).await.unwrap());
+    let run = async |statement: &'static str| {
+        sqlx::raw_sql(statement).execute(&mut *backup.lock().await).await.unwrap();
+    };
+    let block = async || run("FLUSH TABLES WITH READ LOCK").await;
+    check_failing_new_store(&mariadb.url(), block, async || run("UNLOCK TABLES").await).await;
 }
 
 #[tokio::test]

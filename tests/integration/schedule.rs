@@ -29,6 +29,33 @@ async fn call(lock: &TestLock, schedule: &Schedule) -> ScheduleOutcome<SystemTim
     lock.on_schedule("job", schedule, job).await.unwrap().outcome
 }
 
+/// What happened to a job a day before the test.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum History {
+    Empty,
+    Succeeded,
+    Failed,
+}
+
+impl History {
+    const ALL: [Self; 3] = [Self::Empty, Self::Succeeded, Self::Failed];
+
+    /// Returns a store whose clock shows 02:00 on 4 January.
+    async fn store(self, schedule: &Schedule) -> TestLock {
+        let lock = TestLock::starting_at(at("01-03T02:00:00")).unwrap();
+        match self {
+            Self::Empty => {}
+            Self::Succeeded => assert_eq!(call(&lock, schedule).await, Ran(at("01-03T02:00:00"))),
+            Self::Failed => {
+                let fail = |_, _| async { Err::<(), _>(Error::permission("deliberate failure")) };
+                lock.on_schedule("job", schedule, fail).await.unwrap_err();
+            }
+        }
+        sleep(24 * HOUR).await;
+        lock
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn deploying_or_editing_starts_no_run() {
     let lock = TestLock::starting_at(at("01-04T15:00:00")).unwrap();
@@ -82,57 +109,86 @@ async fn an_early_run_of_once_per_counts_for_the_occurrence() {
 
 #[tokio::test(start_paused = true)]
 async fn only_a_run_of_the_occurrence_counts_as_running_elsewhere() {
-    let lock = TestLock::starting_at(at("01-04T02:00:00")).unwrap();
-    let (other, schedule) = (lock.another_client(), utc("0 2 * * *").max_delay(MINUTE));
-    let manual = other.acquire("job").await.unwrap();
-    let result = lock.on_schedule("job", &schedule, |_, _| async { Ok::<_, Error>(()) }).await;
-    assert!(matches!(result, Err(Error::NotAcquired(_))), "{result:?}");
-    manual.release().await.unwrap();
+    let schedule = utc("0 2 * * *").max_delay(MINUTE);
+    for history in History::ALL {
+        let lock = history.store(&schedule).await;
+        let other = lock.another_client();
+        let manual = other.acquire("job").await.unwrap();
+        for request in [Request::new("job"), Request::new("job").timeout(MINUTE / 6)] {
+            let job = |_, _| async { Ok::<_, Error>(()) };
+            let result = lock.on_schedule(request, &schedule, job).await;
+            let is_busy = matches!(result, Err(Error::NotAcquired(_)));
+            assert!(is_busy, "a manual run is not this occurrence ({history:?}): {result:?}");
+        }
+        manual.release().await.unwrap();
 
-    let job = |_, _| async {
-        assert_eq!(call(&other, &schedule).await, RunningElsewhere);
-        sleep(HOUR).await;
-        assert_eq!(call(&other, &schedule).await, RunningElsewhere, "it started in time");
-        Err::<(), _>(Error::permission("deliberate failure"))
-    };
-    assert!(matches!(lock.on_schedule("job", &schedule, job).await, Err(Error::Permission(_))));
-    assert_eq!(call(&other, &schedule).await, TooLate);
+        let job = |_, _| async {
+            assert_eq!(call(&other, &schedule).await, RunningElsewhere);
+            sleep(HOUR).await;
+            assert_eq!(call(&other, &schedule).await, RunningElsewhere, "it started in time");
+            Err::<(), _>(Error::permission("deliberate failure"))
+        };
+        assert!(matches!(lock.on_schedule("job", &schedule, job).await, Err(Error::Permission(_))));
+        assert_eq!(call(&other, &schedule).await, TooLate);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_takes_over_a_failed_run_only_within_max_delay() {
+    let schedule = utc("0 2 * * *").max_delay(10 * MINUTE);
+    for history in History::ALL {
+        for (duration, expected) in [(9 * MINUTE, Ran(())), (11 * MINUTE, TooLate)] {
+            let lock = history.store(&schedule).await;
+            let other = lock.another_client();
+            let first = lock.on_schedule("job", &schedule, |_, _| async {
+                sleep(duration).await;
+                Err::<(), _>(Error::permission("deliberate failure"))
+            });
+            let request = Request::new("job").wait_forever();
+            let waiter = other.on_schedule(request, &schedule, |_, _| async { Ok::<_, Error>(()) });
+            let (first, waiter) = tokio::join!(biased; first, waiter);
+            assert!(matches!(first, Err(Error::Permission(_))), "{first:?}");
+            assert_eq!(waiter.unwrap().outcome, expected, "after a wait ({history:?})");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_store_does_not_fail_a_call_that_finds_the_key_held() {
-    let lock = TestLock::starting_at(at("01-04T02:00:00")).unwrap();
-    let slow = Faulty::new(Arc::new(lock.another_client()));
-    for stage in [Stage::Try, Stage::First, Stage::Wait] {
-        slow.every(Op::Attempt(stage), Fault::Delay(Duration::from_millis(400)));
-    }
-    let manual = lock.acquire("job").await.unwrap();
-    let release = async {
-        sleep(Duration::from_secs(2)).await;
-        manual.release().await.unwrap();
-    };
     let schedule = utc("0 2 * * *");
-    let call = slow.on_schedule("job", &schedule, |_, _| async { Ok::<_, Error>(()) });
-    assert_eq!(tokio::join!(call, release).0.unwrap().outcome, Ran(()));
+    for history in History::ALL {
+        let lock = history.store(&schedule).await;
+        let slow = Faulty::new(Arc::new(lock.another_client()));
+        for stage in [Stage::Try, Stage::First, Stage::Wait] {
+            slow.every(Op::Attempt(stage), Fault::Delay(Duration::from_millis(400)));
+        }
+        let manual = lock.acquire("job").await.unwrap();
+        let release = async {
+            sleep(Duration::from_secs(2)).await;
+            manual.release().await.unwrap();
+        };
+        let call = slow.on_schedule("job", &schedule, |_, _| async { Ok::<_, Error>(()) });
+        assert_eq!(tokio::join!(call, release).0.unwrap().outcome, Ran(()), "{history:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_waiter_does_not_repeat_a_run_that_outlasts_the_next_occurrence() {
-    let (lock, schedule) = (TestLock::starting_at(at("01-04T02:00:00")).unwrap(), utc("* * * * *"));
-    let run = |lock: TestLock| {
-        let schedule = &schedule;
-        async move {
-            let job = |_, _| async {
-                sleep(2 * MINUTE).await;
-                Ok::<_, Error>(())
-            };
-            lock.on_schedule(Request::new("job").wait_forever(), schedule, job).await.unwrap()
-        }
+    let schedule = &utc("* * * * *");
+    let run = |lock: TestLock| async move {
+        let job = |_, _| async {
+            sleep(2 * MINUTE).await;
+            Ok::<_, Error>(())
+        };
+        lock.on_schedule(Request::new("job").wait_forever(), schedule, job).await.unwrap()
     };
-    let (first, waiter) =
-        tokio::join!(biased; run(lock.another_client()), run(lock.another_client()));
-    assert_eq!((first.outcome, waiter.outcome), (Ran(()), AlreadyDone));
-    assert_eq!(call(&lock, &schedule).await, Ran(at("01-04T02:02:00")));
+    for history in History::ALL {
+        let lock = history.store(schedule).await;
+        let (first, waiter) =
+            tokio::join!(biased; run(lock.another_client()), run(lock.another_client()));
+        assert_eq!((first.outcome, waiter.outcome), (Ran(()), AlreadyDone), "{history:?}");
+        assert_eq!(call(&lock, schedule).await, Ran(at("01-04T02:02:00")));
+    }
 }
 
 /// Hosts with skewed clocks call at random times, with downtime and failures. Each call gets a store

@@ -93,6 +93,15 @@ async fn advance(client: &Client, key: &str, minutes: u64) {
     }
 }
 
+/// Returns the keys of two jobs that are due. One is new, and the other succeeded in the previous
+/// period.
+async fn due_jobs(t: &Test, client: &Client) -> [String; 2] {
+    let old = t.key("old");
+    assert_eq!(run(client, t.request(&old)).await, JobOutcome::Ran(()));
+    advance(client, &old, 100).await;
+    [t.key("new"), old]
+}
+
 #[track_caller]
 fn assert_done(outcome: &JobOutcome<()>, why: &str) {
     assert!(matches!(outcome, JobOutcome::AlreadyDone { .. }), "{why}, but got {outcome:?}");
@@ -118,8 +127,8 @@ async fn one_instance_runs_it_in_each_period(t: Test) {
 /// A caller may get an error instead, as after a split Redlock vote.
 async fn simultaneous_callers_do_not_all_skip_it(t: Test) {
     let clients = t.warm_clients(3, t.normal_ttl()).await;
-    for _ in 0..5 {
-        let key = t.key("a");
+    let more = [(); 4].map(|()| t.key("a"));
+    for key in due_jobs(&t, &clients[0]).await.into_iter().chain(more) {
         let call = |index: usize| try_run(&clients[index], job_request(&t, &key), PERIOD);
         let outcomes: [_; 3] = tokio::join!(call(0), call(1), call(2)).into();
         let ran =
@@ -191,26 +200,37 @@ impl DistributedLock for LossyRecords {
 async fn survives_lost_replies_about_its_record(t: Test) {
     let inner = t.client().await;
     for loses_writes in [false, true] {
-        let (key, lost_previous) = (t.key("a"), AtomicBool::new(false));
-        let lossy: Client =
-            Arc::new(LossyRecords { inner: inner.clone(), loses_writes, lost_previous });
-        assert_eq!(run(&lossy, t.request(&key)).await, JobOutcome::Ran(()));
-        assert_done(&run(&lossy, t.request(&key)).await, "the job has succeeded");
+        for key in due_jobs(&t, &inner).await {
+            let lost_previous = AtomicBool::new(false);
+            let lossy: Client =
+                Arc::new(LossyRecords { inner: inner.clone(), loses_writes, lost_previous });
+            assert_eq!(run(&lossy, t.request(&key)).await, JobOutcome::Ran(()));
+            assert_done(&run(&lossy, t.request(&key)).await, "the job has succeeded");
+        }
     }
 }
 
 async fn reports_each_outcome(t: Test) {
-    let (key, a, logged) = (t.key("a"), t.client().await, t.faulty().await);
+    let client = t.client().await;
+    for key in due_jobs(&t, &client).await {
+        check_outcomes(&t, key).await;
+    }
+}
+
+async fn check_outcomes(t: &Test, key: String) {
+    let a = t.client().await;
+    let logged = t.faulty().await;
     let b: Client = logged.clone();
+    let previous = last_success(&b, &key).await;
     let failure = |_guard| async { Err::<(), _>(Error::permission("deliberate failure")) };
-    let failed = a.once_per(job_request(&t, &key), PERIOD, failure).await;
+    let failed = a.once_per(job_request(t, &key), PERIOD, failure).await;
     assert!(matches!(failed, Err(Error::Permission(_))), "expected the job's error: {failed:?}");
-    assert_eq!(last_success(&b, &key).await, None, "a failure was recorded as a success");
+    assert_eq!(last_success(&b, &key).await, previous, "a failure was recorded as a success");
 
     let (before, (sender, started)) = (SystemTime::now(), oneshot::channel());
-    let retry = a.once_per(job_request(&t, &key), PERIOD, |_guard| async {
+    let retry = a.once_per(job_request(t, &key), PERIOD, |_guard| async {
         let start = SystemTime::now();
-        assert_eq!(run(&b, job_request(&t, &key)).await, JobOutcome::RunningElsewhere);
+        assert_eq!(run(&b, job_request(t, &key)).await, JobOutcome::RunningElsewhere);
         let waiter = spawn_run(&b, t.request(&key));
         eventually(WAIT_LIMIT, "the other instance waits", || has_waited(&logged, &key)).await;
         let _ = sender.send((start, waiter));
@@ -225,7 +245,7 @@ async fn reports_each_outcome(t: Test) {
     let done = JobOutcome::AlreadyDone { last_success: recorded };
     assert_eq!(waiter.await.expect("task panicked"), done, "the waiter must skip the job");
     assert!(a.close(WAIT_LIMIT).await, "the client did not close");
-    assert_eq!(run(&b, job_request(&t, &key)).await, done, "the record must outlive its client");
+    assert_eq!(run(&b, job_request(t, &key)).await, done, "the record must outlive its client");
     assert_free(&*b, t.request(&key), "a finished job does not keep its key").await;
 }
 
@@ -233,18 +253,21 @@ async fn waiter_takes_over_an_interrupted_run(t: Test) {
     let (a, logged) = (t.client().await, t.faulty().await);
     let b: Client = logged.clone();
     for interruption in Interruption::ALL {
-        let (key, work) = (t.key("a"), InterruptedWork::new(interruption));
-        let request = work.request(t.request(&key).ttl(t.long_ttl()));
-        let (client, job) = (Client::clone(&a), work.clone().run::<()>());
-        let first = tokio::spawn(async move { client.once_per(request, PERIOD, |_| job).await });
-        work.wait_for_start(&first).await;
-        let waiter = spawn_run(&b, t.request(&key));
-        let is_waiting = || has_waited(&logged, &key) || waiter.is_finished();
-        eventually(WAIT_LIMIT, "the other instance waits", is_waiting).await;
-        work.interrupt(first).await;
-        let outcome = waiter.await.expect("task panicked");
-        assert_eq!(outcome, JobOutcome::Ran(()), "the waiter must run after {interruption:?}");
-        assert_done(&run(&a, t.request(&key)).await, "the waiter has succeeded");
+        for key in due_jobs(&t, &a).await {
+            let work = InterruptedWork::new(interruption);
+            let request = work.request(t.request(&key).ttl(t.long_ttl()));
+            let (client, job) = (Client::clone(&a), work.clone().run::<()>());
+            let first =
+                tokio::spawn(async move { client.once_per(request, PERIOD, |_| job).await });
+            work.wait_for_start(&first).await;
+            let waiter = spawn_run(&b, t.request(&key));
+            let is_waiting = || has_waited(&logged, &key) || waiter.is_finished();
+            eventually(WAIT_LIMIT, "the other instance waits", is_waiting).await;
+            work.interrupt(first).await;
+            let outcome = waiter.await.expect("task panicked");
+            assert_eq!(outcome, JobOutcome::Ran(()), "the waiter must run after {interruption:?}");
+            assert_done(&run(&a, t.request(&key)).await, "the waiter has succeeded");
+        }
     }
 }
 

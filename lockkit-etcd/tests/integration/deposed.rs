@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use conformance_tests::servers::{Cut, Etcd, EtcdCluster, Framing, Proxy};
-use lockkit_core::{DistributedLock, Renewal};
+use lockkit_core::DistributedLock;
 
 use crate::batches::{LIMIT, hold, renew_all};
 use crate::clients::*;
@@ -18,9 +18,18 @@ async fn a_keep_alive_from_a_deposed_leader_does_not_count_for_a_batch() {
     renew_after_the_leader_is_deposed(8).await;
 }
 
-/// The deposed leader has not seen the grant, so it responds that the lease does not exist.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deposed_leader_cannot_report_a_lease_as_lost() {
+    renew_through_a_leader_that_missed_the_grant(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deposed_leader_cannot_report_the_lease_of_a_batch_as_lost() {
+    renew_through_a_leader_that_missed_the_grant(8).await;
+}
+
+/// The deposed leader responds that the lease does not exist.
+async fn renew_through_a_leader_that_missed_the_grant(claims: usize) {
     let cluster = EtcdCluster::start().unwrap();
     let (members, old) = (cluster.members(), cluster.leader().unwrap());
     members[old].process().stop().unwrap();
@@ -28,17 +37,25 @@ async fn a_deposed_leader_cannot_report_a_lease_as_lost() {
     let new = cluster.wait_for_other_leader(old).unwrap();
     let proxy = Proxy::start_framed(members[new].address(), Framing::Raw).unwrap();
     let lock = client(&[proxy.address(), members[old].address(), members[new].address()], "");
-    let mut holder = hold(&lock, 1, LIMIT * 6).await.remove(0);
-    let lease = members[new].keys(PREFIX).unwrap()[0].lease;
+    let mut holders = hold(&lock, claims, LIMIT * 6).await;
+    let leases = || Vec::from_iter(members[new].keys(PREFIX).unwrap().iter().map(|key| key.lease));
+    let before = leases();
+    outlast_the_last_keep_alive(claims).await;
 
     // The first keep-alive fails over to the old leader.
     proxy.refuse();
     proxy.cut(Cut::Reset);
     members[old].process().resume().unwrap();
-    let renewal = holder.renew(LIMIT).await.unwrap();
-    assert!(matches!(renewal, Renewal::Extended(_)), "the claim was reported as gone");
+    assert!(renew_all(&mut holders).await.is_empty(), "the claim was reported as gone");
     // The loss of a lease ends all its claims, and a renewal then moves the key to a new lease.
-    assert_eq!(members[new].keys(PREFIX).unwrap()[0].lease, lease, "the lease was reported lost");
+    assert_eq!(leases(), before, "the lease was reported lost");
+}
+
+/// A batch accepts a keep-alive that is up to TTL/30 old, and these tests need a new one.
+async fn outlast_the_last_keep_alive(claims: usize) {
+    if claims > 1 {
+        tokio::time::sleep(LIMIT * 6 / 30).await;
+    }
 }
 
 async fn renew_after_the_leader_is_deposed(claims: usize) {
@@ -50,10 +67,7 @@ async fn renew_after_the_leader_is_deposed(claims: usize) {
     let mut holders = hold(&lock, claims, LIMIT * 6).await;
     // Opens the keep-alive stream to the leader.
     holders[0].renew(LIMIT).await.unwrap();
-    // A batch accepts a keep-alive that is up to TTL/30 old, and this test needs a new one.
-    if claims > 1 {
-        tokio::time::sleep(LIMIT * 6 / 30).await;
-    }
+    outlast_the_last_keep_alive(claims).await;
 
     // While it is paused, the leader cannot notice that it has lost its followers.
     members[old].process().stop().unwrap();

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use conformance_tests::servers::{KubeApi, KubeUser};
 use http::{Request, Response};
@@ -27,12 +28,18 @@ struct Tap {
     api: KubeApi,
     next_write: Mutex<Option<Fault>>,
     writes: Mutex<Vec<(String, String, Value)>>,
+    /// Deletes wait while this is locked.
+    delete_gate: tokio::sync::Mutex<()>,
 }
 
 impl Tap {
     fn client(user: &KubeUser<'_>, namespace: &str) -> (K8sLock, Arc<Self>) {
-        let (next_write, writes) = Default::default();
-        let tap = Arc::new(Self { api: user.api().clone(), next_write, writes });
+        let tap = Arc::new(Self {
+            api: user.api().clone(),
+            next_write: Mutex::default(),
+            writes: Mutex::default(),
+            delete_gate: tokio::sync::Mutex::default(),
+        });
         let shared = Arc::clone(&tap);
         let service = tower::service_fn(move |request| Arc::clone(&shared).forward(request));
         let (client, mut settings) = (kube::Client::new(service, namespace), Settings::default());
@@ -48,6 +55,9 @@ impl Tap {
             self.writes.lock().push((method.clone(), path.clone(), body.clone()));
             self.next_write.lock().take()
         });
+        if method == "DELETE" {
+            drop(self.delete_gate.lock().await);
+        }
         let send = move || self.api.request(&method, &path, body.as_ref()).unwrap();
         let response = tokio::task::spawn_blocking(move || match fault {
             None => Some(send()),
@@ -92,6 +102,33 @@ async fn late_renewals_and_releases_have_no_effect() {
     let next = client(&user, "").acquire("a").await.unwrap();
     assert_eq!(tap.deliver(&["POST", "PUT", "DELETE"]), [409; 4]);
     next.release().await.unwrap();
+}
+
+/// A takeover keeps the Lease's `uid`, so only its version shows that the list is out of date.
+#[tokio::test]
+async fn a_sweep_spares_a_lease_that_is_taken_over_after_its_list() {
+    let (namespace, user) = namespace();
+    let crashed = client(&user, "clock_skew=1h");
+    grant(&mut contender(&crashed, "a", Duration::from_secs(1))).await;
+    // Its own sweep must not delete the Lease.
+    crashed.close(LIMIT).await;
+    let (sweeper, tap) = Tap::client(&user, namespace.name());
+    let has_expired = async || sweeper.inspect(&key("a")).await.unwrap().is_none();
+    eventually("the Lease expires", has_expired).await;
+
+    let gate = tap.delete_gate.lock().await;
+    // The first grant starts a sweep.
+    let trigger = sweeper.acquire("b").await.unwrap();
+    let is_deleting = async || tap.writes.lock().iter().any(|(method, ..)| method == "DELETE");
+    eventually("the sweep sends its delete", is_deleting).await;
+    let successor = client(&user, "clock_skew=0s").acquire("a").await.unwrap();
+    drop(gate);
+    trigger.release().await.unwrap();
+    assert!(sweeper.close(LIMIT).await);
+
+    let rival = client(&user, "").try_acquire("a").await.unwrap();
+    assert!(rival.is_none() && successor.is_held(), "two holders");
+    successor.release().await.unwrap();
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::helpers::multi_server::*;
 use conformance_tests::is_on_time;
 use conformance_tests::servers::{Redis, Sentinels};
-use lockkit_core::{DistributedLock, Error, Key, LockExt, LossReason, Request};
+use lockkit_core::{DistributedLock, Error, Guard, Key, LockExt, LossReason, Request};
 use lockkit_redis::RedisLock;
 
 fn url(group: &Sentinels, params: &str) -> String {
@@ -21,6 +21,38 @@ fn servers(group: &Sentinels) -> (&Redis, &Redis) {
     let primary = group.primary().unwrap();
     let replica = group.servers().iter().find(|server| server.port() != primary.port());
     (primary, replica.unwrap())
+}
+
+/// Locks of one client, which it renews in batches.
+struct Batch {
+    lock: RedisLock,
+    guards: Vec<Guard>,
+}
+
+impl Batch {
+    /// Returns once `replica` has the claims and their fencing tokens.
+    async fn hold(lock: RedisLock, ttl: Duration, replica: &Redis) -> Self {
+        let keys = ["batch-0", "batch-1", "batch-2"];
+        let mut guards = Vec::new();
+        for key in keys {
+            guards.push(lock.acquire(Request::new(key).ttl(ttl)).await.unwrap());
+        }
+        let is_stored = |key| stored_value(replica, key).is_some_and(|value| value.contains(":f:"));
+        eventually(TEST_TIMEOUT, "the batch is replicated", || keys.into_iter().all(is_stored))
+            .await;
+        Self { lock, guards }
+    }
+
+    /// Waits for the next renewals, and checks that `server` stores the claims.
+    async fn assert_renewed_on(&self, server: &Redis) {
+        let mut events = self.lock.core().events();
+        for _ in &self.guards {
+            wait_for_event(&mut events, "a renewal of the batch", renewed).await;
+        }
+        for guard in &self.guards {
+            assert!(guard.is_held() && stores_claim(server, guard), "{guard:?}");
+        }
+    }
 }
 
 /// Deletes a claim from a replica to simulate replication lag.
@@ -76,12 +108,14 @@ async fn a_claim_survives_a_failover_and_fencing_tokens_increase() {
     let guard = lock.acquire(Request::new("k").ttl(Duration::from_secs(5))).await.unwrap();
     assert!(stores_claim(old, &guard));
     eventually(TEST_TIMEOUT, "the replica has the claim", || stores_claim(new, &guard)).await;
+    let batch = Batch::hold(client(&group), Duration::from_secs(5), new).await;
     group.failover().unwrap();
     assert_eq!(group.primary().unwrap().port(), new.port());
     let mut events = lock.core().events();
     wait_for_event(&mut events, "a renewal", renewed).await;
     wait_for_event(&mut events, "another renewal", renewed).await;
     assert!(guard.is_held() && stores_claim(new, &guard));
+    batch.assert_renewed_on(new).await;
     assert!(rival.try_acquire("k").await.unwrap().is_none());
     guard.release().await.unwrap();
     assert_eq!(stored_value(new, "k"), None);
@@ -100,24 +134,32 @@ async fn an_unreplicated_claim_is_reported_lost_and_not_recreated() {
     // replica.
     let fence_stored = || stored_value(new, "k").is_some_and(|value| value.contains(":f:"));
     eventually(TEST_TIMEOUT, "the fencing token is replicated", fence_stored).await;
+    let mut batch = Batch::hold(client(&group), ttl, new).await;
+    let member = batch.guards.remove(0);
+    let unreplicated = [&guard, &member].map(|guard| guard.key().as_str());
     let full_syncs = || old.info("sync_full").unwrap();
     let initial_syncs = full_syncs();
-    delete_from_replica(new, "k");
+    for key in unreplicated {
+        delete_from_replica(new, key);
+    }
     group.begin_failover().unwrap();
     let switched = || group.primary().is_ok_and(|primary| primary.port() == new.port());
     eventually(TEST_TIMEOUT, "another primary", switched).await;
     // If the leading sentinel stalls, the others undo the promotion. The replica then copies all
     // keys again before the next failover. Renewals replicate only an expiry, which creates no key.
-    if stored_value(new, "k").is_some() {
+    for key in unreplicated.into_iter().filter(|key| stored_value(new, key).is_some()) {
         assert_ne!(full_syncs(), initial_syncs, "the client recreated the claim");
-        delete_from_replica(new, "k");
+        delete_from_replica(new, key);
     }
     let start = Instant::now();
     let lost = within(TEST_TIMEOUT, "the loss is reported", guard.lost()).await;
     assert!(matches!(lost.reason, LossReason::Gone), "{lost}");
     // A renewal during the failover may time out and be retried.
     assert!(start.elapsed() < ttl / 2 + Duration::from_millis(500), "{:?}", start.elapsed());
-    assert_eq!(stored_value(new, "k"), None);
+    let lost = within(TEST_TIMEOUT, "the loss in the batch is reported", member.lost()).await;
+    assert!(matches!(lost.reason, LossReason::Gone), "{lost}");
+    batch.assert_renewed_on(new).await;
+    assert_eq!(unreplicated.map(|key| stored_value(new, key)), [None, None]);
     let next = rival.try_acquire("k").await.unwrap().unwrap();
     assert!(next.fence() > guard.fence());
     assert!(guard.release().await.unwrap_err().is_lost());
@@ -196,6 +238,7 @@ async fn holder_and_waiter_survive_a_killed_primary() {
     let guard = holder.acquire(Request::new("k").ttl(TTL)).await.unwrap();
     let fence_stored = || stored_value(new, "k").is_some_and(|value| value.contains(":f:"));
     eventually(TEST_TIMEOUT, "the fencing token is replicated", fence_stored).await;
+    let batch = Batch::hold(client(&group), TTL, new).await;
     let before = script_calls(old);
     let waiting = spawn_waiter(&waiter, "k");
     // Let the waiter's attempt finish. If the crash interrupted it, the retry would come a full
@@ -211,7 +254,7 @@ async fn holder_and_waiter_survive_a_killed_primary() {
         new.role().is_ok_and(|role| role == "master") && channel_count(new) == 1
     })
     .await;
-    wait_for_event(&mut events, "a renewal", renewed).await;
+    tokio::join!(wait_for_event(&mut events, "a renewal", renewed), batch.assert_renewed_on(new));
     assert!(guard.is_held() && !waiting.is_finished());
     guard.release().await.unwrap();
     let next = within(PROMPTLY, "the handover", waiting).await.unwrap();
@@ -226,6 +269,7 @@ async fn late_writes_on_a_paused_primary_have_no_effect() {
     let rival = client(&group);
     let guard = lock.acquire("held").await.unwrap();
     eventually(TEST_TIMEOUT, "the replica has the claim", || stores_claim(new, &guard)).await;
+    let batch = Batch::hold(client_at(&url(&group, "op_timeout=1s")), TTL, new).await;
     old.process().stop().unwrap();
     // This request stays in the old primary's socket buffer and runs when the server resumes.
     let late = lock.try_acquire("late").await;
@@ -238,7 +282,8 @@ async fn late_writes_on_a_paused_primary_have_no_effect() {
     })
     .await;
     let mut events = lock.core().events();
-    wait_for_event(&mut events, "a renewal at the new primary", renewed).await;
+    let renewal = wait_for_event(&mut events, "a renewal at the new primary", renewed);
+    tokio::join!(renewal, batch.assert_renewed_on(new));
     let rival_guard =
         rival.try_acquire("late").await.unwrap().expect("the lock is free on the new primary");
     old.process().resume().unwrap();

@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 
 use conformance_tests::servers::Cluster;
-use lockkit_core::{Attempt, Claim, Contender, Key, Mode, Released, Renewal, Stage};
+use lockkit_core::Released;
 
 use super::*;
 
@@ -13,17 +13,6 @@ const MIN_HOLD: Duration = Duration::from_secs(3_600);
 
 /// The timeout of a request that is expected to fail.
 const SHORT: Duration = Duration::from_millis(300);
-
-fn claim(key: &str, mode: Mode) -> Claim {
-    Claim::new(Key::new(key).unwrap(), mode, TTL)
-}
-
-async fn holder(lock: &RedisLock, claim: Claim) -> Box<dyn Contender> {
-    let mut holder = lock.contend(claim);
-    let attempt = holder.attempt(Stage::Try, TEST_TIMEOUT).await.unwrap();
-    assert!(matches!(attempt, Attempt::Granted { .. }), "{attempt:?}");
-    holder
-}
 
 async fn assert_unconfirmed(holder: &mut Box<dyn Contender>) {
     let renewed = holder.renew(SHORT).await;
@@ -41,13 +30,14 @@ async fn every_kind_of_claim_needs_the_replicas_after_a_reconnect_and_a_script_f
     let hashes = client(&primary, &format!("{PARAMS}&layout=hash&fair=true"));
     let permit = Mode::Permit { limit: NonZeroU32::new(2).unwrap() };
     let mut holders = [
-        holder(&lock, claim("exclusive", Mode::Exclusive)).await,
-        holder(&lock, claim("shared", Mode::Shared)).await,
-        holder(&lock, claim("permit", permit)).await,
-        holder(&hashes, claim("hash", Mode::Exclusive)).await,
+        unrenewed_holder(&lock, "exclusive", Mode::Exclusive).await,
+        unrenewed_holder(&lock, "shared", Mode::Shared).await,
+        unrenewed_holder(&lock, "permit", permit).await,
+        unrenewed_holder(&hashes, "hash", Mode::Exclusive).await,
     ];
+    let mut batch = hold_batch(&client(&primary, PARAMS)).await;
     let _owned = must_acquire(&lock, long_lived("owned").owner("me")).await;
-    let mut kept = holder(&lock, claim("kept", Mode::Exclusive)).await;
+    let mut kept = unrenewed_holder(&lock, "kept", Mode::Exclusive).await;
     assert_eq!(kept.linger(MIN_HOLD, TEST_TIMEOUT).await.unwrap(), Some(Released::Freed));
     let on_replica = run_command(&replica, &["TTL", "lockkit:kept"]).number();
     assert!(on_replica > Some(60), "an unconfirmed `min_hold`: {on_replica:?}");
@@ -57,6 +47,10 @@ async fn every_kind_of_claim_needs_the_replicas_after_a_reconnect_and_a_script_f
     run_command(&primary, &["CLIENT", "KILL", "TYPE", "normal"]);
     for holder in &mut holders {
         assert_unconfirmed(holder).await;
+    }
+    // The first round may fail on the closed connection.
+    for _ in 0..2 {
+        assert_eq!(count_renewed(&mut batch, SHORT).await, 0, "an unconfirmed batch");
     }
     let impatient = client(&primary, "wait_replicas=1&wait_timeout=10ms");
     for request in [long_lived("owned").owner("me"), long_lived("shared").shared()] {
@@ -69,7 +63,7 @@ async fn every_kind_of_claim_needs_the_replicas_after_a_reconnect_and_a_script_f
 async fn a_redirected_write_waits_for_the_replicas_of_its_new_node() {
     let cluster = Cluster::builder().replicas().node_timeout(TTL).start().unwrap();
     let lock = client_at(&format!("redis+cluster://{}?{PARAMS}", cluster.hosts()));
-    let mut holder = holder(&lock, claim("k", Mode::Exclusive)).await;
+    let mut holder = unrenewed_holder(&lock, "k", Mode::Exclusive).await;
     let slot = cluster.slot("lockkit:k").unwrap();
     let target = (cluster.owner(slot).unwrap() + 1) % 3;
     let migration = cluster.begin_move(slot, target).unwrap();
@@ -93,11 +87,14 @@ async fn a_renewal_on_a_borrowed_connection_needs_the_replicas() {
     let replica = Redis::builder().replica_of(&primary).start().unwrap();
     replica.wait_until_copying(&primary, TEST_TIMEOUT).unwrap();
     let lock = client(&primary, PARAMS);
-    let mut holder = holder(&lock, claim("k", Mode::Exclusive)).await;
+    let mut holder = unrenewed_holder(&lock, "k", Mode::Exclusive).await;
+    let mut batch = hold_batch(&client(&primary, PARAMS)).await;
     run_command(&primary, &["CONFIG", "SET", "maxclients", "1"]);
     assert!(matches!(holder.renew(TEST_TIMEOUT).await, Ok(Renewal::Extended(_))));
+    assert_eq!(count_renewed(&mut batch, TEST_TIMEOUT).await, batch.len());
     run_command(&replica, &["REPLICAOF", "NO", "ONE"]);
     // A renewal within the same millisecond would write nothing.
     tokio::time::sleep(ms(5)).await;
     assert_unconfirmed(&mut holder).await;
+    assert_eq!(count_renewed(&mut batch, SHORT).await, 0, "an unconfirmed batch");
 }

@@ -1,14 +1,12 @@
 //! A primary that has lost its authority but still accepts writes.
 
 use conformance_tests::servers::{Rule, Sentinels};
-use lockkit_core::{Attempt, Claim, Contender, Key, Mode, Renewal, Stage};
 
 use super::*;
 
 /// Acquires a key and renews it once. The test sends all further renewals itself.
 async fn holder(lock: &RedisLock, key: &str, mode: Mode) -> Box<dyn Contender> {
-    let mut holder = lock.contend(Claim::new(Key::new(key).unwrap(), mode, ms(60_000)));
-    assert!(matches!(holder.attempt(Stage::Try, TEST_TIMEOUT).await, Ok(Attempt::Granted { .. })));
+    let mut holder = unrenewed_holder(lock, key, mode).await;
     assert!(renews(&mut holder).await);
     holder
 }
@@ -17,10 +15,18 @@ async fn renews(holder: &mut Box<dyn Contender>) -> bool {
     matches!(holder.renew(TEST_TIMEOUT).await, Ok(Renewal::Extended(_)))
 }
 
-/// Turns `servers` into replicas that keep their data, and checks that `lock` stops using them.
-async fn check_demotion(lock: &RedisLock, servers: &[&Redis], read_only: &str) {
+/// Turns `servers` into replicas that keep their data, and checks that clients of `url` stop using
+/// them. Returns one of the clients.
+async fn check_demotion(url: &str, servers: &[&Redis], read_only: &str) -> RedisLock {
+    // Separate clients, so that neither kind of renewal learns the new role from the other.
+    let lock = client_at(url);
+    let batching = client_at(url);
+    lock.ping().await.unwrap();
+    batching.ping().await.unwrap();
+    let mut batch = hold_batch(&batching).await;
+    assert_eq!(count_renewed(&mut batch, TEST_TIMEOUT).await, batch.len());
     let mut holders =
-        [holder(lock, "x", Mode::Exclusive).await, holder(lock, "s", Mode::Shared).await];
+        [holder(&lock, "x", Mode::Exclusive).await, holder(&lock, "s", Mode::Shared).await];
     let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = unresponsive.local_addr().unwrap().port().to_string();
     for server in servers {
@@ -29,6 +35,8 @@ async fn check_demotion(lock: &RedisLock, servers: &[&Redis], read_only: &str) {
     }
     // Longer than a client caches the role.
     tokio::time::sleep(ms(20)).await;
+    let renewed = count_renewed(&mut batch, TEST_TIMEOUT).await;
+    assert_eq!(renewed, 0, "a demoted primary renewed the claims of a batch");
     for holder in &mut holders {
         assert!(!renews(holder).await, "a demoted primary renewed the claim");
         let kept = holder.linger(ms(90_000), TEST_TIMEOUT).await;
@@ -38,6 +46,7 @@ async fn check_demotion(lock: &RedisLock, servers: &[&Redis], read_only: &str) {
         let error = lock.try_acquire(request).await.expect_err("a demoted primary granted a claim");
         assert!(is_unavailable(&error) && error.to_string().contains("replica"), "{error}");
     }
+    lock
 }
 
 #[tokio::test]
@@ -47,8 +56,8 @@ async fn a_demoted_primary_neither_renews_nor_grants() {
     let old = Redis::builder().set("rename-command", r#"HELLO """#);
     for (builder, read_only) in [(Redis::builder(), "yes"), (restricted, "no"), (old, "no")] {
         let server = builder.start().unwrap();
-        let lock = client(&server, "");
-        check_demotion(&lock, &[&server], read_only).await;
+        let url = format!("redis://{}", server.address());
+        let lock = check_demotion(&url, &[&server], read_only).await;
         run_command(&server, &["REPLICAOF", "NO", "ONE"]);
         holder(&lock, "promoted", Mode::Exclusive).await;
     }
@@ -58,29 +67,30 @@ async fn a_demoted_primary_neither_renews_nor_grants() {
 async fn a_demotion_after_the_first_grant_is_detected_without_hello() {
     let server = Redis::builder().set("rename-command", r#"HELLO """#);
     let server = server.set("replica-read-only", "no").start().unwrap();
-    let claim = Claim::new(Key::new("k").unwrap(), Mode::Exclusive, ms(60_000));
-    let mut holder = client(&server, "").contend(claim);
-    assert!(matches!(holder.attempt(Stage::Try, TEST_TIMEOUT).await, Ok(Attempt::Granted { .. })));
+    let single = unrenewed_holder(&client(&server, ""), "k", Mode::Exclusive).await;
+    let mut clients = [vec![single], hold_batch(&client(&server, "")).await];
     let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = unresponsive.local_addr().unwrap().port().to_string();
     run_command(&server, &["REPLICAOF", "127.0.0.1", &port]);
     tokio::time::sleep(ms(20)).await;
-    assert!(!renews(&mut holder).await, "a demoted primary renewed the claim");
+    for holders in &mut clients {
+        let renewed = count_renewed(holders, TEST_TIMEOUT).await;
+        assert_eq!(renewed, 0, "a demoted primary renewed the claim");
+    }
 }
 
 #[tokio::test]
 async fn demoted_redlock_instances_do_not_vote() {
     let [a, b, c] = [(); 3].map(|()| Redis::start().unwrap());
-    let lock = client_at(&format!("redlock://{},{},{}", a.address(), b.address(), c.address()));
-    lock.ping().await.unwrap();
-    check_demotion(&lock, &[&a, &b], "no").await;
+    let url = format!("redlock://{},{},{}", a.address(), b.address(), c.address());
+    check_demotion(&url, &[&a, &b], "no").await;
 }
 
 #[tokio::test]
 async fn a_demotion_is_detected_before_the_sentinels_notice_it() {
     let group = Sentinels::builder().down_after(ms(60_000)).start().unwrap();
-    let lock = client_at(&format!("redis+sentinel://{}/{}", group.hosts(), group.name()));
-    check_demotion(&lock, &[group.primary().unwrap()], "no").await;
+    let url = format!("redis+sentinel://{}/{}", group.hosts(), group.name());
+    check_demotion(&url, &[group.primary().unwrap()], "no").await;
 }
 
 fn replica_of(primary: &Redis) -> Redis {
@@ -110,8 +120,15 @@ async fn renewals_fail_once_the_awaited_replica_is_promoted() {
     let replica = replica_of(&primary);
     let lock = client(&primary, "wait_replicas=1&wait_timeout=10s");
     let mut holder = holder(&lock, "k", Mode::Exclusive).await;
+    let mut batch = hold_batch(&lock).await;
+    assert_eq!(count_renewed(&mut batch, TEST_TIMEOUT).await, batch.len());
     run_command(&replica, &["REPLICAOF", "NO", "ONE"]);
     tokio::time::sleep(ms(5)).await;
+    assert_eq!(
+        count_renewed(&mut batch, ms(1_200)).await,
+        0,
+        "the old primary renewed the claims of a batch"
+    );
     holder.renew(ms(1_200)).await.expect_err("the old primary renewed the claim");
 }
 

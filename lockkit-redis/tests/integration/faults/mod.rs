@@ -24,7 +24,11 @@ use std::time::{Duration, Instant};
 use crate::helpers::single_server::*;
 use conformance_tests::servers::{Proxy, Redis, Reply, Toward};
 use conformance_tests::{is_on_time, stood_still};
-use lockkit_core::{DistributedLock, Error, EventKind, Events, Guard, LockExt, Request};
+use futures_util::future::join_all;
+use lockkit_core::{
+    Attempt, Claim, Contender, DistributedLock, Error, EventKind, Events, Guard, Key, LockExt,
+    Mode, Renewal, Request, Stage,
+};
 use lockkit_redis::RedisLock;
 use tokio::task::JoinHandle;
 
@@ -67,6 +71,29 @@ fn client_via(proxy: &Proxy, params: &str) -> RedisLock {
 async fn warm_up(lock: &RedisLock) {
     lock.ping().await.unwrap();
     must_acquire(lock, long_lived("warm")).await.release().await.unwrap();
+}
+
+/// Acquires a claim that only the test renews.
+async fn unrenewed_holder(lock: &RedisLock, key: &str, mode: Mode) -> Box<dyn Contender> {
+    let mut holder = lock.contend(Claim::new(Key::new(key).unwrap(), mode, ms(60_000)));
+    let attempt = holder.attempt(Stage::Try, TEST_TIMEOUT).await.unwrap();
+    assert!(matches!(attempt, Attempt::Granted { .. }), "{attempt:?}");
+    holder
+}
+
+/// Holds several exclusive claims, whose concurrent renewals form a batch if the client allows it.
+async fn hold_batch(lock: &RedisLock) -> Vec<Box<dyn Contender>> {
+    let mut holders = Vec::new();
+    for n in 0..3 {
+        holders.push(unrenewed_holder(lock, &format!("batch-{n}"), Mode::Exclusive).await);
+    }
+    holders
+}
+
+/// Renews the claims concurrently, and returns how many were extended.
+async fn count_renewed(holders: &mut [Box<dyn Contender>], timeout: Duration) -> usize {
+    let renewals = join_all(holders.iter_mut().map(|holder| holder.renew(timeout))).await;
+    renewals.iter().filter(|renewal| matches!(renewal, Ok(Renewal::Extended(_)))).count()
 }
 
 fn ms(millis: u64) -> Duration {

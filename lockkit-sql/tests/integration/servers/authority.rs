@@ -12,45 +12,69 @@ use crate::common::server::*;
 const TTL: Duration = Duration::from_secs(4);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// How many locks a client holds. One is renewed alone, and several are renewed in a batch.
+const LOCK_COUNTS: [usize; 2] = [1, 3];
+
 struct Holder {
-    /// The client's URL, which also serves as the lock key.
     url: String,
+    strategy: &'static str,
     lock: SqlLock,
-    guard: Guard,
+    guards: Vec<Guard>,
     /// A connected client whose pool is not exhausted.
     spare: SqlLock,
 }
 
-async fn holders(url: &str, strategies: &[&str]) -> Vec<Holder> {
+async fn acquire_many(lock: &SqlLock, name: &str, count: usize) -> Vec<Guard> {
+    let mut guards = Vec::new();
+    for n in 1..=count {
+        let request = generous_request(&format!("{name} {n} of {count}")).ttl(TTL);
+        guards.push(lock.acquire(request).await.unwrap());
+    }
+    guards
+}
+
+async fn holder(url: &str, strategy: &'static str, count: usize) -> Holder {
+    // A pinned lock exhausts the pool, which must not prevent its renewal.
+    let url = format!("{url}?strategy={strategy}&pool=1");
+    let lock = client(&url);
+    let guards = acquire_many(&lock, &url, count).await;
+    let spare = client(&url);
+    grant(&spare, KEY).await.release().await.unwrap();
+    Holder { url, strategy, lock, guards, spare }
+}
+
+async fn holders(url: &str, strategies: &[&'static str]) -> Vec<Holder> {
     let mut holders = Vec::new();
     for strategy in strategies {
-        // The held lock exhausts the pool, which must not prevent its renewal.
-        let url = format!("{url}?strategy={strategy}&pool=1");
-        let lock = client(&url);
-        let guard = lock.acquire(generous_request(&url).ttl(TTL)).await.unwrap();
-        let spare = client(&url);
-        grant(&spare, KEY).await.release().await.unwrap();
-        holders.push(Holder { url, lock, guard, spare });
+        let has_batches = LEASE_STRATEGIES.iter().any(|(name, _)| name == strategy);
+        for count in LOCK_COUNTS.into_iter().filter(|count| has_batches || *count == 1) {
+            holders.push(holder(url, strategy, count).await);
+        }
     }
     holders
 }
 
-/// The URLs of the holders that do not lose their lock within `limit`.
+fn guards(holders: &[Holder]) -> impl Iterator<Item = &Guard> {
+    holders.iter().flat_map(|holder| &holder.guards)
+}
+
+/// The keys that are not lost within `limit`.
 async fn still_held(holders: &[Holder], limit: Duration) -> Vec<&str> {
-    let _ = tokio::time::timeout(limit, join_all(holders.iter().map(|h| h.guard.lost()))).await;
-    holders.iter().filter(|h| h.guard.is_held()).map(|h| h.url.as_str()).collect()
+    let _ = tokio::time::timeout(limit, join_all(guards(holders).map(Guard::lost))).await;
+    guards(holders).filter(|guard| guard.is_held()).map(|guard| guard.key().as_str()).collect()
 }
 
 async fn assert_renewed(holders: &[Holder]) {
     let held = still_held(holders, TTL).await;
-    assert_eq!(held.len(), holders.len(), "only these were renewed: {held:?}");
+    assert_eq!(held.len(), guards(holders).count(), "only these were renewed: {held:?}");
 }
 
 async fn assert_deposed(holders: &[Holder]) {
     let held = still_held(holders, WAIT_TIMEOUT).await;
     assert!(held.is_empty(), "renewed on the old primary: {held:?}");
-    join_all(holders.iter().map(|Holder { url, spare, .. }| async move {
-        let request = Request::new(format!("{url} again")).op_timeout(SHORT_TIMEOUT / 2);
+    join_all(holders.iter().map(|Holder { url, spare, guards, .. }| async move {
+        let key = format!("{} again", guards[0].key());
+        let request = Request::new(key).op_timeout(SHORT_TIMEOUT / 2);
         let result = spare.try_acquire(request).await;
         assert!(!matches!(result, Ok(Some(_))), "granted on the old primary: {url}");
         assert!(matches!(result, Err(Error::Unavailable(_))), "{url}: {result:?}");
@@ -101,7 +125,7 @@ async fn making_postgres_read_only_ends_its_locks() {
 }
 
 /// `read_only` does not stop the writes of `root`.
-async fn privileged_clients_follow_a_switchover(binlog_format: &str, pinned: &[&str]) {
+async fn privileged_clients_follow_a_switchover(binlog_format: &str, pinned: &[&'static str]) {
     let old = MariaDb::builder().binary_log().set("binlog-format", binlog_format).start().unwrap();
     let new = old.replica().unwrap();
     let url = format!("mysql://root@{},{}/test", old.address(), new.address());
@@ -122,9 +146,12 @@ async fn privileged_clients_follow_a_switchover(binlog_format: &str, pinned: &[&
 
     let rival = |strategy| client(&format!("{}?strategy={strategy}", new.url()));
     assert_renewed(&rows).await;
-    for (holder, strategy) in rows.iter().zip(STRATEGIES) {
-        let second = rival(strategy).try_acquire(generous_request(&holder.url)).await.unwrap();
-        assert!(second.is_none(), "{strategy}: renewed on the old primary");
+    for holder in &rows {
+        let rival = rival(holder.strategy);
+        for key in holder.guards.iter().map(Guard::key) {
+            let second = rival.try_acquire(generous_request(key.as_str())).await.unwrap();
+            assert!(second.is_none(), "{key}: renewed on the old primary");
+        }
     }
     assert_eq!(still_held(&pinned, WAIT_TIMEOUT).await, [""; 0]);
     for (strategy, lock) in idle {
@@ -192,14 +219,19 @@ async fn a_binary_log_alone_does_not_make_renewals_write() {
     assert_eq!(checksum(), before, "a renewal wrote to the table");
 }
 
-/// Returns a lock granted by `new`, whose client still has a renewal connection to `old`.
-async fn holder_after_failover(old: &Postgres, new: &Postgres, strategy: &str) -> (Proxy, Holder) {
+/// Returns `count` locks granted by `new`, whose client still has a renewal connection to `old`.
+async fn holder_after_failover(
+    old: &Postgres,
+    new: &Postgres,
+    strategy: &'static str,
+    count: usize,
+) -> (Proxy, Holder) {
     let proxy = Proxy::start_framed(old.address(), Framing::Raw).unwrap();
     let url = format!("postgres://postgres@{}/postgres", proxy.address());
-    let holder = holders(&url, &[strategy]).await.remove(0);
+    let holder = holder(&url, strategy, 1).await;
     // Renewal connections open in the background. Wait for those of both clients, so that the
     // holder's release is the server's latest statement.
-    for guard in [&grant(&holder.spare, KEY).await, &holder.guard] {
+    for guard in [&grant(&holder.spare, KEY).await, &holder.guards[0]] {
         guard.extend().await.unwrap();
         guard.release().await.unwrap();
     }
@@ -208,14 +240,16 @@ async fn holder_after_failover(old: &Postgres, new: &Postgres, strategy: &str) -
     let latest = "SELECT max(query_start) FROM pg_stat_activity \
                   WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()";
     old.kill_connections(&format!("query_start = ({latest})")).unwrap();
-    let guard = holder.lock.acquire(generous_request(KEY).ttl(TTL)).await.unwrap();
-    (proxy, Holder { guard, ..holder })
+    let guards = acquire_many(&holder.lock, KEY, count).await;
+    (proxy, Holder { guards, ..holder })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_connection_to_the_old_primary_does_not_end_a_new_lock() {
     let (old, new) = (Postgres::start().unwrap(), Postgres::start().unwrap());
-    let (_first, table) = holder_after_failover(&old, &new, "table").await;
-    let (_second, version) = holder_after_failover(&old, &new, "version").await;
-    assert_renewed(&[table, version]).await;
+    for count in LOCK_COUNTS {
+        let (_first, table) = holder_after_failover(&old, &new, "table", count).await;
+        let (_second, version) = holder_after_failover(&old, &new, "version", count).await;
+        assert_renewed(&[table, version]).await;
+    }
 }

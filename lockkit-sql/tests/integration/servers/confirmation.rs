@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use conformance_tests::servers::{MariaDb, Postgres};
-use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use lockkit_core::{Attempt, DistributedLock, Key, Mode, Renewal, Resumption, Stage};
 use sqlx::{AssertSqlSafe, Connection as _, MySqlConnection, PgConnection};
 
@@ -18,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 type Write = (String, BoxFuture<'static, bool>);
 
 /// Prepares each kind of write that grants or extends a claim, or records a job. Each one has its
-/// own client and key, so that none waits for another.
+/// own client and keys, so that none waits for another.
 async fn writes(url: &str, strategies: &[&str]) -> Vec<Write> {
     let mut writes = Vec::new();
     for strategy in strategies {
@@ -56,8 +57,33 @@ async fn writes(url: &str, strategies: &[&str]) -> Vec<Write> {
             };
             writes.push((name, write.boxed()));
         }
+        writes.push(concurrent_renewals(url, strategy).await);
     }
     writes
+}
+
+/// Renewals of several claims on one client. The strategies with leases send them as one batch.
+async fn concurrent_renewals(url: &str, strategy: &str) -> Write {
+    let name = format!("{strategy} batch");
+    let lock = client(&format!("{url}?strategy={strategy}&op_timeout=3s"));
+    let mut holders = Vec::new();
+    for n in 0..3 {
+        let mut holder = lock.contend(claim(&format!("{name} {n}"), Mode::Exclusive, TTL));
+        try_once(&mut holder).await.unwrap();
+        holders.push(holder);
+    }
+    let write = async move {
+        let mut renewals: FuturesUnordered<_> =
+            holders.iter_mut().map(|holder| holder.renew(TIMEOUT)).collect();
+        // One success counts, even if the others time out.
+        while let Some(renewal) = renewals.next().await {
+            if matches!(renewal, Ok(Renewal::Extended(_))) {
+                return true;
+            }
+        }
+        false
+    };
+    (name, write.boxed())
 }
 
 /// Runs `writes` while `killer` runs, and checks that none succeeds.

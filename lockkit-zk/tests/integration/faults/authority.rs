@@ -31,15 +31,23 @@ async fn a_deposed_leader_neither_renews_nor_grants() {
     let mut others: Vec<_> = ensemble.members().iter().map(Zookeeper::address).collect();
     let old = [others.remove(leader)];
     let params = "ttl=3s&op_timeout=2s&connect_timeout=1800ms";
-    let locks = [client(&old, params), client(&old, params)];
+    let locks = [(); 3].map(|()| client(&old, params));
     let mut waiter = next_in_queue(&locks[1], "awaited").await;
     let guard = must_acquire(&locks[0], "held").await;
     assert!(guard.is_held());
+    let mut batch = Vec::new();
+    for key in ["batch-0", "batch-1", "batch-2"] {
+        batch.push(must_acquire(&locks[2], key).await);
+    }
 
     ensemble.depose(leader);
     let rival = client(&others, "");
     let _held = must_acquire(&rival, "held").await;
-    let renewed = guard.is_held();
+    let mut renewed = guard.is_held();
+    for member in &batch {
+        let _held = must_acquire(&rival, member.key().as_str()).await;
+        renewed |= member.is_held();
+    }
     let _awaited = must_acquire(&rival, "awaited").await;
     let attempt = waiter.attempt(Stage::Wait, Duration::from_millis(500)).await;
     let granted = matches!(attempt, Ok(Attempt::Granted { .. }));
