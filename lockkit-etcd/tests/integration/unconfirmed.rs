@@ -5,7 +5,7 @@ use std::time::Duration;
 use conformance_tests::servers::EtcdCluster;
 use lockkit_core::{Attempt, Claim, DistributedLock, Key, Mode, Stage};
 
-use crate::batches::{LIMIT, hold};
+use crate::batches::{LIMIT, hold, renew_all};
 use crate::clients::*;
 
 /// The leader still acknowledges keep-alives until it notices that its followers are gone.
@@ -25,16 +25,27 @@ async fn a_leader_without_followers_extends_no_claim() {
     assert!(matches!(detached.attempt(Stage::Try, LIMIT).await, Ok(Attempt::Granted { .. })));
     detached.linger(TTL, LIMIT).await.unwrap();
 
+    let batching = unprefixed_client(&cluster.members()[leader], "");
+    let mut batch = hold(&batching, 3, TTL).await;
+    assert!(renew_all(&mut batch).await.is_empty());
+    let [a, b, c] = &mut batch[..] else { unreachable!() };
+
     for next in [1, 2] {
         cluster.members()[(leader + next) % 3].process().kill().unwrap();
     }
     let timeout = Duration::from_secs(1);
-    let (renewal, linger, resume) = tokio::join!(
+    let (renewal, linger, resume, a, b, c) = tokio::join!(
         renewing.renew(timeout),
         lingering.linger(TTL, timeout),
         resuming.resume(&tokens, timeout),
+        a.renew(timeout),
+        b.renew(timeout),
+        c.renew(timeout),
     );
     renewal.expect_err("a renewal was reported");
+    for renewal in [a, b, c] {
+        renewal.expect_err("a renewal was reported for a batch");
+    }
     linger.expect_err("`min_hold` was reported");
     resume.expect_err("a resume was reported");
 }

@@ -125,6 +125,7 @@ async fn a_sweep_spares_a_lease_that_is_taken_over_after_its_list() {
     drop(gate);
     trigger.release().await.unwrap();
     assert!(sweeper.close(LIMIT).await);
+    assert!(count_requests(&user, "delete") >= 2, "the sweep's delete did not reach the server");
 
     let rival = client(&user, "").try_acquire("a").await.unwrap();
     assert!(rival.is_none() && successor.is_held(), "two holders");

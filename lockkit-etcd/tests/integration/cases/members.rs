@@ -21,6 +21,15 @@ fn client_at(cluster: &EtcdCluster, first: usize) -> EtcdLock {
     client(&members, "ttl=12s")
 }
 
+/// Acquires several keys, which the client then renews in batches.
+async fn hold_batch(lock: &EtcdLock) -> Vec<Guard> {
+    let mut guards = Vec::new();
+    for n in 0..3 {
+        guards.push(must_acquire(lock, format!("batch{n}")).await);
+    }
+    guards
+}
+
 /// Starts a waiter for [`KEY`] whose watch is on the member with this index. A client prefers the
 /// next member after one slow response, so this may take several clients.
 async fn waiter_at(cluster: &EtcdCluster, index: usize) -> (EtcdLock, JoinHandle<Result<Guard>>) {
@@ -45,18 +54,21 @@ async fn lock_survives_a_leader_crash() {
     let cluster = EtcdCluster::start().unwrap();
     let leader = cluster.leader().unwrap();
     let lock = client_at(&cluster, leader);
-    let guard = must_acquire(&lock, KEY).await;
+    let mut guards = hold_batch(&client_at(&cluster, leader)).await;
+    guards.push(must_acquire(&lock, KEY).await);
     cluster.members()[leader].process().kill().unwrap();
     cluster.wait_for_other_leader(leader).unwrap();
     let elected = BootInstant::now();
     // Only a renewal sent around or after the election can reach this deadline.
-    let renewed = || guard.deadline().is_some_and(|end| end > elected + TTL * 9 / 10);
-    eventually(TTL, "the new leader renews the claim", renewed).await;
+    let renewed = |guard: &Guard| guard.deadline().is_some_and(|end| end > elected + TTL * 9 / 10);
+    eventually(TTL, "the new leader renews the claims", || guards.iter().all(renewed)).await;
     for n in 0..20 {
         must_acquire(&lock, format!("a{n}")).await.release().await.unwrap();
     }
-    assert!(guard.is_held(), "{:?}", guard.loss());
-    guard.release().await.unwrap();
+    for guard in guards {
+        assert!(guard.is_held(), "{:?}", guard.loss());
+        guard.release().await.unwrap();
+    }
 }
 
 /// Covers ETC-11.
@@ -68,6 +80,10 @@ async fn locks_survive_rolling_restarts() {
         let lock = client_at(&cluster, n % 3);
         let guard = must_acquire(&lock, format!("a{n}")).await;
         holders.push((lock, guard));
+    }
+    let batching = client_at(&cluster, 0);
+    for guard in hold_batch(&batching).await {
+        holders.push((batching.clone(), guard));
     }
     for round in 0..10 {
         cluster.members()[round % 3].process().restart(Data::Kept).unwrap();
@@ -128,6 +144,7 @@ async fn quorum_loss_prevents_grants_and_notifies_holders() {
     let members: Vec<_> = cluster.members().iter().map(Etcd::address).collect();
     let (holder, other) = (client(&members, "ttl=3s"), client(&members, "ttl=12s"));
     let guard = must_acquire(&holder, KEY).await;
+    let batch = hold_batch(&client(&members, "ttl=3s")).await;
     for member in &cluster.members()[1..] {
         member.process().kill().unwrap();
     }
@@ -139,8 +156,10 @@ async fn quorum_loss_prevents_grants_and_notifies_holders() {
         let took = BootInstant::now().since(start);
         assert!(is_on_time(took, limit + PROMPTLY / 2), "`{key}`: timed out late");
     }
-    let lost = guard.lost().await;
-    assert!(matches!(lost.reason, LossReason::Expired { .. }), "{lost}");
+    for guard in batch.iter().chain([&guard]) {
+        let lost = guard.lost().await;
+        assert!(matches!(lost.reason, LossReason::Expired { .. }), "{lost}");
+    }
     cluster.start_all_again().unwrap();
     let again = must_acquire(&other, long_wait(KEY)).await;
     assert!(again.fence() > guard.fence());

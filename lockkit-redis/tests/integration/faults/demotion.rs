@@ -120,7 +120,8 @@ async fn renewals_fail_once_the_awaited_replica_is_promoted() {
     let replica = replica_of(&primary);
     let lock = client(&primary, "wait_replicas=1&wait_timeout=10s");
     let mut holder = holder(&lock, "k", Mode::Exclusive).await;
-    let mut batch = hold_batch(&lock).await;
+    // On one client, the second renewal would time out behind the first one's `WAIT`.
+    let mut batch = hold_batch(&client(&primary, "wait_replicas=1&wait_timeout=10s")).await;
     assert_eq!(count_renewed(&mut batch, TEST_TIMEOUT).await, batch.len());
     run_command(&replica, &["REPLICAOF", "NO", "ONE"]);
     tokio::time::sleep(ms(5)).await;
