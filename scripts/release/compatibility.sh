@@ -35,15 +35,23 @@ check_release() {
     export LOCKKIT_RELEASED_DIR=$CHECKS_DIR/programs/$1 LOCKKIT_RELEASED_FORMAT=$2
     build_release "$1" "$2" "$LOCKKIT_RELEASED_DIR"
     say "testing compatibility with $1"
-    cargo test --locked --workspace --all-features --test cli -- --ignored compatibility:: |
+    cargo test --locked --workspace --all-features --test cli -- --ignored compatibility:: "${skipped[@]}" |
         tee "$SCRATCH/results"
     # scripts/test.sh counts the tests of all releases together, so it would miss a shortfall.
     local tagged ran
     tagged=$(git grep --untracked -F '"full tier: compatibility"' -- '*.rs' | wc -l)
+    tagged=$((tagged - ${#skipped[@]}))
     ran=$(grep -c '^test .* \.\.\. ok' "$SCRATCH/results" || true)
     ((ran > 0 && ran >= tagged)) || fail "only $ran of the $tagged tests ran against $1"
 }
 
 install_build_tools
 install_servers
+skipped=()
+if [ -n "${LOCKKIT_SKIP_KUBERNETES:-}" ]; then
+    # scripts/test.sh reports this.
+    skipped=(--skip=kubernetes)
+else
+    install_kubernetes || fail "kube-apiserver could not be installed"
+fi
 for_each_release check_release

@@ -1,10 +1,10 @@
 //! The current CLI reads the files and tables of the released one.
 
-use conformance_tests::servers::{MariaDb, Postgres};
+use conformance_tests::servers::{MariaDb, Postgres, Redis};
 use serde_json::Value;
 
-use super::fixture::Fixture;
 use super::fixture::Version::{Current, Released};
+use super::fixture::{Fixture, released_format};
 
 /// The released CLI leaves a claim behind. The current one respects, reads and removes it.
 fn check_stored_claim(fixture: &Fixture, args: &str) {
@@ -75,4 +75,30 @@ fn compare_baseline() {
     let args = format!("{compare} --baseline old.json --max-regression 1000000% sqlite:locks.db");
     let report = fixture.expect(0, Current, &args);
     assert!(report.contains("Against the baseline"), "{report}");
+    if released_format() >= 3 {
+        check_fault_baseline();
+    }
+}
+
+/// The current CLI can only report these regressions if it has read the release's deployment and
+/// fault results.
+fn check_fault_baseline() {
+    let fixture = Fixture::new(None);
+    let server = Redis::start().unwrap();
+    let compare = format!(
+        "compare --duration 100ms --tasks 2 --workload uncontended --fault-ttl 2s redis://{}",
+        server.address()
+    );
+    fixture.expect(0, Released, &format!("{compare} --fault drill=true --json old.json"));
+    let compare = format!("{compare} --baseline old.json --max-regression 1000000%");
+    fixture.expect(0, Current, &format!("{compare} --fault drill=true"));
+    let assert_regression = |flags: &str, cause: &str| {
+        let output = fixture.run(Current, &format!("{compare} {flags}"));
+        let (_, regressions) = output.stderr.split_once("less safe").unwrap_or_default();
+        assert!(output.code == Some(1) && regressions.contains(cause), "{output:?}");
+    };
+    assert_regression("--fault drill=false", "drill");
+    server.command(&["CONFIG", "SET", "maxmemory", "100mb"]).unwrap();
+    server.command(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]).unwrap();
+    assert_regression("--fault drill=true", "evict");
 }

@@ -118,8 +118,11 @@ impl Fixture {
 
     /// Starts `lockkit run ARGS` with a command that runs until [`Client::release`].
     pub(super) fn request(&self, version: Version, args: &str) -> Client {
-        let args = format!("run {args} -- sh -c");
-        let mut command = self.command(version, &args.split_whitespace().collect::<Vec<_>>());
+        self.request_args(version, &args.split_whitespace().collect::<Vec<_>>())
+    }
+
+    pub(super) fn request_args(&self, version: Version, args: &[&str]) -> Client {
+        let mut command = self.command(version, &[&["run"], args, &["--", "sh", "-c"]].concat());
         Client(self.sandbox.start(command.arg("echo $LOCKKIT_FENCE; read line")))
     }
 

@@ -68,7 +68,7 @@ pub(super) fn runs(store: &Fixture, version: Version, args: &str) -> bool {
 
 /// Ignores the exit code, which depends on whether the store can report holders.
 #[track_caller]
-fn last_success(store: &Fixture, version: Version, key: &str) -> SystemTime {
+pub(super) fn last_success(store: &Fixture, version: Version, key: &str) -> SystemTime {
     let output = store.run(version, &format!("inspect --json {key}"));
     let report: Value = serde_json::from_str(&output.stdout).unwrap_or_default();
     let time = report["last_success"].as_str();

@@ -7,6 +7,7 @@ mod files;
 mod fixture;
 mod jobs;
 mod locking;
+mod schedules;
 mod stores;
 mod ticket_client;
 mod tickets;

@@ -5,9 +5,10 @@ use std::time::Duration;
 use conformance_tests::servers::{Cluster, Etcd, MariaDb, Postgres, Redis, Sentinels, Zookeeper};
 
 use super::fixture::Feature::{self, Fencing, Permits, Shared, Tickets};
-use super::fixture::released_format;
+use super::fixture::Version::Released;
+use super::fixture::{DIRECTIONS, Fixture, assert_ordered, released_format};
 use super::locking::{self, check_counter_reset};
-use super::{cut_over, jobs, tickets};
+use super::{cut_over, jobs, schedules, tickets};
 use crate::sandbox::Sandbox;
 
 const ALL: &[Feature] = &[Fencing, Shared, Permits, Tickets];
@@ -24,6 +25,9 @@ fn check(url: &str, features: &[Feature]) {
         if features.contains(&Tickets) {
             tickets::check(url, features);
         }
+    }
+    if released_format() >= 3 {
+        schedules::check(url);
     }
 }
 
@@ -82,6 +86,29 @@ fn zookeeper() {
     let server = Zookeeper::start().unwrap();
     for layout in ["lock", "rw"] {
         check(&format!("zk://{}?layout={layout}", server.address()), NO_TICKETS);
+    }
+}
+
+#[cfg(feature = "k8s")]
+#[test]
+#[ignore = "full tier: compatibility"]
+fn kubernetes() {
+    let url = crate::services::kubernetes::new_url();
+    if released_format() < 3 {
+        // A release without the backend must not lock anywhere else instead.
+        let output = Fixture::new(Some(&url)).run(Released, "run key -- echo ran");
+        assert!(output.code != Some(0) && output.stdout.is_empty(), "{output:?}");
+        return;
+    }
+    check(&url, &[Fencing, Tickets]);
+    // Raw names cannot contain the characters that the other checks use.
+    let url = format!("{url}&names=raw");
+    for (first, second) in DIRECTIONS {
+        let store = Fixture::new(Some(&url));
+        let holder = store.hold(first, "leader");
+        store.assert_busy(second, "leader");
+        let tokens = [holder.release(), store.hold(second, "leader").release()];
+        assert_ordered(&url, first, &[Fencing], &tokens);
     }
 }
 
