@@ -121,15 +121,16 @@ async fn renewals_fail_once_the_awaited_replica_is_promoted() {
     let lock = client(&primary, "wait_replicas=1&wait_timeout=10s");
     let mut holder = holder(&lock, "k", Mode::Exclusive).await;
     // On one client, the second renewal would time out behind the first one's `WAIT`.
-    let mut batch = hold_batch(&client(&primary, "wait_replicas=1&wait_timeout=10s")).await;
+    let mut batch = hold_batch(&client(&primary, "wait_replicas=1&wait_timeout=2s")).await;
     assert_eq!(count_renewed(&mut batch, TEST_TIMEOUT).await, batch.len());
     run_command(&replica, &["REPLICAOF", "NO", "ONE"]);
     tokio::time::sleep(ms(5)).await;
-    assert_eq!(
-        count_renewed(&mut batch, ms(1_200)).await,
-        0,
-        "the old primary renewed the claims of a batch"
-    );
+    run_command(&primary, &["DEL", "lockkit:batch-0"]);
+    let renewals = join_all(batch.iter_mut().map(|holder| holder.renew(TEST_TIMEOUT))).await;
+    let are_unconfirmed = renewals[1..].iter().all(Result::is_err);
+    assert!(are_unconfirmed, "the old primary renewed the claims of a batch: {renewals:?}");
+    let is_gone = matches!(renewals[0], Ok(Renewal::Gone));
+    assert!(is_gone, "the unconfirmed renewals hid a lost claim: {renewals:?}");
     holder.renew(ms(1_200)).await.expect_err("the old primary renewed the claim");
 }
 
