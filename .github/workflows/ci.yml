@@ -20,7 +20,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/setup
       - uses: mamba-org/setup-micromamba@v2
-      - run: scripts/test.sh --strict
+      - run: .ci/run
 
   semver:
     name: API compatibility

@@ -61,4 +61,4 @@ jobs:
       - uses: ./.github/actions/setup
       - uses: mamba-org/setup-micromamba@v2
       - run: cargo update
-      - run: scripts/test.sh --strict
+      - run: .ci/run

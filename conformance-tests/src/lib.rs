@@ -93,7 +93,7 @@ pub use fixture::simulated::Simulated;
 pub use fixture::subject::{Midway, Subject};
 pub use runner::plan::Plan;
 pub use runner::runs_table::table_matches_registry;
-pub use runner::{main, main_with_plan};
+pub use runner::{main, main_with_filter, main_with_plan};
 pub use util::isolation::passed_in_own_process;
 pub use util::latency::is_on_time;
 pub use util::stall::stood_still;

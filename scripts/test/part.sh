@@ -1,12 +1,15 @@
 #!/usr/bin/env bash
-# Runs one part of the tests: `part.sh standard|full PART`. Called by scripts/test.sh.
+# Runs one part of the tests: `part.sh SCOPE PART`. Called by scripts/test.sh. SCOPE is one of:
+#   standard  what the CI tier covers of the part
+#   rest      the same, without what the quick tier covers
+#   full      everything
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . scripts/lib.sh
 . scripts/test/setup.sh
 . scripts/test/current-servers.sh
 
-tier=$1
+scope=$1
 target=${CARGO_TARGET_DIR:-target}
 # All parts select the same packages and features, so that they share one build.
 workspace=(--locked --workspace --all-features)
@@ -14,6 +17,8 @@ workspace=(--locked --workspace --all-features)
 lints=(-D warnings --force-warn deprecated)
 # etcd and etcdctl then spend less CPU time on garbage collection.
 export GOGC=400
+# Selects a portion of the shared suite. Only the parts set it.
+unset LOCKKIT_SUITE
 # Scripts that predate the shell and Python lints.
 unlinted=(
     benches/peers/src/driver.py
@@ -34,7 +39,7 @@ run_tests() {
 }
 
 run_suite() {
-    [ "$tier" = standard ] || set -- --include-ignored "$@"
+    [ "$scope" != full ] || set -- --include-ignored "$@"
     run_tests --test backends -- "$@"
 }
 
@@ -55,7 +60,7 @@ lint_python() {
 lint_docs() {
     RUSTC_WORKSPACE_WRAPPER=$(rustc --print sysroot)/bin/clippy-driver \
     CLIPPY_ARGS=$(printf '%s__CLIPPY_HACKERY__' "${lints[@]}") RUSTDOCFLAGS="-D warnings" \
-        cargo doc --quiet "${workspace[@]}" --no-deps --examples "$@"
+        cargo doc "${workspace[@]}" --no-deps --examples "$@"
 }
 
 part_lint() {
@@ -63,11 +68,28 @@ part_lint() {
     linted_files '*.sh' | xargs shellcheck --external-sources
     lint_python
     python3 scripts/planted-bugs.py --check
-    cargo clippy --quiet "${workspace[@]}" --all-targets -- "${lints[@]}"
+    # These programs have `test = false`, which saves an executable each.
+    if git grep --untracked -E '#\[(tokio::)?test' -- '*src/bin/*' 'examples/*/src/*' \
+        ':!examples/lockfile' ':!*/lib.rs'; then
+        fail "these tests never run; move them to the crate's tests/ folder"
+    fi
+    cargo clippy "${workspace[@]}" --all-targets -- "${lints[@]}"
     # One command would write the docs of a binary and a library of the same name to one file.
     lint_docs --bins
     lint_docs --lib
 }
+
+# Cargo also builds the command-line tool for this target.
+part_quick_build() { run_tests --test backends --no-run; }
+
+part_quick_suite() { LOCKKIT_SUITE=quick run_tests --test backends -- --skip ::torture; }
+
+part_quick_cli() {
+    part_quick_build
+    scripts/test/cli.sh "$target/debug/lockkit"
+}
+
+part_doctests() { run_tests --doc; }
 
 part_build() { run_tests --tests --no-run; }
 
@@ -78,14 +100,19 @@ part_docs() {
 
 test_integration() { run_tests --test integration; }
 
-# The other test targets except the shared suite, then the doctests.
-test_the_rest() {
-    local names targets=(--lib --bins) status=0
+# The other test targets except the shared suite.
+test_other_targets() {
+    local names targets=(--lib)
     names=$(cargo metadata --locked --no-deps --format-version 1 |
         grep -oP '"kind":\["test"\][^{}]*?"name":"\K[^"]+' | sort -u | grep -vxE 'backends|integration')
     for name in $names; do targets+=(--test "$name"); done
-    run_tests "${targets[@]}" || status=$?
-    run_tests --doc || status=$?
+    run_tests "${targets[@]}" "$@"
+}
+
+test_the_rest() {
+    local status=0
+    test_other_targets || status=$?
+    [ "$scope" = rest ] || part_doctests || status=$?
     return "$status"
 }
 
@@ -101,11 +128,24 @@ part_tests() {
     return "$status"
 }
 
-part_conformance() { run_suite --skip ::torture; }
+part_conformance() {
+    [ "$scope" != rest ] || export LOCKKIT_SUITE=rest
+    run_suite --skip ::torture
+}
 
 part_chaos() { run_suite ::torture; }
 
-# The standard tier's tests again, with their latency bounds enforced.
+# test_store STORE: the store's crate, the other tests that use it, its cases and its chaos test.
+test_store() {
+    local status=0 runner="target.'cfg(all())'.runner=['$PWD/scripts/test/store-runner.sh', '$1']"
+    test_other_targets --test integration --config "$runner" || status=$?
+    # A doctest is named after its file, which may be a page of the manual, so all of them run.
+    part_doctests || status=$?
+    LOCKKIT_SUITE=$1 run_tests --test backends || status=$?
+    return "$status"
+}
+
+# The CI tier's tests again, with their latency bounds enforced.
 part_timing() {
     local status=0
     export LOCKKIT_TIMING=1 RUST_TEST_THREADS=4
@@ -173,7 +213,7 @@ choose_downloads() {
     chmod a+rx "$downloads"
 }
 
-# The standard tier's cases, which include the safety cases on every configuration.
+# The CI tier's cases, which include the safety cases on every configuration.
 part_current_servers() {
     choose_downloads
     fetch_current_servers "$downloads"
@@ -226,5 +266,6 @@ part_planted_bugs() { python3 scripts/planted-bugs.py; }
 
 case $2 in
     semver | compatibility | targets | install) "scripts/release/$2.sh" ;;
+    redis | etcd | zookeeper | kubernetes | postgres | mariadb | sqlite) test_store "$2" ;;
     *) "part_${2//-/_}" ;;
 esac

@@ -3,7 +3,13 @@
 # Valid reasons are "not applicable: ..." and "full tier: PART". A test with the second must have
 # run in one of the logs unless PART is in `deferred`.
 #
-# Variables: `deferred` (space-separated parts), `list` (file that receives every test not run).
+# Variables: `deferred` (space-separated parts), `list` (file that receives every test not run) and
+# `failed_parts` (their number).
+
+BEGIN {
+    store_count = split("redis etcd zookeeper kubernetes postgres mariadb sqlite", stores)
+    split("Redis etcd ZooKeeper Kubernetes PostgreSQL MySQL SQLite", titles)
+}
 
 function reject(name, reason) {
     print "UNEXPECTED SKIP " name ": " reason
@@ -34,7 +40,30 @@ function skip(name, reason) {
 
 /^test result: / { passed += $4; failed += $6 }
 
-/^repeated / { print; repeated++ }
+/^repeated / { print }
+
+# "backend CONFIGURATION: N passed, N failed", then ", version VERSION" if the server reports one.
+/^backend [^ ]+: [0-9]+ passed, [0-9]+ failed/ {
+    store = $2
+    sub(/[-:].*/, "", store)
+    sub(/^redlock$/, "redis", store)
+    cases[store] += $3
+    version = $0
+    sub(/^[^,]*,[^,]*(, version )?/, "", version)
+    # As in "10.11.19-MariaDB-0+deb12u1".
+    if (sub(/-MariaDB.*/, "", version)) version = version " (MariaDB)"
+    if (version != "" && !seen[store, version]++) {
+        versions[store] = versions[store] (versions[store] ? " and " : " ") version
+    }
+}
+
+function print_stores(    i, store, line) {
+    for (i = 1; i <= store_count; i++) {
+        store = stores[i]
+        if (cases[store] > 0) line = line (line ? ", " : "") titles[i] versions[store]
+    }
+    if (line) print "The shared suite passed on " line
+}
 
 END {
     printf "" > list
@@ -42,18 +71,11 @@ END {
         if (name in ran) continue
         reason = skipped[name]
         print name ": " reason > list
-        not_run++
-        if (reason ~ /^not applicable: /) {
-            groups["not applicable (missing capability, or a helper process)"]++
-        } else if (index(" " deferred " ", " " substr(reason, 12) " ")) {
-            groups[reason]++
-        } else {
-            reject(name, reason)
-        }
+        is_deferred = index(" " deferred " ", " " substr(reason, 12) " ")
+        if (reason ~ /^full tier: / && !is_deferred) reject(name, reason)
     }
-    for (reason in groups) printf "Not run: %d tests, %s\n", groups[reason], reason
-    if (not_run) print "Their names are in " list
-    printf "Repeated after a stall or a timing failure: %d\n", repeated
-    printf "%d passed, %d failed, %d skipped\n", passed, failed, not_run
+    # A part that failed may have stopped before some of a store's cases.
+    if (failed + unexpected + failed_parts == 0) print_stores()
+    printf "%d passed, %d failed\n", passed, failed
     exit (failed + unexpected > 0)
 }

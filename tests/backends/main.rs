@@ -22,33 +22,29 @@ mod redis;
 mod sql;
 #[cfg(feature = "sqlite")]
 mod sqlite;
+mod tiers;
 #[cfg(feature = "zk")]
 mod zookeeper;
 
+use std::io::Write;
 use std::process::ExitCode;
 
-use conformance_tests::{Plan, Simulated, Subject};
+use conformance_tests::{Simulated, Subject};
 
-/// What runs outside the full tier, in addition to the safety cases on every configuration.
-const PLAN: Plan<'_> = Plan {
-    all_cases: &["simulated"],
-    store_cases: &[
-        "memory",
-        "sqlite",
-        "migration-memory",
-        "redis",
-        "etcd",
-        "zookeeper",
-        "kubernetes",
-        "postgres",
-        "mariadb",
-    ],
-    chaos: &["sqlite", "redis", "etcd-cluster", "zookeeper-ensemble", "postgres", "mariadb"],
-};
+use crate::tiers::{PLAN, Portion};
 
 fn main() -> ExitCode {
-    let subjects = [erase(&[Simulated]), single_stores(), migration::available()];
-    conformance_tests::main_with_plan(&subjects.concat(), PLAN)
+    let portion = match Portion::from_env() {
+        Ok(portion) => portion,
+        Err(error) => {
+            let _ = writeln!(std::io::stderr(), "error: {error}");
+            return ExitCode::from(2);
+        }
+    };
+    let mut subjects = [erase(&[Simulated]), single_stores(), migration::available()].concat();
+    subjects.retain(|subject| portion.has_subject(*subject));
+    let filter = |subject: &dyn Subject, case: &_| portion.has_case(subject, case);
+    conformance_tests::main_with_filter(&subjects, PLAN, &filter)
 }
 
 fn single_stores() -> Vec<&'static dyn Subject> {

@@ -2,7 +2,7 @@
 //! which the runner starts and every client queries on connect.
 //!
 //! Events are appended to the file named by the environment variable `STARTED_LOG`. The environment
-//! variable `STARTED_DOES` is a comma-separated list of failures to simulate.
+//! variable `STARTED_DOES` is a comma-separated list of failures to simulate and of cases to omit.
 
 use std::collections::HashSet;
 use std::io::Write;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use conformance_tests::servers::{Fault, Program, Redis, Resp, Result, Started};
-use conformance_tests::{Midway, Subject, async_trait};
+use conformance_tests::{Case, Midway, Plan, Subject, async_trait};
 use lockkit_core::testing::{self, Faulty, Op};
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, Error, Memory, Stage};
@@ -111,5 +111,9 @@ impl Subject for WithServer {
 }
 
 fn main() -> ExitCode {
-    conformance_tests::main(&[&WithServer])
+    let all_cases: &[_] = if is_enabled("plan-only-safety") { &[] } else { &["memory"] };
+    let plan = Plan { all_cases, store_cases: &[], chaos: &[] };
+    let filter =
+        |_: &dyn Subject, case: &Case| !(case.is_safety() && is_enabled("omit-safety-cases"));
+    conformance_tests::main_with_filter(&[&WithServer], plan, &filter)
 }

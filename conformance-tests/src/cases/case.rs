@@ -208,6 +208,12 @@ impl Case {
         self.heavy
     }
 
+    /// Returns whether the case is one of the main checks of exclusion, ownership, expiry and
+    /// fencing token order.
+    pub fn is_safety(&self) -> bool {
+        self.scope == Scope::Safety
+    }
+
     /// Returns why the case does not apply to `subject`, or `None` if it does.
     pub(crate) fn unmet(
         &self,

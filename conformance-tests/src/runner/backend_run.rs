@@ -13,7 +13,8 @@ use crate::fixture::subject::{Midway, Subject};
 use crate::runner::claim_survival;
 use crate::runner::runs_table;
 use crate::runner::scheduler::{BackendLimit, Reservation};
-use crate::runner::{full_name, read_capabilities};
+use crate::runner::selection::Selection;
+use crate::runner::{describe, full_name};
 use crate::servers::{self, Fault, Started};
 use crate::util::runtime;
 
@@ -22,32 +23,37 @@ pub(crate) struct BackendRun {
     pub(crate) subject: &'static dyn Subject,
     /// `None` if the servers are external, or the backend needs none.
     pub(crate) started: Option<Started>,
-    /// `None` when cases are only listed.
+    /// `None` if no case runs.
     capabilities: Option<Capabilities>,
+    version: Option<String>,
     /// The URL, with its `{space}` or `{dir}` placeholder.
     url_template: String,
-    /// For each case, `runs` or the reason why it does not apply.
-    outcomes: Mutex<BTreeMap<String, String>>,
-    /// The cases that were repeated, each with the verdict of its first run.
-    repeats: Mutex<Vec<String>>,
+    results: Mutex<Results>,
     /// Cases hold this for reading, and the mid-run fault for writing.
     fault_gate: RwLock<()>,
     limit: BackendLimit,
 }
 
+#[derive(Default)]
+struct Results {
+    passed: usize,
+    failed: usize,
+    /// The cases that were repeated, each with the verdict of its first run.
+    repeats: Vec<String>,
+}
+
 impl BackendRun {
-    /// Creates a run without servers, for listing cases.
+    /// Creates a run without servers, for cases that are only listed or ignored.
     pub(crate) fn unstarted(subject: &'static dyn Subject) -> Self {
-        let (url_template, outcomes, repeats, fault_gate, limit) = Default::default();
         Self {
             subject,
             started: None,
             capabilities: None,
-            url_template,
-            outcomes,
-            repeats,
-            fault_gate,
-            limit,
+            version: None,
+            url_template: String::new(),
+            results: Mutex::default(),
+            fault_gate: RwLock::default(),
+            limit: BackendLimit::default(),
         }
     }
 
@@ -57,37 +63,49 @@ impl BackendRun {
         let started = if external.is_some() { None } else { subject.start()? };
         let started_url = started.as_ref().map(|started| started.url().to_owned());
         let url_template = external.or(started_url).unwrap_or_else(|| subject.url().to_owned());
-        let capabilities = runtime().block_on(read_capabilities(subject, &url_template));
-        let capabilities = capabilities.map_err(|error| Fault::new(error.to_string()))?;
+        let description = runtime().block_on(describe(subject, &url_template));
+        let description = description.map_err(|error| Fault::new(error.to_string()))?;
         Ok(Self {
             started,
-            capabilities: Some(capabilities),
+            capabilities: Some(description.capabilities),
+            version: description.version,
             url_template,
             ..Self::unstarted(subject)
         })
     }
 
-    /// Records whether `case` applies to this backend. Returns the reason if it does not.
-    pub(crate) fn record(&self, case: &Case) -> Option<String> {
-        let unmet = self
-            .capabilities
-            .as_ref()
-            .and_then(|capabilities| case.unmet(self.subject, capabilities, &self.url_template));
-        let outcome = unmet.clone().unwrap_or_else(|| runs_table::RUNS.to_owned());
-        let mut outcomes = self.outcomes.lock();
-        outcomes.insert(case.name().to_owned(), outcome);
-        unmet
+    /// Returns why `case` does not apply to this backend, or `None` if it does.
+    pub(crate) fn unmet(&self, case: &Case) -> Option<String> {
+        case.unmet(self.subject, self.capabilities.as_ref()?, &self.url_template)
+    }
+
+    pub(crate) fn record_result(&self, passed: bool) {
+        let mut results = self.results.lock();
+        if passed {
+            results.passed += 1;
+        } else {
+            results.failed += 1;
+        }
     }
 
     /// Records that `case` is repeated. `output` is that of its first run.
     pub(crate) fn record_repeat(&self, case: &Case, output: &str) {
         let failure = output.lines().last().unwrap_or_default();
         let line = format!("{}: {failure}", full_name(self.subject, case));
-        self.repeats.lock().push(line);
+        self.results.lock().repeats.push(line);
     }
 
-    pub(crate) fn take_repeats(&self) -> Vec<String> {
-        std::mem::take(&mut self.repeats.lock())
+    /// `scripts/test/summary.awk` reads these lines.
+    pub(crate) fn print_summary(&self) {
+        let Results { passed, failed, repeats } = &*self.results.lock();
+        for repeat in repeats {
+            println!("repeated {repeat}");
+        }
+        if passed + failed > 0 {
+            let version = self.version.as_ref().map(|version| format!(", version {version}"));
+            let version = version.unwrap_or_default();
+            println!("backend {}: {passed} passed, {failed} failed{version}", self.subject.name());
+        }
     }
 
     /// Blocks until `case` may start. The mid-run fault waits until the result is dropped.
@@ -113,9 +131,17 @@ impl BackendRun {
         Ok(true)
     }
 
-    /// Compares the recorded outcomes with `RUNS.md`.
-    pub(crate) fn check(&self, unfiltered: bool) -> Result<(), String> {
-        let outcomes = self.outcomes.lock();
-        runs_table::check(self.subject, &outcomes, unfiltered)
+    /// Compares the cases that apply with `RUNS.md`. It includes those that the filter omits, so
+    /// that dividing the suite between runs leaves none unchecked.
+    pub(crate) fn check(&self, selection: &Selection<'_>) -> Result<(), String> {
+        if self.capabilities.is_none() {
+            return Ok(());
+        }
+        let mut outcomes = BTreeMap::new();
+        for case in selection.cases.iter().filter(|case| selection.names_case(self.subject, case)) {
+            let outcome = self.unmet(case).unwrap_or_else(|| runs_table::RUNS.to_owned());
+            outcomes.insert(case.name().to_owned(), outcome);
+        }
+        runs_table::check(self.subject, &outcomes, outcomes.len() == selection.cases.len())
     }
 }

@@ -14,7 +14,7 @@ use crate::fixture::namespace::{self, Namespace};
 use crate::fixture::network;
 use crate::fixture::subject::Subject;
 use crate::histories::{Fault, Routes, Storm, Told};
-use crate::runner::read_capabilities;
+use crate::runner::describe;
 use crate::servers::{self, Started};
 use crate::util::{parse_url, runtime};
 
@@ -110,8 +110,9 @@ impl ChaosArgs {
         let template =
             external.or_else(|| started.as_ref().map(|started| started.url().to_owned()));
         let template = template.unwrap_or_else(|| subject.url().to_owned());
-        let capabilities = runtime().block_on(read_capabilities(subject, &template));
-        let capabilities = capabilities.map_err(|error| servers::Fault::new(error.to_string()))?;
+        let description = runtime().block_on(describe(subject, &template));
+        let description = description.map_err(|error| servers::Fault::new(error.to_string()))?;
+        let capabilities = description.capabilities;
         let namespace = Namespace::fresh(&template);
         let url = namespace.url_with(&format!("ttl={}ms", self.ttl.as_millis()));
         let addresses = subject.has_fixed_addresses().then(|| network::addresses(&url)).flatten();

@@ -8,6 +8,7 @@ mod leaks;
 pub(crate) mod plan;
 pub(crate) mod runs_table;
 mod scheduler;
+mod selection;
 mod verdict;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -28,9 +29,8 @@ use crate::fixture::timing::stretched;
 use crate::runner::backend_run::BackendRun;
 use crate::runner::leaks::ResourceCounts;
 use crate::runner::plan::Plan;
-
+use crate::runner::selection::{Filter, Selection};
 use crate::runner::verdict::Verdict;
-use crate::servers;
 use crate::util::{parse_url, paused_runtime, runtime, stall};
 use crate::{cases, histories};
 
@@ -57,6 +57,17 @@ pub fn main(subjects: &[&'static dyn Subject]) -> ExitCode {
 
 /// Like [`main`], but by default runs only what `plan` selects.
 pub fn main_with_plan(subjects: &[&'static dyn Subject], plan: Plan<'_>) -> ExitCode {
+    main_with_filter(subjects, plan, &|_, _| true)
+}
+
+/// Like [`main_with_plan`], but omits the cases for which `filter` returns `false`. Use it to divide
+/// the suite between runs. A backend that has no case left starts no servers, except for its chaos
+/// test.
+pub fn main_with_filter(
+    subjects: &[&'static dyn Subject],
+    plan: Plan<'_>,
+    filter: &dyn Fn(&dyn Subject, &Case) -> bool,
+) -> ExitCode {
     let was_worker = histories::run_if_worker(async |name, url| {
         let subject = subjects.iter().find(|subject| subject.name() == name);
         subject.unwrap_or_else(|| panic!("unknown backend `{name}`")).connect(url).await
@@ -67,7 +78,7 @@ pub fn main_with_plan(subjects: &[&'static dyn Subject], plan: Plan<'_>) -> Exit
     if std::env::args().nth(1).is_some_and(|argument| argument == chaos::SUBCOMMAND) {
         return chaos::main(subjects);
     }
-    let Ok(name) = std::env::var(CASE_VARIABLE) else { return run_suite(subjects, plan) };
+    let Ok(name) = std::env::var(CASE_VARIABLE) else { return run_suite(subjects, plan, filter) };
     let parts = name.split_once("::");
     let found = parts.and_then(|(subject, case)| {
         let subject = subjects.iter().find(|known| known.name() == subject)?;
@@ -96,39 +107,25 @@ fn names(subjects: &[&'static dyn Subject]) -> Vec<&'static str> {
     subjects.iter().map(|subject| subject.name()).collect()
 }
 
-fn run_suite(subjects: &[&'static dyn Subject], plan: Plan<'_>) -> ExitCode {
+fn run_suite(all: &[&'static dyn Subject], plan: Plan<'_>, filter: Filter<'_>) -> ExitCode {
     let args = Arguments::from_args();
-    let names = names(subjects);
+    let names = names(all);
     let plan = if args.include_ignored || args.exact { Plan::everything(&names) } else { plan };
-    let cases = cases::all();
-    let all = subjects;
-    let is_selected = |subject: &dyn Subject, case: &Case| {
-        !args.is_filtered_out(&Trial::test(full_name(subject, case), || Ok(())))
+    let selection = Selection { args: &args, plan, filter, cases: cases::all() };
+    let subjects: Vec<_> =
+        all.iter().copied().filter(|subject| selection.has_tests(*subject)).collect();
+    let Some(backends) = start_all(&subjects, |subject| selection.needs_servers(subject)) else {
+        return ExitCode::from(101);
     };
-    let has_selected_fault = |subject: &dyn Subject| {
-        let name = subject.midway().map(|midway| mid_run_name(subject, midway));
-        name.is_some_and(|name| !args.is_filtered_out(&Trial::test(name, || Ok(()))))
-    };
-    let has_selected_tests = |subject: &&dyn Subject| {
-        cases.iter().any(|case| is_selected(*subject, case)) || has_selected_fault(*subject)
-    };
-    let unfiltered = |subject: &dyn Subject| cases.iter().all(|case| is_selected(subject, case));
-    let subjects: Vec<_> = subjects.iter().copied().filter(has_selected_tests).collect();
-    // Listing the tests needs no servers.
-    let start =
-        if args.list { |subject| Ok(BackendRun::unstarted(subject)) } else { BackendRun::start };
-    let Some(backends) = start_all(&subjects, start) else { return ExitCode::from(101) };
     let concurrency: usize = subjects.iter().map(|subject| subject.at_a_time()).sum();
     let threads = args.test_threads.unwrap_or(concurrency.max(1));
-    let trials = trials(&backends, &cases, plan, &args);
     let run = Arguments { test_threads: Some(threads), ..args.clone() };
-    let conclusion = libtest_mimic::run(&run, trials);
-    for repeat in backends.iter().flat_map(|backend| backend.take_repeats()) {
-        println!("repeated {repeat}");
+    let conclusion = libtest_mimic::run(&run, trials(&backends, &selection));
+    for backend in &backends {
+        backend.print_summary();
     }
-    let check = |backend: &Arc<BackendRun>| backend.check(unfiltered(backend.subject)).err();
     let differences: Vec<_> =
-        if args.list { Vec::new() } else { backends.iter().filter_map(check).collect() };
+        backends.iter().filter_map(|backend| backend.check(&selection).err()).collect();
     // Stop the servers.
     drop(backends);
     let chaos_failed = run_chaos_tests(all, plan, &args);
@@ -161,11 +158,17 @@ fn run_chaos_tests(subjects: &[&'static dyn Subject], plan: Plan<'_>, args: &Arg
 /// Starts the servers of all backends concurrently. Returns `None` if any backend is unavailable.
 fn start_all(
     subjects: &[&'static dyn Subject],
-    start: fn(&'static dyn Subject) -> servers::Result<BackendRun>,
+    needs_servers: impl Fn(&dyn Subject) -> bool,
 ) -> Option<Vec<Arc<BackendRun>>> {
     let started: Vec<_> = std::thread::scope(|scope| {
-        let threads: Vec<_> =
-            subjects.iter().map(|subject| scope.spawn(move || start(*subject))).collect();
+        let spawn = |subject: &'static dyn Subject| {
+            if needs_servers(subject) {
+                scope.spawn(move || BackendRun::start(subject))
+            } else {
+                scope.spawn(move || Ok(BackendRun::unstarted(subject)))
+            }
+        };
+        let threads: Vec<_> = subjects.iter().copied().map(spawn).collect();
         threads
             .into_iter()
             .map(|thread| thread.join().expect("a backend panicked during start-up"))
@@ -183,12 +186,8 @@ fn start_all(
 
 /// Interleaves the backends to spread the load on each. Every backend starts at a different case,
 /// because copies of one case need the CPU at the same moments.
-fn trials(
-    backends: &[Arc<BackendRun>],
-    cases: &[Case],
-    plan: Plan<'_>,
-    args: &Arguments,
-) -> Vec<Trial> {
+fn trials(backends: &[Arc<BackendRun>], selection: &Selection<'_>) -> Vec<Trial> {
+    let cases = &selection.cases;
     let first = |backend: usize| backend * cases.len() / backends.len();
     let mut order: Vec<_> = (0..cases.len())
         .flat_map(|round| {
@@ -200,31 +199,35 @@ fn trials(
     order.sort_by_key(|(_, case)| case.is_heavy());
     let mut trials: Vec<_> = order
         .into_iter()
-        .map(|(backend, case)| trial(backend, case, plan, args.nocapture))
-        .filter(|trial| !args.is_filtered_out(trial))
+        .filter(|(backend, case)| selection.has_case(backend.subject, case))
+        .map(|(backend, case)| trial(backend, case, selection.plan, selection.args.nocapture))
         .collect();
     let rest = trials.split_off(trials.len() / 2);
     for backend in backends {
-        let midway = backend.subject.midway().map(|midway| mid_run_trial(backend, midway));
-        trials.extend(midway.filter(|trial| !args.is_filtered_out(trial)));
+        let midway = selection.mid_run_fault(backend.subject);
+        trials.extend(midway.map(|midway| mid_run_trial(backend, midway)));
     }
     trials.extend(rest);
     trials
 }
 
-/// `scripts/test/summary.awk` groups skipped tests by the reasons given here.
+/// `scripts/test/summary.awk` accepts only the first two reasons for a skip.
 fn trial(backend: &Arc<BackendRun>, case: &Case, plan: Plan<'_>, show_output: bool) -> Trial {
     let planned = plan.includes(backend.subject, case);
     let (backend, case) = (Arc::clone(backend), case.clone());
     Trial::ignorable_test(full_name(backend.subject, &case), move || {
-        let skipped = match backend.record(&case) {
+        let skipped = match backend.unmet(&case) {
             Some(unmet) => Some(format!("not applicable: {unmet}")),
             None if !planned => Some("full tier: conformance".to_owned()),
             None => case.missing_tool(),
         };
         match skipped {
             Some(reason) => Ok(Completion::ignored_with(reason)),
-            None => run_trial(&backend, &case, show_output).map(|()| Completion::Completed),
+            None => {
+                let result = run_trial(&backend, &case, show_output);
+                backend.record_result(result.is_ok());
+                result.map(|()| Completion::Completed)
+            }
         }
     })
 }
@@ -238,7 +241,7 @@ fn mid_run_trial(backend: &Arc<BackendRun>, midway: Midway) -> Trial {
     let backend = Arc::clone(backend);
     let name = mid_run_name(backend.subject, midway);
     Trial::ignorable_test(name, move || {
-        Ok(match backend.inject(midway)? {
+        Ok(match backend.inject(midway).inspect_err(|_| backend.record_result(false))? {
             true => Completion::Completed,
             false => Completion::ignored_with("not applicable: the servers are external"),
         })
@@ -290,11 +293,19 @@ fn run_with_leak_check(subject: &'static dyn Subject, case: &Case) {
     runtime.shutdown_background();
 }
 
-async fn read_capabilities(
-    subject: &dyn Subject,
-    template: &str,
-) -> lockkit_core::Result<Capabilities> {
+/// What a new client reports about a backend.
+struct Description {
+    capabilities: Capabilities,
+    /// The version of the first server that reports one.
+    version: Option<String>,
+}
+
+async fn describe(subject: &dyn Subject, template: &str) -> lockkit_core::Result<Description> {
     let namespace = Namespace::fresh(template);
     let client = subject.connect(&parse_url(namespace.url())).await?;
-    Ok(client.core().capabilities().clone())
+    let capabilities = client.core().capabilities().clone();
+    // Diagnostics are optional.
+    let servers = client.servers().await.unwrap_or_default();
+    let version = servers.into_iter().find_map(|server| server.version);
+    Ok(Description { capabilities, version })
 }

@@ -116,6 +116,27 @@ fn listing_starts_no_servers() {
     assert_eq!(run.log(), []);
 }
 
+#[test]
+fn a_backend_without_a_case_to_run_starts_no_servers() {
+    let filtered =
+        Run::new(&["fence::"], &[("STARTED_DOES", "omit-safety-cases,plan-only-safety")]);
+    assert_eq!(filtered.code(), Some(0), "{}", filtered.text());
+    assert!(filtered.text().contains("full tier: conformance"), "{}", filtered.text());
+    assert_eq!(filtered.log(), []);
+}
+
+#[test]
+fn a_filter_omits_only_its_cases() {
+    let count = |does: &str| {
+        let run = Run::new(&["fence::"], &[("STARTED_DOES", does)]);
+        let passed = run.text().lines().filter(|line| line.ends_with("... ok")).count();
+        let summary = format!("backend memory: {passed} passed, 0 failed");
+        assert!(passed > 0 && run.text().contains(&summary), "{}", run.text());
+        passed
+    };
+    assert_eq!(count("omit-safety-cases") + count("plan-only-safety"), count(""));
+}
+
 const TRY: &str = "options::one_attempt_is_a_try";
 
 /// Runs one case with `variables`, and checks the exit code, the number of runs and the output.
