@@ -3,6 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . scripts/release/lib.sh
+. scripts/test/output.sh
 
 ticket_client=$PWD/tests/cli/services/compatibility/ticket_client.rs
 
@@ -41,7 +42,7 @@ check_release() {
     local tagged ran
     tagged=$(git grep --untracked -F '"full tier: compatibility"' -- '*.rs' | wc -l)
     tagged=$((tagged - ${#skipped[@]}))
-    ran=$(grep -c '^test .* \.\.\. ok' "$SCRATCH/results" || true)
+    ran=$(count_passed "$SCRATCH/results")
     ((ran > 0 && ran >= tagged)) || fail "only $ran of the $tagged tests ran against $1"
 }
 
