@@ -115,6 +115,10 @@ impl Need {
 pub(crate) enum Scope {
     /// Exclusion, ownership, expiry or token order: on every strategy and topology.
     Safety,
+    /// Progress on a slow store: on every strategy and topology.
+    Progress,
+    /// A case that takes about a minute: only where a plan runs all cases.
+    Long,
     /// Other behaviour that a backend implements: once on each store.
     Store,
     /// Behaviour that `lockkit-core` implements in the same way for all backends, and that
@@ -174,6 +178,14 @@ impl Case {
 
     pub(crate) fn safety(self) -> Self {
         Self { scope: Scope::Safety, ..self }
+    }
+
+    pub(crate) fn progress(self) -> Self {
+        Self { scope: Scope::Progress, ..self }
+    }
+
+    pub(crate) fn long(self) -> Self {
+        Self { scope: Scope::Long, ..self }
     }
 
     pub(crate) fn engine(self) -> Self {
@@ -254,10 +266,12 @@ pub(crate) fn conflicting_mode(mode: Mode) -> Mode {
 /// registers `async fn name(t: Test, mode: Mode)` once per mode. The brackets list `Need` variants;
 /// the case is skipped on a backend that does not meet all of them.
 ///
-/// Two tags set the [`Scope`], which selects the backends that run the case by default. A case with
-/// neither tag runs on the backends in `Plan::store_cases` and `Plan::all_cases`.
+/// Four tags set the [`Scope`], which selects the backends that run the case by default. A case with
+/// none of them runs on the backends in `Plan::store_cases` and `Plan::all_cases`.
 ///
 /// - `safety`: tests exclusion, ownership, expiry or fencing token order. Runs on every backend.
+/// - `progress`: tests that a slow store costs no lock. Runs on every backend.
+/// - `long`: takes about a minute. Runs only on `Plan::all_cases`.
 /// - `engine`: tests backend-independent code in `lockkit-core`. Runs only on `Plan::all_cases`. It
 ///   must also pass in simulated time, so it cannot use threads, processes or the real clock.
 ///

@@ -42,6 +42,7 @@ mod renewal;
 mod runtimes;
 mod shared;
 mod single_flight;
+mod slow;
 mod stored_reentry;
 mod tower;
 mod unknown_outcome;
@@ -92,6 +93,7 @@ pub fn all() -> Vec<Case> {
         runtimes::cases(),
         shared::cases(),
         single_flight::cases(),
+        slow::cases(),
         stored_reentry::cases(),
         tower::cases(),
         unknown_outcome::cases(),

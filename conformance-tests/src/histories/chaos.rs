@@ -130,6 +130,7 @@ impl<'a> Storm<'a> {
         finish(&processes, &messages, &mut history);
         report(&history, took, &logs);
         let mut faults = Vec::new();
+        let mut disruptions = Vec::new();
         let (mut revocations, mut volatile_losses, mut split_brains, mut stale_servers) =
             (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for log in logs {
@@ -138,10 +139,10 @@ impl<'a> Storm<'a> {
             split_brains.extend(log.split_brains);
             stale_servers.extend(log.stale_servers);
             faults.extend(log.intervals);
+            disruptions.extend(log.disruptions);
         }
         let (passes, stalls) = (history.passes, history.stalls);
         let Self { volatile, global_fences, ttl, .. } = self;
-        let intervals = Some(faults.iter().map(|(_, from, to)| (*from, *to)).collect());
         let context = RunContext {
             stalls,
             revocations,
@@ -151,7 +152,7 @@ impl<'a> Storm<'a> {
             volatile,
             global_fences,
             ttl,
-            faults: intervals,
+            faults: Some(disruptions),
         };
         let broken = check(&passes, &context);
         let declared = count_declared_overlaps(&passes, &context);

@@ -11,16 +11,21 @@ use super::process::Process;
 use super::routes::Routes;
 use crate::servers::{Cut, Toward};
 
+/// The name of the fault that only slows the network down.
+pub(crate) const LATENCY: &str = "latency";
+
 /// An injectable fault. It is active until its action returns.
 pub struct Fault<'a> {
     name: &'static str,
+    /// Whether the fault can explain a lost lock or a timeout.
+    explains_failures: bool,
     act: Box<dyn FnMut(&mut Scene<'_>) + Send + 'a>,
 }
 
 impl<'a> Fault<'a> {
     /// Creates a fault from an action, which must block for the duration of the fault.
     pub fn new(name: &'static str, act: impl FnMut(&mut Scene<'_>) + Send + 'a) -> Self {
-        Self { name, act: Box::new(act) }
+        Self { name, explains_failures: true, act: Box::new(act) }
     }
 
     /// Appends a step to the fault, such as waiting for the servers to recover.
@@ -130,6 +135,18 @@ impl<'a> Fault<'a> {
         ]
     }
 
+    /// Makes each round trip take a tenth of the TTL, for two TTLs. That is too little to explain a
+    /// lost lock or a timeout.
+    pub(crate) fn latency(routes: &'a Routes) -> Self {
+        let delay = |by| routes.proxies().iter().for_each(|proxy| proxy.delay(Toward::Both, by));
+        let fault = Self::new(LATENCY, move |scene| {
+            delay(scene.ttl / 20);
+            std::thread::sleep(scene.ttl * 2);
+            delay(Duration::ZERO);
+        });
+        Self { explains_failures: false, ..fault }
+    }
+
     pub(super) fn act(&mut self, scene: &mut Scene<'_>) {
         let from = BootInstant::now();
         (self.act)(scene);
@@ -137,7 +154,11 @@ impl<'a> Fault<'a> {
         scene.log.note(self.name, took);
         let (at, took) = (from.since(scene.start).as_secs_f64(), took.as_secs_f64());
         println!("{at:7.1} s: {} ({took:.1} s)", self.name);
-        scene.log.intervals.push((self.name, from, BootInstant::now()));
+        let to = BootInstant::now();
+        scene.log.intervals.push((self.name, from, to));
+        if self.explains_failures {
+            scene.log.disruptions.push((from, to));
+        }
     }
 }
 
@@ -198,6 +219,8 @@ pub(super) struct FaultLog {
     /// The count and total duration for each name.
     counts: BTreeMap<&'static str, (usize, Duration)>,
     pub(super) intervals: Vec<(&'static str, BootInstant, BootInstant)>,
+    /// The faults that can explain a lost lock or a timeout.
+    pub(super) disruptions: Vec<(BootInstant, BootInstant)>,
     pub(super) revocations: Vec<(BootInstant, BootInstant)>,
     pub(super) volatile_losses: Vec<(BootInstant, BootInstant)>,
     pub(super) split_brains: Vec<(BootInstant, BootInstant)>,

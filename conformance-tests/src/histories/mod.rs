@@ -43,6 +43,7 @@ mod workload;
 pub use chaos::{Storm, Told};
 pub use child::child;
 pub(crate) use child::run_if_worker;
+pub(crate) use fault::LATENCY;
 pub use fault::{Fault, Scene};
 #[doc(inline)]
 pub use lockkit_measure::history::{Broken, Hold, Outcome, Pass, Stall};

@@ -13,7 +13,7 @@ use lockkit_core::{Capabilities, Consistency, LeaseKind, LockExt, Request};
 use crate::fixture::namespace::{self, Namespace};
 use crate::fixture::network;
 use crate::fixture::subject::Subject;
-use crate::histories::{Fault, Routes, Storm, Told};
+use crate::histories::{Fault, LATENCY, Routes, Storm, Told};
 use crate::runner::describe;
 use crate::servers::{self, Started};
 use crate::util::{parse_url, runtime};
@@ -60,10 +60,25 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
 /// Returns the suite's chaos test for `subject`, which is ignored unless `planned`. It injects
 /// `every_fault`, or as many as fit into five seconds.
 pub(crate) fn trial(subject: &'static dyn Subject, planned: bool, every_fault: bool) -> Trial {
+    let duration = format!("--for={}s", if every_fault { 0 } else { 5 });
+    subcommand_trial(subject, SUBCOMMAND, planned, vec![duration])
+}
+
+/// Returns the chaos test in which the network is only slow, so that nothing explains a failure.
+pub(crate) fn slow_trial(subject: &'static dyn Subject, planned: bool) -> Trial {
+    let args = vec!["--for=0s".to_owned(), format!("--faults={LATENCY}")];
+    subcommand_trial(subject, &format!("{SUBCOMMAND}_{LATENCY}"), planned, args)
+}
+
+fn subcommand_trial(
+    subject: &'static dyn Subject,
+    name: &str,
+    planned: bool,
+    mut args: Vec<String>,
+) -> Trial {
     // The short TTL limits how long a paused holder blocks the others.
-    let ttl = format!("--ttl={}ms", subject.chaos_ttl().as_millis());
-    let args = [format!("--for={}s", if every_fault { 0 } else { 5 }), ttl];
-    let name = format!("{}::{SUBCOMMAND}", subject.name());
+    args.push(format!("--ttl={}ms", subject.chaos_ttl().as_millis()));
+    let name = format!("{}::{name}", subject.name());
     Trial::ignorable_test(name, move || {
         if !planned {
             return Ok(Completion::ignored_with("full tier: chaos"));
@@ -185,7 +200,8 @@ impl ChaosArgs {
         let connection_faults = connection_faults
             .map(|fault| if held_by_connection { fault.ending_claims() } else { fault });
         let process_faults = [Fault::process_stopped(300..1_500), Fault::process_killed()];
-        let client_faults = connection_faults.chain(process_faults).collect();
+        let latency = routes.map(Fault::latency);
+        let client_faults = connection_faults.chain(latency).chain(process_faults).collect();
         let lists: [Vec<_>; 2] = [server_faults, client_faults];
         let names: Vec<_> = lists.iter().flatten().map(Fault::name).collect();
         if let Some(word) = self.faults.iter().find(|word| !names.iter().any(|n| n.contains(*word)))

@@ -145,11 +145,16 @@ fn run_suite(all: &[&'static dyn Subject], plan: Plan<'_>, filter: Filter<'_>) -
 /// Runs the chaos tests, and returns whether any failed. They run after the cases, which they would
 /// starve of CPU time.
 fn run_chaos_tests(subjects: &[&'static dyn Subject], plan: Plan<'_>, args: &Arguments) -> bool {
-    let chaos_tests = subjects.iter().filter(|subject| subject.has_storm());
-    let chaos_tests = chaos_tests.map(|subject| {
-        chaos::trial(*subject, plan.chaos.contains(&subject.name()), args.include_ignored)
-    });
-    let chaos_tests: Vec<_> = chaos_tests.filter(|trial| !args.is_filtered_out(trial)).collect();
+    let mut chaos_tests = Vec::new();
+    for subject in subjects.iter().filter(|subject| subject.has_storm()) {
+        let planned = plan.chaos.contains(&subject.name());
+        chaos_tests.push(chaos::trial(*subject, planned, args.include_ignored));
+        // A subject without a URL template starts servers, in front of which proxies can be placed.
+        if subject.has_fixed_addresses() && subject.url().is_empty() {
+            chaos_tests.push(chaos::slow_trial(*subject, planned));
+        }
+    }
+    chaos_tests.retain(|trial| !args.is_filtered_out(trial));
     let threads = args.test_threads.unwrap_or(usize::MAX).min(CONCURRENT_CHAOS_TESTS);
     let args = Arguments { test_threads: Some(threads), ..args.clone() };
     !chaos_tests.is_empty() && libtest_mimic::run(&args, chaos_tests).has_failed()

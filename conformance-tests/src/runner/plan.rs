@@ -28,9 +28,9 @@ impl<'a> Plan<'a> {
     pub(crate) fn includes(&self, subject: &dyn Subject, case: &Case) -> bool {
         let name = subject.name();
         match case.scope() {
-            Scope::Safety => true,
+            Scope::Safety | Scope::Progress => true,
             Scope::Store => self.store_cases.contains(&name) || self.all_cases.contains(&name),
-            Scope::Engine => self.all_cases.contains(&name),
+            Scope::Engine | Scope::Long => self.all_cases.contains(&name),
         }
     }
 }
