@@ -2,12 +2,12 @@
 
 #[doc(hidden)]
 pub use crate::api::{Hint, record_fence_offset, schedule_offset_check};
-#[doc(hidden)]
-pub use crate::backend::ConnectionSlot;
 pub use crate::backend::{
     BackendError, Disconnect, ErrorClass, Outcome, Reconnect, RenewBatch, RenewalBatcher,
     check_watermark, keep_connected, rejected,
 };
+#[doc(hidden)]
+pub use crate::backend::{ConnectionSlot, Deadline, Liveness, race, step_by_step};
 pub use crate::ext::job::JobRun;
 #[cfg(feature = "schedule")]
 #[doc(hidden)]

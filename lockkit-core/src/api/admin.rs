@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Core, DistributedLock};
-use crate::backend::Admin;
-use crate::types::{Error, Fencing, Key, Result, Server, Which};
+use crate::backend::{Admin, Deadline};
+use crate::types::{BootInstant, Error, Fencing, Key, Result, Server, Which};
 
 type Response<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
 
@@ -30,13 +30,35 @@ impl<'a> AdminAdapter<'a> {
         adapter.ok_or_else(|| Error::unsupported(core.capabilities().name, capability))
     }
 
-    /// Calls a method that is safe to repeat.
+    /// Calls a method that is safe to repeat. It has `op_timeout`, unless the caller has a longer
+    /// [deadline](Deadline::scope) or the store turns out to be slow while connecting.
     pub(super) async fn call<A, T>(&self, args: A, method: Method<A, T>) -> Result<T>
     where
         A: Clone + Send + Sync + 'static,
         T: Send + 'static,
     {
-        self.core.run_with_retry(|| self.attempt(args.clone(), method)).await
+        let core = self.core;
+        let call = |timeout| {
+            let args = args.clone();
+            core.run_with_retry(move || self.attempt(args.clone(), method, timeout))
+        };
+        if !core.is_hedged() {
+            return call(core.op_timeout()).await;
+        }
+        if let Some(deadline) = Deadline::current() {
+            return call(deadline.remaining().max(core.op_timeout())).await;
+        }
+        let give_up_at = BootInstant::now() + core.settings().ttl;
+        let mut timeout = core.op_timeout();
+        loop {
+            let started = BootInstant::now();
+            let result = call(timeout).await;
+            timeout = give_up_at.since(BootInstant::now());
+            let is_slow = core.has_answered_slowly(started) && timeout >= core.op_timeout();
+            if !(is_slow && matches!(result, Err(Error::Unavailable(_)))) {
+                return result;
+            }
+        }
     }
 
     pub(super) async fn servers(&self) -> Result<Vec<Server>> {
@@ -57,18 +79,22 @@ impl<'a> AdminAdapter<'a> {
         let Some(which) = self.core.settings().fence_offset.remove_from(which) else {
             return Ok(false);
         };
-        let attempt = self.attempt((key.clone(), which), |admin, (key, which), timeout| {
-            admin.force_release(key, *which, timeout)
-        });
-        self.core.run(attempt).await
+        let method: Method<(Key, Which), bool> =
+            |admin, (key, which), timeout| admin.force_release(key, *which, timeout);
+        self.core.run(self.attempt((key.clone(), which), method, self.core.op_timeout())).await
     }
 
-    fn attempt<A, T>(&self, args: A, method: Method<A, T>) -> Response<'static, T>
+    fn attempt<A, T>(
+        &self,
+        args: A,
+        method: Method<A, T>,
+        timeout: Duration,
+    ) -> Response<'static, T>
     where
         A: Send + Sync + 'static,
         T: 'static,
     {
-        let (admin, timeout) = (Arc::clone(&self.admin), self.core.op_timeout());
+        let admin = Arc::clone(&self.admin);
         Box::pin(async move {
             let response = method(&*admin, &args, timeout);
             match admin.timeout_error(timeout) {

@@ -36,6 +36,9 @@ impl Core {
         }
         let connect_timeouts = parts.iter().filter_map(|(_, part)| part.0.connect_timeout.get());
         core.set_connect_timeout(connect_timeouts.max().copied());
+        if parts.iter().all(|(_, part)| part.is_hedged()) {
+            core.set_hedged();
+        }
         for (label, part) in parts {
             part.0.parent.get_or_init(|| Parent { core: Arc::downgrade(&core.0), label });
             // The part has already logged these.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::combined::Parent;
 use super::fence_order::{FenceFloor, IssuedFences};
 use super::offset_check::OffsetCheck;
+use super::slow::SlowStore;
 use super::{Acquire, resolve};
 use crate::backend::url::Login;
 use crate::backend::{
@@ -41,6 +42,7 @@ pub(super) struct Inner {
     warned_of_encoding: AtomicBool,
     pub(super) issued_fences: IssuedFences,
     pub(super) offset_check: OffsetCheck,
+    pub(super) slow: SlowStore,
     requires_failover_safety: AtomicBool,
     /// The first failover risk that the backend reported.
     failover_risk: OnceLock<Box<str>>,
@@ -80,6 +82,7 @@ impl Core {
             warned_of_encoding: AtomicBool::new(false),
             issued_fences: IssuedFences::default(),
             offset_check: OffsetCheck::default(),
+            slow: SlowStore::default(),
             requires_failover_safety: AtomicBool::new(false),
             failover_risk: OnceLock::new(),
             connect_timeout: OnceLock::new(),
@@ -396,6 +399,7 @@ impl Core {
         let (claim, mut options) =
             resolve::resolve(request, &self.0.settings, &self.0.capabilities)?;
         options.connect_timeout = self.connect_timeout();
+        options.is_hedged = self.is_hedged();
         Ok((claim, options))
     }
 

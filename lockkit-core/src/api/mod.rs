@@ -16,6 +16,7 @@ mod offset_check;
 mod require;
 mod resolve;
 mod resume;
+mod slow;
 
 pub use self::acquire::{Acquire, TryAcquire};
 pub use self::bare::Bare;

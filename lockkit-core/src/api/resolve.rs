@@ -59,13 +59,15 @@ pub(crate) fn resolve(
     let mut claim = Claim::new(key, request.mode, ttl);
     claim.label = Some(request.label.unwrap_or_else(default_label)).filter(|l| !l.is_empty());
     claim.owner = request.owner;
+    // A response that arrives after the lease has expired is useless.
+    claim.op_timeout = op_timeout.min(ttl);
     let options = Options {
         key: claim.key.clone(),
         mode: claim.mode,
         ttl,
         wait: request.wait.unwrap_or(settings.wait),
-        // A response that arrives after the lease has expired is useless.
-        op_timeout: op_timeout.min(ttl),
+        op_timeout: claim.op_timeout,
+        is_hedged: false,
         connect_timeout: Duration::ZERO,
         attempts: request.attempts,
         renew: request.renew,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::{SharedLease, Wake};
-use crate::machine::LeaseTimes;
+use crate::machine::{LeaseTimes, timing};
 use crate::types::{BootInstant, Error, Holder, Key, Mode, Owner, Released, Result, Stage, Token};
 
 /// One caller's use of a lock, from its first attempt to its release. The fields never change.
@@ -27,13 +27,15 @@ pub struct Claim {
     /// The owner, for re-entrancy. The engine handles re-entry within a client, so only backends
     /// that support re-entry across processes use this field.
     pub owner: Option<Owner>,
+    pub(crate) op_timeout: Duration,
 }
 
 impl Claim {
     /// Creates a claim with a new claim token and no label or owner. This is only needed to call a
     /// [`Contender`] directly; an acquire creates its own claim.
     pub fn new(key: Key, mode: Mode, ttl: Duration) -> Self {
-        Self { key, token: Token::new(), mode, ttl, label: None, owner: None }
+        let op_timeout = timing::default_op_timeout(ttl);
+        Self { key, token: Token::new(), mode, ttl, label: None, owner: None, op_timeout }
     }
 }
 
@@ -45,6 +47,8 @@ impl Claim {
 ///   contender is also dropped in that context.
 /// - A request without a response may have taken effect, or may still do so. Every method must be
 ///   correct in either case.
+/// - `timeout` is the claim's `op_timeout`. After a call has timed out, it is at least TTL/6, so that
+///   a slow store costs no lock.
 ///
 /// # Errors
 /// - Return [`Error::Unavailable`] when `timeout` elapses.

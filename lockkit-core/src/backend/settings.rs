@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::backend::FenceOffset;
 use crate::backend::url::Params;
+use crate::machine::timing::DEFAULT_POLL_MAX;
 use crate::types::{Error, Result, Wait};
 
 /// A client's defaults for the options that a [`Request`](crate::Request) does not set.
@@ -14,13 +15,15 @@ pub struct Settings {
     pub ttl: Duration,
     /// How long an acquire waits. Default: 5 s.
     pub wait: Wait,
-    /// The timeout of a single request to the store. Default (`None`): the smaller of TTL/6 and 2
-    /// s.
+    /// How long a request may go without a response before the client also tries another connection,
+    /// and the timeout of calls that do not wait, such as `try_acquire`. Default (`None`): the smaller
+    /// of TTL/6 and 2 s.
     pub op_timeout: Option<Duration>,
     /// The minimum and maximum interval at which a waiter polls the store, in addition to any
     /// release notifications. Intervals are randomized and grow over time. Default: 100 to 500 ms.
     ///
-    /// A waiter that other clients overtake temporarily polls up to 20 times as often.
+    /// A waiter that other clients overtake temporarily polls up to 20 times as often. With the default
+    /// maximum, a long wait polls about twice per TTL while notifications work.
     pub poll: (Duration, Duration),
     /// A constant that is added to the store's fencing tokens. Default: zero.
     pub fence_offset: FenceOffset,
@@ -74,7 +77,7 @@ impl Default for Settings {
             ttl: Duration::from_secs(30),
             wait: Wait::Within(Duration::from_secs(5)),
             op_timeout: None,
-            poll: (Duration::from_millis(100), Duration::from_millis(500)),
+            poll: (Duration::from_millis(100), DEFAULT_POLL_MAX),
             fence_offset: FenceOffset::ZERO,
         }
     }

@@ -47,12 +47,13 @@ pub struct Wake {
     receiver: Option<watch::Receiver<()>>,
     for_one_claim: bool,
     blocks_others: bool,
+    is_reliable: bool,
 }
 
 impl Wake {
     /// Creates a receiver that is never notified, for stores that only support polling.
     pub fn never() -> Self {
-        Self { receiver: None, for_one_claim: false, blocks_others: false }
+        Self { receiver: None, for_one_claim: false, blocks_others: false, is_reliable: false }
     }
 
     /// Marks notifications as addressed to this specific claim, which then retries immediately,
@@ -73,6 +74,18 @@ impl Wake {
     #[must_use]
     pub fn blocking_others(self) -> Self {
         Self { blocks_others: true, ..self.for_one_claim() }
+    }
+
+    /// Declares whether notifications are known to arrive, and the current holder sends one when it
+    /// releases. A long wait then polls rarely, so the backend must notify if that stops being true.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reliable_if(self, is_reliable: bool) -> Self {
+        Self { is_reliable, ..self }
+    }
+
+    pub(crate) fn is_reliable(&self) -> bool {
+        self.is_reliable && self.receiver.is_some()
     }
 
     pub(crate) fn blocks_others(&self) -> bool {

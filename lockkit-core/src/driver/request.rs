@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::LiveClaim;
 use super::claim::State;
 use crate::backend::{Attempt, Contender, Lease, Renewal};
-use crate::machine::{AttemptOutcome, Grant, Input, LeaseTimes, Operation, Status};
+use crate::machine::{AttemptOutcome, Busy, Grant, Input, LeaseTimes, Operation, Status};
 use crate::runtime::InFlight;
 use crate::types::{BootInstant, Error, Released, Result, Token};
 
@@ -34,14 +34,10 @@ impl LiveClaim {
         if self.client.renewals.is_overloaded() {
             state.machine.handle(now, Input::Overloaded);
         }
-        let operation = state.machine.take_request(now)?;
-        let timeout = match operation {
-            Operation::Renew { timeout } => {
-                self.client.renewals.begin();
-                timeout
-            }
-            _ => state.machine.options().op_timeout,
-        };
+        let (operation, timeout) = state.machine.take_request(now)?;
+        if operation == Operation::Renew {
+            self.client.renewals.begin();
+        }
         let live = Arc::clone(self);
         let future = InFlight::new(async move {
             match live.contender.lock().await.as_deref_mut() {
@@ -62,13 +58,13 @@ impl LiveClaim {
         let result = result.map_err(|error| self.client.reclassify(error));
         self.track_availability(&result);
         self.update(|state, now| {
-            if let Operation::Renew { .. } = operation {
+            if operation == Operation::Renew {
                 self.client.renewals.finish(result.is_ok() && state.machine.is_renewal_late(now));
             }
             let input = match (result, operation) {
                 (Ok(response), _) => state.unpack(response),
                 (Err(error), Operation::Attempt(_)) => Input::Attempted(Err(error)),
-                (Err(error), Operation::Renew { .. }) => Input::Renewed(Err(error)),
+                (Err(error), Operation::Renew) => Input::Renewed(Err(error)),
                 (Err(error), Operation::Release | Operation::Linger(_)) => {
                     Input::Released(Err(error))
                 }
@@ -108,7 +104,7 @@ async fn call(
             }
             busy => Response::Attempt(busy, Vec::new()),
         },
-        Operation::Renew { .. } => Response::Renewal(contender.renew(timeout).await?),
+        Operation::Renew => Response::Renewal(contender.renew(timeout).await?),
         Operation::Release => Response::Release(Some(contender.release(timeout).await?)),
         Operation::Linger(remaining) => {
             let mut released = contender.linger(remaining, timeout).await?;
@@ -131,8 +127,9 @@ impl State {
             }
             Response::Attempt(Attempt::Busy { wake, holder, free_in }, _) => {
                 let blocks_others = wake.blocks_others();
+                let busy = Busy { holder, free_in, blocks_others, notifies: wake.is_reliable() };
                 self.notifications = Some(wake);
-                Input::Attempted(Ok(AttemptOutcome::Busy { holder, free_in, blocks_others }))
+                Input::Attempted(Ok(AttemptOutcome::Busy(busy)))
             }
             Response::Renewal(Renewal::Extended(lease)) => {
                 Input::Renewed(Ok(Some(self.unpack_lease(lease))))

@@ -112,7 +112,9 @@ impl LiveClaim {
                     CallerSpan::attribute(state.span.clone(), || self.emit(Waiting));
                 }
                 Effect::Emit(event @ Acquired { .. }) => self.emit(event),
-                Effect::Emit(_) | Effect::NotifyQueue | Effect::Extended => return Some(effect),
+                Effect::Emit(_) | Effect::NotifyQueue | Effect::Extended | Effect::Overdue => {
+                    return Some(effect);
+                }
                 Effect::Stalled(stalled) => {
                     state.queue_entry.iter().for_each(|guard| guard.entry().set_stalled(stalled));
                 }
@@ -132,6 +134,7 @@ impl LiveClaim {
                 self.emit(event);
             }
             Effect::NotifyQueue => self.client.queue.notify(&self.claim.key),
+            Effect::Overdue => self.client.record_unavailable(),
             Effect::Extended => notify_all(&self.changed),
             Effect::Stalled(_) | Effect::Used(_) => {}
         }

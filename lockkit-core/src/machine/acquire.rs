@@ -7,9 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::history::AttemptHistory;
-use super::poll::{PollSchedule, STARVING_AFTER};
-use super::{Acquired, AttemptOutcome, Effect, Machine, NEVER, Operation, Options, Phase, timing};
-use crate::types::{BootInstant, Error, EventKind, Holder, Mode, Result, Stage, Wait};
+use super::poll::{PollSchedule, QUIET_AFTER, STARVING_AFTER, quiet_interval};
+use super::request::{Finished, InFlight};
+use super::{
+    Acquired, AttemptOutcome, Busy, Effect, Machine, NEVER, Operation, Options, Phase, timing,
+};
+use crate::types::{BootInstant, Error, EventKind, Mode, Result, Stage, Wait};
 use crate::util::Backoff;
 
 /// The initial delay before a failed attempt is retried, unless `poll_min` is shorter.
@@ -243,12 +246,19 @@ impl Machine {
     }
 
     pub(super) fn on_attempt_result(&mut self, now: BootInstant, result: Result<AttemptOutcome>) {
-        let Some((Operation::Attempt(stage), sent)) = self.in_flight.take() else { return };
+        let Some(Finished { operation: Operation::Attempt(stage), sent, may_have_copy }) =
+            self.finish_request(now)
+        else {
+            return;
+        };
         self.in_doubt.record_attempt(now, &result);
+        if may_have_copy {
+            self.in_doubt.record_failure(now);
+        }
         // A `try_acquire` on a busy key leaves nothing in the store, unless an earlier attempt is
         // still on its way.
         let left_nothing = stage == Stage::Try
-            && matches!(result, Ok(AttemptOutcome::Busy { .. }))
+            && matches!(result, Ok(AttemptOutcome::Busy(_)))
             && self.in_doubt.unresolved_since(false).is_none();
         match result {
             // The caller has stopped waiting. The release that is now due undoes the attempt.
@@ -266,12 +276,13 @@ impl Machine {
                 self.phase =
                     Phase::Granted { grant, collect_by: grant.lease.deadline().min(limit) };
             }
-            Ok(AttemptOutcome::Busy { holder, free_in, blocks_others }) => {
-                if blocks_others {
-                    self.schedule_fallback_poll(now, stage, free_in);
+            Ok(AttemptOutcome::Busy(busy)) => {
+                if busy.blocks_others {
+                    self.schedule_fallback_poll(now, stage, busy.free_in);
                 }
                 self.history.refused_at = Some(sent);
-                self.on_busy(now, stage, holder, free_in);
+                self.history.refusal_took = now.since(sent);
+                self.on_busy(now, stage, busy);
             }
             Err(error) if stage == Stage::Try => self.on_try_error(now, sent, error),
             Err(error) => self.on_error(now, error),
@@ -296,20 +307,15 @@ impl Machine {
         acquiring.fallback_poll_at = now + delay;
     }
 
-    fn on_busy(
-        &mut self,
-        now: BootInstant,
-        stage: Stage,
-        holder: Option<Holder>,
-        mut free_in: Option<Duration>,
-    ) {
+    fn on_busy(&mut self, now: BootInstant, stage: Stage, busy: Busy) {
+        let Busy { holder, mut free_in, notifies, .. } = busy;
         let Phase::Acquiring(acquiring) = &mut self.phase else { return };
         let has_readers = holder.as_ref().is_some_and(|holder| holder.mode == Mode::Shared);
         if has_readers && self.options.mode == Mode::Exclusive && self.options.queues_locally() {
             free_in = Some(free_in.unwrap_or(WRITER_POLL).min(WRITER_POLL));
         }
         // Faster polling would use up a limited number of attempts.
-        let overtaken = self.history.record_busy(holder)
+        let overtaken = self.history.record_busy(now, holder)
             && self.options.queues_locally()
             && self.options.attempts.is_none();
         let waited = self.history.elapsed(now);
@@ -321,7 +327,18 @@ impl Machine {
         acquiring.error_backoff.reset();
         acquiring.subscribing = stage == Stage::First;
         acquiring.notified = acquiring.subscribing;
-        let poll = acquiring.poll.next_delay(free_in, self.rng.f64());
+        let is_quiet = notifies
+            && now.since(self.history.holder_since) >= QUIET_AFTER
+            && self.options.poll.1 == timing::DEFAULT_POLL_MAX
+            && self.options.attempts.is_none();
+        let random = self.rng.f64();
+        let mut at_least = Duration::ZERO;
+        if is_quiet {
+            // The poll must still make up for a lost notification before the caller's timeout.
+            let limit = self.acquire_deadline.since(now) / 2;
+            at_least = quiet_interval(self.options.ttl, random).min(limit);
+        }
+        let poll = acquiring.poll.next_delay(at_least, free_in, random);
         let at = if acquiring.subscribing { now } else { now + poll };
         if overtaken && waited >= DEFER_AFTER && self.rng.bool() {
             // A race that starts with a notification is always won by the releasing client, or by
@@ -394,7 +411,7 @@ impl Machine {
             self.history.record_uncollected_grant();
         }
         let attempt_sent = match self.in_flight {
-            Some((Operation::Attempt(_), sent)) => Some(sent),
+            Some(InFlight { operation: Operation::Attempt(_), sent, .. }) => Some(sent),
             _ => None,
         };
         let try_error = match &mut self.phase {

@@ -20,7 +20,11 @@ pub(super) struct AttemptHistory {
     pub(super) granted: (BootInstant, Duration),
     /// The send time of the last attempt that found the key busy.
     pub(super) refused_at: Option<BootInstant>,
+    /// The duration of that attempt.
+    pub(super) refusal_took: Duration,
     holder: Option<Holder>,
+    /// When the waiter first saw that holder.
+    pub(super) holder_since: BootInstant,
 }
 
 impl AttemptHistory {
@@ -33,7 +37,9 @@ impl AttemptHistory {
             last_error: None,
             granted: (started, Duration::ZERO),
             refused_at: None,
+            refusal_took: Duration::ZERO,
             holder: None,
+            holder_since: started,
         }
     }
 
@@ -43,9 +49,12 @@ impl AttemptHistory {
 
     /// Returns whether the waiter was *overtaken*: the holder has changed since the last attempt.
     /// An attempt that lost a race may not know the holder, which also counts as a change.
-    pub(super) fn record_busy(&mut self, holder: Option<Holder>) -> bool {
+    pub(super) fn record_busy(&mut self, now: BootInstant, holder: Option<Holder>) -> bool {
         let [old, new] = [&self.holder, &holder].map(|holder| holder.as_ref()?.token);
         self.holder = holder;
+        if old != new {
+            self.holder_since = now;
+        }
         self.seen_busy = true;
         self.last_error = None;
         self.attempts > 1 && old != new
@@ -67,7 +76,8 @@ impl AttemptHistory {
         options: &Options,
     ) -> Error {
         // A key that was busy is reported as busy unless the pending response is overdue.
-        let tolerated = if self.seen_busy { options.op_timeout } else { Duration::ZERO };
+        let usual = options.op_timeout.max(self.refusal_took * 2);
+        let tolerated = if self.seen_busy { usual } else { Duration::ZERO };
         if let Some(pending) = attempt_sent.map(|sent| now.since(sent))
             && pending >= tolerated
         {

@@ -1,9 +1,11 @@
 //! Transitions of a held claim: renewal and loss.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::release::Failure;
-use super::{Effect, LeaseTimes, Machine, NEVER, Operation, Options, Phase, timing};
+use super::request::Finished;
+use super::{Effect, LeaseTimes, Machine, NEVER, Phase, timing};
 use crate::types::{BootInstant, Error, EventKind, LossReason, Released, Result};
 
 /// The lease and time limits of a claim whose guard has been returned to the caller.
@@ -19,7 +21,7 @@ pub(super) struct Held {
     /// The send time of the last successful renewal.
     renewed_at: Option<BootInstant>,
     /// Set if the most recent renewal failed.
-    last_error: Option<Arc<Error>>,
+    pub(super) last_error: Option<Arc<Error>>,
     /// If set, a release that does not find the claim in the store is not reported as a loss. Set
     /// when a failed release request may have removed the claim, or when the caller's `release` has
     /// succeeded and the client keeps the claim only for `min_hold`.
@@ -38,8 +40,8 @@ impl Held {
         self.renew_at = if at < self.deadline() { at } else { NEVER };
     }
 
-    pub(super) fn renewal(&self, now: BootInstant, options: &Options) -> Operation {
-        Operation::Renew { timeout: self.lease.renewal_timeout(now, options.op_timeout) }
+    pub(super) fn lease_left(&self, now: BootInstant) -> Duration {
+        self.lease.deadline().since(now)
     }
 }
 
@@ -104,7 +106,7 @@ impl Machine {
         now: BootInstant,
         result: Result<Option<LeaseTimes>>,
     ) {
-        let Some((_, sent)) = self.in_flight.take() else { return };
+        let Some(Finished { sent, .. }) = self.finish_request(now) else { return };
         if result.is_err() && !self.options.min_hold.is_zero() {
             // The failed renewal may still reach the store after the release and extend the claim
             // beyond `min_hold`. Record it so that the release is repeated.

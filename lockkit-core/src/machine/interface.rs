@@ -17,6 +17,9 @@ pub(crate) struct Options {
     pub(crate) ttl: Duration,
     pub(crate) wait: Wait,
     pub(crate) op_timeout: Duration,
+    /// Whether the backend replaces a dead connection by itself, so that a request can have all the
+    /// time of its operation.
+    pub(crate) is_hedged: bool,
     /// The client's `connect_timeout`, or zero if the user did not set one.
     pub(crate) connect_timeout: Duration,
     pub(crate) attempts: Option<NonZeroU32>,
@@ -152,9 +155,7 @@ pub(crate) enum Input {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operation {
     Attempt(Stage),
-    Renew {
-        timeout: Duration,
-    },
+    Renew,
     Release,
     /// Sets the claim to expire after the remainder of `min_hold`.
     Linger(Duration),
@@ -168,6 +169,8 @@ pub(crate) enum Effect {
     Stalled(bool),
     /// The release has ended, so the first local waiter should try now.
     NotifyQueue,
+    /// The request in flight has had no response for `op_timeout`.
+    Overdue,
     /// The renewal that [`Input::Extend`] requested has succeeded.
     Extended,
     /// The release has begun. The usage counts towards the client's time slice of the key.
@@ -178,7 +181,16 @@ pub(crate) enum Effect {
 #[derive(Debug)]
 pub(crate) enum AttemptOutcome {
     Granted(Grant),
-    Busy { holder: Option<Holder>, free_in: Option<Duration>, blocks_others: bool },
+    Busy(Busy),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Busy {
+    pub(crate) holder: Option<Holder>,
+    pub(crate) free_in: Option<Duration>,
+    pub(crate) blocks_others: bool,
+    /// Whether the waiter can rely on a notification when the holder releases.
+    pub(crate) notifies: bool,
 }
 
 #[derive(Debug, Clone, Copy)]

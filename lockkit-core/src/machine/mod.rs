@@ -22,6 +22,7 @@ mod in_doubt;
 mod interface;
 mod poll;
 mod release;
+mod request;
 #[cfg(test)]
 mod simulation;
 #[cfg(test)]
@@ -29,14 +30,17 @@ mod tests;
 mod time_slice;
 pub(crate) mod timing;
 
+use std::time::Duration;
+
 use self::acquire::{Acquiring, Uncollected};
 use self::history::AttemptHistory;
 use self::hold::Held;
 use self::in_doubt::InDoubtRequests;
 pub(crate) use self::interface::{
-    Acquired, AttemptOutcome, Effect, Grant, Input, LeaseTimes, Operation, Options, Status,
+    Acquired, AttemptOutcome, Busy, Effect, Grant, Input, LeaseTimes, Operation, Options, Status,
 };
 use self::release::{Failure, Releasing, Sweeping};
+use self::request::InFlight;
 pub(crate) use self::time_slice::{TimeSlice, Usage};
 use crate::types::{BootInstant, EventKind, LossReason, Lost};
 
@@ -47,8 +51,9 @@ const NEVER: BootInstant = BootInstant::FAR_FUTURE;
 pub(crate) struct Machine {
     options: Options,
     phase: Phase,
-    /// The request in flight and its send time.
-    in_flight: Option<(Operation, BootInstant)>,
+    in_flight: Option<InFlight>,
+    /// Whether a request has used up its `op_timeout`.
+    has_timed_out: bool,
     /// When the caller stops waiting for the lock.
     acquire_deadline: BootInstant,
     history: AttemptHistory,
@@ -80,6 +85,7 @@ impl Machine {
             options,
             phase: Phase::New,
             in_flight: None,
+            has_timed_out: false,
             acquire_deadline: NEVER,
             history: AttemptHistory::new(NEVER),
             uncollected: None,
@@ -114,6 +120,7 @@ impl Machine {
             Input::SessionEnded(detail) => self.lose(now, LossReason::SessionEnded { detail }),
             Input::ClientClosed => self.stop_sweeping(),
             Input::Timeout => {
+                self.report_if_overdue(now);
                 self.check_acquire_timers(now);
                 self.stop_lingering_if_due(now);
             }
@@ -135,8 +142,9 @@ impl Machine {
         }
     }
 
-    /// Returns the request that is due, if any. The driver must send it now and report its result.
-    pub(crate) fn take_request(&mut self, now: BootInstant) -> Option<Operation> {
+    /// Returns the request that is due, if any, and its timeout. The driver must send it now and report
+    /// its result.
+    pub(crate) fn take_request(&mut self, now: BootInstant) -> Option<(Operation, Duration)> {
         self.expire_if_due(now);
         self.stop_lingering_if_due(now);
         if now < self.next_request_at() {
@@ -145,23 +153,23 @@ impl Machine {
         let options = &self.options;
         let operation = match &mut self.phase {
             Phase::Acquiring(acquiring) => acquiring.attempt(now, options, &mut self.history),
-            Phase::Held(held) | Phase::Lingering(held) => held.renewal(now, options),
+            Phase::Held(_) | Phase::Lingering(_) => Operation::Renew,
             Phase::Releasing(releasing) => releasing.request(now, options),
             Phase::Sweeping(_) => Operation::Release,
             Phase::New | Phase::Granted { .. } | Phase::Finished => return None,
         };
-        self.in_flight = Some((operation, now));
-        Some(operation)
+        Some((operation, self.begin_request(now, operation)))
     }
 
     /// When the machine next needs [`Input::Timeout`].
     pub(crate) fn next_timeout(&self) -> BootInstant {
-        match &self.phase {
+        let at = match &self.phase {
             Phase::Acquiring(acquiring) => self.acquire_deadline.min(acquiring.stalled_at),
             Phase::Held(held) => held.deadline(),
             Phase::Lingering(held) => held.min_hold_end,
             _ => self.collect_by(),
-        }
+        };
+        self.in_flight.map_or(at, |request| at.min(request.overdue_at))
     }
 
     pub(crate) fn take_effects(&mut self) -> Vec<Effect> {

@@ -14,6 +14,15 @@ pub(super) const STARVING_AFTER: Duration = Duration::from_millis(450);
 /// The ratio of the configured minimum interval to that of a starving waiter.
 const MAX_SPEED_UP: f64 = 20.0;
 
+/// A waiter that has seen the same holder for this long relies on its release notification.
+pub(super) const QUIET_AFTER: Duration = Duration::from_secs(3);
+
+/// The poll interval of such a waiter. A lost notification then delays it less than a crashed holder
+/// would.
+pub(super) fn quiet_interval(ttl: Duration, random: f64) -> Duration {
+    ttl.min(Duration::from_secs(30)).mul_f64(0.5 + random / 10.0)
+}
+
 #[derive(Debug)]
 pub(super) struct PollSchedule {
     /// The configured intervals.
@@ -36,9 +45,14 @@ impl PollSchedule {
         self.fast = self.min.div_f64(factor.clamp(1.0, MAX_SPEED_UP)).max(TICK);
     }
 
-    /// The next interval, for `random` in `0.0..1.0`. It is shortened if the holder's lease expires
-    /// sooner, in `free_in`.
-    pub(super) fn next_delay(&mut self, free_in: Option<Duration>, random: f64) -> Duration {
+    /// The next interval, for `random` in `0.0..1.0`. It is `at_least` that long, unless the holder's
+    /// lease expires sooner, in `free_in`.
+    pub(super) fn next_delay(
+        &mut self,
+        at_least: Duration,
+        free_in: Option<Duration>,
+        random: f64,
+    ) -> Duration {
         let interval = if self.fast < self.min {
             let mean = self.fast;
             self.fast *= 2;
@@ -46,6 +60,7 @@ impl PollSchedule {
         } else {
             self.backoff.next_delay_with(random)
         };
+        let interval = interval.max(at_least);
         match free_in {
             Some(free_in) if free_in < interval => free_in + TICK + EXPIRY_JITTER.mul_f64(random),
             _ => interval,
@@ -64,7 +79,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_waiter_polls_soon_after_an_expiry(free_in in 0_u64..100, random in 0.0_f64..1.0) {
-            let delay = PollSchedule::new(MS(100), MS(500)).next_delay(Some(MS(free_in)), random);
+            let delay = PollSchedule::new(MS(100), MS(500)).next_delay(MS(15_000), Some(MS(free_in)), random);
             prop_assert!(delay > MS(free_in) && delay <= MS(free_in + 9));
         }
     }
@@ -74,7 +89,7 @@ mod tests {
         let delays_after = |waited| {
             let mut schedule = PollSchedule::new(MS(100), MS(500));
             schedule.speed_up(MS(waited));
-            [(); 6].map(|()| schedule.next_delay(None, 0.5).as_millis())
+            [(); 6].map(|()| schedule.next_delay(Duration::ZERO, None, 0.5).as_millis())
         };
         assert_eq!(delays_after(10_000), [5, 10, 20, 40, 80, 125]);
         assert_eq!(delays_after(225)[..4], [20, 40, 80, 125]);

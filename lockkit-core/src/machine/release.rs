@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::hold::Held;
+use super::request::Finished;
 use super::{Effect, Machine, NEVER, Operation, Options, Phase, Usage};
 use crate::types::{BootInstant, Error, EventKind, LossReason, Mode, Released, Result};
 use crate::util::Backoff;
@@ -134,7 +135,14 @@ impl Machine {
     }
 
     pub(super) fn on_release_result(&mut self, now: BootInstant, result: Result<Option<Released>>) {
-        let Some((operation, sent)) = self.in_flight.take() else { return };
+        let Some(Finished { operation, sent, may_have_copy }) = self.finish_request(now) else {
+            return;
+        };
+        if may_have_copy
+            && let Phase::Releasing(Releasing { held: Some(held), .. }) = &mut self.phase
+        {
+            held.may_be_absent = true;
+        }
         let lingers_until = match operation {
             Operation::Linger(remaining) => Some(sent + remaining),
             _ => None,

@@ -1,8 +1,8 @@
-//! Tests of the delays that make waiting fair, in simulated time.
+//! Tests of the delays that make waiting fair and quiet, in simulated time.
 
 use std::time::Duration;
 
-use super::{AttemptOutcome, Input, Machine, Options};
+use super::{AttemptOutcome, Busy, Input, Machine, Options};
 use crate::types::{BootInstant, Holder, Key, Mode, Token, Wait};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
@@ -15,6 +15,7 @@ fn started(timeout: Duration, poll: Duration, seed: u64) -> Machine {
         ttl: MS(30_000),
         wait: Wait::Within(timeout),
         op_timeout: MS(2000),
+        is_hedged: true,
         connect_timeout: Duration::ZERO,
         attempts: None,
         renew: true,
@@ -36,10 +37,8 @@ fn overtake(machine: &mut Machine, now: BootInstant) {
     machine.handle(now, Input::Turn(true));
     machine.take_request(now).expect("no attempt is due");
     let holder = Some(Holder { token: Some(Token::new()), ..Holder::new(Mode::Exclusive) });
-    machine.handle(
-        now,
-        Input::Attempted(Ok(AttemptOutcome::Busy { holder, free_in: None, blocks_others: false })),
-    );
+    let busy = Busy { holder, ..Busy::default() };
+    machine.handle(now, Input::Attempted(Ok(AttemptOutcome::Busy(busy))));
 }
 
 #[test]
@@ -87,4 +86,40 @@ fn an_overtaken_waiter_sometimes_defers_a_notification_but_only_briefly() {
     assert!((0..64).all(|seed| delay(20, seed) == 0));
     let delays: std::collections::BTreeSet<_> = (0..64).map(|seed| delay(40, seed)).collect();
     assert!(delays.contains(&0) && delays.len() > 5 && delays.last() < Some(&10), "{delays:?}");
+}
+
+/// Returns the times of a waiter's attempts in its first two minutes behind one holder.
+fn attempts(mut machine: Machine, notifies: bool, free_in: Option<Duration>) -> Vec<Duration> {
+    let holder = Holder { token: Some(Token::new()), ..Holder::new(Mode::Exclusive) };
+    let mut times = Vec::new();
+    loop {
+        machine.handle(START, Input::Turn(true));
+        let now = machine.next_request_at();
+        if now >= machine.next_timeout().min(START + MS(120_000)) {
+            return times;
+        }
+        machine.take_request(now).expect("no attempt is due");
+        times.push(now.since(START));
+        let busy = Busy { holder: Some(holder.clone()), free_in, notifies, ..Busy::default() };
+        machine.handle(now, Input::Attempted(Ok(AttemptOutcome::Busy(busy))));
+    }
+}
+
+#[test]
+fn a_long_wait_is_quiet_only_with_notifications_and_default_settings() {
+    let late_attempts = |poll, notifies| {
+        let times = attempts(started(MS(3_600_000), MS(poll), 0), notifies, None);
+        times.into_iter().filter(|at| *at > MS(60_000)).count()
+    };
+    assert!((3..=4).contains(&late_attempts(500, true)));
+    assert_eq!(late_attempts(500, false), 119);
+    assert_eq!(late_attempts(1000, true), 59);
+}
+
+#[test]
+fn a_quiet_waiter_polls_at_the_expiry_and_before_its_timeout() {
+    let times = attempts(started(MS(3_600_000), MS(500), 0), true, Some(MS(7000)));
+    assert!(times.windows(2).all(|pair| pair[1] - pair[0] < MS(7010)), "{times:?}");
+    let times = attempts(started(MS(10_000), MS(500), 0), true, None);
+    assert!(times.last() >= Some(&MS(9500)), "{times:?}");
 }

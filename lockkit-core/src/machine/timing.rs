@@ -8,6 +8,9 @@ use crate::types::BootInstant;
 /// The resolution of the stores' clocks, and the shortest delay.
 pub(super) const TICK: Duration = Duration::from_millis(1);
 
+/// The default of the longest poll interval.
+pub(crate) const DEFAULT_POLL_MAX: Duration = Duration::from_millis(500);
+
 /// Renewals are aligned to this many points in time per renewal interval.
 const RENEWAL_SLOTS: u32 = 32;
 
@@ -31,13 +34,6 @@ impl LeaseTimes {
         let slot = u64::try_from((interval / RENEWAL_SLOTS).as_nanos()).unwrap_or(u64::MAX).max(1);
         BootInstant::from_nanos((self.sent + interval).as_nanos() / slot * slot)
     }
-
-    /// Caps a large `op_timeout`, so that a failed renewal can be retried before the deadline.
-    pub(super) fn renewal_timeout(&self, now: BootInstant, op_timeout: Duration) -> Duration {
-        let remaining = self.deadline().since(now);
-        let cap = default_op_timeout(self.ttl).max(remaining / 2).min(remaining);
-        op_timeout.min(cap).max(TICK)
-    }
 }
 
 pub(super) fn renewal_retry_delay(ttl: Duration, random: f64) -> Duration {
@@ -47,6 +43,16 @@ pub(super) fn renewal_retry_delay(ttl: Duration, random: f64) -> Duration {
 /// Long enough for a slow response, and short enough for several retries within a TTL.
 pub(crate) fn default_op_timeout(ttl: Duration) -> Duration {
     (ttl / 6).min(Duration::from_secs(2))
+}
+
+/// How long an operation that has `timeout` waits for a response before it also tries another way.
+pub(crate) fn hedge_delay(op_timeout: Duration, timeout: Duration) -> Duration {
+    op_timeout.min(timeout / 2)
+}
+
+/// Comfortably more than TTL/10, the response time of the slowest store that must cost no lock.
+pub(crate) fn silence_limit(ttl: Duration, op_timeout: Duration) -> Duration {
+    op_timeout.max(ttl / 6)
 }
 
 /// How long a call that does not wait for a key may take, including its retries. A

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use tokio::sync::Notify;
 
 use crate::api::{Core, DistributedLock};
-use crate::backend::{Attempt, Claim, Contender, Renewal, Resumption};
+use crate::backend::{Attempt, Claim, Contender, Deadline, Renewal, Resumption};
 use crate::runtime::Scheduler;
 use crate::types::{
     BootInstant, Cursor, Error, Holder, Key, Member, Page, Released, Result, Server, Stage, Token,
@@ -189,8 +189,9 @@ impl DistributedLock for Faulty {
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
         let (token, key) = (claim.token, claim.key.clone());
+        let hedged_op_timeout = self.core().is_hedged().then_some(claim.op_timeout);
         let inner = self.inner.contend(claim);
-        let injector = Injector { token, key, script: Arc::clone(&self.script) };
+        let injector = Injector { token, key, hedged_op_timeout, script: Arc::clone(&self.script) };
         Box::new(FaultyContender { inner, injector })
     }
 
@@ -250,6 +251,8 @@ struct FaultyContender {
 struct Injector {
     token: Token,
     key: Key,
+    /// The claim's `op_timeout`, if the backend detects dead connections by itself.
+    hedged_op_timeout: Option<Duration>,
     script: Arc<Script>,
 }
 
@@ -279,12 +282,19 @@ impl Script {
         self.logged.notify_waiters();
     }
 
+    /// Acts like a dead connection, which the backend detects after `limit` if there is one.
+    async fn hang(&self, limit: Option<Duration>) -> Result<()> {
+        let Some(limit) = limit else { return std::future::pending().await };
+        self.scheduler.sleep_until(self.scheduler.now() + limit).await;
+        Err(Error::unavailable("injected: the request timed out"))
+    }
+
     /// Applies the faults that occur before the request takes effect.
-    async fn before(&self, fault: &Fault) -> Result<()> {
+    async fn before(&self, fault: &Fault, limit: Option<Duration>) -> Result<()> {
         match fault {
             Fault::Refuse => Err(Error::unavailable("injected: the request was not sent")),
             Fault::Deny => Err(Error::permission("injected: not allowed")),
-            Fault::Hang => std::future::pending().await,
+            Fault::Hang => self.hang(limit).await,
             Fault::Hold => {
                 self.resume.notified().await;
                 Ok(())
@@ -298,10 +308,10 @@ impl Script {
     }
 
     /// Applies the faults that occur after the request has taken effect.
-    async fn after(&self, fault: &Fault) -> Result<()> {
+    async fn after(&self, fault: &Fault, limit: Option<Duration>) -> Result<()> {
         match fault {
             Fault::LoseAnswer => Err(Error::unavailable("injected: the response was lost")),
-            Fault::HangAfter => std::future::pending().await,
+            Fault::HangAfter => self.hang(limit).await,
             Fault::DelayAnswer(time) => {
                 self.scheduler.sleep_until(self.scheduler.now() + *time).await;
                 Ok(())
@@ -316,15 +326,18 @@ impl Injector {
     async fn run<T>(
         &self,
         op: Op,
+        timeout: Duration,
         real: impl Future<Output = Result<T>>,
         succeeded: impl FnOnce(&T) -> bool,
     ) -> Result<T> {
         let at = self.script.begin(self.token, self.key.clone(), op);
         let fault = self.script.fault(op);
+        let op_timeout = self.hedged_op_timeout.filter(|_| op != Op::Attempt(Stage::Try));
+        let limit = op_timeout.map(|op_timeout| Deadline::new(timeout, op_timeout).hedge_delay());
         let result = async {
-            self.script.before(&fault).await?;
+            self.script.before(&fault, limit).await?;
             let response = real.await?;
-            self.script.after(&fault).await?;
+            self.script.after(&fault, limit).await?;
             Ok(response)
         }
         .await;
@@ -346,22 +359,24 @@ impl Contender for FaultyContender {
 
     async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
         let granted = |response: &Attempt| matches!(response, Attempt::Granted { .. });
-        self.injector.run(Op::Attempt(stage), self.inner.attempt(stage, timeout), granted).await
+        self.injector
+            .run(Op::Attempt(stage), timeout, self.inner.attempt(stage, timeout), granted)
+            .await
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
         let extended = |response: &Renewal| matches!(response, Renewal::Extended(_));
-        self.injector.run(Op::Renew, self.inner.renew(timeout), extended).await
+        self.injector.run(Op::Renew, timeout, self.inner.renew(timeout), extended).await
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {
         let freed = |response: &Released| *response == Released::Freed;
-        self.injector.run(Op::Release, self.inner.release(timeout), freed).await
+        self.injector.run(Op::Release, timeout, self.inner.release(timeout), freed).await
     }
 
     async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
         let kept = |response: &Option<Released>| *response == Some(Released::Freed);
-        self.injector.run(Op::Linger, self.inner.linger(remaining, timeout), kept).await
+        self.injector.run(Op::Linger, timeout, self.inner.linger(remaining, timeout), kept).await
     }
 
     fn stored_tokens(&self) -> Vec<Token> {
@@ -370,6 +385,6 @@ impl Contender for FaultyContender {
 
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
         let resumed = |response: &Resumption| matches!(response, Resumption::Resumed { .. });
-        self.injector.run(Op::Resume, self.inner.resume(from, timeout), resumed).await
+        self.injector.run(Op::Resume, timeout, self.inner.resume(from, timeout), resumed).await
     }
 }

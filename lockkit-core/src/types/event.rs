@@ -82,7 +82,8 @@ pub enum EventKind {
     },
     /// A renewal was acknowledged.
     Renewed,
-    /// A renewal failed. It is retried until the deadline.
+    /// A renewal failed, or has had no response for `op_timeout`. The client keeps trying until the
+    /// deadline.
     RenewalFailed {
         /// The cause of the failure.
         error: Arc<Error>,
@@ -92,7 +93,8 @@ pub enum EventKind {
         /// The time from the grant to the release.
         held: Duration,
     },
-    /// A release was not acknowledged. It is retried until the lease expires.
+    /// A release failed, or has had no response for `op_timeout`. The client keeps trying until the
+    /// lease expires.
     ReleaseFailed {
         /// The cause of the failure.
         error: Arc<Error>,
@@ -115,7 +117,8 @@ pub enum EventKind {
         /// The time from the grant to the loss.
         held: Duration,
     },
-    /// The store stopped responding. The affected claims report the individual errors.
+    /// A request failed, or has had no response for `op_timeout`. The affected claims report the
+    /// individual errors.
     Unavailable,
     /// The store is responding again.
     Available {

@@ -144,7 +144,9 @@ impl Request {
         self
     }
 
-    /// Sets the timeout of a single request to the store. Default: the smaller of TTL/6 and 2 s.
+    /// Sets how long a request may go without a response before the client also tries another
+    /// connection. It also limits `try_acquire`, `release` and `extend`. Default: the smaller of TTL/6
+    /// and 2 s.
     pub fn op_timeout(mut self, op_timeout: Duration) -> Self {
         self.op_timeout = Some(op_timeout);
         self

@@ -137,7 +137,8 @@ impl JobRun {
     }
 }
 
-/// Repeats a read or write of the record after transient errors, for up to `limit`.
+/// Repeats a read or write of the record after transient errors, for up to `limit`. Like a renewal,
+/// a slow request may use all of that time.
 pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
     core: &Core,
     limit: Duration,
@@ -147,7 +148,8 @@ pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
     let (scheduler, (min, max)) = (core.scheduler(), core.settings().poll);
     let (give_up_at, mut backoff) = (scheduler.now() + limit, Backoff::between(min, max));
     loop {
-        match request().await {
+        let deadline = core.deadline(give_up_at.since(scheduler.now()));
+        match deadline.scope(request()).await {
             Err(error) if is_transient(&error) && scheduler.now() < give_up_at => {}
             result => return result,
         }

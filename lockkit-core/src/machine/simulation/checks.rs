@@ -1,9 +1,12 @@
 //! The numbered guarantees of `docs/reference/guarantees.md`, as assertions on a state machine's requests,
 //! events and deadline.
 
+use std::time::Duration;
+
 use super::client::Client;
-use super::network::ROUND_TRIP;
-use super::{START, TTL, World};
+use super::network::Delivery;
+use super::script::Script;
+use super::{MS, START, TTL, World};
 use crate::machine::{Input, NEVER, Operation, Status};
 use crate::types::{BootInstant, EventKind, LossReason, Mode, Wait};
 
@@ -15,6 +18,10 @@ pub(super) struct Observed {
     pub(super) evicted_at: Option<BootInstant>,
     pub(super) released: bool,
     pub(super) faults: u32,
+    /// The time that those faults have cost, including the delays before the retries.
+    fault_time: Duration,
+    /// Whether another client has had a claim, or has been ahead in the local queue.
+    pub(super) met_rival: bool,
     pub(super) acquire_results: u32,
     hold_results: u32,
     lost: bool,
@@ -27,6 +34,13 @@ pub(super) struct Observed {
 }
 
 impl Observed {
+    pub(super) fn record_delivery(&mut self, delivery: &Delivery, with_fault: bool) {
+        if with_fault {
+            self.faults += 1;
+            self.fault_time = self.fault_time + delivery.took + TTL / 20;
+        }
+    }
+
     pub(super) fn record_result(&mut self, result: &Input) {
         self.in_flight = false;
         self.last_release_failed = matches!(result, Input::Released(Err(_)));
@@ -59,6 +73,25 @@ impl Client {
             && self.observed.faults <= faults
     }
 
+    /// Guarantee 15: whether the faults so far were too short to explain a lost lock. A renewal has
+    /// two thirds of the TTL, of which a slow store needs one round trip, and one more after a timeout.
+    fn has_time_to_renew(&self) -> bool {
+        let needed = self.observed.fault_time + self.script.round_trip * 2 + TTL / 10;
+        self.is_healthy(u32::MAX) && needed < TTL * 2 / 3
+    }
+
+    /// Guarantee 15: whether the key was free, and the timeout covered the round trips.
+    fn must_acquire(&self) -> bool {
+        let Script { options, round_trip, .. } = &self.script;
+        let Wait::Within(timeout) = options.wait else { return false };
+        // Without hedging, the first attempt may time out, and is retried after a delay.
+        let retry = if options.is_hedged { Duration::ZERO } else { *round_trip + MS(150) };
+        self.is_healthy(0)
+            && !self.observed.met_rival
+            && !options.is_try()
+            && timeout > *round_trip + retry
+    }
+
     /// The end of `min_hold`, if it applies.
     fn kept_until(&self) -> BootInstant {
         let acquired_at = self.observed.acquired_at.filter(|_| !self.observed.lost);
@@ -77,7 +110,8 @@ impl Client {
         if self.holds(now) && self.is_healthy(0) && options.renew {
             let due = observed.last_request_at.unwrap() + TTL / 3;
             assert!(now <= due, "guarantee 4: no renewal within a third of the TTL");
-            let noticed_by = observed.evicted_at.map_or(NEVER, |at| at + TTL / 3 + ROUND_TRIP);
+            let noticed_by =
+                observed.evicted_at.map_or(NEVER, |at| at + TTL / 3 + self.script.round_trip);
             assert!(now <= noticed_by, "guarantee 4: a forced release was not detected");
         }
         if !self.script.pause.contains(&now) {
@@ -101,7 +135,8 @@ impl Client {
         // If the last release failed or `Linger` was delayed, only expiry can remove the claim.
         if status == Status::Finished && !observed.last_release_failed && !observed.linger_disturbed
         {
-            let is_clean = expiry.is_none_or(|expiry| expiry <= self.kept_until() + ROUND_TRIP);
+            let is_clean =
+                expiry.is_none_or(|expiry| expiry <= self.kept_until() + self.script.round_trip);
             assert!(is_clean, "guarantees 8 and 10: a finished claim is still in the store");
         }
     }
@@ -118,13 +153,12 @@ impl Client {
         &mut self,
         world: &mut World<'_>,
         operation: Operation,
-        with_fault: bool,
+        is_disturbed: bool,
     ) {
         let now = world.now;
         let (holds, is_kept) = (self.holds(now), now < self.kept_until());
         let observed = &mut self.observed;
         assert!(!std::mem::replace(&mut observed.in_flight, true), "guarantee 8: requests overlap");
-        observed.faults += u32::from(with_fault);
         observed.last_request_at = Some(now);
         match operation {
             Operation::Attempt(_) => {
@@ -133,10 +167,10 @@ impl Client {
                     "guarantee 8: an attempt after the acquire"
                 );
             }
-            Operation::Renew { .. } if observed.released && is_kept => {
+            Operation::Renew if observed.released && is_kept => {
                 world.log.covered.insert("lingered");
             }
-            Operation::Renew { .. } => {
+            Operation::Renew => {
                 assert!(holds, "guarantees 2 and 3: a renewal without a guard");
             }
             Operation::Release | Operation::Linger(_) => {
@@ -146,7 +180,7 @@ impl Client {
                     is_kept,
                     "`min_hold` was not respected"
                 );
-                observed.linger_disturbed |= is_kept && with_fault;
+                observed.linger_disturbed |= is_kept && is_disturbed;
                 observed.first_release_at.get_or_insert(now);
             }
         }
@@ -155,20 +189,30 @@ impl Client {
     pub(super) fn check_event(&mut self, world: &mut World<'_>, event: &EventKind) {
         let (now, options) = (world.now, &self.script.options);
         let must_survive = options.renew && self.is_healthy(u32::from(options.op_timeout < TTL));
+        let must_renew = options.renew && self.has_time_to_renew();
+        let must_acquire = self.must_acquire();
         let holds = self.holds(now);
         let observed = &mut self.observed;
         match event {
             EventKind::Acquired { .. } => {
                 assert!(holds, "guarantee 5: an expired grant was returned");
+                if must_acquire && self.script.round_trip > options.op_timeout {
+                    world.log.covered.insert("acquired on a slow store");
+                }
                 observed.acquired_at = Some(now);
                 observed.acquire_results += 1;
             }
-            EventKind::AcquireFailed { .. } => observed.acquire_results += 1,
+            EventKind::AcquireFailed { .. } => {
+                assert!(!must_acquire, "guarantee 15: a free key was not granted in time");
+                observed.acquire_results += 1;
+            }
             EventKind::AcquireCancelled { .. } => {
                 observed.acquire_results += 1;
                 world.log.covered.insert("cancelled");
             }
             EventKind::Lost { reason, .. } => {
+                let has_expired = matches!(reason, LossReason::Expired { .. });
+                assert!(!(has_expired && must_renew), "guarantee 15: no fault explains the loss");
                 let is_justified = match reason {
                     LossReason::Expired { .. } => !must_survive,
                     LossReason::Gone => observed.evicted_at.is_some(),

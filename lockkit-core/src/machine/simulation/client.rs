@@ -64,6 +64,8 @@ impl Client {
         if self.script.pause.contains(&world.now) || world.now < self.script.start_at {
             return;
         }
+        self.observed.met_rival |= world.store.has_rival_of(self.id, world.now)
+            || first_waiter.is_some_and(|first| first != self.id);
         if self.machine.status() == Status::New {
             world.log.record(world.now, self.id, &self.script);
             let behind_waiters = first_waiter.is_some() && !self.script.options.store_has_queue;
@@ -167,22 +169,19 @@ impl Client {
     }
 
     fn send(&mut self, world: &mut World<'_>) {
-        let operation = self.machine.take_request(world.now);
+        let request = self.machine.take_request(world.now);
         self.apply_effects(world);
-        let Some(operation) = operation else { return };
+        let Some((operation, timeout)) = request else { return };
         let Script { options, max_faults, fault_rate, .. } = &self.script;
         let with_fault = self.observed.faults < *max_faults && world.rng.f64() < *fault_rate;
-        let timeout = match operation {
-            Operation::Renew { timeout } => timeout,
-            _ => options.op_timeout,
-        };
         let request = Request { client: self.id, mode: options.mode, operation, sent: world.now };
-        world.send(request, timeout, with_fault);
-        self.check_request(world, operation, with_fault);
+        let delivery = world.send(request, &self.script, timeout, with_fault);
+        self.observed.record_delivery(&delivery, with_fault);
+        self.check_request(world, operation, with_fault || delivery.has_failed);
         // A random pause rarely delays a renewal's response until just after the deadline.
         let pause = &mut self.script.pause;
         let is_ahead = world.now < pause.start && pause.start < pause.end;
-        if matches!(operation, Operation::Renew { .. }) && is_ahead && world.rng.bool() {
+        if matches!(operation, Operation::Renew) && is_ahead && world.rng.bool() {
             *pause = world.now + MS(1)..world.now + TTL * 5 / 6;
         }
     }

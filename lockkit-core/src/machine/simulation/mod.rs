@@ -97,8 +97,14 @@ fn guarantees_hold_in_every_schedule() {
         assert!(result.is_ok(), "replay with LOCKKIT_SIMULATION_SEED={seed}");
     }
     let losses = ["expired", "gone", "session_ended", "max_hold"];
-    let others =
-        ["cancelled", "lingered", "swept a late attempt", "release abandoned", "re-entered"];
+    let others = [
+        "cancelled",
+        "lingered",
+        "swept a late attempt",
+        "release abandoned",
+        "re-entered",
+        "acquired on a slow store",
+    ];
     for situation in losses.iter().chain(&others) {
         assert!(log.covered.contains(situation), "no schedule covers `{situation}`");
     }

@@ -2,14 +2,11 @@
 
 use std::time::Duration;
 
-use super::script::pick;
+use super::script::{Script, pick};
 use super::store::Request;
 use super::{MS, TTL, World};
-use crate::machine::{Input, NEVER, Operation};
+use crate::machine::{Input, NEVER, Operation, timing};
 use crate::types::{BootInstant, Error};
-
-/// The longest round trip without a fault.
-pub(super) const ROUND_TRIP: Duration = Duration::from_millis(6);
 
 #[derive(Default)]
 pub(super) struct Network {
@@ -35,6 +32,13 @@ enum Fault {
     Late,
 }
 
+/// What happened to a request.
+pub(super) struct Delivery {
+    /// How long its result takes.
+    pub(super) took: Duration,
+    pub(super) has_failed: bool,
+}
+
 impl Network {
     pub(super) fn next_arrival(&self) -> BootInstant {
         self.requests.iter().map(|request| request.arrives).min().unwrap_or(NEVER)
@@ -51,28 +55,46 @@ impl Network {
 }
 
 impl World<'_> {
-    pub(super) fn send(&mut self, request: Request, timeout: Duration, with_fault: bool) {
+    pub(super) fn send(
+        &mut self,
+        request: Request,
+        script: &Script,
+        timeout: Duration,
+        with_fault: bool,
+    ) -> Delivery {
         use Fault::{ConnectionRefused, Late, LostRequest, LostResponse, Slow};
         let rng = &mut self.rng;
         let fault = with_fault
             .then(|| pick(rng, [Slow, ConnectionRefused, LostRequest, LostResponse, Late]));
-        self.log.record(self.now, request.client, &(request.operation, fault));
-        let result_after = match fault {
-            None | Some(ConnectionRefused) => ROUND_TRIP.mul_f64(rng.f64()).max(MS(1)),
-            Some(Slow) => timeout.mul_f64(rng.f64()),
-            Some(LostRequest | LostResponse | Late) => timeout,
+        self.log.record(self.now, request.client, &(request.operation, timeout, fault));
+        // When the backend notices a dead connection.
+        let noticed = if script.options.is_hedged {
+            timing::hedge_delay(script.options.op_timeout, timeout)
+        } else {
+            timeout
         };
-        let result_at = self.now + result_after;
-        let response_arrives = matches!(fault, None | Some(Slow)).then_some(result_at);
-        if response_arrives.is_none() {
+        let round_trip = match fault {
+            // Half of the requests take the longest round trip.
+            None | Some(ConnectionRefused) => {
+                script.round_trip.mul_f64((rng.f64() * 2.0).min(1.0)).max(MS(1))
+            }
+            Some(Slow) => noticed.mul_f64(rng.f64()),
+            Some(LostRequest | LostResponse | Late) => noticed,
+        };
+        let took = round_trip.min(timeout);
+        let result_at = self.now + took;
+        let has_failed = round_trip > timeout || !matches!(fault, None | Some(Slow));
+        if has_failed {
             self.network.results.push((request.client, result_at, failure(request.operation)));
         }
         let arrives = match fault {
-            Some(ConnectionRefused | LostRequest) => return,
+            Some(ConnectionRefused | LostRequest) => return Delivery { took, has_failed },
             Some(Late) => result_at + TTL.mul_f64(rng.f64()),
-            _ => self.now + result_after.mul_f64(rng.f64()),
+            _ => self.now + round_trip.mul_f64(rng.f64()),
         };
+        let response_arrives = (!has_failed).then_some(result_at);
         self.network.requests.push(InTransit { request, arrives, response_arrives });
+        Delivery { took, has_failed }
     }
 
     pub(super) fn deliver_requests(&mut self) {
@@ -89,7 +111,7 @@ fn failure(operation: Operation) -> Input {
     let error = Error::unavailable("injected fault");
     match operation {
         Operation::Attempt(_) => Input::Attempted(Err(error)),
-        Operation::Renew { .. } => Input::Renewed(Err(error)),
+        Operation::Renew => Input::Renewed(Err(error)),
         Operation::Release | Operation::Linger(_) => Input::Released(Err(error)),
     }
 }

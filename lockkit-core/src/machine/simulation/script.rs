@@ -23,6 +23,8 @@ pub(super) struct Script {
     /// How many requests the network may disturb.
     pub(super) max_faults: u32,
     pub(super) fault_rate: f64,
+    /// The longest round trip without a fault.
+    pub(super) round_trip: Duration,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -56,6 +58,7 @@ impl Script {
             incident: rng.bool().then(|| (start_at + duration(rng), incident)),
             max_faults: pick(rng, [0, 1, 3, 12]),
             fault_rate: pick(rng, [0.2, 0.5, 0.9]),
+            round_trip: pick(rng, [MS(6), MS(6), TTL / 10]),
         }
     }
 }
@@ -67,7 +70,8 @@ fn options(rng: &mut Rng, modes: [Mode; 2]) -> Options {
         mode: pick(rng, modes),
         ttl: TTL,
         wait: pick(rng, [Wait::Forever, Wait::Within(timeout), Wait::Within(Duration::ZERO)]),
-        op_timeout: pick(rng, [TTL / 6, TTL / 6, TTL]),
+        op_timeout: pick(rng, [TTL / 15, TTL / 6, TTL / 6, TTL]),
+        is_hedged: rng.bool(),
         connect_timeout: pick(rng, [Duration::ZERO, Duration::ZERO, TTL / 2]),
         attempts: NonZeroU32::new(pick(rng, [0, 0, 0, 0, 1, 3])),
         renew: rng.u8(..8) > 0,

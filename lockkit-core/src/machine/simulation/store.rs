@@ -5,7 +5,7 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use super::TTL;
-use crate::machine::{AttemptOutcome, Grant, Input, LeaseTimes, Operation};
+use crate::machine::{AttemptOutcome, Busy, Grant, Input, LeaseTimes, Operation};
 use crate::types::{BootInstant, Holder, Mode, Released};
 
 pub(super) struct Store {
@@ -42,6 +42,11 @@ impl Store {
         (now < claim.expires).then_some(claim.expires)
     }
 
+    /// Whether another client has a claim at `now`.
+    pub(super) fn has_rival_of(&self, client: usize, now: BootInstant) -> bool {
+        self.claims.iter().any(|claim| claim.client != client && now < claim.expires)
+    }
+
     pub(super) fn remove(&mut self, client: usize) {
         self.claims.retain(|claim| claim.client != client);
     }
@@ -57,16 +62,16 @@ impl Store {
                 self.put(request, now + self.ttl);
                 Input::Attempted(Ok(AttemptOutcome::Granted(Grant { fence: None, lease })))
             }
-            Operation::Attempt(_) => Input::Attempted(Ok(AttemptOutcome::Busy {
-                blocks_others: false,
+            Operation::Attempt(_) => Input::Attempted(Ok(AttemptOutcome::Busy(Busy {
                 holder: Some(Holder::new(self.claims[0].mode)),
                 free_in: Some(self.claims[0].expires.since(now)),
-            })),
-            Operation::Renew { .. } if exists => {
+                ..Busy::default()
+            }))),
+            Operation::Renew if exists => {
                 self.put(request, now + self.ttl);
                 Input::Renewed(Ok(Some(lease)))
             }
-            Operation::Renew { .. } => Input::Renewed(Ok(None)),
+            Operation::Renew => Input::Renewed(Ok(None)),
             Operation::Linger(_) if !self.supports_linger => Input::Released(Ok(None)),
             Operation::Linger(remaining) if exists => {
                 self.put(request, now + remaining);

@@ -1,0 +1,95 @@
+//! The parts of [`Core`] with which the built-in backends wait for a slow store.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use super::{Core, resolve};
+use crate::backend::{Deadline, step_by_step};
+use crate::machine::timing;
+use crate::types::BootInstant;
+
+const MIN_BACKGROUND_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(super) struct SlowStore {
+    is_hedged: AtomicBool,
+    /// When the store last answered a step of a slow handshake, as [`BootInstant::as_nanos`].
+    last_step: AtomicU64,
+}
+
+impl Core {
+    /// Declares that the backend replaces a dead connection by itself, while the request that it
+    /// has given `op_timeout` stays in flight. The engine then passes all the time that an operation
+    /// has as its `timeout`.
+    #[doc(hidden)]
+    pub fn set_hedged(&self) {
+        self.0.slow.is_hedged.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_hedged(&self) -> bool {
+        self.0.slow.is_hedged.load(Ordering::Acquire)
+    }
+
+    /// The deadline of an operation that does not belong to a claim.
+    #[doc(hidden)]
+    pub fn deadline(&self, timeout: Duration) -> Deadline {
+        Deadline::new(timeout, self.op_timeout())
+    }
+
+    /// The deadline of an operation for the claims with this `ttl`.
+    #[doc(hidden)]
+    pub fn deadline_for_ttl(&self, ttl: Duration, timeout: Duration) -> Deadline {
+        let op_timeout = self.settings().op_timeout;
+        Deadline::new(timeout, op_timeout.unwrap_or_else(|| timing::default_op_timeout(ttl)))
+    }
+
+    /// The deadline of work that has no deadline of its own, such as a cleanup.
+    #[doc(hidden)]
+    pub fn background_deadline(&self) -> Deadline {
+        self.deadline(self.settings().ttl.max(MIN_BACKGROUND_TIMEOUT).max(self.op_timeout()))
+    }
+
+    /// How long a step of a handshake or of background work may go without a response.
+    #[doc(hidden)]
+    pub fn silence_limit(&self) -> Duration {
+        timing::silence_limit(self.settings().ttl.min(resolve::MAX_LEASE), self.op_timeout())
+    }
+
+    /// Awaits a `handshake`. It is limited by `connect_timeout` if the user has set that. Otherwise
+    /// each of its steps is limited by `step_limit`.
+    ///
+    /// # Errors
+    /// The limit that was exceeded.
+    ///
+    /// # Cancel safety
+    /// As cancel-safe as `handshake`.
+    #[doc(hidden)]
+    pub async fn handshake<T>(
+        &self,
+        connect_timeout: Option<Duration>,
+        step_limit: Duration,
+        handshake: impl Future<Output = T>,
+    ) -> Result<T, Duration> {
+        if let Some(limit) = connect_timeout {
+            return tokio::time::timeout(limit, handshake).await.map_err(|_| limit);
+        }
+        let started = BootInstant::now();
+        let on_step = || self.record_handshake_step(started);
+        step_by_step(handshake, step_limit, on_step).await.ok_or(step_limit)
+    }
+
+    /// Records that the store has answered a handshake that began at `started`. The first moments
+    /// do not count, because the kernel accepts connections even for a frozen server.
+    #[doc(hidden)]
+    pub fn record_handshake_step(&self, started: BootInstant) {
+        let now = BootInstant::now();
+        if now.since(started) >= self.op_timeout() / 8 {
+            self.0.slow.last_step.store(now.as_nanos(), Ordering::Relaxed);
+        }
+    }
+
+    /// Whether the store has proved to be slow rather than dead since `since`.
+    pub(super) fn has_answered_slowly(&self, since: BootInstant) -> bool {
+        self.0.slow.last_step.load(Ordering::Relaxed) >= since.as_nanos()
+    }
+}

@@ -1,0 +1,96 @@
+//! Decides how long each request may take, and reports one that is overdue.
+//!
+//! A renewal may use the rest of its lease, and an attempt the rest of the caller's timeout. That
+//! requires a backend which replaces a dead connection by itself. Any other backend learns of one
+//! only through a timeout, so it gets `op_timeout`, and more once that has proved too short.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Effect, Machine, NEVER, Operation, Phase, timing};
+use crate::types::{BootInstant, Error, EventKind, Stage};
+
+/// The request whose result the machine is waiting for.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct InFlight {
+    pub(super) operation: Operation,
+    pub(super) sent: BootInstant,
+    timeout: Duration,
+    /// When it is next reported as overdue.
+    pub(super) overdue_at: BootInstant,
+}
+
+/// A request whose result has arrived.
+pub(super) struct Finished {
+    pub(super) operation: Operation,
+    pub(super) sent: BootInstant,
+    /// Whether it took long enough for the backend to have sent a second copy.
+    pub(super) may_have_copy: bool,
+}
+
+impl Machine {
+    /// Records that `operation` is sent now, and returns its timeout.
+    pub(super) fn begin_request(&mut self, now: BootInstant, operation: Operation) -> Duration {
+        let timeout = self.request_timeout(now, operation).max(timing::TICK);
+        let op_timeout = self.options.op_timeout;
+        let is_reported = self.options.is_hedged && timeout > op_timeout;
+        let overdue_at = if is_reported { now + op_timeout } else { NEVER };
+        self.in_flight = Some(InFlight { operation, sent: now, timeout, overdue_at });
+        timeout
+    }
+
+    fn request_timeout(&self, now: BootInstant, operation: Operation) -> Duration {
+        let ttl = self.options.ttl;
+        let op_timeout = self.options.op_timeout;
+        let available = match (&self.phase, operation) {
+            (Phase::Held(held) | Phase::Lingering(held), _) => held.lease_left(now),
+            (_, Operation::Attempt(Stage::Try)) | (Phase::Sweeping(_), _) => return op_timeout,
+            // A grant or a release that takes longer than the TTL has no effect.
+            (_, Operation::Attempt(_)) => self.acquire_deadline.since(now).min(ttl).max(op_timeout),
+            _ => ttl,
+        };
+        if self.options.is_hedged {
+            return available;
+        }
+        let wanted =
+            if self.has_timed_out { timing::silence_limit(ttl, op_timeout) } else { op_timeout };
+        if operation != Operation::Renew {
+            return wanted.min(available);
+        }
+        // Cap a large `op_timeout`, so that a failed renewal can be retried before the deadline.
+        wanted.min((ttl / 6).max(available / 2)).min(available)
+    }
+
+    /// Takes the request in flight, whose result has arrived.
+    pub(super) fn finish_request(&mut self, now: BootInstant) -> Option<Finished> {
+        let InFlight { operation, sent, timeout, .. } = self.in_flight.take()?;
+        let is_slow = now.since(sent) >= timing::hedge_delay(self.options.op_timeout, timeout);
+        self.has_timed_out |= is_slow;
+        Some(Finished { operation, sent, may_have_copy: is_slow && self.options.is_hedged })
+    }
+
+    /// Reports the request in flight after each `op_timeout`, so that an operator hears of an
+    /// unresponsive store before it costs a lock. The request itself continues.
+    pub(super) fn report_if_overdue(&mut self, now: BootInstant) {
+        let Some(request) = self.in_flight.as_mut().filter(|request| now >= request.overdue_at)
+        else {
+            return;
+        };
+        request.overdue_at = now + self.options.op_timeout;
+        let operation = request.operation;
+        let waited = now.since(request.sent);
+        let error =
+            Arc::new(Error::unavailable(format!("the store has not responded for {waited:.1?}")));
+        match (&mut self.phase, operation) {
+            (Phase::Held(held) | Phase::Lingering(held), Operation::Renew) => {
+                held.last_error.get_or_insert_with(|| Arc::clone(&error));
+                self.emit(EventKind::RenewalFailed { error });
+            }
+            (Phase::Releasing(_), Operation::Release | Operation::Linger(_)) => {
+                self.emit(EventKind::ReleaseFailed { error });
+            }
+            _ => {}
+        }
+        self.effects.push(Effect::Overdue);
+    }
+}
