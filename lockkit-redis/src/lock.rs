@@ -105,6 +105,7 @@ impl RedisLock {
         let namespace = Namespace::new(config::parse_prefix(&options.prefix)?, options.names);
         let core = Core::new(capabilities(&servers, &options), settings);
         core.set_connect_timeout(connect.connect_timeout);
+        core.set_hedged();
         for warning in &connect.warnings {
             core.warn(*warning);
         }
@@ -180,12 +181,12 @@ impl DistributedLock for RedisLock {
 
 #[async_trait]
 impl Admin for Backend {
-    async fn ping(&self, _: Duration) -> Result<()> {
-        dispatch!(self.ping())
+    async fn ping(&self, timeout: Duration) -> Result<()> {
+        dispatch!(self.ping(timeout))
     }
 
-    async fn inspect(&self, key: &Key, _: Duration) -> Result<Option<Holder>> {
-        dispatch!(self.inspect(key))
+    async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
+        dispatch!(self.inspect(key, timeout))
     }
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>, _: Duration) -> Result<Page> {
@@ -206,12 +207,12 @@ impl Admin for Backend {
         dispatch!(self.force_release(key, which))
     }
 
-    async fn watermark(&self, name: &Key, _: Duration) -> Result<u64> {
-        dispatch!(self.watermark(name))
+    async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
+        dispatch!(self.watermark(name, timeout))
     }
 
-    async fn raise_watermark(&self, name: &Key, value: u64, _: Duration) -> Result<()> {
-        dispatch!(self.raise_watermark(name, value))
+    async fn raise_watermark(&self, name: &Key, value: u64, timeout: Duration) -> Result<()> {
+        dispatch!(self.raise_watermark(name, value, timeout))
     }
 
     async fn remove_watermark(&self, name: &Key, _: Duration) -> Result<bool> {

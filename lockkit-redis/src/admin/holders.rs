@@ -37,15 +37,20 @@ fn no_expiry_error(key: &Key) -> Error {
 }
 
 impl SinglePrimaryBackend {
-    pub(crate) async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        let (keys, timeout) = (self.keys(key), self.core.op_timeout());
+    pub(crate) async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
+        let keys = self.keys(key);
         let request = Request::script(&scripts::INSPECT, &keys, Vec::new());
         let deadline = BootInstant::now() + FENCE_WAIT.min(timeout);
         let mut seen = HashSet::new();
         loop {
             let response = self
                 .client
-                .call(keys.slot(), ConnectionRole::Background, &request, timeout)
+                .call(
+                    keys.slot(),
+                    ConnectionRole::Background,
+                    &request,
+                    self.core.deadline(timeout),
+                )
                 .await?;
             let mut holder = reply::inspect(&response.first())?;
             if let Some(holder) = holder.as_mut().filter(|_| self.options.fair) {
@@ -75,7 +80,12 @@ impl SinglePrimaryBackend {
         loop {
             let response = self
                 .client
-                .call(keys.slot(), ConnectionRole::Background, &request, timeout)
+                .call(
+                    keys.slot(),
+                    ConnectionRole::Background,
+                    &request,
+                    self.core.deadline(timeout),
+                )
                 .await?;
             let sent_twice = response.sent_twice;
             match reply::number(Some(&response.first()))? {
@@ -101,9 +111,9 @@ impl SinglePrimaryBackend {
 impl RedlockBackend {
     /// Returns the holder that has a quorum, or would have one with the instances that failed to
     /// respond.
-    pub(crate) async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
+    pub(crate) async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
         let request = Request::script(&scripts::INSPECT, &self.keys(key), Vec::new());
-        let (holders, failed) = self.send_to_all(request, reply::inspect).await?;
+        let (holders, failed) = self.send_to_all(request, timeout, reply::inspect).await?;
         let leading = most_frequent(holders.iter().flatten().map(votes::identity));
         let Some((leading, _)) = leading.filter(|(_, count)| count + failed >= self.majority())
         else {
@@ -126,8 +136,9 @@ impl RedlockBackend {
         let args =
             scripts::force_release_args(&keys, which, Redisson::Off, self.namespace.is_raw());
         let request = Request::script(&scripts::FORCE_RELEASE, &keys, args);
-        let (replies, failed) =
-            self.send_to_all(request, |value| reply::number(Some(value))).await?;
+        let (replies, failed) = self
+            .send_to_all(request, self.core.op_timeout(), |value| reply::number(Some(value)))
+            .await?;
         let removed = replies.iter().filter(|removed| **removed > 0).count();
         if removed < self.majority() && replies.contains(&NO_EXPIRY) {
             return Err(no_expiry_error(key));
@@ -142,12 +153,13 @@ impl RedlockBackend {
     async fn send_to_all<T>(
         &self,
         request: Request,
+        timeout: Duration,
         parse: impl Fn(&Value) -> Result<T>,
     ) -> Result<(Vec<T>, usize)> {
-        let timeout = self.core.op_timeout();
+        let deadline = self.core.deadline(timeout);
         let mut results = FanOut::new(&self.instances, |_, instance| {
             let request = request.clone();
-            async move { instance.call(ConnectionRole::Background, &request, timeout).await }
+            async move { instance.call(ConnectionRole::Background, &request, deadline).await }
         });
         let (mut replies, mut failed) = (Vec::new(), Vec::new());
         while let Some((index, result)) = results.next().await {

@@ -28,8 +28,7 @@ use crate::format::value::millis;
 const PROBE_TTL: Duration = Duration::from_secs(1);
 
 impl SinglePrimaryBackend {
-    pub(crate) async fn ping(&self) -> Result<()> {
-        let timeout = self.core.op_timeout();
+    pub(crate) async fn ping(&self, timeout: Duration) -> Result<()> {
         let primaries = self.client.topology.primaries().await?;
         if let Some((host, finding)) = self.check_hosts().await {
             finding.report(&self.core, host)?;
@@ -72,8 +71,7 @@ impl SinglePrimaryBackend {
 impl RedlockBackend {
     /// Checks every instance. A majority must be reachable, and each reachable instance must be a
     /// distinct server that grants the required permissions.
-    pub(crate) async fn ping(&self) -> Result<()> {
-        let timeout = self.core.op_timeout();
+    pub(crate) async fn ping(&self, timeout: Duration) -> Result<()> {
         let mut results = FanOut::new(&self.instances, |_, instance| {
             let (core, prefix) = (self.core.clone(), self.namespace.prefix.clone());
             async move {
@@ -130,7 +128,7 @@ async fn check_instance_permissions(
     let keys = Keys::probe(prefix, token);
     let (base, channel) = (Arc::clone(keys.base()), keys.channel());
     let release = Request::ReleasePlain { base, value: token.digits().to_vec(), channel };
-    instance.call(ConnectionRole::Background, &release, timeout).await?;
+    instance.call(ConnectionRole::Background, &release, instance.client.deadline(timeout)).await?;
     let features =
         Features { fair: false, layout: Layout::String, redisson: Redisson::Off, owners: false };
     let checked = check_scripts(&instance.client, prefix, features, timeout).await;
@@ -177,7 +175,9 @@ async fn run_steps(
         if let Err(error) = client.check(keys.slot(), &step, timeout).await {
             // Redis does not roll back a failed script, so it may have left keys without an expiry.
             let delete = Request::Delete { keys: keys.all().into() };
-            let _ = client.call(keys.slot(), ConnectionRole::Background, &delete, timeout).await;
+            let _ = client
+                .call(keys.slot(), ConnectionRole::Background, &delete, client.deadline(timeout))
+                .await;
             return Err(error);
         }
     }

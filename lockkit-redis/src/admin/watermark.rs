@@ -26,12 +26,20 @@ use crate::format::scripts::{self, Script};
 const MAX_MINORITY_WAIT: Duration = Duration::from_millis(500);
 
 impl SinglePrimaryBackend {
-    pub(crate) async fn watermark(&self, name: &Key) -> Result<u64> {
-        parse(name, &self.run_on_watermark(&scripts::READ_WATERMARK, name, None).await?)
+    pub(crate) async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
+        parse(name, &self.run_on_watermark(&scripts::READ_WATERMARK, name, None, timeout).await?)
     }
 
-    pub(crate) async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
-        parse(name, &self.run_on_watermark(&scripts::RAISE_WATERMARK, name, Some(value)).await?)?;
+    pub(crate) async fn raise_watermark(
+        &self,
+        name: &Key,
+        value: u64,
+        timeout: Duration,
+    ) -> Result<()> {
+        parse(
+            name,
+            &self.run_on_watermark(&scripts::RAISE_WATERMARK, name, Some(value), timeout).await?,
+        )?;
         let slot = Keys::watermark(&self.namespace.prefix, name).slot();
         if is_job_record(name)
             && let Ok(node) = self.client.topology.node(slot).await
@@ -46,12 +54,16 @@ impl SinglePrimaryBackend {
     }
 
     pub(crate) async fn remove_watermark(&self, name: &Key) -> Result<bool> {
-        reply::applied(&self.run_on_watermark(&scripts::REMOVE_WATERMARK, name, None).await?)
+        reply::applied(
+            &self
+                .run_on_watermark(&scripts::REMOVE_WATERMARK, name, None, self.core.op_timeout())
+                .await?,
+        )
     }
 
     pub(crate) async fn list_watermarks(&self, name_prefix: &str) -> Result<Vec<Key>> {
         // A replica, which may be stale, accepts `SCAN` but rejects this read.
-        self.watermark(&Key::new("preflight")?).await?;
+        self.watermark(&Key::new("preflight")?, self.core.op_timeout()).await?;
         let pattern = self.namespace.watermark_pattern(name_prefix);
         let stored = scan_all(&self.client.topology, &pattern, self.core.op_timeout()).await?;
         Ok(names(&self.namespace, name_prefix, &stored))
@@ -62,10 +74,11 @@ impl SinglePrimaryBackend {
         script: &'static Script,
         name: &Key,
         value: Option<u64>,
+        timeout: Duration,
     ) -> Result<Value> {
         let (slot, request) = request(script, &self.namespace, name, value);
-        let timeout = self.core.op_timeout();
-        let result = self.client.call(slot, ConnectionRole::Background, &request, timeout).await;
+        let deadline = self.core.deadline(timeout);
+        let result = self.client.call(slot, ConnectionRole::Background, &request, deadline).await;
         Ok(result.map_err(|error| error.context(format!("watermark `{name}`")))?.first())
     }
 }
@@ -73,19 +86,24 @@ impl SinglePrimaryBackend {
 /// Any two majorities overlap, so a read or listing reflects every raise that has returned. Instances
 /// can also lose their data, so operations include every instance that responds in time.
 impl RedlockBackend {
-    pub(crate) async fn watermark(&self, name: &Key) -> Result<u64> {
-        let results = self.run_on_watermark(&scripts::READ_WATERMARK, name, None, parse);
+    pub(crate) async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
+        let results = self.run_on_watermark(&scripts::READ_WATERMARK, name, None, timeout, parse);
         let values = self.gather(results).await?;
         let highest = values.iter().copied().max().unwrap_or(0);
         if values.iter().any(|value| *value < highest) {
             // The value is valid even if this repair fails. The next read repeats it.
-            let _ = self.raise_on_instances(name, highest).await;
+            let _ = self.raise_on_instances(name, highest, timeout).await;
         }
         Ok(highest)
     }
 
-    pub(crate) async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
-        self.raise_on_instances(name, value).await?;
+    pub(crate) async fn raise_watermark(
+        &self,
+        name: &Key,
+        value: u64,
+        timeout: Duration,
+    ) -> Result<()> {
+        self.raise_on_instances(name, value, timeout).await?;
         if is_job_record(name) {
             for instance in &self.instances {
                 warn_about_job_records(&self.core, &instance.node, Usage::RedlockInstance);
@@ -94,8 +112,9 @@ impl RedlockBackend {
         Ok(())
     }
 
-    async fn raise_on_instances(&self, name: &Key, value: u64) -> Result<()> {
-        let results = self.run_on_watermark(&scripts::RAISE_WATERMARK, name, Some(value), parse);
+    async fn raise_on_instances(&self, name: &Key, value: u64, timeout: Duration) -> Result<()> {
+        let results =
+            self.run_on_watermark(&scripts::RAISE_WATERMARK, name, Some(value), timeout, parse);
         // Waiting for the minority also keeps a late raise from undoing a removal.
         self.gather(results).await.map(drop)
     }
@@ -103,7 +122,13 @@ impl RedlockBackend {
     /// Needs every instance, because a later read could find the value on any of them.
     pub(crate) async fn remove_watermark(&self, name: &Key) -> Result<bool> {
         let existed = |_: &Key, reply: &Value| reply::applied(reply);
-        let mut results = self.run_on_watermark(&scripts::REMOVE_WATERMARK, name, None, existed);
+        let mut results = self.run_on_watermark(
+            &scripts::REMOVE_WATERMARK,
+            name,
+            None,
+            self.core.op_timeout(),
+            existed,
+        );
         Ok(self.require(self.instances.len(), &mut results).await?.contains(&true))
     }
 
@@ -126,14 +151,16 @@ impl RedlockBackend {
         script: &'static Script,
         name: &Key,
         value: Option<u64>,
+        timeout: Duration,
         parse: fn(&Key, &Value) -> Result<T>,
     ) -> FanOut<T> {
         let request = Arc::new(request(script, &self.namespace, name, value).1);
-        let timeout = self.core.op_timeout();
-        FanOut::new(&self.instances, |_, instance| {
+        let deadline = self.core.deadline(timeout);
+        let name = name.clone();
+        FanOut::retrying(&self.instances, deadline, move |_, instance| {
             let (request, name) = (Arc::clone(&request), name.clone());
             async move {
-                let reply = instance.request_vote(&request, timeout).await?.first();
+                let reply = instance.request_vote(&request, deadline).await?.first();
                 parse(&name, &reply).map_err(|e| BackendError::from_error(&e, Outcome::Unknown))
             }
         })
@@ -148,7 +175,8 @@ impl RedlockBackend {
                 values.extend(result.ok());
             }
         };
-        let _ = timeout(MAX_MINORITY_WAIT.min(self.core.op_timeout() / 4), minority).await;
+        let limit = self.core.background_deadline().short_delay().min(MAX_MINORITY_WAIT);
+        let _ = timeout(limit, minority).await;
         Ok(values)
     }
 

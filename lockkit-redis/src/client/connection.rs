@@ -1,30 +1,50 @@
-//! A connection that is opened on first use and replaced when it fails or stops responding.
+//! A connection that is opened on first use, and replaced when it fails or proves dead.
 //!
 //! The `redis` crate's `ConnectionManager` keeps an unresponsive connection and cannot be forced to
 //! reconnect after a failover.
+//!
+//! A NAT gateway or firewall can forget a connection and then silently drop its traffic, which looks
+//! like a slow server. If a request is overdue, a probe on a second connection tells them apart.
 
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use lockkit_core::BootInstant;
-use lockkit_core::support::{Backoff, ConnectionSlot, Mutex, Outcome};
+use lockkit_core::support::{Backoff, ConnectionSlot, Deadline, Mutex, Outcome};
 use lockkit_core::url::Address;
+use lockkit_core::{BootInstant, until_taken_over};
 use redis::aio::MultiplexedConnection;
 use redis::{Pipeline, RedisResult, Value};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
-use super::connector::{Connector, OpenConnection, Peer};
+use super::connector::{ConnectionState, Connector, OpenConnection, Peer};
 use super::proxy;
 use super::replica_wait::SharedWait;
 use super::request::{Response, command};
-use super::stale::Liveness;
 use crate::error::{BackendError, BackendErrorExt, Code, driver_error};
 
 const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(10);
 const MAX_RECONNECT_DELAY: Duration = Duration::from_millis(500);
+
+/// A connection is idle after this time without a response.
+const IDLE_AFTER: Duration = Duration::from_millis(900);
+
+/// When a request without a response is overdue.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Patience {
+    pub(super) deadline: Deadline,
+    /// How long the server may hold the response back on purpose.
+    pub(super) blocks_for: Duration,
+}
+
+impl From<Deadline> for Patience {
+    fn from(deadline: Deadline) -> Self {
+        Self { deadline, blocks_for: Duration::ZERO }
+    }
+}
 
 /// A multiplexed connection to one server that reconnects on demand.
 #[derive(Debug)]
@@ -34,7 +54,6 @@ pub(crate) struct ManagedConnection {
     peer: Peer,
     /// The runtime that drives the connection. `None` selects the background runtime.
     runtime: Option<Handle>,
-    pub(super) liveness: Liveness,
     pub(super) shared_wait: SharedWait,
     slot: ConnectionSlot<OpenConnection, BackendError>,
     /// The delays between failed connection attempts, and the earliest time for the next attempt.
@@ -53,62 +72,85 @@ impl ManagedConnection {
     ) -> Arc<Self> {
         let backoff = Backoff::exponential(MIN_RECONNECT_DELAY, MAX_RECONNECT_DELAY);
         let backoff = Mutex::new((backoff, Instant::now()));
-        let (liveness, shared_wait, slot) = Default::default();
-        Arc::new(Self { address, connector, peer, runtime, liveness, shared_wait, slot, backoff })
-    }
-
-    pub(super) fn address(&self) -> &Address {
-        &self.address
+        let (shared_wait, slot) = Default::default();
+        Arc::new(Self { address, connector, peer, runtime, shared_wait, slot, backoff })
     }
 
     /// Sends `pipeline`, and returns one reply per command, which may be an error reply. Reconnects
     /// once if the connection was closed while idle.
     ///
-    /// Requests are usually cancelled because they time out. Cancelling one therefore discards the
-    /// connection as unresponsive.
+    /// The caller enforces the deadline. Cancelling a request keeps the connection, because the
+    /// server may only be slow. If it proves dead, the error has [`Code::StaleConnection`].
     pub(super) async fn round_trip(
         self: &Arc<Self>,
         pipeline: &Pipeline,
+        patience: Patience,
     ) -> Result<Response, BackendError> {
         let (mut may_reconnect, mut sent_twice) = (true, false);
         loop {
-            let ((mut open, generation), keep_until) = match self.slot.current() {
-                Some(current) => (current, None),
-                None => {
-                    let start = Instant::now();
-                    let opened = Box::pin(self.connect()).await;
-                    let opened = opened.map_err(|error| error.in_doubt_if(sent_twice))?;
-                    (opened, Some(Instant::now() + start.elapsed()))
-                }
-            };
-            let mut discard =
-                DiscardOnDrop { connection: self, generation, keep_until, armed: true };
-            let was_closed = open.is_closed();
+            let opened = self.get().await;
+            let (open, generation) = opened.map_err(|error| error.in_doubt_if(sent_twice))?;
+            let OpenConnection { mut multiplexed, state } = open;
+            let was_closed = state.is_closed();
+            let was_idle = BootInstant::now().since(state.liveness.confirmed_at()) >= IDLE_AFTER;
+            let unanswered = SuspectOnDrop(Some(&state));
             let mut polls = 0_u32;
-            let mut request = pin!(send_pipeline(&mut open.multiplexed, pipeline));
-            let result = poll_fn(|cx| {
+            let mut request = pin!(send_pipeline(&mut multiplexed, pipeline));
+            let mut request = poll_fn(|cx| {
                 polls = polls.saturating_add(1);
                 request.as_mut().poll(cx)
             });
-            let error = match result.await {
-                Ok(values) => {
-                    discard.armed = false;
+            // Most requests complete in the caller's task, and then need no timer.
+            let result = match until_taken_over(&mut request).await {
+                Some(result) => Some(result),
+                None => Box::pin(self.unless_dead(&state, was_idle, patience, request)).await,
+            };
+            let mut error = match result {
+                Some(Ok(values)) => {
+                    unanswered.answered();
                     return Ok(Response { values, sent_twice });
                 }
-                Err(error) => driver_error(&self.address, error),
+                Some(Err(error)) => driver_error(&self.address, error),
+                None => BackendError::unknown(format!(
+                    "a connection to {} stopped responding, although the server responds on a new \
+                     connection",
+                    self.address
+                ))
+                .with_code(Code::StaleConnection),
             };
-            discard.keep_until = None;
+            self.slot.discard_if(|_, current| current == generation);
+            if was_idle && error.is_in_doubt() {
+                error = error.with_code(Code::StaleConnection);
+            }
             match was_closed {
                 Some(true) if may_reconnect => {}
                 Some(true) => {
                     return Err(error.with_outcome(Outcome::NotSent).in_doubt_if(sent_twice));
                 }
-                // A failure on the first poll almost always means that the connection was already
-                // closed, but it may also have failed just after the write.
+                // The driver fails at once if the connection was already closed, but it may also
+                // have failed just after the write.
                 _ if may_reconnect && polls == 1 => sent_twice = true,
                 _ => return Err(error),
             }
             may_reconnect = false;
+        }
+    }
+
+    /// Awaits `request`, or returns `None` if its connection proves dead.
+    async fn unless_dead<T>(
+        &self,
+        state: &ConnectionState,
+        was_idle: bool,
+        Patience { deadline, blocks_for }: Patience,
+        request: impl Future<Output = T>,
+    ) -> Option<T> {
+        let is_doubtful = was_idle || state.is_suspect.load(Ordering::Relaxed);
+        let delay = if is_doubtful { deadline.short_delay() } else { deadline.hedge_delay() };
+        let probe = || self.responds_on_new_connection();
+        tokio::select! {
+            biased;
+            result = request => Some(result),
+            () = state.liveness.found_dead(delay + blocks_for, deadline.op_timeout(), probe) => None,
         }
     }
 
@@ -143,7 +185,7 @@ impl ManagedConnection {
         }
         let error = match self.connector.connect(&self.address, self.peer).await {
             Ok(open) => {
-                self.liveness.confirm();
+                open.state.liveness.confirm();
                 self.backoff.lock().0.reset();
                 return Ok(open);
             }
@@ -157,17 +199,27 @@ impl ManagedConnection {
 
     /// Whether the connection is open, but has not been confirmed to work recently.
     pub(super) fn is_idle(&self, now: BootInstant) -> bool {
-        self.liveness.is_idle(now) && self.slot.is_open_and(|_, _| true)
+        self.is_silent_since(now - IDLE_AFTER)
+    }
+
+    /// Whether the connection is open, but has had no response since `time`.
+    pub(super) fn is_silent_since(&self, time: BootInstant) -> bool {
+        self.slot.is_open_and(|open, _| open.state.liveness.confirmed_at() < time)
+    }
+
+    /// Whether a request has timed out since the last response.
+    pub(super) fn is_suspect(&self) -> bool {
+        self.slot.is_open_and(|open, _| open.state.is_suspect.load(Ordering::Relaxed))
     }
 
     /// Whether a request can be sent without connecting first.
     pub(super) fn is_open(&self) -> bool {
-        self.slot.is_open_and(|open, _| open.is_closed() != Some(true))
+        self.slot.is_open_and(|open, _| open.state.is_closed() != Some(true))
     }
 
     /// Whether the server sends any reply to a script on a temporary connection. A `PING` would
     /// also get a reply while the server pauses writes, as it does during a failover.
-    pub(super) async fn responds_on_new_connection(&self) -> bool {
+    async fn responds_on_new_connection(&self) -> bool {
         let Ok(mut open) = self.connector.connect(&self.address, self.peer).await else {
             return false;
         };
@@ -197,20 +249,24 @@ async fn send_pipeline(
     }
 }
 
-/// Discards the connection if a request fails or is cancelled before its response arrives.
-struct DiscardOnDrop<'a> {
-    connection: &'a ManagedConnection,
-    generation: u64,
-    /// A request that is cancelled before this time has spent most of its timeout on connecting,
-    /// so the new connection is not to blame.
-    keep_until: Option<Instant>,
-    armed: bool,
+/// Marks the connection as suspect if a request is cancelled before its response arrives.
+struct SuspectOnDrop<'a>(Option<&'a ConnectionState>);
+
+impl SuspectOnDrop<'_> {
+    fn answered(mut self) {
+        let Some(state) = self.0.take() else { return };
+        state.liveness.confirm();
+        // Read first, so that threads do not contend for the cache line.
+        if state.is_suspect.load(Ordering::Relaxed) {
+            state.is_suspect.store(false, Ordering::Relaxed);
+        }
+    }
 }
 
-impl Drop for DiscardOnDrop<'_> {
+impl Drop for SuspectOnDrop<'_> {
     fn drop(&mut self) {
-        if self.armed && self.keep_until.is_none_or(|until| Instant::now() >= until) {
-            self.connection.slot.discard_if(|_, generation| generation == self.generation);
+        if let Some(state) = self.0 {
+            state.is_suspect.store(true, Ordering::Relaxed);
         }
     }
 }
@@ -224,6 +280,10 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(20);
 
+    fn patience() -> Patience {
+        Deadline::new(TIMEOUT, TIMEOUT).into()
+    }
+
     fn connection(server: &Redis) -> Arc<ManagedConnection> {
         let address = Address { host: "127.0.0.1".to_owned(), port: server.port() };
         let connector = Connector::for_tests(TIMEOUT);
@@ -235,13 +295,14 @@ mod tests {
         let server = Redis::start().unwrap();
         let connection = connection(&server);
         let (open, _) = connection.get().await.unwrap();
-        connection.round_trip(&pipeline([command(&[b"QUIT"])])).await.unwrap();
+        connection.round_trip(&pipeline([command(&[b"QUIT"])]), patience()).await.unwrap();
         let start = Instant::now();
-        while open.is_closed() != Some(true) {
+        while open.state.is_closed() != Some(true) {
             assert!(start.elapsed() < TIMEOUT, "the connection stayed open");
             sleep(Duration::from_millis(1)).await;
         }
-        let response = connection.round_trip(&pipeline([command(&[b"PING"])])).await.unwrap();
+        let response =
+            connection.round_trip(&pipeline([command(&[b"PING"])]), patience()).await.unwrap();
         assert_eq!((response.sent_twice, connection.generation()), (false, 2));
     }
 
@@ -250,7 +311,7 @@ mod tests {
         let server = Redis::start().unwrap();
         let connection = connection(&server);
         let commands = pipeline([command(&[b"QUIT"]), command(&[b"PING"])]);
-        let error = connection.round_trip(&commands).await.unwrap_err();
+        let error = connection.round_trip(&commands, patience()).await.unwrap_err();
         assert_eq!((error.outcome, connection.generation()), (Outcome::Unknown, 1));
     }
 }

@@ -19,7 +19,6 @@ pub(crate) mod replica_wait;
 pub(crate) mod request;
 mod role;
 mod route;
-mod stale;
 mod task;
 mod tls;
 pub(crate) mod topology;
@@ -29,6 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lockkit_core::Core;
+use lockkit_core::support::Deadline;
 use redis::{ServerError, Value};
 
 use self::node::ConnectionRole;
@@ -42,7 +42,7 @@ use crate::format::redisson;
 /// Sends each request to the primary that serves its key.
 #[derive(Debug)]
 pub(crate) struct Client {
-    core: Core,
+    pub(crate) core: Core,
     pub(crate) topology: Topology,
     /// `None` without `wait_replicas`.
     wait: Option<Wait>,
@@ -71,6 +71,11 @@ impl Client {
         })
     }
 
+    /// The deadline of a request that does not belong to a claim.
+    pub(crate) fn deadline(&self, timeout: Duration) -> Deadline {
+        self.core.deadline(timeout)
+    }
+
     /// Sends `request` and returns one reply per command. The first reply is never an error, but
     /// later ones may be. Fails if the request [needs replicas](Request::needs_replicas) and too few
     /// confirm it.
@@ -81,9 +86,9 @@ impl Client {
         slot: u16,
         role: ConnectionRole<'_>,
         request: &Request,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Response, BackendError> {
-        let (response, confirmation) = self.call_unconfirmed(slot, role, request, timeout).await?;
+        let (response, confirmation) = self.call_unconfirmed(slot, role, request, deadline).await?;
         confirmation.check("the write took effect on the primary, but")?;
         Ok(response)
     }
@@ -95,12 +100,13 @@ impl Client {
         slot: u16,
         role: ConnectionRole<'_>,
         request: &Request,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<(Response, Confirmation), BackendError> {
-        // A quarter of the timeout is reserved for a rollback.
+        // A quarter of `op_timeout` is reserved for a rollback.
+        let limit = deadline.op_timeout() - deadline.short_delay();
         let wait = self.wait.filter(|_| request.needs_replicas());
-        let wait = wait.map(|wait| Wait { timeout: wait.timeout.min(timeout * 3 / 4), ..wait });
-        let mut response = self.dispatch(&Call { slot, role, request, wait, timeout }).await?;
+        let wait = wait.map(|wait| Wait { timeout: wait.timeout.min(limit), ..wait });
+        let mut response = self.dispatch(&Call { slot, role, request, wait, deadline }).await?;
         let confirmation = wait.map(|wait| Confirmation::parse(wait, response.values.pop()));
         if let Some(error) = self.take_publish_error(&mut response) {
             self.core.warn(format!(
@@ -123,7 +129,8 @@ impl Client {
         let wait = self.wait.filter(|_| matches!(request, Request::Set { .. }));
         let wait = wait.map(|wait| Wait { timeout: Duration::from_millis(1), ..wait });
         let role = ConnectionRole::Background;
-        let mut response = self.dispatch(&Call { slot, role, request, wait, timeout }).await?;
+        let deadline = self.deadline(timeout);
+        let mut response = self.dispatch(&Call { slot, role, request, wait, deadline }).await?;
         if let Some(error) = self.take_publish_error(&mut response) {
             return Err(publish_error(&error));
         }

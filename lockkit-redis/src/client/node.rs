@@ -6,26 +6,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lockkit_core::support::{Outcome, can_drive_connections};
+use lockkit_core::support::{Deadline, Outcome, can_drive_connections};
 use lockkit_core::url::Address;
 use lockkit_core::{BootInstant, PerRuntime};
 use redis::{Cmd, Value};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use super::connection::ManagedConnection;
+use super::connection::{ManagedConnection, Patience};
 use super::connector::{Connector, Peer};
 use super::info::LatestInfo;
 use super::replica_wait::{REPLICA_WAIT_CONNECTIONS, SharedWait};
 use super::request::{Encoding, Response, command, pipeline};
 use super::role::RoleCheck;
 use super::route::Call;
-use super::stale::unless_stale;
 use crate::error::{BackendError, Code, server_error};
-
-/// A request on an idle connection is overdue after its timeout divided by this value. The rest of
-/// the timeout is for the probe and a retry.
-const OVERDUE_DIVISOR: u32 = 4;
 
 /// The connections of one client to one server, each opened when it is first needed.
 #[derive(Debug)]
@@ -105,19 +100,22 @@ impl Node {
         encoding: &Encoding,
         checks_role: bool,
     ) -> Result<(Response, bool), BackendError> {
-        let Call { role, request, timeout, .. } = *call;
+        let Call { role, request, deadline, .. } = *call;
         let mut connection = self.connection(role);
         let is_renewal = matches!(role, ConnectionRole::Renewal);
-        let overdue_after = timeout / OVERDUE_DIVISOR;
         let blocks_for = encoding.wait.map_or(Duration::ZERO, |wait| wait.timeout);
-        // Check in advance if it would be too late or unsafe to repeat the request.
-        let is_risky = (blocks_for > overdue_after && !is_renewal) || request.is_forced_release();
-        if is_risky && connection.is_idle(BootInstant::now()) {
-            Box::pin(self.confirm_or_replace(&connection, timeout)).await?;
+        // Check in advance if it would be too late or unsafe to repeat the request. Attempts must also
+        // not pile up on a stalled connection, because the server could run them much later.
+        let is_risky =
+            (blocks_for > deadline.short_delay() && !is_renewal) || request.is_forced_release();
+        if is_risky && connection.is_idle(BootInstant::now())
+            || request.is_attempt() && connection.is_suspect()
+        {
+            Box::pin(self.confirm_or_replace(&connection, deadline)).await?;
         }
         // Held locks come first, so new claims do not compete for the remaining connections.
         if !request.is_attempt() && !connection.is_open() {
-            connection = Box::pin(self.open_or_borrow(connection, timeout / 2)).await;
+            connection = Box::pin(self.open_or_borrow(connection, deadline.short_delay())).await;
         }
         let role_query = checks_role.then(|| self.role_check.query()).flatten();
         let shared_wait = encoding.wait.filter(|_| is_renewal);
@@ -126,26 +124,18 @@ impl Node {
         if let Some(query) = role_query {
             commands.add_command(command(&[query.command]));
         }
-        let overdue_after = overdue_after + blocks_for;
+        let patience = Patience { deadline, blocks_for };
         let (mut response, confirmed) = match shared_wait {
             Some(wait) => {
-                let send = Box::pin(SharedWait::round_trip(&connection, &commands, wait));
-                let (response, confirmed) = self.monitor(&connection, overdue_after, send).await?;
+                let send = Box::pin(SharedWait::round_trip(&connection, &commands, wait, patience));
+                let (response, confirmed) = self.monitor(send).await?;
                 (response, Some(confirmed))
             }
-            None => {
-                let send = pin!(connection.round_trip(&commands));
-                (self.monitor(&connection, overdue_after, send).await?, None)
-            }
+            None => (self.monitor(pin!(connection.round_trip(&commands, patience))).await?, None),
         };
-        // Releases do not count. They repeat in the background after a stale connection was found,
-        // and would turn off the detection for the next acquire attempt.
-        if request.starts_lease() {
-            connection.liveness.confirm();
-        }
         let demoted = match role_query.and_then(|query| Some((query, response.values.pop()?))) {
             Some((query, reply)) => {
-                Box::pin(self.role_check.is_demoted(&connection, query, &reply)).await?
+                Box::pin(self.role_check.is_demoted(&connection, query, &reply, patience)).await?
             }
             None => false,
         };
@@ -184,35 +174,33 @@ impl Node {
         commands: Vec<Cmd>,
         limit: Duration,
     ) -> Result<Vec<Value>, BackendError> {
-        let (connection, commands) = (&self.background, pipeline(commands));
+        let commands = pipeline(commands);
+        let deadline = self.connector.deadline(limit);
+        let send = || Box::pin(self.background.round_trip(&commands, deadline.into()));
         let query = async {
-            let first = Box::pin(connection.round_trip(&commands));
-            match self.monitor(connection, limit / OVERDUE_DIVISOR, first).await {
-                Err(error) if error.code == Some(Code::StaleConnection) => {
-                    connection.round_trip(&commands).await
-                }
+            match self.monitor(send()).await {
+                Err(error) if error.code == Some(Code::StaleConnection) => send().await,
                 result => result,
             }
         };
-        let response = timeout(limit, query).await.map_err(|_| {
+        let response = deadline.limit(query).await.map_err(|_| {
             BackendError::unknown(format!("request to {} timed out after {limit:?}", self.address))
         })??;
-        connection.liveness.confirm();
         Ok(response.values)
     }
 
-    /// Ensures that the next request on the idle `connection` does not use a stale socket.
+    /// Ensures that the next request on `connection` does not use a stale socket.
     async fn confirm_or_replace(
         &self,
         connection: &Arc<ManagedConnection>,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<(), BackendError> {
-        if !Arc::ptr_eq(connection, &self.background) {
-            connection.disconnect();
-            return Ok(());
+        let ping = pipeline([command(&[b"PING"])]);
+        match self.monitor(pin!(connection.round_trip(&ping, deadline.into()))).await {
+            // A connection that has failed is replaced by the next request.
+            Err(error) if !error.is_in_doubt() => Err(error),
+            _ => Ok(()),
         }
-        let ping = self.query(vec![command(&[b"PING"])], timeout).await;
-        ping.map(drop).map_err(|error| error.with_outcome(Outcome::NotSent))
     }
 
     pub(crate) fn on_script_succeeded(&self) {
@@ -230,13 +218,13 @@ impl Node {
         &self,
         error: BackendError,
         encoding: Encoding,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> BackendError {
         if !error.is_in_doubt() || self.has_run_script.load(Ordering::Relaxed) {
             return error;
         }
         let without_arguments = command(&[encoding.script_command()]);
-        let replies = self.query(vec![without_arguments], timeout / OVERDUE_DIVISOR).await;
+        let replies = self.query(vec![without_arguments], deadline.short_delay()).await;
         let Ok([Value::ServerError(rejection)]) = replies.as_deref() else { return error };
         match server_error(&self.address, rejection) {
             cause if cause.is_retryable() => error,
@@ -244,25 +232,16 @@ impl Node {
         }
     }
 
-    /// Awaits a `request` on `connection`. If the connection fails or is stale, makes the others
-    /// reconnect too, so that a retry does not fail for the same reason.
+    /// Awaits a `request`. If its connection fails or is stale, makes the others reconnect too, so
+    /// that a retry does not fail for the same reason.
     async fn monitor<T>(
         &self,
-        connection: &ManagedConnection,
-        overdue_after: Duration,
         request: impl Future<Output = Result<T, BackendError>> + Unpin,
     ) -> Result<T, BackendError> {
         let sent = BootInstant::now();
-        let result = match connection.is_idle(sent) {
-            true => Box::pin(unless_stale(connection, sent, overdue_after, request)).await,
-            false => request.await,
-        };
+        let result = request.await;
         if result.as_ref().is_err_and(BackendError::is_in_doubt) {
-            let is_suspect = |each: &ManagedConnection| !each.liveness.confirmed_since(sent);
-            if is_suspect(connection) {
-                connection.disconnect();
-            }
-            self.disconnect_if(is_suspect);
+            self.disconnect_if(|connection| connection.is_silent_since(sent));
         }
         result
     }

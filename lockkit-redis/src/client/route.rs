@@ -2,12 +2,12 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
-use lockkit_core::support::{Outcome, unless_stalled};
+use lockkit_core::support::{Deadline, Outcome, unless_stalled};
 use lockkit_core::until_taken_over;
 use redis::{ServerErrorKind, Value};
 use tokio::runtime::Handle;
+use tokio::time::sleep;
 
 use super::Client;
 use super::node::{ConnectionRole, Node};
@@ -26,20 +26,20 @@ pub(super) struct Call<'a> {
     pub(super) request: &'a Request,
     /// Each copy of the request is followed by its own `WAIT`.
     pub(super) wait: Option<Wait>,
-    pub(super) timeout: Duration,
+    pub(super) deadline: Deadline,
 }
 
 // The less frequent paths are boxed to keep the future of an uncontended acquire small.
 impl Client {
-    /// On the caller's own connection, the timeout starts only when `lockkit-core` hands the request
-    /// off to the background runtime. Most requests therefore need no timer.
+    /// On the caller's own connection, the deadline applies only once `lockkit-core` has handed the
+    /// request off to the background runtime. Most requests therefore need no timer.
     pub(super) async fn dispatch(&self, call: &Call<'_>) -> Result<Response, BackendError> {
         let mut result = match call.role {
             ConnectionRole::Caller(runtime) if call.wait.is_none() => {
                 let mut routed = pin!(self.route(call));
                 match until_taken_over(routed.as_mut()).await {
                     Some(result) => result,
-                    None => Box::pin(finish_handed_off(runtime, call.timeout, routed)).await,
+                    None => Box::pin(finish_handed_off(runtime, call.deadline, routed)).await,
                 }
             }
             _ => Box::pin(self.route_in_background(*call)).await,
@@ -58,7 +58,7 @@ impl Client {
 
     /// Uses a connection that the background runtime drives.
     async fn route_in_background(&self, mut call: Call<'_>) -> Result<Response, BackendError> {
-        with_timeout(call.timeout, async {
+        with_deadline(call.deadline, async {
             let mut reserved = None;
             call.role = match call.role {
                 ConnectionRole::Caller(_) | ConnectionRole::Background => match call.wait {
@@ -81,20 +81,28 @@ impl Client {
         // Even if a discovery query went unacknowledged, the request itself has not been sent.
         let mut node =
             self.topology.node(slot).await.map_err(|e| e.with_outcome(Outcome::NotSent))?;
+        let mut primary = Arc::clone(&node);
         let mut encoding = Encoding { wait: call.wait, ..Encoding::default() };
         let (mut redirects, mut sent_twice) = (0, false);
         // A replica in a cluster redirects all writes, even if it is writable.
         let checks_role = request.requires_primary() && !self.topology.is_cluster();
         loop {
             let mut suspect = SuspectOnDrop { topology: &self.topology, node: &node, armed: true };
-            let (response, demoted) = match node.exchange(call, &encoding, checks_role).await {
+            let exchanged = {
+                let mut exchange = pin!(node.exchange(call, &encoding, checks_role));
+                match until_taken_over(exchange.as_mut()).await {
+                    Some(exchanged) => exchanged,
+                    None => Box::pin(self.unless_replaced(call, &primary, exchange)).await,
+                }
+            };
+            let (response, demoted) = match exchanged {
                 Ok(exchanged) => exchanged,
                 Err(mut error) => {
                     if error.code == Some(Code::StaleConnection) {
                         self.topology.disconnect_idle();
                     }
                     if request.runs().is_some() {
-                        let explained = node.explain_script_error(error, encoding, call.timeout);
+                        let explained = node.explain_script_error(error, encoding, call.deadline);
                         error = Box::pin(explained).await;
                     }
                     return Err(error.in_doubt_if(sent_twice));
@@ -134,6 +142,40 @@ impl Client {
             redirects += 1;
             node = redirect.node;
             encoding.asking = redirect.asking;
+            if !redirect.asking {
+                primary = Arc::clone(&node);
+            }
+        }
+    }
+
+    /// Awaits a `request` to `primary`. While it is overdue, looks for a successor of that server.
+    async fn unless_replaced<T>(
+        &self,
+        call: &Call<'_>,
+        primary: &Arc<Node>,
+        request: impl Future<Output = Result<T, BackendError>>,
+    ) -> Result<T, BackendError> {
+        if self.topology.is_standalone() {
+            return request.await;
+        }
+        let replaced = async {
+            sleep(call.deadline.hedge_delay()).await;
+            loop {
+                self.topology.mark_suspect(primary);
+                let current = self.topology.node(call.slot).await;
+                if current.is_ok_and(|current| current.address() != primary.address()) {
+                    return;
+                }
+                sleep(call.deadline.hedge_delay()).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            result = request => result,
+            () = replaced => Err(BackendError::unknown(format!(
+                "{} did not respond, and has been replaced as primary",
+                primary.address()
+            ))),
         }
     }
 
@@ -169,11 +211,11 @@ impl Client {
 /// Awaits a `request` on a connection of the caller's `runtime`, after it has been handed off.
 async fn finish_handed_off(
     runtime: &Handle,
-    timeout: Duration,
+    deadline: Deadline,
     request: impl Future<Output = Result<Response, BackendError>> + Unpin,
 ) -> Result<Response, BackendError> {
-    let grace = timeout / 2;
-    with_timeout(timeout.saturating_add(grace), async {
+    let grace = deadline.one_request().hedge_delay();
+    with_deadline(deadline, async {
         let stalled = "the request cannot complete: the caller's runtime, which drives the \
                        connection, is blocked or has shut down";
         unless_stalled(runtime, grace, request)
@@ -183,12 +225,15 @@ async fn finish_handed_off(
     .await
 }
 
-async fn with_timeout(
-    timeout: Duration,
+async fn with_deadline(
+    deadline: Deadline,
     request: impl Future<Output = Result<Response, BackendError>>,
 ) -> Result<Response, BackendError> {
-    tokio::time::timeout(timeout, request).await.map_err(|_| {
-        BackendError::unknown(format!("request timed out after {timeout:?}: Redis did not respond"))
+    deadline.limit(request).await.map_err(|_| {
+        let timeout = deadline.timeout();
+        BackendError::unknown(format!(
+            "request timed out after {timeout:.1?}: Redis did not respond"
+        ))
     })?
 }
 

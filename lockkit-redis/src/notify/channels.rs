@@ -85,6 +85,11 @@ impl Channels {
         self.state.lock().running.contains(&true)
     }
 
+    /// How long the server may take to respond to a subscriber.
+    pub(super) fn response_timeout(&self) -> Duration {
+        self.core.silence_limit()
+    }
+
     pub(super) fn quorum(&self) -> usize {
         self.quorum
     }
@@ -196,11 +201,15 @@ impl Channels {
         }
     }
 
-    /// Clears the confirmations of a subscriber that lost its connection.
+    /// Clears the confirmations of a subscriber that lost its connection, and wakes the waiters that
+    /// must now poll.
     pub(super) fn disconnected(&self, index: usize) {
         for entry in self.state.lock().channels.values_mut() {
             if entry.confirmed_by.remove(&index) {
                 entry.confirmed.send_replace(entry.confirmed_by.len());
+                if entry.confirmed_by.len() < self.quorum {
+                    entry.waiters.values().for_each(|bell| bell.ring());
+                }
             }
         }
     }

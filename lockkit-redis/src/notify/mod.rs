@@ -12,6 +12,7 @@ mod subscriber;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockkit_core::support::Deadline;
 use lockkit_core::{Bell, Core, Token, Wake};
 
 use self::channels::Channels;
@@ -94,18 +95,24 @@ const CONFIRMATION_WAIT: Duration = Duration::from_millis(100);
 impl Subscription {
     /// Returns a receiver for future notifications.
     ///
-    /// The first call waits for the server's confirmation, for at most a quarter of `timeout`. A
+    /// The first call waits for the server's confirmation, but only briefly. A
     /// server that accepts commands but not subscriptions must not prevent the acquire attempt.
-    pub(crate) async fn ready(&mut self, timeout: Duration) -> Wake {
+    pub(crate) async fn ready(&mut self, deadline: Deadline) -> Wake {
         if std::mem::take(&mut self.first_wait)
             && let Some(mut confirmed) = self.own.channels.confirmed(&self.own.channel)
         {
             let quorum = self.own.channels.quorum();
-            let limit = CONFIRMATION_WAIT.min(timeout / 4);
+            let limit = CONFIRMATION_WAIT.min(deadline.short_delay());
             let _ = tokio::time::timeout(limit, confirmed.wait_for(|n| *n >= quorum)).await;
         }
         // Create the receiver last, so that the confirmation does not trigger a redundant attempt.
         self.bell.listen()
+    }
+
+    /// Whether enough servers deliver notifications. The waiter is woken when that ends.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        let channels = &self.own.channels;
+        channels.confirmed(&self.own.channel).is_some_and(|n| *n.borrow() >= channels.quorum())
     }
 }
 

@@ -13,8 +13,6 @@ use super::source::Source;
 use crate::error::driver_error;
 use crate::format::redisson;
 
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// How long the connection stays open without subscriptions.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -46,7 +44,9 @@ impl Drop for Subscriber {
 }
 
 /// Without pings, a dead connection would be indistinguishable from a lock that is never released.
-const PING_INTERVAL: Duration = Duration::from_secs(5);
+/// They become rare, because a waiter that has been idle for long must cost the server little.
+const FIRST_PING: Duration = Duration::from_secs(5);
+const PING_INTERVAL: Duration = Duration::from_secs(20);
 
 enum Event {
     /// A message was delivered to the waiters.
@@ -84,7 +84,7 @@ impl Subscriber {
     async fn serve(&self, mut connection: Connection) -> Disconnect {
         let mut subscribed = HashSet::new();
         let mut idle_since = None;
-        let mut last_ping = Instant::now();
+        let mut next_ping = Instant::now() + FIRST_PING;
         loop {
             let Some(channels) = self.channels.upgrade() else { return Disconnect::Finished };
             if self.sync_subscriptions(&channels, &mut connection, &mut subscribed).await.is_none()
@@ -108,12 +108,13 @@ impl Subscriber {
                 (false, true) => IDLE_TIMEOUT / 4,
                 (false, false) => Duration::MAX,
             };
+            let limit = channels.response_timeout();
             drop(channels);
-            if last_ping.elapsed() >= PING_INTERVAL {
-                if !matches!(timeout(RESPONSE_TIMEOUT, connection.ping()).await, Ok(Ok(_))) {
+            if Instant::now() >= next_ping {
+                if !matches!(timeout(limit, connection.ping()).await, Ok(Ok(_))) {
                     return Disconnect::Interrupted;
                 }
-                last_ping = Instant::now();
+                next_ping = Instant::now() + PING_INTERVAL;
             }
             loop {
                 match self.next(&mut connection, tick).await {
@@ -163,6 +164,7 @@ impl Subscriber {
         connection: &mut Connection,
         subscribed: &mut HashSet<Vec<u8>>,
     ) -> Option<()> {
+        let limit = channels.response_timeout();
         let (add, remove) = channels.reconcile(self.index, subscribed);
         // The ACL may allow only some kinds of channel, and one denial fails a whole command.
         let mut by_kind = BTreeMap::<_, Vec<_>>::new();
@@ -170,12 +172,11 @@ impl Subscriber {
             by_kind.entry(redisson::channel_kind(&channel)).or_default().push(channel);
         }
         for (redisson_kind, add) in by_kind {
-            if let Err(error) = timeout(RESPONSE_TIMEOUT, connection.subscribe(&add)).await.ok()? {
+            if let Err(error) = timeout(limit, connection.subscribe(&add)).await.ok()? {
                 let mut error = driver_error(&"the server", error);
                 let Some(kind) = redisson_kind else {
                     if error.is_retryable() && subscribed.is_empty() {
-                        error =
-                            self.source.probe_subscribe(RESPONSE_TIMEOUT).await.unwrap_or(error);
+                        error = self.source.probe_subscribe(limit).await.unwrap_or(error);
                     }
                     channels.warn_if_denied(&error);
                     return None;
@@ -195,9 +196,7 @@ impl Subscriber {
             subscribed.extend(add);
         }
         if !remove.is_empty() {
-            timeout(RESPONSE_TIMEOUT, connection.unsubscribe(&remove, subscribed.len()))
-                .await
-                .ok()??;
+            timeout(limit, connection.unsubscribe(&remove, subscribed.len())).await.ok()??;
             subscribed.retain(|channel| !remove.contains(channel));
         }
         Some(())

@@ -353,3 +353,18 @@ async fn a_standalone_server_is_a_configuration_error() {
     assert!(matches!(error, Error::Configuration(_)), "{error:?}");
     assert!(error.to_string().contains("not a cluster node"), "{error}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_release_with_min_hold_follows_a_migrating_slot() {
+    let cluster = Cluster::start().unwrap();
+    let holder = client(&cluster);
+    let key = key_on(&cluster, 0);
+    let request = Request::new(&key).min_hold(Duration::from_secs(3600));
+    let guard = holder.acquire(request).await.unwrap();
+    let migration = cluster.begin_move(slot(&cluster, &key), 1).unwrap();
+    guard.release().await.unwrap();
+    migration.move_keys().unwrap();
+    migration.finish().unwrap();
+    let held = holder.inspect(guard.key()).await.unwrap().expect("`min_hold` was not stored");
+    assert!(held.expires_in > Some(Duration::from_secs(3000)), "{held:?}");
+}

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use lockkit_core::support::{ErrorClass, Outcome};
+use lockkit_core::support::{Deadline, ErrorClass, Liveness, Outcome, race};
 use lockkit_core::tls::{Tls, install_provider};
 use lockkit_core::url::Address;
 use lockkit_core::{Core, on_lock_thread};
@@ -20,7 +20,8 @@ use redis::{
 };
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
 
 use self::refusal::{Refusal, Watched};
 use self::socket::{Stream, connect_tcp, connect_unix, speaks_plain_text};
@@ -60,8 +61,16 @@ pub(crate) enum Peer {
 #[derive(Debug, Clone)]
 pub(crate) struct OpenConnection {
     pub(crate) multiplexed: MultiplexedConnection,
+    pub(super) state: Arc<ConnectionState>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ConnectionState {
     /// The I/O task. `None` if the `redis` crate opened the socket and owns the task.
-    io_task: Option<Arc<AbortOnDrop>>,
+    io_task: Option<AbortOnDrop>,
+    pub(super) liveness: Liveness,
+    /// Whether a request has timed out since the last response.
+    pub(super) is_suspect: AtomicBool,
 }
 
 impl OpenConnection {
@@ -72,9 +81,12 @@ impl OpenConnection {
     ) -> RedisResult<Self> {
         let (multiplexed, io) =
             MultiplexedConnection::new_with_config(login, stream, config).await?;
-        Ok(Self { multiplexed, io_task: Some(Arc::new(AbortOnDrop::spawn(io))) })
+        let state = ConnectionState { io_task: Some(AbortOnDrop::spawn(io)), ..Default::default() };
+        Ok(Self { multiplexed, state: Arc::new(state) })
     }
+}
 
+impl ConnectionState {
     /// Whether the I/O task has ended, so that no new request can reach the server. `None` if that
     /// is unknown.
     pub(super) fn is_closed(&self) -> Option<bool> {
@@ -113,15 +125,20 @@ impl Connector {
         self.timeout
     }
 
+    /// The deadline of a request that does not belong to a claim.
+    pub(crate) fn deadline(&self, timeout: Duration) -> Deadline {
+        self.core.deadline(timeout)
+    }
+
     /// Opens a connection that is driven by the current runtime.
     pub(crate) async fn connect(
         &self,
         address: &Address,
         peer: Peer,
     ) -> Result<OpenConnection, BackendError> {
-        let deadline = Instant::now() + self.timeout;
+        let start = Instant::now();
         let login = self.login(peer).await?;
-        let open = async {
+        let open = || async {
             let mut connection = self.open(address, peer, &login, self.config()).await?;
             if lacks_password(&login) {
                 self.check_default_user(address, peer, &mut connection).await?;
@@ -132,7 +149,7 @@ impl Connector {
             Ok(connection)
         };
         // Erasing the type keeps the futures of requests within the compiler's recursion limit.
-        self.with_deadline(address, deadline, open.boxed()).await
+        self.establish(address, start, || open().boxed()).await
     }
 
     fn config(&self) -> AsyncConnectionConfig {
@@ -140,7 +157,7 @@ impl Connector {
         AsyncConnectionConfig::new()
             .set_response_timeout(None)
             .set_pipeline_buffer_size(MAX_UNSENT_REQUESTS)
-            .set_connection_timeout(Some(self.timeout))
+            .set_connection_timeout(None)
     }
 
     async fn open(
@@ -155,7 +172,7 @@ impl Connector {
                 async move { client.get_multiplexed_async_connection_with_config(&config).await };
             let opened = self.without_blocking_renewals(open).await;
             let multiplexed = opened.map_err(|error| driver_error(address, error))?;
-            return Ok(OpenConnection { multiplexed, io_task: None });
+            return Ok(OpenConnection { multiplexed, state: Arc::default() });
         }
         let handshake = |stream| OpenConnection::handshake(login, stream, config);
         self.log_in(address, peer, login, handshake).await
@@ -184,9 +201,9 @@ impl Connector {
         address: &Address,
         peer: Peer,
     ) -> Result<PubSub, BackendError> {
-        let deadline = Instant::now() + self.timeout;
+        let start = Instant::now();
         let login = self.login(peer).await?;
-        let open = async {
+        let open = || async {
             if let Some(client) = self.driver_client(address, &login)? {
                 let open = async move { client.get_async_pubsub().await };
                 let opened = self.without_blocking_renewals(open).await;
@@ -194,7 +211,7 @@ impl Connector {
             }
             self.log_in(address, peer, &login, |stream| PubSub::new(&login, stream)).await
         };
-        self.with_deadline(address, deadline, open).await
+        self.establish(address, start, open).await
     }
 
     /// Opens a RESP3 connection that forwards the server's pushes to `pushes`.
@@ -203,22 +220,33 @@ impl Connector {
         address: &Address,
         pushes: UnboundedSender<PushInfo>,
     ) -> Result<OpenConnection, BackendError> {
-        let deadline = Instant::now() + self.timeout;
+        let start = Instant::now();
         let login = self.login(Peer::Server).await?.set_protocol(ProtocolVersion::RESP3);
-        let open = self.open(address, Peer::Server, &login, self.config().set_push_sender(pushes));
-        self.with_deadline(address, deadline, open).await
+        let config = self.config().set_push_sender(pushes);
+        self.establish(address, start, || self.open(address, Peer::Server, &login, config.clone()))
+            .await
     }
 
-    async fn with_deadline<T>(
+    /// Runs the handshake that `open` starts. Without a `connect_timeout`, it continues for as long
+    /// as the server responds, and another one is started after each `op_timeout`.
+    async fn establish<T, F: Future<Output = Result<T, BackendError>>>(
         &self,
         address: &Address,
-        deadline: Instant,
-        open: impl Future<Output = Result<T, BackendError>>,
+        start: Instant,
+        open: impl Fn() -> F,
     ) -> Result<T, BackendError> {
-        let opened = timeout_at(deadline, open).await.map_err(|_| {
-            let text = format!("connection to {address} timed out after {:?}", self.timeout);
-            BackendError::not_sent(text)
-        })??;
+        let limit = self.options.connect_timeout.map(|limit| limit.saturating_sub(start.elapsed()));
+        let attempt = |_| async {
+            let opened = self.core.handshake(limit, self.core.silence_limit(), open()).await;
+            opened.map_err(|step_limit| {
+                let limit = self.options.connect_timeout.unwrap_or(step_limit);
+                BackendError::not_sent(format!("connection to {address} timed out after {limit:?}"))
+            })?
+        };
+        let opened = match limit {
+            Some(_) => attempt(0).await?,
+            None => race(self.timeout, self.timeout, attempt).await?,
+        };
         self.has_connected.store(true, Ordering::Relaxed);
         Ok(opened)
     }
@@ -248,8 +276,19 @@ impl Connector {
         if self.has_connected.load(Ordering::Relaxed) {
             return false;
         }
-        sleep(self.timeout.min(self.core.op_timeout()) / 4).await;
-        speaks_plain_text(address).await
+        let delay = self.deadline(self.timeout).short_delay();
+        let address = address.clone();
+        let (found, result) = oneshot::channel();
+        // In a separate task, because any wake-up of the handshake counts as progress.
+        let _probe = AbortOnDrop::spawn(async move {
+            sleep(delay).await;
+            if speaks_plain_text(&address).await {
+                let _ = found.send(());
+            } else {
+                std::future::pending::<()>().await;
+            }
+        });
+        result.await.is_ok()
     }
 
     /// A copy of the application's client, if the `redis` crate has to open the connections.
@@ -279,7 +318,7 @@ impl Connector {
         if !on_lock_thread() {
             return open.await;
         }
-        let open = tokio::time::timeout(self.timeout, open);
+        let open = tokio::time::timeout(self.timeout.max(self.core.silence_limit()), open);
         let opened = tokio::task::spawn_blocking(|| Handle::current().block_on(open)).await;
         opened.map_err(io::Error::from)?.map_err(io::Error::from)?
     }

@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::Outcome;
+use lockkit_core::support::{Deadline, Outcome};
 use lockkit_core::{
     Attempt, BootInstant, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result,
     Resumption, Stage, Token, Wake,
 };
+use tokio::sync::watch;
+use tokio::time::sleep;
 
 use super::RedlockBackend;
 use super::cleanup::{Cleanup, Ended};
@@ -19,7 +21,6 @@ use super::votes::{Vote, Votes, identity};
 use crate::client::node::ConnectionRole;
 use crate::client::request::Request;
 use crate::config::options::Layout;
-use crate::contender::{MIN_TIMEOUT, remaining};
 use crate::error::{BackendError, BackendErrorExt, Code};
 use crate::format::redisson::Redisson;
 use crate::format::reply::{self, AcquireReply};
@@ -77,24 +78,34 @@ impl RedlockContender {
     /// Sends an acquire attempt to all instances and collects votes until the round is decided or
     /// time runs out. Remaining requests continue in the background, and their grants are released
     /// unless the claim is held.
-    async fn round(&self, stage: Stage, deadline: BootInstant) -> Round {
+    async fn round(&self, stage: Stage, deadline: Deadline) -> Round {
         let sent = BootInstant::now();
-        let timeout = deadline.since(sent).max(MIN_TIMEOUT);
         let (round, targets) = self.state.start_round(stage == Stage::Wait);
         let mut awaited = targets.clone();
         awaited.retain(|index| !self.backend.instances[*index].is_down());
+        let in_progress = watch::Sender::new(());
         for index in targets {
-            self.request_vote(index, round, self.acquire_request(stage), timeout);
+            self.request_vote(index, round, self.acquire_request(stage), deadline, &in_progress);
         }
         let majority = self.backend.majority();
         let votes = |state: &QuorumState| Votes::new(state.votes(), majority);
-        let responded = |state: &QuorumState| {
-            Some(votes(state)).filter(|votes| votes.is_decided() || votes.majority_responded())
+        let responded = |votes: &Votes| votes.is_decided() || votes.majority_responded();
+        // If one instance works and another has failed, a new round is more promising than a silent one.
+        let is_worth_repeating = |votes: &Votes| {
+            let mut instances = 0..self.backend.instances.len();
+            !votes.errors().is_empty() && instances.any(|index| votes.has_response(index))
         };
-        let _ = self.state.wait_for(timeout, responded).await;
+        let _ = self
+            .state
+            .wait_for(deadline.op_timeout(), |s| responded(&votes(s)).then_some(()))
+            .await;
+        let is_over = |votes: &Votes| responded(votes) || is_worth_repeating(votes);
+        let _ =
+            self.state.wait_for(deadline.remaining(), |s| is_over(&votes(s)).then_some(())).await;
         let round_trip = BootInstant::now().since(sent);
         // Leave time to find out whether an undecided round has met a holder.
-        let limit = self.minority_wait().min(timeout * 3 / 4).saturating_sub(round_trip);
+        let limit = self.minority_wait().min(deadline.op_timeout() - deadline.short_delay());
+        let limit = limit.saturating_sub(round_trip).max(round_trip / 8).min(deadline.remaining());
         let enough = |votes: &Votes| {
             votes.is_conclusive() || !awaited.iter().any(|index| votes.is_pending(*index))
         };
@@ -111,8 +122,8 @@ impl RedlockContender {
 
     /// Waits for the requests of a failed round, because the next round skips instances that have
     /// not acknowledged them. Returns whether all instances that voted have done so.
-    async fn wait_for_rollback(&self, round: &Round, deadline: BootInstant) -> bool {
-        let spare = || deadline.since(BootInstant::now()) / 2;
+    async fn wait_for_rollback(&self, round: &Round, deadline: Deadline) -> bool {
+        let spare = || deadline.remaining() / 2;
         let limit = (round.round_trip * ROLLBACK_ROUND_TRIPS).min(spare());
         let _ = self.state.wait_for(limit, |state| state.is_settled().then_some(())).await;
         // On a fast network, scheduling delays can exceed a few round trips.
@@ -125,14 +136,14 @@ impl RedlockContender {
     /// Whether the possible holder of an undecided round still has its votes. Call this only after
     /// the rollback: of several callers that split a vote, the last one to check then finds none of
     /// the others, so they cannot all report a busy key.
-    async fn rival_remains(&self, votes: &Votes, deadline: BootInstant) -> bool {
+    async fn rival_remains(&self, votes: &Votes, deadline: Deadline) -> bool {
         let Some((rival, indices)) = votes.possible_holder() else { return false };
-        let timeout = deadline.since(BootInstant::now()).max(MIN_TIMEOUT);
+        let deadline = deadline.at_most(self.backend.core.silence_limit());
         let instances: Vec<_> =
             indices.into_iter().map(|index| Arc::clone(&self.backend.instances[index])).collect();
         let mut results = FanOut::new(&instances, |_, instance| {
             let request = Request::script(&scripts::INSPECT, &self.state.keys, Vec::new());
-            async move { instance.call(ConnectionRole::Background, &request, timeout).await }
+            async move { instance.call(ConnectionRole::Background, &request, deadline).await }
         });
         while let Some((_, result)) = results.next().await {
             let holder = result.ok().and_then(|response| reply::inspect(&response.first()).ok()?);
@@ -145,19 +156,21 @@ impl RedlockContender {
 
     /// Sends a resume to all instances, and collects votes until they show whether the claim is on a
     /// majority. Unlike [`round`](Self::round), this must distinguish refusals from failures.
-    async fn resume_round(&self, from: Token, timeout: Duration) -> Votes {
+    async fn resume_round(&self, from: Token, deadline: Deadline) -> Votes {
         let args = scripts::resume_args(from, self.state.token, &self.claim);
         let request = Request::script(&scripts::RESUME, &self.state.keys, args);
         let (round, targets) = self.state.start_round(false);
+        let in_progress = watch::Sender::new(());
+        let timeout = deadline.remaining();
         for index in targets {
-            self.request_vote(index, round, request.clone(), timeout);
+            self.request_vote(index, round, request.clone(), deadline, &in_progress);
         }
         let votes = |state: &QuorumState| Votes::new(state.votes(), self.backend.majority());
         let is_final = |v: &Votes| v.has_quorum() || v.is_refused() || v.is_complete();
         let _ = self.state.wait_for(timeout, |state| Some(votes(state)).filter(is_final)).await;
         let mut votes = votes(&self.state);
         votes.fail_missing(&BackendError::unknown(format!(
-            "resume request timed out after {timeout:?}: the Redis server did not respond"
+            "resume request timed out after {timeout:.1?}: the Redis server did not respond"
         )));
         votes
     }
@@ -178,7 +191,16 @@ impl RedlockContender {
     }
 
     /// Sends an acquire attempt or a resume to one instance in the background, and records its vote.
-    fn request_vote(&self, index: usize, round: u32, request: Request, timeout: Duration) {
+    /// Once the round is no longer `in_progress`, the instance has one more `op_timeout`.
+    fn request_vote(
+        &self,
+        index: usize,
+        round: u32,
+        request: Request,
+        deadline: Deadline,
+        in_progress: &watch::Sender<()>,
+    ) {
+        let mut in_progress = in_progress.subscribe();
         let (instance, state) =
             (Arc::clone(&self.backend.instances[index]), Arc::clone(&self.state));
         let (key, mode, ttl) = (self.claim.key.clone(), self.claim.mode, self.claim.ttl);
@@ -186,14 +208,29 @@ impl RedlockContender {
         // Contenders are polled in the context of the background runtime.
         tokio::spawn(async move {
             let _task = task;
-            let start = BootInstant::now();
-            let mut result = instance.request_vote(&request, timeout).await;
-            // `lockkit-core` retries only if a majority fails, but every vote may be needed.
-            if result.as_ref().is_err_and(|error| error.code == Some(Code::StaleConnection))
-                && state.start_resend(index, round)
-            {
-                result = Box::pin(instance.request_vote(&request, remaining(timeout, start))).await;
-            }
+            let request = async {
+                let result = instance.request_vote(&request, deadline).await;
+                // `lockkit-core` retries only if a majority fails, but every vote may be needed.
+                if result.as_ref().is_err_and(|error| error.code == Some(Code::StaleConnection))
+                    && state.start_resend(index, round)
+                {
+                    return Box::pin(instance.request_vote(&request, deadline)).await;
+                }
+                result
+            };
+            let is_unwanted = async {
+                let _ = in_progress.changed().await;
+                sleep(deadline.op_timeout()).await;
+            };
+            let result = tokio::select! {
+                biased;
+                result = request => result,
+                () = is_unwanted => {
+                    instance.record_silence();
+                    let error = BackendError::unknown("the Redis server did not respond");
+                    Err(error.with_address(instance.address()))
+                }
+            };
             let sent_twice = result.as_ref().is_ok_and(|response| response.sent_twice);
             let vote = match result.map(|response| reply::acquire(&key, mode, &response.first())) {
                 Ok(Ok(AcquireReply::Granted { .. })) => Vote::Granted,
@@ -209,30 +246,35 @@ impl RedlockContender {
                 Err(error) => Vote::Failed(error),
             };
             if let Some(cleanup) = state.on_vote(index, round, vote, sent_twice) {
-                instance.schedule_release(&state, cleanup, ttl, timeout);
+                instance.schedule_release(
+                    &state,
+                    cleanup,
+                    ttl,
+                    Deadline::new(ttl, deadline.op_timeout()),
+                );
             }
         });
     }
 
     /// Releases the partial grants of a round that reached no quorum.
-    fn fail_round(&self, is_final: bool, timeout: Duration) {
-        self.schedule_releases(self.state.fail_round(is_final), timeout);
+    fn fail_round(&self, is_final: bool) {
+        self.schedule_releases(self.state.fail_round(is_final));
     }
 
-    fn schedule_releases(&self, cleanups: Vec<(usize, Cleanup)>, timeout: Duration) {
+    fn schedule_releases(&self, cleanups: Vec<(usize, Cleanup)>) {
         for (index, cleanup) in cleanups {
             self.backend.instances[index].schedule_release(
                 &self.state,
                 cleanup,
                 self.claim.ttl,
-                timeout,
+                Deadline::for_claim(&self.claim, self.claim.ttl),
             );
         }
     }
 
     /// Starts with fresh state after a release. Also generates a new claim token if a request with
     /// the old token can still reach an instance.
-    fn reset_state_if_needed(&mut self, timeout: Duration) {
+    fn reset_state_if_needed(&mut self) {
         let ended = self.state.has_ended();
         if !ended && !self.state.needs_new_token() {
             return;
@@ -240,17 +282,14 @@ impl RedlockContender {
         let mut token = self.claim.token;
         if !ended || !self.state.is_clean() {
             token = Token::new();
-            self.end(false, timeout);
+            self.end(false);
         }
         self.state = new_state(&self.backend, &self.claim, token);
     }
 
     /// Releases the claim on all instances in the background. Notifies waiters if `wake` is set.
-    fn end(&self, wake: bool, timeout: Duration) {
-        self.schedule_releases(
-            self.state.end(Ended { wake, not_before: BootInstant::now() }),
-            timeout,
-        );
+    fn end(&self, wake: bool) {
+        self.schedule_releases(self.state.end(Ended { wake, not_before: BootInstant::now() }));
     }
 
     /// The result of an attempt that met a holder, or in which too many instances failed.
@@ -261,7 +300,10 @@ impl RedlockContender {
         if let Some(error) = votes.incompatibility() {
             return Err(error.into());
         }
-        Ok(Attempt::Busy { wake, holder: votes.holder(), free_in: votes.free_in() })
+        let holder = votes.holder();
+        let notifies = holder.as_ref().is_some_and(|holder| holder.token.is_some())
+            && self.subscription.as_ref().is_some_and(Subscription::is_confirmed);
+        Ok(Attempt::Busy { wake: wake.reliable_if(notifies), holder, free_in: votes.free_in() })
     }
 
     /// The error of an attempt in which no round was decided.
@@ -278,31 +320,33 @@ impl RedlockContender {
         Error::unavailable(message)
     }
 
-    async fn subscribe(&mut self, timeout: Duration) -> Wake {
+    async fn subscribe(&mut self, deadline: Deadline) -> Wake {
         let (backend, keys, token) = (&self.backend, &self.state.keys, self.claim.token);
         let subscription = self
             .subscription
             .get_or_insert_with(|| backend.notifier.subscribe(keys.channel(), token));
-        subscription.ready(timeout).await
+        subscription.ready(deadline).await
     }
 
-    async fn renew_individually(&self, timeout: Duration) -> Result<Renewal> {
+    async fn renew_individually(&self, deadline: Deadline) -> Result<Renewal> {
         let ttl = millis(self.claim.ttl).to_string().into_bytes();
         let args = vec![self.state.token.to_string().into_bytes(), ttl, Vec::new()];
         let sent = BootInstant::now();
-        let results = FanOut::new(&self.backend.instances, |index, instance| {
-            let state = Arc::clone(&self.state);
-            let request = Request::script(&scripts::RENEW, &state.keys, args.clone());
-            async move {
-                if !state.is_vote_valid(index) {
-                    return Ok(false);
+        let state = Arc::clone(&self.state);
+        let results =
+            FanOut::retrying(&self.backend.instances, deadline, move |index, instance| {
+                let state = Arc::clone(&state);
+                let request = Request::script(&scripts::RENEW, &state.keys, args.clone());
+                async move {
+                    if !state.is_vote_valid(index) {
+                        return Ok(false);
+                    }
+                    let exists =
+                        instance.update_expiry(ConnectionRole::Renewal, &request, deadline).await?;
+                    // An attempt from a failed round may have completed and triggered a release.
+                    Ok(exists && state.is_vote_valid(index))
                 }
-                let exists =
-                    instance.update_expiry(ConnectionRole::Renewal, &request, timeout).await?;
-                // An attempt from a failed round may have completed and triggered a release.
-                Ok(exists && state.is_vote_valid(index))
-            }
-        });
+            });
         Ok(if self.exists_on_majority(results).await? {
             Renewal::Extended(Lease::new(sent, self.claim.ttl))
         } else {
@@ -333,26 +377,21 @@ fn new_state(backend: &RedlockBackend, claim: &Claim, token: Token) -> Arc<Quoru
     Arc::new(QuorumState::new(backend.instances.len(), token, keys, claim.mode))
 }
 
-/// Returns a timeout slightly shorter than the `timeout` that `lockkit-core` enforces, so that this
-/// backend fails first and its error can name the unresponsive instances.
-fn internal_timeout(timeout: Duration) -> Duration {
-    timeout - timeout / 8
-}
-
 #[async_trait]
 impl Contender for RedlockContender {
     async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
-        let deadline = BootInstant::now() + internal_timeout(timeout);
+        // The reserve lets the error name the unresponsive instances.
+        let deadline = Deadline::for_claim(&self.claim, timeout).with_reserve();
         let mut wake = Wake::never();
         if stage == Stage::Wait {
-            wake = self.subscribe(timeout).await;
+            wake = self.subscribe(deadline).await;
         }
         if std::mem::replace(&mut self.try_failed, stage == Stage::Try) {
             // A round skips the instances that are still busy with the failed one.
-            let limit = self.minority_wait().min(timeout / 4);
+            let limit = self.minority_wait().min(deadline.short_delay());
             let _ = self.state.wait_for(limit, |state| state.is_settled().then_some(())).await;
         }
-        self.reset_state_if_needed(timeout);
+        self.reset_state_if_needed();
         let mut splits = 0;
         let result = loop {
             let round = self.round(stage, deadline).await;
@@ -367,28 +406,29 @@ impl Contender for RedlockContender {
             if votes.is_decided() {
                 break self.no_quorum(votes, wake);
             }
-            self.fail_round(false, timeout);
+            self.fail_round(false);
             if self.wait_for_rollback(&round, deadline).await
                 && self.rival_remains(votes, deadline).await
             {
                 break self.no_quorum(votes, wake);
             }
-            let (left, needed) = (deadline.since(BootInstant::now()), round.round_trip * 2);
+            let (left, needed) = (deadline.remaining(), round.round_trip * 2);
             if splits == MAX_SPLIT_RETRIES || left <= needed {
                 break Err(self.split_vote_error(votes));
             }
             let range = (needed.max(MIN_SPLIT_DELAY_RANGE) * (1 << splits)).min(left / 2);
             splits += 1;
-            tokio::time::sleep(range.mul_f64(fastrand::f64())).await;
+            sleep(range.mul_f64(fastrand::f64())).await;
         };
         // After a retryable error, `lockkit-core` either repeats the attempt or releases.
         self.try_failed &= result.as_ref().is_err_and(Error::is_retryable);
-        self.fail_round(stage == Stage::Try && !self.try_failed, timeout);
+        self.fail_round(stage == Stage::Try && !self.try_failed);
         result
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        let individually = |timeout| self.renew_individually(timeout);
+        let deadline = Deadline::for_claim(&self.claim, timeout);
+        let individually = |_| self.renew_individually(deadline);
         if self.claim.mode != Mode::Exclusive {
             // Boxed to keep the futures of batched renewals small.
             return Box::pin(individually(timeout)).await;
@@ -399,7 +439,7 @@ impl Contender for RedlockContender {
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {
         self.subscription = None;
-        self.end(true, timeout);
+        self.end(true);
         let (total, majority) = (self.backend.instances.len(), self.backend.majority());
         // The inner `None` is a failure.
         let certain = |state: &QuorumState| match state.release_counts() {
@@ -416,10 +456,10 @@ impl Contender for RedlockContender {
         };
         // The lock is free once a majority has responded. Wait briefly for the other instances,
         // which may show that the claim had already been lost.
-        let limit = internal_timeout(timeout);
-        let minority_wait = self.minority_wait().min(limit / 2);
+        let deadline = Deadline::for_claim(&self.claim, timeout).with_reserve();
+        let minority_wait = self.minority_wait().min(deadline.one_request().hedge_delay());
         let released = match self.state.wait_for(minority_wait, certain).await {
-            None => self.state.wait_for(limit - minority_wait, enough).await,
+            None => self.state.wait_for(deadline.remaining(), enough).await,
             released => released,
         };
         match released.flatten() {
@@ -439,39 +479,42 @@ impl Contender for RedlockContender {
 
     async fn linger(&mut self, time: Duration, timeout: Duration) -> Result<Option<Released>> {
         self.subscription = None;
-        let start = BootInstant::now();
-        let until = start + time;
+        let deadline = Deadline::for_claim(&self.claim, timeout);
+        let until = BootInstant::now() + time;
         // A vote that arrives later would be missed by this request and by a resume.
-        let limit = self.minority_wait().min(timeout / 4).min(time / 4);
+        let limit = self.minority_wait().min(deadline.short_delay()).min(time / 4);
         let _ = self.state.wait_for(limit, |state| state.attempts_finished().then_some(())).await;
-        let (time, timeout) = (remaining(time, start), remaining(timeout, start));
         let valid: Vec<_> = (0..self.backend.instances.len())
             .map(|index| self.state.is_vote_valid(index))
             .collect();
-        self.schedule_releases(self.state.linger(until), timeout);
+        self.schedule_releases(self.state.linger(until));
         let ttl = self.claim.ttl;
-        let args =
-            scripts::linger_args(&self.state.keys, self.state.token, time, Redisson::Off, None);
-        let results = FanOut::new(&self.backend.instances, |index, instance| {
-            let state = Arc::clone(&self.state);
-            let request = Request::script(&scripts::LINGER, &state.keys, args.clone());
-            let valid = valid[index];
-            async move {
-                if !valid {
-                    return Ok(false);
+        let state = Arc::clone(&self.state);
+        let results =
+            FanOut::retrying(&self.backend.instances, deadline, move |index, instance| {
+                let state = Arc::clone(&state);
+                let time = until.since(BootInstant::now()).max(Duration::from_millis(1));
+                let args =
+                    scripts::linger_args(&state.keys, state.token, time, Redisson::Off, None);
+                let request = Request::script(&scripts::LINGER, &state.keys, args);
+                let valid = valid[index];
+                async move {
+                    if !valid {
+                        return Ok(false);
+                    }
+                    let kept = instance
+                        .update_expiry(ConnectionRole::Background, &request, deadline)
+                        .await;
+                    if kept.is_err() {
+                        let cleanup = Cleanup::after_min_hold(until, 0);
+                        PendingReleases::enqueue(
+                            &instance,
+                            vec![PendingRelease::new(&state, cleanup, ttl)],
+                        );
+                    }
+                    kept
                 }
-                let kept =
-                    instance.update_expiry(ConnectionRole::Background, &request, timeout).await;
-                if kept.is_err() {
-                    let cleanup = Cleanup::after_min_hold(until, 0);
-                    PendingReleases::enqueue(
-                        &instance,
-                        vec![PendingRelease::new(&state, cleanup, ttl)],
-                    );
-                }
-                kept
-            }
-        });
+            });
         let kept = self.exists_on_majority(results).await?;
         Ok(Some(if kept { Released::Freed } else { Released::NotFound }))
     }
@@ -484,13 +527,14 @@ impl Contender for RedlockContender {
     /// Each instance gives its copy of the claim to one resume, so only one can reach a majority.
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
         let Some(&from) = from.first() else { return Ok(Resumption::Gone) };
-        self.reset_state_if_needed(timeout);
+        self.reset_state_if_needed();
         let sent = BootInstant::now();
-        let votes = self.resume_round(from, internal_timeout(timeout)).await;
+        let deadline = Deadline::for_claim(&self.claim, timeout).with_reserve();
+        let votes = self.resume_round(from, deadline).await;
         if votes.has_quorum() {
             Ok(Resumption::Resumed { fence: None, lease: Lease::new(sent, self.claim.ttl) })
         } else if votes.is_refused() {
-            self.end(true, timeout);
+            self.end(true);
             Ok(Resumption::Gone)
         } else {
             // Keep the votes, because a retry could not obtain them again.

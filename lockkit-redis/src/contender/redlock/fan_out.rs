@@ -4,7 +4,9 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::Arc;
 
-use tokio::sync::mpsc;
+use lockkit_core::support::Deadline;
+use tokio::sync::{mpsc, watch};
+use tokio::time::sleep;
 
 use super::instance::Instance;
 use crate::error::BackendError;
@@ -32,6 +34,46 @@ impl<T: Send + 'static> FanOut<T> {
             let (sender, request) = (sender.clone(), operation(index, Arc::clone(instance)));
             tokio::spawn(async move {
                 let _ = sender.send((index, request.await));
+            });
+        }
+        Self { results, pending: vec![true; instances.len()] }
+    }
+
+    /// Like [`new`](Self::new), for an operation that is safe to repeat. While the caller waits for a
+    /// silent instance, those that have failed are retried, because they may complete the majority.
+    pub(crate) fn retrying<F>(
+        instances: &[Arc<Instance>],
+        deadline: Deadline,
+        operation: impl Fn(usize, Arc<Instance>) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<T, BackendError>> + Send + 'static,
+    {
+        let (sender, results) = mpsc::unbounded_channel();
+        let operation = Arc::new(operation);
+        // Each first request holds a receiver while it is pending.
+        let first_requests = watch::Sender::new(());
+        let receivers: Vec<_> = instances.iter().map(|_| first_requests.subscribe()).collect();
+        for ((index, instance), pending) in instances.iter().cloned().enumerate().zip(receivers) {
+            let sender = sender.clone();
+            let operation = Arc::clone(&operation);
+            let first_requests = first_requests.clone();
+            tokio::spawn(async move {
+                let mut result = operation(index, Arc::clone(&instance)).await;
+                drop(pending);
+                while result.as_ref().is_err_and(BackendError::is_retryable) {
+                    let retry = async {
+                        sleep(deadline.short_delay()).await;
+                        operation(index, Arc::clone(&instance)).await
+                    };
+                    tokio::select! {
+                        biased;
+                        () = first_requests.closed() => break,
+                        () = sender.closed() => break,
+                        retried = retry => result = retried,
+                    }
+                }
+                let _ = sender.send((index, result));
             });
         }
         Self { results, pending: vec![true; instances.len()] }

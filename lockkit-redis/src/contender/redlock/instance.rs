@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lockkit_core::support::{Mutex, Outcome};
+use lockkit_core::support::{Deadline, Mutex, Outcome};
 use lockkit_core::url::Address;
 use lockkit_core::{BootInstant, Core};
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 
 use super::cleanup::Cleanup;
 use super::pending_releases::{PendingRelease, PendingReleases};
@@ -19,7 +19,6 @@ use crate::client::info::{self, Info};
 use crate::client::node::{ConnectionRole, Node};
 use crate::client::request::{Request, Response};
 use crate::client::topology::Topology;
-use crate::contender::remaining;
 use crate::error::{BackendError, BackendErrorExt};
 use crate::format::{reply, scripts};
 
@@ -41,6 +40,8 @@ pub(crate) struct Instance {
     failed_at: Mutex<Option<BootInstant>>,
     /// Each attempt in flight holds a receiver, as does each release of a claim that may exist.
     tasks: watch::Sender<()>,
+    /// Set once the client has been closed or dropped.
+    shut_down: SetOnce<()>,
 }
 
 /// Maps each server's `run_id` to its instance index, to detect two addresses of one server.
@@ -65,6 +66,7 @@ impl Instance {
             verified: AtomicBool::new(false),
             failed_at: Mutex::new(None),
             tasks: watch::Sender::new(()),
+            shut_down: SetOnce::new(),
         })
     }
 
@@ -79,6 +81,12 @@ impl Instance {
 
     pub(super) async fn tasks_finished(&self) {
         self.tasks.closed().await;
+    }
+
+    /// Limits background requests to one more `op_timeout`, so that an unresponsive instance does not
+    /// keep the client's tasks and connections alive.
+    pub(super) fn shut_down(&self) {
+        let _ = self.shut_down.set(());
     }
 
     /// Checks that the server is supported and differs from the other instances. Accepts a server
@@ -111,10 +119,21 @@ impl Instance {
         &self,
         role: ConnectionRole<'_>,
         request: &Request,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Response, BackendError> {
-        // A standalone server ignores the slot.
-        let result = self.client.call(0, role, request, timeout).await;
+        let is_background = matches!(role, ConnectionRole::Background);
+        let given_up = async {
+            self.shut_down.wait().await;
+            tokio::time::sleep(deadline.op_timeout()).await;
+        };
+        let result = tokio::select! {
+            biased;
+            // A standalone server ignores the slot.
+            result = self.client.call(0, role, request, deadline) => result,
+            () = given_up, if is_background => {
+                Err(BackendError::unknown("the Redis server did not respond"))
+            }
+        };
         self.pending_releases.record_result(result.is_ok());
         result.map_err(|error| error.with_address(self.address()))
     }
@@ -124,9 +143,9 @@ impl Instance {
         &self,
         role: ConnectionRole<'_>,
         request: &Request,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<bool, BackendError> {
-        was_applied(self.call(role, request, timeout).await?)
+        was_applied(self.call(role, request, deadline).await?)
     }
 
     /// Whether the instance has just failed. It still gets every request, but once a majority has
@@ -139,26 +158,30 @@ impl Instance {
     pub(crate) async fn request_vote(
         &self,
         request: &Request,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Response, BackendError> {
-        let result = self.verify_and_send(request, timeout).await;
+        let result = self.verify_and_send(request, deadline).await;
         *self.failed_at.lock() = result.is_err().then(BootInstant::now);
         result
+    }
+
+    /// Records that a request for a vote was given up without a response.
+    pub(super) fn record_silence(&self) {
+        *self.failed_at.lock() = Some(BootInstant::now());
+        self.pending_releases.record_result(false);
     }
 
     async fn verify_and_send(
         &self,
         request: &Request,
-        mut timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Response, BackendError> {
         if !self.verified.load(Ordering::Acquire) {
-            let start = BootInstant::now();
             // Even if `INFO` goes unacknowledged, `request` itself has not been sent.
-            let verified = self.verify(timeout).await;
+            let verified = self.verify(deadline.remaining()).await;
             verified.map_err(|e| e.with_address(self.address()).with_outcome(Outcome::NotSent))?;
-            timeout = remaining(timeout, start);
         }
-        self.call(ConnectionRole::Background, request, timeout).await
+        self.call(ConnectionRole::Background, request, deadline).await
     }
 
     /// Releases a claim and returns whether it existed.
@@ -166,7 +189,7 @@ impl Instance {
         &self,
         state: &QuorumState,
         cleanup: Cleanup,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<bool, BackendError> {
         // An unverified server has received no acquire attempt, and may not support the script.
         if !self.verified.load(Ordering::Acquire) {
@@ -181,7 +204,7 @@ impl Instance {
         } else {
             Request::ReleasePlain { base: Arc::clone(keys.base()), value: token, channel }
         };
-        let response = self.call(ConnectionRole::Background, &request, timeout).await?;
+        let response = self.call(ConnectionRole::Background, &request, deadline).await?;
         let sent_twice = response.sent_twice;
         let freed = was_applied(response)?;
         if sent_twice && !freed {
@@ -198,7 +221,7 @@ impl Instance {
         state: &Arc<QuorumState>,
         cleanup: Cleanup,
         ttl: Duration,
-        timeout: Duration,
+        deadline: Deadline,
     ) {
         let mut release = PendingRelease::new(state, cleanup, ttl);
         let is_due = cleanup.not_before <= BootInstant::now();
@@ -211,7 +234,7 @@ impl Instance {
         }
         let instance = Arc::clone(self);
         tokio::spawn(async move {
-            let remaining = release.send(&instance, timeout).await;
+            let remaining = release.send(&instance, deadline).await;
             PendingReleases::enqueue(&instance, remaining);
         });
     }

@@ -65,7 +65,8 @@ impl RedlockBackend {
             |instance: &Arc<Instance>| Source::new(&instance.client, Arc::clone(connector));
         let sources = instances.iter().map(source).collect();
         let notifier = Notifier::new(core.clone(), sources, majority(addresses.len()));
-        let renewals = RenewalBatcher::new(BatchRenewer { instances: instances.clone() });
+        let renewals =
+            RenewalBatcher::new(BatchRenewer { core: core.clone(), instances: instances.clone() });
         Self { core, instances, notifier, renewals, namespace }
     }
 
@@ -86,12 +87,13 @@ impl RedlockBackend {
     /// not wait for those requests, so a process that exits now could leave its claim there.
     pub(crate) async fn close(&self) {
         let instances = self.instances.clone();
-        let limit = MAX_CLOSE_WAIT.min(self.core.op_timeout() / 4);
+        let limit = MAX_CLOSE_WAIT.min(self.core.background_deadline().short_delay());
         let close = async move {
             let finished = join_all(instances.iter().map(|instance| instance.tasks_finished()));
             let _ = tokio::time::timeout(limit, finished).await;
             for instance in &instances {
                 instance.client.close();
+                instance.shut_down();
                 instance.pending_releases.notify();
             }
             Ok(())
@@ -99,6 +101,14 @@ impl RedlockBackend {
         // This completes even if the caller stops waiting. It fails only without a background
         // runtime, in which case there are no connections to close.
         let _ = self.core.run(close).await;
+    }
+}
+
+impl Drop for RedlockBackend {
+    fn drop(&mut self) {
+        for instance in &self.instances {
+            instance.shut_down();
+        }
     }
 }
 

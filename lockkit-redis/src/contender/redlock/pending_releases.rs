@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use lockkit_core::BootInstant;
-use lockkit_core::support::{Mutex, jitter};
+use lockkit_core::support::{Deadline, Mutex, jitter};
 use tokio::sync::{Notify, watch};
 
 use super::cleanup::Cleanup;
@@ -58,8 +58,6 @@ const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// any claim that a delayed acquire attempt creates.
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(60);
 
-const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
-
 impl PendingRelease {
     /// Retries last for the full `ttl`, because the claim may just have been renewed.
     pub(super) fn new(state: &Arc<QuorumState>, cleanup: Cleanup, ttl: Duration) -> Self {
@@ -76,9 +74,9 @@ impl PendingRelease {
     }
 
     /// Sends the release. Returns the releases that must still be sent later.
-    pub(super) async fn send(mut self, instance: &Arc<Instance>, timeout: Duration) -> Vec<Self> {
+    pub(super) async fn send(mut self, instance: &Arc<Instance>, deadline: Deadline) -> Vec<Self> {
         let index = instance.index;
-        let result = instance.release(&self.state, self.cleanup, timeout).await;
+        let result = instance.release(&self.state, self.cleanup, deadline).await;
         match result {
             Ok(freed) => {
                 let task = self.task.take();
@@ -188,7 +186,8 @@ async fn run(weak: Weak<Instance>) {
             delay = Duration::ZERO;
         }
         for release in due.by_ref() {
-            remaining.extend(release.send(&instance, REQUEST_TIMEOUT).await);
+            remaining
+                .extend(release.send(&instance, instance.client.core.background_deadline()).await);
             if instance.pending_releases.is_failing() {
                 // The remaining releases would fail too.
                 delay = jitter(failure_delay);

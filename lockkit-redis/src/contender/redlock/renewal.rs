@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{Outcome, RenewBatch};
-use lockkit_core::{BootInstant, Lease, Result};
-use tokio::time::{Instant, timeout_at};
+use lockkit_core::support::{Deadline, Outcome, RenewBatch};
+use lockkit_core::{BootInstant, Core, Lease, Result};
 
 use super::fan_out::{FanOut, majority};
 use super::instance::Instance;
@@ -17,11 +16,8 @@ use crate::client::request::Request;
 use crate::error::BackendError;
 use crate::format::reply;
 
-/// Once a majority has responded, a batch with unconfirmed claims waits for the other instances for
-/// its timeout divided by this value. One lost claim must not make the rest of the batch time out.
-const MINORITY_WAIT_DIVISOR: u32 = 8;
-
 pub(super) struct BatchRenewer {
+    pub(super) core: Core,
     pub(super) instances: Vec<Arc<Instance>>,
 }
 
@@ -36,8 +32,10 @@ impl RenewBatch for BatchRenewer {
         timeout: Duration,
     ) -> Result<Vec<Option<Lease>>> {
         let (sent, majority) = (BootInstant::now(), majority(self.instances.len()));
-        let mut results = FanOut::new(&self.instances, |_, instance| {
-            extend(instance, claims.to_vec(), ttl, timeout)
+        let deadline = self.core.deadline_for_ttl(ttl, timeout);
+        let batch = claims.to_vec();
+        let mut results = FanOut::retrying(&self.instances, deadline, move |_, instance| {
+            extend(instance, batch.clone(), ttl, deadline)
         });
         let (mut votes, mut responses, mut failed) = (vec![0; claims.len()], 0, Vec::new());
         while responses < majority {
@@ -50,9 +48,10 @@ impl RenewBatch for BatchRenewer {
                 None => return Err(quorum_error(&self.instances, &failed, majority)),
             }
         }
-        let deadline = Instant::now() + timeout / MINORITY_WAIT_DIVISOR;
+        // One lost claim must not make the rest of the batch wait for a silent instance.
+        let minority = deadline.at_most(deadline.short_delay());
         while votes.iter().any(|&votes| votes < majority)
-            && let Ok(Some((_, extended))) = timeout_at(deadline, results.next()).await
+            && let Ok(Some((_, extended))) = minority.limit(results.next()).await
         {
             extended.into_iter().flatten().for_each(|claim| votes[claim] += 1);
         }
@@ -66,13 +65,13 @@ async fn extend(
     instance: Arc<Instance>,
     claims: Vec<Arc<QuorumState>>,
     ttl: Duration,
-    timeout: Duration,
+    deadline: Deadline,
 ) -> Result<Vec<usize>, BackendError> {
     let is_valid = |claim: &usize| claims[*claim].is_vote_valid(instance.index);
     let listed: Vec<_> = (0..claims.len()).filter(is_valid).collect();
     let items = listed.iter().map(|&claim| (claims[claim].keys.base(), claims[claim].token));
     let request = Request::renew_batch(items, ttl);
-    let response = instance.call(ConnectionRole::Renewal, &request, timeout).await?;
+    let response = instance.call(ConnectionRole::Renewal, &request, deadline).await?;
     let applied = reply::each_applied(&response.first(), listed.len())
         .map_err(|error| BackendError::from_error(&error, Outcome::Unknown))?;
     let extended = listed.into_iter().zip(applied).filter_map(|(claim, ok)| ok.then_some(claim));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::CallerRuntime;
+use lockkit_core::support::{CallerRuntime, Deadline, Outcome};
 use lockkit_core::{
     Attempt, BootInstant, Claim, Contender, Error, Holder, Lease, Mode, Released, Renewal, Result,
     Resumption, Stage, Token, Wake,
@@ -16,7 +16,6 @@ use super::pending_token_writes::FenceWrite;
 use crate::client::node::ConnectionRole;
 use crate::client::replica_wait::Confirmation;
 use crate::client::request::{Request, Response};
-use crate::contender::remaining;
 use crate::error::{BackendError, BackendErrorExt, Code};
 use crate::format::keys::Keys;
 use crate::format::reply::{self, AcquireReply};
@@ -65,7 +64,7 @@ impl SingleContender {
         &mut self,
         sender: Sender,
         request: &Request,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<(Response, Confirmation), BackendError> {
         let role = match sender {
             Sender::Caller => {
@@ -75,7 +74,7 @@ impl SingleContender {
             Sender::Background => ConnectionRole::Background,
         };
         let result =
-            self.backend.client.call_unconfirmed(self.keys.slot(), role, request, timeout).await;
+            self.backend.client.call_unconfirmed(self.keys.slot(), role, request, deadline).await;
         self.needs_full_release |= match &result {
             Ok((response, _)) => response.sent_twice,
             Err(error) => error.is_in_doubt(),
@@ -84,26 +83,29 @@ impl SingleContender {
     }
 
     /// Sends a request that ends the claim, and repeats it if the connection was stale.
-    async fn end_claim(&mut self, request: &Request, timeout: Duration) -> Result<Released> {
-        let start = BootInstant::now();
-        let (response, confirmation) = match self.call(Sender::Caller, request, timeout).await {
+    async fn end_claim(
+        &mut self,
+        request: &Request,
+        deadline: Deadline,
+    ) -> Result<Released, BackendError> {
+        let (response, confirmation) = match self.call(Sender::Caller, request, deadline).await {
             // A rollback must fail instead: its first copy could still delete the next grant.
             Err(error) if error.code == Some(Code::StaleConnection) && !self.rollback_in_doubt => {
-                let remaining = remaining(timeout, start);
-                let again = Box::pin(self.call(Sender::Caller, request, remaining)).await;
+                let again = Box::pin(self.call(Sender::Caller, request, deadline)).await;
                 let (response, confirmation) = again.map_err(|error| error.in_doubt_if(true))?;
                 (Response { sent_twice: true, ..response }, confirmation)
             }
             result => result?,
         };
         let sent_twice = response.sent_twice;
-        match reply::applied(&response.first())? {
+        let applied = reply::applied(&response.first());
+        match applied.map_err(|error| BackendError::from_error(&error, Outcome::Unknown))? {
             true => {
                 confirmation.check("the claim's new expiry")?;
                 Ok(Released::Freed)
             }
             // The first copy of the request may have released the claim.
-            false if sent_twice => Err(Error::unavailable(
+            false if sent_twice => Err(BackendError::unknown(
                 "the connection failed during the release; the claim no longer exists, but it may \
                  have been lost before the release",
             )),
@@ -111,14 +113,14 @@ impl SingleContender {
         }
     }
 
-    async fn renew_individually(&mut self, timeout: Duration) -> Result<Renewal> {
+    async fn renew_individually(&mut self, deadline: Deadline) -> Result<Renewal> {
         let fence = self.fence.map(|fence| fence.to_string()).unwrap_or_default();
         let args =
             vec![self.token(), millis(self.claim.ttl).to_string().into(), fence.into_bytes()];
         let sent = BootInstant::now();
-        let (response, confirmation) = match self.renew_base_key(&args, timeout).await? {
+        let (response, confirmation) = match self.renew_base_key(&args, deadline).await? {
             Some(renewed) => renewed,
-            None => self.send_renewal(self.keys.all().to_vec(), args, timeout).await?,
+            None => self.send_renewal(self.keys.all().to_vec(), args, deadline).await?,
         };
         let reply = response.first();
         if !reply::applied(&reply)? {
@@ -137,12 +139,12 @@ impl SingleContender {
     async fn renew_base_key(
         &mut self,
         args: &[Vec<u8>],
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Option<(Response, Confirmation)>> {
         if !self.backend.client.topology.is_cluster() || self.claim.mode != Mode::Exclusive {
             return Ok(None);
         }
-        match self.send_renewal(vec![self.keys.base().to_vec()], args.to_vec(), timeout).await {
+        match self.send_renewal(vec![self.keys.base().to_vec()], args.to_vec(), deadline).await {
             Ok(renewed) => Ok(Some(renewed)),
             // The key may now contain shared claims or permits, for which the script needs the
             // helper keys.
@@ -155,10 +157,10 @@ impl SingleContender {
         &mut self,
         keys: Vec<Vec<u8>>,
         args: Vec<Vec<u8>>,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<(Response, Confirmation), BackendError> {
         let request = Request::Script { script: &scripts::RENEW, keys, args };
-        self.call(Sender::Watchdog, &request, timeout).await
+        self.call(Sender::Watchdog, &request, deadline).await
     }
 
     fn token(&self) -> Vec<u8> {
@@ -171,7 +173,7 @@ impl SingleContender {
         &mut self,
         stage: Stage,
         sent: BootInstant,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Option<(Attempt, Confirmation)>> {
         let fences = self.backend.options.fences;
         let request = Request::Set {
@@ -182,7 +184,7 @@ impl SingleContender {
             read_holder: stage == Stage::Try,
         };
         let (Response { values, sent_twice }, confirmation) =
-            self.call(Sender::Caller, &request, timeout).await?;
+            self.call(Sender::Caller, &request, deadline).await?;
         if matches!(values.first(), Some(Value::Okay)) {
             let received = BootInstant::now();
             let fence = values.get(1).filter(|_| fences).map(reply::time).transpose()?;
@@ -214,7 +216,7 @@ impl SingleContender {
         &mut self,
         stage: Stage,
         wake: Wake,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<(Attempt, Confirmation)> {
         let options = &self.backend.options;
         let (fair, fences) = (options.fair, options.fences);
@@ -235,7 +237,7 @@ impl SingleContender {
         // The script may create a queue entry or a writer-intent marker.
         self.needs_full_release |= waits;
         let sent = BootInstant::now();
-        let (response, confirmation) = self.call(sender, &request, timeout).await?;
+        let (response, confirmation) = self.call(sender, &request, deadline).await?;
         let attempt = match reply::acquire(&self.claim.key, self.claim.mode, &response.first())? {
             AcquireReply::Granted { fence } => {
                 self.granted(Some(fence).filter(|_| fences), sent, BootInstant::now())
@@ -253,7 +255,10 @@ impl SingleContender {
                     let refresh_in = value::queue_entry_ttl(self.claim.ttl) / 3;
                     free_in = Some(free_in.map_or(refresh_in, |free_in| free_in.min(refresh_in)));
                 }
-                Attempt::Busy { wake, holder, free_in }
+                // Another library's releases may not notify.
+                let notifies = holder.as_ref().is_some_and(|holder| holder.token.is_some())
+                    && self.subscription.as_ref().is_some_and(Subscription::is_confirmed);
+                Attempt::Busy { wake: wake.reliable_if(notifies), holder, free_in }
             }
         };
         Ok((attempt, confirmation))
@@ -279,7 +284,7 @@ impl SingleContender {
     async fn require_replicas(
         &mut self,
         (attempt, confirmation): (Attempt, Confirmation),
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Attempt> {
         let subject = match attempt {
             Attempt::Busy { .. } => "the new claim of another caller",
@@ -301,7 +306,7 @@ impl SingleContender {
         self.needs_full_release = true;
         // Set before awaiting, so that the flag remains if the engine cancels this attempt.
         self.rollback_in_doubt = true;
-        let rollback = self.release(timeout).await;
+        let rollback = self.release(deadline.remaining()).await;
         self.rollback_in_doubt = rollback.is_err();
         if !shortfall.is_retryable() {
             return Err(shortfall.into());
@@ -312,8 +317,8 @@ impl SingleContender {
 
     /// Releases the claim and generates a new claim token. A delayed rollback could otherwise
     /// delete a later grant that has the same token.
-    async fn replace_token(&mut self, timeout: Duration) -> Result<()> {
-        if let Err(error) = self.release(timeout).await {
+    async fn replace_token(&mut self, deadline: Deadline) -> Result<()> {
+        if let Err(error) = self.release(deadline.remaining()).await {
             let text = "the claim reached fewer replicas than `wait_replicas` requires, and its \
                         rollback was not acknowledged";
             return Err(Error::unavailable(text).with_source(error));
@@ -323,10 +328,10 @@ impl SingleContender {
         Ok(())
     }
 
-    async fn release_retired_tokens(&mut self, timeout: Duration) -> Result<()> {
+    async fn release_retired_tokens(&mut self, deadline: Deadline) -> Result<()> {
         for token in self.retired_tokens.clone() {
             let release = self.full_release(token);
-            let _ = self.call(Sender::Caller, &release, timeout).await?;
+            let _ = self.call(Sender::Caller, &release, deadline).await?;
         }
         Ok(())
     }
@@ -354,12 +359,12 @@ impl SingleContender {
     }
 
     /// Subscribes to release notifications until the claim is granted or released.
-    async fn subscribe(&mut self, timeout: Duration) -> Wake {
+    async fn subscribe(&mut self, deadline: Deadline) -> Wake {
         let (backend, keys, token) = (&self.backend, &self.keys, self.claim.token);
         let subscription = self
             .subscription
             .get_or_insert_with(|| backend.notifier.subscribe(keys.channel(), token));
-        subscription.ready(timeout).await
+        subscription.ready(deadline).await
     }
 }
 
@@ -374,57 +379,68 @@ enum Sender {
 #[async_trait]
 impl Contender for SingleContender {
     async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
-        let start = BootInstant::now();
-        let sent = if self.rollback_in_doubt {
-            self.replace_token(timeout / 2).await?;
-            BootInstant::now()
-        } else {
-            start
-        };
-        let wake = if stage == Stage::Wait { self.subscribe(timeout).await } else { Wake::never() };
+        let deadline = Deadline::for_claim(&self.claim, timeout);
+        if self.rollback_in_doubt {
+            self.replace_token(deadline.with_reserve()).await?;
+        }
+        let sent = BootInstant::now();
+        let wake =
+            if stage == Stage::Wait { self.subscribe(deadline).await } else { Wake::never() };
         // Only the script recognizes a claim that an earlier request created.
         let first = stage != Stage::Wait && !self.needs_full_release && !self.attempted;
         let fast_path = first && self.backend.is_plain(&self.claim);
         self.attempted = true;
-        if fast_path && let Some(attempt) = self.attempt_with_set(stage, sent, timeout).await? {
-            return self.require_replicas(attempt, timeout).await;
+        if fast_path && let Some(attempt) = self.attempt_with_set(stage, sent, deadline).await? {
+            return self.require_replicas(attempt, deadline).await;
         }
-        let remaining = remaining(timeout, start);
-        let attempt = Box::pin(self.attempt_with_script(stage, wake, remaining)).await?;
-        self.require_replicas(attempt, remaining).await
+        let attempt = Box::pin(self.attempt_with_script(stage, wake, deadline)).await?;
+        self.require_replicas(attempt, deadline).await
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         let backend = Arc::clone(&self.backend);
         if !backend.renews_in_batches(&self.claim) {
-            return Box::pin(self.renew_individually(timeout)).await;
+            return Box::pin(self.renew_individually(deadline)).await;
         }
         let (item, ttl) = ((Arc::clone(self.keys.base()), self.claim.token), self.claim.ttl);
-        backend.renewals.renew(item, ttl, timeout, |timeout| self.renew_individually(timeout)).await
+        backend.renewals.renew(item, ttl, timeout, |_| self.renew_individually(deadline)).await
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         self.backend.pending_token_writes.remove(self.claim.token);
         self.subscription = None;
         if !self.retired_tokens.is_empty() {
-            Box::pin(self.release_retired_tokens(timeout)).await?;
+            Box::pin(self.release_retired_tokens(deadline)).await?;
         }
         let request = if !self.needs_full_release && self.backend.is_plain(&self.claim) {
             self.plain_release()
         } else {
             self.full_release(self.claim.token)
         };
-        self.end_claim(&request, timeout).await
+        Ok(self.end_claim(&request, deadline).await?)
     }
 
     async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         // The script stores the fencing token itself, because a resume needs it even if the deferred
         // write has failed or is still in flight.
         let (token, redisson) = (self.claim.token, self.backend.redisson);
         self.backend.pending_token_writes.remove(token);
         let args = scripts::linger_args(&self.keys, token, remaining, redisson, self.fence);
+        if self.backend.client.topology.is_cluster() && self.backend.is_string(&self.claim) {
+            // As in `renew_base_key`, a request with one key also works while the slot migrates.
+            let keys = vec![self.keys.base().to_vec()];
+            let request = Request::Script { script: &scripts::LINGER, keys, args: args.clone() };
+            match Box::pin(self.end_claim(&request, deadline)).await {
+                // The key may now contain shared claims or permits.
+                Err(error) if error.outcome == Outcome::Rejected => {}
+                released => return Ok(Some(released?)),
+            }
+        }
         let request = Request::script(&scripts::LINGER, &self.keys, args);
-        self.end_claim(&request, timeout).await.map(Some)
+        Ok(Some(self.end_claim(&request, deadline).await?))
     }
 
     /// The token differs from the engine's after [`replace_token`](Self::replace_token).
@@ -433,13 +449,14 @@ impl Contender for SingleContender {
     }
 
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         let Some(&from) = from.first() else { return Ok(Resumption::Gone) };
         // The claim may come from a client with another `layout`, or with a fair queue.
         self.needs_full_release = true;
         let args = scripts::resume_args(from, self.claim.token, &self.claim);
         let request = Request::script(&scripts::RESUME, &self.keys, args);
         let sent = BootInstant::now();
-        let (response, confirmation) = self.call(Sender::Caller, &request, timeout).await?;
+        let (response, confirmation) = self.call(Sender::Caller, &request, deadline).await?;
         let reply = reply::acquire(&self.claim.key, self.claim.mode, &response.first())?;
         let AcquireReply::Granted { fence } = reply else { return Ok(Resumption::Gone) };
         // Unlike a grant, this is not rolled back: a retry needs the claim, and if the engine gives

@@ -20,8 +20,6 @@ use crate::format::scripts;
 
 pub(crate) const FENCE_WRITE_DELAY: Duration = Duration::from_millis(10);
 
-const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// The claims whose fencing tokens have not been stored yet.
 #[derive(Debug)]
 pub(crate) struct DeferredFenceWrites {
@@ -108,11 +106,11 @@ async fn run(writes: Weak<DeferredFenceWrites>) {
         let Some(writes) = writes.upgrade() else { return };
         let Some(due) = writes.take_due() else { return };
         let client = &writes.client;
+        let deadline = client.core.background_deadline();
         let send = |(token, write): (Token, FenceWrite)| async move {
             let request = write.request(token);
             // If this write fails, the first renewal stores the fencing token.
-            let _ =
-                client.call(write.slot, ConnectionRole::Background, &request, WRITE_TIMEOUT).await;
+            let _ = client.call(write.slot, ConnectionRole::Background, &request, deadline).await;
         };
         join_all(due.into_iter().map(send)).await;
     }

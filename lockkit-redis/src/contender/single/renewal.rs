@@ -26,8 +26,9 @@ impl RenewBatch for BatchRenewer {
         timeout: Duration,
     ) -> Result<Vec<Option<Lease>>> {
         let request = Request::renew_batch(claims.iter().map(|(key, token)| (key, *token)), ttl);
+        let deadline = self.0.core.deadline_for_ttl(ttl, timeout);
         let sent = BootInstant::now();
-        let extended = match self.0.call(0, ConnectionRole::Renewal, &request, timeout).await {
+        let extended = match self.0.call(0, ConnectionRole::Renewal, &request, deadline).await {
             Ok(response) => reply::each_applied(&response.first(), claims.len())?,
             // The server may accept each key on its own, as a cluster node does.
             Err(error) if error.outcome == Outcome::Rejected => vec![false; claims.len()],

@@ -1,18 +1,28 @@
 -- Sets the expiry of a claim that is detached or kept for `min_hold`. The behaviour is FROZEN.
 -- ARGV: 1 token, 2 remaining time (ms), 3 Redisson's channel or '', 4 sharded (0, 1),
---       5 fencing token (optional)
+--       5 fencing token or '', 6 channel
 -- Reply: 1, or 0 if there is no such claim
 -- The no-op deletions let the script run when the server is out of memory; see renew.lua.
 local token, remaining = ARGV[1], tonumber(ARGV[2])
 local expires_at = now + remaining
 local lock = read_lock()
+
+-- Waiters sleep until the expiry that they last read, so they must hear of an earlier one.
+local old_remaining = redis.call('PTTL', base)
+local function applied()
+  if redis.call('PTTL', base) < old_remaining - 1000 then
+    publish(ARGV[6], '')
+  end
+  return with_publish_error(1)
+end
+
 if lock.kind == 'string' and lock.token == token then
   redis.call('PEXPIRE', base, remaining)
-  if lock.form == 't' and ARGV[5] then
+  if lock.form == 't' and ARGV[5] ~= '' then
     -- The claim may outlive its client, which alone knows the fencing token.
     redis.call('SET', base, token .. ':f:' .. ARGV[5] .. ':' .. lock.label, 'PX', remaining)
   end
-  return 1
+  return applied()
 elseif lock.kind == 'hash' and lock.claims[token] then
   local claim, notify_redisson = lock.claims[token], watch_for_redisson(ARGV[3], ARGV[4])
   redis.call('HDEL', base, '')
@@ -21,14 +31,14 @@ elseif lock.kind == 'hash' and lock.claims[token] then
   claim.expires = expires_at
   update_hash_expiry(lock.claims)
   notify_redisson()
-  return with_publish_error(1)
+  return applied()
 elseif lock.kind == 'zset' then
   local expires = tonumber(redis.call('ZSCORE', base, token) or 0)
   if expires > now then
     redis.call('ZREM', base, '')
     redis.call('ZADD', base, digits(expires_at), token)
     update_zset_expiry()
-    return 1
+    return applied()
   end
 end
 return 0

@@ -122,10 +122,9 @@ pub(crate) fn linger_args(
     fence: Option<u64>,
 ) -> Vec<Vec<u8>> {
     let [channel, sharded] = redisson.script_args(keys);
-    let mut args =
-        vec![token.to_string().into(), millis(remaining).to_string().into(), channel, sharded];
-    args.extend(fence.map(|fence| fence.to_string().into_bytes()));
-    args
+    let fence = fence.map(|fence| fence.to_string()).unwrap_or_default();
+    let remaining = millis(remaining).to_string();
+    vec![token.to_string().into(), remaining.into(), channel, sharded, fence.into(), keys.channel()]
 }
 
 /// The arguments of [`RESUME`], which moves the claim `from` to the token `to`. The mode, TTL and

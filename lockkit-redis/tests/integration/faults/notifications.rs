@@ -278,3 +278,24 @@ async fn a_release_while_the_subscriber_is_disconnected_is_not_missed() {
     proxied.proxy.accept().unwrap();
     drop(within(MAX_POLL + PROMPTLY, "the waiter acquires", waiting).await.unwrap());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_is_quiet_and_hears_of_a_short_min_hold() {
+    let proxied = Proxied::start();
+    let holder = client(&proxied.server, "");
+    let standby = client_at(&format!("redis://{}", proxied.proxy.address()));
+    let request = long_lived(KEY).min_hold(Duration::from_secs(17));
+    let guard = must_acquire(&holder, request).await;
+    let waiter = tokio::spawn(standby.acquire(Request::new(KEY).timeout(TEST_TIMEOUT * 4)));
+    tokio::time::sleep(ms(5000)).await;
+    let before = proxied.proxy.frames(Toward::Server);
+    tokio::time::sleep(ms(10_000)).await;
+    let sent = proxied.proxy.frames(Toward::Server) - before;
+    assert!(sent <= 2, "an idle standby sent {sent} requests in 10 s");
+
+    // The claim now expires long before the time that the standby has read.
+    let notifications = proxied.proxy.rule(Rule::answers("message"));
+    guard.release().await.unwrap();
+    notifications.wait(1, TEST_TIMEOUT).unwrap();
+    waiter.await.unwrap().unwrap().release().await.unwrap();
+}

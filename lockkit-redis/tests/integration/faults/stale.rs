@@ -114,7 +114,11 @@ async fn a_connection_that_opens_just_before_the_timeout_is_kept() {
     let lock = proxied.client("op_timeout=2s&connect_timeout=10s");
     proxied.proxy.delay_handshakes(ms(1_600));
     proxied.proxy.rule(Rule::requests("SCAN").act(Action::Delay(ms(600))));
-    lock.list("", None).await.unwrap();
+    let refuse_others = async {
+        eventually(TEST_TIMEOUT, "a connection", || proxied.proxy.total() > 0).await;
+        proxied.proxy.refuse();
+    };
+    tokio::join!(lock.list("", None), refuse_others).0.unwrap();
     assert_eq!(proxied.proxy.total(), 1);
 }
 
@@ -192,7 +196,7 @@ async fn a_redlock_try_recovers_its_votes_after_lost_responses() {
 }
 
 #[test]
-fn a_runtime_without_io_or_timers_causes_no_panic_message() {
+fn a_runtime_without_io_or_timers_works_and_the_panic_hook_is_left_alone() {
     if conformance_tests::passed_in_own_process() {
         return;
     }
@@ -204,17 +208,21 @@ fn a_runtime_without_io_or_timers_causes_no_panic_message() {
     }));
     let server = Redis::start().unwrap();
     let lock = client(&server, "");
+    let cycle = async || {
+        must_try_acquire(&lock, long_lived("key"), "free").await.release().await.unwrap();
+    };
+    let reported = || PANICS.lock().unwrap().clone();
+    Builder::new_current_thread().enable_all().build().unwrap().block_on(cycle());
+    assert_eq!(reported(), Vec::<String>::new());
     for runtime in [
         Builder::new_current_thread().build(),
         Builder::new_current_thread().enable_io().build(),
         Builder::new_multi_thread().worker_threads(1).enable_time().build(),
     ] {
-        runtime.unwrap().block_on(async {
-            must_try_acquire(&lock, long_lived("key"), "free").await.release().await.unwrap();
-        });
+        let runtime = runtime.unwrap();
+        runtime.block_on(cycle());
+        runtime.block_on(cycle());
     }
-    let reported = || PANICS.lock().unwrap().clone();
-    assert_eq!(reported(), Vec::<String>::new());
-    std::panic::catch_unwind(|| panic!("the application's own panic")).unwrap_err();
-    assert_eq!(reported().len(), 1);
+    // The hook sees the one caught panic with which the client tests each runtime.
+    assert_eq!(reported().len(), 3);
 }

@@ -59,21 +59,25 @@ async fn an_undecided_resume_keeps_its_votes_for_the_retry() {
     warm_up(&worker).await;
     // One instance has lost the claim, and the deciding vote does not arrive.
     delete_lock(&nodes[0], "k");
-    proxies[1].rule(Rule::requests(digest("RESUME")).act(Action::Lose).times(1));
+    proxies[1].rule(Rule::requests(digest("RESUME")).act(Action::Lose));
     let mut contender =
         worker.contend(Claim::new(Key::new("k").unwrap(), Mode::Exclusive, LONG_TTL));
+    let undecided = worker.core().run(async move {
+        assert!(contender.resume(&[token], PROMPTLY).await.unwrap_err().is_retryable());
+        Ok(contender)
+    });
+    let mut contender = undecided.await.unwrap();
+    proxies[1].clear_rules();
     let run = worker.core().run(async move {
-        let mut failures = 0;
         loop {
             match contender.resume(&[token], PROMPTLY).await {
                 Ok(resumption) => break assert!(matches!(resumption, Resumption::Resumed { .. })),
                 Err(error) => assert!(error.is_retryable(), "{error}"),
             }
-            failures += 1;
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        contender.release(TEST_TIMEOUT).await.map(|_| failures)
+        contender.release(TEST_TIMEOUT).await
     });
-    assert!(within(TEST_TIMEOUT, "the resume", run).await.unwrap() > 0);
+    within(TEST_TIMEOUT, "the resume", run).await.unwrap();
     wait_until_empty(nodes).await;
 }

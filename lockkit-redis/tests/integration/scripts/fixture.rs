@@ -158,7 +158,8 @@ impl Fixture {
     }
 
     pub(crate) fn linger(&self, n: usize, rest: i64) -> i64 {
-        self.run_int("linger", &[token(n).as_bytes(), rest.to_string().as_bytes()])
+        let rest = rest.to_string();
+        self.run_int("linger", &[token(n).as_bytes(), rest.as_bytes(), b"", b"0", b"", CHANNEL])
     }
 
     /// Moves claim `from` to the token, TTL and label of `to`. Returns its fencing token.
