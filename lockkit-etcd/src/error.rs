@@ -62,11 +62,11 @@ pub(crate) fn has_driver_task_ended(error: &EtcdError) -> bool {
 }
 
 pub(crate) fn connect_timeout(endpoint: impl Display, timeout: Duration) -> BackendError {
-    BackendError::not_sent(format!("connection to {endpoint} timed out after {timeout:?}"))
+    BackendError::not_sent(format!("connection to {endpoint} timed out after {timeout:.1?}"))
 }
 
 pub(crate) fn response_timeout(endpoint: &str, timeout: Duration) -> BackendError {
-    BackendError::unknown(format!("{endpoint} did not respond within {timeout:?}"))
+    BackendError::unknown(format!("{endpoint} did not respond within {timeout:.1?}"))
 }
 
 /// The request was executed, but its response is incomplete.

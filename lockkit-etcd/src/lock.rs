@@ -80,6 +80,7 @@ impl EtcdLock {
     }
 
     fn new(core: Core, endpoints: Vec<Endpoint>, prefix: Prefix, names: Option<Names>) -> Self {
+        core.set_hedged();
         Self { shared: Arc::new(Shared::new(core, endpoints, prefix, names)) }
     }
 }

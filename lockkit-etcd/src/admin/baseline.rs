@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use etcd_client::{Compare, CompareOp, PutOptions, Txn, TxnOp};
 use lockkit_core::{Bare, Error, Key, Result};
-use tokio::runtime::Handle;
 
 use crate::error::from_driver;
 use crate::format::claim::BASELINE_SUFFIX;
@@ -13,16 +12,17 @@ use crate::shared::Shared;
 
 pub(crate) fn cycle(shared: &Arc<Shared>, key: &Key) -> Bare {
     let name = shared.keys(key).map(|keys| [keys.base(), BASELINE_SUFFIX].concat());
-    let (owned, runtime) = (Arc::clone(shared), Handle::try_current().ok());
-    Bare::new(&shared.core, async move { run(owned, name?, runtime).await })
+    let owned = Arc::clone(shared);
+    Bare::new(&shared.core, async move { run(owned, name?).await })
 }
 
-/// Uses the same endpoint and connection as a claim of this caller would.
-async fn run(shared: Arc<Shared>, name: Vec<u8>, caller_runtime: Option<Handle>) -> Result<()> {
+/// Uses the same endpoint and connection as a claim would.
+async fn run(shared: Arc<Shared>, name: Vec<u8>) -> Result<()> {
     let core = &shared.core;
-    let lease_ref = shared.leases.join(core.settings().ttl, core.op_timeout()).await?;
+    let lease_ref =
+        shared.leases.join(core.settings().ttl, core.deadline(core.op_timeout())).await?;
     let (endpoint, _) = shared.endpoints.preferred();
-    let connected = endpoint.connection(caller_runtime.as_ref()).client().await?;
+    let connected = endpoint.connection.client().await?;
     let mut store = connected.client.kv_client();
     let on_lease = PutOptions::new().with_lease(lease_ref.lease().id());
     let create = Txn::new()

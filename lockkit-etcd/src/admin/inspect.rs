@@ -53,7 +53,7 @@ impl Shared {
                 .with_limit(MAX_CLAIMS);
             async move { client.kv_client().get(all.start, Some(options)).await }
         };
-        let mut response = self.endpoints.call(timeout, send).await?.value;
+        let mut response = self.endpoints.call(self.core.deadline(timeout), send).await?.value;
         let count = usize::try_from(response.count()).unwrap_or_default();
         Ok((response.take_kvs(), count))
     }
@@ -90,7 +90,7 @@ impl Shared {
             let send = |client: Arc<etcd_client::Client>| async move {
                 client.lease_client().time_to_live(lease, None).await
             };
-            let seconds = self.endpoints.call(timeout, send).await?.value.ttl();
+            let seconds = self.endpoints.call(self.core.deadline(timeout), send).await?.value.ttl();
             // etcd rounds down to whole seconds, but a live lease should not be reported as zero.
             last = last.max(u64::try_from(seconds).ok().map(|s| Duration::from_secs(s.max(1))));
         }
@@ -142,7 +142,7 @@ impl Shared {
         });
         let response = self
             .endpoints
-            .txn(None, Txn::new().and_then(deletes.collect::<Vec<_>>()), timeout)
+            .txn(Txn::new().and_then(deletes.collect::<Vec<_>>()), self.core.deadline(timeout))
             .await?;
         let parts = response.value.op_responses();
         let deleted = parts
@@ -162,7 +162,8 @@ impl Shared {
         });
         let deletes: Vec<_> = deletes.collect();
         if !deletes.is_empty() {
-            let _ = self.endpoints.txn(None, Txn::new().and_then(deletes), timeout).await;
+            let _ =
+                self.endpoints.txn(Txn::new().and_then(deletes), self.core.deadline(timeout)).await;
         }
     }
 }

@@ -37,7 +37,7 @@ impl Shared {
             let start = start.clone();
             async move { client.kv_client().get(start, Some(options)).await }
         };
-        let response = self.endpoints.call(timeout, send).await?.value;
+        let response = self.endpoints.call(self.core.deadline(timeout), send).await?.value;
         let page = self.with_leases(response.kvs()).await?;
         let held = page.iter().filter_map(|kv| lock_name(prefix, names, kv));
         let mut keys: Vec<_> = held.filter(|name| name.starts_with(name_prefix)).collect();
@@ -88,7 +88,7 @@ impl Shared {
                     .with_limit(1);
                 async move { client.kv_client().get(all.start, Some(options)).await }
             };
-            let response = endpoints.call(timeout, send).await?.value;
+            let response = endpoints.call(endpoints.core.deadline(timeout), send).await?.value;
             Ok(response.kvs().first().is_some_and(|oldest| claim::is_claim(&keys, oldest)))
         }
     }
@@ -108,7 +108,12 @@ impl Shared {
                 .with_sort(SortTarget::Value, SortOrder::Ascend);
             client.kv_client().get(first.key(), Some(options)).await
         };
-        let mut page = self.endpoints.call(self.core.op_timeout(), send).await?.value.take_kvs();
+        let mut page = self
+            .endpoints
+            .call(self.core.deadline(self.core.op_timeout()), send)
+            .await?
+            .value
+            .take_kvs();
         page.sort_unstable_by(|a, b| a.key().cmp(b.key()));
         Ok(Cow::Owned(page))
     }

@@ -24,7 +24,7 @@ impl Shared {
             .when([never])
             .and_then([TxnOp::put(key.clone(), Vec::new(), None)])
             .or_else([TxnOp::get(key, Some(GetOptions::new().with_keys_only()))]);
-        let response = self.endpoints.txn(None, txn, timeout);
+        let response = self.endpoints.txn(txn, self.core.deadline(timeout));
         let (response, ()) = tokio::join!(response, self.deployment.ensure_checked());
         self.deployment.admit()?;
         match response {
@@ -47,7 +47,7 @@ impl Shared {
                 Ok(status) => statuses.push(status),
                 Err(error) => {
                     if error.is_in_doubt() {
-                        endpoint.connection(None).discard_current();
+                        endpoint.connection.discard_current();
                     }
                     last_error = Some(error);
                 }
@@ -65,7 +65,7 @@ impl Shared {
 
     pub(super) async fn read_members(&self, timeout: Duration) -> Result<Vec<Member>> {
         let send = |client: Arc<Client>| async move { client.cluster_client().member_list().await };
-        let response = self.endpoints.call(timeout, send).await?.value;
+        let response = self.endpoints.call(self.core.deadline(timeout), send).await?.value;
         // A gRPC proxy lists itself instead of the members, in a response without a header.
         if response.header().is_none() {
             return Ok(Vec::new());

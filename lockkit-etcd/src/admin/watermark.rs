@@ -17,7 +17,7 @@ impl Shared {
     pub(super) async fn read_watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
         let key = &watermark_key(&self.prefix, name)[..];
         let get = |client: Arc<Client>| async move { client.kv_client().get(key, None).await };
-        parse(name, &self.endpoints.call(timeout, get).await?.value)
+        parse(name, &self.endpoints.call(self.core.deadline(timeout), get).await?.value)
     }
 
     pub(super) async fn write_watermark(
@@ -34,7 +34,7 @@ impl Shared {
             .when([Compare::value(key.clone(), CompareOp::Greater, value.clone())])
             .and_then([TxnOp::get(key.clone(), None)])
             .or_else([TxnOp::put(key, value, None)]);
-        let response = self.endpoints.txn(None, txn, timeout).await?.value;
+        let response = self.endpoints.txn(txn, self.core.deadline(timeout)).await?.value;
         match &response.op_responses()[..] {
             // Text that is not a number can compare as greater too.
             [TxnOpResponse::Get(higher)] => parse(name, higher).map(drop),
@@ -46,7 +46,7 @@ impl Shared {
         let key = &watermark_key(&self.prefix, name)[..];
         let delete =
             |client: Arc<Client>| async move { client.kv_client().delete(key, None).await };
-        let response = self.endpoints.call(timeout, delete).await?;
+        let response = self.endpoints.call(self.core.deadline(timeout), delete).await?;
         // If the request was sent twice, the other copy may have deleted the key.
         Ok(response.value.deleted() > 0 || response.in_doubt)
     }
@@ -65,7 +65,7 @@ impl Shared {
         let get = |client: Arc<Client>| async move {
             client.kv_client().get(start, Some(options.clone())).await
         };
-        let page = self.endpoints.call(timeout, get).await?.value;
+        let page = self.endpoints.call(self.core.deadline(timeout), get).await?.value;
         let decoded = page.kvs().iter().filter_map(|kv| {
             encoding::decode(std::str::from_utf8(kv.key().strip_prefix(&prefix[..])?).ok()?)
         });

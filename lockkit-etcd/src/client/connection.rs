@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use etcd_client::Client;
 use lockkit_core::BootInstant;
-use lockkit_core::support::{ConnectionSlot, ErrorClass, can_drive_connections};
+use lockkit_core::support::{ConnectionSlot, Deadline, ErrorClass, Liveness};
 use lockkit_core::url::Address;
-use tokio::runtime::Handle;
+use tokio::time::timeout;
 
-use super::connector::{Connector, Opened};
+use super::connector::{Connector, Opened, responds};
 use crate::error::{
     BackendError, Code, from_driver, from_new_tls_connection, has_driver_task_ended,
     is_transport_failure,
@@ -20,14 +20,9 @@ use crate::error::{
 /// Manages one driver client, which owns one HTTP/2 connection.
 pub(crate) struct Connection {
     source: ClientSource,
-    /// The runtime that drives the connection. `None` means the background runtime.
-    caller_runtime: Option<Handle>,
-    /// The current client, and when it was created.
-    slot: ConnectionSlot<(Arc<Client>, Instant), BackendError>,
+    slot: ConnectionSlot<Open, BackendError>,
     /// The latest generation that has credentials but found authentication disabled, or zero.
     skipped_login: AtomicU64,
-    /// Set if the caller's runtime has no I/O or timers, or has shut down.
-    runtime_unusable: AtomicBool,
     /// Whether the current client has received a response. Until then it may still be connecting.
     responded: AtomicBool,
     /// When the current client becomes [idle](Self::is_idle), in nanoseconds since boot.
@@ -44,27 +39,32 @@ pub(crate) enum ClientSource {
     },
 }
 
+#[derive(Clone)]
+struct Open {
+    client: Arc<Client>,
+    created: Instant,
+    liveness: Arc<Liveness>,
+}
+
 pub(crate) struct Connected {
     pub(crate) client: Arc<Client>,
     pub(crate) generation: u64,
+    /// `None` for the application's client.
+    liveness: Option<Arc<Liveness>>,
 }
 
 /// For how long after a response a connection is assumed to be alive.
 const ASSUME_ALIVE_FOR: Duration = Duration::from_secs(1);
 
-/// A client younger than this is not discarded after a timeout, because the server may just be
-/// slow. It also limits how often an outage makes the client read its TLS files.
+/// A client younger than this is not discarded after a failure. That limits how often an outage makes the client read its TLS files.
 const MIN_CLIENT_AGE: Duration = Duration::from_millis(500);
 
 impl Connection {
-    pub(crate) fn new(source: ClientSource, caller_runtime: Option<Handle>) -> Arc<Self> {
-        let runtime_unusable = !caller_runtime.as_ref().is_none_or(can_drive_connections);
+    pub(crate) fn new(source: ClientSource) -> Arc<Self> {
         Arc::new(Self {
             source,
-            caller_runtime,
             slot: ConnectionSlot::default(),
             skipped_login: AtomicU64::new(0),
-            runtime_unusable: AtomicBool::new(runtime_unusable),
             responded: AtomicBool::new(false),
             idle_from: AtomicU64::new(u64::MAX),
         })
@@ -75,40 +75,79 @@ impl Connection {
     pub(crate) async fn client(self: &Arc<Self>) -> Result<Connected, BackendError> {
         let (address, connector) = match &self.source {
             ClientSource::External(client) => {
-                return Ok(Connected { client: Arc::clone(client), generation: 0 });
+                return Ok(Connected { client: Arc::clone(client), generation: 0, liveness: None });
             }
             ClientSource::Managed { address, connector } => (address, connector),
         };
-        let ((client, _), generation) = match self.slot.current() {
+        let (Open { client, liveness, .. }, generation) = match self.slot.current() {
             Some(current) => current,
             None => {
                 let open = Arc::clone(self).open(address.clone(), Arc::clone(connector));
                 // Boxed to keep the future small when the connection is already open.
-                let opened = Box::pin(self.slot.connect(self.caller_runtime(), open)).await;
+                let opened = Box::pin(self.slot.connect(None, open)).await;
                 opened.ok_or_else(|| {
                     BackendError::not_sent("the connection attempt was cancelled")
                 })??
             }
         };
-        Ok(Connected { client, generation })
+        Ok(Connected { client, generation, liveness: Some(liveness) })
     }
 
     async fn open(
         self: Arc<Self>,
         address: Address,
         connector: Arc<Connector>,
-    ) -> Result<(Arc<Client>, Instant), BackendError> {
+    ) -> Result<Open, BackendError> {
         let Opened { client, skipped_login } = connector.connect(&address).await?;
         if skipped_login {
             self.skipped_login.store(self.slot.generation() + 1, Ordering::Relaxed);
         }
         self.responded.store(false, Ordering::Relaxed);
         self.assume_alive_for(connector.timeout().max(ASSUME_ALIVE_FOR));
-        Ok((Arc::new(client), Instant::now()))
+        Ok(Open { client: Arc::new(client), created: Instant::now(), liveness: Arc::default() })
     }
 
-    pub(crate) fn caller_runtime(&self) -> Option<&Handle> {
-        self.caller_runtime.as_ref()
+    /// Awaits a `request` on `connected`. Fails and discards that client if it proves dead: a new
+    /// connection gets a response, while this one does not even answer a status request.
+    pub(crate) async fn unless_dead<T>(
+        &self,
+        connected: &Connected,
+        deadline: Deadline,
+        request: impl Future<Output = T>,
+    ) -> Result<T, BackendError> {
+        let (ClientSource::Managed { address, connector }, Some(liveness)) =
+            (&self.source, &connected.liveness)
+        else {
+            return Ok(request.await);
+        };
+        let delay = if self.is_idle() { deadline.short_delay() } else { deadline.hedge_delay() };
+        let probe = || async {
+            let (client, liveness) = (Arc::clone(&connected.client), Arc::clone(liveness));
+            let confirm = timeout(deadline.timeout(), async move {
+                if responds(&client).await {
+                    liveness.confirm();
+                }
+            });
+            // A prompt response shows that only the request is slow, and saves the new connection.
+            timeout(delay / 8, tokio::spawn(confirm)).await.is_err()
+                && connector.responds_on_new_connection(address).await
+        };
+        tokio::select! {
+            biased;
+            response = request => Ok(response),
+            () = liveness.found_dead(delay, deadline.op_timeout(), probe) => {
+                self.discard_if_older(connected.generation, Duration::ZERO);
+                Err(BackendError::unknown(format!(
+                    "a connection to {address} stopped responding, although the server responds on \
+                     a new connection"
+                )))
+            }
+        }
+    }
+
+    /// Makes the next request suspect the connection early, because one has timed out on it.
+    pub(crate) fn record_timeout(&self) {
+        self.idle_from.store(0, Ordering::Relaxed);
     }
 
     pub(crate) fn record_response(&self) {
@@ -120,7 +159,7 @@ impl Connection {
         self.idle_from.store((BootInstant::now() + duration).as_nanos(), Ordering::Relaxed);
     }
 
-    pub(crate) fn has_responded(&self) -> bool {
+    fn has_responded(&self) -> bool {
         self.responded.load(Ordering::Relaxed)
     }
 
@@ -129,11 +168,6 @@ impl Connection {
     pub(crate) fn is_idle(&self) -> bool {
         !self.is_external()
             && BootInstant::now().as_nanos() >= self.idle_from.load(Ordering::Relaxed)
-    }
-
-    /// Whether the client of this generation is still in use and is not idle.
-    pub(crate) fn is_alive(&self, generation: u64) -> bool {
-        self.slot.is_open_and(|_, current| current == generation && !self.is_idle())
     }
 
     pub(crate) fn is_external(&self) -> bool {
@@ -145,11 +179,7 @@ impl Connection {
         matches!(&self.source, ClientSource::Managed { connector, .. } if connector.uses_tls())
     }
 
-    pub(crate) fn is_runtime_unusable(&self) -> bool {
-        self.runtime_unusable.load(Ordering::Relaxed) || self.slot.was_interrupted()
-    }
-
-    /// Discards the client of this generation after a timeout, so that the next call reconnects. A
+    /// Discards the client of this generation, so that the next call reconnects. A
     /// client that may still be connecting is kept until `connect_timeout` has elapsed.
     pub(crate) fn discard(&self, generation: u64) {
         let ClientSource::Managed { connector, .. } = &self.source else { return };
@@ -182,9 +212,6 @@ impl Connection {
             // Authentication has been enabled since the client connected.
             error.code = Some(Code::StaleAuthToken);
         }
-        if task_ended && self.caller_runtime.is_some() {
-            self.runtime_unusable.store(true, Ordering::Relaxed);
-        }
         if task_ended || error.code.is_some_and(Code::needs_login) {
             self.discard_if_older(generation, Duration::ZERO);
         } else if broke {
@@ -195,8 +222,8 @@ impl Connection {
     }
 
     fn discard_if_older(&self, generation: u64, min_age: Duration) {
-        self.slot.discard_if(|(_, created), current| {
-            let discards = current == generation && created.elapsed() >= min_age;
+        self.slot.discard_if(|open, current| {
+            let discards = current == generation && open.created.elapsed() >= min_age;
             if discards {
                 self.idle_from.store(u64::MAX, Ordering::Relaxed);
             }
@@ -208,10 +235,6 @@ impl Connection {
     /// leaked acquire future would keep a cached client open indefinitely.
     pub(crate) fn close(&self) {
         self.slot.close();
-    }
-
-    pub(crate) fn is_closed(&self) -> bool {
-        self.slot.is_closed()
     }
 }
 

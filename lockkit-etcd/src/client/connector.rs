@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions};
-use lockkit_core::support::{Mutex, Outcome};
+use lockkit_core::support::{Mutex, Outcome, race};
 use lockkit_core::tls::{Tls, Validated};
 use lockkit_core::url::Address;
 use lockkit_core::{Core, Credentials};
@@ -12,7 +12,10 @@ use tonic::transport::Endpoint;
 
 use super::tls;
 use crate::config::{ConnectConfig, NO_USER};
-use crate::error::{BackendError, Code, connect_timeout, from_driver, from_new_tls_connection};
+use crate::error::{
+    BackendError, Code, connect_timeout, from_driver, from_new_tls_connection,
+    has_driver_task_ended, is_transport_failure,
+};
 
 #[derive(Debug)]
 pub(crate) struct Connector {
@@ -39,7 +42,7 @@ const PREVIOUS_CREDENTIALS: &str = "etcd rejected the current credentials, so th
 
 /// The interval of HTTP/2 pings. etcd disconnects clients that ping more often than every 5 s.
 const PING_INTERVAL: Duration = Duration::from_secs(6);
-const PING_TIMEOUT: Duration = Duration::from_secs(3);
+const MIN_PING_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Connector {
     /// Blocks while it reads the TLS files.
@@ -53,6 +56,23 @@ impl Connector {
     /// How long a connection may take to open.
     pub(crate) fn timeout(&self) -> Duration {
         self.timeout
+    }
+
+    /// How long one step of a handshake may take.
+    fn step_limit(&self) -> Duration {
+        self.config.connect_timeout.unwrap_or(self.core.silence_limit())
+    }
+
+    fn ping_timeout(&self) -> Duration {
+        self.core.silence_limit().max(MIN_PING_TIMEOUT)
+    }
+
+    /// Whether the server responds on a temporary connection. It does not log in, which is expensive.
+    pub(super) async fn responds_on_new_connection(&self, address: &Address) -> bool {
+        match self.connect_as(address, &Credentials::default()).await {
+            Ok(client) => responds(&client).await,
+            Err(_) => false,
+        }
     }
 
     pub(crate) fn uses_tls(&self) -> bool {
@@ -95,12 +115,20 @@ impl Connector {
             Some(tls) => Some(tls.get(self.timeout).await?),
             None => None,
         };
-        match tokio::time::timeout(self.timeout, self.open(address, options, tls)).await {
-            Ok(Ok(client)) => Ok(client),
-            Ok(Err(error)) if self.uses_tls() => Err(from_new_tls_connection(address, error)),
-            Ok(Err(error)) => Err(from_driver(address, error)),
-            Err(_) => Err(connect_timeout(address, self.timeout)),
+        let limit = self.config.connect_timeout;
+        let attempt = |_| async {
+            let open = self.open(address, options.clone(), tls.clone());
+            match self.core.handshake(limit, self.step_limit(), open).await {
+                Ok(Ok(client)) => Ok(client),
+                Ok(Err(error)) if self.uses_tls() => Err(from_new_tls_connection(address, error)),
+                Ok(Err(error)) => Err(from_driver(address, error)),
+                Err(limit) => Err(connect_timeout(address, limit)),
+            }
+        };
+        if limit.is_some() {
+            return attempt(0).await;
         }
+        race(self.timeout, self.timeout, attempt).await
     }
 
     /// Each client gets a single endpoint, because the driver's load balancer keeps sending
@@ -116,15 +144,15 @@ impl Connector {
         // The driver applies the transport settings in `options` only to its own channels.
         let endpoint = Endpoint::from_shared(url)?
             .http2_keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(PING_TIMEOUT)
+            .keep_alive_timeout(self.ping_timeout())
             .keep_alive_while_idle(false);
-        tls::connect(address, endpoint, &tls.config, self.timeout, options).await
+        tls::connect(address, endpoint, &tls.config, self.step_limit(), options).await
     }
 
     fn options(&self, credentials: &Credentials) -> Result<ConnectOptions, BackendError> {
         let options = ConnectOptions::new()
-            .with_connect_timeout(self.timeout)
-            .with_keep_alive(PING_INTERVAL, PING_TIMEOUT)
+            .with_connect_timeout(self.step_limit())
+            .with_keep_alive(PING_INTERVAL, self.ping_timeout())
             // etcd disconnects clients that ping without an active request or stream.
             .with_keep_alive_while_idle(false)
             // Makes a member without a leader fail requests instead of letting them hang.
@@ -139,5 +167,13 @@ impl Connector {
                  `password_file` or a credentials provider",
             )),
         }
+    }
+}
+
+/// Whether the server answers a request that involves neither its disk nor other members.
+pub(super) async fn responds(client: &Client) -> bool {
+    match client.maintenance_client().status().await {
+        Ok(_) => true,
+        Err(error) => !is_transport_failure(&error) && !has_driver_task_ended(&error),
     }
 }

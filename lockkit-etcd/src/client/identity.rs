@@ -15,7 +15,7 @@ use lockkit_core::support::Mutex;
 use crate::error::BackendError;
 
 /// A response that identifies the cluster that sent it.
-pub(crate) trait FromCluster {
+pub(crate) trait FromCluster: Send {
     /// Zero if the response has no cluster ID, which a gRPC proxy omits from its own responses.
     fn cluster_id(&self) -> u64;
 }

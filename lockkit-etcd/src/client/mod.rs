@@ -13,14 +13,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use etcd_client::{Client, Error as EtcdError, Txn, TxnResponse};
-use lockkit_core::support::Outcome;
-use lockkit_core::{BootInstant, Core, Error, on_lock_thread, runs_tasks, until_taken_over};
-use tokio::runtime::Handle;
+use lockkit_core::support::{Deadline, Outcome};
+use lockkit_core::{BootInstant, Core, Error, until_taken_over};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use crate::error::{BackendError, Code};
-use connection::Connection;
+use crate::error::{BackendError, Code, response_timeout};
 pub(crate) use connector::Connector;
 pub(crate) use endpoint::Endpoint;
 use identity::ClusterIdentity;
@@ -30,6 +28,7 @@ use request::{Completed, PendingRequest, next_completed};
 /// The endpoints of a cluster. Calls go to the preferred one until it fails, then to the next.
 #[derive(Debug)]
 pub(crate) struct Endpoints {
+    pub(crate) core: Core,
     endpoints: Vec<Arc<Endpoint>>,
     pub(crate) identity: ClusterIdentity,
     /// Counts failovers. Modulo the number of endpoints, it selects the preferred one.
@@ -76,12 +75,22 @@ impl From<CallError> for Error {
 
 const MIN_HEDGE_DELAY: Duration = Duration::from_millis(40);
 
+/// How many copies of a request may be pending, beyond one for each endpoint.
+const EXTRA_COPIES: usize = 2;
+
 impl Endpoints {
     pub(crate) fn new(endpoints: Vec<Endpoint>, core: Core) -> Self {
-        let identity = ClusterIdentity::new(core, endpoints.len());
+        let identity = ClusterIdentity::new(core.clone(), endpoints.len());
         let endpoints = endpoints.into_iter().map(Arc::new).collect();
         let (epoch, latency_estimate) = Default::default();
-        Self { endpoints, identity, epoch, preferred_changed: Notify::new(), latency_estimate }
+        Self {
+            core,
+            endpoints,
+            identity,
+            epoch,
+            preferred_changed: Notify::new(),
+            latency_estimate,
+        }
     }
 
     pub(crate) fn all(&self) -> &[Arc<Endpoint>] {
@@ -98,7 +107,7 @@ impl Endpoints {
     /// failed one gets a new driver client, in case the cause was a rotated password or certificate.
     pub(crate) fn fail_over(&self, epoch: usize) {
         if self.prefer_next(epoch) {
-            self.endpoints[epoch % self.endpoints.len()].connection(None).discard_current();
+            self.endpoints[epoch % self.endpoints.len()].connection.discard_current();
         }
     }
 
@@ -116,34 +125,35 @@ impl Endpoints {
     /// Called when one idle connection turns out to be stale. Whatever dropped it has probably
     /// dropped the other idle ones too.
     fn discard_idle(&self) {
-        self.endpoints.iter().for_each(|endpoint| endpoint.discard_idle());
+        let connections = self.endpoints.iter().map(|endpoint| &endpoint.connection);
+        connections.filter(|each| each.is_idle()).for_each(|each| each.discard_current());
     }
 
-    /// How long to wait for one endpoint before also trying the next: an equal share of `timeout`,
-    /// or longer if the cluster is slow. Hedging too early adds load and leaves requests in doubt.
-    pub(crate) fn hedge_delay(&self, timeout: Duration) -> Duration {
-        match u32::try_from(self.endpoints.len()) {
-            Ok(n) if n > 1 => self.share_of(timeout, n),
-            _ => timeout,
+    /// How long to wait for one copy of a request before sending another: an equal share of
+    /// `op_timeout`, or longer if the cluster is slow. Hedging too early adds load and leaves requests
+    /// in doubt.
+    pub(crate) fn hedge_delay(&self, deadline: Deadline) -> Duration {
+        let share = deadline.op_timeout() / u32::try_from(self.endpoints.len()).unwrap_or(u32::MAX);
+        let limit = (deadline.op_timeout() - deadline.short_delay()).max(deadline.timeout() / 3);
+        self.expected_latency().min(limit).max(share).max(MIN_HEDGE_DELAY)
+    }
+
+    /// Prefers the endpoint after that of `epoch`, which is slow or unresponsive.
+    pub(crate) fn pass_over(&self, epoch: usize) {
+        if self.endpoints.len() > 1 {
+            self.prefer_next(epoch);
         }
     }
 
-    fn share_of(&self, timeout: Duration, shares: u32) -> Duration {
-        let slow = self.expected_latency().min(timeout * 3 / 4);
-        slow.max(timeout / shares).max(MIN_HEDGE_DELAY).min(timeout)
-    }
-
-    /// How long to wait for `request` before sending another copy.
-    fn hedge_delay_of<T>(&self, request: &PendingRequest<'_, T>, timeout: Duration) -> Duration {
-        let mut delay = self.hedge_delay(timeout);
-        // Even with one endpoint, leave time to retry on the background connection or a new one.
-        if request.connection.caller_runtime().is_some() {
-            delay = delay.min(timeout / 2);
+    /// Prefers the endpoint of `epoch` again, because it was the first to respond.
+    fn return_to(&self, epoch: usize) {
+        let count = self.endpoints.len();
+        for _ in 1..count {
+            let current = self.epoch.load(Ordering::Acquire);
+            if current % count == epoch % count || !self.prefer_next(current) {
+                return;
+            }
         }
-        if request.was_idle {
-            delay = delay.min(self.share_of(timeout, 3));
-        }
-        delay
     }
 
     pub(crate) fn expected_latency(&self) -> Duration {
@@ -158,109 +168,73 @@ impl Endpoints {
 
     pub(crate) async fn txn(
         &self,
-        caller_runtime: Option<&Handle>,
         txn: Txn,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Response<TxnResponse>, CallError> {
         let send = |client: Arc<Client>| {
             let txn = txn.clone();
             async move { client.kv_client().txn(txn).await }
         };
-        self.call_from(caller_runtime, timeout, send).await
-    }
-
-    /// Like [`call_from`](Self::call_from), using only the background runtime's connections.
-    pub(crate) async fn call<T: FromCluster, F>(
-        &self,
-        timeout: Duration,
-        send: impl Fn(Arc<Client>) -> F + Send + Sync,
-    ) -> Result<Response<T>, CallError>
-    where
-        F: Future<Output = Result<T, EtcdError>> + Send,
-    {
-        self.call_from(None, timeout, send).await
+        self.call(deadline, send).await
     }
 
     /// Sends a request to the preferred endpoint, and to the next one after each failure or hedge
     /// delay. The first response wins, so the request must be safe to apply more than once, even
     /// after this call has returned.
-    ///
-    /// Only the first copy uses the connection of `caller_runtime`, which may stall or shut down.
-    pub(crate) async fn call_from<T: FromCluster, F>(
+    pub(crate) async fn call<T: FromCluster, F>(
         &self,
-        mut caller_runtime: Option<&Handle>,
-        timeout: Duration,
+        deadline: Deadline,
         send: impl Fn(Arc<Client>) -> F + Send + Sync,
     ) -> Result<Response<T>, CallError>
     where
         F: Future<Output = Result<T, EtcdError>> + Send,
     {
-        let deadline = Instant::now() + timeout;
-        let mut hedge_delay = timeout;
+        if deadline.has_passed() {
+            let error = BackendError::not_sent("the request timed out before it was sent to etcd");
+            return Err(CallError { error, in_doubt: false });
+        }
+        let start = || PendingRequest::new(self.preferred(), deadline, &self.identity, &send);
         // The first endpoint is tried twice, because its connection may only have been stale.
-        let mut tries_left = self.endpoints.len() + 1;
-        let (mut in_doubt, mut last_error) = (false, None);
-        // Each driver client logs in separately, and a call may use every endpoint's and the caller's.
-        let mut logins_left = self.endpoints.len() + 1;
-        let mut pending = Vec::new();
+        let mut retries_left = self.endpoints.len();
+        // Each endpoint's driver client logs in separately.
+        let mut logins_left = self.endpoints.len();
+        let mut in_doubt = false;
+        let mut has_hedged = false;
+        let mut pending = vec![start()];
         loop {
-            let now = Instant::now();
-            if tries_left > 0 && now < deadline {
-                tries_left -= 1;
-                let (target, runtime) = (self.preferred(), caller_runtime.take());
-                let request = PendingRequest::new(target, runtime, &self.identity, &send);
-                hedge_delay = self.hedge_delay_of(&request, timeout);
-                pending.push(request);
-            }
-            let hedge_at =
-                if tries_left > 0 { (now + hedge_delay).min(deadline) } else { deadline };
-            let inline = if on_lock_thread() {
-                None
-            } else {
-                // The caller's task is polling this future. `lockkit-core` moves it to the
-                // background runtime if it takes too long, so a timer here would only wake that
-                // runtime needlessly.
-                until_taken_over(pin!(next_completed(&mut pending))).await
-            };
+            // While the caller's task polls this future, a timer would only wake the background
+            // runtime needlessly.
+            let inline = until_taken_over(pin!(next_completed(&mut pending))).await;
             let completed = match inline {
                 Some(completed) => Ok(completed),
-                None => timeout_at(hedge_at, next_completed(&mut pending)).await,
-            };
-            let completed = match completed {
-                Ok(Some(completed)) => completed,
-                Ok(None) => break,
-                Err(_) => {
-                    let would_retry_same_server = self.endpoints.len() == 1 && hedge_at < deadline;
-                    let last = pending.last().map(|request| Arc::clone(&request.connection));
-                    if pending.last().is_some_and(PendingRequest::is_on_stale_connection) {
-                        self.discard_idle();
-                    } else if let Some(connection) = last.filter(|_| would_retry_same_server)
-                        && is_driven(&connection, hedge_delay / 4).await
-                    {
-                        // The server is slow. A retry would add load.
-                        (tries_left, hedge_delay) = (0, timeout);
-                        continue;
-                    }
-                    if let Some(request) = pending.last_mut() {
-                        request.overdue = true;
-                        last_error = Some(request.timeout_error(hedge_delay));
-                        self.prefer_next(request.epoch);
-                    }
-                    if hedge_at < deadline {
-                        continue;
-                    }
-                    break;
+                None => {
+                    let hedge_at = Instant::now() + self.hedge_delay(deadline);
+                    timeout_at(hedge_at.min(deadline.end()), next_completed(&mut pending)).await
                 }
             };
-            let Completed { epoch, client, connection, was_idle, sent, result } = completed;
+            let Ok(Some(Completed { epoch, client, endpoint, was_idle, sent, result })) = completed
+            else {
+                if let Some(request) = pending.last() {
+                    self.pass_over(request.epoch);
+                }
+                if deadline.has_passed() {
+                    return Err(time_out(&pending, deadline, in_doubt));
+                }
+                if pending.len() >= self.endpoints.len() + EXTRA_COPIES {
+                    // The oldest copies are kept, because the cluster may only be slow.
+                    in_doubt |= pending.remove(self.endpoints.len()).was_sent();
+                }
+                has_hedged = true;
+                pending.push(start());
+                continue;
+            };
             let error = match result {
                 Ok(value) => {
                     self.record_latency(sent);
+                    if has_hedged {
+                        self.return_to(epoch);
+                    }
                     in_doubt |= pending.iter().any(PendingRequest::was_sent);
-                    pending
-                        .iter()
-                        .filter(|request| request.overdue)
-                        .for_each(PendingRequest::discard_connection);
                     return Ok(Response { value, sent, in_doubt });
                 }
                 Err(error) => error,
@@ -269,12 +243,13 @@ impl Endpoints {
                 (_, Some(client))
                     if error.code.is_some_and(Code::needs_login) && logins_left > 0 =>
                 {
-                    (logins_left, tries_left) = (logins_left - 1, tries_left + 1);
+                    logins_left -= 1;
+                    retries_left += 1;
                     // Any other client has been discarded, and its replacement logs in.
-                    if connection.is_external() {
+                    if endpoint.connection.is_external() {
                         // The retry reports any authentication error. Without the box, this rarely
                         // used future would multiply the size of every call's future.
-                        let _ = timeout_at(deadline, Box::pin(client.refresh_token())).await;
+                        let _ = deadline.limit(Box::pin(client.refresh_token())).await;
                     }
                 }
                 (Outcome::Rejected, _) => {
@@ -283,37 +258,36 @@ impl Endpoints {
                 }
                 (outcome, _) => {
                     in_doubt |= outcome == Outcome::Unknown;
-                    if was_idle {
+                    if was_idle && outcome == Outcome::Unknown {
                         self.discard_idle();
                     }
                     self.prefer_next(epoch);
                 }
             }
-            last_error = Some(error);
+            if retries_left > 0 && !deadline.has_passed() {
+                retries_left -= 1;
+                pending.push(start());
+            } else if pending.is_empty() {
+                return Err(CallError { error, in_doubt });
+            }
         }
-        for request in &pending {
-            in_doubt |= request.was_sent();
-            request.discard_connection();
-        }
-        let error = last_error.unwrap_or_else(|| {
-            BackendError::not_sent("the request timed out before it was sent to etcd")
-        });
-        Err(CallError { error, in_doubt })
     }
 
     /// Closes all connections. Later calls use temporary ones.
     pub(crate) fn close(&self) {
         for endpoint in &self.endpoints {
-            endpoint.close();
+            endpoint.connection.close();
         }
     }
 }
 
-/// Whether a retry on the background connection would gain nothing: `connection` is that
-/// connection, or it is open and its runtime runs a task within `limit`.
-async fn is_driven(connection: &Connection, limit: Duration) -> bool {
-    match connection.caller_runtime() {
-        Some(runtime) => connection.has_responded() && runs_tasks(runtime, limit).await,
-        None => true,
-    }
+/// The error of a call whose `pending` copies have had no response. Their connections are kept,
+/// because the cluster may only be slow.
+fn time_out<T>(pending: &[PendingRequest<'_, T>], deadline: Deadline, in_doubt: bool) -> CallError {
+    pending.iter().for_each(|request| request.endpoint.connection.record_timeout());
+    let error = match pending.last() {
+        Some(request) => request.timeout_error(deadline.timeout()),
+        None => response_timeout("etcd", deadline.timeout()),
+    };
+    CallError { error, in_doubt: in_doubt || pending.iter().any(PendingRequest::was_sent) }
 }

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use etcd_client::KeyValue;
+use lockkit_core::support::Deadline;
 use lockkit_core::{Attempt, BootInstant, Error, Holder, Mode, Result, Stage, Wake};
 use tokio::time::Instant;
 
+use super::EtcdContender;
 use super::txn::{Position, QueueView, StoredKey};
-use super::{EtcdContender, remaining};
 use crate::format;
 use crate::notify::{WatchHandle, WatchTarget};
 
@@ -27,7 +28,7 @@ impl EtcdContender {
     pub(super) async fn acquire_or_wait(
         &mut self,
         stage: Stage,
-        deadline: Instant,
+        deadline: Deadline,
     ) -> Result<Attempt> {
         loop {
             // Subscribe before reading, so that no notification is missed.
@@ -72,14 +73,14 @@ impl EtcdContender {
         }
     }
 
-    async fn read_queue(&self, stored: StoredKey, deadline: Instant) -> Result<QueueView> {
-        let response = self.txn(self.txns.read_queue(stored.created), remaining(deadline)).await?;
+    async fn read_queue(&self, stored: StoredKey, deadline: Deadline) -> Result<QueueView> {
+        let response = self.txn(self.txns.read_queue(stored.created), deadline).await?;
         Ok(self.txns.parse_read(&response.value, stored.created)?)
     }
 
     /// Joins the queue. Except for permits, the first acquire attempt starts with a smaller
     /// transaction that succeeds only if the lock is free.
-    async fn join_queue(&mut self, stage: Stage, deadline: Instant) -> Result<Option<QueueView>> {
+    async fn join_queue(&mut self, stage: Stage, deadline: Deadline) -> Result<Option<QueueView>> {
         let try_fast_path =
             stage == Stage::First && !matches!(self.claim.mode, Mode::Permit { .. });
         if try_fast_path {
@@ -95,7 +96,7 @@ impl EtcdContender {
     }
 
     /// Attempts to acquire, and leaves no key behind if the lock is busy.
-    pub(super) async fn try_acquire(&mut self, deadline: Instant) -> Result<Attempt> {
+    pub(super) async fn try_acquire(&mut self, deadline: Deadline) -> Result<Attempt> {
         // If an earlier attempt failed to delete the key, only repeat the delete. That request may
         // still arrive, so it would be unsafe to grant the lock even if it is free by now.
         let refusal = match self.refusal.take() {
@@ -109,7 +110,7 @@ impl EtcdContender {
         // fails.
         if self.stored.is_some() || self.in_doubt {
             self.refusal = Some(refusal.clone());
-            self.delete_key(remaining(deadline)).await?;
+            self.delete_key(deadline).await?;
             self.refusal = None;
         }
         self.forget_key();
@@ -122,7 +123,7 @@ impl EtcdContender {
     }
 
     /// Decides a `try_acquire`. After a refusal, the claim's key may still exist.
-    async fn grant_or_refuse(&mut self, deadline: Instant) -> Result<Result<Attempt, Refusal>> {
+    async fn grant_or_refuse(&mut self, deadline: Deadline) -> Result<Result<Attempt, Refusal>> {
         loop {
             let view = match self.stored {
                 Some(stored) => self.read_queue(stored, deadline).await?,
@@ -173,7 +174,7 @@ impl EtcdContender {
         &mut self,
         view: QueueView,
         subscription: Option<Wake>,
-        deadline: Instant,
+        deadline: Deadline,
     ) -> Result<Option<Attempt>> {
         let Some(stored) = view.own else {
             self.forget_key();
@@ -187,7 +188,7 @@ impl EtcdContender {
                 }
                 // The grant is valid even with less than a full TTL left, so wait only briefly for
                 // a keep-alive, which may be stalled.
-                lease.wait_until_fresh(remaining(deadline) / 4).await;
+                lease.wait_until_fresh(deadline.at_most(deadline.remaining() / 4)).await;
                 if lease.has_ended() {
                     self.forget_key();
                     return Ok(None);
@@ -204,6 +205,7 @@ impl EtcdContender {
                     Some(wake) => wake,
                     None => self.start_watch(target, view.revision + 1),
                 };
+                let wake = wake.reliable_if(self.watch.as_ref().is_some_and(WatchHandle::is_live));
                 Ok(Some(busy(wake, self.holder(view.oldest.as_ref()))))
             }
             Position::Unknown => Ok(None),

@@ -1,14 +1,13 @@
 //! Creates the key of a claim, and tracks create requests with an unknown outcome.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use etcd_client::{KeyValue, Txn, TxnResponse};
+use lockkit_core::support::Deadline;
 use lockkit_core::{Mode, Result, Stage};
-use tokio::time::Instant;
 
+use super::EtcdContender;
 use super::txn::{CreateOptions, QueueView};
-use super::{EtcdContender, remaining};
 use crate::client::{CallError, Response};
 use crate::session::ServerLease;
 
@@ -18,9 +17,9 @@ impl EtcdContender {
     pub(super) async fn create_key(
         &mut self,
         stage: Stage,
-        deadline: Instant,
+        deadline: Deadline,
     ) -> Result<Option<QueueView>> {
-        let lease_ref = self.shared.leases.join(self.claim.ttl, remaining(deadline)).await?;
+        let lease_ref = self.shared.leases.join(self.claim.ttl, deadline).await?;
         let lease = Arc::clone(lease_ref.lease());
         lease.request_refresh();
         // Record the lease before sending, because the key may be created even if the response is
@@ -43,9 +42,9 @@ impl EtcdContender {
                     unchanged_since: None,
                 };
                 let txn = self.txns.create_if_free(lease.id(), options);
-                self.send_create(txn, &lease, remaining(deadline)).await
+                self.send_create(txn, &lease, deadline).await
             }
-            _ => self.send_create(self.txns.enqueue(lease.id()), &lease, remaining(deadline)).await,
+            _ => self.send_create(self.txns.enqueue(lease.id()), &lease, deadline).await,
         };
         match response {
             Ok(response) => {
@@ -67,11 +66,11 @@ impl EtcdContender {
         &mut self,
         limit: u32,
         lease: &Arc<ServerLease>,
-        deadline: Instant,
+        deadline: Deadline,
     ) -> Result<Result<QueueView, CallError>> {
         let mut conflicts = 0;
         loop {
-            let counted = match self.txn(self.txns.count(), remaining(deadline)).await {
+            let counted = match self.txn(self.txns.count(), deadline).await {
                 Ok(counted) => counted,
                 Err(error) => {
                     // Counting is read-only, so it cannot have created the key.
@@ -101,7 +100,7 @@ impl EtcdContender {
                 _ => self.txns.enqueue(lease.id()),
             };
             conflicts += 1;
-            let response = match self.send_create(txn, lease, remaining(deadline)).await {
+            let response = match self.send_create(txn, lease, deadline).await {
                 Ok(response) => response,
                 Err(error) => return Ok(Err(error)),
             };
@@ -134,10 +133,10 @@ impl EtcdContender {
         &mut self,
         txn: Txn,
         lease: &Arc<ServerLease>,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Response<TxnResponse>, CallError> {
         self.create_in_flight = Some(Arc::clone(lease));
-        let response = self.txn(txn, timeout).await;
+        let response = self.txn(txn, deadline).await;
         self.create_in_flight = None;
         let in_doubt = match &response {
             Ok(response) => response.in_doubt,

@@ -3,10 +3,10 @@
 use std::time::{Duration, SystemTime};
 
 use etcd_client::{Compare, CompareOp, Txn, TxnOp};
+use lockkit_core::support::Deadline;
 use lockkit_core::{Error, Released, Result};
-use tokio::time::Instant;
 
-use super::{EtcdContender, HandOff, remaining};
+use super::{EtcdContender, HandOff};
 use crate::format::LingerRecord;
 
 impl EtcdContender {
@@ -14,11 +14,11 @@ impl EtcdContender {
     pub(super) async fn linger_for(
         &mut self,
         rest: Duration,
-        deadline: Instant,
+        deadline: Deadline,
     ) -> Result<Released> {
         let Some(mut stored) = self.stored else { return Ok(Released::NotFound) };
         let end = SystemTime::now().checked_add(rest);
-        let (lease, term) = self.shared.leases.grant_dedicated(rest, remaining(deadline)).await?;
+        let (lease, term) = self.shared.leases.grant_dedicated(rest, deadline).await?;
         let mut record = end.map(|end| LingerRecord { term, end });
         // Set before the request, which may take effect even if it fails. The name stays occupied
         // until the lease expires, or for as long as another claim resumes this one.
@@ -26,7 +26,7 @@ impl EtcdContender {
         self.hand_off = Some(HandOff::Lingering);
         let moved = loop {
             let txn = self.txns.move_to_lease_with(stored, lease, record);
-            let response = match self.txn(txn, remaining(deadline)).await.map_err(Error::from) {
+            let response = match self.txn(txn, deadline).await.map_err(Error::from) {
                 // `min_hold` also works for a role that covers only the lock's own range.
                 Err(Error::Permission(_)) if record.take().is_some() => continue,
                 response => response?,
@@ -47,15 +47,15 @@ impl EtcdContender {
     }
 
     /// Deletes a claim that may be lingering, unless it has been resumed.
-    pub(super) async fn end_lingering(&mut self, deadline: Instant) -> Result<Released> {
-        let released = self.delete_key(remaining(deadline)).await?;
+    pub(super) async fn end_lingering(&mut self, deadline: Deadline) -> Result<Released> {
+        let released = self.delete_key(deadline).await?;
         let key = &self.txns.own_key[..];
         // A claim that has resumed this one may have a record of its own.
         let txn = Txn::new()
             .when([Compare::version(key, CompareOp::Equal, 0)])
             .and_then([TxnOp::delete(self.txns.keys.linger_record(key), None)]);
         // After a failure, the record expires with its lease.
-        let _ = self.txn(txn, remaining(deadline)).await;
+        let _ = self.txn(txn, deadline).await;
         Ok(released)
     }
 }

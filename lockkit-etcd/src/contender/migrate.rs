@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use lockkit_core::Result;
-use tokio::time::Instant;
+use lockkit_core::support::Deadline;
 
+use super::EtcdContender;
 use super::txn::StoredKey;
-use super::{EtcdContender, remaining};
 use crate::session::ServerLease;
 
 impl EtcdContender {
@@ -18,7 +18,7 @@ impl EtcdContender {
     pub(super) async fn ensure_lease(
         &mut self,
         mut stored: StoredKey,
-        deadline: Instant,
+        deadline: Deadline,
     ) -> Result<Option<Arc<ServerLease>>> {
         loop {
             self.stored = Some(stored);
@@ -36,12 +36,16 @@ impl EtcdContender {
             let fallback = || only.clone().filter(|lease| lease.is_extendable());
             let latency = self.shared.endpoints.expected_latency();
             // Reserve time to fall back to the old lease.
-            let timeout = remaining(deadline) / if fallback().is_some() { 2 } else { 1 };
-            let joined = self.shared.leases.join(self.claim.ttl, timeout).await;
+            let join_by = if fallback().is_some() {
+                deadline.at_most(deadline.remaining() / 2)
+            } else {
+                deadline
+            };
+            let joined = self.shared.leases.join(self.claim.ttl, join_by).await;
             // If etcd is out of space, the failed grant has made the old lease extendable again.
             let old = fallback();
             let lease_ref = match (joined, &old) {
-                (Ok(_), Some(old)) if remaining(deadline) < latency => {
+                (Ok(_), Some(old)) if deadline.remaining() < latency => {
                     return Ok(Some(Arc::clone(old)));
                 }
                 (Err(_), Some(old)) => return Ok(Some(Arc::clone(old))),
@@ -50,14 +54,13 @@ impl EtcdContender {
             let lease = Arc::clone(lease_ref.lease());
             let extended = self.extend_to_current_deadline(&lease, deadline).await;
             if let Some(old) = &old
-                && (extended.is_err() || remaining(deadline) < latency)
+                && (extended.is_err() || deadline.remaining() < latency)
             {
                 return Ok(Some(Arc::clone(old)));
             }
             extended?;
             self.add_lease_ref(lease_ref);
-            let moved =
-                self.txn(self.txns.move_to_lease(stored, lease.id()), remaining(deadline)).await;
+            let moved = self.txn(self.txns.move_to_lease(stored, lease.id()), deadline).await;
             let moved = match moved {
                 Ok(response) => self.txns.parse_move(&response.value, stored, lease.id())?,
                 Err(error) => {
@@ -69,7 +72,7 @@ impl EtcdContender {
                         return Err(error.into());
                     };
                     // The move was not applied, unless it was the write that exceeded the quota.
-                    match self.read_own_key(remaining(deadline)).await? {
+                    match self.read_own_key(deadline).await? {
                         Some(current) if current.lease != lease.id() => {
                             self.drop_lease_ref(lease.id());
                             old.restart_grace_period();
@@ -96,9 +99,13 @@ impl EtcdContender {
     }
 
     /// Makes `new` last as long as every lease on which the holder's deadline may be based.
-    async fn extend_to_current_deadline(&self, new: &ServerLease, deadline: Instant) -> Result<()> {
+    async fn extend_to_current_deadline(
+        &self,
+        new: &ServerLease,
+        deadline: Deadline,
+    ) -> Result<()> {
         match self.lease_refs.iter().map(|old| old.lease().validity().sent).max() {
-            Some(since) => new.outlast(since, remaining(deadline)).await,
+            Some(since) => new.outlast(since, deadline).await,
             None => Ok(()),
         }
     }

@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use etcd_client::{Txn, TxnResponse};
-use lockkit_core::support::CallerRuntime;
+use lockkit_core::support::Deadline;
 use lockkit_core::{
     Attempt, BootInstant, Claim, Contender, Error, Mode, Released, Renewal, Result, Resumption,
     Stage, Token,
@@ -36,7 +36,6 @@ use txn::{ClaimTxns, QueueView, StoredKey};
 pub(crate) struct EtcdContender {
     shared: Arc<Shared>,
     claim: Claim,
-    caller: CallerRuntime,
     txns: ClaimTxns,
     /// `None` if the claim uses the key of a claim that it resumes.
     suffix: Option<KeySuffix>,
@@ -94,7 +93,6 @@ impl EtcdContender {
         Self {
             shared,
             claim,
-            caller: CallerRuntime::current(),
             txns,
             suffix: Some(suffix),
             suffix_tainted: false,
@@ -112,20 +110,20 @@ impl EtcdContender {
         }
     }
 
-    async fn txn(&self, txn: Txn, timeout: Duration) -> Result<Response<TxnResponse>, CallError> {
-        let response = self.shared.endpoints.txn(self.caller.for_request(), txn, timeout).await?;
+    async fn txn(&self, txn: Txn, deadline: Deadline) -> Result<Response<TxnResponse>, CallError> {
+        let response = self.shared.endpoints.txn(txn, deadline).await?;
         let acknowledgement = Acknowledgement::new(response.sent, response.value.header());
         self.shared.leases.quorum.record(acknowledgement);
         Ok(response)
     }
 
     /// Reads the claim's key. The read is linearizable, so it involves a majority.
-    async fn read_own_key(&self, timeout: Duration) -> Result<Option<StoredKey>, CallError> {
+    async fn read_own_key(&self, deadline: Deadline) -> Result<Option<StoredKey>, CallError> {
         let key = &self.txns.own_key[..];
         // Includes the value, because etcd 3.7 omits the lease from keys-only reads.
         let get =
             |etcd: Arc<etcd_client::Client>| async move { etcd.kv_client().get(key, None).await };
-        let Response { value, sent, .. } = self.shared.endpoints.call(timeout, get).await?;
+        let Response { value, sent, .. } = self.shared.endpoints.call(deadline, get).await?;
         self.shared.leases.quorum.record(Acknowledgement::new(sent, value.header()));
         Ok(value
             .kvs()
@@ -199,18 +197,17 @@ impl EtcdContender {
     }
 
     /// Extends the lease and concurrently verifies that the key still exists.
-    async fn renew_individually(&mut self, timeout: Duration) -> Result<Renewal> {
-        let deadline = Instant::now() + timeout;
+    async fn renew_individually(&mut self, deadline: Deadline) -> Result<Renewal> {
         let Some(stored) = self.stored else { return Ok(Renewal::Gone) };
         let since = BootInstant::now();
         let lease = self.lease(stored.lease).map(Arc::clone);
         let extend = async {
             if let Some(lease) = lease.filter(|lease| lease.is_extendable()) {
                 // The second `extend` below reports any failure.
-                let _ = lease.extend(since, remaining(deadline)).await;
+                let _ = lease.extend(since, deadline).await;
             }
         };
-        let (current, ()) = tokio::join!(self.read_own_key(remaining(deadline)), extend);
+        let (current, ()) = tokio::join!(self.read_own_key(deadline), extend);
         let Some(current) = current?.filter(|key| key.created == stored.created) else {
             self.forget_key();
             return Ok(Renewal::Gone);
@@ -218,14 +215,14 @@ impl EtcdContender {
         let Some(lease) = self.ensure_lease(current, deadline).await? else {
             return Ok(Renewal::Gone);
         };
-        lease.extend(since, remaining(deadline)).await?;
+        lease.extend(since, deadline).await?;
         Ok(Renewal::Extended(lease.validity()))
     }
 
-    async fn delete_key(&mut self, timeout: Duration) -> Result<Released> {
+    async fn delete_key(&mut self, deadline: Deadline) -> Result<Released> {
         // Set before the request, in case this future is dropped.
         let was_tainted = std::mem::replace(&mut self.suffix_tainted, true);
-        let deleted = match self.send_delete(timeout).await {
+        let deleted = match self.send_delete(deadline).await {
             Ok(response) => {
                 self.suffix_tainted = was_tainted || response.in_doubt;
                 // If the request was sent twice, the other copy may have deleted the key.
@@ -243,7 +240,7 @@ impl EtcdContender {
         Ok(if deleted { Released::Freed } else { Released::NotFound })
     }
 
-    async fn send_delete(&self, timeout: Duration) -> Result<Response<Deleted>, CallError> {
+    async fn send_delete(&self, deadline: Deadline) -> Result<Response<Deleted>, CallError> {
         let (key, txns, must_compare) =
             (&self.txns.own_key[..], &self.txns, self.hand_off.is_some());
         let delete = |etcd: Arc<etcd_client::Client>| async move {
@@ -257,7 +254,7 @@ impl EtcdContender {
                 Ok(Deleted { existed: response.deleted() > 0, cluster_id: response.cluster_id() })
             }
         };
-        self.shared.endpoints.call_from(self.caller.for_request(), timeout, delete).await
+        self.shared.endpoints.call(deadline, delete).await
     }
 }
 
@@ -266,7 +263,7 @@ impl Contender for EtcdContender {
     async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
         self.check_cancelled_create();
         self.shared.deployment.admit()?;
-        let deadline = Instant::now() + timeout;
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         match stage {
             Stage::Try => self.try_acquire(deadline).await,
             Stage::First | Stage::Wait => self.acquire_or_wait(stage, deadline).await,
@@ -275,29 +272,31 @@ impl Contender for EtcdContender {
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
         self.check_cancelled_create();
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         let Some((key, ttl)) = self.batchable_key() else {
             // Boxed, because all claims of a lease allocate this future at the same time.
-            return Box::pin(self.renew_individually(timeout)).await;
+            return Box::pin(self.renew_individually(deadline)).await;
         };
         let shared = Arc::clone(&self.shared);
-        shared.leases.renewals.renew(key, ttl, timeout, |rest| self.renew_individually(rest)).await
+        shared.leases.renewals.renew(key, ttl, timeout, |_| self.renew_individually(deadline)).await
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {
         self.check_cancelled_create();
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         if self.hand_off == Some(HandOff::Lingering) {
-            return Box::pin(self.end_lingering(Instant::now() + timeout)).await;
+            return Box::pin(self.end_lingering(deadline)).await;
         }
         if self.stored.is_none() && self.lease_refs.is_empty() && !self.in_doubt {
             // The key was never created, or is known to be deleted.
             return Ok(Released::NotFound);
         }
-        self.delete_key(timeout).await
+        self.delete_key(deadline).await
     }
 
     async fn linger(&mut self, rest: Duration, timeout: Duration) -> Result<Option<Released>> {
         self.check_cancelled_create();
-        self.linger_for(rest, Instant::now() + timeout).await.map(Some)
+        self.linger_for(rest, Deadline::for_claim(&self.claim, timeout)).await.map(Some)
     }
 
     fn stored_tokens(&self) -> Vec<Token> {
@@ -308,7 +307,7 @@ impl Contender for EtcdContender {
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
         self.check_cancelled_create();
         let Some(from) = from.first() else { return Ok(Resumption::Gone) };
-        self.resume_from(*from, Instant::now() + timeout).await
+        self.resume_from(*from, Deadline::for_claim(&self.claim, timeout)).await
     }
 }
 
@@ -328,8 +327,4 @@ impl Drop for EtcdContender {
             suffix.recycle();
         }
     }
-}
-
-fn remaining(deadline: Instant) -> Duration {
-    deadline.saturating_duration_since(Instant::now())
 }

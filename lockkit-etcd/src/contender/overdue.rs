@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use etcd_client::{Client, Compare, CompareOp, GetOptions, KeyValue, Txn, TxnOp};
+use lockkit_core::support::Deadline;
 use lockkit_core::{Error, Result};
-use tokio::time::Instant;
 
+use super::EtcdContender;
 use super::txn::QueueView;
-use super::{EtcdContender, remaining};
 use crate::format::{Keys, LingerRecord};
 
 /// Only this many of a lock's linger records are read. Other claims expire with their leases.
@@ -44,7 +44,7 @@ impl EtcdContender {
     pub(super) async fn delete_overdue_in(
         &mut self,
         view: &QueueView,
-        deadline: Instant,
+        deadline: Deadline,
     ) -> Result<bool> {
         if view.last_move.is_none() || self.linger_check.is_current(view) {
             return Ok(false);
@@ -58,7 +58,7 @@ impl EtcdContender {
     pub(super) async fn delete_overdue(
         &mut self,
         view: &QueueView,
-        deadline: Instant,
+        deadline: Deadline,
     ) -> Result<bool> {
         let records = match self.read_linger_records(deadline).await {
             // With a role that covers only the lock's own range, the claim waits for the lease.
@@ -80,18 +80,18 @@ impl EtcdContender {
         }
         let records = overdue.iter().take(CLAIMS_PER_TXN);
         let deletes: Vec<_> = records.flat_map(|(kv, _)| deletes(&self.txns.keys, kv)).collect();
-        self.txn(Txn::new().and_then(deletes), remaining(deadline)).await?;
+        self.txn(Txn::new().and_then(deletes), deadline).await?;
         Ok(true)
     }
 
-    async fn read_linger_records(&self, deadline: Instant) -> Result<Vec<KeyValue>> {
+    async fn read_linger_records(&self, deadline: Deadline) -> Result<Vec<KeyValue>> {
         let range = self.txns.keys.linger_records();
         let get = |client: Arc<Client>| {
             let range = range.clone();
             let options = GetOptions::new().with_range(range.end).with_limit(MAX_RECORDS);
             async move { client.kv_client().get(range.start, Some(options)).await }
         };
-        Ok(self.shared.endpoints.call(remaining(deadline), get).await?.value.take_kvs())
+        Ok(self.shared.endpoints.call(deadline, get).await?.value.take_kvs())
     }
 }
 

@@ -7,11 +7,11 @@
 use std::sync::Arc;
 
 use etcd_client::{Client, GetOptions, KeyValue, SortOrder, SortTarget};
+use lockkit_core::support::Deadline;
 use lockkit_core::{BootInstant, Result, Resumption, Token};
-use tokio::time::Instant;
 
 use super::txn::StoredKey;
-use super::{EtcdContender, HandOff, remaining};
+use super::{EtcdContender, HandOff};
 use crate::format::claim::holders_in;
 use crate::format::value;
 use crate::session::Acknowledgement;
@@ -23,7 +23,7 @@ impl EtcdContender {
     pub(super) async fn resume_from(
         &mut self,
         from: Token,
-        deadline: Instant,
+        deadline: Deadline,
     ) -> Result<Resumption> {
         let since = BootInstant::now();
         let stored = self.take_over(from, deadline).await?;
@@ -33,7 +33,7 @@ impl EtcdContender {
         };
         if let Some(lease) = &lease {
             // As after a grant, the claim is held even if this keep-alive fails.
-            let _ = lease.extend(since, remaining(deadline) / 4).await;
+            let _ = lease.extend(since, deadline.at_most(deadline.short_delay())).await;
             self.revoke_detached_lease(deadline).await;
         }
         let Some((stored, lease)) = stored.zip(lease).filter(|(_, lease)| !lease.has_ended())
@@ -46,7 +46,7 @@ impl EtcdContender {
     }
 
     /// Writes this claim's token to the key of `from`, unless an earlier request has done so.
-    async fn take_over(&mut self, from: Token, deadline: Instant) -> Result<Option<StoredKey>> {
+    async fn take_over(&mut self, from: Token, deadline: Deadline) -> Result<Option<StoredKey>> {
         let mut refused_revision = None;
         loop {
             let Some(kv) = self.find_holder(from, deadline).await? else { return Ok(None) };
@@ -59,13 +59,13 @@ impl EtcdContender {
             if value::has_token(kv.value(), self.claim.token) {
                 return Ok(Some(StoredKey { created, lease: kv.lease() }));
             }
-            let lease_ref = self.shared.leases.join(self.claim.ttl, remaining(deadline)).await?;
+            let lease_ref = self.shared.leases.join(self.claim.ttl, deadline).await?;
             let lease = Arc::clone(lease_ref.lease());
             self.add_lease_ref(lease_ref);
             // Like a delayed create, a delayed take-over could leave an orphaned key on the lease.
             self.detached_lease = Some(kv.lease());
             let txn = self.txns.take_over(kv.mod_revision(), lease.id());
-            match self.send_create(txn, &lease, remaining(deadline)).await {
+            match self.send_create(txn, &lease, deadline).await {
                 Ok(response) if response.value.succeeded() => {
                     return Ok(Some(StoredKey { created, lease: lease.id() }));
                 }
@@ -77,11 +77,11 @@ impl EtcdContender {
 
     /// Call this only after a successful take-over, which proves that the lease was dedicated to the
     /// key and is now empty.
-    async fn revoke_detached_lease(&mut self, deadline: Instant) {
+    async fn revoke_detached_lease(&mut self, deadline: Deadline) {
         let Some(id) = self.detached_lease.take() else { return };
         let revoke = |client: Arc<Client>| async move { client.lease_client().revoke(id).await };
         // After a failure, the lease expires by itself.
-        let _ = self.shared.endpoints.call(remaining(deadline) / 4, revoke).await;
+        let _ = self.shared.endpoints.call(deadline.at_most(deadline.short_delay()), revoke).await;
     }
 
     /// Directs all further requests to the key `kv`.
@@ -95,7 +95,7 @@ impl EtcdContender {
     }
 
     /// Returns the key that holds the lock in this claim's mode, with `from` or this claim's token.
-    async fn find_holder(&self, from: Token, deadline: Instant) -> Result<Option<KeyValue>> {
+    async fn find_holder(&self, from: Token, deadline: Deadline) -> Result<Option<KeyValue>> {
         let keys = &self.txns.keys;
         let is_wanted = |kv: &&KeyValue| {
             keys.mode(kv.key()) == self.claim.mode
@@ -113,7 +113,7 @@ impl EtcdContender {
                     .with_limit(PAGE_SIZE);
                 async move { client.kv_client().get(all.start, Some(options)).await }
             };
-            let mut page = self.shared.endpoints.call(remaining(deadline), get).await?;
+            let mut page = self.shared.endpoints.call(deadline, get).await?;
             self.shared.leases.quorum.record(Acknowledgement::new(page.sent, page.value.header()));
             queue.extend(page.value.take_kvs());
             let front = holders_in(keys, &queue);

@@ -24,7 +24,7 @@ pub(super) async fn read(
     readable_key: &[u8],
     timeout: Duration,
 ) -> Result<HostStatus, BackendError> {
-    let (name, connection) = (endpoint.name(), endpoint.connection(None));
+    let (name, connection) = (endpoint.name(), &endpoint.connection);
     let request = async {
         let connected = connection.client().await?;
         let client = &connected.client;

@@ -15,6 +15,8 @@ pub(super) struct WatchStatus {
     pub(super) bell: Bell,
     /// Whether the server rejected or cancelled the watch.
     pub(super) broken: AtomicBool,
+    /// Whether the server has confirmed the watch on the current stream.
+    pub(super) live: AtomicBool,
     /// The latest revision at which the target may have been deleted: that of the last deletion, or
     /// else the last one before the watch started.
     pub(super) changed_at: AtomicI64,
@@ -69,6 +71,11 @@ impl WatchHandle {
     /// Whether the server rejected or cancelled the watch.
     pub(crate) fn is_broken(&self) -> bool {
         self.status.broken.load(Ordering::Acquire)
+    }
+
+    /// Whether events arrive. The waiter is notified when that ends.
+    pub(crate) fn is_live(&self) -> bool {
+        self.status.live.load(Ordering::Acquire) && !self.is_broken()
     }
 
     /// Whether the watch is active and covers `target`.

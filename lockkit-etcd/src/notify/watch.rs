@@ -53,6 +53,7 @@ impl Watch {
 
     /// Handles the server's confirmation, which reports its current `revision`.
     pub(super) fn on_started(&mut self, revision: i64) {
+        self.status.live.store(true, Ordering::Release);
         if std::mem::replace(&mut self.started, true) {
             return;
         }
@@ -60,6 +61,13 @@ impl Watch {
         if revision >= self.next_revision {
             // The deletion may have happened between the waiter's read and the start of the watch.
             self.next_revision = revision + 1;
+            self.status.bell.ring();
+        }
+    }
+
+    /// Handles the end of the stream. The waiter polls until the watch has started again.
+    pub(super) fn on_interrupted(&self) {
+        if self.status.live.swap(false, Ordering::AcqRel) {
             self.status.bell.ring();
         }
     }

@@ -27,9 +27,6 @@ pub(super) struct Watcher {
 /// follows and can reuse them.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The timeout for opening the stream and for each request on it.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -76,6 +73,7 @@ impl Reconnect for Watcher {
             let Some(stream) = self.open().await else { return on_failure };
             on_failure = Disconnect::Interrupted;
             if self.serve(stream).await == StreamEnd::Broken {
+                self.watches.values().for_each(Watch::on_interrupted);
                 return on_failure;
             }
         }
@@ -126,8 +124,9 @@ impl Watcher {
     /// Opens a stream and registers all watches on it.
     async fn open(&mut self) -> Option<Stream> {
         let (endpoint, epoch) = self.endpoints.preferred();
+        let limit = self.endpoints.core.silence_limit();
         let open = async {
-            let connection = endpoint.connection(None);
+            let connection = &endpoint.connection;
             let connected = connection.client().await.ok()?;
             let (client, generation) = (connected.client, connected.generation);
             let mut ids = StreamIds::default();
@@ -142,7 +141,7 @@ impl Watcher {
             }
             Some(Stream { requests, responses, client, epoch, ids })
         };
-        let stream = timeout(REQUEST_TIMEOUT, open).await.ok().flatten();
+        let stream = timeout(limit, open).await.ok().flatten();
         if stream.is_none() {
             self.endpoints.fail_over(epoch);
         }
@@ -178,6 +177,7 @@ impl Watcher {
 
     /// Sends `command` to the server and applies it locally. Returns whether sending succeeded.
     async fn forward(&mut self, stream: &mut Stream, mut command: Command) -> bool {
+        let limit = self.endpoints.core.silence_limit();
         let send = async {
             match &mut command {
                 Command::Add(watch) => {
@@ -191,7 +191,7 @@ impl Watcher {
                 }
             }
         };
-        let sent = timeout(REQUEST_TIMEOUT, send).await;
+        let sent = timeout(limit, send).await;
         self.apply(command);
         matches!(sent, Ok(Ok(())))
     }
@@ -210,7 +210,8 @@ impl Watcher {
             let rejected = response.created();
             if rejected || response.cancel_reason().contains("auth token") {
                 // The waiter's next request reports any authentication error.
-                let _ = timeout(REQUEST_TIMEOUT, client.refresh_token()).await;
+                let limit = self.endpoints.core.silence_limit();
+                let _ = timeout(limit, client.refresh_token()).await;
             }
             return match ids.watches.remove(&stream_id).and_then(|id| self.watches.remove(&id)) {
                 Some(watch) => {

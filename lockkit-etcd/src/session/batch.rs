@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use etcd_client::{Txn, TxnOp, TxnOpResponse};
-use lockkit_core::support::RenewBatch;
+use lockkit_core::support::{Deadline, RenewBatch};
 use lockkit_core::{BootInstant, Lease, Result};
-use tokio::time::Instant;
 
 use super::lease::ServerLease;
 use super::quorum::{Acknowledgement, LastQuorum};
@@ -45,7 +44,7 @@ impl RenewBatch for BatchRenewer {
         ttl: Duration,
         timeout: Duration,
     ) -> Result<Vec<Option<Lease>>> {
-        let deadline = Instant::now() + timeout;
+        let deadline = self.endpoints.core.deadline_for_ttl(ttl, timeout);
         let since = BootInstant::now() - ttl / KEEP_ALIVE_AGE_DIVISOR;
         let mut leases: Vec<_> = items.iter().map(|item| &item.lease).collect();
         leases.sort_unstable_by_key(|lease| lease.id());
@@ -56,7 +55,7 @@ impl RenewBatch for BatchRenewer {
         let get = |item: &HeldKey| TxnOp::get(item.key.clone(), None);
         let txn = Txn::new().and_then(items.iter().map(get).collect::<Vec<_>>());
         let (response, _) =
-            tokio::join!(self.endpoints.txn(None, txn, timeout), extend(&leases, since, deadline));
+            tokio::join!(self.endpoints.txn(txn, deadline), extend(&leases, since, deadline));
         let response = match response {
             // Old servers apply their quota to all transactions, but not to an individual read.
             Err(error) if error.is_out_of_space() => return Ok(vec![None; items.len()]),
@@ -87,13 +86,12 @@ impl RenewBatch for BatchRenewer {
 async fn extend(
     leases: &[&Arc<ServerLease>],
     since: BootInstant,
-    deadline: Instant,
+    deadline: Deadline,
 ) -> Vec<(i64, Lease)> {
     let mut extended = Vec::new();
     // The claims of a retired lease must move, which only an individual renewal does.
     for lease in leases.iter().filter(|lease| !lease.is_retired()) {
-        let timeout = deadline.saturating_duration_since(Instant::now());
-        if lease.extend(since, timeout).await.is_ok() {
+        if lease.extend(since, deadline).await.is_ok() {
             extended.push((lease.id(), lease.validity()));
         }
     }

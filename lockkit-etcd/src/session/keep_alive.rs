@@ -1,13 +1,12 @@
 //! The background task, one per lease, that sends keep-alives and finally revokes the lease.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use etcd_client::{LeaseKeepAliveStream, LeaseKeeper, LeaseTimeToLiveResponse};
 use lockkit_core::BootInstant;
-use lockkit_core::support::{Backoff, Outcome};
+use lockkit_core::support::{Backoff, Deadline, Outcome, race};
 use tokio::time;
 
 use super::lease::{Action, ServerLease};
@@ -56,15 +55,10 @@ struct Stream {
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(10);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Caps the default timeout of a keep-alive. A paused leader also stalls the streams to its
-/// followers, and only a new stream reaches the next leader.
-const MAX_DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
-
 impl KeepAliveTask {
-    /// The timeout of one keep-alive. It is at least the timeout of the renewal that is waiting for
-    /// the keep-alive.
-    fn timeout(&self) -> Duration {
-        self.lease.refresh_interval().min(MAX_DEFAULT_TIMEOUT).max(self.lease.caller_timeout())
+    /// A response is of use for as long as the lease lasts.
+    fn deadline(&self) -> Deadline {
+        self.endpoints.core.deadline_for_ttl(self.lease.ttl(), self.lease.ttl())
     }
 
     async fn extend(&mut self) {
@@ -107,30 +101,46 @@ impl KeepAliveTask {
         let look_up = |client: Arc<etcd_client::Client>| async move {
             client.lease_client().time_to_live(id, None).await
         };
-        self.endpoints.call(self.timeout(), look_up).await
+        self.endpoints.call(self.deadline(), look_up).await
     }
 
-    /// Sends one keep-alive. The stream is kept only if that succeeds.
+    /// Sends one keep-alive, and copies on new streams while it is overdue. A paused leader also stalls
+    /// the streams to its followers, and only a new stream reaches the next leader.
     async fn keep_alive(&mut self) -> Result<(), BackendError> {
-        let (mut stream, timeout) = match self.stream.take() {
-            // Leave time to try the next endpoint if this one does not respond.
-            Some(stream) => (stream, self.endpoints.hedge_delay(self.timeout())),
-            None => {
-                let requested = BootInstant::now();
-                match self.open().await? {
-                    Some(stream) => (stream, self.timeout()),
-                    None => return self.verify_extension(requested).await,
-                }
+        let deadline = self.deadline();
+        let mut stream = self.stream.take();
+        // The first new stream stays with the preferred endpoint.
+        let first_new = u32::from(stream.is_some());
+        let send = |number| {
+            if number > first_new {
+                self.endpoints.pass_over(self.endpoints.preferred().1);
             }
+            self.send_on(stream.take(), deadline)
         };
-        let keep_alive = time::timeout(timeout, stream.extend(&self.endpoints))
-            .await
-            .map_err(|_| response_timeout("etcd", timeout))??;
-        if !self.lease.record_keep_alive(keep_alive) {
+        let delay = self.endpoints.hedge_delay(deadline);
+        let sent = deadline.limit(race(delay, delay.max(deadline.op_timeout()), send)).await;
+        self.stream = sent.map_err(|_| response_timeout("etcd", deadline.timeout()))??;
+        Ok(())
+    }
+
+    /// Sends a keep-alive on `stream` or a new one, and returns the stream if it can be used again.
+    async fn send_on(
+        &self,
+        stream: Option<Stream>,
+        deadline: Deadline,
+    ) -> Result<Option<Stream>, BackendError> {
+        let requested = BootInstant::now();
+        let stream = match stream {
+            Some(stream) => Some(stream),
+            None => self.open(deadline).await?,
+        };
+        let Some(mut stream) = stream else {
+            return self.verify_extension(requested).await.map(|()| None);
+        };
+        if !self.lease.record_keep_alive(stream.extend(&self.endpoints).await?) {
             return Err(deposed_leader());
         }
-        self.stream = Some(stream);
-        Ok(())
+        Ok(Some(stream))
     }
 
     /// Records how long the lease lasts after a keep-alive that was `requested` from a proxy.
@@ -150,22 +160,20 @@ impl KeepAliveTask {
     ///
     /// Closes the stream again and returns `None` if the endpoint may be a [`proxy`], which would
     /// delay further responses and keep extending the lease by itself.
-    async fn open(&self) -> Result<Option<Stream>, BackendError> {
+    async fn open(&self, deadline: Deadline) -> Result<Option<Stream>, BackendError> {
         let (endpoint, epoch) = self.endpoints.preferred();
-        let connection = endpoint.connection(None);
-        let timeout = self.timeout();
-        let mut generation = None;
+        let connection = &endpoint.connection;
         let is_proxy = AtomicBool::new(false);
         let open = async {
             let connected = connection.client().await?;
-            generation = Some(connected.generation);
             let is_member = async {
                 let result = proxy::is_grpc_proxy(&connected.client).await;
                 is_proxy.store(matches!(result, Ok(true)), Ordering::Relaxed);
                 Ok(matches!(result, Ok(false)))
             };
             let mut leases = connected.client.lease_client();
-            let error = match tokio::try_join!(leases.keep_alive(self.lease.id()), is_member) {
+            let open = async { tokio::try_join!(leases.keep_alive(self.lease.id()), is_member) };
+            let error = match connection.unless_dead(&connected, deadline, open).await? {
                 Ok(((requests, responses), is_member)) => {
                     let endpoint = Arc::clone(&endpoint);
                     return Ok(is_member.then_some(Stream { endpoint, requests, responses }));
@@ -179,24 +187,19 @@ impl KeepAliveTask {
             }
             Err(error)
         };
-        let opened = {
-            let mut open = pin!(open);
-            match time::timeout(timeout, &mut open).await {
-                Ok(opened) => opened,
-                Err(_) if is_proxy.load(Ordering::Relaxed) => {
-                    let opened = time::timeout(proxy::KEEP_ALIVE_DELAY, open).await;
-                    opened.unwrap_or_else(|_| Err(proxy::not_extended()))
-                }
-                Err(_) => Err(response_timeout(endpoint.name(), timeout)),
+        let proxy_is_silent = async {
+            time::sleep(self.endpoints.hedge_delay(deadline).max(deadline.op_timeout())).await;
+            if !is_proxy.load(Ordering::Relaxed) {
+                std::future::pending::<()>().await;
             }
+            time::sleep(proxy::KEEP_ALIVE_DELAY).await;
         };
-        if let Err(error) = &opened {
-            if error.code != Some(Code::LeaseNotFound) {
-                self.endpoints.fail_over(epoch);
-            }
-            if let Some(generation) = generation.filter(|_| error.is_in_doubt()) {
-                connection.discard(generation);
-            }
+        let opened = tokio::select! {
+            opened = open => opened,
+            () = proxy_is_silent => Err(proxy::not_extended()),
+        };
+        if opened.as_ref().is_err_and(|error| error.code != Some(Code::LeaseNotFound)) {
+            self.endpoints.fail_over(epoch);
         }
         opened
     }
@@ -208,7 +211,7 @@ impl KeepAliveTask {
             let revoke = |client: Arc<etcd_client::Client>| async move {
                 client.lease_client().revoke(id).await
             };
-            match self.endpoints.call(self.timeout(), revoke).await {
+            match self.endpoints.call(self.deadline(), revoke).await {
                 Ok(_) => break,
                 Err(error) if error.is_lease_not_found() => break,
                 // Without keep-alives, the lease expires anyway.

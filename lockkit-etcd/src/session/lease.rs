@@ -3,10 +3,9 @@
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use lockkit_core::support::Mutex;
+use lockkit_core::support::{Deadline, Mutex};
 use lockkit_core::{BootInstant, Error, Lease, Result, SharedLease};
 use tokio::sync::Notify;
-use tokio::time;
 
 use super::quorum::{Acknowledgement, LastQuorum};
 use crate::error::{BackendError, Code};
@@ -40,8 +39,6 @@ struct State {
     confirmed: BootInstant,
     /// A caller needs a keep-alive that is sent at or after this time.
     requested: BootInstant,
-    /// The timeout of the latest call that waited for a keep-alive.
-    caller_timeout: Duration,
     /// Until this time, the lease is extended periodically for waiters.
     waiters_until: BootInstant,
     /// How many claims may have a key on the lease.
@@ -114,7 +111,6 @@ impl ServerLease {
                 // Granting a lease is a quorum write.
                 confirmed: sent,
                 requested: sent,
-                caller_timeout: Duration::ZERO,
                 waiters_until: sent,
                 claims: 0,
                 status: Status::Open,
@@ -154,14 +150,9 @@ impl ServerLease {
         state
     }
 
-    /// The age at which the lease is extended for waiters and new claims. Most of the TTL remains
-    /// even if one keep-alive is lost.
-    pub(crate) fn refresh_interval(&self) -> Duration {
+    /// The age at which the lease is extended for a new claim.
+    fn refresh_interval(&self) -> Duration {
         self.ttl / 6
-    }
-
-    pub(crate) fn caller_timeout(&self) -> Duration {
-        self.state().caller_timeout
     }
 
     /// Adds a claim, unless the lease no longer accepts any.
@@ -292,6 +283,7 @@ impl ServerLease {
 
     pub(crate) fn record_error(&self, last_error: BackendError) {
         self.state().last_error = Some(last_error);
+        self.progress.notify_waiters();
     }
 
     /// The validity period that holders can rely on.
@@ -332,37 +324,39 @@ impl ServerLease {
 
     /// Waits for a keep-alive unless the lease was extended within `refresh_interval`. Errors are
     /// ignored, because they only leave the new claim with less of its TTL.
-    pub(crate) async fn wait_until_fresh(&self, timeout: Duration) {
+    pub(crate) async fn wait_until_fresh(&self, deadline: Deadline) {
         let now = BootInstant::now();
         if !self.is_fresh(now) {
             // Any recent keep-alive suffices, including one that is already in flight.
             let since = now - self.refresh_interval();
-            let _ = self.extend(since, timeout).await;
+            let _ = self.extend(since, deadline).await;
         }
     }
 
-    /// Requests a keep-alive sent at or after `since`, and waits for its acknowledgement. Fails on
-    /// timeout or if the lease has ended.
-    pub(crate) async fn extend(&self, since: BootInstant, timeout: Duration) -> Result<()> {
+    /// Requests a keep-alive sent at or after `since`, and waits for its acknowledgement. Fails at
+    /// the deadline, if the lease has ended, or if keep-alives still fail after `op_timeout`.
+    pub(crate) async fn extend(&self, since: BootInstant, deadline: Deadline) -> Result<()> {
         if self.state().sent >= since {
             return Ok(());
         }
-        self.state().caller_timeout = timeout;
         self.request_keep_alive(since);
-        let extended = async {
+        let extended = async |or_failed: bool| {
             loop {
                 let mut progress = std::pin::pin!(self.progress.notified());
                 progress.as_mut().enable();
                 {
                     let state = self.state();
-                    if state.sent >= since || state.status == Status::Ended {
+                    let has_failed = or_failed && state.last_error.is_some();
+                    if state.sent >= since || state.status == Status::Ended || has_failed {
                         return;
                     }
                 }
                 progress.await;
             }
         };
-        let _ = time::timeout(timeout, extended).await;
+        if deadline.one_request().limit(extended(false)).await.is_err() {
+            let _ = deadline.limit(extended(true)).await;
+        }
         let state = self.state();
         if state.sent >= since {
             return Ok(());
@@ -378,18 +372,18 @@ impl ServerLease {
                 }
             }
             (None, _) => {
-                Error::unavailable(format!("etcd did not extend the lease within {timeout:?}"))
+                let timeout = deadline.timeout();
+                Error::unavailable(format!("etcd did not extend the lease within {timeout:.1?}"))
             }
         })
     }
 
     /// Extends the lease until it lasts one TTL from `since`. Unlike [`extend`](Self::extend), this
     /// allows for a shortfall, and may therefore need several keep-alives.
-    pub(crate) async fn outlast(&self, since: BootInstant, timeout: Duration) -> Result<()> {
-        let deadline = time::Instant::now() + timeout;
+    pub(crate) async fn outlast(&self, since: BootInstant, deadline: Deadline) -> Result<()> {
         let mut newer_than = since;
         while self.state().restarted() < since {
-            self.extend(newer_than, deadline - time::Instant::now()).await?;
+            self.extend(newer_than, deadline).await?;
             newer_than = BootInstant::now();
         }
         Ok(())
@@ -417,7 +411,7 @@ impl ServerLease {
                 Action::Revoke
             }
             _ if now < state.waiters_until && state.is_extendable_at(now) => {
-                Action::ExtendAt(state.sent + self.refresh_interval())
+                Action::ExtendAt(state.sent + self.ttl / 3)
             }
             // Poll, because dropping a reference to an open lease does not wake the task.
             _ => Action::CheckAt(now + self.ttl),
@@ -455,7 +449,13 @@ impl Drop for LeaseRef {
 
 #[cfg(test)]
 mod tests {
+    use tokio::time;
+
     use super::*;
+
+    fn within(timeout: Duration) -> Deadline {
+        Deadline::new(timeout, timeout)
+    }
 
     const TTL: Duration = Duration::from_secs(6);
     const SECOND: Duration = Duration::from_secs(1);
@@ -538,7 +538,7 @@ mod tests {
         let (lease, now) = lease();
         let _one = lease.join(now).unwrap();
         lease.keep_alive_until(now + TTL * 10);
-        assert_eq!(lease.next_action(), Action::ExtendAt(now + SECOND));
+        assert_eq!(lease.next_action(), Action::ExtendAt(now + TTL / 3));
     }
 
     /// Otherwise every uncontended release would wake the task, for one TTL after the last wait.
@@ -591,9 +591,12 @@ mod tests {
         lease.quorum.record(in_term(1, now));
         lease.record_extension(in_term(1, now), SECOND);
         assert_eq!(lease.validity().sent, now - SECOND);
-        assert!(lease.extend(now, Duration::ZERO).await.is_ok(), "the keep-alive is recent");
-        assert!(lease.outlast(now - SECOND, Duration::ZERO).await.is_ok());
-        assert!(lease.outlast(now, Duration::ZERO).await.is_err());
+        assert!(
+            lease.extend(now, within(Duration::ZERO)).await.is_ok(),
+            "the keep-alive is recent"
+        );
+        assert!(lease.outlast(now - SECOND, within(Duration::ZERO)).await.is_ok());
+        assert!(lease.outlast(now, within(Duration::ZERO)).await.is_err());
     }
 
     #[test]
@@ -616,17 +619,17 @@ mod tests {
     #[tokio::test]
     async fn extend_reports_success_timeout_and_loss() {
         let (lease, now) = lease();
-        assert!(lease.extend(now, Duration::ZERO).await.is_ok());
+        assert!(lease.extend(now, within(Duration::ZERO)).await.is_ok());
         let since = now + SECOND;
         lease.record_error(BackendError::unknown("disconnected"));
-        let error = lease.extend(since, Duration::from_millis(1)).await.unwrap_err();
+        let error = lease.extend(since, within(Duration::from_millis(1))).await.unwrap_err();
         assert!(error.to_string().contains("disconnected"), "{error}");
-        let (result, ()) = tokio::join!(lease.extend(since, TTL), async {
+        let (result, ()) = tokio::join!(lease.extend(since, within(TTL)), async {
             lease.changed.notified().await;
             lease.record_keep_alive(in_term(1, since));
         });
         result.unwrap();
-        let (result, ()) = tokio::join!(lease.extend(since + TTL, TTL), async {
+        let (result, ()) = tokio::join!(lease.extend(since + TTL, within(TTL)), async {
             lease.mark_lost();
         });
         assert!(result.unwrap_err().to_string().contains("expired or was revoked"));

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{LeaseGrantResponse, ResponseHeader};
-use lockkit_core::support::{Mutex, RenewalBatcher};
+use lockkit_core::support::{Deadline, Mutex, RenewalBatcher};
 use lockkit_core::{BootInstant, Error, Result};
 use tokio::time;
 
@@ -54,20 +54,19 @@ impl Leases {
     }
 
     /// Adds a claim to the open lease with this TTL, requesting a new lease if there is none.
-    pub(crate) async fn join(&self, ttl: Duration, timeout: Duration) -> Result<LeaseRef> {
+    pub(crate) async fn join(&self, ttl: Duration, deadline: Deadline) -> Result<LeaseRef> {
         let seconds = whole_seconds(ttl);
         let group = Arc::clone(self.groups.lock().entry(seconds).or_default());
         if let Some(lease_ref) = group.join() {
             return Ok(lease_ref);
         }
-        let deadline = time::Instant::now() + timeout;
-        let _guard = time::timeout_at(deadline, group.granting.lock()).await.map_err(|_| {
-            Error::unavailable(format!("etcd did not grant a lease within {timeout:?}"))
+        let _guard = deadline.limit(group.granting.lock()).await.map_err(|_| {
+            let timeout = deadline.timeout();
+            Error::unavailable(format!("etcd did not grant a lease within {timeout:.1?}"))
         })?;
         match group.join() {
             Some(lease_ref) => Ok(lease_ref),
-            // The request handles its own timeout, so that it can discard a stale connection.
-            None => self.grant(&group, seconds, deadline - time::Instant::now()).await,
+            None => self.grant(&group, seconds, deadline).await,
         }
     }
 
@@ -75,26 +74,26 @@ impl Leases {
     pub(crate) async fn grant_dedicated(
         &self,
         ttl: Duration,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<(i64, u64)> {
-        let granted = self.request_grant(whole_seconds(ttl), timeout).await?.value;
+        let granted = self.request_grant(whole_seconds(ttl), deadline).await?.value;
         Ok((granted.id(), granted.header().map_or(0, ResponseHeader::raft_term)))
     }
 
     async fn request_grant(
         &self,
         seconds: i64,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Response<LeaseGrantResponse>, CallError> {
         // Each copy of the request creates its own lease. Unused ones expire.
         let grant = |client: Arc<etcd_client::Client>| async move {
             client.lease_client().grant(seconds, None).await
         };
-        self.endpoints.call(timeout, grant).await
+        self.endpoints.call(deadline, grant).await
     }
 
-    async fn grant(&self, group: &TtlGroup, seconds: i64, timeout: Duration) -> Result<LeaseRef> {
-        let result = self.request_grant(seconds, timeout).await;
+    async fn grant(&self, group: &TtlGroup, seconds: i64, deadline: Deadline) -> Result<LeaseRef> {
+        let result = self.request_grant(seconds, deadline).await;
         if result.as_ref().is_err_and(CallError::is_out_of_space) {
             group.leases.lock().iter().for_each(|lease| lease.restart_grace_period());
         }

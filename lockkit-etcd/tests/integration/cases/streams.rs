@@ -155,7 +155,7 @@ async fn waiters_keep_their_order_across_a_restart() {
 /// Covers ETC-19. The deadlines must pass two TTLs, which requires renewing every claim. The
 /// caller's runtime and the background runtime have one connection each.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn thousands_of_claims_share_leases_and_two_connections() {
+async fn thousands_of_claims_share_leases_and_one_connection() {
     const CLAIMS: usize = 2_000;
     // The burst would delay the other tests' requests on the shared background runtime.
     if conformance_tests::passed_in_own_process() {
@@ -173,12 +173,12 @@ async fn thousands_of_claims_share_leases_and_two_connections() {
     }
     // Retiring a lease rewrites all its claims, so their number is limited.
     assert_eq!(server.leases().unwrap().len(), 2, "one lease per 1,000 claims");
-    assert_eq!(proxy.total(), 2, "connections");
+    assert_eq!(proxy.total(), 1, "connections");
     let end = BootInstant::now() + ttl * 2;
     let renewed = || guards.iter().all(|guard| guard.deadline().is_some_and(|at| at > end));
     eventually(ttl * 3, "all claims are renewed beyond two TTLs", renewed).await;
     let lost = guards.iter().filter(|guard| !guard.is_held()).count();
-    assert_eq!((lost, proxy.total()), (0, 2), "(lost claims, connections)");
+    assert_eq!((lost, proxy.total()), (0, 1), "(lost claims, connections)");
     assert!(lock.close(ttl).await);
 }
 
