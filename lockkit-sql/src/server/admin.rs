@@ -67,18 +67,20 @@ impl SqlAdmin {
 #[async_trait]
 impl Admin for SqlAdmin {
     async fn ping(&self, timeout: Duration) -> Result<()> {
-        self.strategy.ping(timeout).await
+        self.strategy.ping(self.core.deadline(timeout)).await
     }
 
     async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
-        self.strategy.inspect(key, timeout).await
+        self.strategy.inspect(key, self.core.deadline(timeout)).await
     }
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>, timeout: Duration) -> Result<Page> {
         let (client, until) = (&self.client, behind(prefix.as_bytes()));
         let from = from.map_or(prefix.as_bytes(), Cursor::as_bytes);
         let args = [("from", Value::Bytes(from)), ("until", Value::Bytes(&until))];
-        let response = client.execute(&client.requests, &self.list, &args, timeout).await?;
+        let response = client
+            .execute(&client.requests, &self.list, &args, self.core.deadline(timeout))
+            .await?;
         let row = |row: &Row| {
             // A name that is not UTF-8 is not a lockkit key.
             Ok((decode_hex(&row.ascii(0)?).unwrap_or_default(), row.int(1)? != 0))
@@ -93,19 +95,19 @@ impl Admin for SqlAdmin {
     }
 
     async fn force_release(&self, key: &Key, which: Which, timeout: Duration) -> Result<bool> {
-        self.strategy.force_release(key, which, timeout).await
+        self.strategy.force_release(key, which, self.core.deadline(timeout)).await
     }
 
     async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
-        self.watermarks.read(name, timeout).await
+        self.watermarks.read(name, self.core.deadline(timeout)).await
     }
 
     async fn raise_watermark(&self, name: &Key, value: u64, timeout: Duration) -> Result<()> {
-        self.watermarks.raise(name, value, timeout).await
+        self.watermarks.raise(name, value, self.core.deadline(timeout)).await
     }
 
     async fn remove_watermark(&self, name: &Key, timeout: Duration) -> Result<bool> {
-        self.watermarks.remove(name, timeout).await
+        self.watermarks.remove(name, self.core.deadline(timeout)).await
     }
 
     async fn list_watermarks(
@@ -114,7 +116,12 @@ impl Admin for SqlAdmin {
         from: Option<&Cursor>,
         timeout: Duration,
     ) -> Result<Page> {
-        Ok(page_of(&self.watermarks.list(&remaining_names(prefix, from), timeout).await?))
+        Ok(page_of(
+            &self
+                .watermarks
+                .list(&remaining_names(prefix, from), self.core.deadline(timeout))
+                .await?,
+        ))
     }
 
     fn timeout_error(&self, timeout: Duration) -> Option<Error> {

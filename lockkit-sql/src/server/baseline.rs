@@ -2,8 +2,7 @@
 //! cost of a lock in a table. The baseline has its own statements, because reusing a strategy's
 //! would hide regressions in that strategy.
 
-use std::time::Duration;
-
+use lockkit_core::support::Deadline;
 use lockkit_core::{Key, Result};
 use md5::{Digest, Md5};
 
@@ -56,14 +55,14 @@ impl Baseline {
         client: &Client,
         key: &Key,
         order: &RequestOrder,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<()> {
         let mut name = vec![0];
         name.extend(Md5::digest(key.as_str()).iter());
         let args = [("name", Value::Bytes(&name))];
         for statement in &self.0 {
             client
-                .execute_in_order(&client.requests, statement, &args, timeout, Some(order))
+                .execute_in_order(&client.requests, statement, &args, deadline, Some(order))
                 .await?;
         }
         Ok(())

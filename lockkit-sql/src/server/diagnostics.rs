@@ -1,7 +1,7 @@
 //! Describes the server, and what keeps jobs and fenced transactions from working on it.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use lockkit_core::{Core, Reading, Result, Server, Work};
 
@@ -40,7 +40,7 @@ pub(crate) async fn describe(
     }
     let jobs = core.run_with_retry(|| {
         let (client, watermarks) = (Arc::clone(client), Arc::clone(watermarks));
-        async move { bounded(&client, timeout, watermarks.diagnose(timeout)).await }
+        async move { bounded(&client, timeout, watermarks.diagnose(client.deadline(timeout))).await }
     });
     let fences = core.run_with_retry(|| {
         let client = Arc::clone(client);
@@ -71,14 +71,14 @@ async fn diagnose_fences(client: &Client, timeout: Duration) -> Result<Option<St
     let (create, may_exist) = match client.dialect {
         Dialect::Postgres => {
             let find = Request::Text("SELECT count(to_regclass('lockkit_fences'))");
-            let found = client.execute_on_other_table(find, timeout).await?;
+            let found = client.execute_on_other_table(find, client.deadline(timeout)).await?;
             (transactions::POSTGRES_TABLE, found.number() > 0)
         }
         Dialect::MySql => (transactions::MYSQL_TABLE, true),
     };
     if may_exist {
         let probe = privileges::probe_upsert("lockkit_fences");
-        match client.execute_on_other_table(Request::Text(&probe), timeout).await {
+        match client.execute_on_other_table(Request::Text(&probe), client.deadline(timeout)).await {
             Ok(_) => return Ok(None),
             Err(error) if matches!(error.code, Some(Code::MissingTable | Code::Denied)) => {}
             Err(error) => return Err(error.into()),
@@ -101,7 +101,8 @@ async fn read_server(
     let text = SERVER[usize::from(client.dialect == Dialect::MySql)];
     let statement = Statement::new(client.dialect, text, &[]);
     let sent = SystemTime::now();
-    let response = client.execute(&client.requests, &statement, &[], timeout).await?;
+    let response =
+        client.execute(&client.requests, &statement, &[], client.deadline(timeout)).await?;
     let Some(row) = response.result.rows.first() else { return Ok(Server::default()) };
     let read = || Ok((row.ascii(0)?, row.int(1)?, row.int(2)?));
     let (version, micros, written) = read().map_err(malformed)?;
@@ -115,7 +116,8 @@ async fn read_server(
         }
         Dialect::MySql => {
             let statement = Statement::new(client.dialect, STATEMENT_COUNT, &[]);
-            let response = client.execute(&client.requests, &statement, &[], timeout).await?;
+            let response =
+                client.execute(&client.requests, &statement, &[], client.deadline(timeout)).await?;
             let count = response.result.rows.first().and_then(|row| row.ascii(1).ok());
             count.and_then(|n| n.parse().ok()).map(|done| Work { done, what: "statements" })
         }
@@ -124,7 +126,7 @@ async fn read_server(
         let text = "a connection pooler is between this client and the server";
         server.facts.push(("pooler", text.to_owned()));
     }
-    let mut conn = client.requests.acquire(Instant::now() + timeout, None).await?;
+    let mut conn = client.requests.acquire(client.deadline(timeout)).await?;
     let missing = privileges::find_missing(&mut conn, client.dialect, privileges);
     if let Ok(Ok(missing)) = tokio::time::timeout(timeout / 4, missing).await {
         server.dangers.extend(missing.into_iter().map(|text| ("privileges", text)));

@@ -146,6 +146,7 @@ impl SqlLock {
         let location = Location::new(dialect, table.clone(), options.schema.as_deref())?;
         let core = Core::new(capabilities(dialect, strategy, options.relaxed), settings);
         core.set_connect_timeout(connect_timeout);
+        core.set_hedged();
         let connector = Connector::new(
             dialect,
             candidates(&core)?,
@@ -192,9 +193,9 @@ impl DistributedLock for SqlLock {
 
     fn bare(&self, key: Key) -> Bare {
         let (client, baseline) = (Arc::clone(&self.client), Arc::clone(&self.baseline));
-        // Like a claim, the baseline uses a connection on the caller's runtime.
-        let (order, timeout) = (RequestOrder::new(), self.core.op_timeout());
-        Bare::new(&self.core, async move { baseline.write(&client, &key, &order, timeout).await })
+        let order = RequestOrder::new();
+        let deadline = self.core.background_deadline();
+        Bare::new(&self.core, async move { baseline.write(&client, &key, &order, deadline).await })
     }
 
     async fn disconnect(&self) {

@@ -22,7 +22,6 @@ use crate::server::format::long_poll::wait_for_change;
 /// The duration of a request in which no row changes. A request cannot be interrupted, so this is
 /// also how long a newly awaited key can go unwatched.
 const REQUEST_DURATION: Duration = Duration::from_millis(250);
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The bounds of the interval at which the server reads the rows.
 const MIN_INTERVAL: Duration = Duration::from_millis(2);
@@ -174,7 +173,8 @@ impl Shared {
         duration: Duration,
     ) -> Option<(Vec<(Key, i64)>, bool)> {
         let text = wait_for_change(&self.table, self.state, &rows, interval, duration);
-        let result = timeout(RESPONSE_TIMEOUT, conn.driver.run_text(text)).await.ok()?.ok()?;
+        let limit = duration + self.connector.core.silence_limit();
+        let result = timeout(limit, conn.driver.run_text(text)).await.ok()?.ok()?;
         let unchanged: HashSet<_> =
             result.rows.iter().map(|row| row.ascii(0).ok()).collect::<Option<_>>()?;
         rows.retain(|(key, _)| !unchanged.contains(key.as_str()));

@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use lockkit_core::support::{Backoff, Disconnect, Mutex, Reconnect, keep_connected};
+use lockkit_core::support::{Backoff, Disconnect, Mutex, Reconnect, keep_connected, step_by_step};
 use lockkit_core::{Bell, Key, Wake};
 use sqlx::postgres::{PgListener, PgPoolOptions};
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use crate::server::client::Client;
 use crate::server::client::connection::Request;
@@ -41,11 +41,11 @@ impl Drop for Notifier {
     }
 }
 
-/// Bounds each step of the listener: connecting, sending a heartbeat and receiving it.
-const STEP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often the task checks for remaining waiters.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often the task sends a heartbeat and checks for remaining waiters.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+/// Heartbeats are rare, because a waiter that has been idle for long must cost the server little.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(50);
 const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(10);
@@ -121,7 +121,7 @@ impl Reconnect for Listener {
             }
         }
         notifier.wake_all();
-        if started.elapsed() > HEARTBEAT_INTERVAL * 2 {
+        if started.elapsed() > CHECK_INTERVAL * 2 {
             Disconnect::Interrupted
         } else {
             Disconnect::Failed
@@ -137,6 +137,7 @@ async fn listen_until_broken(notifier: &Weak<Notifier>, client: &Weak<Client>) {
     let Some(mut listener) = open(&live_notifier, &live_client).await else { return };
     drop((live_notifier, live_client));
     let mut verified = false;
+    let mut next_heartbeat = Instant::now();
     loop {
         let (Some(live_notifier), Some(live_client)) = (notifier.upgrade(), client.upgrade())
         else {
@@ -145,12 +146,21 @@ async fn listen_until_broken(notifier: &Weak<Notifier>, client: &Weak<Client>) {
         if verified && !live_notifier.has_waiters() {
             return;
         }
+        if Instant::now() < next_heartbeat {
+            drop((live_notifier, live_client));
+            if dispatch(notifier, &mut listener, None, CHECK_INTERVAL).await {
+                continue;
+            }
+            return;
+        }
+        next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
+        let limit = live_client.connector.core.silence_limit();
         let heartbeat = format!("proof {:016x}", fastrand::u64(..));
         if !send_heartbeat(&live_client, &live_notifier.channel, &heartbeat).await {
             return;
         }
         drop((live_notifier, live_client));
-        if !dispatch(notifier, &mut listener, Some(&heartbeat), STEP_TIMEOUT).await {
+        if !dispatch(notifier, &mut listener, Some(&heartbeat), limit).await {
             return;
         }
         if let (false, Some(notifier)) = (verified, notifier.upgrade()) {
@@ -158,7 +168,7 @@ async fn listen_until_broken(notifier: &Weak<Notifier>, client: &Weak<Client>) {
             notifier.up.store(true, Ordering::Release);
             notifier.wake_all();
         }
-        if !dispatch(notifier, &mut listener, None, HEARTBEAT_INTERVAL).await {
+        if !dispatch(notifier, &mut listener, None, CHECK_INTERVAL).await {
             return;
         }
     }
@@ -167,11 +177,12 @@ async fn listen_until_broken(notifier: &Weak<Notifier>, client: &Weak<Client>) {
 async fn open(notifier: &Notifier, client: &Client) -> Option<PgListener> {
     let options = client.connector.listener_options().await?;
     let verifies = handshake::postgres_verifies(&options);
+    let core = &client.connector.core;
     let pool = PgPoolOptions::new()
         .max_connections(1)
         .idle_timeout(None)
         .max_lifetime(None)
-        .acquire_timeout(STEP_TIMEOUT)
+        .acquire_timeout(core.background_deadline().timeout())
         .connect_lazy_with(options);
     let open = async {
         let connect = async move { PgListener::connect_with(&pool).await };
@@ -180,16 +191,17 @@ async fn open(notifier: &Notifier, client: &Client) -> Option<PgListener> {
         listener.listen(&notifier.channel).await?;
         Ok::<_, sqlx::Error>(listener)
     };
-    timeout(STEP_TIMEOUT, open).await.ok()?.ok()
+    step_by_step(open, core.silence_limit(), || ()).await?.ok()
 }
 
 /// Uses a connection other than the listener's: a pooler does deliver a session's own
 /// notifications, which would hide that it drops the notifications of other sessions.
 async fn send_heartbeat(client: &Client, channel: &str, payload: &str) -> bool {
-    let deadline = std::time::Instant::now() + STEP_TIMEOUT;
+    let deadline = client.background_deadline();
     let text = format!("SELECT pg_notify('{channel}', '{payload}') IS NULL");
-    let Ok(mut conn) = client.requests.acquire(deadline, None).await else { return false };
-    timeout(STEP_TIMEOUT, conn.send(Request::Text(&text), None))
+    let Ok(mut conn) = client.requests.acquire(deadline).await else { return false };
+    deadline
+        .limit(conn.send(Request::Text(&text), None))
         .await
         .is_ok_and(|response| response.is_ok())
 }

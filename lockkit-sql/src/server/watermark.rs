@@ -3,9 +3,8 @@
 use std::error::Error as _;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
-use lockkit_core::support::Mutex;
+use lockkit_core::support::{Deadline, Mutex};
 use lockkit_core::{Core, Error, Key, Result};
 
 use crate::common::table::TableName;
@@ -52,9 +51,9 @@ impl Watermarks {
         Self { client, core, lock_table, schema, migrate, last_found: Mutex::default() }
     }
 
-    pub(crate) async fn read(&self, name: &Key, timeout: Duration) -> Result<u64> {
+    pub(crate) async fn read(&self, name: &Key, deadline: Deadline) -> Result<u64> {
         let rows =
-            self.select(|table| sql::read(self.client.dialect, table, name), timeout).await?;
+            self.select(|table| sql::read(self.client.dialect, table, name), deadline).await?;
         let Some(row) = rows.first() else { return Ok(0) };
         self.lock_table.decode_watermark(row.int(0).ok())
     }
@@ -63,20 +62,20 @@ impl Watermarks {
     pub(crate) async fn list(
         &self,
         range: &Range<Vec<u8>>,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Vec<Vec<u8>>> {
         let rows =
-            self.select(|table| sql::list(self.client.dialect, table, range), timeout).await?;
+            self.select(|table| sql::list(self.client.dialect, table, range), deadline).await?;
         let decode = |row: &Row| Ok(decode_bytes(&row.ascii(0)?).unwrap_or_default());
         rows.iter().map(decode).collect::<Result<_, _>>().map_err(malformed)
     }
 
     /// Runs the query that `query` builds from the table's identifier, on a server that accepts
     /// writes. A missing table has no rows.
-    async fn select(&self, query: impl Fn(&str) -> String, timeout: Duration) -> Result<Vec<Row>> {
+    async fn select(&self, query: impl Fn(&str) -> String, deadline: Deadline) -> Result<Vec<Row>> {
         let result = match self.client.dialect {
-            Dialect::Postgres => self.select_postgres(query, timeout).await?,
-            Dialect::MySql => self.select_mysql(query, timeout).await?,
+            Dialect::Postgres => self.select_postgres(query, deadline).await?,
+            Dialect::MySql => self.select_mysql(query, deadline).await?,
         };
         // The first row belongs to the check of the server.
         Ok(result.rows.into_iter().skip(1).collect())
@@ -85,7 +84,7 @@ impl Watermarks {
     async fn select_postgres(
         &self,
         query: impl Fn(&str) -> String,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<QueryResult> {
         let mut expected = self.last_found.lock().clone().unwrap_or_default();
         loop {
@@ -93,7 +92,7 @@ impl Watermarks {
             if expected.has_table {
                 text = format!("{text}; {}", query(&self.table(&expected)));
             }
-            let result = match self.send(&text, timeout).await {
+            let result = match self.send(&text, deadline).await {
                 Ok(result) => result,
                 Err(error) => {
                     *self.last_found.lock() = None;
@@ -121,23 +120,23 @@ impl Watermarks {
     async fn select_mysql(
         &self,
         query: impl Fn(&str) -> String,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<QueryResult> {
         let place = Place::default();
         let read = query(&self.table(&place));
         // The guard comes first, because a former primary may also lack the table.
-        match self.send(&format!("SELECT {WRITABLE}; {read}"), timeout).await {
+        match self.send(&format!("SELECT {WRITABLE}; {read}"), deadline).await {
             Err(error) if error.code == Some(Code::MissingTable) => Ok(QueryResult::default()),
             result => result.map_err(|error| self.explain("read", &place, error)),
         }
     }
 
-    pub(crate) async fn raise(&self, name: &Key, value: u64, timeout: Duration) -> Result<()> {
+    pub(crate) async fn raise(&self, name: &Key, value: u64, deadline: Deadline) -> Result<()> {
         let (client, dialect) = (&self.client, self.client.dialect);
         let raise = async |place: &Place| {
-            self.write(&sql::raise(dialect, &self.table(place), name, value), timeout).await
+            self.write(&sql::raise(dialect, &self.table(place), name, value), deadline).await
         };
-        let mut place = self.locate(timeout).await?;
+        let mut place = self.locate(deadline).await?;
         if place.has_table {
             match raise(&place).await {
                 Err(error) if error.code == Some(Code::MissingTable) => {}
@@ -155,31 +154,31 @@ impl Watermarks {
             // Creates the lock table, which determines the schema.
             let text = format!(r#"SELECT 1 FROM "{}" WHERE false"#, self.lock_table.as_str());
             let probe = Statement::unprepared(dialect, &text);
-            client.execute(&client.requests, &probe, &[], timeout).await?;
-            place = self.locate(timeout).await?;
+            client.execute(&client.requests, &probe, &[], deadline).await?;
+            place = self.locate(deadline).await?;
         }
-        self.create(&place, timeout).await.map_err(|e| self.explain("raise", &place, e))?;
+        self.create(&place, deadline).await.map_err(|e| self.explain("raise", &place, e))?;
         raise(&place).await.map(drop).map_err(|e| self.explain("raise", &place, e))
     }
 
     /// Returns whether the watermark existed.
-    pub(crate) async fn remove(&self, name: &Key, timeout: Duration) -> Result<bool> {
-        let place = self.locate(timeout).await?;
+    pub(crate) async fn remove(&self, name: &Key, deadline: Deadline) -> Result<bool> {
+        let place = self.locate(deadline).await?;
         if !place.has_table {
             return Ok(false);
         }
         let remove = sql::remove(self.client.dialect, &self.table(&place), name);
-        match self.write(&remove, timeout).await {
+        match self.write(&remove, deadline).await {
             Ok(result) => Ok(result.affected > 0),
             // A read fails on a former primary, which may lack a table that the new one has.
             Err(error) if error.code == Some(Code::MissingTable) => {
-                self.read(name, timeout).await.map(|_| false)
+                self.read(name, deadline).await.map(|_| false)
             }
             Err(error) => Err(self.explain("remove", &place, error)),
         }
     }
 
-    async fn create(&self, place: &Place, timeout: Duration) -> Result<(), SqlError> {
+    async fn create(&self, place: &Place, deadline: Deadline) -> Result<(), SqlError> {
         let create = sql::create(self.client.dialect, &self.table(place));
         let text = match self.client.dialect {
             Dialect::Postgres => {
@@ -192,7 +191,7 @@ impl Watermarks {
             }
             Dialect::MySql => format!("SELECT {WRITABLE}; {create}"),
         };
-        match self.send(&text, timeout).await {
+        match self.send(&text, deadline).await {
             Ok(result) => {
                 if let Some(warning) = owner_warning(&result) {
                     self.core.warn(warning.as_str());
@@ -206,16 +205,16 @@ impl Watermarks {
 
     /// Describes what keeps jobs from recording their runs, or endangers the records, with the
     /// remedy. It changes nothing.
-    pub(crate) async fn diagnose(&self, timeout: Duration) -> Result<Option<String>> {
-        let (dialect, place) = (self.client.dialect, self.locate(timeout).await?);
+    pub(crate) async fn diagnose(&self, deadline: Deadline) -> Result<Option<String>> {
+        let (dialect, place) = (self.client.dialect, self.locate(deadline).await?);
         let unusable = |cause: &str| {
             Some(format!("scheduled jobs will not work: {cause}; {}", self.instructions(&place)))
         };
         if place.has_table {
-            match self.send(&probe_upsert(&self.table(&place)), timeout).await {
+            match self.send(&probe_upsert(&self.table(&place)), deadline).await {
                 Ok(_) if dialect == Dialect::MySql => return Ok(None),
                 Ok(_) => {
-                    let owner = self.send(&sql::other_owner(&self.lock_table), timeout).await?;
+                    let owner = self.send(&sql::other_owner(&self.lock_table), deadline).await?;
                     return Ok(owner_warning(&owner));
                 }
                 Err(error) if error.code == Some(Code::MissingTable) => {}
@@ -227,7 +226,7 @@ impl Watermarks {
                 "their table does not exist, and `migrate=false` forbids creating it",
             ));
         }
-        match self.send(&sql::may_create(dialect, &self.lock_table), timeout).await {
+        match self.send(&sql::may_create(dialect, &self.lock_table), deadline).await {
             Ok(result) if !result.rows.is_empty() => Ok(None),
             Err(error) if error.code != Some(Code::Denied) => Err(error.into()),
             _ => Ok(unusable("their table does not exist, and the user may not create it")),
@@ -236,11 +235,11 @@ impl Watermarks {
 
     /// In MySQL, whose catalog omits the tables that the user may not access, this assumes that the
     /// table exists.
-    async fn locate(&self, timeout: Duration) -> Result<Place> {
+    async fn locate(&self, deadline: Deadline) -> Result<Place> {
         if self.client.dialect == Dialect::MySql {
             return Ok(Place { schema: String::new(), has_table: true });
         }
-        self.decode_place(&self.send(&sql::locate(&self.lock_table), timeout).await?)
+        self.decode_place(&self.send(&sql::locate(&self.lock_table), deadline).await?)
     }
 
     /// Decodes the result of [`sql::locate`], and rejects that of a standby, which may be stale.
@@ -255,15 +254,15 @@ impl Watermarks {
         Ok(Place { schema, has_table })
     }
 
-    async fn send(&self, text: &str, timeout: Duration) -> Result<QueryResult, SqlError> {
-        self.client.execute_on_other_table(Request::Text(text), timeout).await
+    async fn send(&self, text: &str, deadline: Deadline) -> Result<QueryResult, SqlError> {
+        self.client.execute_on_other_table(Request::Text(text), deadline).await
     }
 
     /// Like [`send`](Self::send), but confirms the commit, and keeps [`WRITABLE`] out of a
     /// statement-based binary log.
-    async fn write(&self, text: &str, timeout: Duration) -> Result<QueryResult, SqlError> {
+    async fn write(&self, text: &str, deadline: Deadline) -> Result<QueryResult, SqlError> {
         let statement = Statement::unprepared(self.client.dialect, text).confirmed();
-        self.client.execute_on_other_table(Request::Statement(&statement, &[]), timeout).await
+        self.client.execute_on_other_table(Request::Statement(&statement, &[]), deadline).await
     }
 
     /// The table's identifier in a statement.

@@ -6,17 +6,16 @@
 //! client. A new connection that would exceed the pool therefore first asks the server.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use lockkit_core::BootInstant;
-use lockkit_core::support::{Mutex, Outcome};
+use lockkit_core::support::Mutex;
 use tokio::sync::watch;
 
+use super::activity::{self, Activity};
 use super::connection::Connection;
 use super::connector::Connector;
-use super::deployment::probe::Queryable;
 use crate::server::error::SqlError;
-use crate::server::format::dialect::Dialect;
 
 /// The requests of one pool that got no response, and that the server may still be running.
 #[derive(Debug, Default)]
@@ -73,7 +72,7 @@ impl AbandonedRequests {
                 connector.address()
             ))
         };
-        let interval = connector.op_timeout() / 4;
+        let interval = connector.core.background_deadline().short_delay();
         if let Some(next) = &mut *self.next_probe.lock() {
             if Instant::now() < *next {
                 return Err(stalled());
@@ -92,38 +91,11 @@ impl AbandonedRequests {
         connector: &Arc<Connector>,
     ) -> Result<Box<Connection>, SqlError> {
         let mut conn = connector.open().await?;
-        let query = longest_wait(connector.dialect, connector.table().as_str());
-        let (now, limit) = (BootInstant::now(), connector.connect_timeout());
-        let longest = match tokio::time::timeout(limit, conn.query(&query)).await {
-            Ok(Ok(result)) => u64::try_from(result.number()).ok().map(Duration::from_millis),
-            Ok(Err(error)) if error.outcome == Outcome::Rejected => None,
-            Ok(Err(error)) => return Err(error.with_outcome(Outcome::NotSent)),
-            Err(_) => {
-                let text = format!("connection to {} timed out after {limit:?}", conn.address);
-                return Err(SqlError::not_sent(text));
-            }
-        };
-        // The factor allows for the network's delay, and for MySQL's whole seconds.
+        let now = BootInstant::now();
+        let longest = activity::oldest(connector, &mut conn, Activity::Stalled).await?;
+        // The factor allows for the network's delay.
         self.sent.lock().retain(|sent| longest.is_some_and(|age| age >= now.since(*sent) / 2));
         Ok(conn)
-    }
-}
-
-/// Returns the age in milliseconds of the oldest statement on `table` that waits for its commit or
-/// for the whole table, or -1. Any other write would wait too, unlike with a locked row. Session
-/// IDs would not work behind a pooler. Users need no privilege to see their own sessions.
-fn longest_wait(dialect: Dialect, table: &str) -> String {
-    match dialect {
-        Dialect::Postgres => format!(
-            "SELECT coalesce(max(date_part('epoch', clock_timestamp() - query_start)) * 1000, -1)\
-             ::bigint FROM pg_stat_activity WHERE strpos(query, '{table}') > 0 \
-             AND wait_event ~* '^(SyncRep|WAL(Write|Sync)|relation$)'"
-        ),
-        Dialect::MySql => format!(
-            "SELECT CAST(COALESCE(MAX(time * 1000 /*M! * 0 + time_ms */), -1) AS SIGNED) \
-             FROM information_schema.processlist WHERE LOCATE('{table}', info) > 0 \
-             AND LOWER(state) REGEXP 'commit|query end|^waiting'"
-        ),
     }
 }
 

@@ -1,10 +1,9 @@
 //! Connections that have been checked out of a [pool](super::pool).
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use lockkit_core::BootInstant;
-use lockkit_core::support::Outcome;
+use lockkit_core::support::{Deadline, Outcome};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::abandoned::Unanswered;
@@ -21,10 +20,7 @@ pub(crate) struct PooledConnection {
     pub(super) conn: Option<Box<Connection>>,
     /// Whether the connection may have been idle, so that the server may have closed it.
     pub(super) reused: bool,
-    pub(super) deadline: Instant,
-    /// Whether to keep waiting for a response after the deadline, until the pool has opened another
-    /// connection. If the server refuses new ones, this one may be the last that can renew locks.
-    pub(super) keep_if_late: bool,
+    pub(super) deadline: Deadline,
     pub(super) idle: Arc<IdleConnections>,
     pub(super) permit: Option<OwnedSemaphorePermit>,
 }
@@ -54,12 +50,8 @@ impl PooledConnection {
         };
         let idle = Arc::clone(&self.idle);
         let guards = (order, self.permit.take());
-        let query =
-            InFlightQuery::start(conn, request, self.deadline, idle, guards, self.keep_if_late);
-        let Some(completed) = query.complete().await else {
-            let text = "no response: the tokio runtime that drives the connection has stalled";
-            return Err(SqlError::unknown(text));
-        };
+        let query = InFlightQuery::start(conn, request, self.deadline, idle, guards);
+        let completed = query.complete().await?;
         self.permit = completed.permit;
         let conn = completed.conn;
         let mut error = match completed.result {
@@ -69,7 +61,7 @@ impl PooledConnection {
             }
             Err(error) => error,
         };
-        let was_closed = self.reused && completed.on_first_poll && conn.has_live_runtime();
+        let was_closed = self.reused && completed.on_first_poll;
         match error.outcome {
             Outcome::Rejected => self.conn = Some(conn),
             Outcome::NotSent | Outcome::Unknown => self.idle.on_failure(),

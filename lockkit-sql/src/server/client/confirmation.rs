@@ -1,10 +1,12 @@
 //! Confirms that a commit has reached the synchronous replicas.
 //!
 //! If a commit's wait for a replica is cancelled, as query killers do, PostgreSQL and MariaDB still
-//! report success. PostgreSQL adds a warning, which sqlx does not expose. A former primary could then
-//! keep granting and renewing locks, so the client reads the state of replication after the commit.
-//! MySQL's wait cannot be cancelled.
+//! report success. A former primary could then keep granting and renewing locks. PostgreSQL adds a
+//! warning to that response. Where the client cannot [receive](super::warnings) it, and on MariaDB, it
+//! reads the state of replication after the commit. MySQL's wait cannot be cancelled.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use lockkit_core::support::Outcome;
@@ -12,10 +14,11 @@ use lockkit_core::support::Outcome;
 use super::connection::{Connection, DriverConnection, QueryResult, Request};
 use super::demotion::{GuardedRequest, classify_guarded};
 use super::deployment::probe::Values;
+use super::warnings;
 use crate::server::error::{Code, SqlError, classify};
 
-/// A commit that takes this long may have been cancelled because of its age. Query killers count
-/// whole seconds.
+/// A commit that takes this long is checked even if replication was not synchronous before. Query
+/// killers count whole seconds.
 const SLOW_COMMIT: Duration = Duration::from_secs(1);
 
 /// The bounds of the interval at which the positions of PostgreSQL's standbys are read.
@@ -25,11 +28,12 @@ const MAX_POLL: Duration = Duration::from_millis(50);
 /// The columns for [`ReplicaWait::Postgres`], in the order of its fields.
 pub(super) const POSTGRES_COLUMNS: &str = "\
     (current_setting('synchronous_standby_names') <> '')::int::bigint, \
-    has_function_privilege('pg_stat_get_wal_senders()', 'EXECUTE')::int::bigint";
+    has_function_privilege('pg_stat_get_wal_senders()', 'EXECUTE')::int::bigint, \
+    (current_setting('client_min_messages') <> 'error')::int::bigint";
 
 /// The statements whose rows [`ReplicaWait::mariadb`] reads.
 pub(super) const MARIADB_STATUS: &str = "SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync_master%'; \
-    SHOW GLOBAL VARIABLES LIKE 'rpl_semi_sync_master_wait_no_slave'";
+    SHOW GLOBAL VARIABLES WHERE variable_name IN ('rpl_semi_sync_master_wait_no_slave', 'log_bin')";
 
 /// Whether a server's commits wait for a replica, as last read on one connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,6 +42,8 @@ pub(crate) enum ReplicaWait {
         enabled: bool,
         /// Whether the user may list the WAL senders, as all users may by default.
         may_list_senders: bool,
+        /// Whether the server sends warnings to this session, as it does by default.
+        sends_warnings: bool,
     },
     MariaDb {
         enabled: bool,
@@ -51,7 +57,9 @@ impl ReplicaWait {
     pub(super) fn mariadb(status: &Values) -> Self {
         let get = |name| status.get(&format!("rpl_semi_sync_master_{name}"));
         Self::MariaDb {
+            // Without a binary log, no commit waits for a replica.
             enabled: get("status") == Some("ON")
+                && status.get("log_bin") == Some("ON")
                 && (has_replica(status) || get("wait_no_slave") == Some("ON")),
             unacknowledged: get("no_tx").and_then(|count| count.parse().ok()),
         }
@@ -87,25 +95,54 @@ impl ConfirmedRequest {
     /// Once polled, the request may take effect. After cancellation, the connection is unusable.
     pub(crate) async fn send(self, conn: &mut Connection) -> Result<QueryResult, SqlError> {
         let start = Instant::now();
-        let result = self.request.send(conn).await;
+        let wait = conn.properties.replica_wait;
+        let is_slow = || start.elapsed() >= SLOW_COMMIT;
+        let may_warn = matches!(wait, ReplicaWait::Postgres { sends_warnings: true, .. });
+        // `None` unless the client was listening when the response arrived.
+        let mut warned = None;
+        let result = {
+            let mut request = pin!(self.request.send(conn));
+            let request = poll_fn(|cx| {
+                let is_checked = self.needs_confirmation && may_warn && wait.needs_check(is_slow());
+                if !(is_checked && warnings::can_listen()) {
+                    return request.as_mut().poll(cx);
+                }
+                let (polled, has_warning) = warnings::listen(|| request.as_mut().poll(cx));
+                *warned.get_or_insert(false) |= has_warning;
+                polled
+            });
+            request.await
+        };
         let result = result.map_err(|error| classify_guarded(&conn.address, error))?;
-        let is_slow = start.elapsed() >= SLOW_COMMIT;
-        if self.needs_confirmation
-            && result.affected > 0
-            && conn.properties.replica_wait.needs_check(is_slow)
-        {
+        if !self.needs_confirmation || result.affected == 0 || warned == Some(false) {
+            return Ok(result);
+        }
+        let is_slow = is_slow();
+        if wait.needs_check(is_slow) {
             // Boxed to keep the future small in the common case.
-            Box::pin(confirm(conn, is_slow)).await?;
+            Box::pin(confirm(conn, is_slow, warned.is_some())).await?;
         }
         Ok(result)
     }
 }
 
-async fn confirm(conn: &mut Connection, is_slow: bool) -> Result<(), SqlError> {
+async fn confirm(conn: &mut Connection, is_slow: bool, warned: bool) -> Result<(), SqlError> {
     let (driver, wait) = (&mut conn.driver, &mut conn.properties.replica_wait);
     let doubt = match wait {
-        ReplicaWait::Postgres { enabled, may_list_senders } => {
-            check_postgres(driver, enabled, *may_list_senders, is_slow).await
+        ReplicaWait::Postgres { enabled, may_list_senders, .. } => {
+            let standbys = read_standbys(driver, enabled, *may_list_senders, warned).await;
+            standbys.map(|standbys| match standbys {
+                Standbys::Confirmed => None,
+                Standbys::Missing => Some(NO_REPLICA),
+                _ if warned => Some(WARNED),
+                _ if !is_slow => None,
+                _ if conn.core.requires_failover_safety() => Some(UNVERIFIED),
+                _ => {
+                    conn.core
+                        .warn(format!("a commit on {} took long, and {UNVERIFIED}", conn.address));
+                    None
+                }
+            })
         }
         _ => check_mariadb(driver, wait).await,
     };
@@ -126,20 +163,38 @@ async fn confirm(conn: &mut Connection, is_slow: bool) -> Result<(), SqlError> {
 
 const NO_REPLICA: &str = "a synchronous replica is not connected";
 const NOT_ACKNOWLEDGED: &str = "a synchronous replica has not acknowledged all commits";
-const TOO_SLOW: &str = "it took a second or more, so its wait for a synchronous standby may have \
-                        been cancelled; grant `pg_read_all_stats` to let the client check that";
+const WARNED: &str = "the server sent a warning, as it does when the wait for a synchronous standby \
+                      is cancelled";
+const UNVERIFIED: &str = "the client cannot see whether its wait for a synchronous standby was \
+    cancelled; grant `pg_read_all_stats`, or install a `tracing` subscriber and keep \
+    `client_min_messages` at `warning` or lower";
 
-/// Returns the reason to doubt the commit, if there is one.
-///
-/// Only a user with `pg_read_all_stats` sees the standbys' positions. Any other user has weaker
-/// evidence: enough WAL senders exist, and the commit was too fast for a query killer.
-async fn check_postgres(
+/// What the state of replication shows about the session's last commit.
+enum Standbys {
+    /// They have it, or no commit waits for them.
+    Confirmed,
+    /// Too few are connected.
+    Missing,
+    /// Only a user with `pg_read_all_stats` sees their positions.
+    Unknown,
+}
+
+/// Waits until the standbys have the commit, if their positions are visible. If the server has
+/// `warned`, they are read only once.
+async fn read_standbys(
     driver: &mut DriverConnection,
     enabled: &mut bool,
     may_list_senders: bool,
-    is_slow: bool,
-) -> Result<Option<&'static str>, sqlx::Error> {
-    let deadline = Instant::now() + SLOW_COMMIT;
+    warned: bool,
+) -> Result<Standbys, sqlx::Error> {
+    if !*enabled {
+        // Some managed services have no standbys, and reject the functions below.
+        let query = format!("SELECT {POSTGRES_COLUMNS}");
+        *enabled = driver.run_text(query).await?.number() != 0;
+        if !*enabled {
+            return Ok(Standbys::Confirmed);
+        }
+    }
     // This is at or after the commit, so the standbys may need a moment to reach it.
     let mut position = "pg_current_wal_flush_lsn() - '0/0'".to_owned();
     let mut delay = Duration::ZERO;
@@ -149,13 +204,11 @@ async fn check_postgres(
         let (required, senders, visible) = (row.int(0)?, row.int(1)?, row.int(2)?);
         *enabled = required > 0;
         if row.int(3)? >= required {
-            return Ok(None);
+            return Ok(Standbys::Confirmed);
         } else if may_list_senders && senders < required {
-            return Ok(Some(NO_REPLICA));
-        } else if visible == 0 {
-            return Ok(is_slow.then_some(TOO_SLOW));
-        } else if Instant::now() >= deadline {
-            return Ok(Some(NOT_ACKNOWLEDGED));
+            return Ok(Standbys::Missing);
+        } else if visible == 0 || warned {
+            return Ok(Standbys::Unknown);
         }
         position = row.int(4)?.to_string();
         if !delay.is_zero() {

@@ -4,12 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use lockkit_core::BootInstant;
 use lockkit_core::support::Outcome;
+use lockkit_core::{BootInstant, Core};
 use sqlx::query::Query;
 use sqlx::{AssertSqlSafe, Connection as _, Either, Executor, Row as _};
-use tokio::runtime::{Handle, Id};
-use tokio::sync::oneshot;
 
 use super::confirmation::ReplicaWait;
 use super::refusal::Refusals;
@@ -36,8 +34,8 @@ pub(crate) struct Connection {
     pub(crate) properties: ServerProperties,
     /// The server's address, for messages.
     pub(crate) address: Arc<str>,
-    /// The application runtime that drives the socket, or `None` for the background runtime.
-    pub(crate) runtime: Option<SocketRuntime>,
+    /// Receives warnings about the connection's commits.
+    pub(super) core: Core,
     pub(crate) settings: SessionSettings,
     pub(super) refusals: Refusals,
     /// When the connection was opened, or last returned to its pool.
@@ -53,21 +51,6 @@ pub(crate) struct SessionSettings {
     /// Behind a pooler in session mode: a statement that fails in any other server session. Each
     /// request of a lock's session starts with it.
     pub(crate) guard: Option<String>,
-}
-
-/// An application runtime that drives a socket. The socket is unusable once it shuts down.
-#[derive(Debug)]
-pub(crate) struct SocketRuntime {
-    pub(crate) id: Id,
-    pub(crate) handle: Handle,
-    /// A task on the runtime holds the receiver, so this closes when the runtime shuts down.
-    pub(crate) liveness: oneshot::Sender<()>,
-}
-
-impl Connection {
-    pub(crate) fn has_live_runtime(&self) -> bool {
-        self.runtime.as_ref().is_none_or(|runtime| !runtime.liveness.is_closed())
-    }
 }
 
 /// A connection of either sqlx driver.

@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use lockkit_core::support::Outcome;
-use lockkit_core::{BootInstant, Core, Result};
+use futures_util::future::{Either, select};
+use lockkit_core::support::{Deadline, Liveness, Outcome};
+use lockkit_core::{BootInstant, Core, Result, until_taken_over};
 use tokio::sync::Semaphore;
 
+use super::activity::{self, Activity};
 use super::candidate::Candidate;
 use super::connection::{Connection, SessionSettings};
 use super::deployment::identity::{CurrentStore, Identity};
@@ -59,7 +61,13 @@ pub(crate) struct Connector {
     store: CurrentStore,
     survey: FirstSurvey,
     usage: Usage,
-    core: Core,
+    /// Shared by all connections, because one probe finds the statements of all of them.
+    liveness: Liveness,
+    /// One permit for the connection of that probe.
+    probe: Arc<Semaphore>,
+    /// How long the last handshake took, in nanoseconds.
+    last_handshake: AtomicU64,
+    pub(crate) core: Core,
 }
 
 impl Connector {
@@ -84,6 +92,9 @@ impl Connector {
             store,
             survey,
             usage,
+            liveness: Liveness::default(),
+            probe: Arc::new(Semaphore::new(1)),
+            last_handshake: AtomicU64::new(0),
             core,
         }
     }
@@ -199,11 +210,13 @@ impl Connector {
         // If an optional check times out, the caller must still have time to connect without it.
         let optional = (self.op_timeout() / 2).clamp(CHECK_TIMEOUT.0, CHECK_TIMEOUT.1);
         let limit = if required { self.hosts.timeout } else { optional };
+        // Each statement has at least as long as the whole handshake took.
+        let limit = limit.max(Duration::from_nanos(self.last_handshake.load(Ordering::Relaxed)));
         let check = deployment::check(session, self.dialect, &self.usage, pooled);
-        let checked = tokio::time::timeout(limit, check).await.unwrap_or_else(|_| {
+        let checked = self.core.handshake(None, limit, check).await.unwrap_or_else(|_| {
             let resume = BootInstant::now().as_nanos().saturating_add(CHECK_BACKOFF_NANOS);
             self.next_check.store(resume, Ordering::Relaxed);
-            let text = format!("the replication check timed out after {limit:?}");
+            let text = format!("the replication check timed out after {limit:.1?}");
             Err(SqlError::not_sent(text))
         });
         match checked {
@@ -219,6 +232,43 @@ impl Connector {
         }
     }
 
+    /// Awaits the `response` to a statement. Fails if its connection proves dead: a new one works,
+    /// and the server is not running the statement.
+    pub(crate) async fn unless_dead<T>(
+        self: &Arc<Self>,
+        deadline: Deadline,
+        mut response: impl Future<Output = T> + Unpin,
+    ) -> Result<T, SqlError> {
+        // Most statements complete in the caller's task, and then need no timer.
+        if let Some(response) = until_taken_over(&mut response).await {
+            return Ok(response);
+        }
+        let delay = deadline.hedge_delay();
+        let probe = || self.runs_no_statement_older_than(delay / 2);
+        let dead = self.liveness.found_dead(delay, deadline.op_timeout(), probe);
+        if let Either::Left((response, _)) = select(response, Box::pin(dead)).await {
+            return Ok(response);
+        }
+        self.record_failure();
+        Err(SqlError::unknown(format!(
+            "a connection to {} stopped responding, although the server responds on a new connection",
+            self.address()
+        )))
+    }
+
+    /// Asks the server on a temporary connection. The handshake continues if this is cancelled,
+    /// because MySQL blocks a client host that keeps abandoning them.
+    async fn runs_no_statement_older_than(self: &Arc<Self>, age: Duration) -> bool {
+        let Ok(permit) = Arc::clone(&self.probe).try_acquire_owned() else { return false };
+        let connector = Arc::clone(self);
+        let probe = tokio::spawn(async move {
+            let _permit = permit;
+            let mut conn = connector.open_unchecked().await.ok()?;
+            activity::oldest(&connector, &mut conn, Activity::Running).await.ok()
+        });
+        matches!(probe.await, Ok(Some(oldest)) if oldest.is_none_or(|oldest| oldest < age))
+    }
+
     async fn open_unchecked(self: &Arc<Self>) -> Result<Box<Connection>, SqlError> {
         let connector = Arc::clone(self);
         let handshake = move |address, options| Arc::clone(&connector).handshake(address, options);
@@ -232,7 +282,7 @@ impl Connector {
         address: Arc<str>,
         options: DriverOptions,
     ) -> Result<Box<Connection>, SqlError> {
-        let (timeout, Usage { location, relaxed, .. }) = (self.hosts.timeout, &self.usage);
+        let Usage { location, relaxed, .. } = &self.usage;
         let open = async {
             match &options {
                 DriverOptions::Postgres(options) => {
@@ -243,20 +293,24 @@ impl Connector {
                 }
             }
         };
-        match tokio::time::timeout(timeout, open).await {
+        let started = BootInstant::now();
+        let step_limit = self.hosts.timeout.max(self.core.silence_limit());
+        match self.core.handshake(self.hosts.explicit_timeout(), step_limit, open).await {
             Ok(conn) => {
                 let (driver, properties) = conn?;
+                let took = BootInstant::now().as_nanos().saturating_sub(started.as_nanos());
+                self.last_handshake.store(took, Ordering::Relaxed);
                 Ok(Box::new(Connection {
                     driver,
                     properties,
                     address,
-                    runtime: None,
+                    core: self.core.clone(),
                     settings: SessionSettings::default(),
                     refusals: Refusals::default(),
                     last_used: BootInstant::now(),
                 }))
             }
-            Err(_) => Err(SqlError::not_sent(format!(
+            Err(timeout) => Err(SqlError::not_sent(format!(
                 "connection to {address} timed out after {timeout:?}"
             ))),
         }

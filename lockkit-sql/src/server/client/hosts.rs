@@ -93,6 +93,11 @@ impl Hosts {
         Self { candidates, current, refused, several_writable, timeout, is_timeout_explicit, core }
     }
 
+    /// The `connect_timeout`, if the user set it.
+    pub(super) fn explicit_timeout(&self) -> Option<Duration> {
+        self.is_timeout_explicit.then_some(self.timeout)
+    }
+
     pub(super) fn candidates(&self) -> &[Candidate] {
         &self.candidates
     }

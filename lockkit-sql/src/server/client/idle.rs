@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use lockkit_core::BootInstant;
 use lockkit_core::support::Mutex;
-use tokio::runtime::{Handle, Id};
 use tokio::sync::oneshot;
 
 use super::abandoned::AbandonedRequests;
@@ -19,7 +18,7 @@ pub(super) const MAX_IDLE: Duration = Duration::from_secs(240);
 
 #[derive(Debug)]
 pub(crate) struct IdleConnections {
-    connector: Arc<Connector>,
+    pub(super) connector: Arc<Connector>,
     #[expect(clippy::vec_box, reason = "connections stay boxed outside the pool")]
     connections: Mutex<Vec<Box<Connection>>>,
     /// Connection attempts that no caller is waiting for.
@@ -56,13 +55,13 @@ impl IdleConnections {
         Self { connector, connections, pending, abandoned, closed }
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.connections.lock().len()
-    }
-
     /// Whether no connection is idle or being opened.
     pub(super) fn is_empty(&self) -> bool {
-        self.len() == 0 && self.pending.lock().is_empty()
+        self.connections.lock().is_empty() && !self.has_pending()
+    }
+
+    pub(super) fn has_pending(&self) -> bool {
+        !self.pending.lock().is_empty()
     }
 
     pub(super) fn take_pending(&self) -> Option<PendingConnection> {
@@ -87,26 +86,14 @@ impl IdleConnections {
         result.map_err(|_| SqlError::not_sent("the connection task ended unexpectedly"))?
     }
 
-    /// An application runtime that drives an idle connection, unless the background runtime does.
-    pub(super) fn only_runtime(&self) -> Option<Handle> {
-        let idle = self.connections.lock();
-        let live = idle.iter().filter(|conn| conn.has_live_runtime());
-        let runtimes: Option<Vec<_>> = live.map(|conn| conn.runtime.as_ref()).collect();
-        runtimes?.last().map(|runtime| runtime.handle.clone())
-    }
-
-    /// Takes the most recently used connection of `runtime`, which lets surplus ones expire after
-    /// being idle for `limit`.
-    pub(super) fn take(&self, runtime: Option<Id>, limit: Duration) -> Option<Box<Connection>> {
+    /// Takes the most recently used connection, which lets surplus ones expire after being idle for
+    /// `limit`.
+    pub(super) fn take(&self, limit: Duration) -> Option<Box<Connection>> {
         let mut idle = self.connections.lock();
         let now = BootInstant::now();
-        let stale = |conn: &Connection| {
-            now.since(conn.last_used) >= max_idle(conn, limit) || !conn.has_live_runtime()
-        };
-        let outdated: Vec<_> = idle.extract_if(.., |conn| stale(conn)).collect();
-        let runtime_of = |conn: &Connection| conn.runtime.as_ref().map(|runtime| runtime.id);
-        let last = idle.iter().rposition(|conn| runtime_of(conn) == runtime);
-        let last = last.map(|index| idle.remove(index));
+        let is_outdated = |conn: &Connection| now.since(conn.last_used) >= max_idle(conn, limit);
+        let outdated: Vec<_> = idle.extract_if(.., |conn| is_outdated(conn)).collect();
+        let last = idle.pop();
         drop(idle);
         drop(outdated);
         last
@@ -128,7 +115,7 @@ impl IdleConnections {
         }
     }
 
-    /// Handles a connection that did not respond to a request `sent` at that time: closes those that
+    /// Handles a connection that proved dead during a request `sent` at that time: closes those that
     /// have been idle since then, and makes the client's other pools check theirs.
     pub(super) fn on_unresponsive(&self, sent: BootInstant) {
         self.connector.record_failure();

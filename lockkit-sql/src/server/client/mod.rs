@@ -1,6 +1,7 @@
 //! Connections to the server, and the rules for sending and retrying statements.
 
 mod abandoned;
+mod activity;
 pub(crate) mod candidate;
 pub(crate) mod checkout;
 pub(crate) mod confirmation;
@@ -21,12 +22,13 @@ pub(crate) mod survey;
 pub(crate) mod tls;
 #[cfg(test)]
 mod url_properties;
+mod warnings;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use lockkit_core::support::{CallerRuntime, Outcome, jitter};
+use lockkit_core::support::{Deadline, Outcome, jitter};
 use lockkit_core::{BootInstant, Error, Result};
 use tokio::sync::Mutex;
 
@@ -61,16 +63,22 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(15);
 /// Serializes the requests of one claim, so that a release cannot overtake a cancelled acquire
 /// attempt.
 #[derive(Debug)]
-pub(crate) struct RequestOrder {
-    mutex: Arc<Mutex<()>>,
-    runtime: CallerRuntime,
-}
+pub(crate) struct RequestOrder(Arc<Mutex<()>>);
 
 impl RequestOrder {
-    /// Must be called in the runtime that creates the claim.
     pub(crate) fn new() -> Self {
-        Self { mutex: Arc::default(), runtime: CallerRuntime::current() }
+        Self(Arc::default())
     }
+}
+
+/// Which failures of a statement are retried.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Retry {
+    All,
+    /// All except conflicts.
+    Once,
+    /// All except a missing table.
+    OnOtherTable,
 }
 
 /// The result of a request, and the instant just before the request was sent.
@@ -83,31 +91,59 @@ pub(crate) struct Response {
 impl Client {
     pub(crate) fn new(connector: Connector, pool_size: usize, schema: Option<Vec<String>>) -> Self {
         let (dialect, connector) = (connector.dialect, Arc::new(connector));
-        let requests = Pool::new(Arc::clone(&connector), pool_size).use_caller_runtimes();
+        let requests = Pool::new(Arc::clone(&connector), pool_size);
         let renewals = Pool::new(Arc::clone(&connector), RENEWAL_CONNECTIONS).for_renewals();
         Self { dialect, connector, requests, renewals, schema, last_sweep: AtomicU64::new(0) }
     }
 
+    /// The deadline of an operation that does not belong to a claim.
+    pub(crate) fn deadline(&self, timeout: Duration) -> Deadline {
+        self.connector.core.deadline(timeout)
+    }
+
+    /// The deadline of work that has no deadline of its own.
+    pub(crate) fn background_deadline(&self) -> Deadline {
+        self.connector.core.background_deadline()
+    }
+
+    /// Awaits `request` until `deadline`.
+    pub(crate) async fn within<T>(
+        &self,
+        deadline: Deadline,
+        request: impl Future<Output = Result<T, SqlError>>,
+    ) -> Result<T, SqlError> {
+        let timed_out = |_| Err(response_timeout(self.connector.address(), deadline.timeout()));
+        deadline.limit(request).await.unwrap_or_else(timed_out)
+    }
+
     /// Like [`execute_in_order`](Self::execute_in_order), for a statement that need not wait for a
-    /// claim's earlier requests. This method enforces a response timeout, because `lockkit-core`
-    /// does not apply one to every caller and a half-open connection would never respond.
+    /// claim's earlier requests. This method enforces the deadline, because `lockkit-core` does not
+    /// apply one to every caller.
     pub(crate) async fn execute(
         &self,
         pool: &Pool,
         statement: &Statement,
         args: Bindings<'_>,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Response, SqlError> {
-        let limit = timeout.max(MIN_RESPONSE_TIMEOUT);
-        let request = self.execute_in_order(pool, statement, args, timeout, None);
-        let address = self.connector.address();
-        let timed_out = |_| Err(response_timeout(address, limit));
-        tokio::time::timeout(limit, request).await.unwrap_or_else(timed_out)
+        self.within(deadline, self.execute_in_order(pool, statement, args, deadline, None)).await
+    }
+
+    /// Like [`execute`](Self::execute), but a conflict is not retried.
+    pub(crate) async fn execute_once(
+        &self,
+        statement: &Statement,
+        args: Bindings<'_>,
+    ) -> Result<Response, SqlError> {
+        let deadline = self.background_deadline();
+        let request = Request::Statement(statement, args);
+        self.within(deadline, self.send(&self.requests, request, deadline, None, Retry::Once)).await
     }
 
     /// Sends a statement, and retries failures that had no effect: on another connection if the
     /// statement was not sent, after a delay if the error is transient, or after creating the table
-    /// if that is missing. `timeout` bounds the delays and the wait for a pooled connection.
+    /// if that is missing. `deadline` bounds the wait for a pooled connection, and `op_timeout` the
+    /// retries.
     ///
     /// # Errors
     /// The last error. Any class other than `Unavailable` means that the statement had no effect.
@@ -120,10 +156,10 @@ impl Client {
         pool: &'a Pool,
         statement: &'a Statement,
         args: Bindings<'a>,
-        timeout: Duration,
+        deadline: Deadline,
         order: Option<&'a RequestOrder>,
     ) -> impl Future<Output = Result<Response, SqlError>> {
-        self.send(pool, Request::Statement(statement, args), timeout, order, true)
+        self.send(pool, Request::Statement(statement, args), deadline, order, Retry::All)
     }
 
     /// Like [`execute_in_order`](Self::execute_in_order) without an order, but a missing table is
@@ -133,20 +169,22 @@ impl Client {
     pub(crate) async fn execute_on_other_table(
         &self,
         request: Request<'_>,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<QueryResult, SqlError> {
-        Ok(self.send(&self.requests, request, timeout, None, false).await?.result)
+        Ok(self.send(&self.requests, request, deadline, None, Retry::OnOtherTable).await?.result)
     }
 
     async fn send(
         &self,
         pool: &Pool,
         request: Request<'_>,
-        timeout: Duration,
+        deadline: Deadline,
         order: Option<&RequestOrder>,
-        uses_lock_table: bool,
+        retry: Retry,
     ) -> Result<Response, SqlError> {
-        let deadline = Instant::now() + timeout;
+        let uses_lock_table = retry != Retry::OnOtherTable;
+        let retry_for = if retry == Retry::Once { Duration::ZERO } else { deadline.op_timeout() };
+        let retries = deadline.at_most(retry_for);
         let mut delay = MIN_RETRY_DELAY;
         let (mut reconnected, mut created) = (0, false);
         // The requests of a holder may use any open connection. A sweep has no `order`.
@@ -157,20 +195,14 @@ impl Client {
         };
         loop {
             let order_guard = match order {
-                Some(order) => Some(Arc::clone(&order.mutex).lock_owned().await),
+                Some(order) => Some(Arc::clone(&order.0).lock_owned().await),
                 None => None,
             };
-            let runtime = order.map(|order| &order.runtime);
-            // A caller that disables retries with a tiny timeout still needs time to get a
-            // connection.
-            let min_wait = if order.is_none() { MIN_POOL_WAIT } else { Duration::ZERO };
-            let limit = deadline.max(Instant::now() + min_wait);
             let mut conn = match spare {
                 // Boxed to keep the future small in the common case.
-                Some(spare) => Box::pin(pool.acquire_or_borrow(spare, limit)).await?,
-                None => pool.acquire(limit, runtime).await?,
+                Some(spare) => Box::pin(pool.acquire_or_borrow(spare, deadline)).await?,
+                None => pool.acquire(deadline).await?,
             };
-            conn.keep_if_late = spare.is_some();
             let sent = BootInstant::now();
             let error = match conn.send(request, order_guard).await {
                 Ok(result) => return Ok(Response { result, sent }),
@@ -189,7 +221,7 @@ impl Client {
                     }
                 }
                 (Outcome::NotSent, _) if reconnected < MAX_RECONNECTS => reconnected += 1,
-                _ if error.is_transient() && Instant::now() + delay < deadline => {
+                _ if error.is_transient() && delay < retries.remaining() => {
                     drop(conn);
                     tokio::time::sleep(jitter(delay)).await;
                     delay = (delay * 2).min(MAX_RETRY_DELAY);
@@ -199,7 +231,7 @@ impl Client {
         }
     }
 
-    /// Calls `send` with a timeout. `send` must update a claim using the
+    /// Calls `send` with a deadline. `send` must update a claim using the
     /// [`renewals`](Self::renewals) pool. Returns `None` if the claim no longer exists.
     ///
     /// An idle connection may still be connected to a former primary that never stored the claim,
@@ -213,24 +245,22 @@ impl Client {
     /// As [`execute_in_order`](Self::execute_in_order).
     pub(crate) async fn update_claim<F: Future<Output = Result<Response>>>(
         &self,
-        timeout: Duration,
-        send: impl Fn(Duration) -> F,
+        deadline: Deadline,
+        send: impl Fn(Deadline) -> F,
     ) -> Result<Option<Response>> {
-        let start = Instant::now();
-        let first = send(timeout).await?;
+        let first = send(deadline).await?;
         if first.result.affected > 0 {
             return Ok(Some(first));
         }
         // The retry must finish before the caller times out, or the first result would be lost.
-        let limit = timeout.saturating_sub(start.elapsed()) / 4 * 3;
-        let deadline = Instant::now() + limit;
+        let deadline = deadline.one_request().with_reserve();
         let retry = async {
             if !self.renewals.reconnect().await {
                 return None;
             }
-            send(deadline.saturating_duration_since(Instant::now())).await.ok()
+            send(deadline).await.ok()
         };
-        let second = Box::pin(tokio::time::timeout(limit, retry)).await;
+        let second = Box::pin(deadline.limit(retry)).await;
         Ok(second.ok().flatten().filter(|second| second.result.affected > 0))
     }
 
@@ -252,12 +282,6 @@ impl Client {
         self.renewals.close();
     }
 }
-
-/// The minimum time that [`Client::execute`] waits for a response.
-const MIN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The minimum time that [`Client::execute`] waits for a pooled connection.
-const MIN_POOL_WAIT: Duration = Duration::from_millis(500);
 
 /// The bounds of the backoff after a transient error.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(1);

@@ -128,6 +128,7 @@ pub(crate) async fn open(
         replica_wait: ReplicaWait::Postgres {
             enabled: row.int(3).map_err(decode_error)? != 0 && !relaxed,
             may_list_senders: row.int(4).map_err(decode_error)? != 0,
+            sends_warnings: row.int(5).map_err(decode_error)? != 0,
         },
     };
     if let DriverConnection::Postgres { pooled, .. } = &mut driver {

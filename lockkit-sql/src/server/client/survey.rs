@@ -32,7 +32,7 @@ impl FirstSurvey {
         if core.requires_failover_safety() {
             // An unresponsive host must leave the caller time for its request.
             let survey = || async {
-                let finding = run(connector, core.op_timeout() / 4).await;
+                let finding = run(connector, core.background_deadline().short_delay()).await;
                 finding.map_or(Ok(()), |finding| finding.publish(core))
             };
             self.passed.get_or_try_init(survey).await?;

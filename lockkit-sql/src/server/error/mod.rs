@@ -64,7 +64,7 @@ pub(crate) fn read_only(address: &str) -> SqlError {
 }
 
 pub(crate) fn response_timeout(address: &str, timeout: Duration) -> SqlError {
-    SqlError::unknown(format!("{address} did not respond within {timeout:?}"))
+    SqlError::unknown(format!("{address} did not respond within {timeout:.1?}"))
 }
 
 /// The error for a row that cannot be decoded.

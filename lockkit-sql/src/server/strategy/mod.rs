@@ -8,9 +8,9 @@ pub(crate) mod version;
 
 use std::fmt::Debug;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
+use lockkit_core::support::Deadline;
 use lockkit_core::{Claim, Contender, Error, Holder, Key, Result, Which};
 
 /// A strategy bound to one table. All methods except `contend` run on the background runtime.
@@ -20,17 +20,17 @@ pub(crate) trait LockStrategy: Debug + Send + Sync + 'static {
     fn contend(self: Arc<Self>, claim: Claim) -> Box<dyn Contender>;
 
     /// Checks that the server is reachable and lets this client write to the table.
-    async fn ping(&self, timeout: Duration) -> Result<()>;
+    async fn ping(&self, deadline: Deadline) -> Result<()>;
 
     /// Returns the current holder of `key`.
-    async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
-        let _ = (key, timeout);
+    async fn inspect(&self, key: &Key, deadline: Deadline) -> Result<Option<Holder>> {
+        let _ = (key, deadline);
         Err(Error::unsupported("sql", "holder inspection"))
     }
 
     /// Releases the claims that `which` selects, and returns whether there were any.
-    async fn force_release(&self, key: &Key, which: Which, timeout: Duration) -> Result<bool> {
-        let _ = (key, which, timeout);
+    async fn force_release(&self, key: &Key, which: Which, deadline: Deadline) -> Result<bool> {
+        let _ = (key, which, deadline);
         Err(Error::unsupported("sql", "forced release"))
     }
 

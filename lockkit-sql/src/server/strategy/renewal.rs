@@ -8,14 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{Outcome, RenewBatch};
+use lockkit_core::support::{Deadline, Outcome, RenewBatch};
 use lockkit_core::{Lease, Result};
-use tokio::time::{Instant, timeout_at};
 
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
 use crate::server::client::{Client, RequestOrder, Response};
-use crate::server::error::{SqlError, response_timeout};
+use crate::server::error::SqlError;
 use crate::server::format::batch::{BatchStatements, ClaimId};
 use crate::server::format::dialect::Dialect;
 use crate::server::format::statement::Statement;
@@ -34,14 +33,13 @@ impl BatchRenewer {
         Self { client, statements: BatchStatements::new(strategy, table) }
     }
 
-    async fn send(&self, statement: &Statement, deadline: Instant) -> Result<Response, SqlError> {
-        let (client, limit) = (&self.client, deadline.saturating_duration_since(Instant::now()));
-        // Like an individual renewal, an ordered request frees its connection at the deadline.
+    async fn send(&self, statement: &Statement, deadline: Deadline) -> Result<Response, SqlError> {
+        let client = &self.client;
+        // Like an individual renewal, an ordered request may borrow a connection.
         let order = RequestOrder::new();
         let request =
-            client.execute_in_order(&client.renewals, statement, &[], limit, Some(&order));
-        let timed_out = |_| Err(response_timeout(client.connector.address(), limit));
-        timeout_at(deadline, request).await.unwrap_or_else(timed_out)
+            client.execute_in_order(&client.renewals, statement, &[], deadline, Some(&order));
+        client.within(deadline, request).await
     }
 
     /// Groups the claims by the offset of their claim token in the row.
@@ -51,7 +49,7 @@ impl BatchRenewer {
     async fn group_by_offset(
         &self,
         claims: &[ClaimId],
-        deadline: Instant,
+        deadline: Deadline,
     ) -> Result<Groups, SqlError> {
         let found = self.send(&self.statements.mysql_find(claims), deadline).await?.result;
         let rows = found.rows.iter().filter_map(|row| row.ascii(0).ok().zip(row.ascii(1).ok()));
@@ -73,8 +71,9 @@ impl BatchRenewer {
         timeout: Duration,
         leases: &mut [Option<Lease>],
     ) -> Result<(), SqlError> {
-        let (start, dialect) = (Instant::now(), self.client.dialect);
-        let deadline = start + timeout;
+        let dialect = self.client.dialect;
+        let deadline = self.client.connector.core.deadline_for_ttl(ttl, timeout);
+        let leave_time = deadline.at_most(timeout / 2);
         let micros = i64::try_from(ttl.as_micros()).unwrap_or(i64::MAX);
         let groups = match dialect {
             Dialect::Postgres => group_by_occurrence(claims),
@@ -100,7 +99,7 @@ impl BatchRenewer {
                 leases[index] = Some(Lease::new(sent, ttl));
             }
             // The confirmed claims are waiting, and the others need time to renew individually.
-            if start.elapsed() > timeout / 2 {
+            if leave_time.has_passed() {
                 break;
             }
         }

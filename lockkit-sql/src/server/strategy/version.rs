@@ -1,10 +1,10 @@
 //! The `version` strategy on a database server. [`crate::common::version`] describes the algorithm.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::RenewalBatcher;
+use lockkit_core::support::{Deadline, RenewalBatcher};
 use lockkit_core::{
     Attempt, Claim, Contender, Holder, Key, Lease, Released, Renewal, Result, Resumption, Stage,
     Token, Wake, Which,
@@ -55,10 +55,10 @@ impl VersionStrategy {
         }
     }
 
-    async fn read(&self, key: &Key, timeout: Duration) -> Result<Option<VersionRow>> {
+    async fn read(&self, key: &Key, deadline: Deadline) -> Result<Option<VersionRow>> {
         let args = [("key", Value::Bytes(key.as_str().as_bytes()))];
         let read = &self.statements.read;
-        let response = self.client.execute(&self.client.requests, read, &args, timeout).await?;
+        let response = self.client.execute(&self.client.requests, read, &args, deadline).await?;
         decode_row(&response.result)
     }
 }
@@ -85,18 +85,18 @@ impl LockStrategy for VersionStrategy {
         Box::new(VersionContender::new(self, claim))
     }
 
-    async fn ping(&self, timeout: Duration) -> Result<()> {
+    async fn ping(&self, deadline: Deadline) -> Result<()> {
         let client = &self.client;
-        client.execute(&client.requests, &self.statements.probe, &[], timeout).await?;
+        client.execute(&client.requests, &self.statements.probe, &[], deadline).await?;
         Ok(())
     }
 
-    async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
-        Ok(self.read(key, timeout).await?.and_then(VersionRow::into_holder))
+    async fn inspect(&self, key: &Key, deadline: Deadline) -> Result<Option<Holder>> {
+        Ok(self.read(key, deadline).await?.and_then(VersionRow::into_holder))
     }
 
-    async fn force_release(&self, key: &Key, which: Which, timeout: Duration) -> Result<bool> {
-        let Some(row) = self.read(key, timeout).await? else { return Ok(false) };
+    async fn force_release(&self, key: &Key, which: Which, deadline: Deadline) -> Result<bool> {
+        let Some(row) = self.read(key, deadline).await? else { return Ok(false) };
         if !row.is_held || !is_selected(which, row.version, row.token) {
             return Ok(false);
         }
@@ -108,7 +108,7 @@ impl LockStrategy for VersionStrategy {
         ];
         let client = &self.client;
         let response = client
-            .execute(&client.requests, &self.statements.force_release, &args, timeout)
+            .execute(&client.requests, &self.statements.force_release, &args, deadline)
             .await?;
         Ok(response.result.affected > 0)
     }
@@ -149,7 +149,7 @@ impl VersionContender {
         pool: &Pool,
         statement: &Statement,
         (version, time): (i64, Duration),
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Response> {
         let args = [
             ("key", Value::Bytes(self.claim.key.as_str().as_bytes())),
@@ -160,7 +160,7 @@ impl VersionContender {
             ("ttl", Value::Int(i64::try_from(time.as_micros()).unwrap_or(i64::MAX))),
         ];
         let client = &self.strategy.client;
-        Ok(client.execute_in_order(pool, statement, &args, timeout, Some(&self.order)).await?)
+        Ok(client.execute_in_order(pool, statement, &args, deadline, Some(&self.order)).await?)
     }
 
     /// Sends a conditional write that grants or resumes the claim. Returns `None` if it affected no row.
@@ -168,11 +168,11 @@ impl VersionContender {
         &mut self,
         statement: &Statement,
         version: i64,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Option<Response>> {
         let before = self.outcome.begin();
         let (requests, ttl) = (&self.strategy.client.requests, self.claim.ttl);
-        let response = self.send(requests, statement, (version, ttl), timeout).await;
+        let response = self.send(requests, statement, (version, ttl), deadline).await;
         let held = response.as_ref().map(|response| response.result.affected > 0);
         self.outcome.finish(before, held);
         let held = self.outcome.may_be_held();
@@ -181,30 +181,29 @@ impl VersionContender {
 
     /// Reads the row, and writes the claim if the key is free. A busy result has a holder unless
     /// the row changed between the two requests.
-    async fn read_and_write(&mut self, stage: Stage, deadline: Instant) -> Result<Attempt> {
-        let remaining = || deadline.saturating_duration_since(Instant::now());
+    async fn read_and_write(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
         let strategy = Arc::clone(&self.strategy);
         let (requests, statements) = (&strategy.client.requests, &strategy.statements);
         let ttl = self.claim.ttl;
-        let read = self.send(requests, &statements.read, (0, ttl), remaining()).await?;
+        let read = self.send(requests, &statements.read, (0, ttl), deadline).await?;
         let row = decode_row(&read.result)?;
         let state = row.as_ref().map_or(0, |row| version_state(row.version, row.is_held));
         let grant = match Decision::new(row, self.claim.token) {
-            Decision::Insert => match self.try_grant(&statements.insert, 0, remaining()).await? {
+            Decision::Insert => match self.try_grant(&statements.insert, 0, deadline).await? {
                 Some(inserted) => {
                     // The first version comes from the server's clock, so it must be read back.
-                    let row = strategy.read(&self.claim.key, remaining()).await?;
+                    let row = strategy.read(&self.claim.key, deadline).await?;
                     row.filter(|row| row.token == Some(self.claim.token))
                         .map(|row| (row.version, Lease::new(inserted.sent, ttl)))
                 }
                 None => None,
             },
             Decision::Update(version) => {
-                let updated = self.try_grant(&statements.update, version, remaining()).await?;
+                let updated = self.try_grant(&statements.update, version, deadline).await?;
                 updated.map(|updated| (updated.result.number(), Lease::new(updated.sent, ttl)))
             }
             Decision::Renew(version) => {
-                let lease = self.update_expiry(&statements.renew, ttl, remaining()).await?;
+                let lease = self.update_expiry(&statements.renew, ttl, deadline).await?;
                 lease.map(|lease| (version, lease))
             }
             Decision::Busy(row) => {
@@ -224,11 +223,11 @@ impl VersionContender {
         &self,
         statement: &Statement,
         time: Duration,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Option<Lease>> {
         let client = &self.strategy.client;
         let send = |limit| self.send(&client.renewals, statement, (0, time), limit);
-        let response = client.update_claim(timeout, send).await?;
+        let response = client.update_claim(deadline, send).await?;
         Ok(response.map(|response| Lease::new(response.sent, time)))
     }
 }
@@ -236,7 +235,7 @@ impl VersionContender {
 #[async_trait]
 impl Contender for VersionContender {
     async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
-        let deadline = Instant::now() + timeout;
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         self.strategy.client.renewals.warm_up();
         let in_doubt = self.outcome.needs_release();
         match self.read_and_write(stage, deadline).await? {
@@ -250,11 +249,12 @@ impl Contender for VersionContender {
     }
 
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         let Some(from) = from.first() else { return Ok(Resumption::Gone) };
         self.resumed_from = from.to_string();
         let strategy = Arc::clone(&self.strategy);
         strategy.client.renewals.warm_up();
-        Ok(match self.try_grant(&strategy.statements.resume, 0, timeout).await? {
+        Ok(match self.try_grant(&strategy.statements.resume, 0, deadline).await? {
             Some(Response { result, sent }) => Resumption::Resumed {
                 fence: u64::try_from(result.number()).ok(),
                 lease: Lease::new(sent, self.claim.ttl),
@@ -264,9 +264,10 @@ impl Contender for VersionContender {
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         let (this, ttl) = (&*self, self.claim.ttl);
-        let individually = |timeout| async move {
-            let lease = this.update_expiry(&this.strategy.statements.renew, ttl, timeout).await?;
+        let individually = |_| async move {
+            let lease = this.update_expiry(&this.strategy.statements.renew, ttl, deadline).await?;
             Ok(lease.map_or(Renewal::Gone, Renewal::Extended))
         };
         let id = (self.claim.key.clone(), self.claim.token);
@@ -274,19 +275,21 @@ impl Contender for VersionContender {
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         if !self.outcome.needs_release() {
             return Ok(Released::NotFound);
         }
         let strategy = Arc::clone(&self.strategy);
         let release = &strategy.statements.release;
         let unused = (0, Duration::ZERO);
-        let response = self.send(&strategy.client.requests, release, unused, timeout).await?;
+        let response = self.send(&strategy.client.requests, release, unused, deadline).await?;
         Ok(if response.result.affected > 0 { Released::Freed } else { Released::NotFound })
     }
 
     async fn linger(&mut self, rest: Duration, timeout: Duration) -> Result<Option<Released>> {
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         let held =
-            self.update_expiry(&self.strategy.statements.linger, rest, timeout).await?.is_some();
+            self.update_expiry(&self.strategy.statements.linger, rest, deadline).await?.is_some();
         Ok(Some(if held { Released::Freed } else { Released::NotFound }))
     }
 }

@@ -1,4 +1,5 @@
-//! A commit whose wait for a synchronous replica was cancelled must not count as a success.
+//! A commit whose wait for a synchronous replica was cancelled must not count as a success. One
+//! that is only slow must.
 
 use std::time::Duration;
 
@@ -143,7 +144,7 @@ async fn an_ordinary_user_notices_that_the_standby_has_left() {
 
 /// The connections are opened before replication becomes synchronous.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_ordinary_user_distrusts_a_slow_commit() {
+async fn an_ordinary_user_notices_a_cancelled_wait() {
     let (primary, standby, url) = postgres_pair();
     let writes = writes(&url, &STRATEGIES).await;
     primary.make_synchronous(&standby).unwrap();
@@ -173,5 +174,29 @@ async fn a_killed_semi_synchronous_wait_confirms_nothing() {
             }
         };
         assert_unconfirmed(writes, killer).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slow_standby_confirms_every_write() {
+    let (primary, standby, url) = postgres_pair();
+    primary.make_synchronous(&standby).unwrap();
+    let writes = writes(&url, &STRATEGIES).await;
+    standby.process().stop().unwrap();
+    let results = join_all(writes.into_iter().map(async |(name, write)| (name, write.await)));
+    let resume = async {
+        tokio::time::sleep(Duration::from_millis(1200)).await;
+        standby.process().resume().unwrap();
+    };
+    let (results, ()) = tokio::join!(results, resume);
+    let failed: Vec<_> = results.into_iter().filter(|(_, succeeded)| !succeeded).collect();
+    assert!(failed.is_empty(), "a slow standby failed these writes: {failed:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_commit_waits_for_a_replica_without_a_binary_log() {
+    let server = MariaDb::builder().set("rpl-semi-sync-master-enabled", "ON").start().unwrap();
+    for (name, write) in writes(&server.url(), &["table", "advisory"]).await {
+        assert!(write.await, "{name}");
     }
 }

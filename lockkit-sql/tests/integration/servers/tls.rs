@@ -181,6 +181,6 @@ async fn reading_the_system_roots_does_not_block_the_background_runtime() {
     let mysql = MariaDb::builder().tls().start().unwrap();
     for url in [postgres.url(), mysql.url()] {
         let url = format!("{url}?sslmode=verify-full&op_timeout=300ms");
-        assert_outcome(&url, &[("SSL_CERT_FILE", &fifo)], "300ms").await;
+        assert_outcome(&url, &[("SSL_CERT_FILE", &fifo)], "did not respond within 300").await;
     }
 }

@@ -2,7 +2,9 @@
 //!
 //! To verify a certificate, sqlx reads the system's roots synchronously inside its connect future.
 
+use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 
 use futures_util::future::{Either, select};
 use lockkit_core::on_lock_thread;
@@ -10,7 +12,7 @@ use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{ConnectOptions, MySqlConnection, PgConnection};
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 const PANICKED: &str = "the SQL driver panicked while connecting";
 
@@ -42,8 +44,15 @@ pub(crate) async fn run<T: Send + 'static>(
     if !verifies || !on_lock_thread() {
         return connect.await;
     }
-    let (mut sender, receiver) = oneshot::channel();
+    let (mut sender, mut receiver) = oneshot::channel();
+    let step = Arc::new(Notify::new());
+    let stepped = Arc::clone(&step);
     tokio::task::spawn_blocking(move || {
+        let mut connect = pin!(connect);
+        let connect = poll_fn(|cx| {
+            step.notify_one();
+            connect.as_mut().poll(cx)
+        });
         let result = match Handle::current().block_on(select(pin!(sender.closed()), pin!(connect)))
         {
             Either::Left(_) => return,
@@ -51,5 +60,10 @@ pub(crate) async fn run<T: Send + 'static>(
         };
         drop(sender.send(result));
     });
-    receiver.await.unwrap_or_else(|_| Err(sqlx::Error::Tls(PANICKED.into())))
+    // Each step of the handshake wakes this future, so that the caller sees its progress.
+    loop {
+        if let Either::Left((result, _)) = select(&mut receiver, pin!(stepped.notified())).await {
+            return result.unwrap_or_else(|_| Err(sqlx::Error::Tls(PANICKED.into())));
+        }
+    }
 }

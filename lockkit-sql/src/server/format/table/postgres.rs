@@ -101,11 +101,13 @@ pub(crate) fn templates() -> Templates {
             "ends = greatest(t.ends, n.now + {{ttl}}), claims = {}",
             own.replace("{end}", &format!("greatest({old_end}, {new_end})"))
         )),
+        // Waiters sleep until the expiry that they last read, so they must hear of an earlier one.
         linger: update_expiry(&format!(
             "ends = CASE t.mode WHEN 0 THEN n.now + {{ttl}} ELSE greatest(t.ends, n.now + {{ttl}}) END, \
              claims = {}",
             own.replace("{end}", new_end)
-        )),
+        )) + " "
+            + NOTIFY,
         resume: resume(),
         release: format!(
             r#"UPDATE "{{t}}" AS t SET claims = {OTHERS},

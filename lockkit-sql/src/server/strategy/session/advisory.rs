@@ -6,7 +6,7 @@ use super::connection::Session;
 use super::statements::advisory::AdvisorySql;
 use super::statements::for_update::LockOwner;
 use super::statements::{LockTimeout, millis};
-use super::{AUXILIARY_TIMEOUT, AcquiredLock, MAX_ROUNDS, SessionStrategy, read_fence};
+use super::{AcquiredLock, MAX_ROUNDS, SessionStrategy, read_fence};
 use crate::server::error::{Code, SqlErrorExt};
 use crate::server::format::dialect::Dialect;
 use crate::server::format::raw_name;
@@ -70,7 +70,7 @@ impl SessionStrategy {
             // The session may have acquired the lock despite the error.
             session.send(sql.undo()).await?;
             if table_is_missing {
-                self.probe(AUXILIARY_TIMEOUT).await?;
+                self.probe(self.client.background_deadline()).await?;
             } else if wait != LockTimeout::NoWait {
                 return Ok(None);
             }

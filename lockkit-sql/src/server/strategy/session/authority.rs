@@ -5,8 +5,7 @@
 //! checks that the server is not read-only, and also commits a write if commits may depend on a
 //! replica.
 
-use std::time::Duration;
-
+use lockkit_core::support::Deadline;
 use lockkit_core::{Claim, Error, Result};
 
 use super::SessionStrategy;
@@ -49,7 +48,7 @@ impl SessionStrategy {
         session: &mut Session,
         (claim, server): (&Claim, i64),
         order: &RequestOrder,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<()> {
         let args = [
             ("key", Value::Bytes(claim.key.as_str().as_bytes())),
@@ -58,7 +57,7 @@ impl SessionStrategy {
             ("mark", Value::Int(0)),
             ("server", Value::Int(server)),
         ];
-        self.commit_token(session, &args, order, timeout).await.map(drop)
+        self.commit_token(session, &args, order, deadline).await.map(drop)
     }
 
     /// Runs the statement that generates a fencing token, on the server that `session` is connected to.
@@ -70,16 +69,16 @@ impl SessionStrategy {
         session: &mut Session,
         args: Bindings<'_>,
         order: &RequestOrder,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<QueryResult> {
         let (client, fence) = (&self.client, &self.statements.fence);
         if self.strategy == Strategy::Advisory {
-            return Ok(self.run(session, fence, args, timeout).await?.result);
+            return Ok(self.run(session, fence, args, deadline).await?.result);
         }
         // The session's transaction must stay open, so commit on a second connection. The
         // `requests` pool has one connection for each session.
         let response =
-            client.execute_in_order(&client.requests, fence, args, timeout, Some(order)).await?;
+            client.execute_in_order(&client.requests, fence, args, deadline, Some(order)).await?;
         if response.result.affected == 0 {
             // Either pool may still be connected to the former primary.
             self.sessions.close_idle();

@@ -3,9 +3,10 @@
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 
 use lockkit_core::BootInstant;
-use lockkit_core::support::Outcome;
+use lockkit_core::support::{Deadline, Outcome};
 
 use super::statements::batch::{StatementBatch, SuccessCondition};
 use crate::server::client::checkout::PinnedConnection;
@@ -24,6 +25,9 @@ pub(super) struct Session {
     state: State,
     /// Whether the server may have run a request other than [`configure`](Self::configure).
     used: bool,
+    connector: Arc<Connector>,
+    /// Set while a connection that proves dead should be given up.
+    watched: Option<Deadline>,
 }
 
 enum State {
@@ -49,8 +53,17 @@ pub(super) struct SessionResponse {
 }
 
 impl Session {
-    pub(super) fn new(pinned: PinnedConnection) -> Self {
-        Self { state: State::Idle(pinned), used: false }
+    pub(super) fn new(
+        pinned: PinnedConnection,
+        connector: Arc<Connector>,
+        deadline: Deadline,
+    ) -> Self {
+        Self { state: State::Idle(pinned), used: false, connector, watched: Some(deadline) }
+    }
+
+    /// Sets whether a request is given up if the connection proves dead, and how soon that is checked.
+    pub(super) fn watch(&mut self, deadline: Option<Deadline>) {
+        self.watched = deadline;
     }
 
     /// Whether the session may have acquired a lock. The server keeps that lock until it notices
@@ -193,12 +206,23 @@ impl Session {
             return Err(closed_error());
         };
         let sent = *sent;
-        let (pinned, result) = poll_fn(|cx| {
+        let response = poll_fn(|cx| {
             let polled = future.as_mut().poll(cx);
             *waited |= polled.is_pending();
             polled
-        })
-        .await;
+        });
+        let response = match self.watched {
+            Some(deadline) => self.connector.unless_dead(deadline, response).await,
+            None => Ok(response.await),
+        };
+        let (pinned, result) = match response {
+            Ok(response) => response,
+            Err(dead) => {
+                self.used = true;
+                self.state = State::Closed;
+                return Err(dead);
+            }
+        };
         // An unconfirmed commit does not affect the session, so a later renewal can succeed.
         let failure = result.as_ref().err().filter(|error| error.code != Some(Code::Unconfirmed));
         let failure = failure.map(|error| error.outcome);

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use lockkit_core::support::Deadline;
 use lockkit_core::{
     Attempt, BootInstant, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result, Stage,
     Wake,
@@ -72,9 +73,9 @@ impl SessionContender {
     }
 
     /// Completes a grant once the session holds the lock, generating a fencing token if needed.
-    async fn granted(&mut self, acquired: AcquiredLock, timeout: Duration) -> Result<Attempt> {
+    async fn granted(&mut self, acquired: AcquiredLock, deadline: Deadline) -> Result<Attempt> {
         self.owner = acquired.owner;
-        self.complete_grant(acquired, timeout).await.inspect_err(|_| self.disconnect())
+        self.complete_grant(acquired, deadline).await.inspect_err(|_| self.disconnect())
     }
 
     /// Closes the session, which frees its lock. A session that failed is not reused, because it
@@ -88,16 +89,17 @@ impl SessionContender {
     async fn complete_grant(
         &mut self,
         acquired: AcquiredLock,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Attempt> {
         let State::Held(session) = &mut self.state else { return Ok(busy(Wake::never())) };
+        session.watch(Some(deadline));
         self.strategy.sweep_if_due();
         let mut verified = true;
         self.fence = self.fence.or(acquired.fence);
         if self.fence.is_none() {
             let lock = (&self.claim, &acquired);
             let Some(token) =
-                self.strategy.generate_token(session, lock, &self.order, timeout).await?
+                self.strategy.generate_token(session, lock, &self.order, deadline).await?
             else {
                 self.disconnect();
                 return Ok(busy(Wake::never()));
@@ -119,6 +121,10 @@ impl SessionContender {
             };
             Lease::new(response.sent, self.claim.ttl)
         };
+        if let State::Held(session) = &mut self.state {
+            // The lock cannot move to another connection, so waiting is all that can save it.
+            session.watch(None);
+        }
         Ok(Attempt::Granted { fence: self.fence, lease })
     }
 
@@ -171,20 +177,20 @@ impl SessionContender {
 
     /// Runs the attempt of a `try_acquire`. It does not report a busy key if the claim itself may be
     /// the cause, because the caller would conclude that another client is doing the work.
-    async fn attempt_without_waiting(&mut self, timeout: Duration) -> Result<Attempt> {
+    async fn attempt_without_waiting(&mut self, deadline: Deadline) -> Result<Attempt> {
         // Other tries free their connections quickly. A third leaves time for the caller's retry to
         // end with a "pool exhausted" error rather than a response timeout.
-        let wait = timeout / 3;
-        let deadline = Instant::now() + wait;
+        let wait = deadline.timeout() / 3;
+        let give_up_at = Instant::now() + wait;
         loop {
-            let attempt = match self.try_acquire(wait, timeout).await? {
-                Some(acquired) => self.granted(acquired, timeout).await?,
+            let attempt = match self.try_acquire(wait, deadline).await? {
+                Some(acquired) => self.granted(acquired, deadline).await?,
                 None => busy(Wake::never()),
             };
             if !(self.abandoned_session && matches!(attempt, Attempt::Busy { .. })) {
                 return Ok(attempt);
             }
-            if Instant::now() + ABANDONED_POLL > deadline {
+            if Instant::now() + ABANDONED_POLL > give_up_at {
                 return Err(Error::unavailable(
                     "cannot determine whether another client holds the key: the connection of an \
                      earlier attempt failed, and its database session may still hold the lock",
@@ -198,14 +204,14 @@ impl SessionContender {
     async fn try_acquire(
         &mut self,
         pool_wait: Duration,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Option<AcquiredLock>> {
-        let session = self.strategy.session_within(pool_wait, timeout).await?;
+        let session = self.strategy.session_within(pool_wait, deadline).await?;
         let reused = session.is_reused();
         match self.acquire(session).await {
             // The server closed the session while it was idle.
             Err((_, true)) if reused => {
-                let session = self.strategy.session_within(pool_wait, timeout).await?;
+                let session = self.strategy.session_within(pool_wait, deadline).await?;
                 self.acquire(session).await.map_err(|(error, _)| error)
             }
             acquired => acquired.map_err(|(error, _)| error),
@@ -232,14 +238,14 @@ impl SessionContender {
     }
 
     /// Completes the grant if the wait task has acquired the lock.
-    async fn poll_wait(&mut self, timeout: Duration) -> Result<Attempt> {
+    async fn poll_wait(&mut self, deadline: Deadline) -> Result<Attempt> {
         let State::Waiting(waiting) = &mut self.state else { return Ok(busy(Wake::never())) };
         let wake = waiting.wake();
         let Some(outcome) = waiting.outcome().await else { return Ok(busy(wake)) };
         self.state = State::None;
         let Some((session, acquired)) = outcome? else { return Ok(busy(Wake::never())) };
         self.state = State::Held(session);
-        self.granted(acquired, timeout).await
+        self.granted(acquired, deadline).await
     }
 
     /// Releases any lock that a cancelled attempt may have acquired.
@@ -262,48 +268,51 @@ impl SessionContender {
 #[async_trait]
 impl Contender for SessionContender {
     async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         if let State::Held(_) = self.state
             && let Renewal::Extended(lease) =
                 self.renew(timeout).await.inspect_err(|_| self.disconnect())?
         {
             let acquired =
                 AcquiredLock { sent: lease.sent, fence: None, mark: 0, owner: self.owner };
-            let attempt = self.granted(acquired, timeout).await?;
+            let attempt = self.granted(acquired, deadline).await?;
             if stage != Stage::Try || !matches!(attempt, Attempt::Busy { .. }) {
                 return Ok(attempt);
             }
         }
         if let State::Waiting(_) = self.state {
-            return self.poll_wait(timeout).await;
+            return self.poll_wait(deadline).await;
         }
         self.undo_cancelled_attempt().await;
         self.strategy.warm_up();
         if stage == Stage::Try {
-            return self.attempt_without_waiting(timeout).await;
+            return self.attempt_without_waiting(deadline).await;
         }
         // A permit always tries without waiting first. That checks all slots, and detects an
         // incompatible mode.
         let permit = matches!(self.claim.mode, Mode::Permit { .. });
         if stage != Stage::Wait || permit {
-            if let Some(acquired) = self.try_acquire(timeout.min(POOL_WAIT), timeout).await? {
-                return self.granted(acquired, timeout).await;
+            if let Some(acquired) = self.try_acquire(POOL_WAIT, deadline).await? {
+                return self.granted(acquired, deadline).await;
             }
             if stage != Stage::Wait {
                 return Ok(busy(Wake::never()));
             }
         }
-        let session = self.strategy.session(timeout).await?;
-        self.state = State::Waiting(WaitTask::spawn(&self.strategy, &self.claim, session, timeout));
-        self.poll_wait(timeout).await
+        let session = self.strategy.session(deadline).await?;
+        self.state =
+            State::Waiting(WaitTask::spawn(&self.strategy, &self.claim, session, deadline));
+        self.poll_wait(deadline).await
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         let Some((response, needs_commit)) = self.check(true).await? else {
             return Ok(Renewal::Gone);
         };
         if needs_commit && let State::Held(session) = &mut self.state {
             self.strategy
-                .prove_authority(session, (&self.claim, self.owner.server), &self.order, timeout)
+                .prove_authority(session, (&self.claim, self.owner.server), &self.order, deadline)
                 .await?;
         }
         Ok(Renewal::Extended(Lease::new(response.sent, self.claim.ttl)))

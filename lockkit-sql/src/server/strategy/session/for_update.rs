@@ -13,7 +13,7 @@ use super::statements::LockTimeout;
 use super::statements::batch::{StatementBatch, SuccessCondition};
 use super::statements::for_update::{ForUpdateSql, LockOwner, permit_limit};
 use super::statements::row_setup::LockFailure;
-use super::{AUXILIARY_TIMEOUT, AcquiredLock, MAX_ROUNDS, NO_RETRY, SessionStrategy};
+use super::{AcquiredLock, MAX_ROUNDS, SessionStrategy};
 use crate::common::strategy::Strategy;
 use crate::server::error::{Code, SqlError, SqlErrorExt};
 use crate::server::format::dialect::Dialect;
@@ -54,7 +54,7 @@ impl SessionStrategy {
                 Err(error) if error.code == Some(Code::MissingTable) => {
                     session.send(StatementBatch::new("ROLLBACK", SuccessCondition::Always)).await?;
                     // Creates the table, or the sequence if only that is missing.
-                    self.probe(AUXILIARY_TIMEOUT).await?;
+                    self.probe(self.client.background_deadline()).await?;
                     LockFailure::MissingGate
                 }
                 Err(error) if !error.is_transient() => return Err(error.into()),
@@ -136,7 +136,9 @@ impl SessionStrategy {
             let args = [("key", Value::Bytes(claim.key.as_str().as_bytes()))];
             let (client, set_intent) = (&self.client, &self.statements.set_intent);
             // Best effort: without the marker, the writer only waits longer.
-            let _ = client.execute(&client.requests, set_intent, &args, AUXILIARY_TIMEOUT).await;
+            let _ = client
+                .execute(&client.requests, set_intent, &args, self.client.background_deadline())
+                .await;
         }
     }
 
@@ -189,7 +191,7 @@ impl SessionStrategy {
     /// Returns the number of affected rows, or `None` if the statement conflicts with a lock.
     async fn execute_once(&self, statement: &Statement, args: Bindings<'_>) -> Result<Option<u64>> {
         let client = &self.client;
-        match client.execute(&client.requests, statement, args, NO_RETRY).await {
+        match client.execute_once(statement, args).await {
             Ok(response) => Ok(Some(response.result.affected)),
             Err(error) if error.code == Some(Code::Conflict) => Ok(None),
             Err(error) => Err(error.into()),

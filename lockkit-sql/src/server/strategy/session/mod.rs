@@ -19,11 +19,11 @@ mod wait;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::join;
-use lockkit_core::support::rejected;
+use lockkit_core::support::{Deadline, rejected};
 use lockkit_core::{BootInstant, Claim, Contender, Error, Mode, Result};
 
 use self::connection::{Session, SessionResponse};
@@ -42,15 +42,9 @@ use crate::server::format::dialect::Dialect;
 use crate::server::format::session::{SessionStatements, variant};
 use crate::server::format::statement::{Bindings, Statement, Value};
 
-/// The timeout of auxiliary statements, which write at most one unlocked row.
-const AUXILIARY_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// How long a waiter waits for a free connection before it retries. It is short, so that the caller
 /// sees a "pool exhausted" error rather than a response timeout.
 const POOL_WAIT: Duration = Duration::from_millis(30);
-
-/// A timeout so short that a statement is not retried after a conflict.
-const NO_RETRY: Duration = Duration::from_millis(1);
 
 /// The maximum number of tries in one acquire attempt. An attempt retries after a conflict or after
 /// creating rows, which other clients can change again.
@@ -114,22 +108,21 @@ impl SessionStrategy {
         }
     }
 
-    /// Checks out a session that holds no locks, for a request with this `timeout`.
-    async fn session(&self, timeout: Duration) -> Result<Session> {
-        self.session_within(timeout.min(POOL_WAIT), timeout).await
+    /// Checks out a session that holds no locks, for an operation with this `deadline`.
+    async fn session(&self, deadline: Deadline) -> Result<Session> {
+        self.session_within(POOL_WAIT, deadline).await
     }
 
     /// Like [`session`](Self::session), but waits up to `pool_wait` for a free connection.
-    async fn session_within(&self, pool_wait: Duration, timeout: Duration) -> Result<Session> {
-        let now = Instant::now();
-        let conn = self.sessions.acquire_within(now + pool_wait, now + timeout, None).await?;
+    async fn session_within(&self, pool_wait: Duration, deadline: Deadline) -> Result<Session> {
+        let conn = self.sessions.acquire_within(deadline.at_most(pool_wait), deadline).await?;
         let Some(pinned) = conn.pin() else {
             return Err(Error::unavailable(
                 "cannot start a database session for the lock: the connection was closed after an \
                  earlier error",
             ));
         };
-        let mut session = Session::new(pinned);
+        let mut session = Session::new(pinned, Arc::clone(&self.client.connector), deadline);
         if self.strategy == Strategy::Advisory && session.is_pooled() {
             // Boxed to keep the future small in the common case.
             Box::pin(self.reserve(&mut session)).await?;
@@ -165,14 +158,14 @@ impl SessionStrategy {
             // Requests are polled in the background runtime's context, so the task runs there.
             tokio::spawn(async move {
                 // The claim's own requests report any error.
-                let _ = strategy.probe(AUXILIARY_TIMEOUT).await;
+                let _ = strategy.probe(strategy.client.background_deadline()).await;
             });
         }
     }
 
-    async fn probe(&self, timeout: Duration) -> Result<()> {
+    async fn probe(&self, deadline: Deadline) -> Result<()> {
         let client = &self.client;
-        client.execute(&client.requests, &self.statements.probe, &[], timeout).await?;
+        client.execute(&client.requests, &self.statements.probe, &[], deadline).await?;
         Ok(())
     }
 
@@ -186,7 +179,7 @@ impl SessionStrategy {
         session: &mut Session,
         (claim, acquired): (&Claim, &AcquiredLock),
         order: &RequestOrder,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Option<GeneratedToken>> {
         let is_row_lock = self.strategy == Strategy::ForUpdate;
         let mut mark = acquired.mark;
@@ -197,7 +190,7 @@ impl SessionStrategy {
                 ("mark", Value::Int(mark)),
                 ("server", Value::Int(acquired.owner.server)),
             ];
-            let number = self.commit_token(session, &args, order, timeout).await?.number();
+            let number = self.commit_token(session, &args, order, deadline).await?.number();
             if number != 0 || mark == 0 {
                 let verified = mark != 0 || !is_row_lock;
                 return Ok(Some(GeneratedToken { fence: read_fence(number)?, verified }));
@@ -238,18 +231,18 @@ impl SessionStrategy {
         session: &mut Session,
         statement: &Statement,
         args: Bindings<'_>,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<SessionResponse> {
-        let deadline = Instant::now() + timeout;
+        let retries = deadline.one_request();
         loop {
             let error = match session.run(statement, args).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
             match error.code {
-                _ if error.is_transient() && Instant::now() < deadline => {}
+                _ if error.is_transient() && !retries.has_passed() => {}
                 // The probe creates the table.
-                Some(Code::MissingTable) => self.probe(timeout).await?,
+                Some(Code::MissingTable) => self.probe(deadline).await?,
                 _ => return Err(error.into()),
             }
         }
@@ -267,19 +260,19 @@ impl LockStrategy for SessionStrategy {
         Box::new(SessionContender::new(self, claim))
     }
 
-    async fn ping(&self, timeout: Duration) -> Result<()> {
+    async fn ping(&self, deadline: Deadline) -> Result<()> {
         if self.strategy == Strategy::ForUpdate {
             // Opens both connections that the first claim needs, concurrently.
-            let (session, probed) = join(self.session(timeout), self.probe(timeout)).await;
+            let (session, probed) = join(self.session(deadline), self.probe(deadline)).await;
             session?.return_to_pool();
             return probed;
         }
-        let mut session = self.session(timeout).await?;
-        let mut probed = self.run(&mut session, &self.statements.probe, &[], timeout).await;
+        let mut session = self.session(deadline).await?;
+        let mut probed = self.run(&mut session, &self.statements.probe, &[], deadline).await;
         if session.is_closed() {
             // The server may have closed the session while it was idle.
-            session = self.session(timeout).await?;
-            probed = self.run(&mut session, &self.statements.probe, &[], timeout).await;
+            session = self.session(deadline).await?;
+            probed = self.run(&mut session, &self.statements.probe, &[], deadline).await;
         }
         session.return_to_pool();
         probed.map(drop)

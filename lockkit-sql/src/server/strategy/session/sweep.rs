@@ -1,15 +1,12 @@
 //! Deletes unlocked rows that are more than a day old.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use lockkit_core::Result;
 
-use super::{NO_RETRY, SessionStrategy};
+use super::SessionStrategy;
 use crate::server::format::hex::decode_hex;
 use crate::server::format::statement::Value;
-
-const SWEEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One grant in this many may start a sweep. A sweep is never urgent and may need another
 /// connection, which short-lived clients should not all open.
@@ -20,8 +17,9 @@ impl SessionStrategy {
     /// MySQL locks every row that a statement scans, which would block claims.
     async fn sweep(&self) -> Result<u64> {
         let (client, statements) = (&self.client, &self.statements);
-        let old_rows =
-            client.execute(&client.requests, &statements.find_old, &[], SWEEP_TIMEOUT).await?;
+        let old_rows = client
+            .execute(&client.requests, &statements.find_old, &[], client.background_deadline())
+            .await?;
         let mut deleted = 0;
         for row in old_rows.result.rows {
             let (Ok(name), Ok(part)) = (row.ascii(0), row.int(1)) else { continue };
@@ -30,7 +28,7 @@ impl SessionStrategy {
                 continue;
             }
             let args = [("name", Value::Ascii(&name)), ("part", Value::Int(part))];
-            let swept = client.execute(&client.requests, &statements.sweep, &args, NO_RETRY).await;
+            let swept = client.execute_once(&statements.sweep, &args).await;
             deleted += swept.map_or(0, |swept| swept.result.affected);
         }
         Ok(deleted)
@@ -45,7 +43,7 @@ impl SessionStrategy {
         tokio::spawn(async move {
             let all = async { while matches!(strategy.sweep().await, Ok(1..)) {} };
             // After a failure, a later sweep deletes the remaining rows.
-            let _ = tokio::time::timeout(SWEEP_TIMEOUT, all).await;
+            let _ = strategy.client.background_deadline().limit(all).await;
         });
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use lockkit_core::support::jitter;
+use lockkit_core::support::{Deadline, jitter, step_by_step};
 use lockkit_core::{Bell, Claim, Error, Mode, Result, Wake};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -24,7 +24,7 @@ const MAX_SLICE: Duration = Duration::from_secs(1);
 /// waiting.
 const MIN_SLICE: Duration = Duration::from_millis(50);
 
-/// How long after the end of a slice the response may arrive.
+/// How long after the end of a slice the response may arrive, unless the TTL allows for more.
 const RESPONSE_GRACE: Duration = Duration::from_secs(5);
 
 /// How long an attempt waits for the task's outcome. Attempts are usually triggered by a release,
@@ -47,17 +47,18 @@ pub(super) struct WaitTask {
 }
 
 impl WaitTask {
-    /// Starts the task. A slice is shorter than the request `timeout`, so that a release can stop
+    /// Starts the task. A slice is shorter than `op_timeout`, so that a release can stop
     /// the task in time.
     pub(super) fn spawn(
         strategy: &Arc<SessionStrategy>,
         claim: &Claim,
-        session: Session,
-        timeout: Duration,
+        mut session: Session,
+        deadline: Deadline,
     ) -> Self {
         let (bell, stop) = (Arc::new(Bell::new()), Arc::new(AtomicBool::new(false)));
         let (sender, outcome) = oneshot::channel();
-        let slice = (timeout / 2).clamp(MIN_SLICE, MAX_SLICE);
+        let slice = deadline.one_request().hedge_delay().clamp(MIN_SLICE, MAX_SLICE);
+        session.watch(None);
         let (strategy, claim) = (Arc::clone(strategy), claim.clone());
         let (task_bell, stopped) = (Arc::clone(&bell), Arc::clone(&stop));
         // Requests are polled in the background runtime's context, so the task runs there.
@@ -107,6 +108,7 @@ async fn wait(
     slice: Duration,
     stopped: &AtomicBool,
 ) -> Result<Option<LockedSession>> {
+    let grace = RESPONSE_GRACE.max(claim.ttl / 6);
     let mut poller = session.is_pooled().then(Poller::new);
     while !stopped.load(Ordering::Acquire) {
         let start = Instant::now();
@@ -118,8 +120,8 @@ async fn wait(
         };
         // A server that dies during the slice never responds.
         let timed_out =
-            |_| Err(Error::unavailable("the server stopped responding during a lock wait"));
-        match timeout(slice + RESPONSE_GRACE, acquire).await.unwrap_or_else(timed_out) {
+            || Err(Error::unavailable("the server stopped responding during a lock wait"));
+        match step_by_step(acquire, slice + grace, || ()).await.unwrap_or_else(timed_out) {
             Ok(Some(acquired)) => return Ok(Some((session, acquired))),
             Ok(None) => {}
             Err(error) => return Err(error),

@@ -1,12 +1,13 @@
 //! Acquires, resumes, renews and releases one claim of the `table` strategy.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
+use lockkit_core::support::Deadline;
 use lockkit_core::{
-    Attempt, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result, Resumption, Stage,
-    Token, Wake,
+    Attempt, BootInstant, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result,
+    Resumption, Stage, Token, Wake,
 };
 
 use super::TableStrategy;
@@ -25,9 +26,10 @@ use crate::server::strategy::outcome::OutcomeTracker;
 /// key as free.
 const MAX_ROUNDS: u32 = 3;
 
-/// A grant whose response takes longer than this is discarded. A new row's fencing token is
+/// A grant whose response takes longer than this is repeated. A new row's fencing token is
 /// generated before the insert. That token is only known to be the highest if no other claim's row
-/// can have been inserted and deleted in between, which takes [`RETENTION`](super::RETENTION).
+/// can have been inserted and deleted in between, which takes [`RETENTION`](super::RETENTION). The
+/// repeated grant finds the row, and generates its token under the row lock.
 const MAX_GRANT_LATENCY: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -64,7 +66,7 @@ impl TableContender {
         pool: &Pool,
         statement: &Statement,
         time: Duration,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Response> {
         let args = [
             ("key", Value::Bytes(self.claim.key.as_str().as_bytes())),
@@ -77,42 +79,57 @@ impl TableContender {
         Ok(self
             .table
             .client
-            .execute_in_order(pool, statement, &args, timeout, Some(&self.order))
+            .execute_in_order(pool, statement, &args, deadline, Some(&self.order))
             .await?)
     }
 
     /// Sends the acquire statement. Returns `None` if the key is busy. The `first` request of an
     /// attempt may assume that the row exists, and then also returns `None` if it does not.
-    async fn try_grant(&mut self, first: bool, timeout: Duration) -> Result<Option<Attempt>> {
+    async fn try_grant(&mut self, first: bool, deadline: Deadline) -> Result<Option<Attempt>> {
         let table = Arc::clone(&self.table);
         let (key, mode, ttl) = (&self.claim.key, self.claim.mode, self.claim.ttl);
         let is_new = first && !self.outcome.needs_release() && !self.may_have_intent;
         let acquire_existing = table.statements.acquire_existing(mode);
         let statement = acquire_existing.filter(|_| is_new && table.recent.contains(key));
         let statement = statement.unwrap_or_else(|| table.statements.acquire(mode));
-        let before = self.outcome.begin();
-        let response = self.send(&table.client.requests, statement, ttl, timeout).await;
-        let response = response.inspect_err(|error| self.outcome.finish(before, Err(error)))?;
-        let fence = table.fence(&response.result);
-        self.outcome.finish(before, Ok(!matches!(fence, Ok(None))));
-        let Some(fence) = fence? else { return Ok(None) };
+        let Some((mut fence, mut sent)) = self.send_grant(statement, deadline).await? else {
+            return Ok(None);
+        };
         if acquire_existing.is_some() {
             table.recent.insert(&self.claim.key);
         }
-        if lockkit_core::BootInstant::now().since(response.sent) > MAX_GRANT_LATENCY {
-            return Err(Error::unavailable(format!(
-                "the grant took longer than {MAX_GRANT_LATENCY:?}, so its fencing token may be stale; \
-                 the attempt must be retried"
-            )));
+        if BootInstant::now().since(sent) > MAX_GRANT_LATENCY {
+            let row_exists_until = Lease::new(sent, ttl).deadline();
+            let repeated = self.send_grant(table.statements.acquire(mode), deadline).await?;
+            let Some(repeated) = repeated else { return Ok(None) };
+            if BootInstant::now() >= row_exists_until {
+                return Err(Error::unavailable(
+                    "the grant took most of the TTL, so its fencing token may be stale",
+                ));
+            }
+            (fence, sent) = repeated;
         }
         table.sweep_if_due();
-        let lease = Lease::new(response.sent, self.claim.ttl);
-        Ok(Some(Attempt::Granted { fence: Some(fence), lease }))
+        Ok(Some(Attempt::Granted { fence: Some(fence), lease: Lease::new(sent, ttl) }))
+    }
+
+    /// Returns the fencing token and the send time, or `None` if `statement` refused the claim.
+    async fn send_grant(
+        &mut self,
+        statement: &Statement,
+        deadline: Deadline,
+    ) -> Result<Option<(u64, BootInstant)>> {
+        let before = self.outcome.begin();
+        let requests = &self.table.client.requests;
+        let response = self.send(requests, statement, self.claim.ttl, deadline).await;
+        let response = response.inspect_err(|error| self.outcome.finish(before, Err(error)))?;
+        let fence = self.table.fence(&response.result);
+        self.outcome.finish(before, Ok(!matches!(fence, Ok(None))));
+        Ok(fence?.map(|fence| (fence, response.sent)))
     }
 
     /// Reads the row, and retries the acquire while no claim blocks this one.
-    async fn read_and_retry(&mut self, stage: Stage, deadline: Instant) -> Result<Attempt> {
-        let remaining = || deadline.saturating_duration_since(Instant::now());
+    async fn read_and_retry(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
         let table = Arc::clone(&self.table);
         let mut wake = None;
         let mut rounds = 0;
@@ -120,9 +137,11 @@ impl TableContender {
             if stage == Stage::Wait && wake.is_none() {
                 wake = table.listen(&self.claim.key);
             }
+            // If this holds now, the read below requests a notification from the holder.
+            let notifies = table.notifier.is_up();
             let row = match stage {
-                Stage::Wait => table.watch(&self.claim.key, remaining()).await?,
-                _ => table.read(&self.claim.key, remaining()).await?,
+                Stage::Wait => table.watch(&self.claim.key, deadline).await?,
+                _ => table.read(&self.claim.key, deadline).await?,
             };
             rounds += 1;
             if let Some(row) = &row {
@@ -132,22 +151,22 @@ impl TableContender {
                         && self.claim.mode == Mode::Exclusive
                         && snapshot.has_readers()
                     {
-                        self.set_intent(row, remaining()).await;
+                        self.set_intent(row, deadline).await;
                     }
                     if let (Stage::Wait, Some(state)) = (stage, row.state) {
                         wake = Some(table.long_poll.subscribe(&self.claim.key, state));
                     }
                     return Ok(Attempt::Busy {
-                        wake: wake.unwrap_or_else(Wake::never),
+                        wake: wake.unwrap_or_else(Wake::never).reliable_if(notifies),
                         holder: snapshot.holder(),
                         free_in: snapshot.free_in(self.claim.mode),
                     });
                 }
                 if let Some(pruned) = row.pruned() {
-                    table.rewrite(&self.claim.key, row, &pruned, remaining()).await?;
+                    table.rewrite(&self.claim.key, row, &pruned, deadline).await?;
                 }
             }
-            if let Some(granted) = self.try_grant(false, remaining()).await? {
+            if let Some(granted) = self.try_grant(false, deadline).await? {
                 return Ok(granted);
             }
         }
@@ -155,7 +174,7 @@ impl TableContender {
 
     /// Blocks new readers with an intent marker, unless a fresh one exists. Errors are ignored:
     /// without the marker, the writer only waits longer.
-    async fn set_intent(&mut self, row: &KeyRow, timeout: Duration) {
+    async fn set_intent(&mut self, row: &KeyRow, deadline: Deadline) {
         let remaining = u128::try_from(row.closed.saturating_sub(row.now)).unwrap_or(0);
         if remaining > INTENT_TTL.as_micros() / 2 {
             return;
@@ -163,7 +182,7 @@ impl TableContender {
         self.may_have_intent = true;
         let table = Arc::clone(&self.table);
         let _ = self
-            .send(&table.client.requests, &table.statements.set_intent, INTENT_TTL, timeout)
+            .send(&table.client.requests, &table.statements.set_intent, INTENT_TTL, deadline)
             .await;
     }
 
@@ -172,11 +191,11 @@ impl TableContender {
         &self,
         statement: &Statement,
         time: Duration,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Option<Response>> {
         let client = &self.table.client;
         client
-            .update_claim(timeout, |limit| self.send(&client.renewals, statement, time, limit))
+            .update_claim(deadline, |limit| self.send(&client.renewals, statement, time, limit))
             .await
     }
 }
@@ -184,12 +203,12 @@ impl TableContender {
 #[async_trait]
 impl Contender for TableContender {
     async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
-        let deadline = Instant::now() + timeout;
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         self.table.client.renewals.warm_up();
         // A waiter reads first, to avoid writes while the key is busy. The read does not recognize
         // this claim's own record, so a claim that may already be held skips the read.
         let read_first = stage == Stage::Wait && !self.outcome.may_be_held();
-        if !read_first && let Some(granted) = self.try_grant(true, timeout).await? {
+        if !read_first && let Some(granted) = self.try_grant(true, deadline).await? {
             return Ok(granted);
         }
         // Boxed to keep the future small in the uncontended case.
@@ -197,13 +216,14 @@ impl Contender for TableContender {
     }
 
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         let Some(from) = from.first() else { return Ok(Resumption::Gone) };
         self.resumed_from = from.to_string();
         let (table, ttl) = (Arc::clone(&self.table), self.claim.ttl);
         table.client.renewals.warm_up();
         let before = self.outcome.begin();
         let response =
-            self.send(&table.client.requests, &table.statements.resume, ttl, timeout).await;
+            self.send(&table.client.requests, &table.statements.resume, ttl, deadline).await;
         self.outcome.finish(before, response.as_ref().map(|response| response.result.affected > 0));
         let Response { result, sent } = response?;
         Ok(match table.fence(&result)? {
@@ -213,9 +233,10 @@ impl Contender for TableContender {
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         let (this, ttl) = (&*self, self.claim.ttl);
-        let individually = |timeout| async move {
-            Ok(match this.update_expiry(&this.table.statements.renew, ttl, timeout).await? {
+        let individually = |_| async move {
+            Ok(match this.update_expiry(&this.table.statements.renew, ttl, deadline).await? {
                 Some(response) => Renewal::Extended(Lease::new(response.sent, ttl)),
                 None => Renewal::Gone,
             })
@@ -225,23 +246,25 @@ impl Contender for TableContender {
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         let table = Arc::clone(&self.table);
         let (requests, statements) = (&table.client.requests, &table.statements);
         if self.may_have_intent {
-            self.send(requests, &statements.clear_intent, Duration::ZERO, timeout).await?;
+            self.send(requests, &statements.clear_intent, Duration::ZERO, deadline).await?;
         }
         if !self.outcome.needs_release() {
             return Ok(Released::NotFound);
         }
         let response = self
-            .send(requests, statements.release(self.claim.mode), Duration::ZERO, timeout)
+            .send(requests, statements.release(self.claim.mode), Duration::ZERO, deadline)
             .await?;
         Ok(if response.result.affected > 0 { Released::Freed } else { Released::NotFound })
     }
 
     async fn linger(&mut self, rest: Duration, timeout: Duration) -> Result<Option<Released>> {
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         let held =
-            self.update_expiry(&self.table.statements.linger, rest, timeout).await?.is_some();
+            self.update_expiry(&self.table.statements.linger, rest, deadline).await?.is_some();
         Ok(Some(if held { Released::Freed } else { Released::NotFound }))
     }
 }

@@ -9,10 +9,10 @@ mod recent;
 mod row;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::RenewalBatcher;
+use lockkit_core::support::{Deadline, RenewalBatcher};
 use lockkit_core::{Claim, Contender, Holder, Key, Result, Wake, Which};
 
 use self::contender::TableContender;
@@ -40,8 +40,6 @@ const RETENTION: Duration = Duration::from_secs(10);
 /// How long releases send notifications after a waiter has requested them.
 const WATCH_TTL: Duration = Duration::from_secs(60);
 
-const SWEEP_TIMEOUT: Duration = Duration::from_secs(10);
-
 #[derive(Debug)]
 pub(crate) struct TableStrategy {
     client: Arc<Client>,
@@ -67,18 +65,18 @@ impl TableStrategy {
         }
     }
 
-    async fn read(&self, key: &Key, timeout: Duration) -> Result<Option<KeyRow>> {
-        self.query_row(&self.statements.read, key, Duration::ZERO, timeout).await
+    async fn read(&self, key: &Key, deadline: Deadline) -> Result<Option<KeyRow>> {
+        self.query_row(&self.statements.read, key, Duration::ZERO, deadline).await
     }
 
     /// Reads the row for a waiter, and requests release notifications if the key is held.
-    async fn watch(&self, key: &Key, timeout: Duration) -> Result<Option<KeyRow>> {
-        let row = self.read(key, timeout).await?;
+    async fn watch(&self, key: &Key, deadline: Deadline) -> Result<Option<KeyRow>> {
+        let row = self.read(key, deadline).await?;
         if self.client.dialect == Dialect::Postgres
             && self.notifier.is_up()
             && row.as_ref().is_some_and(|row| row.needs_watch(WATCH_TTL / 2))
         {
-            return self.query_row(&self.statements.watch, key, WATCH_TTL, timeout).await;
+            return self.query_row(&self.statements.watch, key, WATCH_TTL, deadline).await;
         }
         Ok(row)
     }
@@ -88,12 +86,12 @@ impl TableStrategy {
         statement: &Statement,
         key: &Key,
         time: Duration,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Option<KeyRow>> {
         let time = i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
         let args = [("key", Value::Bytes(key.as_str().as_bytes())), ("ttl", Value::Int(time))];
         let response =
-            self.client.execute(&self.client.requests, statement, &args, timeout).await?;
+            self.client.execute(&self.client.requests, statement, &args, deadline).await?;
         response.result.rows.first().map(KeyRow::read).transpose().map_err(malformed)
     }
 
@@ -104,7 +102,7 @@ impl TableStrategy {
         key: &Key,
         expected: &KeyRow,
         new: &RowUpdate,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<bool> {
         let args = [
             ("key", Value::Bytes(key.as_str().as_bytes())),
@@ -113,7 +111,7 @@ impl TableStrategy {
             ("ends", Value::Int(new.ends)),
         ];
         let rewrite = &self.statements.rewrite;
-        let response = self.client.execute(&self.client.requests, rewrite, &args, timeout).await?;
+        let response = self.client.execute(&self.client.requests, rewrite, &args, deadline).await?;
         Ok(response.result.affected > 0)
     }
 
@@ -130,8 +128,7 @@ impl TableStrategy {
             // Requests are polled in the background runtime's context, so the task runs there.
             tokio::spawn(async move {
                 let all = async { while matches!(table.sweep().await, Ok(1..)) {} };
-                // A half-open connection would otherwise occupy a renewal slot indefinitely.
-                let _ = tokio::time::timeout(SWEEP_TIMEOUT, all).await;
+                let _ = table.client.background_deadline().limit(all).await;
             });
         }
     }
@@ -143,7 +140,8 @@ impl TableStrategy {
         // Use the renewal pool. A sweep starts after a grant, and the claim's next request is more
         // likely to be a release, which needs the `requests` pool, than a renewal.
         let spare = &client.renewals;
-        let swept = client.execute(spare, &self.statements.sweep, &args, SWEEP_TIMEOUT).await?;
+        let deadline = client.background_deadline();
+        let swept = client.execute(spare, &self.statements.sweep, &args, deadline).await?;
         match client.dialect {
             Dialect::Postgres => Ok(swept.result.affected),
             Dialect::MySql => {
@@ -152,7 +150,7 @@ impl TableStrategy {
                 if names.is_empty() {
                     return Ok(0);
                 }
-                let mut conn = spare.acquire(Instant::now() + SWEEP_TIMEOUT, None).await?;
+                let mut conn = spare.acquire(deadline).await?;
                 let text = delete_expired(&self.name, &names, time);
                 Ok(conn.send(Request::Text(&text), None).await?.affected)
             }
@@ -166,21 +164,21 @@ impl LockStrategy for TableStrategy {
         Box::new(TableContender::new(self, claim))
     }
 
-    async fn ping(&self, timeout: Duration) -> Result<()> {
+    async fn ping(&self, deadline: Deadline) -> Result<()> {
         let client = &self.client;
-        client.execute(&client.requests, &self.statements.probe, &[], timeout).await?;
+        client.execute(&client.requests, &self.statements.probe, &[], deadline).await?;
         Ok(())
     }
 
-    async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
-        Ok(self.read(key, timeout).await?.and_then(|row| row.snapshot().holder()))
+    async fn inspect(&self, key: &Key, deadline: Deadline) -> Result<Option<Holder>> {
+        Ok(self.read(key, deadline).await?.and_then(|row| row.snapshot().holder()))
     }
 
-    async fn force_release(&self, key: &Key, which: Which, timeout: Duration) -> Result<bool> {
+    async fn force_release(&self, key: &Key, which: Which, deadline: Deadline) -> Result<bool> {
         loop {
-            let Some(row) = self.read(key, timeout).await? else { return Ok(false) };
+            let Some(row) = self.read(key, deadline).await? else { return Ok(false) };
             let (update, found) = row.without(|fence, token| is_selected(which, fence, token));
-            if !found || self.rewrite(key, &row, &update, timeout).await? {
+            if !found || self.rewrite(key, &row, &update, deadline).await? {
                 return Ok(found);
             }
         }
