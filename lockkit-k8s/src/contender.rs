@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use k8s_openapi::jiff::Timestamp;
+use lockkit_core::support::Deadline;
 use lockkit_core::{
     Attempt, BootInstant, Claim, Contender, Error, Lease, Released, Renewal, Result, Resumption,
     Stage, Token, Wake,
@@ -148,7 +149,7 @@ impl K8sContender {
 
     /// Makes the held claim expire after `ttl`. Returns `None` if it is gone.
     async fn extend(&mut self, ttl: Duration, timeout: Duration) -> Result<Option<Lease>> {
-        let budget = Budget::for_holder(timeout);
+        let budget = Budget::for_holder(Deadline::for_claim(&self.claim, timeout));
         let Some(Held { lease, fence }) = &self.held else { return Ok(None) };
         let fence = Some(*fence);
         // A request without a response may have extended the version that seems to have expired.
@@ -191,7 +192,7 @@ impl K8sContender {
 #[async_trait]
 impl Contender for K8sContender {
     async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
-        let budget = Budget::new(timeout);
+        let budget = Budget::new(Deadline::for_claim(&self.claim, timeout));
         // A failed first attempt is repeated as it was. A watch and a read for each waiter that has
         // timed out would keep an overloaded server from ever reaching the writes.
         if stage != Stage::Wait || self.first_attempt_failed {
@@ -211,7 +212,7 @@ impl Contender for K8sContender {
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {
-        let budget = Budget::for_holder(timeout);
+        let budget = Budget::for_holder(Deadline::for_claim(&self.claim, timeout));
         let mut current = match &self.held {
             Some(held) => Some(held.lease.clone()),
             None => self.read(budget).await?,
@@ -235,7 +236,7 @@ impl Contender for K8sContender {
     }
 
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
-        let budget = Budget::for_holder(timeout);
+        let budget = Budget::for_holder(Deadline::for_claim(&self.claim, timeout));
         while let Some(current) = self.read(budget).await?.filter(Observed::is_held) {
             let is_resumable = |claim: &StoredClaim| {
                 from.contains(&claim.token) || claim.token == self.claim.token

@@ -36,17 +36,19 @@ impl K8sLock {
     ///
     /// The server and the credentials come from the first of these that is set: the `kubeconfig`
     /// parameter, `KUBECONFIG`, the pod's service account, and `~/.kube/config`. This call blocks
-    /// while it reads them, which includes running a kubeconfig's credential plugin.
+    /// while it reads them, which includes running a kubeconfig's credential plugin for up to 30 s.
     ///
     /// The URL accepts [`Settings::PARAMETERS`], `prefix`, `names` and `clock_skew` (see
     /// [`K8sOptions`]), `kubeconfig` and `context`.
     ///
     /// # Errors
     /// [`Error::Configuration`](lockkit_core::Error::Configuration) if the URL is invalid or the
-    /// credentials cannot be loaded.
+    /// credentials cannot be loaded, or [`Error::Unavailable`](lockkit_core::Error::Unavailable) if the
+    /// plugin times out.
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
         let Config { source, settings, options } = config::parse(url)?;
         let core = Core::new(capabilities(), settings);
+        core.set_hedged();
         let client = Client::new(Connector::new(source, core.clone())?);
         Ok(Self { shared: Arc::new(Shared::new(core, client, options)?) })
     }
@@ -67,6 +69,7 @@ impl K8sLock {
         options: K8sOptions,
     ) -> Result<Self> {
         let core = Core::new(capabilities(), settings);
+        core.set_hedged();
         Ok(Self { shared: Arc::new(Shared::new(core, Client::external(client), options)?) })
     }
 }

@@ -43,6 +43,8 @@ struct Waiters {
     bell: Bell,
     /// Whether the last event was a deletion that no waiter has acted on yet.
     is_deleted: AtomicBool,
+    /// Whether the watch is open.
+    is_live: AtomicBool,
 }
 
 impl Notifier {
@@ -54,7 +56,8 @@ impl Notifier {
     pub(crate) fn subscribe(self: &Arc<Self>, name: &str) -> (Wake, bool) {
         let mut watches = self.watches.lock();
         if let Some(waiters) = watches.get(name) {
-            return (waiters.bell.listen(), waiters.is_deleted.swap(false, Ordering::Relaxed));
+            let wake = waiters.bell.listen().reliable_if(waiters.is_live.load(Ordering::Acquire));
+            return (wake, waiters.is_deleted.swap(false, Ordering::Relaxed));
         }
         if watches.len() >= MAX_WATCHES {
             return (Wake::never(), false);
@@ -96,6 +99,7 @@ impl Watch {
     /// Handles events, one per line, until the stream ends or reports an error.
     async fn serve(&self, mut events: Body) {
         let mut buffer = Vec::new();
+        let mut duration = None;
         while let Some(Ok(frame)) = events.frame().await
             && buffer.len() < MAX_EVENT_BYTES
         {
@@ -110,8 +114,12 @@ impl Watch {
                     _ => return,
                 };
                 self.waiters.is_deleted.store(is_deleted, Ordering::Relaxed);
-                let holder = event["object"]["spec"]["holderIdentity"].as_str();
-                if is_deleted || holder.is_none_or(str::is_empty) {
+                let spec = &event["object"]["spec"];
+                let holder = spec["holderIdentity"].as_str();
+                // Waiters sleep until the expiry that they last read, which `min_hold` can shorten.
+                let before =
+                    std::mem::replace(&mut duration, spec["leaseDurationSeconds"].as_i64());
+                if is_deleted || holder.is_none_or(str::is_empty) || duration < before {
                     self.waiters.bell.ring();
                 }
             }
@@ -125,19 +133,28 @@ impl Reconnect for &Watch {
         // Version 0 starts at the server's cached state, which cannot have been compacted.
         let query = "watch=true&resourceVersion=0&fieldSelector=metadata.name%3D";
         let path = format!("{}?{query}{}", leases.path, self.name);
-        let events = match leases.client.stream(&path, Budget::new(core.op_timeout())).await {
-            Ok(events) => events,
-            Err(error) => {
-                if error.code == Some(Code::Forbidden) {
-                    core.warn(CANNOT_WATCH);
+        let events =
+            match leases.client.stream(&path, Budget::new(core.background_deadline())).await {
+                Ok(events) => events,
+                Err(error) => {
+                    if error.code == Some(Code::Forbidden) {
+                        core.warn(CANNOT_WATCH);
+                    }
+                    if self.waiters.is_live.swap(false, Ordering::AcqRel) {
+                        self.waiters.bell.ring();
+                    }
+                    return Disconnect::Failed;
                 }
-                return Disconnect::Failed;
-            }
-        };
+            };
+        self.waiters.is_live.store(true, Ordering::Release);
         // A release before the start of the watch has no event.
         self.waiters.bell.ring();
         let opened = Instant::now();
         let _ = timeout(MAX_AGE, self.serve(events)).await;
-        if opened.elapsed() < IDLE_CHECK { Disconnect::Failed } else { Disconnect::Interrupted }
+        if opened.elapsed() >= IDLE_CHECK {
+            return Disconnect::Interrupted;
+        }
+        self.waiters.is_live.store(false, Ordering::Release);
+        Disconnect::Failed
     }
 }

@@ -50,7 +50,7 @@ impl Sweeper {
     }
 
     async fn sweep(&self) -> K8sResult<()> {
-        let budget = || Budget::new(self.core.op_timeout());
+        let budget = || Budget::new(self.core.background_deadline());
         let mut next = Some(String::new());
         while let Some(from) = next {
             let page;

@@ -15,8 +15,8 @@ pub(crate) async fn cycle(shared: Arc<Shared>, key: Key) -> Result<()> {
     let claim =
         StoredClaim { token: Token::new(), ttl: core.settings().ttl, fence: None, label: None };
     let record = locks.new_record(&key, &locks.name(&key)?).with_claim(&claim, Timestamp::now());
-    let created = leases.write(&record, Budget::new(core.op_timeout())).await?;
+    let created = leases.write(&record, Budget::new(core.deadline(core.op_timeout()))).await?;
     let created = created.ok_or_else(Bare::busy)?;
-    leases.delete(&created.record, Budget::for_holder(core.op_timeout())).await?;
+    leases.delete(&created.record, Budget::for_holder(core.deadline(core.op_timeout()))).await?;
     Ok(())
 }

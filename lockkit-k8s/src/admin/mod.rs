@@ -25,7 +25,10 @@ impl Admin for Shared {
     }
 
     async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
-        let lease = self.leases.get(&self.locks.name(key)?, Budget::new(timeout)).await?;
+        let lease = self
+            .leases
+            .get(&self.locks.name(key)?, Budget::new(self.core.deadline(timeout)))
+            .await?;
         Ok(lease.and_then(|lease| lease.holder()))
     }
 
@@ -34,7 +37,7 @@ impl Admin for Shared {
     }
 
     async fn force_release(&self, key: &Key, which: Which, timeout: Duration) -> Result<bool> {
-        let (name, budget) = (self.locks.name(key)?, Budget::new(timeout));
+        let (name, budget) = (self.locks.name(key)?, Budget::new(self.core.deadline(timeout)));
         let mut first = None;
         while let Some(lease) = self.leases.get(&name, budget).await? {
             let is_selected = lease.holder().is_some_and(|holder| match which {
@@ -55,12 +58,16 @@ impl Admin for Shared {
     }
 
     async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
-        let lease = self.leases.get(&self.watermarks.name(name)?, Budget::new(timeout)).await?;
+        let lease = self
+            .leases
+            .get(&self.watermarks.name(name)?, Budget::new(self.core.deadline(timeout)))
+            .await?;
         lease.map_or(Ok(0), |lease| parse_watermark(name, &lease.record))
     }
 
     async fn raise_watermark(&self, name: &Key, value: u64, timeout: Duration) -> Result<()> {
-        let (lease_name, budget) = (self.watermarks.name(name)?, Budget::new(timeout));
+        let (lease_name, budget) =
+            (self.watermarks.name(name)?, Budget::new(self.core.deadline(timeout)));
         loop {
             let base = match self.leases.get(&lease_name, budget).await? {
                 Some(lease) if parse_watermark(name, &lease.record)? > value => return Ok(()),
@@ -74,7 +81,8 @@ impl Admin for Shared {
     }
 
     async fn remove_watermark(&self, name: &Key, timeout: Duration) -> Result<bool> {
-        let (name, budget) = (self.watermarks.name(name)?, Budget::new(timeout));
+        let (name, budget) =
+            (self.watermarks.name(name)?, Budget::new(self.core.deadline(timeout)));
         while let Some(lease) = self.leases.get(&name, budget).await? {
             if self.leases.delete(&lease.record, budget).await? {
                 return Ok(true);
@@ -110,7 +118,8 @@ impl Shared {
         // Other programs do not label their Leases.
         let selector = if scope.is_raw() { String::new() } else { scope.selector() };
         let from = String::from_utf8_lossy(from.map_or(&[], Cursor::as_bytes));
-        let (leases, next) = self.leases.list(&selector, &from, Budget::new(timeout)).await?;
+        let (leases, next) =
+            self.leases.list(&selector, &from, Budget::new(self.core.deadline(timeout))).await?;
         let keys = leases.iter().filter(|l| is_listed(l)).filter_map(|l| scope.key(&l.record));
         let keys = keys.filter(|key| key.as_str().starts_with(prefix));
         Ok(Page::new(keys.collect(), next.map(Cursor::new)))

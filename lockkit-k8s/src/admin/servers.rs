@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use http::Method;
+use lockkit_core::support::Deadline;
 use lockkit_core::{Key, Reading, Result, Server, Token};
 use serde_json::json;
 
@@ -36,7 +37,10 @@ pub(super) async fn ping(shared: &Shared, timeout: Duration) -> Result<()> {
         (Method::POST, format!("{}?dryRun=All", leases.path), Some(new.json())),
         (Method::PUT, format!("{}/{name}?dryRun=All", leases.path), Some(&stale)),
     ] {
-        let response = leases.client.call(method, &path, body, Budget::new(timeout)).await;
+        let response = leases
+            .client
+            .call(method, &path, body, Budget::new(Deadline::new(timeout, timeout)))
+            .await;
         match unless_conflict(response) {
             // A Role for raw names may be limited to `resourceNames`.
             Err(error) if error.code == Some(Code::Forbidden) && locks.is_raw() => {}
@@ -52,7 +56,9 @@ pub(super) async fn describe(shared: &Shared, timeout: Duration) -> Result<Serve
     let (client, namespace) = (&shared.leases.client, &shared.leases.namespace);
     let mut server = Server::new(client.name());
     let sent = SystemTime::now();
-    let (version, time) = client.call(Method::GET, "/version", None, Budget::new(timeout)).await?;
+    let (version, time) = client
+        .call(Method::GET, "/version", None, Budget::new(Deadline::new(timeout, timeout)))
+        .await?;
     server.version = version["gitVersion"].as_str().map(|v| v.trim_start_matches('v').to_owned());
     // `Date` is rounded down to a whole second.
     let micros = time.date.and_then(|date| u64::try_from(date).ok()?.checked_mul(1_000_000));
@@ -70,8 +76,9 @@ pub(super) async fn describe(shared: &Shared, timeout: Duration) -> Result<Serve
             "group": "coordination.k8s.io", "resource": "leases", "namespace": namespace, "verb": verb,
         } } });
         let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-        let (review, _) =
-            client.call(Method::POST, path, Some(&review), Budget::new(timeout)).await?;
+        let (review, _) = client
+            .call(Method::POST, path, Some(&review), Budget::new(Deadline::new(timeout, timeout)))
+            .await?;
         if review["status"]["allowed"] != true {
             is_complete = false;
             let text = format!(

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::HeaderValue;
 use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder};
 use hyper_util::client::legacy::{self, connect::HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
@@ -12,14 +13,14 @@ use kube::client::{Body, ConfigExt};
 use lockkit_core::support::Mutex;
 use lockkit_core::{BootInstant, Core, Result};
 use rustls::pki_types::ServerName;
-use tower::{BoxError, ServiceBuilder};
+use tower::{BoxError, ServiceBuilder, ServiceExt};
 
 use super::credentials::Credentials;
 use crate::config::Source;
 use crate::error::{K8sError, K8sResult};
 
-/// How often a token file is read. The kubelet replaces a token at least two minutes before its end.
-const TOKEN_MAX_AGE: Duration = Duration::from_secs(60);
+/// The minimum time between two refreshes of a token that is due.
+const REFRESH_RETRY: Duration = Duration::from_secs(5);
 
 pub(crate) struct Connector {
     core: Core,
@@ -32,7 +33,18 @@ pub(crate) struct Connector {
 
 struct State {
     credentials: Credentials,
-    pool: Option<kube::Client>,
+    /// The token that requests send.
+    token: Option<HeaderValue>,
+    /// The token that it replaced, in case the server rejects the new one.
+    previous_token: Option<HeaderValue>,
+    pool: Option<Pool>,
+}
+
+/// Connections that are opened on demand.
+#[derive(Clone)]
+pub(super) struct Pool {
+    pub(super) client: kube::Client,
+    transport_digest: u64,
 }
 
 impl Connector {
@@ -42,7 +54,8 @@ impl Connector {
         let url = &credentials.config.cluster_url;
         let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
         let name = format!("{}{port}", url.host().unwrap_or_default());
-        let state = Mutex::new(State { credentials, pool: None });
+        let token = credentials.token.clone();
+        let state = Mutex::new(State { credentials, token, previous_token: None, pool: None });
         Ok(Self { core, source, name, state, loaded: Arc::new(BootInstant::now().into()) })
     }
 
@@ -58,19 +71,53 @@ impl Connector {
         self.state.lock().pool = None;
     }
 
-    pub(super) fn client(self: &Arc<Self>) -> K8sResult<kube::Client> {
-        let mut state = self.state.lock();
-        if state.credentials.has_token_file {
-            self.reload_if_older(TOKEN_MAX_AGE);
+    /// The token for the next request. Starts a refresh in the background if one is due.
+    pub(super) fn token(self: &Arc<Self>) -> Option<HeaderValue> {
+        let state = self.state.lock();
+        if BootInstant::now() >= state.credentials.refresh_at {
+            self.reload_if_older(REFRESH_RETRY);
         }
-        let pool = state.pool.take().map_or_else(|| new_pool(&state.credentials), Ok)?;
+        state.token.clone()
+    }
+
+    pub(super) fn pool(&self) -> K8sResult<Pool> {
+        let mut state = self.state.lock();
+        let pool =
+            state.pool.take().map_or_else(|| new_pool(&state.credentials, &self.core), Ok)?;
         Ok(state.pool.insert(pool).clone())
     }
 
-    /// Loads the credentials again, or waits for the reload that is running.
-    pub(super) async fn reload(self: &Arc<Self>) {
+    /// A pool without connections, which other requests use only once it is [adopted](Self::adopt).
+    pub(super) fn spare_pool(&self) -> K8sResult<Pool> {
+        new_pool(&self.state.lock().credentials, &self.core)
+    }
+
+    pub(super) fn adopt(&self, pool: Pool) {
+        self.state.lock().pool = Some(pool);
+    }
+
+    /// Closes the connections if they were opened with other certificates than the current ones.
+    pub(super) fn disconnect_if_outdated(&self) {
+        let mut state = self.state.lock();
+        let current = state.credentials.transport_digest;
+        state.pool.take_if(|pool| pool.transport_digest != current);
+    }
+
+    /// Finds other credentials after the server has rejected a request with the token `rejected`: new
+    /// ones if there are any, and otherwise the previous token.
+    pub(super) async fn replace(self: &Arc<Self>, rejected: Option<&HeaderValue>) {
+        if self.state.lock().token.as_ref() != rejected {
+            return;
+        }
         self.reload_if_older(Duration::ZERO);
         drop(self.loaded.lock().await);
+        self.disconnect_if_outdated();
+        let mut state = self.state.lock();
+        if state.token.as_ref() == rejected
+            && let Some(previous) = state.previous_token.take()
+        {
+            state.token = Some(previous);
+        }
     }
 
     /// Starts a reload. The current credentials stay in use unless the new ones are valid.
@@ -90,19 +137,30 @@ impl Connector {
         let (mut source, core) = (self.source.clone(), self.core.clone());
         let load = tokio::task::spawn_blocking(move || Credentials::load(&mut source, &core));
         let credentials = load.await??;
-        let pool = Some(new_pool(&credentials)?);
+        new_pool(&credentials, &self.core)?;
         let mut state = self.state.lock();
         // Locks in another cluster would not exclude those that this client's peers hold.
         if credentials.config.cluster_url != state.credentials.config.cluster_url {
             return Err("the kubeconfig now names another server; restart to use it".into());
         }
-        *state = State { credentials, pool };
+        // The connections are kept, because new ones might be refused.
+        if state.token != credentials.token {
+            state.previous_token = std::mem::replace(&mut state.token, credentials.token.clone());
+        }
+        state.credentials = credentials;
         Ok(())
     }
 }
 
+fn new_pool(credentials: &Credentials, core: &Core) -> K8sResult<Pool> {
+    Ok(Pool {
+        client: new_client(credentials, core)?,
+        transport_digest: credentials.transport_digest,
+    })
+}
+
 /// Returns a client that connects on first use, and never repeats a request.
-fn new_pool(credentials: &Credentials) -> K8sResult<kube::Client> {
+fn new_client(credentials: &Credentials, core: &Core) -> K8sResult<kube::Client> {
     let Credentials { config, auth, tls, .. } = credentials;
     let invalid = |what| K8sError::configuration(format!("invalid {what} in the kubeconfig"));
     let mut tcp = HttpConnector::new();
@@ -125,5 +183,15 @@ fn new_pool(credentials: &Credentials) -> K8sResult<kube::Client> {
         https = https.with_server_name_resolver(FixedServerNameResolver::new(name));
     }
     let https = https.enable_http1().wrap_connector(tcp);
+    let core = core.clone();
+    let https = https.map_future(move |handshake| {
+        let core = core.clone();
+        let started = BootInstant::now();
+        // hyper requires `Unpin`.
+        Box::pin(async move {
+            let connection: Result<_, BoxError> = handshake.await;
+            connection.inspect(|_| core.record_handshake_step(started))
+        })
+    });
     Ok(kube::Client::new(layers.service(builder.build::<_, Body>(https)), ""))
 }

@@ -1,30 +1,43 @@
 //! Loads the server's address and the credentials from a kubeconfig or the pod's service account.
 
 use std::env;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
 
+use http::HeaderValue;
 use k8s_openapi::ByteString;
 use kube::client::ConfigExt;
 use kube::client::middleware::AuthLayer;
 use kube::config::{AuthInfo, Kubeconfig, KubeconfigError};
 use lockkit_core::tls::{client_config, provider};
 use lockkit_core::url::{TlsPem, shown};
-use lockkit_core::{Core, Error, Result};
+use lockkit_core::{BootInstant, Core, Error, Result};
 use rustls::ClientConfig;
 use secrecy::ExposeSecret;
 
+use super::plugin;
 use crate::config::Source;
 use crate::error::describe_auth_error;
 
 const UNVERIFIED: &str = "the kubeconfig sets `insecure-skip-tls-verify`, so an attacker on the \
                           network can read the token and grant locks; set `certificate-authority`";
 
-/// A snapshot of the files. Only a credential plugin's token is refreshed in place.
+/// How often a token file is read. The kubelet replaces a token at least two minutes before its end.
+const TOKEN_FILE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A snapshot of the files, and of a credential plugin's output.
 pub(super) struct Credentials {
     pub(super) config: kube::Config,
+    /// The `Authorization` header of a bearer token. Connections do not depend on it.
+    pub(super) token: Option<HeaderValue>,
+    /// Any other kind of authentication.
     pub(super) auth: Option<AuthLayer>,
     pub(super) tls: Option<ClientConfig>,
-    pub(super) has_token_file: bool,
+    /// Changes if new connections would be opened differently.
+    pub(super) transport_digest: u64,
+    /// When the token should be replaced.
+    pub(super) refresh_at: BootInstant,
 }
 
 impl Credentials {
@@ -35,21 +48,51 @@ impl Credentials {
         let user = &mut config.auth_info;
         // kube would neither trim the token nor ignore a file that is being rewritten.
         let token_file = user.token_file.take().filter(|_| user.token.is_none());
+        let mut refresh_at = BootInstant::FAR_FUTURE;
         if let Some(path) = &token_file {
+            refresh_at = BootInstant::now() + TOKEN_FILE_INTERVAL;
             let token = String::from_utf8_lossy(&read_file(path)?).trim().to_owned();
             if token.is_empty() {
                 return Err(Error::configuration(format!("the token file `{path}` is empty")));
             }
             user.token = Some(token.into());
         }
-        let auth = load_auth(&config)?;
-        if auth.is_none() && config.auth_info.exec.is_some() {
-            return Err(unsupported("a credential plugin that returns no token"));
+        let has_login =
+            user.auth_provider.is_some() || user.username.is_some() && user.password.is_some();
+        if let Some(exec) = user.exec.take().filter(|_| !has_login && user.token.is_none()) {
+            let issued = plugin::run(&exec)?;
+            let token = issued.token;
+            let token =
+                token.ok_or_else(|| unsupported("a credential plugin that returns no token"))?;
+            user.token = Some(token.into());
+            if let Some(lifetime) = issued.lifetime {
+                refresh_at =
+                    BootInstant::now() + (lifetime - TOKEN_FILE_INTERVAL.min(lifetime / 2));
+            }
         }
+        let token = user.token.take().filter(|_| !has_login);
+        let token = token.map(|token| bearer(token.expose_secret())).transpose()?;
+        let mut digest = DefaultHasher::new();
+        (&user.username, user.password.as_ref().map(ExposeSecret::expose_secret)).hash(&mut digest);
+        let auth = load_auth(&config)?;
         let uses_tls = config.cluster_url.scheme_str() != Some("http");
-        let tls = uses_tls.then(|| load_tls(&config, core)).transpose()?;
-        Ok(Self { config, auth, tls, has_token_file: token_file.is_some() })
+        let tls = uses_tls.then(|| load_tls(&config, core, &mut digest)).transpose()?;
+        Ok(Self { config, token, auth, tls, transport_digest: digest.finish(), refresh_at })
     }
+}
+
+fn invalid_token() -> Error {
+    Error::configuration("the Kubernetes token contains invalid characters")
+}
+
+fn bearer(token: &str) -> Result<HeaderValue> {
+    if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(invalid_token());
+    }
+    let mut header =
+        HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| invalid_token())?;
+    header.set_sensitive(true);
+    Ok(header)
 }
 
 /// Unlike `kube::Config::infer`, this never falls back from a broken kubeconfig to another cluster.
@@ -101,21 +144,17 @@ fn unsupported(what: &str) -> Error {
     ))
 }
 
-/// kube panics on a token that is not a valid header value. A plugin's cannot be checked first.
+/// kube panics if an `auth-provider` has a token that is not a valid header value.
 fn load_auth(config: &kube::Config) -> Result<Option<AuthLayer>> {
-    let invalid = || Error::configuration("the Kubernetes token contains invalid characters");
-    let token = config.auth_info.token.as_ref().map_or("", ExposeSecret::expose_secret);
-    if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(invalid());
-    }
-    let auth = catch_unwind(AssertUnwindSafe(|| config.auth_layer())).map_err(|_| invalid())?;
+    let auth =
+        catch_unwind(AssertUnwindSafe(|| config.auth_layer())).map_err(|_| invalid_token())?;
     auth.map_err(|error| match error {
         kube::Error::Auth(error) => Error::configuration(describe_auth_error(&error)),
         _ => Error::configuration("the kubeconfig's user is invalid"),
     })
 }
 
-fn load_tls(config: &kube::Config, core: &Core) -> Result<ClientConfig> {
+fn load_tls(config: &kube::Config, core: &Core, digest: &mut impl Hasher) -> Result<ClientConfig> {
     let AuthInfo {
         client_certificate_data, client_certificate, client_key_data, client_key, ..
     } = &config.auth_info;
@@ -129,6 +168,7 @@ fn load_tls(config: &kube::Config, core: &Core) -> Result<ClientConfig> {
     // kube has already decoded the CA certificates. An empty list must not select the system's.
     let ca =
         config.root_cert.as_ref().map(|roots| roots.iter().flat_map(|der| to_pem(der)).collect());
+    (&config.root_cert, &client, &config.tls_server_name, config.accept_invalid_certs).hash(digest);
     if config.accept_invalid_certs {
         core.warn(UNVERIFIED);
     }

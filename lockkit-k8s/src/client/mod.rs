@@ -2,19 +2,20 @@
 
 mod connector;
 mod credentials;
+mod plugin;
 
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use http::header::{ACCEPT, CONTENT_TYPE, DATE, RETRY_AFTER, USER_AGENT};
-use http::{Method, Request, Response, StatusCode};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, DATE, RETRY_AFTER, USER_AGENT};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::fmt::rfc2822::DateTimeParser;
 use kube::client::Body;
 use lockkit_core::BootInstant;
-use lockkit_core::support::Mutex;
+use lockkit_core::support::{Deadline, Mutex, race};
 use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -25,32 +26,29 @@ use crate::error::{Code, K8sError, K8sResult, from_driver, from_status};
 /// The most concurrent requests of holders, and of all others. Each needs a connection.
 const MAX_IN_FLIGHT: usize = 16;
 
-/// After this long without a response, the open connections may have died silently.
-const STALE_AFTER: Duration = Duration::from_secs(1);
+/// The most concurrent copies of overdue requests. Each needs a connection too.
+const MAX_COPIES: usize = 4;
+
+/// The minimum time between two reloads of the credentials that failed requests cause.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 const MAX_RETRY_AFTER_SECONDS: u64 = 8;
 
-/// The time limit and the priority of one operation, which may take several requests.
+/// The deadline and the priority of one operation, which may take several requests.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Budget {
-    timeout: Duration,
-    deadline: Instant,
+    deadline: Deadline,
     is_for_holder: bool,
 }
 
 impl Budget {
-    pub(crate) fn new(timeout: Duration) -> Self {
-        let timeout = timeout.min(Duration::from_secs(86_400));
-        Self { timeout, deadline: Instant::now() + timeout, is_for_holder: false }
+    pub(crate) fn new(deadline: Deadline) -> Self {
+        Self { deadline, is_for_holder: false }
     }
 
     /// For renewals and releases. They have their own connections and ignore `Retry-After`.
-    pub(crate) fn for_holder(timeout: Duration) -> Self {
-        Self { is_for_holder: true, ..Self::new(timeout) }
-    }
-
-    fn halfway(self) -> Instant {
-        self.deadline - self.deadline.saturating_duration_since(Instant::now()) / 2
+    pub(crate) fn for_holder(deadline: Deadline) -> Self {
+        Self { deadline, is_for_holder: true }
     }
 }
 
@@ -71,6 +69,7 @@ pub(crate) struct Client {
     transport: Transport,
     holder_slots: Semaphore,
     other_slots: Semaphore,
+    copy_slots: Semaphore,
     throttled_until: Mutex<Instant>,
     /// `None` if there has been no response since the connections were closed.
     last_response: Mutex<Option<Instant>>,
@@ -91,6 +90,7 @@ impl Client {
             transport,
             holder_slots: Semaphore::new(MAX_IN_FLIGHT),
             other_slots: Semaphore::new(MAX_IN_FLIGHT),
+            copy_slots: Semaphore::new(MAX_COPIES),
             throttled_until: Mutex::new(Instant::now()),
             last_response: Mutex::default(),
             is_closed: AtomicBool::new(false),
@@ -153,7 +153,8 @@ impl Client {
     async fn send(&self, call: &Call<'_>, budget: Budget) -> K8sResult<Reply> {
         let (mut has_reloaded, mut is_ready) = (false, false);
         loop {
-            let error = match self.send_once(call, budget).await {
+            let token = self.connector().and_then(Connector::token);
+            let error = match self.send_once(call, token.as_ref(), budget).await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
@@ -162,15 +163,17 @@ impl Client {
                 (Some(Code::Throttled), _) if !budget.is_for_holder => {}
                 (Some(Code::Unauthenticated), Some(connector)) if !has_reloaded => {
                     has_reloaded = true;
-                    timeout_at(budget.deadline, connector.reload()).await.map_err(|_| {
-                        K8sError::rejected(format!("{error}; new credentials are being loaded"))
-                    })?;
+                    budget.deadline.limit(connector.replace(token.as_ref())).await.map_err(
+                        |_| {
+                            K8sError::rejected(format!("{error}; new credentials are being loaded"))
+                        },
+                    )?;
                 }
                 // A starting server forbids everything until it has loaded the Roles.
                 (Some(Code::Forbidden), _) if !is_ready => {
                     let readiness =
                         Call { method: Method::GET, path: "/readyz", ..Call::default() };
-                    self.send_once(&readiness, budget).await.map_err(|_| {
+                    self.send_once(&readiness, token.as_ref(), budget).await.map_err(|_| {
                         K8sError::rejected(format!("the server is not ready, and replied {error}"))
                     })?;
                     is_ready = true;
@@ -180,54 +183,109 @@ impl Client {
         }
     }
 
-    async fn send_once(&self, call: &Call<'_>, budget: Budget) -> K8sResult<Reply> {
+    async fn send_once(
+        &self,
+        call: &Call<'_>,
+        token: Option<&HeaderValue>,
+        Budget { deadline, is_for_holder }: Budget,
+    ) -> K8sResult<Reply> {
         // A request that is sent with little time left would only break its connection.
-        let (send_by, now) = (budget.halfway(), Instant::now());
-        let not_before = if budget.is_for_holder { now } else { *self.throttled_until.lock() };
-        let timed_out = |after| format!("the request timed out after {after:?}");
-        if now >= budget.deadline {
-            return Err(K8sError::not_sent(timed_out(budget.timeout)));
+        let now = Instant::now();
+        let send_by = now + deadline.remaining() / 2;
+        let not_before = if is_for_holder { now } else { *self.throttled_until.lock() };
+        let timed_out = || format!("the request timed out after {:.1?}", deadline.timeout());
+        if deadline.has_passed() {
+            return Err(K8sError::not_sent(timed_out()));
         } else if not_before > send_by {
             return Err(from_status(StatusCode::TOO_MANY_REQUESTS, &Value::Null).with_code(None));
         } else if not_before > now {
             sleep_until(not_before).await;
         }
-        let slots = if budget.is_for_holder { &self.holder_slots } else { &self.other_slots };
+        let slots = if is_for_holder { &self.holder_slots } else { &self.other_slots };
         let _slot = timeout_at(send_by, slots.acquire()).await.map_err(|_| {
             K8sError::not_sent(format!("timed out behind {MAX_IN_FLIGHT} unanswered requests"))
         })?;
-
         let sent = Instant::now();
-        // Leave time for a retry on a new connection. A holder retries until its lease ends.
-        let may_be_stale = self.last_response.lock().is_some_and(|at| at + STALE_AFTER < sent);
-        let leaves_time = may_be_stale && !budget.is_for_holder && self.connector().is_some();
-        let (deadline, timeout) = if leaves_time {
-            (budget.halfway(), budget.timeout / 2)
-        } else {
-            (budget.deadline, budget.timeout)
-        };
-        let reply = timeout_at(deadline, self.exchange(call)).await;
-        let reply = reply.unwrap_or_else(|_| Err(K8sError::unknown(timed_out(timeout))));
-        if reply.is_err() && self.last_response.lock().is_none_or(|at| at < sent) {
-            self.disconnect();
-            // The cause may be a replaced CA, or a credential plugin that outlasts each request.
-            if let Some(connector) = self.connector() {
-                connector.reload_if_older(STALE_AFTER);
+        let send = |number| async move {
+            if number == 0 {
+                self.send_first(call, token).await
+            } else {
+                self.send_copy(call, token).await
             }
+        };
+        let copies = race(deadline.hedge_delay(), deadline.op_timeout(), send);
+        let reply = deadline.limit(copies).await;
+        let has_failed = matches!(&reply, Ok(Err(error)) if error.is_in_doubt());
+        let reply = reply
+            .unwrap_or_else(|_| Ok(Err(K8sError::unknown(timed_out()))))
+            .and_then(|reply| reply);
+        if reply.is_err()
+            && self.last_response.lock().is_none_or(|at| at < sent)
+            && let Some(connector) = self.connector()
+        {
+            if has_failed {
+                // Whatever broke this connection has probably broken the idle ones too.
+                self.disconnect();
+            }
+            // The cause may be a replaced CA.
+            connector.disconnect_if_outdated();
+            connector.reload_if_older(RELOAD_INTERVAL);
         }
         reply
     }
 
-    async fn exchange(&self, call: &Call<'_>) -> K8sResult<Reply> {
+    async fn send_first(
+        &self,
+        call: &Call<'_>,
+        token: Option<&HeaderValue>,
+    ) -> K8sResult<K8sResult<Reply>> {
         let client = match &self.transport {
-            Transport::Own(connector) => connector.client()?,
+            Transport::Own(connector) => connector.pool()?.client,
             Transport::External(client) => client.clone(),
         };
         if self.is_closed.load(Ordering::SeqCst) {
             // This request then has the only handle of the pool.
             self.disconnect();
         }
-        let response = client.send(call.to_request()?).await.map_err(|e| from_driver(&e))?;
+        self.exchange(&client, call, token).await.map(Ok)
+    }
+
+    /// Repeats an overdue request on a new connection, in case its own is dead. That is safe, because
+    /// the request could also have been repeated after a timeout. The inner error is a conflict. Any
+    /// other says nothing about the first copy, so it is the outer one.
+    async fn send_copy(
+        &self,
+        call: &Call<'_>,
+        token: Option<&HeaderValue>,
+    ) -> K8sResult<K8sResult<Reply>> {
+        // The semaphore is never closed.
+        let _slot = self.copy_slots.acquire().await;
+        let (client, pool) = match &self.transport {
+            Transport::Own(connector) => {
+                let pool = connector.spare_pool()?;
+                (pool.client.clone(), Some((connector, pool)))
+            }
+            Transport::External(client) => (client.clone(), None),
+        };
+        let reply = match self.exchange(&client, call, token).await {
+            Err(error) if !matches!(error.code, Some(Code::Conflict | Code::NotFound)) => {
+                return Err(error);
+            }
+            reply => reply,
+        };
+        if let Some((connector, pool)) = pool.filter(|_| !self.is_closed.load(Ordering::SeqCst)) {
+            connector.adopt(pool);
+        }
+        Ok(reply)
+    }
+
+    async fn exchange(
+        &self,
+        client: &kube::Client,
+        call: &Call<'_>,
+        token: Option<&HeaderValue>,
+    ) -> K8sResult<Reply> {
+        let response = client.send(call.to_request(token)?).await.map_err(|e| from_driver(&e))?;
         *self.last_response.lock() = Some(Instant::now());
         let date = header(&response, DATE.as_str())
             .and_then(|date| DateTimeParser::new().parse_timestamp(date).ok())
@@ -271,14 +329,17 @@ struct Call<'a> {
 }
 
 impl Call<'_> {
-    fn to_request(&self) -> K8sResult<Request<Body>> {
-        let request = Request::builder()
+    fn to_request(&self, token: Option<&HeaderValue>) -> K8sResult<Request<Body>> {
+        let mut request = Request::builder()
             .method(&self.method)
             .uri(self.path)
             .header(ACCEPT, "application/json")
             .header(CONTENT_TYPE, "application/json")
             // The server also uses the product name as the field manager.
             .header(USER_AGENT, concat!("lockkit/", env!("CARGO_PKG_VERSION")));
+        if let Some(token) = token {
+            request = request.header(AUTHORIZATION, token);
+        }
         let body = self.body.map_or_else(Body::empty, |json| json.to_string().into_bytes().into());
         request.body(body).map_err(|e| K8sError::configuration(format!("invalid request: {e}")))
     }

@@ -130,3 +130,37 @@ async fn embedded_certificates_identify_both_sides() {
     let error = connect("other.invalid").await;
     assert!(error.contains("certificate is not trusted"), "{error}");
 }
+
+#[tokio::test]
+async fn a_valid_token_and_its_connection_outlive_a_failing_plugin() {
+    let (namespace, user) = namespace();
+    let directory = tempfile::tempdir().unwrap();
+    let proxy = namespace.server().proxy().unwrap();
+    let runs = directory.path().join("runs");
+    // The first run issues a token that is due for replacement. All later runs fail.
+    let status = json!({ "status": {
+        "token": fs::read_to_string(user.token_file()).unwrap(),
+        "expirationTimestamp": "2001-01-01T00:00:00Z",
+    } });
+    let script = format!(r#"echo >>"$0"; [ "$(wc -l <"$0")" -eq 1 ] && printf '%s' '{status}'"#);
+    let via_proxy = user.kubeconfig_via(proxy.address()).unwrap();
+    let path = edit_kubeconfig(&via_proxy, directory.path(), |config| {
+        config["users"][0]["user"] = json!({ "exec": {
+            "apiVersion": "client.authentication.k8s.io/v1", "interactiveMode": "Never",
+            "command": "sh", "args": ["-c", script, runs],
+        } });
+    });
+    let lock = open(&url(&path, "")).unwrap();
+    let mut holder = contender(&lock, "a", LONG);
+    grant(&mut holder).await;
+    // The sweep that follows a grant may occupy the first connection, so this opens a second one.
+    let other = key("b");
+    tokio::try_join!(lock.inspect(&other), lock.inspect(&other)).unwrap();
+    proxy.refuse();
+    eventually("the plugin has failed twice", async || {
+        assert!(matches!(holder.renew(LIMIT).await.unwrap(), Renewal::Extended(_)));
+        fs::read_to_string(&runs).unwrap().len() >= 3
+    })
+    .await;
+    holder.release(LIMIT).await.unwrap();
+}

@@ -98,7 +98,7 @@ impl Occupant {
 }
 
 #[tokio::test]
-async fn a_timeout_discards_all_idle_connections() {
+async fn a_request_on_a_dead_connection_is_repeated_and_the_idle_ones_are_replaced() {
     let (namespace, user) = namespace();
     let proxy = namespace.server().proxy().unwrap();
     let lock = open(&url(&user.kubeconfig_via(proxy.address()).unwrap(), "")).unwrap();
@@ -110,8 +110,11 @@ async fn a_timeout_discards_all_idle_connections() {
     eventually("the sweep starts", async || count_requests(&user, "list") > 0).await;
     lock.ping().await.unwrap();
     proxy.forget(Stale::Discard);
-    assert!(holder.renew(Duration::from_millis(300)).await.unwrap_err().is_retryable());
+    assert!(matches!(holder.renew(Duration::from_secs(4)).await.unwrap(), Renewal::Extended(_)));
+    // Another dead connection would need another copy, and so a new connection.
+    let opened = proxy.total();
     assert!(matches!(holder.renew(LIMIT).await.unwrap(), Renewal::Extended(_)));
+    assert_eq!(proxy.total(), opened);
 }
 
 #[tokio::test]
@@ -186,4 +189,20 @@ async fn claims_and_waiters_survive_a_compaction_and_a_restart() {
     namespace.put_lease(&json!({ "metadata": { "name": "coordinated" }, "spec": spec })).unwrap();
     let error = client(&user, "names=raw").acquire("coordinated").await.unwrap_err();
     assert!(error.to_string().contains("coordinated leader election"), "{error}");
+}
+
+#[tokio::test]
+async fn a_standby_is_quiet() {
+    let (namespace, user) = namespace();
+    let standby = namespace.user(&["*"]).unwrap();
+    let guard = client(&user, "").acquire("a").await.unwrap();
+    let waiter = tokio::spawn(client(&standby, "").acquire("a"));
+    eventually("a watch", async || count_requests(&standby, "watch") > 0).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let before = standby.requests().unwrap().len();
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let sent = standby.requests().unwrap().split_off(before);
+    assert!(sent.len() <= 2, "an idle standby sent {sent:?} in 10 s");
+    guard.release().await.unwrap();
+    waiter.await.unwrap().unwrap().release().await.unwrap();
 }
