@@ -1,5 +1,7 @@
 //! The deployment checks, which `ping` emits as warnings and `servers` returns to `doctor`.
 
+use std::time::Duration;
+
 use lockkit_core::Result;
 
 use super::preflight::Access;
@@ -16,8 +18,8 @@ pub(super) struct Finding {
 impl Store {
     /// Checks that the ensemble accepts writes and that the user has the permissions that locks
     /// need, and reports the findings.
-    pub(super) async fn report_deployment(&self) -> Result<()> {
-        for Finding { text, is_failover_risk } in self.check_deployment().await? {
+    pub(super) async fn report_deployment(&self, timeout: Duration) -> Result<()> {
+        for Finding { text, is_failover_risk } in self.check_deployment(timeout).await? {
             if is_failover_risk {
                 self.core.report_failover_risk(&text)?;
             } else {
@@ -27,8 +29,8 @@ impl Store {
         Ok(())
     }
 
-    pub(super) async fn check_deployment(&self) -> Result<Vec<Finding>> {
-        let (parent, access) = self.with_retries(|| self.probe()).await?;
+    pub(super) async fn check_deployment(&self, timeout: Duration) -> Result<Vec<Finding>> {
+        let (parent, access) = self.with_retries(timeout, || self.probe()).await?;
         let node = if parent.is_empty() { "/" } else { parent };
         let limitation = match access {
             Access::Unrestricted => None,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use lockkit_core::{Holder, Result, Which};
 
@@ -37,9 +38,14 @@ impl Store {
         }
     }
 
-    pub(super) async fn delete_holders(&self, lock: &str, which: Which) -> Result<bool> {
+    pub(super) async fn delete_holders(
+        &self,
+        lock: &str,
+        which: Which,
+        timeout: Duration,
+    ) -> Result<bool> {
         // Select only once. Selecting again after a lost response could evict the next holder.
-        let selected = self.with_retries(|| self.select_holders(lock, which)).await?;
+        let selected = self.with_retries(timeout, || self.select_holders(lock, which)).await?;
         let mut deleted = false;
         for path in &selected {
             let tried = AtomicBool::new(false);
@@ -49,7 +55,7 @@ impl Store {
                 // On a retry, a missing node counts as deleted by the earlier request.
                 Ok(nodes::delete(&session, path).await? || is_retry)
             };
-            deleted |= self.with_retries(delete).await?;
+            deleted |= self.with_retries(timeout, delete).await?;
         }
         Ok(deleted)
     }

@@ -3,21 +3,12 @@
 use std::time::Duration;
 
 use lockkit_core::{Error, Result, Server, Work};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 
-use crate::client::SessionSource;
+use crate::client::{SessionSource, status};
 use crate::store::Store;
 
-/// The only four-letter command that is enabled by default. It is sent to the client port and needs
-/// no session.
-const STATUS_COMMAND: &[u8] = b"srvr";
-
-const MAX_RESPONSE_LEN: u64 = 16 * 1024;
-
 impl Store {
-    pub(super) async fn read_statuses(&self, op_timeout: Duration) -> Result<Vec<Server>> {
+    pub(super) async fn read_statuses(&self, timeout: Duration) -> Result<Vec<Server>> {
         let SessionSource::Servers(connector) = &self.sessions.source else {
             let name = self.core.capabilities().name;
             return Err(Error::unsupported(name, "server information with `ZkLock::from_client`"));
@@ -29,28 +20,17 @@ impl Store {
         let mut servers = Vec::new();
         for address in connector.servers.split(',') {
             // Skip unresponsive servers. Availability is checked by `ping`.
-            if let Some(response) = fetch_status(address, op_timeout).await {
+            if let Some(response) = status::fetch(address, timeout).await {
                 servers.push(parse_status(address, &response));
             }
         }
         // The findings apply to the whole URL. `ping` reports the errors.
         if let Some(first) = servers.first_mut() {
-            let findings = self.check_deployment().await.unwrap_or_default();
+            let findings = self.check_deployment(timeout).await.unwrap_or_default();
             first.dangers.extend(findings.into_iter().map(|finding| ("backend", finding.text)));
         }
         Ok(servers)
     }
-}
-
-async fn fetch_status(address: &str, op_timeout: Duration) -> Option<String> {
-    let request = async {
-        let mut stream = TcpStream::connect(address).await?;
-        stream.write_all(STATUS_COMMAND).await?;
-        let mut response = Vec::new();
-        stream.take(MAX_RESPONSE_LEN).read_to_end(&mut response).await?;
-        std::io::Result::Ok(String::from_utf8_lossy(&response).into_owned())
-    };
-    timeout(op_timeout, request).await.ok()?.ok()
 }
 
 fn parse_status(address: &str, response: &str) -> Server {

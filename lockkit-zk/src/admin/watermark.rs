@@ -73,13 +73,17 @@ impl Store {
         }
     }
 
-    pub(super) async fn read_watermark_names(&self, prefix: &str) -> Result<Vec<Key>> {
-        let children = self.with_retries(|| self.read_parent()).await?;
+    pub(super) async fn read_watermark_names(
+        &self,
+        prefix: &str,
+        timeout: Duration,
+    ) -> Result<Vec<Key>> {
+        let children = self.with_retries(timeout, || self.read_parent()).await?;
         let names = children.iter().filter_map(|child| self.namespace.watermark_name(child));
         let names: Vec<_> = names.filter(|name| name.as_str().starts_with(prefix)).collect();
         let mut existing = Vec::new();
         for page in names.chunks(PAGE_SIZE) {
-            existing.extend(self.with_retries(|| self.filter_existing(page)).await?);
+            existing.extend(self.with_retries(timeout, || self.filter_existing(page)).await?);
         }
         Ok(existing)
     }

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::support::Outcome;
+use futures_util::future::{join_all, select_ok};
+use lockkit_core::support::{Deadline, Outcome, race};
 use lockkit_core::url::Address;
-use lockkit_core::{Core, Credentials, Error};
+use lockkit_core::{BootInstant, Core, Credentials, Error};
 use zookeeper_client::{Client, SaslOptions, SessionInfo};
 
 use super::tls::Certificates;
+use super::{DriverTask, status};
 use crate::config::{AuthScheme, ConnectOptions, NO_USER};
 use crate::error::{RequestError, RequestResult, connect_failed};
 
@@ -25,14 +27,15 @@ impl SessionSource {
     /// Opens a session with the requested `timeout`, or returns the external session.
     pub(crate) async fn open(&self, timeout: Duration) -> RequestResult<Opened> {
         match self {
-            Self::Servers(connector) => connector.open(timeout, None).await,
+            Self::Servers(connector) => connector.open(timeout).await,
             Self::External(client) if client.state().is_terminated() => {
                 let text =
                     "the session passed to `ZkLock::from_client` has ended; create a new client";
                 Err(RequestError::configuration(text))
             }
             Self::External(client) => {
-                Ok(Opened { zk: client.clone(), digest: None, is_resumable: false })
+                let driver = DriverTask::default();
+                Ok(Opened { zk: client.clone(), driver, digest: None, is_resumable: false })
             }
         }
     }
@@ -41,6 +44,7 @@ impl SessionSource {
 /// A driver client, and how it authenticated.
 pub(crate) struct Opened {
     pub(crate) zk: Client,
+    pub(crate) driver: DriverTask,
     /// The credentials, if it uses `digest` authentication.
     pub(crate) digest: Option<Credentials>,
     /// Whether it uses a SASL password that can change, so that a rejected reconnect may succeed
@@ -60,9 +64,6 @@ pub(crate) struct Connector {
 
 /// A shorter timeout would mistake ordinary delays for a server failure.
 const MIN_CONNECTION_TIMEOUT: Duration = Duration::from_millis(400);
-
-/// The upper bound of the default `op_timeout`.
-const DEFAULT_OP_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Connector {
     /// Blocks while it reads the TLS files.
@@ -86,17 +87,55 @@ impl Connector {
         self.options.has_password_file || self.core.has_credentials_provider()
     }
 
-    /// Opens a session, or resumes the `existing` one, with the current credentials. Its connection
-    /// runs on the current runtime. Tries each server once.
-    pub(crate) async fn open(
-        &self,
-        timeout: Duration,
-        existing: Option<SessionInfo>,
-    ) -> RequestResult<Opened> {
-        self.open_at(&self.servers, timeout, existing).await
+    /// The time limits of background work for a session with this `ttl`.
+    pub(crate) fn deadline(&self, ttl: Duration) -> Deadline {
+        self.core.deadline_for_ttl(ttl, ttl)
     }
 
-    /// Like [`Self::open`], but uses only the comma-separated `servers`.
+    /// Opens a session. While the server that the driver has chosen does not respond, all servers
+    /// are tried at once.
+    pub(crate) async fn open(&self, ttl: Duration) -> RequestResult<Opened> {
+        let started = BootInstant::now();
+        let deadline = self.deadline(ttl);
+        let opening = race(deadline.short_delay(), deadline.op_timeout(), async |copy| {
+            if copy == 0 {
+                return self.open_at(&self.servers, ttl, None).await;
+            }
+            self.open_at_any(ttl).await.map(|(_, opened)| opened)
+        });
+        let observe = async {
+            tokio::time::sleep(deadline.short_delay() / 2).await;
+            self.record_responses(started, ttl).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            opened = opening => opened,
+            never = observe => never,
+        }
+    }
+
+    /// Tells the core if a server is alive. The driver does not show the steps of its handshake.
+    async fn record_responses(&self, started: BootInstant, limit: Duration) {
+        if self.uses_tls() {
+            return;
+        }
+        let record = async |host| {
+            if status::fetch(host, limit).await.is_some_and(|status| status.contains("Mode:")) {
+                self.core.record_handshake_step(started);
+            }
+        };
+        join_all(self.servers.split(',').map(record)).await;
+    }
+
+    /// Opens a session on whichever host responds first. Its driver client knows only that host.
+    pub(crate) async fn open_at_any(&self, ttl: Duration) -> RequestResult<(&str, Opened)> {
+        let open = |host| Box::pin(async move { Ok((host, self.open_at(host, ttl, None).await?)) });
+        // `split` yields at least one item, as `select_ok` requires.
+        select_ok(self.servers.split(',').map(open)).await.map(|(first, _)| first)
+    }
+
+    /// Opens a session, or resumes the `existing` one, with the current credentials. Tries each of
+    /// the comma-separated `servers` once. The connection runs on the current runtime.
     pub(crate) async fn open_at(
         &self,
         servers: &str,
@@ -107,7 +146,7 @@ impl Connector {
         let mut connector = Client::connector()
             // The protocol encodes the timeout as an `i32` of milliseconds.
             .with_session_timeout(timeout.min(Duration::from_millis(i32::MAX as u64)))
-            .with_connection_timeout(self.connection_timeout(timeout))
+            .with_connection_timeout(self.connection_timeout())
             .with_fail_eagerly();
         if let Some(existing) = existing {
             connector = connector.with_session(existing);
@@ -122,15 +161,18 @@ impl Connector {
                 connector.with_auth("digest", format!("{name}:{password}").as_bytes())
             };
         }
+        let driver = DriverTask::default();
         let connected = match &self.certificates {
             Some(certificates) => {
-                let tls = certificates.options(self.connection_timeout(timeout)).await;
-                connector.with_tls(tls.map_err(not_sent)?).secure_connect(servers).await
+                let tls = certificates.options(self.reload_timeout(timeout)).await;
+                let connector = connector.with_tls(tls.map_err(not_sent)?);
+                driver.connect(connector.secure_connect(servers)).await
             }
-            None => connector.connect(servers).await,
+            None => driver.connect(connector.connect(servers)).await,
         };
         Ok(Opened {
             zk: connected.map_err(|error| connect_failed(servers, self.uses_tls(), error))?,
+            driver,
             digest: credentials.filter(|_| !uses_sasl),
             is_resumable: uses_sasl && self.has_rotating_credentials(),
         })
@@ -139,7 +181,7 @@ impl Connector {
     /// Updates the certificates with which the driver reconnects.
     pub(crate) async fn reload_certificates(&self, ttl: Duration) {
         if let Some(certificates) = &self.certificates {
-            certificates.reload(self.connection_timeout(ttl)).await;
+            certificates.reload(self.reload_timeout(ttl)).await;
         }
     }
 
@@ -161,7 +203,7 @@ impl Connector {
     /// Returns the current user name and password, or `None` to connect anonymously.
     pub(crate) async fn credentials(&self, ttl: Duration) -> Result<Option<Credentials>, Error> {
         let login = &self.options.login;
-        let credentials = self.core.credentials(login, self.connection_timeout(ttl)).await?;
+        let credentials = self.core.credentials(login, self.reload_timeout(ttl)).await?;
         let problem = match (credentials.username(), credentials.password()) {
             (Some(_), Some(_)) => return Ok(Some(credentials)),
             (None, Some(_)) => return Err(Error::configuration(NO_USER)),
@@ -175,14 +217,17 @@ impl Connector {
         )))
     }
 
-    /// How long a server may be unresponsive before the driver tries the next one.
-    ///
-    /// A client that first picks a dead server must reach another within `op_timeout`, and a holder
-    /// must fail over before its lease expires. A slow disk also makes a server unresponsive, so a
-    /// larger `op_timeout` raises this timeout.
-    fn connection_timeout(&self, ttl: Duration) -> Duration {
-        let op_timeout = self.core.settings().op_timeout.unwrap_or(DEFAULT_OP_TIMEOUT).min(ttl / 6);
-        self.options.connect_timeout.unwrap_or(op_timeout * 3 / 4).max(MIN_CONNECTION_TIMEOUT)
+    /// How long a server may be unresponsive before the driver tries the next one. Zero selects the
+    /// driver's default, which is two fifths of the session timeout.
+    fn connection_timeout(&self) -> Duration {
+        let configured = self.options.connect_timeout;
+        configured.map_or(Duration::ZERO, |timeout| timeout.max(MIN_CONNECTION_TIMEOUT))
+    }
+
+    /// The time limit for reading credentials or certificates.
+    fn reload_timeout(&self, ttl: Duration) -> Duration {
+        let timeout = self.options.connect_timeout.unwrap_or(self.deadline(ttl).hedge_delay());
+        timeout.max(MIN_CONNECTION_TIMEOUT)
     }
 }
 

@@ -1,13 +1,14 @@
-//! Connections to ZooKeeper, and helpers for sending requests. The driver handles failover.
+//! Connections to ZooKeeper, and helpers for sending requests.
 
 mod connector;
+mod driver;
+pub(crate) mod status;
 pub(crate) mod tls;
 
 use std::time::Duration;
 
-use lockkit_core::{Error, Result};
-
 pub(crate) use connector::{Connector, Opened, SessionSource};
+pub(crate) use driver::DriverTask;
 
 /// Awaits two requests that were sent in this order. Responses arrive in order too, so awaiting
 /// the second one first wakes the task only once.
@@ -25,14 +26,4 @@ pub(crate) async fn pipelined<A, B>(
 /// Sleeps briefly, so that a request that fails immediately is not retried in a busy loop.
 pub(crate) async fn retry_delay() {
     tokio::time::sleep(Duration::from_millis(5)).await;
-}
-
-pub(crate) async fn with_timeout<T>(
-    timeout: Duration,
-    future: impl Future<Output = Result<T>>,
-) -> Result<T> {
-    match tokio::time::timeout(timeout, future).await {
-        Ok(result) => result,
-        Err(_) => Err(Error::unavailable(format!("ZooKeeper request timed out after {timeout:?}"))),
-    }
 }

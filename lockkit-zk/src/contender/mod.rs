@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use lockkit_core::support::Deadline;
 use lockkit_core::{
     Attempt, BootInstant, Claim, Contender, Holder, Released, Renewal, Result, Stage, Wake,
 };
 use zookeeper_client::Stat;
 
-use crate::client::with_timeout;
 use crate::format::names::ClaimPaths;
 use crate::format::queue::Predecessor;
 use crate::notify::PredecessorWatch;
@@ -109,7 +109,9 @@ impl ZkContender {
 #[async_trait]
 impl Contender for ZkContender {
     async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
-        let attempt = with_timeout(timeout, self.attempt_with_retries(stage)).await?;
+        let deadline = Deadline::for_claim(&self.claim, timeout);
+        let sessions = Arc::clone(&self.store.sessions);
+        let attempt = sessions.limit(deadline, self.attempt_with_retries(stage)).await?;
         if let Attempt::Granted { lease, .. } = &attempt {
             self.lease_start = Some(lease.sent);
         }
@@ -117,7 +119,9 @@ impl Contender for ZkContender {
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        let renewal = with_timeout(timeout, self.renew_in_batch(timeout)).await?;
+        let deadline = Deadline::for_claim(&self.claim, timeout);
+        let sessions = Arc::clone(&self.store.sessions);
+        let renewal = sessions.limit(deadline, self.renew_in_batch(timeout)).await?;
         if let Renewal::Extended(lease) = &renewal {
             self.lease_start = Some(lease.sent);
         }
@@ -125,7 +129,9 @@ impl Contender for ZkContender {
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {
-        with_timeout(timeout, self.release_with_retries()).await
+        let deadline = Deadline::for_claim(&self.claim, timeout);
+        let sessions = Arc::clone(&self.store.sessions);
+        sessions.limit(deadline, self.release_with_retries()).await
     }
 
     /// Zero, because `lockkit-core` need not repeat its cleanup: a session's requests take effect

@@ -80,8 +80,12 @@ impl ZkContender {
                 (watcher.zip(quota), None, nodes::read_holder(session, &head).await?)
             }
         };
-        let watch =
-            PredecessorWatch::new(watcher, node, holder.clone().map(|holder| (head, holder)));
+        let watch = PredecessorWatch::new(
+            &session.driver,
+            watcher,
+            node,
+            holder.clone().map(|holder| (head, holder)),
+        );
         let wake = watch.subscribe();
         self.watch = Some(watch);
         Ok(Some(busy(wake, holder)))

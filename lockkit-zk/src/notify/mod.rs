@@ -7,6 +7,7 @@ use lockkit_core::{Bell, Holder, Wake};
 use tokio::task::JoinHandle;
 use zookeeper_client::OneshotWatcher;
 
+use crate::client::DriverTask;
 use crate::session::WatchPermit;
 
 /// A waiter's watch. Dropping it removes the watch from the server.
@@ -26,6 +27,7 @@ pub(crate) struct PredecessorWatch {
 impl PredecessorWatch {
     /// Must be called in the context of the background runtime.
     pub(crate) fn new(
+        driver: &DriverTask,
         watcher: Option<(OneshotWatcher, WatchPermit)>,
         node: Option<String>,
         holder: Option<(String, Holder)>,
@@ -34,10 +36,11 @@ impl PredecessorWatch {
         let (watcher, permit) = watcher.unzip();
         let task = watcher.map(|watcher: OneshotWatcher| {
             let (notifier, fired) = (Arc::clone(&notifier), Arc::clone(&fired));
+            let changed = driver.fired(watcher);
             tokio::spawn(async move {
                 // This also resolves when the session ends, but not on a reconnect: the driver
                 // restores the watch, and the server then reports any missed change.
-                watcher.changed().await;
+                changed.await;
                 fired.store(true, Ordering::Release);
                 notifier.ring();
             })
@@ -46,7 +49,7 @@ impl PredecessorWatch {
     }
 
     pub(crate) fn subscribe(&self) -> Wake {
-        self.notifier.listen()
+        self.notifier.listen().reliable_if(self.is_set())
     }
 
     /// Whether a watch was set on the server.

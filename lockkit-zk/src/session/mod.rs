@@ -7,6 +7,7 @@ pub(crate) mod path_quota;
 pub(crate) mod pool;
 pub(crate) mod quorum;
 pub(crate) mod renewal;
+mod takeover;
 pub(crate) mod uncontended;
 mod version;
 
@@ -25,7 +26,7 @@ use self::quorum::QuorumWrites;
 use self::renewal::BatchRenewer;
 use self::uncontended::UncontendedCache;
 use self::version::ServerVersion;
-use crate::client::Opened;
+use crate::client::{DriverTask, Opened};
 use crate::error::{
     RequestError, RequestResult, session_ended, session_resumed, termination_reason,
 };
@@ -34,6 +35,7 @@ use crate::error::{
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) zk: Client,
+    pub(crate) driver: DriverTask,
     lease: SharedLease,
     attempts: Semaphore,
     runtime: Handle,
@@ -49,10 +51,11 @@ pub(crate) struct Session {
     watch_quota: Arc<Semaphore>,
     /// The latest `digest` credentials that the session presented.
     digest: Mutex<Option<Credentials>>,
-    /// Whether `login` tries to resume the session if the driver's reconnect is rejected.
+    /// Whether `takeover` tries to resume the session if the driver's reconnect is rejected.
     is_resumable: bool,
-    /// The result of that: the same ZooKeeper session on a new driver client, or `None`.
-    successor: SetOnce<Option<Arc<Session>>>,
+    /// The result of a takeover: the same ZooKeeper session on a new driver client, or the state in
+    /// which it ended.
+    successor: SetOnce<Result<Arc<Session>, SessionState>>,
 }
 
 type Claims = Arc<Mutex<HashSet<Token>>>;
@@ -105,7 +108,7 @@ impl Session {
     }
 
     fn with_claims(
-        Opened { zk, digest, is_resumable }: Opened,
+        Opened { zk, driver, digest, is_resumable }: Opened,
         id: Option<i64>,
         path_quota: PathQuota,
         lease: SharedLease,
@@ -121,6 +124,7 @@ impl Session {
         let renewals = RenewalBatcher::new(renewer);
         Self {
             zk,
+            driver,
             lease,
             attempts,
             runtime,
@@ -139,7 +143,7 @@ impl Session {
 
     /// Replaces `session` with its latest successor, if it has been resumed.
     pub(crate) fn follow(session: &mut Arc<Self>) {
-        while let Some(Some(successor)) = session.successor.get() {
+        while let Some(Ok(successor)) = session.successor.get() {
             *session = Arc::clone(successor);
         }
     }
@@ -172,20 +176,24 @@ impl Session {
     /// Waits until the session is connected. The driver queues requests while disconnected, and
     /// sends them later even if the caller has cancelled them.
     pub(crate) async fn ready(&self) -> RequestResult<()> {
-        if self.zk.state() == SessionState::SyncConnected {
+        if self.zk.state() == SessionState::SyncConnected && !self.driver.is_stopped() {
             return Ok(());
         }
         let mut states = self.zk.state_watcher();
-        loop {
+        while !self.driver.is_stopped() {
             match states.state() {
                 SessionState::SyncConnected => return Ok(()),
                 state if is_final(state, self.is_resumable) => return Err(session_ended(state)),
-                state if state.is_terminated() => {
-                    let resumed = self.successor.wait().await.is_some();
-                    return Err(if resumed { session_resumed() } else { session_ended(state) });
-                }
-                _ => states.changed().await,
-            };
+                state if state.is_terminated() => break,
+                _ => tokio::select! {
+                    _ = states.changed() => {}
+                    () = self.driver.stopped() => {}
+                },
+            }
+        }
+        match self.successor.wait().await {
+            Ok(_) => Err(session_resumed()),
+            Err(state) => Err(session_ended(*state)),
         }
     }
 
@@ -211,13 +219,18 @@ impl Session {
         renewal::lease(&self.zk, &self.lease, sent)
     }
 
-    /// Resolves to the driver client's final state. The future does not keep the session open.
+    /// Resolves to the driver client's final state, which is `Disconnected` if it was stopped. The
+    /// future does not keep the session open.
     pub(crate) fn terminated(&self) -> impl Future<Output = SessionState> + Send + use<> {
         let mut states = self.zk.state_watcher();
+        let driver = self.driver.clone();
         async move {
             let mut state = states.state();
             while !state.is_terminated() {
-                state = states.changed().await;
+                tokio::select! {
+                    changed = states.changed() => state = changed,
+                    () = driver.stopped() => return SessionState::Disconnected,
+                }
             }
             state
         }

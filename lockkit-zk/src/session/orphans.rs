@@ -26,15 +26,17 @@ use crate::format::names;
 const RECONNECT_INTERVAL_DIVISOR: u32 = 32;
 
 /// Sweeps until the session terminates, without keeping it open. Every claim that uses the session
-/// must be registered with it.
+/// must be registered with it. `is_resumed` says that it has just moved to this driver client.
 pub(crate) fn sweep_periodically(
     session: &Arc<Session>,
+    is_resumed: bool,
 ) -> impl Future<Output = ()> + Send + use<> {
     let (terminated, timeout) = (session.terminated(), session.timeout());
     let (mut states, session) = (session.zk.state_watcher(), Arc::downgrade(session));
     async move {
         let sweeps = async {
-            let mut interval = timeout;
+            let mut interval =
+                if is_resumed { timeout / RECONNECT_INTERVAL_DIVISOR } else { timeout };
             loop {
                 let reconnect =
                     async { while states.changed().await != SessionState::SyncConnected {} };

@@ -2,15 +2,17 @@
 //! Claims that exceed a session's path quota overflow into further sessions.
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use lockkit_core::support::Mutex;
+use lockkit_core::support::{Deadline, Mutex};
+use lockkit_core::{Error, Result};
 use tokio::sync::watch;
 
 use super::path_quota::{PathQuota, Reservation};
-use super::{Session, login, orphans};
+use super::{Session, login, orphans, takeover};
 use crate::client::SessionSource;
 use crate::error::{RequestError, RequestResult};
 
@@ -25,6 +27,8 @@ pub(crate) struct SessionPool {
     closed: AtomicBool,
     /// The path quota of an external session, which backs the slots of all TTLs.
     external_quota: PathQuota,
+    /// Tells the sessions to check their connections.
+    overdue: watch::Sender<()>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -40,12 +44,44 @@ enum Slot {
     Open(Arc<Session>),
 }
 
+impl Slot {
+    /// Moves an open slot to its session's latest driver client.
+    fn follow(&mut self) -> &Self {
+        if let Self::Open(session) = self {
+            Session::follow(session);
+        }
+        self
+    }
+}
+
 type OpenResult = RequestResult<Arc<Session>>;
 
 impl SessionPool {
     pub(crate) fn new(source: SessionSource, default_ttl: Duration) -> Arc<Self> {
-        let (slots, closed, external_quota) = Default::default();
-        Arc::new(Self { source, default_ttl, slots, closed, external_quota })
+        let (slots, closed, external_quota, overdue) = Default::default();
+        Arc::new(Self { source, default_ttl, slots, closed, external_quota, overdue })
+    }
+
+    /// Awaits `operation` until the deadline. While it is overdue, the sessions check whether their
+    /// connections are dead.
+    pub(crate) async fn limit<T>(
+        &self,
+        deadline: Deadline,
+        operation: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let mut operation = pin!(operation);
+        loop {
+            if let Ok(result) = deadline.at_most(deadline.short_delay()).limit(&mut operation).await
+            {
+                return result;
+            }
+            if deadline.has_passed() {
+                let timeout = deadline.timeout();
+                let message = format!("ZooKeeper request timed out after {timeout:.1?}");
+                return Err(Error::unavailable(message));
+            }
+            self.overdue.send_replace(());
+        }
     }
 
     /// Returns the session for `ttl`, opening it if necessary. The server may grant a different
@@ -82,7 +118,7 @@ impl SessionPool {
     async fn get(self: &Arc<Self>, id: SlotId) -> RequestResult<Arc<Session>> {
         let mut opening = {
             let mut slots = self.slots.lock();
-            match slots.get(&id) {
+            match slots.get_mut(&id).map(Slot::follow) {
                 Some(Slot::Open(session)) if session.accepts_claims() => {
                     return Ok(Arc::clone(session));
                 }
@@ -118,11 +154,17 @@ impl SessionPool {
         if let Ok(session) = &opened {
             let default_slot = SlotId { ttl: self.default_ttl, index: 0 };
             let evictable = (id != default_slot).then(|| (Arc::downgrade(&self), id));
-            session.spawn(monitor(session.report_termination(), session.timeout(), evictable));
-            // An external session may own nodes of the application or of another `ZkLock`.
+            let interval = session.timeout();
             if let SessionSource::Servers(connector) = &self.source {
-                session.spawn(orphans::sweep_periodically(session));
-                session.spawn(login::keep_current(session, Arc::clone(connector)));
+                session.spawn(session.report_termination());
+                // An external session may own nodes of the application or of another `ZkLock`.
+                session.spawn(orphans::sweep_periodically(session, false));
+                let connector = Arc::clone(connector);
+                let overdue = self.overdue.subscribe();
+                let lifetime = takeover::supervise(Arc::downgrade(session), connector, overdue);
+                session.spawn(monitor(lifetime, interval, evictable));
+            } else {
+                session.spawn(monitor(session.report_termination(), interval, evictable));
             }
         }
         match &opened {
@@ -142,8 +184,8 @@ impl SessionPool {
             return false;
         }
         if let Ok(Some(credentials)) = connector.credentials(self.default_ttl).await {
-            for slot in self.slots.lock().values() {
-                if let Slot::Open(session) = slot {
+            for slot in self.slots.lock().values_mut() {
+                if let Slot::Open(session) = slot.follow() {
                     login::update_digest(session, connector, &credentials);
                 }
             }
@@ -154,7 +196,7 @@ impl SessionPool {
     /// Closes the session in slot `id` if no claim uses it.
     fn close_if_idle(&self, id: SlotId) {
         let mut slots = self.slots.lock();
-        if let Some(Slot::Open(session)) = slots.get(&id)
+        if let Some(Slot::Open(session)) = slots.get_mut(&id).map(Slot::follow)
             && Arc::strong_count(session) == 1
         {
             slots.remove(&id);
@@ -181,7 +223,7 @@ impl SessionPool {
             }
             _ => None,
         };
-        let closing: Vec<_> = slots.values().filter_map(idle).collect();
+        let closing: Vec<_> = slots.values_mut().map(Slot::follow).filter_map(idle).collect();
         slots.clear();
         async move {
             for terminated in closing {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use lockkit_core::support::Mutex;
-use zookeeper_client::{StateWatcher, WatchedEvent};
+use zookeeper_client::StateWatcher;
 
 use super::Session;
 
@@ -121,7 +121,7 @@ impl ReleasedNode {
 /// Detects a change to the lock node, or a reconnect, since the watch was set.
 struct ChangeDetector {
     states: StateWatcher,
-    event: Pin<Box<dyn Future<Output = WatchedEvent> + Send>>,
+    event: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
 impl ChangeDetector {
@@ -148,7 +148,8 @@ pub(crate) fn watch(session: &Arc<Session>, lock: String) -> impl Future<Output 
         let Some(session) = session.upgrade() else { return };
         let mut locks = session.uncontended.0.lock();
         if let Ok((Some(stat), watcher)) = watched {
-            let detector = ChangeDetector { states, event: Box::pin(watcher.changed()) };
+            let detector =
+                ChangeDetector { states, event: Box::pin(session.driver.fired(watcher)) };
             if let Some(entry) = locks.get_mut(&lock) {
                 entry.watch = Watch::Set { pzxid: stat.pzxid, detector };
             }

@@ -1,11 +1,11 @@
-//! Start-up with unusable servers, repeated attempts, and runtimes that cannot drive a connection.
+//! Unusable servers, dead and slow connections, and runtimes that cannot drive a connection.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use conformance_tests::servers::{Action, Cut, Framing, Proxy, Rule, Toward};
-use lockkit_core::{Attempt, DistributedLock, Stage};
+use conformance_tests::servers::{Action, Cut, Framing, Proxy, Rule, Stale, Toward, Zookeeper};
+use lockkit_core::{Attempt, DistributedLock, LockExt, Released, Renewal, Request, Stage};
 use tokio::runtime::Builder;
 
 use super::fixture::*;
@@ -80,4 +80,44 @@ fn a_runtime_without_io_or_timers_prints_no_panic() {
         });
     }
     assert_eq!(PANICS.load(Ordering::Relaxed), 0);
+}
+
+/// With this TTL, the driver alone would wait 16 seconds before it reconnected.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_and_its_watches_move_off_a_dead_connection() {
+    let server = Zookeeper::builder().set("maxSessionTimeout", 60_000).start().unwrap();
+    let proxy = Proxy::start_framed(server.address(), Framing::Raw).unwrap();
+    let lock = client(&[proxy.address()], "ttl=40s&poll_min=60s&poll_max=60s");
+    let other = client(&[server.address()], LONG_TIMEOUTS);
+    let mut holder = holding(&lock, "moved").await;
+    let session = session_of(&server, &queue(&server, "moved")[0]);
+    let blocker = must_acquire(&other, "awaited").await;
+    let waiter = tokio::spawn(lock.acquire(Request::new("awaited").timeout(TIMEOUT * 2)));
+    wait_for_queue_len(&server, "awaited", 2).await;
+
+    // The second round starts from a driver client that has already taken over.
+    for _ in 0..2 {
+        proxy.forget(Stale::Discard);
+        let renewal = holder.renew(Duration::from_secs(8)).await.unwrap();
+        assert!(matches!(renewal, Renewal::Extended(_)), "{renewal:?}");
+    }
+    assert_eq!(session_of(&server, &queue(&server, "moved")[0]), session);
+    blocker.release().await.unwrap();
+    waiter.await.unwrap().unwrap().release().await.unwrap();
+    assert_eq!(holder.release(TIMEOUT).await.unwrap(), Released::Freed);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slow_connection_stays_in_use() {
+    let proxy = Proxy::start_framed(server().address(), Framing::Raw).unwrap();
+    let lock = client(&[proxy.address()], "ttl=9s&op_timeout=300ms");
+    let mut holder = holding(&lock, "slow-connection").await;
+    proxy.delay(Toward::Both, Duration::from_millis(400));
+    // A resumed session would have to present its id in a connect request.
+    let session = session_of(server(), &queue(server(), "slow-connection")[0]);
+    let resumed = proxy.rule(Rule::requests(session.to_be_bytes()));
+    for _ in 0..3 {
+        assert!(matches!(holder.renew(TIMEOUT).await.unwrap(), Renewal::Extended(_)));
+    }
+    assert_eq!(resumed.count(), 0);
 }
