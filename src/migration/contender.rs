@@ -8,10 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use lockkit_core::support::Deadline;
 use lockkit_core::{
-    Attempt, Claim, Contender, Holder, Released, Renewal, Result, Resumption, Stage, Token,
+    Attempt, BootInstant, Claim, Contender, Holder, Released, Renewal, Result, Resumption, Stage,
+    Token,
 };
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use super::pair::{Pair, Progress, remaining, timed_out};
 use super::stores::Stores;
@@ -47,15 +49,24 @@ impl MigratingContender {
         Self { stores, claim, pair, withdrawn, failed: None, checked_new: false, granted: false }
     }
 
-    async fn acquire(&mut self, stage: Stage, deadline: Instant) -> Result<Attempt> {
+    async fn acquire(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
+        let mut is_repeated = false;
         loop {
             self.release_withdrawn(deadline).await?;
             if self.pair.is_unsent() {
                 within(deadline, self.stores.confirm_recovery()).await?;
             }
-            match self.pair.attempt(stage, deadline).await? {
+            match self.pair.attempt(&self.stores, stage, deadline).await? {
                 Progress::Granted { fences, lease } => {
-                    let fence = fencing_token(&self.stores, fences, deadline).await?;
+                    let step = self.stores.while_blocking(deadline);
+                    let fence = fencing_token(&self.stores, fences, step).await?;
+                    // Slow steps have used up much of the lease. A second round extends it, and is
+                    // faster, because its connections are open.
+                    let age = BootInstant::now().since(lease.sent);
+                    if !is_repeated && age > lease.believed / 3 && age < deadline.remaining() {
+                        is_repeated = true;
+                        continue;
+                    }
                     self.granted = true;
                     return Ok(Attempt::Granted { fence, lease });
                 }
@@ -71,7 +82,7 @@ impl MigratingContender {
                     if side == Side::Old && !self.checked_new {
                         // The key may be held only by a claim that is waiting for an unavailable new
                         // store. Reporting it as busy would make the caller skip its work.
-                        within(deadline, self.stores.probe())
+                        within(self.stores.while_blocking(deadline), self.stores.probe())
                             .await
                             .inspect_err(|_| self.give_way())?;
                         self.checked_new = true;
@@ -125,7 +136,7 @@ impl MigratingContender {
     }
 
     /// Releases the withdrawn pairs, and forgets those that no failed request can re-create.
-    async fn release_withdrawn(&mut self, deadline: Instant) -> Result<()> {
+    async fn release_withdrawn(&mut self, deadline: Deadline) -> Result<()> {
         let now = Instant::now();
         release_all(&mut self.withdrawn, deadline).await?;
         self.withdrawn.retain(|withdrawn| now < withdrawn.in_doubt_until);
@@ -135,17 +146,17 @@ impl MigratingContender {
     /// Runs `request` on the current pair, and concurrently repeats the release of withdrawn ones.
     async fn finish<T>(
         withdrawn: &mut [Withdrawn],
-        timeout: Duration,
+        deadline: Deadline,
         request: impl Future<Output = Result<T>>,
     ) -> Result<T> {
-        let clean_up = release_all(withdrawn, Instant::now() + timeout);
+        let clean_up = release_all(withdrawn, deadline);
         let (result, cleaned_up) = tokio::join!(request, clean_up);
         cleaned_up.and(result)
     }
 }
 
 /// Starts with the latest pair, which may still hold the old store.
-async fn release_all(withdrawn: &mut [Withdrawn], deadline: Instant) -> Result<()> {
+async fn release_all(withdrawn: &mut [Withdrawn], deadline: Deadline) -> Result<()> {
     for withdrawn in withdrawn.iter_mut().rev() {
         withdrawn.pair.release(remaining(deadline)?).await?;
     }
@@ -157,7 +168,7 @@ async fn release_all(withdrawn: &mut [Withdrawn], deadline: Instant) -> Result<(
 async fn fencing_token(
     stores: &Stores,
     fences: [Option<u64>; 2],
-    deadline: Instant,
+    deadline: Deadline,
 ) -> Result<Option<u64>> {
     if !stores.has_tokens() {
         return Ok(None);
@@ -166,8 +177,8 @@ async fn fencing_token(
     source.store.of(fences).map(|stored| source.offset.apply(stored)).transpose()
 }
 
-async fn within<T>(deadline: Instant, request: impl Future<Output = Result<T>>) -> Result<T> {
-    timeout_at(deadline, request).await.map_err(|_| timed_out())?
+async fn within<T>(deadline: Deadline, request: impl Future<Output = Result<T>>) -> Result<T> {
+    deadline.limit(deadline.scope(request)).await.map_err(|_| timed_out(deadline))?
 }
 
 #[async_trait]
@@ -176,9 +187,10 @@ impl Contender for MigratingContender {
         if self.is_stalled() {
             self.give_way();
         }
-        let deadline = Instant::now() + timeout;
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         // Counted in advance, because the engine may cancel this call.
-        self.failed = Some(self.failed.map_or(deadline, |_| Instant::now()));
+        let allowed = if self.failed.is_none() { deadline.op_timeout() } else { Duration::ZERO };
+        self.failed = Some(Instant::now() + allowed);
         self.acquire(stage, deadline).await.inspect(|_| self.failed = None)
     }
 
@@ -190,8 +202,9 @@ impl Contender for MigratingContender {
         if self.is_stalled() {
             self.stores.report_failure_of_new();
         }
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         let released =
-            Self::finish(&mut self.withdrawn, timeout, self.pair.release(timeout)).await?;
+            Self::finish(&mut self.withdrawn, deadline, self.pair.release(timeout)).await?;
         // For a claim that was never granted, the engine infers from `Freed` that a failed attempt has
         // taken effect, and stops repeating the release. With two stores, that does not follow.
         Ok(if self.granted { released } else { Released::NotFound })
@@ -202,7 +215,8 @@ impl Contender for MigratingContender {
     }
 
     async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
-        Self::finish(&mut self.withdrawn, timeout, self.pair.linger(remaining, timeout)).await
+        let deadline = Deadline::for_claim(&self.claim, timeout);
+        Self::finish(&mut self.withdrawn, deadline, self.pair.linger(remaining, timeout)).await
     }
 
     fn stored_tokens(&self) -> Vec<Token> {
@@ -210,7 +224,7 @@ impl Contender for MigratingContender {
     }
 
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
-        let deadline = Instant::now() + timeout;
+        let deadline = Deadline::for_claim(&self.claim, timeout);
         let Some((fences, lease)) = self.pair.resume(from, deadline).await? else {
             return Ok(Resumption::Gone);
         };

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use lockkit_core::support::Deadline;
 use lockkit_core::{
     Attempt, Claim, Contender, Error, Holder, Lease, Released, Renewal, Result, Resumption, Stage,
     Token, Wake,
@@ -89,13 +90,18 @@ impl Pair {
     ///
     /// A claim that already holds the old store repeats the attempt, which resets its TTL. A renewal
     /// would not reveal that a delayed attempt has re-created the claim with another fencing token.
-    pub(super) async fn attempt(&mut self, stage: Stage, deadline: Instant) -> Result<Progress> {
-        let (old_fence, old_lease) = match self.old.attempt(stage, deadline).await? {
+    pub(super) async fn attempt(
+        &mut self,
+        stores: &Stores,
+        stage: Stage,
+        deadline: Deadline,
+    ) -> Result<Progress> {
+        let (old_fence, old_lease) = match self.old.attempt(stores, stage, deadline).await? {
             Ok(grant) => grant,
             Err(_) if self.new.state != State::Unsent => return Ok(Progress::Lost),
             Err(busy) => return Ok(busy),
         };
-        Ok(match self.new.attempt(stage, deadline).await? {
+        Ok(match self.new.attempt(stores, stage, stores.while_blocking(deadline)).await? {
             Ok((fence, lease)) => {
                 Progress::Granted { fences: [old_fence, fence], lease: old_lease.intersect(lease) }
             }
@@ -120,7 +126,7 @@ impl Pair {
     pub(super) async fn resume(
         &mut self,
         from: &[Token],
-        deadline: Instant,
+        deadline: Deadline,
     ) -> Result<Option<([Option<u64>; 2], Lease)>> {
         let &[in_old, in_new] = from else { return Ok(None) };
         let Some(old) = self.old.resume(in_old, deadline).await? else { return Ok(None) };
@@ -182,15 +188,18 @@ impl Part {
     /// Returns the fencing token and the lease, or else [`Progress::Busy`].
     async fn attempt(
         &mut self,
+        stores: &Stores,
         stage: Stage,
-        deadline: Instant,
+        deadline: Deadline,
     ) -> Result<Result<(Option<u64>, Lease), Progress>> {
         let timeout = remaining(deadline)?;
         if self.state == State::Unsent {
             self.state = State::Attempted;
         }
         self.unanswered = self.unanswered.saturating_add(1);
+        let started = Instant::now();
         let attempt = self.side.context(self.contender.attempt(stage, timeout).await)?;
+        stores.record_latency(self.side, started.elapsed());
         self.unanswered -= 1;
         Ok(match attempt {
             Attempt::Granted { fence, lease } => {
@@ -208,7 +217,7 @@ impl Part {
     async fn resume(
         &mut self,
         from: Token,
-        deadline: Instant,
+        deadline: Deadline,
     ) -> Result<Option<(Option<u64>, Lease)>> {
         let timeout = remaining(deadline)?;
         self.state = State::Attempted;
@@ -263,13 +272,12 @@ fn both<T>(old: Result<T>, new: Result<T>) -> Result<[T; 2]> {
     }
 }
 
-/// The timeout for the next request of an attempt, whose requests share one `op_timeout`.
-pub(super) fn remaining(deadline: Instant) -> Result<Duration> {
-    Some(deadline.saturating_duration_since(Instant::now()))
-        .filter(|left| !left.is_zero())
-        .ok_or_else(timed_out)
+/// The timeout for the next request of an attempt.
+pub(super) fn remaining(deadline: Deadline) -> Result<Duration> {
+    if deadline.has_passed() { Err(timed_out(deadline)) } else { Ok(deadline.remaining()) }
 }
 
-pub(super) fn timed_out() -> Error {
-    Error::unavailable("the requests to the two stores of the migration exceeded `op_timeout`")
+pub(super) fn timed_out(deadline: Deadline) -> Error {
+    let timeout = deadline.timeout();
+    Error::unavailable(format!("the stores of the migration did not respond within {timeout:.1?}"))
 }

@@ -2,12 +2,18 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use lockkit_core::support::{Deadline, Mutex};
 use lockkit_core::{Capabilities, DistributedLock, Error, FenceOffset, Fencing, Result};
+use tokio::time::Instant;
 
 use super::capabilities;
 use super::record::{Origin, Reading, Record};
 use super::tokens::{Side, TokenSource};
+
+/// How many response times one step of an attempt may take, including a new connection.
+const ROUND_TRIPS_PER_STEP: u32 = 6;
 
 pub(super) fn same_locks() -> Error {
     Error::configuration(
@@ -24,6 +30,8 @@ pub(super) struct Stores {
     /// Whether a claim has left the old store because the new one failed, and no write has succeeded
     /// there since.
     new_is_failing: AtomicBool,
+    /// How long each store last took to respond.
+    latencies: [Mutex<Duration>; 2],
 }
 
 impl Stores {
@@ -38,6 +46,7 @@ impl Stores {
             clients,
             record: Record::new(id, origin)?,
             new_is_failing: AtomicBool::new(false),
+            latencies: Default::default(),
         })
     }
 
@@ -94,6 +103,17 @@ impl Stores {
         )
     }
 
+    pub(super) fn record_latency(&self, side: Side, latency: Duration) {
+        *side.of(self.latencies.each_ref()).lock() = latency;
+    }
+
+    /// The deadline of a step during which a claim blocks the old store. It does not wait for a new
+    /// store that may be down, but allows for the response times that the stores have shown.
+    pub(super) fn while_blocking(&self, deadline: Deadline) -> Deadline {
+        let [old, new] = self.latencies.each_ref().map(|latency| *latency.lock());
+        deadline.at_most(deadline.op_timeout() + old.max(new) * ROUND_TRIPS_PER_STEP)
+    }
+
     pub(super) fn report_failure_of_new(&self) {
         self.new_is_failing.store(true, Ordering::Release);
     }
@@ -105,6 +125,7 @@ impl Stores {
             return Ok(());
         }
         let new = self.client(Side::New);
+        let started = Instant::now();
         let result = match self.has_tokens() {
             true => new.raise_watermark(&self.record.name, 0).await,
             false => new.ping().await,
@@ -113,6 +134,7 @@ impl Stores {
         if result.as_ref().is_err_and(Error::is_retryable) {
             return Side::New.context(result);
         }
+        self.record_latency(Side::New, started.elapsed());
         self.new_is_failing.store(false, Ordering::Release);
         Ok(())
     }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::{DistributedLock, Error, LockExt};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use self::args::StoreArgs;
@@ -26,14 +26,19 @@ pub(crate) type LockClient = Arc<dyn DistributedLock>;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
+/// A credential plugin that works can take several seconds.
+const MIN_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Connects, and retries for `retry_for` if the store is unavailable: it may be starting or busy.
+/// `wait` is how long the user is prepared to wait, if there is a limit.
 pub(crate) async fn connect(
     selection: &SelectedStore,
     retry_for: Duration,
+    wait: Option<Duration>,
 ) -> Result<LockClient, Exit> {
     let start = Instant::now();
     let lock = loop {
-        let lock = selection.open()?;
+        let lock = open(selection, wait).await?;
         warnings::register(lock.core());
         match lock.ping().await {
             Ok(()) => break lock,
@@ -48,6 +53,23 @@ pub(crate) async fn connect(
     Ok(lock)
 }
 
+/// Creates a client on another thread, because that can run a credential plugin, which may hang.
+async fn open(selection: &SelectedStore, wait: Option<Duration>) -> Result<LockClient, Exit> {
+    let limit = wait.map_or(Duration::MAX, |wait| wait.max(MIN_OPEN_TIMEOUT));
+    let selection = selection.clone();
+    match timeout(limit, spawn_blocking(move || selection.open())).await {
+        Ok(Ok(opened)) => opened,
+        Ok(Err(error)) => {
+            Err(Error::unavailable(format!("cannot create a client: {error}")).into())
+        }
+        Err(_) => Err(Error::unavailable(format!(
+            "the credentials were not available within {limit:?}; check the credential plugin, or \
+             raise `--wait`"
+        ))
+        .into()),
+    }
+}
+
 /// Connects without retrying, for interactive commands.
 pub(crate) async fn connect_once(store: &StoreArgs) -> Result<LockClient, Exit> {
     connect_selected(&SelectedStore::resolve(store)?).await
@@ -55,7 +77,7 @@ pub(crate) async fn connect_once(store: &StoreArgs) -> Result<LockClient, Exit> 
 
 /// Like [`connect_once`], for a caller that also needs the selection.
 pub(crate) async fn connect_selected(selection: &SelectedStore) -> Result<LockClient, Exit> {
-    let lock = connect(selection, Duration::ZERO).await?;
+    let lock = connect(selection, Duration::ZERO, None).await?;
     warnings::follow(lock.core());
     Ok(lock)
 }

@@ -22,6 +22,7 @@ const CONFIG: &str = "LOCKKIT_CONFIG";
 const MIGRATE_FROM: &str = "LOCKKIT_MIGRATE_FROM";
 
 /// The selected store and the requirements for its clients.
+#[derive(Clone)]
 pub(crate) struct SelectedStore {
     source: Source,
     /// Replaces the URL of `source`.
@@ -30,6 +31,7 @@ pub(crate) struct SelectedStore {
     warnings: Vec<String>,
 }
 
+#[derive(Clone)]
 enum Source {
     Url(String),
     Named(NamedLock),

@@ -55,7 +55,7 @@ async fn connect(name: String, url: &str, args: &CompareArgs) -> Result<Candidat
     let selection = SelectedStore::from_url(url, &args.requirements).for_test_keys();
     let mut clients = Vec::new();
     for _ in 0..args.tasks {
-        let client = store::connect(&selection, CONNECT_RETRY_TIME).await;
+        let client = store::connect(&selection, CONNECT_RETRY_TIME, None).await;
         clients.push(client.map_err(|exit| exit.context(&name))?);
     }
     Ok(Candidate { name, url: selection.url().to_owned(), clients })

@@ -48,10 +48,12 @@ pub(crate) async fn connect(
 ) -> Result<LockClient, Exit> {
     // Limit the retries even if the wait is unlimited, so that a wrong address is reported.
     let retry_for = args.wait_timeout().unwrap_or(Duration::MAX).min(CONNECT_RETRY_TIME);
+    // Not waiting for the lock is no reason to hurry a credential plugin.
+    let wait = args.wait_timeout().filter(|wait| !wait.is_zero());
     tokio::select! {
         biased;
         signal = signals.next() => Err(Exit::signal(signal, "connecting")),
-        lock = store::connect(selection, retry_for) => lock,
+        lock = store::connect(selection, retry_for, wait) => lock,
     }
 }
 
