@@ -108,7 +108,7 @@ impl Connection {
     }
 
     /// Awaits a `request` on `connected`. Fails and discards that client if it proves dead: a new
-    /// connection gets a response, while this one does not even answer a status request.
+    /// connection gets a response, while this one has none even for a status request.
     pub(crate) async fn unless_dead<T>(
         &self,
         connected: &Connected,

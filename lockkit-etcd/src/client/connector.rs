@@ -170,7 +170,7 @@ impl Connector {
     }
 }
 
-/// Whether the server answers a request that involves neither its disk nor other members.
+/// Whether the server responds to a request that involves neither its disk nor other members.
 pub(super) async fn responds(client: &Client) -> bool {
     match client.maintenance_client().status().await {
         Ok(_) => true,

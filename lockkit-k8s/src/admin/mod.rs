@@ -50,7 +50,7 @@ impl Admin for Shared {
             if !is_selected || first.get_or_insert_with(|| identity.to_owned()) != identity {
                 break;
             }
-            if self.leases.free(&lease.record, budget).await? {
+            if self.leases.free(&lease.record, budget.without_copies()).await? {
                 return Ok(true);
             }
         }
@@ -84,7 +84,7 @@ impl Admin for Shared {
         let (name, budget) =
             (self.watermarks.name(name)?, Budget::new(self.core.deadline(timeout)));
         while let Some(lease) = self.leases.get(&name, budget).await? {
-            if self.leases.delete(&lease.record, budget).await? {
+            if self.leases.delete(&lease.record, budget.without_copies()).await? {
                 return Ok(true);
             }
         }

@@ -18,7 +18,7 @@ use lockkit_core::BootInstant;
 use lockkit_core::support::{Deadline, Mutex, race};
 use serde_json::Value;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 pub(crate) use self::connector::Connector;
 use crate::error::{Code, K8sError, K8sResult, from_driver, from_status};
@@ -26,7 +26,7 @@ use crate::error::{Code, K8sError, K8sResult, from_driver, from_status};
 /// The most concurrent requests of holders, and of all others. Each needs a connection.
 const MAX_IN_FLIGHT: usize = 16;
 
-/// The most concurrent copies of overdue requests. Each needs a connection too.
+/// The most concurrent copies of overdue requests of holders, and of all others.
 const MAX_COPIES: usize = 4;
 
 /// The minimum time between two reloads of the credentials that failed requests cause.
@@ -39,16 +39,22 @@ const MAX_RETRY_AFTER_SECONDS: u64 = 8;
 pub(crate) struct Budget {
     deadline: Deadline,
     is_for_holder: bool,
+    allows_copies: bool,
 }
 
 impl Budget {
     pub(crate) fn new(deadline: Deadline) -> Self {
-        Self { deadline, is_for_holder: false }
+        Self { deadline, is_for_holder: false, allows_copies: true }
     }
 
     /// For renewals and releases. They have their own connections and ignore `Retry-After`.
     pub(crate) fn for_holder(deadline: Deadline) -> Self {
-        Self { deadline, is_for_holder: true }
+        Self { deadline, is_for_holder: true, allows_copies: true }
+    }
+
+    /// For an operation that would take a conflict with its own copy for a missing Lease.
+    pub(crate) fn without_copies(self) -> Self {
+        Self { allows_copies: false, ..self }
     }
 }
 
@@ -69,7 +75,8 @@ pub(crate) struct Client {
     transport: Transport,
     holder_slots: Semaphore,
     other_slots: Semaphore,
-    copy_slots: Semaphore,
+    holder_copy_slots: Semaphore,
+    other_copy_slots: Semaphore,
     throttled_until: Mutex<Instant>,
     /// `None` if there has been no response since the connections were closed.
     last_response: Mutex<Option<Instant>>,
@@ -90,7 +97,8 @@ impl Client {
             transport,
             holder_slots: Semaphore::new(MAX_IN_FLIGHT),
             other_slots: Semaphore::new(MAX_IN_FLIGHT),
-            copy_slots: Semaphore::new(MAX_COPIES),
+            holder_copy_slots: Semaphore::new(MAX_COPIES),
+            other_copy_slots: Semaphore::new(MAX_COPIES),
             throttled_until: Mutex::new(Instant::now()),
             last_response: Mutex::default(),
             is_closed: AtomicBool::new(false),
@@ -187,7 +195,7 @@ impl Client {
         &self,
         call: &Call<'_>,
         token: Option<&HeaderValue>,
-        Budget { deadline, is_for_holder }: Budget,
+        Budget { deadline, is_for_holder, allows_copies }: Budget,
     ) -> K8sResult<Reply> {
         // A request that is sent with little time left would only break its connection.
         let now = Instant::now();
@@ -206,12 +214,24 @@ impl Client {
             K8sError::not_sent(format!("timed out behind {MAX_IN_FLIGHT} unanswered requests"))
         })?;
         let sent = Instant::now();
+        let copy_slots =
+            if is_for_holder { &self.holder_copy_slots } else { &self.other_copy_slots };
         let send = |number| async move {
             if number == 0 {
-                self.send_first(call, token).await
-            } else {
-                self.send_copy(call, token).await
+                return self.send_first(call, token).await;
             }
+            if !allows_copies {
+                return std::future::pending().await;
+            }
+            // A copy that hangs must not keep its slot from later ones. The first has more time,
+            // in case the server is slow as well.
+            let limit = deadline.op_timeout() * if number == 1 { 3 } else { 1 };
+            let copy = async {
+                // The semaphore is never closed.
+                let _slot = copy_slots.acquire().await;
+                self.send_copy(call, token).await
+            };
+            timeout(limit, copy).await.map_err(|_| K8sError::unknown(timed_out()))?
         };
         let copies = race(deadline.hedge_delay(), deadline.op_timeout(), send);
         let reply = deadline.limit(copies).await;
@@ -252,14 +272,12 @@ impl Client {
 
     /// Repeats an overdue request on a new connection, in case its own is dead. That is safe, because
     /// the request could also have been repeated after a timeout. The inner error is a conflict. Any
-    /// other says nothing about the first copy, so it is the outer one.
+    /// other proves nothing about the first copy, so it is the outer one.
     async fn send_copy(
         &self,
         call: &Call<'_>,
         token: Option<&HeaderValue>,
     ) -> K8sResult<K8sResult<Reply>> {
-        // The semaphore is never closed.
-        let _slot = self.copy_slots.acquire().await;
         let (client, pool) = match &self.transport {
             Transport::Own(connector) => {
                 let pool = connector.spare_pool()?;

@@ -4,7 +4,7 @@
 //! reconnect after a failover.
 //!
 //! A NAT gateway or firewall can forget a connection and then silently drop its traffic, which looks
-//! like a slow server. If a request is overdue, a probe on a second connection tells them apart.
+//! like a slow server. If a request is overdue, a probe on a second connection distinguishes them.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -34,13 +34,13 @@ const IDLE_AFTER: Duration = Duration::from_millis(900);
 
 /// When a request without a response is overdue.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Patience {
+pub(crate) struct ResponseLimits {
     pub(super) deadline: Deadline,
     /// How long the server may hold the response back on purpose.
     pub(super) blocks_for: Duration,
 }
 
-impl From<Deadline> for Patience {
+impl From<Deadline> for ResponseLimits {
     fn from(deadline: Deadline) -> Self {
         Self { deadline, blocks_for: Duration::ZERO }
     }
@@ -84,7 +84,7 @@ impl ManagedConnection {
     pub(super) async fn round_trip(
         self: &Arc<Self>,
         pipeline: &Pipeline,
-        patience: Patience,
+        limits: ResponseLimits,
     ) -> Result<Response, BackendError> {
         let (mut may_reconnect, mut sent_twice) = (true, false);
         loop {
@@ -103,7 +103,7 @@ impl ManagedConnection {
             // Most requests complete in the caller's task, and then need no timer.
             let result = match until_taken_over(&mut request).await {
                 Some(result) => Some(result),
-                None => Box::pin(self.unless_dead(&state, was_idle, patience, request)).await,
+                None => Box::pin(self.unless_dead(&state, was_idle, limits, request)).await,
             };
             let mut error = match result {
                 Some(Ok(values)) => {
@@ -141,7 +141,7 @@ impl ManagedConnection {
         &self,
         state: &ConnectionState,
         was_idle: bool,
-        Patience { deadline, blocks_for }: Patience,
+        ResponseLimits { deadline, blocks_for }: ResponseLimits,
         request: impl Future<Output = T>,
     ) -> Option<T> {
         let is_doubtful = was_idle || state.is_suspect.load(Ordering::Relaxed);
@@ -280,7 +280,7 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(20);
 
-    fn patience() -> Patience {
+    fn limits() -> ResponseLimits {
         Deadline::new(TIMEOUT, TIMEOUT).into()
     }
 
@@ -295,14 +295,14 @@ mod tests {
         let server = Redis::start().unwrap();
         let connection = connection(&server);
         let (open, _) = connection.get().await.unwrap();
-        connection.round_trip(&pipeline([command(&[b"QUIT"])]), patience()).await.unwrap();
+        connection.round_trip(&pipeline([command(&[b"QUIT"])]), limits()).await.unwrap();
         let start = Instant::now();
         while open.state.is_closed() != Some(true) {
             assert!(start.elapsed() < TIMEOUT, "the connection stayed open");
             sleep(Duration::from_millis(1)).await;
         }
         let response =
-            connection.round_trip(&pipeline([command(&[b"PING"])]), patience()).await.unwrap();
+            connection.round_trip(&pipeline([command(&[b"PING"])]), limits()).await.unwrap();
         assert_eq!((response.sent_twice, connection.generation()), (false, 2));
     }
 
@@ -311,7 +311,7 @@ mod tests {
         let server = Redis::start().unwrap();
         let connection = connection(&server);
         let commands = pipeline([command(&[b"QUIT"]), command(&[b"PING"])]);
-        let error = connection.round_trip(&commands, patience()).await.unwrap_err();
+        let error = connection.round_trip(&commands, limits()).await.unwrap_err();
         assert_eq!((error.outcome, connection.generation()), (Outcome::Unknown, 1));
     }
 }

@@ -13,7 +13,7 @@ use redis::{Cmd, Value};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use super::connection::{ManagedConnection, Patience};
+use super::connection::{ManagedConnection, ResponseLimits};
 use super::connector::{Connector, Peer};
 use super::info::LatestInfo;
 use super::replica_wait::{REPLICA_WAIT_CONNECTIONS, SharedWait};
@@ -124,18 +124,18 @@ impl Node {
         if let Some(query) = role_query {
             commands.add_command(command(&[query.command]));
         }
-        let patience = Patience { deadline, blocks_for };
+        let limits = ResponseLimits { deadline, blocks_for };
         let (mut response, confirmed) = match shared_wait {
             Some(wait) => {
-                let send = Box::pin(SharedWait::round_trip(&connection, &commands, wait, patience));
+                let send = Box::pin(SharedWait::round_trip(&connection, &commands, wait, limits));
                 let (response, confirmed) = self.monitor(send).await?;
                 (response, Some(confirmed))
             }
-            None => (self.monitor(pin!(connection.round_trip(&commands, patience))).await?, None),
+            None => (self.monitor(pin!(connection.round_trip(&commands, limits))).await?, None),
         };
         let demoted = match role_query.and_then(|query| Some((query, response.values.pop()?))) {
             Some((query, reply)) => {
-                Box::pin(self.role_check.is_demoted(&connection, query, &reply, patience)).await?
+                Box::pin(self.role_check.is_demoted(&connection, query, &reply, limits)).await?
             }
             None => false,
         };

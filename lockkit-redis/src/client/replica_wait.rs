@@ -11,7 +11,7 @@ use lockkit_core::support::{Mutex, Outcome};
 use redis::{Cmd, Pipeline, Value};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::connection::{ManagedConnection, Patience};
+use super::connection::{ManagedConnection, ResponseLimits};
 use super::request::{Response, pipeline};
 use crate::error::{BackendError, driver_error};
 use crate::format::reply;
@@ -78,10 +78,10 @@ impl SharedWait {
         connection: &Arc<ManagedConnection>,
         commands: &Pipeline,
         wait: Wait,
-        patience: Patience,
+        limits: ResponseLimits,
     ) -> Result<(Response, Value), BackendError> {
         let (_, generation) = connection.get().await?;
-        let response = connection.round_trip(commands, patience).await?;
+        let response = connection.round_trip(commands, limits).await?;
         let written = Instant::now();
         let mut latest = connection.shared_wait.0.lock().await;
         let reply = match &*latest {
@@ -91,7 +91,7 @@ impl SharedWait {
                 // this `WAIT`.
                 tokio::task::yield_now().await;
                 let sent = Instant::now();
-                let result = connection.round_trip(&pipeline([wait.command()]), patience).await;
+                let result = connection.round_trip(&pipeline([wait.command()]), limits).await;
                 let reply = result.map_err(|error| error.with_outcome(Outcome::Unknown))?.first();
                 *latest = Some((sent, reply.clone()));
                 reply

@@ -10,7 +10,7 @@ use lockkit_core::BootInstant;
 use lockkit_core::support::{Mutex, Outcome};
 use redis::Value;
 
-use super::connection::{ManagedConnection, Patience};
+use super::connection::{ManagedConnection, ResponseLimits};
 use super::request::{command, pipeline};
 use crate::error::BackendError;
 use crate::format::reply;
@@ -68,7 +68,7 @@ impl RoleCheck {
         connection: &Arc<ManagedConnection>,
         query: RoleQuery,
         reply: &Value,
-        patience: Patience,
+        limits: ResponseLimits,
     ) -> Result<bool, BackendError> {
         let demoted = self.record(query, reply);
         let Some(next) = self.query_after(query) else {
@@ -76,7 +76,7 @@ impl RoleCheck {
         };
         // The acquire attempt or renewal has already run, so report an unknown outcome if this
         // query fails.
-        let response = connection.round_trip(&pipeline([command(&[next.command])]), patience).await;
+        let response = connection.round_trip(&pipeline([command(&[next.command])]), limits).await;
         let response = response.map_err(|error| error.with_outcome(Outcome::Unknown))?;
         Ok(self.record(next, &response.first()) || demoted)
     }

@@ -114,7 +114,7 @@ impl Connector {
         }
     }
 
-    /// Tells the core if a server is alive. The driver does not show the steps of its handshake.
+    /// Records each server that responds. The driver does not show the steps of its handshake.
     async fn record_responses(&self, started: BootInstant, limit: Duration) {
         if self.uses_tls() {
             return;

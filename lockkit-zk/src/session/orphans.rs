@@ -26,7 +26,7 @@ use crate::format::names;
 const RECONNECT_INTERVAL_DIVISOR: u32 = 32;
 
 /// Sweeps until the session terminates, without keeping it open. Every claim that uses the session
-/// must be registered with it. `is_resumed` says that it has just moved to this driver client.
+/// must be registered with it. `is_resumed` is set if it has just moved to this driver client.
 pub(crate) fn sweep_periodically(
     session: &Arc<Session>,
     is_resumed: bool,

@@ -27,7 +27,7 @@ pub(crate) struct SessionPool {
     closed: AtomicBool,
     /// The path quota of an external session, which backs the slots of all TTLs.
     external_quota: PathQuota,
-    /// Tells the sessions to check their connections.
+    /// Signals the sessions to check their connections.
     overdue: watch::Sender<()>,
 }
 

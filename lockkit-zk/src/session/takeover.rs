@@ -1,7 +1,7 @@
 //! Moves a session to a new driver client if its connection is dead or its login is rejected.
 //!
 //! The driver waits two fifths of the session timeout for a response, which lets a slow server
-//! answer. A dead connection is detected sooner: a server accepts a new session while a request
+//! respond. A dead connection is detected sooner: a server accepts a new session while a request
 //! that was sent earlier is still unanswered. Both wait for the same writes on a slow ensemble.
 
 use std::sync::{Arc, Weak};
@@ -159,7 +159,7 @@ async fn reopen(
         let existing = current.zk.session().clone();
         drop(current);
         let servers = host.take().unwrap_or_else(|| connector.servers.clone());
-        let patience = connector.deadline(ttl).op_timeout();
+        let delay = connector.deadline(ttl).op_timeout();
         tokio::select! {
             biased;
             opened = connector.open_at(&servers, ttl, Some(existing)) => match opened {
@@ -167,7 +167,7 @@ async fn reopen(
                 Err(error) if error.code == Some(Code::SessionEnded) => return None,
                 Err(_) => sleep(backoff.next_delay()).await,
             },
-            other = find_other_way(connector, ttl, patience) => host = Some(other),
+            other = find_other_way(connector, ttl, delay) => host = Some(other),
         }
     }
 }

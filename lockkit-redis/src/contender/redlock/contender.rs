@@ -90,7 +90,7 @@ impl RedlockContender {
         let majority = self.backend.majority();
         let votes = |state: &QuorumState| Votes::new(state.votes(), majority);
         let responded = |votes: &Votes| votes.is_decided() || votes.majority_responded();
-        // If one instance works and another has failed, a new round is more promising than a silent one.
+        // If one instance works and another has failed, a new round beats waiting for the rest.
         let is_worth_repeating = |votes: &Votes| {
             let mut instances = 0..self.backend.instances.len();
             !votes.errors().is_empty() && instances.any(|index| votes.has_response(index))

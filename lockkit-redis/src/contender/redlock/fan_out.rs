@@ -39,8 +39,8 @@ impl<T: Send + 'static> FanOut<T> {
         Self { results, pending: vec![true; instances.len()] }
     }
 
-    /// Like [`new`](Self::new), for an operation that is safe to repeat. While the caller waits for a
-    /// silent instance, those that have failed are retried, because they may complete the majority.
+    /// Like [`new`](Self::new), for an operation that is safe to repeat. While the caller waits for an
+    /// unresponsive instance, those that have failed are retried, because they may complete the majority.
     pub(crate) fn retrying<F>(
         instances: &[Arc<Instance>],
         deadline: Deadline,

@@ -48,7 +48,7 @@ impl RenewBatch for BatchRenewer {
                 None => return Err(quorum_error(&self.instances, &failed, majority)),
             }
         }
-        // One lost claim must not make the rest of the batch wait for a silent instance.
+        // One lost claim must not make the rest of the batch wait for an unresponsive instance.
         let minority = deadline.at_most(deadline.short_delay());
         while votes.iter().any(|&votes| votes < majority)
             && let Ok(Some((_, extended))) = minority.limit(results.next()).await

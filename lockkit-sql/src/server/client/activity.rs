@@ -1,4 +1,4 @@
-//! Asks the server what it is doing with this client's tables.
+//! Finds the statements that the server is running on this client's tables.
 //!
 //! Session IDs would not work behind a pooler, so statements are found by the name of the table.
 //! Users need no privilege to see their own sessions.

@@ -96,31 +96,31 @@ impl ConfirmedRequest {
     pub(crate) async fn send(self, conn: &mut Connection) -> Result<QueryResult, SqlError> {
         let start = Instant::now();
         let wait = conn.properties.replica_wait;
-        let is_slow = || start.elapsed() >= SLOW_COMMIT;
         let may_warn = matches!(wait, ReplicaWait::Postgres { sends_warnings: true, .. });
-        // `None` unless the client was listening when the response arrived.
-        let mut warned = None;
+        // The request can move to a thread on which the client cannot listen.
+        let mut has_listened = self.needs_confirmation && may_warn;
+        let mut warned = false;
         let result = {
             let mut request = pin!(self.request.send(conn));
             let request = poll_fn(|cx| {
-                let is_checked = self.needs_confirmation && may_warn && wait.needs_check(is_slow());
-                if !(is_checked && warnings::can_listen()) {
+                has_listened = has_listened && warnings::can_listen();
+                if !has_listened {
                     return request.as_mut().poll(cx);
                 }
                 let (polled, has_warning) = warnings::listen(|| request.as_mut().poll(cx));
-                *warned.get_or_insert(false) |= has_warning;
+                warned |= has_warning;
                 polled
             });
             request.await
         };
         let result = result.map_err(|error| classify_guarded(&conn.address, error))?;
-        if !self.needs_confirmation || result.affected == 0 || warned == Some(false) {
+        if !self.needs_confirmation || result.affected == 0 || (has_listened && !warned) {
             return Ok(result);
         }
-        let is_slow = is_slow();
-        if wait.needs_check(is_slow) {
+        let is_slow = start.elapsed() >= SLOW_COMMIT;
+        if warned || wait.needs_check(is_slow) {
             // Boxed to keep the future small in the common case.
-            Box::pin(confirm(conn, is_slow, warned.is_some())).await?;
+            Box::pin(confirm(conn, is_slow, warned)).await?;
         }
         Ok(result)
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use lockkit_core::support::{Deadline, Liveness, Outcome};
+use lockkit_core::support::{Deadline, Liveness, Outcome, step_by_step};
 use lockkit_core::{BootInstant, Core, Result, until_taken_over};
 use tokio::sync::Semaphore;
 
@@ -245,8 +245,20 @@ impl Connector {
         }
         let delay = deadline.hedge_delay();
         let probe = || self.runs_no_statement_older_than(delay / 2);
-        let dead = self.liveness.found_dead(delay, deadline.op_timeout(), probe);
-        if let Either::Left((response, _)) = select(response, Box::pin(dead)).await {
+        // A request of several short statements is idle on the server, but keeps receiving responses.
+        let received = Liveness::default();
+        let response = step_by_step(response, deadline.timeout() + delay, || received.confirm());
+        let dead = async {
+            loop {
+                let started = BootInstant::now();
+                self.liveness.found_dead(delay, deadline.op_timeout(), probe).await;
+                if received.confirmed_at() < started + delay / 2 {
+                    return;
+                }
+            }
+        };
+        if let Either::Left((Some(response), _)) = select(Box::pin(response), Box::pin(dead)).await
+        {
             return Ok(response);
         }
         self.record_failure();
@@ -256,7 +268,7 @@ impl Connector {
         )))
     }
 
-    /// Asks the server on a temporary connection. The handshake continues if this is cancelled,
+    /// Queries the server on a temporary connection. The handshake continues if this is cancelled,
     /// because MySQL blocks a client host that keeps abandoning them.
     async fn runs_no_statement_older_than(self: &Arc<Self>, age: Duration) -> bool {
         let Ok(permit) = Arc::clone(&self.probe).try_acquire_owned() else { return false };

@@ -98,6 +98,8 @@ pub(crate) async fn open(
         (POOLER_PROBE, nonce.as_str()),
         ("lock_timeout", LOCK_TIMEOUT),
         ("default_transaction_isolation", "read committed"),
+        // Commit confirmation relies on warnings, which a reloaded configuration could turn off.
+        ("client_min_messages", "warning"),
     ]);
     let inner = match handshake::postgres(with_settings).await {
         Err(error) if refuses_settings(&error) => handshake::postgres(base_options).await,
