@@ -10,8 +10,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use lockkit_core::support::Deadline;
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Holder, Released, Renewal, Result, Resumption, Stage,
-    Token,
+    Attempt, BootInstant, Claim, Contender, Holder, Lease, Released, Renewal, Result, Resumption,
+    Stage, Token,
 };
 use tokio::time::Instant;
 
@@ -60,10 +60,7 @@ impl MigratingContender {
                 Progress::Granted { fences, lease } => {
                     let step = self.stores.while_blocking(deadline);
                     let fence = fencing_token(&self.stores, fences, step).await?;
-                    // Slow steps have used up much of the lease. A second round extends it, and is
-                    // faster, because its connections are open.
-                    let age = BootInstant::now().since(lease.sent);
-                    if !is_repeated && age > lease.believed / 3 && age < deadline.remaining() {
+                    if !is_repeated && self.needs_second_round(&lease, deadline) {
                         is_repeated = true;
                         continue;
                     }
@@ -98,6 +95,17 @@ impl MigratingContender {
                 Progress::Lost => self.withdraw(),
             }
         }
+    }
+
+    /// Whether slow steps have used up too much of `lease`. A second round extends it, and is faster,
+    /// because its connections are open.
+    fn needs_second_round(&self, lease: &Lease, deadline: Deadline) -> bool {
+        let age = BootInstant::now().since(lease.sent);
+        if age < deadline.remaining() {
+            return age > lease.believed / 3;
+        }
+        // An attempt has at most one TTL, so this caller can wait for another one.
+        deadline.timeout() >= self.claim.ttl && age > lease.ttl * 2 / 3
     }
 
     fn describe(&self, side: Side, mut holder: Holder) -> Holder {

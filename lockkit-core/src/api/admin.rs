@@ -54,7 +54,7 @@ impl<'a> AdminAdapter<'a> {
             let started = BootInstant::now();
             let result = call(timeout).await;
             timeout = give_up_at.since(BootInstant::now());
-            let is_slow = core.has_answered_slowly(started) && timeout >= core.op_timeout();
+            let is_slow = core.has_responded_slowly(started) && timeout >= core.op_timeout();
             if !(is_slow && matches!(result, Err(Error::Unavailable(_)))) {
                 return result;
             }

@@ -13,7 +13,7 @@ const MIN_BACKGROUND_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(super) struct SlowStore {
     is_hedged: AtomicBool,
-    /// When the store last answered a step of a slow handshake, as [`BootInstant::as_nanos`].
+    /// When the store last responded to a step of a slow handshake, as [`BootInstant::as_nanos`].
     last_step: AtomicU64,
 }
 
@@ -78,7 +78,7 @@ impl Core {
         step_by_step(handshake, step_limit, on_step).await.ok_or(step_limit)
     }
 
-    /// Records that the store has answered a handshake that began at `started`. The first moments
+    /// Records that the store has responded to a handshake that began at `started`. The first moments
     /// do not count, because the kernel accepts connections even for a frozen server.
     #[doc(hidden)]
     pub fn record_handshake_step(&self, started: BootInstant) {
@@ -89,7 +89,7 @@ impl Core {
     }
 
     /// Whether the store has proved to be slow rather than dead since `since`.
-    pub(super) fn has_answered_slowly(&self, since: BootInstant) -> bool {
+    pub(super) fn has_responded_slowly(&self, since: BootInstant) -> bool {
         self.0.slow.last_step.load(Ordering::Relaxed) >= since.as_nanos()
     }
 }

@@ -1,5 +1,5 @@
-//! Two ways to tell a dead connection from a slow store, without giving up a request that may still
-//! be answered: send a copy of the request, or a probe, on another connection.
+//! Two ways to distinguish a dead connection from a slow store, without giving up a request that
+//! may still get a response: send a copy of the request, or a probe, on another connection.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};

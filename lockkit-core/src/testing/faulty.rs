@@ -333,7 +333,9 @@ impl Injector {
         let at = self.script.begin(self.token, self.key.clone(), op);
         let fault = self.script.fault(op);
         let op_timeout = self.hedged_op_timeout.filter(|_| op != Op::Attempt(Stage::Try));
-        let limit = op_timeout.map(|op_timeout| Deadline::new(timeout, op_timeout).hedge_delay());
+        let deadline = op_timeout.map(|op_timeout| Deadline::new(timeout, op_timeout));
+        // The probe takes a moment too.
+        let limit = deadline.map(|deadline| deadline.hedge_delay() + deadline.short_delay());
         let result = async {
             self.script.before(&fault, limit).await?;
             let response = real.await?;
