@@ -54,8 +54,11 @@ impl<'a> AdminAdapter<'a> {
             let started = BootInstant::now();
             let result = call(timeout).await;
             timeout = give_up_at.since(BootInstant::now());
-            let is_slow = core.has_responded_slowly(started) && timeout >= core.op_timeout();
-            if !(is_slow && matches!(result, Err(Error::Unavailable(_)))) {
+            // A prompt error is a response, which more time would not change.
+            let has_waited = BootInstant::now().since(started) >= core.op_timeout() / 2;
+            let is_slow = has_waited && core.has_responded_slowly(started);
+            let may_succeed = is_slow && matches!(result, Err(Error::Unavailable(_)));
+            if !may_succeed || timeout < core.op_timeout() {
                 return result;
             }
         }

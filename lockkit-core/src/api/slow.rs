@@ -82,10 +82,16 @@ impl Core {
     /// do not count, because the kernel accepts connections even for a frozen server.
     #[doc(hidden)]
     pub fn record_handshake_step(&self, started: BootInstant) {
-        let now = BootInstant::now();
-        if now.since(started) >= self.op_timeout() / 8 {
-            self.0.slow.last_step.store(now.as_nanos(), Ordering::Relaxed);
+        if BootInstant::now().since(started) >= self.op_timeout() / 8 {
+            self.record_step();
         }
+    }
+
+    /// Records that the store has responded to one step of connecting, so that a later step that
+    /// times out is repeated with more time.
+    #[doc(hidden)]
+    pub fn record_step(&self) {
+        self.0.slow.last_step.store(BootInstant::now().as_nanos(), Ordering::Relaxed);
     }
 
     /// Whether the store has proved to be slow rather than dead since `since`.

@@ -37,6 +37,7 @@ pub(super) async fn ping(shared: &Shared, timeout: Duration) -> Result<()> {
         (Method::POST, format!("{}?dryRun=All", leases.path), Some(new.json())),
         (Method::PUT, format!("{}/{name}?dryRun=All", leases.path), Some(&stale)),
     ] {
+        let is_read = method == Method::GET;
         let response = leases
             .client
             .call(method, &path, body, Budget::new(Deadline::new(timeout, timeout)))
@@ -47,6 +48,10 @@ pub(super) async fn ping(shared: &Shared, timeout: Duration) -> Result<()> {
             // Held locks can still be renewed, inspected and released.
             Err(error) if error.code == Some(Code::OverQuota) => core.warn(error.message()),
             result => drop(result?),
+        }
+        if is_read {
+            // Admission webhooks delay only writes, including these dry runs.
+            core.record_step();
         }
     }
     Ok(())

@@ -206,3 +206,28 @@ async fn a_standby_is_quiet() {
     guard.release().await.unwrap();
     waiter.await.unwrap().unwrap().release().await.unwrap();
 }
+
+#[tokio::test]
+async fn a_client_connects_while_an_admission_webhook_delays_writes() {
+    let (namespace, user) = namespace();
+    // It accepts connections and never responds.
+    let webhook = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let configuration = json!({ "metadata": { "name": namespace.name() }, "webhooks": [{
+        "name": "policy.example.com",
+        "clientConfig": { "url": format!("https://{}", webhook.local_addr().unwrap()) },
+        "timeoutSeconds": 3, "failurePolicy": "Ignore", "sideEffects": "None",
+        "admissionReviewVersions": ["v1"],
+        "namespaceSelector": { "matchLabels": { "kubernetes.io/metadata.name": namespace.name() } },
+        "rules": [{
+            "apiGroups": ["coordination.k8s.io"], "apiVersions": ["v1"], "resources": ["leases"],
+            "operations": ["CREATE", "UPDATE"],
+        }],
+    }] });
+    let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    namespace.server().admin().call("POST", path, Some(&configuration)).unwrap();
+    let lock = open(&format!("k8s:?kubeconfig={}", user.kubeconfig().display())).unwrap();
+    eventually("writes are delayed", async || lock.try_acquire("first").await.is_err()).await;
+    lock.ping().await.unwrap();
+    let guard = lock.acquire(Request::new("a").timeout(LIMIT)).await.unwrap();
+    assert!(guard.is_held());
+}
