@@ -56,11 +56,12 @@ impl MigratingContender {
             if self.pair.is_unsent() {
                 within(deadline, self.stores.confirm_recovery()).await?;
             }
+            let started = BootInstant::now();
             match self.pair.attempt(&self.stores, stage, deadline).await? {
                 Progress::Granted { fences, lease } => {
                     let step = self.stores.while_blocking(deadline);
                     let fence = fencing_token(&self.stores, fences, step).await?;
-                    if !is_repeated && self.needs_second_round(&lease, deadline) {
+                    if !is_repeated && self.needs_second_round(started, &lease, deadline) {
                         is_repeated = true;
                         continue;
                     }
@@ -97,15 +98,17 @@ impl MigratingContender {
         }
     }
 
-    /// Whether slow steps have used up too much of `lease`. A second round extends it, and is faster,
-    /// because its connections are open.
-    fn needs_second_round(&self, lease: &Lease, deadline: Deadline) -> bool {
-        let age = BootInstant::now().since(lease.sent);
-        if age < deadline.remaining() {
-            return age > lease.believed / 3;
+    /// Whether a round that `started` at that time has left too little of `lease`. A second round
+    /// extends it, and is faster, because its connections are open.
+    fn needs_second_round(&self, started: BootInstant, lease: &Lease, deadline: Deadline) -> bool {
+        let now = BootInstant::now();
+        let spent = now.since(started);
+        let left = lease.deadline().since(now);
+        if spent < deadline.remaining() {
+            return spent > left / 2;
         }
         // An attempt has at most one TTL, so this caller can wait for another one.
-        deadline.timeout() >= self.claim.ttl && age > lease.ttl * 2 / 3
+        deadline.timeout() >= self.claim.ttl && spent > left * 2
     }
 
     fn describe(&self, side: Side, mut holder: Holder) -> Holder {
