@@ -75,8 +75,9 @@ impl AttemptHistory {
         attempt_sent: Option<BootInstant>,
         options: &Options,
     ) -> Error {
-        // A key that was busy is reported as busy unless the pending response is overdue.
-        let usual = options.op_timeout.max(self.refusal_took * 2);
+        // A key that was busy is reported as busy unless the pending response is overdue. An attempt
+        // that writes or connects takes several times as long as a refusal.
+        let usual = options.op_timeout.max(self.refusal_took * 6);
         let tolerated = if self.seen_busy { usual } else { Duration::ZERO };
         if let Some(pending) = attempt_sent.map(|sent| now.since(sent))
             && pending >= tolerated
