@@ -25,10 +25,7 @@ impl Admin for Shared {
     }
 
     async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
-        let lease = self
-            .leases
-            .get(&self.locks.name(key)?, Budget::new(self.core.deadline(timeout)))
-            .await?;
+        let lease = self.leases.get(&self.locks.name(key)?, self.budget(timeout)).await?;
         Ok(lease.and_then(|lease| lease.holder()))
     }
 
@@ -37,7 +34,8 @@ impl Admin for Shared {
     }
 
     async fn force_release(&self, key: &Key, which: Which, timeout: Duration) -> Result<bool> {
-        let (name, budget) = (self.locks.name(key)?, Budget::new(self.core.deadline(timeout)));
+        let name = self.locks.name(key)?;
+        let budget = self.budget(timeout);
         let mut first = None;
         while let Some(lease) = self.leases.get(&name, budget).await? {
             let is_selected = lease.holder().is_some_and(|holder| match which {
@@ -58,16 +56,13 @@ impl Admin for Shared {
     }
 
     async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
-        let lease = self
-            .leases
-            .get(&self.watermarks.name(name)?, Budget::new(self.core.deadline(timeout)))
-            .await?;
+        let lease = self.leases.get(&self.watermarks.name(name)?, self.budget(timeout)).await?;
         lease.map_or(Ok(0), |lease| parse_watermark(name, &lease.record))
     }
 
     async fn raise_watermark(&self, name: &Key, value: u64, timeout: Duration) -> Result<()> {
-        let (lease_name, budget) =
-            (self.watermarks.name(name)?, Budget::new(self.core.deadline(timeout)));
+        let lease_name = self.watermarks.name(name)?;
+        let budget = self.budget(timeout);
         loop {
             let base = match self.leases.get(&lease_name, budget).await? {
                 Some(lease) if parse_watermark(name, &lease.record)? > value => return Ok(()),
@@ -81,8 +76,8 @@ impl Admin for Shared {
     }
 
     async fn remove_watermark(&self, name: &Key, timeout: Duration) -> Result<bool> {
-        let (name, budget) =
-            (self.watermarks.name(name)?, Budget::new(self.core.deadline(timeout)));
+        let name = self.watermarks.name(name)?;
+        let budget = self.budget(timeout);
         while let Some(lease) = self.leases.get(&name, budget).await? {
             if self.leases.delete(&lease.record, budget.without_copies()).await? {
                 return Ok(true);
@@ -107,6 +102,10 @@ impl Admin for Shared {
 }
 
 impl Shared {
+    fn budget(&self, timeout: Duration) -> Budget {
+        Budget::new(self.core.deadline(timeout))
+    }
+
     async fn page(
         &self,
         scope: &Scope,
@@ -118,8 +117,7 @@ impl Shared {
         // Other programs do not label their Leases.
         let selector = if scope.is_raw() { String::new() } else { scope.selector() };
         let from = String::from_utf8_lossy(from.map_or(&[], Cursor::as_bytes));
-        let (leases, next) =
-            self.leases.list(&selector, &from, Budget::new(self.core.deadline(timeout))).await?;
+        let (leases, next) = self.leases.list(&selector, &from, self.budget(timeout)).await?;
         let keys = leases.iter().filter(|l| is_listed(l)).filter_map(|l| scope.key(&l.record));
         let keys = keys.filter(|key| key.as_str().starts_with(prefix));
         Ok(Page::new(keys.collect(), next.map(Cursor::new)))

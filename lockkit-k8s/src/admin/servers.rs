@@ -22,6 +22,11 @@ pub(crate) const VERBS: [(&str, &str); 6] = [
     ("watch", "waiters only poll"),
 ];
 
+/// Gives one request all of `timeout`.
+fn budget(timeout: Duration) -> Budget {
+    Budget::new(Deadline::new(timeout, timeout))
+}
+
 /// Sends a `get`, and a `create` and an `update` as dry runs. The `create` also finds a missing
 /// namespace.
 pub(super) async fn ping(shared: &Shared, timeout: Duration) -> Result<()> {
@@ -38,10 +43,7 @@ pub(super) async fn ping(shared: &Shared, timeout: Duration) -> Result<()> {
         (Method::PUT, format!("{}/{name}?dryRun=All", leases.path), Some(&stale)),
     ] {
         let is_read = method == Method::GET;
-        let response = leases
-            .client
-            .call(method, &path, body, Budget::new(Deadline::new(timeout, timeout)))
-            .await;
+        let response = leases.client.call(method, &path, body, budget(timeout)).await;
         match unless_conflict(response) {
             // A Role for raw names may be limited to `resourceNames`.
             Err(error) if error.code == Some(Code::Forbidden) && locks.is_raw() => {}
@@ -61,9 +63,7 @@ pub(super) async fn describe(shared: &Shared, timeout: Duration) -> Result<Serve
     let (client, namespace) = (&shared.leases.client, &shared.leases.namespace);
     let mut server = Server::new(client.name());
     let sent = SystemTime::now();
-    let (version, time) = client
-        .call(Method::GET, "/version", None, Budget::new(Deadline::new(timeout, timeout)))
-        .await?;
+    let (version, time) = client.call(Method::GET, "/version", None, budget(timeout)).await?;
     server.version = version["gitVersion"].as_str().map(|v| v.trim_start_matches('v').to_owned());
     // `Date` is rounded down to a whole second.
     let micros = time.date.and_then(|date| u64::try_from(date).ok()?.checked_mul(1_000_000));
@@ -81,9 +81,7 @@ pub(super) async fn describe(shared: &Shared, timeout: Duration) -> Result<Serve
             "group": "coordination.k8s.io", "resource": "leases", "namespace": namespace, "verb": verb,
         } } });
         let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-        let (review, _) = client
-            .call(Method::POST, path, Some(&review), Budget::new(Deadline::new(timeout, timeout)))
-            .await?;
+        let (review, _) = client.call(Method::POST, path, Some(&review), budget(timeout)).await?;
         if review["status"]["allowed"] != true {
             is_complete = false;
             let text = format!(

@@ -29,7 +29,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use lockkit_core::support::{Deadline, Outcome, jitter};
-use lockkit_core::{BootInstant, Error, Result};
+use lockkit_core::{BootInstant, Error, Released, Result};
 use tokio::sync::Mutex;
 
 use self::checkout::PooledConnection;
@@ -231,11 +231,11 @@ impl Client {
         }
     }
 
-    /// Calls `send` with a deadline. `send` must update a claim using the
-    /// [`renewals`](Self::renewals) pool. Returns `None` if the claim no longer exists.
+    /// Calls `send` with `pool` and a deadline. `send` must update or release a claim that is held.
+    /// Returns `None` if the claim no longer exists.
     ///
     /// An idle connection may still be connected to a former primary that never stored the claim,
-    /// so an update that matches no row is repeated once on a new connection.
+    /// so a statement that matches no row is repeated once on a new renewal connection.
     ///
     /// # Errors
     /// Only if the first request fails. If the retry fails, the result is `None`, because an error
@@ -243,12 +243,13 @@ impl Client {
     ///
     /// # Cancel safety
     /// As [`execute_in_order`](Self::execute_in_order).
-    pub(crate) async fn update_claim<F: Future<Output = Result<Response>>>(
-        &self,
+    pub(crate) async fn update_claim<'a, F: Future<Output = Result<Response>>>(
+        &'a self,
+        pool: &'a Pool,
         deadline: Deadline,
-        send: impl Fn(Deadline) -> F,
+        send: impl Fn(&'a Pool, Deadline) -> F,
     ) -> Result<Option<Response>> {
-        let first = send(deadline).await?;
+        let first = send(pool, deadline).await?;
         if first.result.affected > 0 {
             return Ok(Some(first));
         }
@@ -258,10 +259,30 @@ impl Client {
             if !self.renewals.reconnect().await {
                 return None;
             }
-            send(deadline).await.ok()
+            send(&self.renewals, deadline).await.ok()
         };
         let second = Box::pin(deadline.limit(retry)).await;
         Ok(second.ok().flatten().filter(|second| second.result.affected > 0))
+    }
+
+    /// Calls `send`, which must release a claim. If the claim `is_confirmed`, a missing row is checked
+    /// as in [`update_claim`](Self::update_claim). Any other claim is often missing, which must not
+    /// cost a connection.
+    ///
+    /// # Cancel safety
+    /// As [`execute_in_order`](Self::execute_in_order).
+    pub(crate) async fn release_claim<'a, F: Future<Output = Result<Response>>>(
+        &'a self,
+        is_confirmed: bool,
+        deadline: Deadline,
+        send: impl Fn(&'a Pool, Deadline) -> F,
+    ) -> Result<Released> {
+        let was_found = if is_confirmed {
+            self.update_claim(&self.requests, deadline, send).await?.is_some()
+        } else {
+            send(&self.requests, deadline).await?.result.affected > 0
+        };
+        Ok(if was_found { Released::Freed } else { Released::NotFound })
     }
 
     /// Whether the caller should delete unused rows now. Returns `true` at most once per

@@ -8,6 +8,8 @@ pub(crate) struct OutcomeTracker {
     may_be_held: bool,
     /// Some request got no response, so it may still take effect after later ones.
     in_doubt: bool,
+    /// The last request granted or renewed the claim.
+    pub(crate) is_confirmed: bool,
 }
 
 impl OutcomeTracker {
@@ -24,7 +26,7 @@ impl OutcomeTracker {
     /// Call before a request that may grant the claim. The outcome counts as unknown until
     /// [`finish`](Self::finish), which covers cancellation. Returns the previous state.
     pub(crate) fn begin(&mut self) -> Self {
-        std::mem::replace(self, Self { may_be_held: true, in_doubt: true })
+        std::mem::replace(self, Self { may_be_held: true, in_doubt: true, is_confirmed: false })
     }
 
     /// Records whether the request granted the claim. Any error other than [`Error::Unavailable`]
@@ -34,6 +36,7 @@ impl OutcomeTracker {
         *self = Self {
             may_be_held: held.unwrap_or(before.may_be_held || unknown),
             in_doubt: before.in_doubt || unknown,
+            is_confirmed: matches!(held, Ok(true)),
         };
     }
 }

@@ -226,8 +226,8 @@ impl VersionContender {
         deadline: Deadline,
     ) -> Result<Option<Lease>> {
         let client = &self.strategy.client;
-        let send = |limit| self.send(&client.renewals, statement, (0, time), limit);
-        let response = client.update_claim(deadline, send).await?;
+        let send = |pool, deadline| self.send(pool, statement, (0, time), deadline);
+        let response = client.update_claim(&client.renewals, deadline, send).await?;
         Ok(response.map(|response| Lease::new(response.sent, time)))
     }
 }
@@ -265,13 +265,16 @@ impl Contender for VersionContender {
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
         let deadline = Deadline::for_claim(&self.claim, timeout);
+        self.outcome.is_confirmed = false;
         let (this, ttl) = (&*self, self.claim.ttl);
         let individually = |_| async move {
             let lease = this.update_expiry(&this.strategy.statements.renew, ttl, deadline).await?;
             Ok(lease.map_or(Renewal::Gone, Renewal::Extended))
         };
         let id = (self.claim.key.clone(), self.claim.token);
-        self.strategy.renewals.renew(id, ttl, timeout, individually).await
+        let renewal = self.strategy.renewals.renew(id, ttl, timeout, individually).await?;
+        self.outcome.is_confirmed = matches!(renewal, Renewal::Extended(_));
+        Ok(renewal)
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {
@@ -279,11 +282,11 @@ impl Contender for VersionContender {
         if !self.outcome.needs_release() {
             return Ok(Released::NotFound);
         }
-        let strategy = Arc::clone(&self.strategy);
-        let release = &strategy.statements.release;
+        let is_confirmed = std::mem::take(&mut self.outcome.is_confirmed);
+        let release = &self.strategy.statements.release;
         let unused = (0, Duration::ZERO);
-        let response = self.send(&strategy.client.requests, release, unused, deadline).await?;
-        Ok(if response.result.affected > 0 { Released::Freed } else { Released::NotFound })
+        let send = |pool, deadline| self.send(pool, release, unused, deadline);
+        self.strategy.client.release_claim(is_confirmed, deadline, send).await
     }
 
     async fn linger(&mut self, rest: Duration, timeout: Duration) -> Result<Option<Released>> {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use conformance_tests::servers::{Framing, MariaDb, PgBouncer, Postgres, Proxy};
 use futures_util::future::join_all;
-use lockkit_core::{Error, Guard, LockExt, Request};
+use lockkit_core::{DistributedLock, Error, Guard, Key, LockExt, Request};
 use lockkit_sql::SqlLock;
 
 use crate::common::server::*;
@@ -251,5 +251,49 @@ async fn an_idle_connection_to_the_old_primary_does_not_end_a_new_lock() {
         let (_first, table) = holder_after_failover(&old, &new, "table", count).await;
         let (_second, version) = holder_after_failover(&old, &new, "version", count).await;
         assert_renewed(&[table, version]).await;
+    }
+}
+
+/// A request to the old primary ends after a grant by the new one, so the release gets its connection.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_connection_to_the_old_primary_does_not_fail_a_release() {
+    for (strategy, _) in LEASE_STRATEGIES {
+        let old = Postgres::start().unwrap();
+        let new = Postgres::start().unwrap();
+        let proxy = Proxy::start_framed(old.address(), Framing::Raw).unwrap();
+        let params = format!("strategy={strategy}&ttl=10m&op_timeout=1m");
+        let lock = client(&format!("postgres://postgres@{}/postgres?{params}", proxy.address()));
+        let name = Key::new("slow").unwrap();
+        grant(&lock, KEY).await.release().await.unwrap();
+        lock.raise_watermark(&name, 1).await.unwrap();
+        old.sql(
+            "CREATE TABLE go (); CREATE FUNCTION stall() RETURNS trigger LANGUAGE plpgsql AS \
+             $$BEGIN WHILE NOT EXISTS (SELECT FROM go) LOOP PERFORM pg_sleep(0.01); END LOOP; \
+             RETURN NEW; END$$",
+        )
+        .unwrap();
+        let tables = "SELECT tablename FROM pg_tables WHERE tablename LIKE '%watermarks'";
+        let table = old.sql(tables).unwrap().concat();
+        old.sql(&format!(
+            "CREATE TRIGGER stall BEFORE INSERT ON {table} FOR EACH ROW EXECUTE FUNCTION stall()"
+        ))
+        .unwrap();
+
+        let fail_over = async {
+            let stalled = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+            eventually(WAIT_TIMEOUT, "the write stalls", || old.sql(stalled).unwrap() == ["1"])
+                .await;
+            proxy.set_server(new.address());
+            old.kill_connections("state = 'idle'").unwrap();
+            let guard = lock.acquire(generous_request(KEY)).await.unwrap();
+            old.sql("INSERT INTO go DEFAULT VALUES").unwrap();
+            guard
+        };
+        let (raised, guard) = tokio::join!(lock.raise_watermark(&name, 2), fail_over);
+        raised.unwrap();
+        let released = guard.release().await;
+        assert!(released.is_ok(), "`{strategy}` reported a held lock as lost: {released:?}");
+        let rival = client(&format!("postgres://postgres@{}/postgres?{params}", new.address()));
+        assert!(rival.inspect(guard.key()).await.unwrap().is_none(), "the key is still held");
     }
 }

@@ -194,9 +194,8 @@ impl TableContender {
         deadline: Deadline,
     ) -> Result<Option<Response>> {
         let client = &self.table.client;
-        client
-            .update_claim(deadline, |limit| self.send(&client.renewals, statement, time, limit))
-            .await
+        let send = |pool, deadline| self.send(pool, statement, time, deadline);
+        client.update_claim(&client.renewals, deadline, send).await
     }
 }
 
@@ -234,6 +233,7 @@ impl Contender for TableContender {
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
         let deadline = Deadline::for_claim(&self.claim, timeout);
+        self.outcome.is_confirmed = false;
         let (this, ttl) = (&*self, self.claim.ttl);
         let individually = |_| async move {
             Ok(match this.update_expiry(&this.table.statements.renew, ttl, deadline).await? {
@@ -242,7 +242,9 @@ impl Contender for TableContender {
             })
         };
         let id = (self.claim.key.clone(), self.claim.token);
-        self.table.renewals.renew(id, ttl, timeout, individually).await
+        let renewal = self.table.renewals.renew(id, ttl, timeout, individually).await?;
+        self.outcome.is_confirmed = matches!(renewal, Renewal::Extended(_));
+        Ok(renewal)
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {
@@ -255,10 +257,10 @@ impl Contender for TableContender {
         if !self.outcome.needs_release() {
             return Ok(Released::NotFound);
         }
-        let response = self
-            .send(requests, statements.release(self.claim.mode), Duration::ZERO, deadline)
-            .await?;
-        Ok(if response.result.affected > 0 { Released::Freed } else { Released::NotFound })
+        let is_confirmed = std::mem::take(&mut self.outcome.is_confirmed);
+        let release = statements.release(self.claim.mode);
+        let send = |pool, deadline| self.send(pool, release, Duration::ZERO, deadline);
+        table.client.release_claim(is_confirmed, deadline, send).await
     }
 
     async fn linger(&mut self, rest: Duration, timeout: Duration) -> Result<Option<Released>> {
