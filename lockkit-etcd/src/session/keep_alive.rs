@@ -118,7 +118,7 @@ impl KeepAliveTask {
             self.send_on(stream.take(), deadline)
         };
         let delay = self.endpoints.hedge_delay(deadline);
-        let sent = deadline.limit(race(delay, delay.max(deadline.op_timeout()), send)).await;
+        let sent = deadline.limit(race(delay, delay, send)).await;
         self.stream = sent.map_err(|_| response_timeout("etcd", deadline.timeout()))??;
         Ok(())
     }
