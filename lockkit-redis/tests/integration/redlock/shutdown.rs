@@ -70,6 +70,9 @@ async fn leave_pending_min_hold(nodes: &Nodes, _: &[Proxy], client: &RedisLock) 
 /// Long enough for in-flight requests to finish and idle subscriptions to close.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A handshake with a paused instance may have just started. It waits a sixth of the client's TTL.
+const TASKS_TIMEOUT: Duration = SHUTDOWN_TIMEOUT.saturating_add(Duration::from_secs(5));
+
 async fn check_shutdown(close: bool, scenario: impl AsyncFn(&Nodes, &[Proxy], &RedisLock)) {
     let nodes = Nodes::start(3).unwrap();
     let proxies: Vec<_> = nodes.iter().map(|node| Proxy::start(node.address()).unwrap()).collect();
@@ -77,12 +80,10 @@ async fn check_shutdown(close: bool, scenario: impl AsyncFn(&Nodes, &[Proxy], &R
     scenario(&nodes, &proxies, &client).await;
     if close {
         assert!(client.close(SHUTDOWN_TIMEOUT).await);
-        eventually(SHUTDOWN_TIMEOUT, "no tasks after closing the client", || {
-            lock_thread_tasks() == 0
-        });
+        eventually(TASKS_TIMEOUT, "no tasks after closing the client", || lock_thread_tasks() == 0);
     }
     drop(client);
-    eventually(SHUTDOWN_TIMEOUT, "no tasks after dropping the client", || lock_thread_tasks() == 0);
+    eventually(TASKS_TIMEOUT, "no tasks after dropping the client", || lock_thread_tasks() == 0);
     for proxy in &proxies {
         proxy.wait_until_open(0, SHUTDOWN_TIMEOUT).unwrap();
     }
