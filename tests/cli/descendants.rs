@@ -113,6 +113,18 @@ fn a_descendant_in_another_group_cleans_up_under_the_lock() {
     }
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn after_sigterm_the_command_decides_when_its_tasks_end() {
+    let sandbox = Sandbox::new();
+    sandbox.write("task", "touch ready; while ! [ -e go ]; do sleep 0.01; done; touch finished");
+    let job = sandbox.run(&[], "trap 'touch go' TERM; setsid sh task & wait; wait");
+    sandbox.wait_for("ready");
+    job.signal(Signal::TERM);
+    let output = job.wait();
+    assert!(sandbox.exists("finished"), "the task was signalled: {output:?}");
+}
+
 /// Each generation forks the next and exits, so a listing of processes often shows none of them.
 #[cfg(target_os = "linux")]
 #[test]

@@ -24,7 +24,7 @@ pub(crate) const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
     All,
-    /// The group that the command leads, and the descendants that are in lockkit's group.
+    /// The command, the group that it leads, and the descendants that are in lockkit's group.
     Group,
     /// Only the group that the command leads, if any.
     SeparateGroup,
@@ -49,14 +49,15 @@ impl Descendants {
             self.list(|process| process.name.as_bytes() != SUPERVISOR_NAME.to_bytes());
         let lockkit_group = Process::read(getpid()).map(|lockkit| lockkit.group);
         recipients.retain(|process| {
-            let in_lockkit_group = Some(process.group) == lockkit_group;
+            let in_group =
+                Some(process.group) == lockkit_group || Some(process.pid) == self.command;
             let in_separate_group = self.command.is_some() && process.group == self.command;
             !in_separate_group
                 && match scope {
                     Scope::All => true,
-                    Scope::Group => in_lockkit_group,
+                    Scope::Group => in_group,
                     Scope::SeparateGroup => false,
-                    Scope::OtherGroups => !in_lockkit_group,
+                    Scope::OtherGroups => !in_group,
                 }
         });
         // A suspended process does not handle a request to exit until it is resumed.

@@ -62,9 +62,7 @@ pub(crate) async fn monitor(
             state_change = child.wait_for_state_change() => match state_change {
                 StateChange::Exited(status) => {
                     if interruption.signal.is_some() || status.code().is_none() {
-                        if let Some(scope) = interruption.unsignalled() {
-                            request_exit(guard, child, scope);
-                        }
+                        request_exit(guard, child, interruption.unsignalled());
                         // A further signal skips the rest of the grace period.
                         let interrupt = async {
                             while !TERMINATION.contains(&signals.next().await) {}
@@ -86,12 +84,10 @@ pub(crate) async fn monitor(
     cause
 }
 
-/// The termination signals that lockkit has received.
+/// The latest termination signal that lockkit has received.
 #[derive(Debug, Default)]
 struct Interruption {
-    /// The latest one.
     signal: Option<Signal>,
-    reached_all: bool,
 }
 
 impl Interruption {
@@ -100,25 +96,17 @@ impl Interruption {
         if JOB_CONTROL.contains(&signal) {
             return terminal.on_signal(signal, child);
         }
-        // The command may survive the other signals, so they must not end its daemons.
-        let scope = match signal {
-            Signal::TERM => Scope::All,
-            _ if from_keyboard => Scope::SeparateGroup,
-            _ => Scope::Group,
-        };
+        // The command decides when its tasks in other groups end, for as long as it runs.
+        let scope = if from_keyboard { Scope::SeparateGroup } else { Scope::Group };
         child.signal(signal, scope);
         if TERMINATION.contains(&signal) {
             self.signal = Some(signal);
-            self.reached_all |= scope == Scope::All;
         }
     }
 
     /// The descendants that have not been asked to exit.
-    fn unsignalled(&self) -> Option<Scope> {
-        match self.signal {
-            None => Some(Scope::All),
-            Some(_) => (!self.reached_all).then_some(Scope::OtherGroups),
-        }
+    fn unsignalled(&self) -> Scope {
+        if self.signal.is_some() { Scope::OtherGroups } else { Scope::All }
     }
 }
 
