@@ -128,3 +128,17 @@ fn compare_does_not_take_a_secret_for_a_name() {
         assert!(output.stderr.contains(hint) && !output.stderr.contains("s3cret"), "{output:?}");
     }
 }
+
+/// With Linux's usual limit of 2 MiB, these arguments leave no room for overhead.
+#[cfg(target_os = "linux")]
+#[test]
+fn the_command_gets_many_long_and_empty_arguments() {
+    let sandbox = Sandbox::new();
+    let script = r#"echo "$# ${#1} [$2] $3""#;
+    let url = sandbox.url();
+    let mut command =
+        sandbox.lockkit(&["run", "--url", &url, "key", "--", "sh", "-c", script, "sh"]);
+    command.args([&"x".repeat(131_071), ""]).args((0..100_000).map(|number| number.to_string()));
+    let output = sandbox.start(&mut command).wait();
+    assert_eq!(output.stdout, "100002 131071 [] 0\n", "{output:?}");
+}

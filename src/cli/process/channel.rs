@@ -1,12 +1,15 @@
 //! The messages on the socket between lockkit and its supervisor.
 //!
 //! lockkit sends deadlines, and the supervisor sends [`Report`]s. Each message has 8 bytes and is
-//! written with one call. Keep the format stable: without `/proc`, if lockkit is upgraded while a
-//! `lockkit run` waits for its lock, the old process starts the new executable.
+//! written with one call. The command line follows the first deadline. Keep the format stable:
+//! without `/proc`, if lockkit is upgraded while a `lockkit run` waits for its lock, the old process
+//! starts the new executable.
 
-use std::io::{self, IoSlice, IoSliceMut};
+use std::ffi::{OsStr, OsString};
+use std::io::{self, IoSlice, IoSliceMut, Read};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
 
 use crate::BootInstant;
 use rustix::io::{FdFlags, fcntl_setfd, retry_on_intr};
@@ -103,4 +106,20 @@ pub(super) fn receive_first(socket: impl AsFd) -> io::Result<(BootInstant, Owned
     let stdin = stdin.ok_or(rustix::io::Errno::MFILE)?;
     fcntl_setfd(&stdin, FdFlags::CLOEXEC)?;
     Ok((decode_deadline(message), stdin))
+}
+
+/// Encodes a command line as its length and its words, which cannot contain the NUL between them.
+pub(super) fn encode_command(command: &[OsString]) -> Vec<u8> {
+    let words = command.iter().map(|word| word.as_bytes()).collect::<Vec<_>>().join(&0);
+    [&(words.len() as u64).to_ne_bytes(), words.as_slice()].concat()
+}
+
+/// Reads the result of [`encode_command`].
+pub(super) fn receive_command(mut socket: impl Read) -> io::Result<Vec<OsString>> {
+    let mut length = Message::default();
+    socket.read_exact(&mut length)?;
+    let length = usize::try_from(u64::from_ne_bytes(length)).map_err(io::Error::other)?;
+    let mut words = vec![0; length];
+    socket.read_exact(&mut words)?;
+    Ok(words.split(|byte| *byte == 0).map(|word| OsStr::from_bytes(word).to_owned()).collect())
 }

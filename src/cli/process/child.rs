@@ -8,6 +8,7 @@ use std::process::ExitStatus;
 
 use crate::BootInstant;
 use rustix::process::{Pid, Signal, getpid, kill_process};
+use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
@@ -57,6 +58,8 @@ impl Child {
     pub(crate) async fn start(launch: &Launch<'_>, reaper: &OrphanReaper) -> Result<Self, Exit> {
         let mut child = Self::spawn_supervisor(launch).map_err(|error| not_started(&error))?;
         reaper.exclude(Pid::from_child(&child.supervisor));
+        // If this fails, the supervisor has exited, and its last report gives the cause.
+        let _ = child.socket.write_all(&channel::encode_command(launch.command)).await;
         match child.receive().await {
             Some(Report::Started(pid)) => child.descendants.command = Pid::from_raw(pid),
             Some(Report::Failed(errno)) => {
@@ -77,7 +80,7 @@ impl Child {
         // A suspended supervisor must not block lockkit.
         socket.set_nonblocking(true)?;
         let socket = UnixStream::from_std(socket)?;
-        let mut builder = supervisor::command(launch.command, launch.share_group);
+        let mut builder = supervisor::command(launch.share_group);
         builder.stdin(OwnedFd::from(remote));
         for (name, value) in launch.environment {
             match value {

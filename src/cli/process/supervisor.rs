@@ -29,18 +29,19 @@ pub(crate) const SUBCOMMAND: &str = ".warden";
 const SHARED_GROUP: &str = "shared-group";
 const SEPARATE_GROUP: &str = "separate-group";
 
-/// The variable that contains a word of the command line. As arguments, the words would make
+/// The argument that announces the command line on the socket. As arguments, its words would make
 /// `pkill -f COMMAND` kill the supervisor too.
+const COMMAND_ON_SOCKET: &str = "command-on-socket";
+
+/// The variable in which version 0.1.2 passes a word of the command line.
 fn word_variable(index: usize) -> String {
     format!("LOCKKIT_SUPERVISED_{index}")
 }
 
-/// Prepares a supervisor for `command`. Its standard input must be the socket.
-pub(super) fn command(command: &[OsString], share_group: bool) -> Command {
+/// Prepares a supervisor. Its standard input must be the socket.
+pub(super) fn command(share_group: bool) -> Command {
     let mut builder = Command::new(exec_shim::current_exe());
     builder.arg(SUBCOMMAND);
-    builder.envs(command.iter().enumerate().map(|(index, word)| (word_variable(index), word)));
-    builder.env_remove(word_variable(command.len()));
     // Otherwise the supervisor finds the executable by this name.
     if std::env::current_exe().is_ok() {
         builder.arg0("lockkit-warden");
@@ -50,6 +51,7 @@ pub(super) fn command(command: &[OsString], share_group: bool) -> Command {
     } else {
         builder.arg(SEPARATE_GROUP).process_group(0);
     }
+    builder.arg(COMMAND_ON_SOCKET);
     builder
 }
 
@@ -60,7 +62,7 @@ pub(crate) fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     let Ok(socket) = io::stdin().as_fd().try_clone_to_owned() else { return ExitCode::FAILURE };
     let socket = File::from(socket);
     let result = match args.next() {
-        Some(mode) => run(&socket, mode == SHARED_GROUP),
+        Some(mode) => run(&socket, mode == SHARED_GROUP, args.any(|arg| arg == COMMAND_ON_SOCKET)),
         None => run_for_earlier_version(&socket),
     };
     if let Err(error) = result {
@@ -70,8 +72,13 @@ pub(crate) fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
 }
 
 /// Fails only if the command has not been spawned.
-fn run(socket: &File, share_group: bool) -> io::Result<()> {
+fn run(socket: &File, share_group: bool, has_command: bool) -> io::Result<()> {
     let (mut deadline, stdin) = channel::receive_first(socket)?;
+    let shim = if has_command {
+        exec_shim::command(&channel::receive_command(socket)?)
+    } else {
+        shim_from_environment()
+    };
     // A suspended lockkit must not block the supervisor.
     rustix::io::ioctl_fionbio(socket, true)?;
     let (sigchld, handler) = UnixStream::pair()?;
@@ -82,7 +89,7 @@ fn run(socket: &File, share_group: bool) -> io::Result<()> {
         Report::Expired.send(socket);
         return Ok(());
     }
-    let command = spawn(stdin, share_group)?;
+    let command = spawn(shim, stdin, share_group)?;
     Report::Started(command.as_raw_nonzero().get()).send(socket);
     let _ = std::env::set_current_dir("/");
 
@@ -132,12 +139,16 @@ fn run_for_earlier_version(pipe: &File) -> io::Result<()> {
     Ok(())
 }
 
-fn spawn(stdin: OwnedFd, share_group: bool) -> io::Result<Pid> {
+fn shim_from_environment() -> Command {
     let words: Vec<_> = (0..).map_while(|index| std::env::var_os(word_variable(index))).collect();
     let mut builder = exec_shim::command(&words);
     for index in 0..words.len() {
         builder.env_remove(word_variable(index));
     }
+    builder
+}
+
+fn spawn(mut builder: Command, stdin: OwnedFd, share_group: bool) -> io::Result<Pid> {
     if !share_group {
         builder.process_group(0);
     }
