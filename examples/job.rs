@@ -31,7 +31,7 @@ async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     Ok(())
 }
 
-/// If this returns an error, nothing is recorded and the next call runs it again.
+/// If this returns an error, the failure is recorded and the next call runs it again.
 async fn send_report() -> Result<usize, Box<dyn Error + Send + Sync>> {
     tokio::time::sleep(Duration::from_millis(200)).await;
     Ok(3)

@@ -93,9 +93,9 @@ pub use lockkit_core::{
     Acquire, AcquireAll, BootInstant, Capabilities, Capability, Consistency, Credentials,
     CredentialsError, CredentialsProvider, Cursor, DistributedLock, Error, Event, EventKind,
     Events, Failover, Failure, FenceOffset, Fencing, FillOptions, Guard, Guards, Holder,
-    Interrupted, JobOutcome, Key, LeaseKind, LockExt, LossReason, Lost, Member, Memory, Mode,
-    Names, NotAcquired, Observer, Owner, Page, Reading, Request, Require, Result, Server, Settings,
-    Subject, Subscriber, Token, TryAcquire, Wait, Which, Work, all,
+    Interrupted, JobOutcome, JobState, JobStatus, Key, LeaseKind, LockExt, LossReason, Lost,
+    Member, Memory, Mode, Names, NotAcquired, Observer, Owner, Page, Reading, Request, Require,
+    Result, Server, Settings, Subject, Subscriber, Token, TryAcquire, Wait, Which, Work, all,
 };
 #[cfg(feature = "schedule")]
 pub use lockkit_core::{Occurrence, Schedule, ScheduleOutcome};

@@ -1,13 +1,13 @@
 //! Records lock events as metrics.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use ::metrics::{
     Label, Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
 };
 use lockkit_core::support::Mutex;
-use lockkit_core::{BootInstant, Event, EventKind, LossReason, Subscriber};
+use lockkit_core::{BootInstant, Event, EventKind, Key, LossReason, Subscriber};
 
 const WAIT: &str = "lockkit_wait_seconds";
 const FAILED: &str = "lockkit_acquire_failed_total";
@@ -20,6 +20,10 @@ const HELD: &str = "lockkit_held";
 const WAITING: &str = "lockkit_waiting";
 const LOST: &str = "lockkit_lost_total";
 const DROPPED: &str = "lockkit_events_dropped_total";
+const JOB_CALLS: &str = "lockkit_job_calls_total";
+const JOB_SUCCESS: &str = "lockkit_job_last_success_timestamp_seconds";
+const JOB_DUE: &str = "lockkit_job_next_due_timestamp_seconds";
+const JOB_SKIPPED: &str = "lockkit_job_skipped_occurrences_total";
 
 /// A [`Subscriber`] that records a client's lock events with the `metrics` crate.
 ///
@@ -35,6 +39,10 @@ const DROPPED: &str = "lockkit_events_dropped_total";
 /// | `lockkit_held`, `lockkit_waiting` (gauges) | Current number of held claims and of waiting acquires |
 /// | `lockkit_lost_total{reason}` | Lost claims, by [`LossReason::reason`] |
 /// | `lockkit_events_dropped_total` | Events missing from the counters and histograms because the recorder was too slow; see [`Subscriber`] |
+/// | `lockkit_job_calls_total{key,outcome}` | Calls of jobs, by [outcome](EventKind::JobCalled) |
+/// | `lockkit_job_last_success_timestamp_seconds{key}` (gauge) | The job's last success on any instance, as of this client's latest call |
+/// | `lockkit_job_next_due_timestamp_seconds{key}` (gauge) | Its oldest occurrence or period without a success, as of that call |
+/// | `lockkit_job_skipped_occurrences_total{key}` | Occurrences that will never run |
 ///
 /// Every metric has a `backend` label. Install the recorder first: earlier events are not counted.
 ///
@@ -159,6 +167,31 @@ fn describe() {
     describe_gauge!(WAITING, "Acquires currently waiting.");
     describe_counter!(LOST, "Claims that were lost while they were held.");
     describe_counter!(DROPPED, "Events dropped because the recorder was too slow.");
+    describe_counter!(JOB_CALLS, "Calls of jobs.");
+    describe_gauge!(JOB_SUCCESS, Unit::Seconds, "When a job last succeeded.");
+    describe_gauge!(JOB_DUE, Unit::Seconds, "When a job is, or has been, due.");
+    describe_counter!(JOB_SKIPPED, "Occurrences of a schedule that will never run.");
+}
+
+/// Jobs always have a `key` label, because their times cannot be aggregated.
+fn job_labels(event: &Event, key: &Key) -> Vec<Label> {
+    let backend = Label::from_static_parts("backend", event.backend);
+    vec![backend, Label::new("key", key.as_str().to_owned())]
+}
+
+fn record_job_call(labels: &[Label], outcome: &'static str, times: [Option<SystemTime>; 2]) {
+    // These start at zero for the same reason as the other failure counters.
+    counter!(JOB_SKIPPED, labels.to_vec()).increment(0);
+    for (outcome, count) in [("failed", 0), (outcome, 1)] {
+        let mut labels = labels.to_vec();
+        labels.push(Label::from_static_parts("outcome", outcome));
+        counter!(JOB_CALLS, labels).increment(count);
+    }
+    for (name, time) in [JOB_SUCCESS, JOB_DUE].into_iter().zip(times) {
+        if let Some(Ok(time)) = time.map(|time| time.duration_since(SystemTime::UNIX_EPOCH)) {
+            gauge!(name, labels.to_vec()).set(time);
+        }
+    }
 }
 
 impl Subscriber for Metrics {
@@ -213,6 +246,12 @@ impl Subscriber for Metrics {
                 if let LossReason::Expired { .. } = reason {
                     counter!(EXPIRED, labels).increment(1);
                 }
+            }
+            EventKind::JobCalled { key, outcome, last_success, next_due, .. } => {
+                record_job_call(&job_labels(event, key), outcome, [*last_success, *next_due]);
+            }
+            EventKind::OccurrencesSkipped { key, count, .. } => {
+                counter!(JOB_SKIPPED, job_labels(event, key)).increment((*count).into());
             }
             EventKind::EventsDropped { count } => counter!(DROPPED, labels).increment(*count),
             _ => {}

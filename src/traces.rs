@@ -122,6 +122,9 @@ impl Subscriber for Traces {
             (None, EventKind::Available { after }) => {
                 warn!(backend, ?after, "the lock store is available again");
             }
+            (None, EventKind::JobCalled { key, outcome, .. }) => {
+                debug!(backend, key = key.as_str(), outcome, "a call of a job has ended");
+            }
             (None, EventKind::EventsDropped { count }) => {
                 warn!(backend, count, "lock events were dropped because the logger is too slow");
             }

@@ -1,5 +1,5 @@
-# A CronJob can start two Jobs for one occurrence, or none. lockkit records each success, and skips
-# an attempt while the report is running or done.
+# A CronJob can start two Jobs for one occurrence, or none. lockkit records each attempt, and skips
+# one while the report is running or done. The retry of a killed pod takes over its run.
 apiVersion: batch/v1
 kind: CronJob
 metadata:

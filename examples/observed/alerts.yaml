@@ -72,3 +72,33 @@ groups:
         annotations:
           summary: "{{ $value }} acquires are waiting ({{ $labels.backend }})."
           action: Requests arrive faster than they are processed under the lock. Use more keys, permits, or a partitioned queue.
+      - alert: JobIsOverdue
+        expr: time() - max by (backend, key) (lockkit_job_next_due_timestamp_seconds) > 3600
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: The job `{{ $labels.key }}` has been due for over an hour without a success ({{ $labels.backend }}).
+          action: Run `lockkit jobs` to see its last attempt. Raise the threshold for jobs that take longer than that.
+      - alert: JobFails
+        # A counter that starts with a failure has no increase.
+        expr: >-
+          sum by (backend, key) (increase(lockkit_job_calls_total{outcome="failed"}[1h]) > 0
+          or (lockkit_job_calls_total{outcome="failed"} > 0 unless lockkit_job_calls_total offset 1h))
+        labels: { severity: warning }
+        annotations:
+          summary: A run of the job `{{ $labels.key }}` failed ({{ $labels.backend }}).
+          action: The next call retries it. Look for the cause in the logs of the instance that ran it.
+      - alert: JobSkipsOccurrences
+        expr: >-
+          sum by (backend, key) (increase(lockkit_job_skipped_occurrences_total[1h]) > 0
+          or (lockkit_job_skipped_occurrences_total > 0 unless lockkit_job_skipped_occurrences_total offset 1h))
+        labels: { severity: warning }
+        annotations:
+          summary: Occurrences of the job `{{ $labels.key }}` will never run ({{ $labels.backend }}).
+          action: No instance called it in time, or a run took longer than its interval. Make up the work if it is needed.
+      - alert: JobHasNoRecentSuccess
+        expr: time() - max by (backend, key) (lockkit_job_last_success_timestamp_seconds) > 8 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: The job `{{ $labels.key }}` has not succeeded for eight days ({{ $labels.backend }}).
+          action: Check that its schedule is the intended one. Exclude jobs that run less than weekly from this rule.

@@ -23,3 +23,37 @@ tests:
       - eval_time: 4m
         alertname: LocksExpire
         exp_alerts: []
+  # One instance's view is outdated, which must not raise the alert while the job is on time.
+  - interval: 1m
+    input_series:
+      - series: 'lockkit_job_next_due_timestamp_seconds{backend="redis", key="report", instance="a"}'
+        values: '60+0x240'
+      - series: 'lockkit_job_next_due_timestamp_seconds{backend="redis", key="report", instance="b"}'
+        values: '7200+0x240'
+    alert_rule_test:
+      - eval_time: 2h30m
+        alertname: JobIsOverdue
+        exp_alerts: []
+      - eval_time: 3h10m
+        alertname: JobIsOverdue
+        exp_alerts:
+          - exp_labels: {backend: redis, key: report, severity: critical}
+            exp_annotations:
+              summary: The job `report` has been due for over an hour without a success (redis).
+              action: Run `lockkit jobs` to see its last attempt. Raise the threshold for jobs that take longer than that.
+  # A process reports missed occurrences in its first call after an outage.
+  - interval: 1m
+    input_series:
+      - series: 'lockkit_job_skipped_occurrences_total{backend="redis", key="report"}'
+        values: '_ _ 2+0x120'
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: JobSkipsOccurrences
+        exp_alerts:
+          - exp_labels: {backend: redis, key: report, severity: warning}
+            exp_annotations:
+              summary: Occurrences of the job `report` will never run (redis).
+              action: No instance called it in time, or a run took longer than its interval. Make up the work if it is needed.
+      - eval_time: 90m
+        alertname: JobSkipsOccurrences
+        exp_alerts: []

@@ -56,7 +56,9 @@ pub use crate::backend::{
     FenceOffset, Lease, Names, Renewal, Resumption, Settings, SharedLease, Wake, url,
 };
 pub use crate::events::{Events, Subscriber};
-pub use crate::ext::{AcquireAll, FillOptions, JobOutcome, LockExt, Observer, all};
+pub use crate::ext::{
+    AcquireAll, FillOptions, JobOutcome, JobState, JobStatus, LockExt, Observer, all,
+};
 #[cfg(feature = "schedule")]
 pub use crate::ext::{Occurrence, Schedule, ScheduleOutcome};
 pub use crate::memory::Memory;

@@ -13,6 +13,8 @@ pub use crate::ext::job::JobRun;
 #[doc(hidden)]
 pub use crate::ext::job::calendar::latest_occurrence;
 pub use crate::ext::job::record::copy_job_records;
+#[doc(hidden)]
+pub use crate::ext::job::status::job_status;
 pub use crate::runtime::{CallerRuntime, can_drive_connections, unless_stalled};
 #[doc(hidden)]
 pub use crate::util::fnv1a;

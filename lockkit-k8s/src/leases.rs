@@ -1,6 +1,6 @@
 //! Reads and conditionally writes the Leases of one namespace.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use http::Method;
 use lockkit_core::Core;
@@ -36,8 +36,12 @@ impl Leases {
     /// A linearizable read.
     pub(crate) async fn get(&self, name: &str, budget: Budget) -> K8sResult<Option<Observed>> {
         let path = format!("{}/{name}", self.path);
+        let sent = SystemTime::now();
         match self.client.call(Method::GET, &path, None, budget).await {
-            Ok((body, time)) => Ok(Some(self.expiries.observe(parse(body)?, time))),
+            Ok((body, time)) => {
+                self.core.record_store_clock(time.reading(sent));
+                Ok(Some(self.expiries.observe(parse(body)?, time)))
+            }
             Err(error) if error.code == Some(Code::NotFound) => Ok(None),
             Err(error) => Err(error),
         }
@@ -57,8 +61,10 @@ impl Leases {
             "" => (Method::POST, self.path.clone()),
             _ => (Method::PUT, format!("{}/{}", self.path, record.name())),
         };
+        let sent = SystemTime::now();
         let response = self.client.call(method, &path, Some(record.json()), budget).await;
         let Some((body, time)) = unless_conflict(response)? else { return Ok(None) };
+        self.core.record_store_clock(time.reading(sent));
         Ok(Some(self.expiries.evaluate(parse(body)?, time)))
     }
 

@@ -11,6 +11,7 @@ use crate::cli::commands::doctor::args::DoctorArgs;
 use crate::cli::commands::forget::args::ForgetArgs;
 use crate::cli::commands::generate::args::{CompletionsArgs, ManArgs, SchemaArgs};
 use crate::cli::commands::inspect::args::InspectArgs;
+use crate::cli::commands::jobs::args::JobsArgs;
 use crate::cli::commands::list::args::ListArgs;
 use crate::cli::commands::migrate::args::MigrateArgs;
 use crate::cli::commands::release::args::ReleaseArgs;
@@ -36,6 +37,7 @@ pub(crate) enum Command {
     List(ListArgs),
     Watch(WatchArgs),
     Release(ReleaseArgs),
+    Jobs(JobsArgs),
     Forget(ForgetArgs),
     Doctor(DoctorArgs),
     Migrate(MigrateArgs),

@@ -29,7 +29,7 @@ use tokio::runtime::Builder;
 use crate::cli::command_line::Command;
 use crate::cli::commands::compare::faults::holder_program;
 use crate::cli::commands::{
-    compare, doctor, forget, generate, inspect, list, migrate, release, run, watch,
+    compare, doctor, forget, generate, inspect, jobs, list, migrate, release, run, watch,
 };
 use crate::cli::output::exit::{self, Exit};
 use crate::cli::output::{stderr, warnings};
@@ -78,6 +78,7 @@ async fn dispatch(command: Command) -> Exit {
         Command::List(args) => list::list(args).await,
         Command::Watch(args) => watch::watch(args).await.map(|never| match never {}),
         Command::Release(args) => release::release(args).await,
+        Command::Jobs(args) => jobs::jobs(args).await,
         Command::Forget(args) => forget::forget(args).await,
         Command::Compare(args) => compare::compare(args).await,
         Command::Doctor(args) => doctor::doctor(args).await,

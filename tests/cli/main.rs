@@ -15,6 +15,7 @@ mod exits;
 mod generate;
 mod hold_limits;
 mod input;
+mod jobs;
 mod keys;
 mod loss;
 mod migrate;

@@ -97,15 +97,27 @@ fn a_user_signal_does_not_interrupt_the_job() {
 
 #[test]
 fn the_job_is_retried_after_lockkit_is_killed() {
+    for flags in [&[][..], &["--wait", "20s"]] {
+        let sandbox = Sandbox::new();
+        running(&sandbox, &["--ttl", "3s"], "").signal(Signal::KILL);
+        assert!(runs(&sandbox, flags) && !runs(&sandbox, &[]), "{flags:?}");
+    }
+}
+
+#[test]
+fn a_plain_holder_after_a_failure_gives_the_conflict_exit_code() {
     let sandbox = Sandbox::new();
-    running(&sandbox, &["--ttl", "3s"], "").signal(Signal::KILL);
-    assert!(runs(&sandbox, &["--wait", "20s"]) && !runs(&sandbox, &[]));
+    assert_eq!(start(&sandbox, &[], "exit 3").wait().code, Some(3));
+    let _manual = sandbox.run(&[], "touch held; exec sleep 600");
+    sandbox.wait_for("held");
+    let output = start(&sandbox, &["-E", "9"], "echo ran").wait();
+    assert!(output.code == Some(9) && output.stderr.contains("is busy"), "{output:?}");
 }
 
 #[test]
 fn a_job_that_runs_elsewhere_is_skipped_unless_a_flag_asks_for_failure() {
     let sandbox = Sandbox::new();
-    let _job = running(&sandbox, &[], "");
+    let _job = running(&sandbox, &["--ttl", "6s"], "");
     for flags in [&[][..], &["--on-busy", "skip"], &["--wait", "300ms"], &["-E", "9"]] {
         assert!(!runs(&sandbox, flags), "{flags:?}");
     }
@@ -199,11 +211,12 @@ fn a_record_from_a_wrong_clock_is_reported_and_can_be_forgotten() {
     let sandbox = Sandbox::new();
     assert!(runs(&sandbox, &[]));
     sandbox
-        .create("locks.db", "UPDATE lockkit_claims_watermarks SET value = value * 1000".to_owned());
+        .create("locks.db", "UPDATE lockkit_claims_watermarks SET value = value * 1000 WHERE value < 1e13 AND value > 1e12".to_owned());
     let output = start(&sandbox, &[], "echo ran").wait();
     assert_eq!((output.code, output.stdout.as_str()), (Some(64), ""), "{output:?}");
     assert!(output.stderr.contains("lockkit forget"), "{output:?}");
     assert!(lockkit(&sandbox, &["inspect", "key"]).stdout.contains(" in the future\n"));
+    assert_eq!(lockkit(&sandbox, &["jobs", "--check"]).warnings_with("not checked"), 1);
     assert_eq!(lockkit(&sandbox, &["forget", "key"]).code, Some(0));
     assert!(runs(&sandbox, &[]));
 }

@@ -26,6 +26,8 @@ fn an_occurrence_is_overdue_until_it_succeeds() {
     assert_eq!(sandbox.run(&[], "true").wait().code, Some(0), "a manual run");
     let late = sandbox.run(&[&flags[..], &["--max-delay", "1m"]].concat(), "exit 3").wait();
     assert!(late.code == Some(0) && late.stderr.contains("skipped: too late"), "{late:?}");
+    let late = sandbox.run(&[&flags[..], &["--max-delay", "1m"]].concat(), "exit 3").wait();
+    assert_eq!((late.code, late.stderr.as_str()), (Some(0), ""), "it was reported before");
     assert!(overdue());
     assert_eq!(sandbox.run(&flags, "echo $LOCKKIT_SCHEDULED_AT").wait().stdout.trim(), at);
     assert!(!overdue());
@@ -42,6 +44,33 @@ fn a_new_schedule_says_why_it_does_not_run() {
         output.stderr.contains("skipped: first seen") && output.stderr.contains(&at),
         "{output:?}"
     );
+    let again = sandbox.run(&["--schedule", &schedule, "--tz", "UTC"], "exit 3").wait();
+    assert_eq!((again.code, again.stderr.as_str()), (Some(0), ""), "it was reported before");
     let output = sandbox.run(&["--schedule", "0 0 30 2 *", "--tz", "UTC"], "true").wait();
     assert!(output.code == Some(64) && output.stderr.contains("never fires"), "{output:?}");
+}
+
+#[test]
+fn an_inner_lock_keeps_the_occurrence() {
+    let sandbox = Sandbox::new();
+    let (schedule, at) = daily(2);
+    let (lockkit, url) = (env!("CARGO_BIN_EXE_lockkit"), sandbox.url());
+    let script = format!("'{lockkit}' run --url '{url}' inner -- printenv LOCKKIT_SCHEDULED_AT");
+    let output = sandbox.run(&["--schedule", &schedule, "--tz", "UTC"], &script).wait();
+    assert_eq!(output.stdout.trim(), at, "{output:?}");
+}
+
+#[test]
+fn missed_occurrences_are_reported_by_the_next_run() {
+    let sandbox = Sandbox::new();
+    let (schedule, _) = daily(60);
+    let flags = ["--schedule", &schedule, "--tz", "UTC"];
+    assert_eq!(sandbox.run(&flags, "exit 3").wait().code, Some(0));
+    let three_days_earlier = "UPDATE lockkit_claims_watermarks SET value = value - 3 * 86400000 \
+                              WHERE value > 1e12";
+    sandbox.create("locks.db", three_days_earlier.to_owned());
+    for warnings in [1, 0] {
+        let output = sandbox.run(&flags, "exit 3").wait();
+        assert_eq!((output.code, output.warnings_with("has missed 2 ")), (Some(3), warnings));
+    }
 }

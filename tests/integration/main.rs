@@ -11,6 +11,8 @@ mod connect;
 mod crypto_providers;
 #[cfg(feature = "cp")]
 mod fencing;
+#[cfg(all(feature = "schedule", feature = "testing"))]
+mod fleet;
 mod full_disk;
 mod layering;
 mod migration;

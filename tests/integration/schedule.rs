@@ -191,6 +191,56 @@ async fn a_waiter_does_not_repeat_a_run_that_outlasts_the_next_occurrence() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn waiters_make_up_only_the_latest_occurrence() {
+    let lock = TestLock::starting_at(at("01-04T02:00:00")).unwrap();
+    let mut calls = tokio::task::JoinSet::new();
+    for length in [55 * MINUTE, MINUTE, MINUTE, MINUTE] {
+        let lock = lock.another_client();
+        calls.spawn(async move {
+            let job = |_, at| async move {
+                sleep(length).await;
+                Ok::<_, Error>(at)
+            };
+            let request = Request::new("job").wait_forever();
+            lock.on_schedule(request, &utc("*/10 * * * *"), job).await.unwrap().outcome
+        });
+        sleep(10 * MINUTE).await;
+    }
+    let outcomes = calls.join_all().await;
+    let ran: Vec<_> = outcomes.into_iter().filter(|outcome| *outcome != AlreadyDone).collect();
+    assert_eq!(ran, [Ran(at("01-04T02:00:00")), Ran(at("01-04T02:50:00"))], "a backlog");
+}
+
+/// Calls the job every ten minutes, on each of `schedules`.
+async fn call_for(lock: &TestLock, hours: u32, schedules: &[&Schedule]) {
+    for _ in 0..hours * 6 {
+        for schedule in schedules {
+            let _ = call(lock, schedule).await;
+        }
+        sleep(10 * MINUTE).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_schedules_that_stay_in_use_cause_a_warning() {
+    let lock = TestLock::starting_at(at("01-04T12:00:00")).unwrap();
+    let berlin = |expression| Schedule::new(expression, "Europe/Berlin").unwrap();
+    let [first, second, third] = ["0 2 * * *", "0 3 * * *", "*/10 * * * *"].map(berlin);
+    call_for(&lock, 30, &[&first]).await;
+    // A slow rollout past midnight, and then another with a rollback.
+    call_for(&lock, 20, &[&first, &second]).await;
+    call_for(&lock, 48, &[&second]).await;
+    call_for(&lock, 2, &[&second, &third]).await;
+    call_for(&lock, 48, &[&third]).await;
+    call_for(&lock, 48, &[&second]).await;
+    assert!(lock.core().warnings().is_empty(), "{:?}", lock.core().warnings());
+
+    call_for(&lock, 48, &[&first, &third]).await;
+    let warnings = lock.core().warnings();
+    assert!(warnings.len() == 1 && warnings[0].contains("several schedules"), "{warnings:?}");
+}
+
 /// Hosts with skewed clocks call at random times, with downtime and failures. Each call gets a store
 /// with its own clock, and the records of the previous call.
 #[tokio::test(start_paused = true)]

@@ -43,10 +43,10 @@ case_group! { "job";
 }
 
 /// A period that outlasts the case. One minute is one percent of it.
-const PERIOD: Duration = Duration::from_secs(100 * 60);
+pub(super) const PERIOD: Duration = Duration::from_secs(100 * 60);
 
 /// Returns a request with the default timeout of `once_per`, which does not wait.
-fn job_request(t: &Test, key: &str) -> Request {
+pub(super) fn job_request(t: &Test, key: &str) -> Request {
     Request::new(key).ttl(t.normal_ttl()).op_timeout(stretched(OP_TIMEOUT))
 }
 
@@ -76,9 +76,15 @@ fn record_names(key: &str) -> [String; 2] {
     [format!("job@{key}"), format!("job:{key}")]
 }
 
-fn unix_millis(time: SystemTime) -> u64 {
+pub(super) fn unix_millis(time: SystemTime) -> u64 {
     let millis = time.duration_since(UNIX_EPOCH).expect("the time is before 1970").as_millis();
     millis.try_into().expect("the time is out of range")
+}
+
+/// The schedule with a daily occurrence at this Unix `minute`.
+pub(super) fn daily(minute: u64) -> Schedule {
+    let expression = format!("{} {} * * *", minute % 60, minute / 60 % 24);
+    Schedule::new(&expression, "UTC").expect("invalid schedule")
 }
 
 /// Moves the job's records into the past, as if `minutes` had elapsed.
@@ -295,10 +301,6 @@ async fn killed_run_is_retried_and_success_outlives_the_process(t: Test) {
 async fn each_occurrence_of_a_schedule_succeeds_once(t: Test) {
     let (key, a, b) = (t.key("a"), t.client().await, t.client().await);
     let minute = unix_millis(SystemTime::now()) / 60_000;
-    let daily = |minute: u64| {
-        Schedule::new(&format!("{} {} * * *", minute % 60, minute / 60 % 24), "UTC")
-            .expect("invalid schedule")
-    };
     let (schedule, due) = (daily(minute), UNIX_EPOCH + Duration::from_secs(minute * 60));
     let job = |_guard, at| async move { Ok::<_, Error>(at) };
     let old = a.on_schedule(t.request(&key), &daily(minute - 60), job).await;
@@ -339,9 +341,9 @@ async fn records_do_not_accumulate(t: Test) {
         previous = recorded;
         tokio::time::sleep(period + Duration::from_millis(2)).await;
     }
-    let mut names = record_names(&key);
-    names.sort();
-    assert_eq!(watermarks::list(&client, "job").await, names);
+    let names = watermarks::list(&client, "job").await;
+    let has_times = record_names(&key).iter().all(|name| names.contains(name));
+    assert!(has_times && names.len() == 4, "the job has these records: {names:?}");
     assert_done(&run(&client, job_request(&t, &key)).await, "the long period has not elapsed");
     assert!(forget(&client, &key).await, "the job has no records");
     assert!(watermarks::list(&client, "job").await.is_empty(), "forget_job() left a record");

@@ -4,6 +4,7 @@
 //! messages, a rival is a competing client that requests the same key.
 
 mod abandoned;
+mod attempts;
 mod baseline;
 mod blocking;
 mod cancel;
@@ -73,6 +74,7 @@ pub fn all() -> Vec<Case> {
         handover::cases(),
         inspection::cases(),
         job::cases(),
+        attempts::cases(),
         lead::cases(),
         listing::cases(),
         lost::cases(),

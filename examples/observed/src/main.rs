@@ -43,11 +43,22 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     println!("http://{}/metrics; stop with Ctrl-C", args.listen);
     let mut customers: JoinSet<_> = (0..args.customers).map(|_| buy(Arc::clone(&lock))).collect();
+    customers.spawn(restock(Arc::clone(&lock)));
     tokio::signal::ctrl_c().await?;
     // Stop the holders first: `close` waits for pending releases, but not for live guards.
     customers.shutdown().await;
     lock.close(Duration::from_secs(5)).await;
     Ok(())
+}
+
+/// Restocks once a minute, however many shops are running.
+async fn restock(lock: Arc<dyn DistributedLock>) {
+    loop {
+        let job = |_guard| async { Ok::<_, lockkit::Error>(()) };
+        // The metrics record each outcome.
+        let _ = lock.once_per("stock:lock:restock", Duration::from_secs(60), job).await;
+        tokio::time::sleep(Duration::from_secs(10)).await;
+    }
 }
 
 /// Buys in a loop. Three quarters of the purchases are for one article, which creates a hot key.

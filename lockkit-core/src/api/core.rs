@@ -19,7 +19,7 @@ use crate::events::{Events, Subscriber};
 use crate::machine::{Options, timing};
 use crate::runtime::{PendingWork, Scheduler, background};
 use crate::types::{
-    BootInstant, Capabilities, Clock, Error, EventKind, Fencing, Key, Request, Result,
+    BootInstant, Capabilities, Clock, Error, EventKind, Fencing, Key, Reading, Request, Result,
 };
 use crate::util::Mutex;
 
@@ -43,6 +43,7 @@ pub(super) struct Inner {
     pub(super) issued_fences: IssuedFences,
     pub(super) offset_check: OffsetCheck,
     pub(super) slow: SlowStore,
+    pub(super) store_clock: Mutex<Option<Reading>>,
     requires_failover_safety: AtomicBool,
     /// The first failover risk that the backend reported.
     failover_risk: OnceLock<Box<str>>,
@@ -83,6 +84,7 @@ impl Core {
             issued_fences: IssuedFences::default(),
             offset_check: OffsetCheck::default(),
             slow: SlowStore::default(),
+            store_clock: Mutex::default(),
             requires_failover_safety: AtomicBool::new(false),
             failover_risk: OnceLock::new(),
             connect_timeout: OnceLock::new(),

@@ -17,6 +17,7 @@ mod require;
 mod resolve;
 mod resume;
 mod slow;
+mod store_clock;
 
 pub use self::acquire::{Acquire, TryAcquire};
 pub use self::bare::Bare;

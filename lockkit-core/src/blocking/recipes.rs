@@ -8,7 +8,7 @@ use crate::api::Interrupted;
 use crate::ext::job::JobRun;
 use crate::ext::lead::Campaign;
 use crate::ext::single_flight::{Flight, Next, locked_only};
-use crate::ext::{FillOptions, JobOutcome, LockExt, once};
+use crate::ext::{FillOptions, JobOutcome, JobStatus, LockExt, once};
 #[cfg(feature = "schedule")]
 use crate::ext::{Occurrence, Schedule};
 use crate::types::{Error, Key, Request, Result};
@@ -101,6 +101,15 @@ impl Lock {
     pub fn last_success(&self, key: &Key) -> Result<Option<SystemTime>> {
         let key = key.clone();
         self.wait(move |lock| async move { lock.last_success(&key).await })?
+    }
+
+    /// Lists the jobs whose keys start with `prefix`. See [`LockExt::jobs`].
+    ///
+    /// # Errors
+    /// Same as [`LockExt::jobs`].
+    pub fn jobs(&self, prefix: &str) -> Result<Vec<JobStatus>> {
+        let prefix = prefix.to_owned();
+        self.wait(move |lock| async move { lock.jobs(&prefix).await })?
     }
 
     /// Deletes the record of a job. See [`LockExt::forget_job`].

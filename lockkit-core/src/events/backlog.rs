@@ -106,6 +106,8 @@ fn position(event: &Event) -> Position {
         | EventKind::RenewalFailed { .. }
         | EventKind::ReleaseFailed { .. }
         | EventKind::Warning { .. }
+        | EventKind::JobCalled { .. }
+        | EventKind::OccurrencesSkipped { .. }
         | EventKind::EventsDropped { .. } => Position::Standalone,
     }
 }

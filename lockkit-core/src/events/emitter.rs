@@ -70,7 +70,7 @@ impl Emitter {
         }
         if let Some(streams) = streams {
             // Sending fails only without receivers. It calls their wakers, which may panic.
-            let _ = catch_unwind(AssertUnwindSafe(|| streams.send(event)));
+            let _ = catch_unwind(AssertUnwindSafe(|| drop(streams.send(event))));
         }
     }
 

@@ -6,7 +6,8 @@ use std::time::{Duration, SystemTime};
 
 #[cfg(feature = "schedule")]
 use super::job::calendar::on_schedule;
-use super::job::{JobOutcome, once_per, record};
+use super::job::status::JobStatus;
+use super::job::{JobOutcome, list, once_per, record};
 use super::lead::lead;
 use super::once::once;
 use super::single_flight::{locked_only, single_flight};
@@ -164,15 +165,14 @@ pub trait LockExt: DistributedLock {
     /// occurrence, which is the same for every attempt and so serves as an idempotency key. Failures,
     /// waiting and the request's defaults are as in [`once_per`](Self::once_per).
     ///
-    /// Only the latest occurrence is made up. A call that is at most ten seconds early waits for the
-    /// occurrence. A new or edited schedule skips occurrences from more than five minutes before its
-    /// first call.
+    /// Only the latest occurrence is made up, also after a wait. A call that is at most ten seconds
+    /// early waits for the occurrence. A new or edited schedule skips occurrences from more than five
+    /// minutes before its first call.
     ///
     /// # Errors
     /// Same as [`once_per`](Self::once_per), except that the key is limited to 491 bytes, and that a
     /// record is implausible if it is after the next occurrence and more than five minutes ahead.
-    /// [`Error::NotAcquired`] if the job is due, but something other than a run of this occurrence
-    /// still holds the key five seconds after the request's timeout.
+    /// The run of an earlier occurrence counts as another holder.
     ///
     /// # Cancel safety
     /// Same as [`once_per`](Self::once_per).
@@ -223,11 +223,13 @@ pub trait LockExt: DistributedLock {
     ///
     /// # Errors
     /// The error of `job`, or one of these, converted to `E`:
-    /// - Any error of [`acquire`](Self::acquire), except that a busy key is not an error.
+    /// - Any error of [`acquire`](Self::acquire). A busy key is an error only if the job is due, and
+    ///   another holder than its run still has the key five seconds after the request's timeout.
     /// - [`Error::Lost`]. The success is recorded only if the job completed before the loss was
     ///   detected.
     /// - [`Error::Unavailable`] if the record cannot be read or written. Once the lock is held, each
-    ///   request is retried for one TTL. If a success was not recorded, the message says so.
+    ///   request is retried for one TTL. `job` starts only after its record has been created. If a
+    ///   success was not recorded, the message says so.
     /// - [`Error::Configuration`] if the request is not exclusive or has an `owner` or `min_hold`, if
     ///   the key exceeds 508 bytes, or if the last success is both more than a period and more than a
     ///   minute in the future.
@@ -257,6 +259,35 @@ pub trait LockExt: DistributedLock {
     /// Cancel-safe.
     fn last_success(&self, key: &Key) -> impl Future<Output = Result<Option<SystemTime>>> + Send {
         record::last_success(self, key)
+    }
+
+    /// Lists the [jobs](Self::once_per) whose keys start with `prefix`, in the order of their keys.
+    /// The store provides their periods and schedules. On Redis this scans all keys.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// use std::time::Duration;
+    /// use lockkit_core::{Error, JobState, LockExt, Memory};
+    ///
+    /// let lock = Memory::new();
+    /// let fail = |_guard| async { Err::<(), _>(Error::unavailable("the mail server is down")) };
+    /// assert!(lock.once_per("nightly:report", Duration::from_secs(86_400), fail).await.is_err());
+    /// assert_eq!(lock.jobs("nightly:").await?[0].state, JobState::Failed);
+    /// # Ok::<(), Error>(())
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// If the backend cannot report holders, the key of an attempt that has not ended is acquired
+    /// briefly, to distinguish a run from a crash.
+    ///
+    /// # Errors
+    /// Any error of [`list_watermarks`](DistributedLock::list_watermarks) or
+    /// [`ping`](DistributedLock::ping).
+    ///
+    /// # Cancel safety
+    /// Cancel-safe.
+    fn jobs(&self, prefix: &str) -> impl Future<Output = Result<Vec<JobStatus>>> + Send {
+        list::jobs(self, prefix)
     }
 
     /// Deletes the record of a [job](Self::once_per), and returns whether there was one. The next call

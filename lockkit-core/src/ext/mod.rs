@@ -11,6 +11,7 @@ pub(crate) mod with;
 
 pub use self::all::{AcquireAll, all};
 pub use self::job::JobOutcome;
+pub use self::job::status::{JobState, JobStatus};
 #[cfg(feature = "schedule")]
 pub use self::job::{
     calendar::{Occurrence, ScheduleOutcome},

@@ -1,7 +1,7 @@
 //! The events from which logs, spans and metrics are derived.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use super::{BootInstant, Error, Key, LossReason, Mode, Token};
 
@@ -130,6 +130,30 @@ pub enum EventKind {
     Warning {
         /// The cause and the remedy.
         message: Arc<str>,
+    },
+    /// A call of [`once_per`](crate::LockExt::once_per) or `on_schedule` has ended.
+    #[non_exhaustive]
+    JobCalled {
+        /// The job's key.
+        key: Key,
+        /// `succeeded` or `failed` if the call ran the job, and `not_started` after an earlier error.
+        /// Otherwise `already_done`, `running_elsewhere`, `first_seen` or `too_late`.
+        outcome: &'static str,
+        /// The job's [last success](crate::LockExt::last_success) on any instance, if it is known.
+        last_success: Option<SystemTime>,
+        /// The oldest occurrence or period that has not succeeded, if it is known.
+        next_due: Option<SystemTime>,
+    },
+    /// Occurrences of a schedule will never run, because they were missed, too late or first seen.
+    /// Only the first call that finds them reports them, and also logs them through `tracing`.
+    #[non_exhaustive]
+    OccurrencesSkipped {
+        /// The job's key.
+        key: Key,
+        /// The first of the occurrences.
+        first: SystemTime,
+        /// Their number. Counting stops at about 1,000.
+        count: u32,
     },
     /// This [`Subscriber`](crate::Subscriber) fell behind and missed events. Streams use
     /// [`Events::missed`](crate::Events::missed) instead.

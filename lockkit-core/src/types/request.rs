@@ -75,6 +75,7 @@ pub struct Request {
     pub(crate) renew: bool,
     pub(crate) min_hold: Duration,
     pub(crate) max_hold: Option<Duration>,
+    pub(crate) awaits_sign_of_life: bool,
 }
 
 impl Request {
@@ -97,6 +98,7 @@ impl Request {
             renew: true,
             min_hold: Duration::ZERO,
             max_hold: None,
+            awaits_sign_of_life: false,
         }
     }
 
@@ -195,6 +197,14 @@ impl Request {
     /// released, even if the guard still exists. Default: no limit.
     pub fn max_hold(mut self, max_hold: Duration) -> Self {
         self.max_hold = Some(max_hold);
+        self
+    }
+
+    /// Makes a job count as running elsewhere only once that run has renewed its lock. The call takes
+    /// over if the lock expires instead, so it can take about a TTL.
+    #[doc(hidden)]
+    pub fn await_sign_of_life(mut self) -> Self {
+        self.awaits_sign_of_life = true;
         self
     }
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use http::Method;
 use lockkit_core::support::Deadline;
-use lockkit_core::{Key, Reading, Result, Server, Token};
+use lockkit_core::{Key, Result, Server, Token};
 use serde_json::json;
 
 use crate::client::Budget;
@@ -65,15 +65,10 @@ pub(super) async fn describe(shared: &Shared, timeout: Duration) -> Result<Serve
     let sent = SystemTime::now();
     let (version, time) = client.call(Method::GET, "/version", None, budget(timeout)).await?;
     server.version = version["gitVersion"].as_str().map(|v| v.trim_start_matches('v').to_owned());
-    // `Date` is rounded down to a whole second.
-    let micros = time.date.and_then(|date| u64::try_from(date).ok()?.checked_mul(1_000_000));
-    server.clock =
-        micros.and_then(|micros| Reading::of_micros(micros.saturating_add(500_000), sent));
-    match &mut server.clock {
-        Some(reading) => reading.within += Duration::from_millis(500),
-        None => server.dangers.push(("clock", NO_DATE.to_owned())),
+    server.clock = time.reading(sent);
+    if server.clock.is_none() {
+        server.dangers.push(("clock", NO_DATE.to_owned()));
     }
-
     let scope = if shared.locks.is_raw() { ", unless they are in `resourceNames`," } else { "," };
     let mut is_complete = true;
     for (verb, consequence) in VERBS {

@@ -7,15 +7,15 @@ mod plugin;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, DATE, RETRY_AFTER, USER_AGENT};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::fmt::rfc2822::DateTimeParser;
 use kube::client::Body;
-use lockkit_core::BootInstant;
 use lockkit_core::support::{Deadline, Mutex, race};
+use lockkit_core::{BootInstant, Reading};
 use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -64,6 +64,17 @@ pub(crate) struct ResponseTime {
     pub(crate) received: BootInstant,
     /// The `Date` header, in Unix seconds.
     pub(crate) date: Option<i64>,
+}
+
+impl ResponseTime {
+    /// Returns the sample of the server's clock, for a request that was `sent` at that local time.
+    pub(crate) fn reading(self, sent: SystemTime) -> Option<Reading> {
+        // `Date` is rounded down to a whole second.
+        let micros = u64::try_from(self.date?).ok()?.checked_mul(1_000_000)?;
+        let mut reading = Reading::of_micros(micros.saturating_add(500_000), sent)?;
+        reading.within += Duration::from_millis(500);
+        Some(reading)
+    }
 }
 
 enum Transport {

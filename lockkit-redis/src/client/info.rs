@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use lockkit_core::support::Mutex;
-use lockkit_core::{Error, Result};
+use lockkit_core::{Error, Reading, Result};
 use redis::Value;
 
 use super::node::Node;
@@ -81,8 +81,11 @@ impl LatestInfo {
 
 /// Runs `INFO`, and keeps the reply as the [`LatestInfo`] of `node`.
 pub(crate) async fn fetch(node: &Node, timeout: Duration) -> Result<Arc<Info>, BackendError> {
+    let sent = SystemTime::now();
     let replies = node.query(vec![command(&[b"INFO"])], timeout).await?;
     let info = Arc::new(Info::from_reply(replies.first()));
+    let micros = info.get("server_time_usec").parse().ok();
+    node.core().record_store_clock(micros.and_then(|micros| Reading::of_micros(micros, sent)));
     *node.latest_info.0.lock() = Some(Arc::clone(&info));
     Ok(info)
 }

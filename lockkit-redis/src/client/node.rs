@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use lockkit_core::support::{Deadline, Outcome, can_drive_connections};
 use lockkit_core::url::Address;
-use lockkit_core::{BootInstant, PerRuntime};
+use lockkit_core::{BootInstant, Core, PerRuntime};
 use redis::{Cmd, Value};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
@@ -74,6 +74,10 @@ impl Node {
             replica_wait,
             callers: PerRuntime::default(),
         })
+    }
+
+    pub(super) fn core(&self) -> &Core {
+        &self.connector.core
     }
 
     pub(crate) fn address(&self) -> &Address {

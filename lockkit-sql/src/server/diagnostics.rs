@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use lockkit_core::{Core, Reading, Result, Server, Work};
+use lockkit_core::{Core, Result, Server, Work};
 
 use crate::server::client::connection::Request;
 use crate::server::client::deployment::privileges::{self, Privilege};
@@ -104,12 +104,12 @@ async fn read_server(
     let response =
         client.execute(&client.requests, &statement, &[], client.deadline(timeout)).await?;
     let Some(row) = response.result.rows.first() else { return Ok(Server::default()) };
-    let read = || Ok((row.ascii(0)?, row.int(1)?, row.int(2)?));
-    let (version, micros, written) = read().map_err(malformed)?;
+    let read = || Ok((row.ascii(0)?, row.int(2)?));
+    let (version, written) = read().map_err(malformed)?;
     let mut server = Server::new(client.connector.address());
     // As in `15.8 (Debian 15.8-0+deb12u1)`.
     server.version = version.split(' ').next().map(str::to_owned);
-    server.clock = Reading::of_micros(u64::try_from(micros).unwrap_or(0), sent);
+    server.clock = row.clock(1, sent);
     server.work = match client.dialect {
         Dialect::Postgres => {
             u64::try_from(written).ok().map(|done| Work { done, what: "bytes of log" })

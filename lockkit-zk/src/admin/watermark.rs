@@ -4,9 +4,9 @@
 //! lower it, and unlike a change to the node's data, needs only the permissions that locks need.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use lockkit_core::{Key, Result};
+use lockkit_core::{Key, Reading, Result};
 use zookeeper_client::{Client, CreateMode, Error as ZkError};
 
 use super::list::PAGE_SIZE;
@@ -43,8 +43,15 @@ impl Store {
     async fn create_value(&self, zk: &Client, path: &str, value: u64) -> RequestResult<()> {
         let options = self.create_options(CreateMode::Persistent);
         loop {
+            let sent = SystemTime::now();
             match zk.create(&format!("{path}/{value}"), &[], &options).await {
-                Ok(_) | Err(ZkError::NodeExists) => return Ok(()),
+                Ok((stat, _)) => {
+                    let micros = u64::try_from(stat.ctime.saturating_mul(1000)).ok();
+                    self.core
+                        .record_store_clock(micros.and_then(|at| Reading::of_micros(at, sent)));
+                    return Ok(());
+                }
+                Err(ZkError::NodeExists) => return Ok(()),
                 // The server never deletes a container that has a child.
                 Err(ZkError::NoNode) => self.create_container(zk, path).await.map(drop)?,
                 Err(error) => return Err(classify_create(path, error)),

@@ -5,6 +5,7 @@ pub(crate) mod doctor;
 pub(crate) mod forget;
 pub(crate) mod generate;
 pub(crate) mod inspect;
+pub(crate) mod jobs;
 pub(crate) mod list;
 pub(crate) mod migrate;
 mod parsers;
@@ -13,7 +14,7 @@ pub(crate) mod run;
 mod schedule;
 pub(crate) mod watch;
 
-/// The exit codes in the help of `forget`, `inspect`, `list`, `release` and `watch`.
+/// The exit codes in the help of `forget`, `inspect`, `jobs`, `list`, `release` and `watch`.
 // A line continuation after the opening quote would strip the indentation.
 const COMMON_EXIT_CODES: &str = "   64  usage or configuration error, or unsupported operation
    69  the lock service is unavailable

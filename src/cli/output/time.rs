@@ -19,6 +19,19 @@ pub(crate) fn occurrence(time: SystemTime) -> String {
     format_rfc3339_seconds(time).to_string()
 }
 
+/// Formats `time` to the minute, as in `2027-01-03 03:00Z`.
+pub(crate) fn minute(time: SystemTime) -> String {
+    format!("{:.16}Z", timestamp(time).replace('T', " "))
+}
+
+/// Formats `duration` in the largest unit of which it has at least two.
+pub(crate) fn approximate(duration: Duration) -> String {
+    let seconds = duration.as_secs();
+    let units = [(86_400, 'd'), (3600, 'h'), (60, 'm')];
+    let (size, unit) = units.into_iter().find(|(size, _)| seconds >= 2 * size).unwrap_or((1, 's'));
+    format!("{}{unit}", seconds / size)
+}
+
 /// Formats `time`, followed by its distance from the current time.
 pub(crate) fn with_age(time: SystemTime) -> String {
     let (distance, direction) = match time.elapsed() {

@@ -3,6 +3,7 @@
 pub(crate) mod args;
 mod default_path;
 mod env_file;
+pub(crate) mod job_state;
 pub(crate) mod key_state;
 pub(crate) mod key_template;
 pub(crate) mod location;

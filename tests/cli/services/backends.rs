@@ -9,8 +9,18 @@ use serde_json::Value;
 use super::Cli;
 use crate::sandbox::eventually;
 
-const COMMAND_CHECKS: [Check; 9] =
-    [run, once_per, release_on_failure, inspect, watch, list, release, doctor, compare];
+const COMMAND_CHECKS: [Check; 10] = [
+    run,
+    once_per,
+    wrong_clock,
+    release_on_failure,
+    inspect,
+    watch,
+    list,
+    release,
+    doctor,
+    compare,
+];
 
 type Check = fn(&Cli, &Service);
 
@@ -86,9 +96,12 @@ fn once_per(cli: &Cli, service: &Service) {
     let script = "trap 'exit 0' TERM; touch running; sleep 600 & wait";
     let job = cli.start(&["run", "--once-per", "1d", "job", "--", "sh", "-c", script]);
     eventually("the job runs", || cli.sandbox.exists("running"));
-    assert_eq!(attempt(0, "echo ran"), "");
+    cli.expect(0, &["run", "--once-per", "1d", "--wait", "0", "job", "--", "false"]);
+    let list = || cli.expect(0, &["jobs", "--check", "job"]).stdout;
+    assert!(list().contains(" running "), "{}", list());
     job.signal(Signal::TERM);
     assert_eq!(job.wait().code, Some(128 + 15));
+    assert!(list().contains(" exit 143 after "), "{}", list());
     assert_eq!([attempt(0, "echo ran"), attempt(0, "echo ran")], ["ran\n", ""]);
 
     let (code, state) = if service.inspectable { (1, "free") } else { (64, "unknown") };
@@ -102,6 +115,20 @@ fn once_per(cli: &Cli, service: &Service) {
     assert_eq!(attempt(0, "echo ran"), "ran\n");
     cli.expect(0, &["forget", "job"]);
     cli.expect(1, &["forget", "job"]);
+}
+
+/// etcd reveals no clock, and SQLite has none of its own.
+fn wrong_clock(cli: &Cli, service: &Service) {
+    let has_clock = !service.url.starts_with("etcd") && !service.url.starts_with("sqlite");
+    for (offset, is_wrong) in [("+20", false), ("+600", has_clock)] {
+        let mut command = std::process::Command::new("faketime");
+        command.args(["-m", "--exclude-monotonic", "-f", offset, env!("CARGO_BIN_EXE_lockkit")]);
+        command.args(["run", "--url", service.url, "--once-per", "1d", "clock", "--", "true"]);
+        let output = cli.sandbox.start(command.current_dir(cli.sandbox.path(""))).wait();
+        let warnings = output.warnings_with("ahead of the store's");
+        assert_eq!((output.code, warnings), (Some(0), is_wrong.into()), "{offset}: {output:?}");
+        cli.expect(0, &["forget", "clock"]);
+    }
 }
 
 /// lockkit must exit at once, even if it would otherwise stay alive to keep its session.

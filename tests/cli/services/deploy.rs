@@ -114,6 +114,20 @@ mod kubernetes {
     }
 
     #[test]
+    fn the_check_fails_while_a_job_is_overdue() {
+        let (sandbox, command) = deploy("check-jobs.yaml", "/spec/jobTemplate/spec/template");
+        let run = |args: &[&str]| {
+            let mut command = sandbox.lockkit(args);
+            sandbox.start(command.env("KUBECONFIG", sandbox.path("kubeconfig"))).wait().code
+        };
+        let check: Vec<_> = command[1..].iter().map(String::as_str).chain(["--grace=0s"]).collect();
+        for (program, code) in [("false", Some(1)), ("true", Some(0))] {
+            assert_eq!(run(&["run", "--url=k8s:", "--once-per=1d", "job", "--", program]), code);
+            assert_eq!(run(&check), code);
+        }
+    }
+
+    #[test]
     fn the_deployment_hands_over_when_its_leader_is_terminated() {
         let (sandbox, mut command) = deploy("deployment.yaml", "/spec/template");
         let script = "trap 'echo stop >> log; exit' TERM; echo start >> log; sleep 600 & wait";

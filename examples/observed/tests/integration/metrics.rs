@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use conformance_tests::servers::{Redis, RedisBuilder, free_port};
 use lockkit::{Error, Event, EventKind, Events, LockExt, Metrics, Request, Which, connect};
@@ -134,6 +134,24 @@ async fn every_metric_has_the_expected_value() {
     assert_eq!(scraped.value("lockkit_renewals_total", "\"ok\""), renewed);
     assert_eq!(scraped.value("lockkit_release_mismatch_total", "redis"), 1.0);
 
+    // A job that fails, succeeds and is then done.
+    let day = Duration::from_secs(86_400);
+    let fail = |_guard| async { Err::<(), _>(Error::permission("deliberate failure")) };
+    lock.once_per("report", day, fail).await.unwrap_err();
+    for _ in 0..2 {
+        let _ = lock.once_per("report", day, |_guard| async { Ok::<_, Error>(()) }).await.unwrap();
+    }
+    let scraped = scrape().await;
+    for outcome in ["failed", "succeeded", "already_done"] {
+        assert_eq!(scraped.value("lockkit_job_calls_total", outcome), 1.0, "{outcome}");
+    }
+    let job = &lock.jobs("").await.unwrap()[0];
+    for (name, time) in [("last_success", job.last_success), ("next_due", job.next_due)] {
+        let seconds = time.unwrap().duration_since(UNIX_EPOCH).unwrap().as_secs_f64();
+        let gauge = scraped.value(&format!("lockkit_job_{name}_timestamp_seconds"), "report");
+        assert!((gauge - seconds).abs() < 0.001, "{name} is {gauge}, not {seconds}");
+    }
+
     // An outage: the counter grows while it lasts and equals its duration after recovery.
     let short_timeout = |key: &str| Request::new(key).op_timeout(Duration::from_millis(300));
     let kept = lock.acquire(short_timeout("kept").ttl(Duration::from_secs(6))).await.unwrap();
@@ -163,7 +181,7 @@ async fn every_metric_has_the_expected_value() {
 
     // The dashboard and the alert rules use exactly the exported metrics.
     let names = scraped.names();
-    assert_eq!(names.len(), 10, "{names:?}");
+    assert_eq!(names.len(), 14, "{names:?}");
     for (file, text) in [
         ("dashboard.json", include_str!("../../dashboard.json")),
         ("alerts.yaml", include_str!("../../alerts.yaml")),

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use super::record::{RecordNames, future_record_error, schedules_prefix, to_millis, to_time};
-use super::run::{JobRun, Record, retry};
+use super::call::Call;
+use super::decision::{Decision, Outcome, Timetable, decide};
+use super::record::{Record, now, to_time};
+use super::run::JobRun;
 use super::schedule::Schedule;
 use crate::api::{DistributedLock, Guard};
 use crate::ext::exclusive_key;
@@ -13,23 +15,12 @@ use crate::types::{Error, Key, Request, Result};
 /// A call that is at most this early waits for the occurrence.
 const EARLY: u64 = 10_000;
 
-/// A new schedule covers the occurrences from this long before its first call.
-const NEW_SCHEDULE_GRACE: u64 = 5 * 60_000;
-
-/// Occurrences are at least this far apart.
-const MINUTE: u64 = 60_000;
-
-/// How long the holder of the key may take to record that it runs the occurrence, and how often a
-/// caller checks for that. Any other holder is a manual run or an earlier occurrence.
-const START_TIMEOUT: Duration = Duration::from_secs(5);
-const START_POLL: Duration = Duration::from_millis(100);
-
 /// The result of [`on_schedule`](crate::LockExt::on_schedule).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 #[must_use = "the job may not have run"]
 pub struct Occurrence<T> {
-    /// The latest occurrence at the time of the call.
+    /// The latest occurrence at the time of the call, or after its wait if the job was still due.
     pub scheduled_at: SystemTime,
     /// What the call did about it.
     pub outcome: ScheduleOutcome<T>,
@@ -54,9 +45,22 @@ pub enum ScheduleOutcome<T> {
     TooLate,
 }
 
-#[cfg(feature = "blocking")]
 impl<T> Occurrence<T> {
+    /// Describes `decision`. `ran` is set if the job is due.
+    fn new(decision: &Decision, ran: Option<T>) -> Self {
+        let outcome = match (ran, decision.outcome) {
+            (Some(value), _) => ScheduleOutcome::Ran(value),
+            (None, Outcome::AlreadyDone) => ScheduleOutcome::AlreadyDone,
+            (None, Outcome::FirstSeen) => ScheduleOutcome::FirstSeen,
+            (None, Outcome::TooLate) => ScheduleOutcome::TooLate,
+            (None, Outcome::RunningElsewhere | Outcome::Due) => ScheduleOutcome::RunningElsewhere,
+        };
+        let slot = &decision.slot;
+        Self { scheduled_at: to_time(slot.at), outcome, next_due: to_time(slot.next) }
+    }
+
     /// Replaces the value of `Ran` with the result of `work`.
+    #[cfg(feature = "blocking")]
     pub(crate) fn try_map<U, E>(
         self,
         work: impl FnOnce(T) -> Result<U, E>,
@@ -119,115 +123,18 @@ impl JobRun {
         request: Request,
         schedule: &Schedule,
     ) -> Result<Occurrence<Self>> {
-        let (key, scheduler) = (exclusive_key(&request, "on_schedule")?, lock.core().scheduler());
-        let names = RecordNames::for_schedule(&key, schedule.id())?;
-        let now = || to_millis(scheduler.system_time());
-
-        // The time of the call selects the occurrence, so a waiter does not repeat a long run.
-        let called = now();
+        let key = exclusive_key(&request, "on_schedule")?;
+        let called = now(lock.core());
         let occurrence = schedule.latest(called + EARLY)?;
-        let (next, new_origin) =
-            (schedule.next_after(occurrence)?, called.saturating_sub(NEW_SCHEDULE_GRACE).max(1));
+        let call = Call::new(lock, &key, request, schedule, called.max(occurrence))?;
         if occurrence > called {
             crate::runtime::background::get_or_start()?;
-            scheduler
-                .sleep_until(scheduler.now() + Duration::from_millis(occurrence - called))
-                .await;
+            let scheduler = lock.core().scheduler();
+            let delay = Duration::from_millis(occurrence - called);
+            scheduler.sleep_until(scheduler.now() + delay).await;
         }
-        let started = Key::new(schedules_prefix(&key))?;
-        let register = async || {
-            if lock.watermark(&names.origin).await? == 0 {
-                lock.raise_watermark(&started, 1).await?;
-                lock.raise_watermark(&names.origin, new_origin).await?;
-            }
-            Ok::<_, Error>(())
-        };
-        let registered = match register().await {
-            Err(error) if !error.is_retryable() => return Err(error),
-            // The acquire retries an unavailable store until its timeout.
-            result => result,
-        };
-        let decide = |mut record: Record| {
-            let now = now();
-            if record.origin == 0 {
-                record.origin = new_origin;
-            }
-            let delay = Duration::from_millis(now.saturating_sub(occurrence));
-            Ok(match record.settles(&key, occurrence, next, now)? {
-                Some(outcome) => Err(outcome),
-                None if schedule.max_delay.is_some_and(|max| delay > max) => {
-                    Err(ScheduleOutcome::TooLate)
-                }
-                None => Ok(Record { success: occurrence, ..record }),
-            })
-        };
-        let (core, ttl) = (lock.core(), request.ttl.unwrap_or(lock.core().settings().ttl));
-        let has_started = || async {
-            let latest = retry(core, ttl, Error::is_retryable, || lock.watermark(&started)).await?;
-            Ok::<_, Error>(latest >= occurrence)
-        };
-        let (mut request, mut give_up_at) = (request, None);
-        let outcome = loop {
-            let busy = match Self::claim(lock, request.clone(), names.clone(), decide).await {
-                Ok(Ok(run)) => {
-                    let write = || lock.raise_watermark(&started, occurrence);
-                    retry(core, ttl, Error::is_retryable, write).await?;
-                    run.guard().ensure_held()?;
-                    break ScheduleOutcome::Ran(run);
-                }
-                Ok(Err(ScheduleOutcome::TooLate)) if has_started().await? => {
-                    let probe = request.timeout(Duration::ZERO);
-                    break match lock.acquire_with(probe).await {
-                        Err(error) if error.is_busy() => ScheduleOutcome::RunningElsewhere,
-                        acquired => {
-                            // A failed release is retried in the background.
-                            let _ = acquired?.release().await;
-                            ScheduleOutcome::TooLate
-                        }
-                    };
-                }
-                Ok(Err(skipped)) => break skipped,
-                Err(error) if error.is_busy() => error,
-                Err(error) => return Err(error),
-            };
-            if has_started().await? {
-                break ScheduleOutcome::RunningElsewhere;
-            }
-            if scheduler.now() >= *give_up_at.get_or_insert(scheduler.now() + START_TIMEOUT) {
-                return Err(busy);
-            }
-            // Unlike a short timeout, a try gives a slow store the time to respond.
-            scheduler.sleep_until(scheduler.now() + START_POLL).await;
-            request = request.timeout(Duration::ZERO);
-        };
-        if registered.is_err() {
-            // Without this, the next occurrence could be skipped as the first of a new schedule.
-            retry(core, ttl, Error::is_retryable, register).await?;
-        }
-        Ok(Occurrence { scheduled_at: to_time(occurrence), outcome, next_due: to_time(next) })
-    }
-}
-
-impl Record {
-    /// Returns why `occurrence` needs no run, if the record gives a reason.
-    fn settles<T>(
-        self,
-        key: &Key,
-        occurrence: u64,
-        next: u64,
-        now: u64,
-    ) -> Result<Option<ScheduleOutcome<T>>> {
-        let newest = self.success.max(self.origin);
-        if newest > next && newest > now + NEW_SCHEDULE_GRACE {
-            return Err(future_record_error(key, newest, now));
-        }
-        // Occurrences are whole minutes. Any other time is from `once_per`, which may run a tenth of
-        // its period early.
-        let early = if self.success.is_multiple_of(MINUTE) { 0 } else { (next - occurrence) / 10 };
-        if self.success.saturating_add(early.max(MINUTE)) > occurrence {
-            return Ok(Some(ScheduleOutcome::AlreadyDone));
-        }
-        Ok((occurrence < self.origin).then_some(ScheduleOutcome::FirstSeen))
+        let begun = call.begin().await?;
+        Ok(Occurrence::new(&begun.decision, begun.run))
     }
 }
 
@@ -245,13 +152,12 @@ pub async fn latest_occurrence(
     key: &Key,
     schedule: &Schedule,
 ) -> Result<Occurrence<()>> {
-    let record = Record::read(lock, &RecordNames::for_schedule(key, schedule.id())?).await?;
-    let now = to_millis(lock.core().scheduler().system_time());
-    let occurrence = schedule.latest(now)?;
-    let next = schedule.next_after(occurrence)?;
-    Ok(Occurrence {
-        scheduled_at: to_time(occurrence),
-        outcome: record.settles(key, occurrence, next, now)?.unwrap_or(ScheduleOutcome::Ran(())),
-        next_due: to_time(next),
-    })
+    let names = schedule.names(key)?;
+    let mut record = Record::read(&names, |name| lock.watermark(name)).await?;
+    // Only a call can skip an occurrence as `FirstSeen`.
+    record.origin = record.origin.max(1);
+    let now = now(lock.core());
+    let decision = decide(key, schedule, &record, None, now, now)?;
+    let needs_run = matches!(decision.outcome, Outcome::Due | Outcome::TooLate);
+    Ok(Occurrence::new(&decision, needs_run.then_some(())))
 }

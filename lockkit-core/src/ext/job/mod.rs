@@ -1,20 +1,43 @@
-//! Runs a job once per period or on a schedule, and records its success in the store.
+//! Runs a job once per period or on a schedule, and records its attempts in the store.
 
+// Each line imports only from the lines below it:
+//
+//   calendar, list         `on_schedule` and `jobs`; `once_per` is in this file
+//   call, status           the steps before the work; the view of one job
+//   run                    the steps after the work
+//   report, holder         events and warnings; the holder of the key
+//   period, occurrences    the two timetables
+//   decision               the pure function that decides about a call
+//   record                 a job's watermarks
+//   names, attempt, selection, schedule   stored formats and the calendar
+
+mod attempt;
 #[cfg(feature = "schedule")]
 pub(crate) mod calendar;
+mod call;
+mod decision;
+mod holder;
+pub(crate) mod list;
+mod names;
+#[cfg(feature = "schedule")]
+mod occurrences;
 mod period;
 pub(crate) mod record;
+mod report;
 mod run;
 #[cfg(feature = "schedule")]
 pub(crate) mod schedule;
+mod selection;
+pub(crate) mod status;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use self::call::Call;
+use self::decision::Outcome;
 use self::period::Period;
-use self::record::{RecordNames, future_record_error, to_millis, to_time};
+use self::record::{now, to_time};
 pub use self::run::JobRun;
-use self::run::Record;
 use super::exclusive_key;
 use crate::api::{DistributedLock, Guard};
 use crate::types::{Error, Request, Result};
@@ -30,7 +53,8 @@ pub enum JobOutcome<T> {
         /// When that run started, on the clock of the instance that ran it.
         last_success: SystemTime,
     },
-    /// Another caller holds the key. Its run may still fail.
+    /// Another caller's attempt holds the key, and may still fail. If the period has no recorded
+    /// attempt, any exclusive holder counts, because releases before 0.1.3 record none.
     RunningElsewhere,
 }
 
@@ -77,25 +101,14 @@ impl JobRun {
         period: Duration,
     ) -> Result<JobOutcome<Self>> {
         let key = exclusive_key(&request, "once_per")?;
-        let (names, period) = (RecordNames::new(&key)?, Period::new(period)?);
-        let now = || to_millis(lock.core().scheduler().system_time());
-        // The time of the call selects the period, so a waiter does not repeat a long run.
-        let called = now();
-        let decide = |Record { success, origin }| {
-            let now = now();
-            // A store that evicts or loses data can have a success without an origin.
-            let origin = [origin, success].into_iter().find(|time| *time != 0).unwrap_or(now);
-            if period.is_implausible(success, now) {
-                return Err(future_record_error(&key, success, now));
+        let period = Period::new(period)?;
+        let begun = Call::new(lock, &key, request, &period, now(lock.core()))?.begin().await?;
+        Ok(match begun.run {
+            Some(run) => JobOutcome::Ran(run),
+            None if begun.decision.outcome == Outcome::AlreadyDone => {
+                JobOutcome::AlreadyDone { last_success: to_time(begun.record.success) }
             }
-            Ok(match success == 0 || period.is_due(origin, success, called) {
-                true => Ok(Record { success: now, origin }),
-                false => Err(JobOutcome::AlreadyDone { last_success: to_time(success) }),
-            })
-        };
-        match Self::claim(lock, request, names, decide).await {
-            Err(error) if error.is_busy() => Ok(JobOutcome::RunningElsewhere),
-            claimed => Ok(claimed?.map_or_else(|skipped| skipped, JobOutcome::Ran)),
-        }
+            None => JobOutcome::RunningElsewhere,
+        })
     }
 }

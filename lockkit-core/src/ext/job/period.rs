@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use crate::types::{Error, Result};
+use super::decision::{Slot, Timetable};
+use super::names::RecordNames;
+use super::record::{MAX_MILLIS, Record};
+use super::selection::TimetableId;
+use crate::types::{Error, Key, Result};
 
 /// Each period opens this fraction of its length early, for instances whose clock is behind.
 const EARLY_DIVISOR: i128 = 10;
@@ -22,22 +26,71 @@ impl Period {
         }
     }
 
-    /// Whether `now` is in a later period than `last_success`.
+    /// The number of the period that contains `time`.
     ///
     /// The periods are counted from `origin`, the job's first attempt, so late runs do not shift them.
     /// Counting from the Unix epoch would put a boundary at midnight, where most jobs start and a
     /// small clock error would repeat or skip a run.
-    pub(super) fn is_due(self, origin: u64, last_success: u64, now: u64) -> bool {
-        let number = |time: u64| {
-            (i128::from(time) - i128::from(origin) + self.0 / EARLY_DIVISOR).div_euclid(self.0)
-        };
-        number(now) > number(last_success)
+    fn number(self, origin: u64, time: u64) -> i128 {
+        (i128::from(time) - i128::from(origin) + self.0 / EARLY_DIVISOR).div_euclid(self.0)
+    }
+
+    /// When the period with this `number` is scheduled to start. It opens earlier.
+    fn start(self, origin: u64, number: i128) -> i128 {
+        i128::from(origin) + number * self.0
+    }
+
+    /// Whether `now` is in a later period than `last_success`.
+    fn is_due(self, origin: u64, last_success: u64, now: u64) -> bool {
+        self.number(origin, now) > self.number(origin, last_success)
     }
 
     /// Whether `last_success` is so far ahead of `now` that one of the clocks must be wrong.
-    pub(super) fn is_implausible(self, last_success: u64, now: u64) -> bool {
+    fn is_implausible(self, last_success: u64, now: u64) -> bool {
         i128::from(last_success) - i128::from(now) > self.0.max(MIN_PLAUSIBLE_LEAD)
     }
+}
+
+impl Timetable for Period {
+    fn id(&self) -> TimetableId {
+        TimetableId::of_period(clamp(self.0))
+    }
+
+    fn names(&self, key: &Key) -> Result<RecordNames> {
+        RecordNames::new(key)
+    }
+
+    fn slot(&self, record: &Record, time: u64, now: u64) -> Result<Slot> {
+        let origin = origin(record).unwrap_or(now);
+        let number = self.number(origin, time);
+        Ok(Slot {
+            at: now,
+            opens: clamp(self.start(origin, number) - self.0 / EARLY_DIVISOR),
+            next: clamp(self.start(origin, number + 1)),
+            origin,
+            is_done: record.success != 0 && !self.is_due(origin, record.success, time),
+            may_have_started: true,
+            implausible: self.is_implausible(record.success, now).then_some(record.success),
+            ..Slot::default()
+        })
+    }
+
+    fn first_due(&self, record: &Record) -> Option<u64> {
+        let origin = origin(record)?;
+        if record.success == 0 {
+            return Some(origin);
+        }
+        Some(clamp(self.start(origin, self.number(origin, record.success) + 1)))
+    }
+}
+
+/// A store that evicts or loses data can have a success without an origin.
+fn origin(record: &Record) -> Option<u64> {
+    [record.origin, record.success].into_iter().find(|time| *time != 0)
+}
+
+fn clamp(time: i128) -> u64 {
+    u64::try_from(time.max(0)).unwrap_or(MAX_MILLIS).min(MAX_MILLIS)
 }
 
 #[cfg(test)]

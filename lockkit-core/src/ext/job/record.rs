@@ -1,71 +1,98 @@
 //! The record of a job in the store.
 //!
-//! **Frozen.** It consists of two watermarks in Unix milliseconds: `job@KEY` is the job's first
-//! attempt, and `job:KEY` the start of its last successful run. A delayed write cannot lower them.
-//!
-//! A run on a schedule counts as having started at its occurrence. In place of `job@KEY`, each
-//! schedule has `job+KEY@ID`, the time from which its occurrences count. `job+KEY@` is the
-//! latest occurrence whose run has started, or 1 if none has. Jobs without it have no schedules.
+//! It consists of watermarks, which a delayed write cannot lower. Only `success` and `origin` decide
+//! whether a job is due, as in every release. The others explain what holds the key, and what happened.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::api::DistributedLock;
+use super::attempt::Attempt;
+use super::names::{Name, PREFIXES, RecordNames, details_prefix, schedules_prefix};
+use super::selection::{Handled, Selection};
+use crate::api::{Core, DistributedLock};
 use crate::types::{Error, Key, Result};
-
-const ORIGIN_PREFIX: &str = "job@";
-const SUCCESS_PREFIX: &str = "job:";
-const SCHEDULE_PREFIX: &str = "job+";
-
-/// The number of hexadecimal digits in the ID of a schedule.
-const ID_DIGITS: usize = 16;
+use crate::util::Backoff;
 
 /// The last millisecond of the year 9999. Later times cannot be formatted.
-const MAX_MILLIS: u64 = 253_402_300_799_999;
+pub(super) const MAX_MILLIS: u64 = 253_402_300_799_999;
 
-/// The names of a job's watermarks.
-#[derive(Debug, Clone)]
-pub(super) struct RecordNames {
-    pub(super) origin: Key,
-    pub(super) success: Key,
+/// The value of [`Record::started`] before the first run on a schedule.
+pub(super) const NONE_STARTED: u64 = 1;
+
+/// The values of a job's watermarks. Times are Unix milliseconds, and zero if they are missing.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Record {
+    /// The start of the last successful run, or its occurrence.
+    pub(super) success: u64,
+    /// The time from which periods or occurrences count.
+    pub(super) origin: u64,
+    /// The latest occurrence whose run has started.
+    pub(super) started: u64,
+    pub(super) handled: Option<Handled>,
+    /// Releases before 0.1.3 leave it unchanged, so it can be older than the last run.
+    pub(super) attempt: Option<Attempt>,
+    pub(super) selection: Option<Selection>,
 }
 
-impl RecordNames {
-    pub(super) fn new(key: &Key) -> Result<Self> {
-        Self::with_origin(key, &[ORIGIN_PREFIX, key.as_str()].concat())
+impl Record {
+    /// Gets each watermark from `read`. They are read in turn, which needs only one connection.
+    pub(super) async fn read<'a, F: Future<Output = Result<u64>>>(
+        names: &'a RecordNames,
+        read: impl Fn(&'a Key) -> F,
+    ) -> Result<Self> {
+        // A run writes them in the reverse order, so each value implies those that are read after it.
+        let mut record = Self { success: read(&names.success).await?, ..Self::default() };
+        if let Some(name) = &names.started {
+            record.started = read(name).await?;
+        }
+        if let Some(name) = &names.handled {
+            record.handled = Handled::decode(read(name).await?);
+        }
+        record.selection = Selection::decode(read(&names.selection).await?);
+        record.attempt = Attempt::decode(read(&names.attempt).await?);
+        record.origin = read(&names.origin).await?;
+        Ok(record)
     }
 
-    #[cfg(feature = "schedule")]
-    pub(super) fn for_schedule(key: &Key, id: u64) -> Result<Self> {
-        Self::with_origin(key, &format!("{}{id:0ID_DIGITS$x}", schedules_prefix(key)))
+    pub(super) fn last_success(&self) -> Option<SystemTime> {
+        (self.success != 0).then(|| to_time(self.success))
     }
 
-    fn with_origin(key: &Key, origin: &str) -> Result<Self> {
-        let origin = Key::new(origin).map_err(|_| {
-            let length = key.as_str().len();
-            let max = Key::MAX_BYTES - (origin.len() - length);
-            Error::configuration(format!(
-                "the job's key has {length} bytes; at most {max} are allowed"
-            ))
-        })?;
-        Ok(Self { origin, success: Key::new([SUCCESS_PREFIX, key.as_str()].concat())? })
+    /// The latest time that a run has recorded.
+    pub(super) fn newest(&self) -> u64 {
+        let attempt = self.attempt.map_or(0, |attempt| attempt.start);
+        self.success.max(self.started).max(attempt)
     }
 }
 
-pub(super) fn schedules_prefix(key: &Key) -> String {
-    [SCHEDULE_PREFIX, key.as_str(), "@"].concat()
+/// Repeats a read or write of the record after transient errors, for up to `limit`. Like a renewal,
+/// a slow request may use all of that time.
+pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
+    core: &Core,
+    limit: Duration,
+    is_transient: impl Fn(&Error) -> bool,
+    request: impl Fn() -> F,
+) -> Result<T> {
+    let scheduler = core.scheduler();
+    let (min, max) = core.settings().poll;
+    let mut backoff = Backoff::between(min, max);
+    let give_up_at = scheduler.now() + limit;
+    loop {
+        let deadline = core.deadline(give_up_at.since(scheduler.now()));
+        match deadline.scope(request()).await {
+            Err(error) if is_transient(&error) && scheduler.now() < give_up_at => {}
+            result => return result,
+        }
+        scheduler.sleep_until(scheduler.now() + backoff.next_delay()).await;
+    }
 }
 
-/// The error for a record that is so far in the future that it would silently disable the job.
-pub(super) fn future_record_error(key: &Key, recorded: u64, now: u64) -> Error {
-    let [recorded, now] = [recorded, now].map(|t| humantime::format_rfc3339_seconds(to_time(t)));
-    Error::configuration(format!(
-        "the job `{key}` is recorded at {recorded}, but this machine's clock reads {now}; correct the \
-         wrong clock, and if it wrote the record, remove that with `lockkit forget` or `forget_job`"
-    ))
+/// The wall clock of `core`, as a value of a record.
+pub(super) fn now(core: &Core) -> u64 {
+    to_millis(core.scheduler().system_time())
 }
 
 /// Converts to a value of a record. It is never zero, which stands for a missing watermark.
-pub(super) fn to_millis(time: SystemTime) -> u64 {
+fn to_millis(time: SystemTime) -> u64 {
     let millis = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     u64::try_from(millis).unwrap_or(MAX_MILLIS).clamp(1, MAX_MILLIS)
 }
@@ -87,21 +114,28 @@ where
 /// See [`LockExt::forget_job`](crate::LockExt::forget_job).
 pub(crate) async fn forget<L: DistributedLock + ?Sized>(lock: &L, key: &Key) -> Result<bool> {
     let Ok(names) = RecordNames::new(key) else { return Ok(false) };
+    let names = names.with_started();
     let mut existed = false;
     // Schedules go first: without the success, their latest occurrence would be due again.
-    if let Ok(prefix) = Key::new(schedules_prefix(key))
-        && lock.watermark(&prefix).await? != 0
+    if let Some(started) = &names.started
+        && lock.watermark(started).await? != 0
     {
-        // Longer names belong to keys that start with this one.
-        let is_own = |name: &&Key| {
-            name.as_str().len() == prefix.as_str().len() + ID_DIGITS
-                && !name.as_str().ends_with('@')
-        };
-        for name in lock.list_watermarks(prefix.as_str()).await?.iter().filter(is_own) {
-            lock.remove_watermark(name).await?;
+        for name in lock.list_watermarks(&schedules_prefix(key)).await? {
+            // Other names belong to keys that start with this one.
+            if Name::parse(&name) == Some(Name::Schedule(key.as_str())) {
+                lock.remove_watermark(&name).await?;
+            }
         }
-        existed = lock.remove_watermark(&prefix).await?;
+        for name in lock.list_watermarks(&details_prefix(key)).await? {
+            if matches!(Name::parse(&name), Some(Name::Detail { .. })) {
+                lock.remove_watermark(&name).await?;
+            }
+        }
+        existed = lock.remove_watermark(started).await?;
     }
+    // Earlier releases leave these behind, so they do not prove that the job exists.
+    lock.remove_watermark(&names.attempt).await?;
+    lock.remove_watermark(&names.selection).await?;
     existed |= lock.remove_watermark(&names.success).await?;
     Ok(lock.remove_watermark(&names.origin).await? || existed)
 }
@@ -115,10 +149,10 @@ pub(crate) async fn forget<L: DistributedLock + ?Sized>(lock: &L, key: &Key) -> 
 /// # Cancel safety
 /// If cancelled, only some records may have been copied. It is safe to repeat.
 pub async fn copy_job_records(from: &dyn DistributedLock, to: &dyn DistributedLock) -> Result<()> {
-    if let Err(Error::Unsupported(_)) = from.watermark(&Key::new(SUCCESS_PREFIX)?).await {
+    if let Err(Error::Unsupported(_)) = from.watermark(&Key::new(PREFIXES[0])?).await {
         return Ok(());
     }
-    for prefix in [ORIGIN_PREFIX, SUCCESS_PREFIX, SCHEDULE_PREFIX] {
+    for prefix in PREFIXES {
         for name in from.list_watermarks(prefix).await? {
             to.raise_watermark(&name, from.watermark(&name).await?).await?;
         }

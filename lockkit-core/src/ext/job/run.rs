@@ -1,81 +1,33 @@
-//! The steps that all jobs share: read the record, lock the key, read it again, and record a success.
+//! A job's run, from its recorded start to its recorded end.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::record::RecordNames;
+use super::attempt::{Attempt, Ending, Progress};
+use super::names::RecordNames;
+use super::record::retry;
+use super::report::{self, CallResult, JobTimes};
 use crate::api::{Core, DistributedLock, Guard};
 use crate::ext::with::ReleaseOnDrop;
-use crate::types::{Error, Request, Result, Wait};
-use crate::util::Backoff;
+use crate::types::{BootInstant, Error, Result};
 
 /// A job that is due, and its lock. These are the steps of [`once_per`](crate::LockExt::once_per),
 /// for work that cannot be cancelled by dropping a future. Dropping it releases the lock.
 #[derive(Debug)]
 pub struct JobRun {
-    guard: ReleaseOnDrop,
-    names: RecordNames,
-    success: u64,
-    ttl: Duration,
-}
-
-/// The values of a job's watermarks. Zero stands for a missing one.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Record {
-    pub(super) success: u64,
-    pub(super) origin: u64,
-}
-
-impl Record {
-    pub(super) async fn read<L>(lock: &L, names: &RecordNames) -> Result<Self>
-    where
-        L: DistributedLock + ?Sized,
-    {
-        let success = lock.watermark(&names.success).await?;
-        Ok(Self { success, origin: lock.watermark(&names.origin).await? })
-    }
+    pub(super) guard: ReleaseOnDrop,
+    pub(super) core: Core,
+    pub(super) names: RecordNames,
+    pub(super) attempt: Attempt,
+    pub(super) started: BootInstant,
+    pub(super) ttl: Duration,
+    pub(super) after_success: JobTimes,
+    pub(super) after_failure: JobTimes,
+    pub(super) is_reported: AtomicBool,
 }
 
 impl JobRun {
-    /// Locks the key if the job is due. Otherwise returns the reason to skip it. `decide` returns
-    /// such a reason, or the record that a success will leave.
-    pub(super) async fn claim<L: DistributedLock + ?Sized, Skip>(
-        lock: &L,
-        mut request: Request,
-        names: RecordNames,
-        decide: impl Fn(Record) -> Result<Result<Record, Skip>>,
-    ) -> Result<Result<Self, Skip>> {
-        request.wait.get_or_insert(Wait::Within(Duration::ZERO));
-        let ttl = request.ttl.unwrap_or(lock.core().settings().ttl);
-
-        // A caller that comes too late must not lock the key, or others would find the job running.
-        match Record::read(lock, &names).await.and_then(&decide) {
-            Ok(Err(skip)) => return Ok(Err(skip)),
-            // The acquire retries an unavailable store until its timeout.
-            Ok(Ok(_)) | Err(Error::Unavailable(_)) => {}
-            Err(error) => return Err(error),
-        }
-        let guard = lock.acquire_with(request).await?;
-        let is_transient = |error: &Error| error.is_retryable() && guard.is_held();
-        // Only this read is conclusive, because a success is recorded before its lock is released.
-        let read = |name| retry(lock.core(), ttl, is_transient, move || lock.watermark(name));
-        let success = read(&names.success).await?;
-        match decide(Record { success, origin: read(&names.origin).await? })? {
-            Err(skip) => {
-                // A failed release is retried in the background.
-                let _ = guard.release().await;
-                Ok(Err(skip))
-            }
-            Ok(Record { success, origin }) => {
-                // Before every run, so that a client that cannot write the record runs nothing.
-                let write = || lock.raise_watermark(&names.origin, origin);
-                retry(lock.core(), ttl, is_transient, write).await?;
-                guard.ensure_held()?;
-                Ok(Ok(Self { guard: ReleaseOnDrop(Arc::new(guard)), names, success, ttl }))
-            }
-        }
-    }
-
     /// Returns the guard of the job's lock.
     pub fn guard(&self) -> &Arc<Guard> {
         &self.guard.0
@@ -90,20 +42,64 @@ impl JobRun {
     /// # Cancel safety
     /// If cancelled after the first poll, the success may still be recorded.
     pub async fn record_success<L: DistributedLock + ?Sized>(&self, lock: &L) -> Result<()> {
+        let recorded = self.write_success(lock).await;
+        let ending = if recorded.is_ok() { Ending::Succeeded } else { Ending::Failed(None) };
+        self.record_end(lock, ending).await;
+        recorded
+    }
+
+    /// Records that the job has failed. Call it before releasing the guard.
+    ///
+    /// # Cancel safety
+    /// If cancelled, the attempt may be listed as crashed.
+    #[doc(hidden)]
+    pub async fn record_failure<L>(&self, lock: &L, exit_code: Option<u8>)
+    where
+        L: DistributedLock + ?Sized,
+    {
+        self.record_end(lock, Ending::Failed(exit_code)).await;
+    }
+
+    async fn write_success<L: DistributedLock + ?Sized>(&self, lock: &L) -> Result<()> {
         // Work that has released the lock itself has still succeeded.
         if let Some(lost) = self.guard().loss() {
             return Err(Error::Lost(lost));
         }
-        // This client could write the record before the run, so a denial may be brief.
-        let is_transient =
-            |error: &Error| matches!(error, Error::Unavailable(_) | Error::Permission(_));
-        let write = || lock.raise_watermark(&self.names.success, self.success);
-        retry(lock.core(), self.ttl, is_transient, write).await.map_err(|error| {
+        let write = || lock.raise_watermark(&self.names.success, self.after_success.last_success);
+        retry(&self.core, self.ttl, is_transient, write).await.map_err(|error| {
             error.about(&format!(
                 "the job `{}` succeeded, but may run again because recording that failed",
-                self.guard().key()
+                self.names.key
             ))
         })
+    }
+
+    /// Whether the job is due does not depend on this write, so its failure is no error.
+    async fn record_end<L: DistributedLock + ?Sized>(&self, lock: &L, ending: Ending) {
+        self.report(ending);
+        let duration = self.core.scheduler().now().since(self.started);
+        let ended = Attempt { progress: Progress::Ended(ending, duration), ..self.attempt };
+        let write = || lock.raise_watermark(&self.names.attempt, ended.encode());
+        // A lost lock leaves time for one request, which cannot replace a later attempt.
+        let written = retry(&self.core, self.guard().remaining(), is_transient, write).await;
+        if written.is_err() && ending != Ending::Succeeded {
+            self.core.warn(format!(
+                "a failure of the job `{}` could not be recorded, so it is listed as crashed",
+                self.names.key
+            ));
+        }
+    }
+
+    /// Emits the run's only event.
+    fn report(&self, ending: Ending) {
+        if self.is_reported.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let (outcome, times) = match ending {
+            Ending::Succeeded => (CallResult::Succeeded, self.after_success),
+            Ending::Failed(_) => (CallResult::Failed, self.after_failure),
+        };
+        report::outcome(&self.core, &self.names.key, outcome, times);
     }
 
     /// Runs `job` while the lock is held, then [finishes](Self::finish).
@@ -117,19 +113,27 @@ impl JobRun {
         W: Future<Output = Result<T, E>>,
         E: From<Error>,
     {
-        let result = self.guard().run(job(Arc::clone(self.guard()))).await.map_err(Error::from)?;
+        let result = match self.guard().run(job(Arc::clone(self.guard()))).await {
+            Ok(result) => result,
+            Err(interrupted) => Err(Error::from(interrupted).into()),
+        };
         let finished = self.finish(lock, result.is_ok()).await;
         let value = result?;
         finished?;
         Ok(value)
     }
 
-    /// Records a success, if any, and releases the lock.
+    /// Records how the run has ended, and releases the lock.
     pub(crate) async fn finish<L>(self, lock: &L, succeeded: bool) -> Result<()>
     where
         L: DistributedLock + ?Sized,
     {
-        let recorded = if succeeded { self.record_success(lock).await } else { Ok(()) };
+        let recorded = if succeeded {
+            self.record_success(lock).await
+        } else {
+            self.record_failure(lock, None).await;
+            Ok(())
+        };
         match self.guard().release().await {
             Err(lost @ Error::Lost(_)) => recorded.and(Err(lost)),
             _ => recorded,
@@ -137,22 +141,14 @@ impl JobRun {
     }
 }
 
-/// Repeats a read or write of the record after transient errors, for up to `limit`. Like a renewal,
-/// a slow request may use all of that time.
-pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
-    core: &Core,
-    limit: Duration,
-    is_transient: impl Fn(&Error) -> bool,
-    request: impl Fn() -> F,
-) -> Result<T> {
-    let (scheduler, (min, max)) = (core.scheduler(), core.settings().poll);
-    let (give_up_at, mut backoff) = (scheduler.now() + limit, Backoff::between(min, max));
-    loop {
-        let deadline = core.deadline(give_up_at.since(scheduler.now()));
-        match deadline.scope(request()).await {
-            Err(error) if is_transient(&error) && scheduler.now() < give_up_at => {}
-            result => return result,
-        }
-        scheduler.sleep_until(scheduler.now() + backoff.next_delay()).await;
+/// A run that panics or is cancelled has no client with which to record its end.
+impl Drop for JobRun {
+    fn drop(&mut self) {
+        self.report(Ending::Failed(None));
     }
+}
+
+/// This client could write the record before the run, so a denial may be brief.
+fn is_transient(error: &Error) -> bool {
+    matches!(error, Error::Unavailable(_) | Error::Permission(_))
 }

@@ -25,7 +25,7 @@ pub struct Schedule {
     /// Whether the minute and the hour have no `*`.
     is_fixed: bool,
     /// The normalized expression and zone.
-    text: String,
+    pub(super) text: String,
     pub(super) max_delay: Option<Duration>,
 }
 
@@ -69,8 +69,22 @@ impl Schedule {
         self
     }
 
-    /// **Frozen**, because it is part of a stored name: the 64-bit FNV-1a hash of `text`.
-    pub(super) fn id(&self) -> u64 {
+    /// Parses the `text` of another schedule.
+    pub(super) fn from_text(text: &str) -> Option<Self> {
+        let (expression, zone) = text.rsplit_once(' ')?;
+        Self::new(expression, zone).ok()
+    }
+
+    /// Like `text`, with the usual spelling of the zone.
+    pub(super) fn describe(&self) -> String {
+        match (self.text.rsplit_once(' '), self.zone.iana_name()) {
+            (Some((expression, _)), Some(zone)) => format!("{expression} {zone}"),
+            _ => self.text.clone(),
+        }
+    }
+
+    /// **Frozen**, because it is part of a stored name.
+    pub(super) fn hash(&self) -> u64 {
         fnv1a(&self.text)
     }
 
@@ -152,7 +166,22 @@ fn parse(fields: &[String]) -> Result<Cron, String> {
             ));
         }
     };
-    parser.build().parse(&fields.join(" ")).map_err(|error| error.to_string())
+    parser
+        .build()
+        .parse(&fields.join(" "))
+        .map_err(|error| explain_step(fields).unwrap_or_else(|| error.to_string()))
+}
+
+/// Explains a step that follows a single value. croner suggests `*`, which starts at another value.
+fn explain_step(fields: &[String]) -> Option<String> {
+    const LAST_VALUES: [u8; 5] = [59, 23, 31, 12, 6];
+    fields.iter().zip(LAST_VALUES).find_map(|(field, last)| {
+        let mut steps = field.split(',').filter_map(|part| part.split_once('/'));
+        let (first, step) = steps.find(|(first, _)| {
+            !first.is_empty() && first.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        })?;
+        Some(format!("a step needs a range; write `{first}-{last}/{step}` for `{first}/{step}`"))
+    })
 }
 
 fn find_zone(name: &str) -> Result<TimeZone> {
@@ -272,6 +301,8 @@ mod tests {
             ("0 2 * *", "UTC", "found 4"),
             ("0 0 2 * * *", "UTC", "found 6"),
             ("0 24 * * *", "UTC", "`0 24 * * *`"),
+            ("0 1/3 * * *", "UTC", "write `1-23/3`"),
+            ("0,5/20 */2 * * *", "UTC", "write `5-59/20`"),
             ("0 0 L * *", "UTC", "not part of Vixie cron"),
             ("0 0 30 2 *", "UTC", "never fires"),
             ("@reboot", "UTC", "@reboot"),
@@ -288,7 +319,7 @@ mod tests {
     #[test]
     fn the_id_is_frozen_and_ignores_case_and_spacing() {
         assert_eq!(
-            Schedule::new(" 0  2 * * mon", "europe/berlin").unwrap().id(),
+            Schedule::new(" 0  2 * * mon", "europe/berlin").unwrap().hash(),
             0x66a7_9d37_a709_49f4
         );
     }

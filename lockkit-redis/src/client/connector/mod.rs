@@ -38,7 +38,7 @@ const MAX_UNSENT_REQUESTS: usize = 4096;
 /// Opens connections to any server with one client's settings.
 #[derive(Debug)]
 pub(crate) struct Connector {
-    core: Core,
+    pub(super) core: Core,
     options: ConnectOptions,
     tls: Option<Tls>,
     timeout: Duration,

@@ -18,7 +18,7 @@ async fn a_job_record_is_found_through_any_majority() {
     let again = run_daily_job(&client, "k").await.unwrap();
     assert!(matches!(again, JobOutcome::AlreadyDone { .. }), "{again:?}");
     let names = ["job:k", "job@k"].map(|name| Key::new(name).unwrap());
-    assert_eq!(client.list_watermarks("job").await.unwrap(), names);
+    assert_eq!(client.list_watermarks("job").await.unwrap()[2..], names);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

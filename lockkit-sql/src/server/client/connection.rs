@@ -1,11 +1,11 @@
 //! A common interface to sqlx's PostgreSQL and MySQL connections.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::TryStreamExt;
 use lockkit_core::support::Outcome;
-use lockkit_core::{BootInstant, Core};
+use lockkit_core::{BootInstant, Core, Reading};
 use sqlx::query::Query;
 use sqlx::{AssertSqlSafe, Connection as _, Either, Executor, Row as _};
 
@@ -25,6 +25,7 @@ pub(crate) struct ServerProperties {
     pub(crate) statement_replication: bool,
     pub(crate) is_mariadb: bool,
     pub(crate) replica_wait: ReplicaWait,
+    pub(crate) clock: Option<Reading>,
 }
 
 /// An open connection and its metadata. Always boxed, because each request moves it several times.
@@ -255,6 +256,11 @@ impl Row {
             Self::Postgres(row) => row.try_get(index),
             Self::MySql(row) => row.try_get(index),
         }
+    }
+
+    /// Reads the server's time in Unix microseconds, from a statement that was `sent` at that local time.
+    pub(crate) fn clock(&self, index: usize, sent: SystemTime) -> Option<Reading> {
+        Reading::of_micros(self.int(index).ok()?.try_into().ok()?, sent)
     }
 
     /// Reads ASCII from a PostgreSQL text column or a MySQL binary column.

@@ -310,6 +310,7 @@ impl Connector {
         match self.core.handshake(self.hosts.explicit_timeout(), step_limit, open).await {
             Ok(conn) => {
                 let (driver, properties) = conn?;
+                self.core.record_store_clock(properties.clock);
                 let took = BootInstant::now().as_nanos().saturating_sub(started.as_nanos());
                 self.last_handshake.store(took, Ordering::Relaxed);
                 Ok(Box::new(Connection {

@@ -1,5 +1,7 @@
 //! Opens and configures connections to MySQL and MariaDB.
 
+use std::time::SystemTime;
+
 use sqlx::ConnectOptions;
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 
@@ -64,20 +66,23 @@ pub(crate) async fn open(
         // `SHOW` returns no row, rather than an error, if the server lacks the variable.
         let query = format!(
             "SELECT CAST({IS_PRIMARY} AS SIGNED), \
-             CAST(@@global.version LIKE '%MariaDB%' AS SIGNED); \
+             CAST(@@global.version LIKE '%MariaDB%' AS SIGNED), \
+             TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)); \
              SHOW SESSION VARIABLES WHERE variable_name IN ('binlog_format', 'wsrep_on', \
              'group_replication_single_primary_mode', 'group_replication_consistency'); \
              {MARIADB_STATUS}"
         );
+        let sent = SystemTime::now();
         let result = driver.run_text(query).await?;
+        let clock = result.rows.first().and_then(|row| row.clock(2, sent));
         let variables = Values::from_rows(result.rows.get(1..).unwrap_or_default())?;
         if let Some(setting) = wait_for_cluster(&variables) {
             driver.run_text(format!("SET SESSION {setting}")).await?;
         }
-        let Some(row) = result.rows.first() else { return Ok((1, 0, variables)) };
-        Ok::<_, sqlx::Error>((row.int(0)?, row.int(1)?, variables))
+        let Some(row) = result.rows.first() else { return Ok((1, 0, variables, clock)) };
+        Ok::<_, sqlx::Error>((row.int(0)?, row.int(1)?, variables, clock))
     };
-    let (primary, mariadb, variables) =
+    let (primary, mariadb, variables, clock) =
         configure.await.map_err(|error| classify(address, error))?;
     if primary == 0 {
         return Err(read_only(address));
@@ -87,6 +92,7 @@ pub(crate) async fn open(
         pooled: false,
         statement_replication: variables.get("binlog_format") == Some("STATEMENT"),
         is_mariadb,
+        clock,
         replica_wait: if is_mariadb {
             ReplicaWait::mariadb(&variables)
         } else {

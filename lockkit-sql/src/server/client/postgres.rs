@@ -1,6 +1,7 @@
 //! Opens and configures connections to PostgreSQL.
 
 use std::str::FromStr;
+use std::time::SystemTime;
 
 use lockkit_core::{Error, Result};
 use sqlx::ConnectOptions;
@@ -110,8 +111,10 @@ pub(crate) async fn open(
     let query = format!(
         "SELECT coalesce(current_setting('{POOLER_PROBE}', true), ''), \
          (pg_is_in_recovery() OR current_setting('transaction_read_only') = 'on')::int::bigint, \
-         (current_setting('synchronous_commit') = 'off')::int::bigint, {POSTGRES_COLUMNS}"
+         (current_setting('synchronous_commit') = 'off')::int::bigint, {POSTGRES_COLUMNS}, \
+         (extract(epoch FROM clock_timestamp()) * 1000000)::bigint"
     );
+    let sent = SystemTime::now();
     let result = driver.run_text(query).await;
     let result = result.map_err(|error| classify(address, error))?;
     let decode_error = |error| classify(address, error);
@@ -132,6 +135,7 @@ pub(crate) async fn open(
             may_list_senders: row.int(4).map_err(decode_error)? != 0,
             sends_warnings: row.int(5).map_err(decode_error)? != 0,
         },
+        clock: row.clock(6, sent),
     };
     if let DriverConnection::Postgres { pooled, .. } = &mut driver {
         *pooled = properties.pooled;

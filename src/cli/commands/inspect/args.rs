@@ -25,14 +25,15 @@ With --json, prints one object on one line. Unavailable values are null.
   last_success  the start of the last successful run of the job with this key,
                 or its occurrence if it ran on a schedule
   last_success_error  the cause, if the job's record cannot be read
+  job_state, last_attempt  `state` and `last_attempt` of `lockkit jobs --json`
   scheduled_at, next_due  with --schedule: the latest and the next occurrence
   overdue       with --schedule: whether the latest occurrence has yet to succeed,
                 unless it was skipped as \"first seen\"";
 
-/// Show the holder of a key, when its lease expires, and the last success of its job.
+/// Show the holder of a key, when its lease expires, and the state of its job.
 ///
 /// The SQL strategies `advisory` and `for-update` cannot report a holder, so the exit code is 64.
-/// The last success is still shown if there is one.
+/// The job is still shown if there is one.
 #[derive(Debug, Args)]
 #[command(override_usage = "lockkit inspect [OPTIONS] <KEY>")]
 #[command(after_help = format!(

@@ -1,18 +1,19 @@
-//! `lockkit inspect`: prints the holder of a key and the last success of its job.
+//! `lockkit inspect`: prints the holder of a key and the state of its job.
 
 pub(crate) mod args;
 
 use std::fmt;
 use std::time::SystemTime;
 
-use crate::{Error, Key, LockExt, ScheduleOutcome};
-use lockkit_core::support::latest_occurrence;
-use serde::{Serialize, Serializer};
+use crate::{Error, JobStatus, Key, ScheduleOutcome};
+use lockkit_core::support::{job_status, latest_occurrence};
+use serde::Serialize;
 
 use self::args::InspectArgs;
 use crate::cli::output::exit::{Exit, NOT_HELD};
 use crate::cli::output::stdout::{print, print_json};
 use crate::cli::output::{escaped, time};
+use crate::cli::store::job_state::{AttemptJson, describe_attempt, state_name};
 use crate::cli::store::key_state::{KeyState, write_field};
 use crate::cli::store::selection::SelectedStore;
 use crate::cli::store::{self, location};
@@ -23,12 +24,15 @@ struct Report {
     #[serde(flatten)]
     state: KeyState,
     store: String,
-    #[serde(serialize_with = "serialize_time")]
-    last_success: Option<SystemTime>,
+    last_success: Option<String>,
     last_success_error: Option<String>,
+    job_state: Option<&'static str>,
+    last_attempt: Option<AttemptJson>,
     scheduled_at: Option<String>,
     next_due: Option<String>,
     overdue: Option<bool>,
+    #[serde(skip)]
+    job: Option<JobStatus>,
 }
 
 pub(crate) async fn inspect(args: InspectArgs) -> Result<Exit, Exit> {
@@ -41,8 +45,8 @@ pub(crate) async fn inspect(args: InspectArgs) -> Result<Exit, Exit> {
         state => state,
     };
     // Reading job records may need a privilege that locking does not, so a failure is not fatal.
-    let (last_success, last_success_error) = match lock.last_success(&key).await {
-        Ok(time) => (time, None),
+    let (job, last_success_error) = match job_status(&*lock, &key).await {
+        Ok(job) => (job, None),
         Err(Error::Unsupported(_)) => (None, None),
         Err(error) => (None, Some(error.to_string())),
     };
@@ -54,9 +58,7 @@ pub(crate) async fn inspect(args: InspectArgs) -> Result<Exit, Exit> {
         Ok(state) if state.holder().is_some() => (state, Exit::silent(0)),
         Ok(state) => (state, Exit::silent(NOT_HELD)),
         // The codes for "held" and "free" could both be wrong, so this remains an error.
-        Err(error)
-            if last_success.is_some() || last_success_error.is_some() || latest.is_some() =>
-        {
+        Err(error) if job.is_some() || last_success_error.is_some() || latest.is_some() => {
             (KeyState::unknown(&lock, &key, &error), Exit::from(error))
         }
         Err(error) => return Err(error.into()),
@@ -65,26 +67,36 @@ pub(crate) async fn inspect(args: InspectArgs) -> Result<Exit, Exit> {
     let report = Report {
         state,
         store,
-        last_success,
+        last_success: job.as_ref().and_then(|job| job.last_success).map(time::timestamp),
         last_success_error,
+        job_state: job.as_ref().map(|job| state_name(job.state)),
+        last_attempt: job.as_ref().and_then(AttemptJson::of),
         scheduled_at: latest.map(|latest| time::occurrence(latest.scheduled_at)),
         next_due: latest.map(|latest| time::occurrence(latest.next_due)),
         overdue: latest.map(|latest| latest.outcome == ScheduleOutcome::Ran(())),
+        job,
     };
     if args.json { print_json(&report) } else { print(&report) }?;
     Ok(exit)
 }
 
-fn serialize_time<S: Serializer>(at: &Option<SystemTime>, output: S) -> Result<S::Ok, S::Error> {
-    at.map(time::timestamp).serialize(output)
+fn describe_success(job: &JobStatus) -> String {
+    let Some(at) = job.last_success else { return "no success".to_owned() };
+    // A run on a schedule records its occurrence, which is a whole minute.
+    let since_epoch = at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let is_occurrence = since_epoch.as_millis().is_multiple_of(60_000);
+    let relation = if is_occurrence { "for the occurrence at" } else { "started at" };
+    format!("last success {relation} {}", time::with_age(at))
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.state)?;
-        let known = self.last_success.map(|at| format!("started at {}", time::with_age(at)));
-        let unknown = self.last_success_error.as_ref().map(|e| format!("unknown: {}", escaped(e)));
-        write_field(f, "job", known.or(unknown).map(|text| format!("last success {text}")))?;
+        let error = self.last_success_error.as_ref();
+        let unknown = error.map(|error| format!("last success unknown: {}", escaped(error)));
+        write_field(f, "job", self.job.as_ref().map(describe_success).or(unknown))?;
+        write_field(f, "state", self.job_state.map(str::to_owned))?;
+        write_field(f, "attempt", self.job.as_ref().and_then(describe_attempt))?;
         let overdue = self.scheduled_at.as_ref().filter(|_| self.overdue == Some(true));
         write_field(f, "overdue", overdue.map(|at| format!("the run at {at} has not succeeded")))?;
         write_field(f, "next due", self.next_due.clone())?;

@@ -15,7 +15,7 @@ use crate::cli::store::args::StoreArgs;
 #[derive(Debug, Args)]
 #[command(after_help = format!(
     "With --json, prints one line per key, in the format of `lockkit inspect --json`, without the \
-     store and the last success.\n\n\
+     store and the job.\n\n\
      Exit codes:\n    0  success, even if no key is held\n{COMMON_EXIT_CODES}"
 ))]
 pub(crate) struct ListArgs {

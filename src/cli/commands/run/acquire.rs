@@ -29,7 +29,7 @@ const STATUS_DELAY: Duration = Duration::from_secs(1);
 pub(crate) enum Acquired {
     Lock(Guard),
     /// A job that is due, and its occurrence if it has a schedule.
-    Job(JobRun, Option<SystemTime>),
+    Job(Box<JobRun>, Option<SystemTime>),
 }
 
 impl Acquired {
@@ -99,11 +99,11 @@ async fn acquire_or_begin_job(
     if let Some(period) = args.once_per {
         return job::begin(lock, args, key, request, period)
             .await
-            .map(|run| Acquired::Job(run, None));
+            .map(|run| Acquired::Job(Box::new(run), None));
     }
     if let Some(schedule) = args.schedule()? {
         let (run, at) = job::begin_occurrence(lock, args, key, request, &schedule).await?;
-        return Ok(Acquired::Job(run, Some(at)));
+        return Ok(Acquired::Job(Box::new(run), Some(at)));
     }
     let guard = lock.acquire_with(request).await;
     guard.map(Acquired::Lock).map_err(|error| args.acquire_failed(&error))

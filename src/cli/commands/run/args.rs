@@ -64,7 +64,7 @@ Scheduled jobs:
   succeeds if it exits with 0 while the lock is held, unless lockkit received
   SIGHUP, SIGINT, SIGQUIT or SIGTERM. Otherwise the next attempt runs it.
   If the success cannot be recorded, lockkit exits with an error.
-  `lockkit inspect` shows the last success, and `lockkit forget` deletes it.
+  `lockkit jobs` shows the last attempt, and `lockkit forget` deletes the record.
 
 Durations are numbers with units: 500ms, 30s, 5m, 1h 30m.";
 
@@ -94,9 +94,11 @@ pub(crate) struct RunArgs {
     /// The success is recorded in the lock service. Periods are counted from the job's first
     /// attempt, and each opens a tenth of a period early to allow for clock skew.
     ///
-    /// If the job is already done or is running elsewhere, lockkit exits with 0. With --wait, it
-    /// first waits for the other run, and takes over if that fails. With --no-wait or --on-busy
-    /// fail, a job that is running elsewhere gives the conflict exit code.
+    /// If the job is already done, lockkit exits with 0. If it is running elsewhere, lockkit stays
+    /// until that run renews its lock or ends, which takes about a TTL at most, and takes over if
+    /// the run has crashed or fails. Otherwise it exits with 0. --wait sets that time instead. With
+    /// --no-wait or --on-busy fail, a job that is running elsewhere gives the conflict exit code, as
+    /// does any other holder of the key.
     #[arg(long, value_name = "DURATION", value_parser = parsers::nonzero_duration)]
     #[arg(conflicts_with_all = ["min_hold", "release_on_failure", "shared", "permits"])]
     #[arg(conflicts_with = "schedule")]
@@ -130,7 +132,8 @@ pub(crate) struct RunArgs {
 
     /// The action to take if the key is already held.
     ///
-    /// `fail` and `skip` apply immediately, or after the timeout if --wait is given.
+    /// `fail` and `skip` apply immediately, or after the timeout if --wait is given. For a job,
+    /// `skip` first checks that a run elsewhere is alive.
     #[arg(long, value_name = "ACTION", value_enum, conflicts_with = "no_wait")]
     pub(crate) on_busy: Option<OnBusy>,
 
@@ -232,8 +235,10 @@ impl RunArgs {
     }
 
     pub(crate) fn schedule(&self) -> Result<Option<Schedule>, Exit> {
-        let max_delay = self.max_delay.unwrap_or(Duration::MAX);
-        Ok(self.calendar.parse()?.map(|schedule| schedule.max_delay(max_delay)))
+        Ok(self.calendar.parse()?.map(|schedule| match self.max_delay {
+            Some(max_delay) => schedule.max_delay(max_delay),
+            None => schedule,
+        }))
     }
 
     /// The wait timeout, or `None` if no flag sets one.

@@ -1,19 +1,20 @@
-//! `--schedule` and `--once-per`: decides whether the job is due, and records its success.
+//! `--schedule` and `--once-per`: decides whether the job is due, and records how it ends.
 
 use std::time::{Duration, SystemTime};
 
-use crate::{Error, JobOutcome, Key, Request, Schedule, ScheduleOutcome};
+use crate::{Error, EventKind, Events, JobOutcome, Key, Request, Schedule, ScheduleOutcome};
 use lockkit_core::support::JobRun;
+use rustix::process::Signal;
 use tokio::time::sleep;
 
 use super::args::RunArgs;
 use super::next_interruption;
 use crate::cli::output::exit::{self, Exit};
-use crate::cli::output::time;
+use crate::cli::output::{time, warnings};
 use crate::cli::process::signals::Signals;
 use crate::cli::store::LockClient;
 
-/// How long to keep trying to record a success after a signal.
+/// How long to keep trying to write the record after a signal.
 const RECORD_TIMEOUT_AFTER_SIGNAL: Duration = Duration::from_secs(2);
 
 /// Acquires the lock if the job is due. Otherwise returns the exit status, which may be 0.
@@ -24,7 +25,8 @@ pub(super) async fn begin(
     request: Request,
     period: Duration,
 ) -> Result<JobRun, Exit> {
-    match JobRun::begin(&**lock, request, period).await? {
+    let outcome = JobRun::begin(&**lock, request, period).await;
+    match outcome.map_err(|error| args.acquire_failed(&error))? {
         JobOutcome::Ran(run) => Ok(run),
         JobOutcome::AlreadyDone { last_success } => Err(args.skipped(format_args!(
             "the job `{key}` is already done; its last success started at {}",
@@ -42,14 +44,25 @@ pub(super) async fn begin_occurrence(
     request: Request,
     schedule: &Schedule,
 ) -> Result<(JobRun, SystemTime), Exit> {
+    let events = lock.core().events();
     let occurrence = JobRun::begin_occurrence(&**lock, request, schedule).await;
+    let skipped = newly_skipped(events);
+    let current = occurrence.as_ref().ok().map(|occurrence| occurrence.scheduled_at);
+    if let Some((first, count)) = skipped.filter(|(first, _)| Some(*first) != current) {
+        let first = time::occurrence(first);
+        let warning = format!("`{key}` has missed {count} occurrence(s), from the one at {first}");
+        warnings::print_once(warning.into());
+    }
     let occurrence = occurrence.map_err(|error| args.acquire_failed(&error))?;
     let [at, next] = [occurrence.scheduled_at, occurrence.next_due].map(time::occurrence);
     let reason = |why: &str, detail: &str| {
         format!("{why}: the run of `{key}` at {at} {detail}; it is next due at {next}")
     };
-    // These two are always printed, because no machine runs the occurrence.
-    let not_run = |reason: String| Exit::new(0, format!("skipped: {reason}"));
+    // No machine runs this occurrence, so the first call that skips it always prints that.
+    let not_run = |reason: String| match skipped {
+        Some(_) => Exit::new(0, format!("skipped: {reason}")),
+        None => args.skipped(reason),
+    };
     Err(match occurrence.outcome {
         ScheduleOutcome::Ran(run) => return Ok((run, occurrence.scheduled_at)),
         ScheduleOutcome::AlreadyDone => args.skipped(reason("already done", "has succeeded")),
@@ -58,6 +71,14 @@ pub(super) async fn begin_occurrence(
         }
         ScheduleOutcome::TooLate => not_run(reason("too late", "is older than --max-delay")),
         _ => running_elsewhere(args, key),
+    })
+}
+
+/// Returns the first of the occurrences that a call has found to be skipped, and their number.
+fn newly_skipped(mut events: Events) -> Option<(SystemTime, u32)> {
+    std::iter::from_fn(|| events.try_recv()).find_map(|event| match event.kind {
+        EventKind::OccurrencesSkipped { first, count, .. } => Some((first, count)),
+        _ => None,
     })
 }
 
@@ -81,11 +102,6 @@ pub(super) async fn record_success(
         let _ = run.guard().extend().await;
         run.record_success(&**lock).await
     };
-    let interrupted = async {
-        let signal = next_interruption(signals).await;
-        sleep(RECORD_TIMEOUT_AFTER_SIGNAL).await;
-        Exit::signal(signal, "recording the success, so the job may run again")
-    };
     tokio::select! {
         result = record => result.map_err(|error| match error {
             Error::Lost(lost) => Exit::new(
@@ -94,6 +110,28 @@ pub(super) async fn record_success(
             ),
             error => error.into(),
         }),
-        exit = interrupted => Err(exit),
+        signal = interruption(signals) => {
+            Err(Exit::signal(signal, "recording the success, so the job may run again"))
+        }
     }
+}
+
+/// Records that the job has failed with the exit `code`.
+pub(super) async fn record_failure(
+    lock: &LockClient,
+    run: &JobRun,
+    code: u8,
+    signals: &mut Signals,
+) {
+    tokio::select! {
+        () = run.record_failure(&**lock, Some(code)) => {}
+        _ = interruption(signals) => {}
+    }
+}
+
+/// Completes shortly after a signal.
+async fn interruption(signals: &mut Signals) -> Signal {
+    let signal = next_interruption(signals).await;
+    sleep(RECORD_TIMEOUT_AFTER_SIGNAL).await;
+    signal
 }

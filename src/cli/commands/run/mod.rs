@@ -16,7 +16,7 @@ use rustix::process::Signal;
 use self::acquire::Acquired;
 use self::args::RunArgs;
 use self::outcome::{Ending, Outcome};
-use crate::cli::output::exit::Exit;
+use crate::cli::output::exit::{Exit, LOST};
 use crate::cli::output::{time, warnings};
 use crate::cli::process::child::{self, Child, Launch};
 use crate::cli::process::orphans::OrphanReaper;
@@ -103,21 +103,21 @@ async fn run_command(
     Ok(Ending::Ran(cause, status))
 }
 
-fn environment(acquired: &Acquired, lock: &LockClient) -> [(&'static str, Option<String>); 4] {
+fn environment(acquired: &Acquired, lock: &LockClient) -> Vec<(&'static str, Option<String>)> {
     let guard = acquired.guard();
-    let scheduled_at = match acquired {
-        Acquired::Job(_, occurrence) => occurrence.map(time::occurrence),
-        Acquired::Lock(_) => None,
-    };
-    [
-        ("LOCKKIT_SCHEDULED_AT", scheduled_at),
+    let mut variables = vec![
         ("LOCKKIT_KEY", Some(guard.key().as_str().to_owned())),
         ("LOCKKIT_FENCE", guard.fence().map(|fence| fence.to_string())),
         ("LOCKKIT_BACKEND", Some(lock.core().capabilities().name.to_owned())),
-    ]
+    ];
+    // Otherwise the command inherits the occurrence of an enclosing job.
+    if let Acquired::Job(_, Some(occurrence)) = acquired {
+        variables.push(("LOCKKIT_SCHEDULED_AT", Some(time::occurrence(*occurrence))));
+    }
+    variables
 }
 
-/// Records a job's success, releases the lock and closes the client.
+/// Records how a job has ended, releases the lock and closes the client.
 async fn finish(
     acquired: &Acquired,
     lock: &LockClient,
@@ -126,12 +126,15 @@ async fn finish(
     signals: &mut Signals,
 ) -> Exit {
     let (guard, mut exit) = (acquired.guard(), ending.exit(args));
-    if let Acquired::Job(run, _) = acquired
-        && ending.is_success()
-    {
-        match job::record_success(lock, run, signals).await {
-            Ok(()) => args.log(format_args!("recorded the success of `{}`", guard.key())),
-            Err(failure) => exit = failure,
+    if let Acquired::Job(run, _) = acquired {
+        if ending.is_success() {
+            match job::record_success(lock, run, signals).await {
+                Ok(()) => args.log(format_args!("recorded the success of `{}`", guard.key())),
+                Err(failure) => exit = failure,
+            }
+        } else {
+            let code = if guard.is_held() { exit.code } else { LOST };
+            job::record_failure(lock, run, code, signals).await;
         }
     }
     let mut min_hold = args.min_hold.unwrap_or_default();

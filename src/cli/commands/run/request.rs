@@ -25,6 +25,10 @@ pub(super) fn build(lock: &LockClient, args: &RunArgs, key: &Key, url: &str) -> 
     if let Some(min_hold) = args.min_hold {
         request = request.min_hold(min_hold);
     }
+    // A scheduler takes exit code 0 for a success, and would not retry a run that has crashed.
+    if args.is_job() && args.wait.is_none() && !args.fails_if_busy() {
+        request = request.await_sign_of_life();
+    }
     let timeout = timeout(lock, args, url);
     if let Some(warning) = repeated_job_warning(args, timeout) {
         warnings::print_once(warning.into());

@@ -27,8 +27,14 @@ impl<'a> Job<'a> {
 
     /// Returns the exit code. The command exits with 3.
     fn attempt(&self, version: Version) -> Option<i32> {
-        let args = [&["run"], &self.args()[..], &["--", "sh", "-c", "exit 3"]].concat();
+        let args =
+            [&["run", "--wait", "0"][..], &self.args(), &["--", "sh", "-c", "exit 3"]].concat();
         self.store.run_args(version, &args).code
+    }
+
+    fn state(&self) -> Value {
+        let output = self.store.run_args(Version::Current, &["jobs", "--json", &self.key]);
+        serde_json::from_str::<Value>(&output.stdout).unwrap_or_default()["state"].take()
     }
 
     #[track_caller]
@@ -68,5 +74,8 @@ pub(super) fn check(url: &str) {
         let job = Job::due_minutes_ago(store, 0);
         assert_eq!(job.attempt(first), Some(3), "{context}");
         assert_eq!(job.attempt(second), Some(3), "a failed run was not retried, {context}");
+        assert_eq!(job.state(), "failed", "{context}");
+        store.run_args(Version::Released, &[&["run"], &job.args()[..], &["--", "true"]].concat());
+        assert_eq!(job.state(), "ok", "the release's retry has succeeded, {context}");
     }
 }

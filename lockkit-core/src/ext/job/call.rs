@@ -1,0 +1,303 @@
+//! The steps before a job's work: read the record, lock the key, decide again, and record the attempt.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use super::attempt::Attempt;
+use super::decision::{Decision, Occupant, Outcome, Timetable, decide};
+use super::holder::{self, RenewalWatch};
+use super::names::{RecordNames, detail};
+use super::record::{self, NONE_STARTED, Record, now};
+use super::report::{self, CallResult, JobTimes};
+use super::run::JobRun;
+use super::selection::{Handled, Selection};
+use crate::api::{Core, DistributedLock, Guard};
+use crate::ext::with::ReleaseOnDrop;
+use crate::types::{BootInstant, Error, Key, Request, Result, Wait};
+use crate::util::Backoff;
+
+/// How long the holder of the key may take to record its attempt. After that, the key is merely busy.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The minimum number of checks within that time, which gives the holder longer on a slow store.
+const MIN_CHECKS: u32 = 3;
+
+/// The first and the longest interval between checks of the holder.
+const CHECK_INTERVAL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+
+/// The result of [`Call::begin`].
+pub(super) struct Begun {
+    pub(super) decision: Decision,
+    pub(super) record: Record,
+    /// Set if the outcome is [`Outcome::Due`].
+    pub(super) run: Option<JobRun>,
+}
+
+/// When a failed request for the record is repeated. Each may take up to a TTL.
+#[derive(Debug, Clone, Copy)]
+enum Retry<'a> {
+    Never,
+    Always,
+    WhileHeld(&'a Guard),
+}
+
+/// One call of `once_per` or `on_schedule`.
+pub(super) struct Call<'a, L: ?Sized> {
+    lock: &'a L,
+    timetable: &'a dyn Timetable,
+    names: RecordNames,
+    request: Request,
+    ttl: Duration,
+    called: u64,
+    /// The record as it was last read.
+    record: Record,
+    /// Whether this call is the first with its schedule.
+    is_first: bool,
+}
+
+impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
+    /// Prepares a call for the slot that contains `called`.
+    pub(super) fn new(
+        lock: &'a L,
+        key: &Key,
+        mut request: Request,
+        timetable: &'a dyn Timetable,
+        called: u64,
+    ) -> Result<Self> {
+        request.wait.get_or_insert(Wait::Within(Duration::ZERO));
+        Ok(Self {
+            lock,
+            timetable,
+            names: timetable.names(key)?,
+            ttl: request.ttl.unwrap_or(lock.core().settings().ttl),
+            request,
+            called,
+            record: Record::default(),
+            is_first: false,
+        })
+    }
+
+    /// Locks the key and records an attempt if the job is due. Reports any other outcome.
+    pub(super) async fn begin(mut self) -> Result<Begun> {
+        let result = self.lock_if_due().await;
+        report::check_clocks(self.core(), &self.names.key, &self.record);
+        let outcome = match &result {
+            Ok((_, Some(_))) => None,
+            Ok((decision, None)) => Some(CallResult::Skipped(decision.outcome)),
+            Err(_) => Some(CallResult::NotStarted),
+        };
+        if let Some(outcome) = outcome {
+            let times = JobTimes::of(self.timetable, &self.record);
+            report::outcome(self.core(), &self.names.key, outcome, times);
+        }
+        let (decision, run) = result?;
+        if decision.slot.zones_differ {
+            report::zones_differ(self.core(), &self.names.key);
+        }
+        Ok(Begun { decision, record: self.record, run })
+    }
+
+    async fn lock_if_due(&mut self) -> Result<(Decision, Option<JobRun>)> {
+        // A caller that comes too late must not lock the key, or others would find the job running.
+        let mut skip = match self.read_unlocked().await {
+            Ok(decision) => Some(decision).filter(|decision| decision.outcome != Outcome::Due),
+            // The acquire retries an unavailable store until its timeout.
+            Err(Error::Unavailable(_)) => None,
+            Err(error) => return Err(error),
+        };
+        if skip.is_some_and(|skip| skip.outcome == Outcome::TooLate && skip.slot.may_have_started) {
+            // A run that started in time may still hold the key, but there is nothing to wait for.
+            self.request.wait = Some(Wait::Within(Duration::ZERO));
+            skip = None;
+        }
+        let decision = match skip {
+            Some(decision) => decision,
+            None => match self.acquire().await? {
+                Err(decision) => decision,
+                Ok(guard) => {
+                    // Only this read is conclusive, because a run records its end before its release.
+                    let decision = self.read(Retry::WhileHeld(&guard), None).await?;
+                    if decision.outcome == Outcome::Due {
+                        return Ok((decision, Some(self.start(guard, &decision).await?)));
+                    }
+                    // A failed release is retried in the background.
+                    let _ = guard.release().await;
+                    decision
+                }
+            },
+        };
+        self.finish_without_run(&decision).await;
+        Ok((decision, None))
+    }
+
+    /// Like [`read`](Self::read), but a slow store gets only `op_timeout`.
+    async fn read_unlocked(&mut self) -> Result<Decision> {
+        let lock = self.lock;
+        self.record = Record::read(&self.names, |name| lock.watermark(name)).await?;
+        self.decide(Retry::Never, None).await
+    }
+
+    async fn read(&mut self, retry: Retry<'_>, holder: Option<Occupant>) -> Result<Decision> {
+        let this = &*self;
+        let read = |name| this.retry(retry, move || this.lock.watermark(name));
+        self.record = Record::read(&this.names, read).await?;
+        self.decide(retry, holder).await
+    }
+
+    /// Also records the first use of a schedule, even if the job does not run. Otherwise the next
+    /// occurrence could be skipped as the first of a new schedule.
+    async fn decide(&mut self, retry: Retry<'_>, holder: Option<Occupant>) -> Result<Decision> {
+        if self.record.origin == 0
+            && let Some(started) = &self.names.started
+        {
+            let origin = self.timetable.slot(&self.record, self.called, self.called)?.origin;
+            self.is_first = true;
+            self.raise(retry, started, NONE_STARTED).await?;
+            self.raise(retry, &self.names.origin, origin).await?;
+            self.record.origin = origin;
+        }
+        decide(&self.names.key, self.timetable, &self.record, holder, self.called, now(self.core()))
+    }
+
+    /// Acquires the key, or returns why that is no longer needed.
+    async fn acquire(&mut self) -> Result<Result<Guard, Decision>> {
+        let scheduler = self.lock.core().scheduler();
+        let mut request = self.request.clone();
+        let mut backoff = Backoff::exponential(CHECK_INTERVAL.0, CHECK_INTERVAL.1);
+        let mut unexplained: Option<(BootInstant, u32)> = None;
+        let mut watch = None;
+        loop {
+            let busy = match self.lock.acquire_with(request.clone()).await {
+                Err(error) if error.is_busy() => error,
+                acquired => return acquired.map(Ok),
+            };
+            let observe = || holder::observe(self.lock, &self.names.key);
+            let sent = scheduler.now();
+            let holder = self.retry(Retry::Always, observe).await?;
+            let received = scheduler.now();
+            let occupant = holder.as_ref().map(|holder| holder.occupant);
+            let decision = self.read(Retry::Always, occupant).await?;
+            match (decision.outcome, holder) {
+                (Outcome::Due, _) => {
+                    let (since, checks) = unexplained.get_or_insert((received, 0));
+                    *checks += 1;
+                    if *checks >= MIN_CHECKS && scheduler.now() >= *since + START_TIMEOUT {
+                        self.finish_without_run(&decision).await;
+                        return Err(busy);
+                    }
+                }
+                (Outcome::RunningElsewhere, Some(holder)) if self.request.awaits_sign_of_life => {
+                    let watch =
+                        watch.get_or_insert_with(|| RenewalWatch::new(&holder, received, self.ttl));
+                    if watch.shows_life(&holder, sent) {
+                        return Ok(Err(decision));
+                    }
+                    unexplained = None;
+                }
+                _ => return Ok(Err(decision)),
+            }
+            scheduler.sleep_until(scheduler.now() + backoff.next_delay()).await;
+            // Unlike a short timeout, a try gives a slow store the time to respond.
+            request = request.timeout(Duration::ZERO);
+        }
+    }
+
+    /// Writes every watermark that the end of the run needs, so that work whose success could not be
+    /// recorded does not start.
+    async fn start(&mut self, guard: Guard, decision: &Decision) -> Result<JobRun> {
+        let slot = &decision.slot;
+        let held = Retry::WhileHeld(&guard);
+        self.raise(held, &self.names.origin, slot.origin).await?;
+        self.record.origin = slot.origin;
+        if self.record.success == 0 {
+            self.raise(held, &self.names.success, 0).await?;
+        }
+        let attempt = Attempt::after(self.record.attempt, decision.now.max(slot.at), guard.token());
+        self.raise(held, &self.names.attempt, attempt.encode()).await?;
+        self.select(held).await?;
+        self.mark_handled(held, slot.at, false).await?;
+        if let Some(started) = &self.names.started {
+            self.raise(held, started, slot.at).await?;
+        }
+        if let Some((first, count)) = self.timetable.missed(&self.record, slot) {
+            report::skipped(self.core(), &self.names.key, first, count);
+        }
+        guard.ensure_held()?;
+        Ok(JobRun {
+            guard: ReleaseOnDrop(Arc::new(guard)),
+            core: self.core().clone(),
+            names: self.names.clone(),
+            attempt,
+            started: self.core().scheduler().now(),
+            ttl: self.ttl,
+            after_success: JobTimes { last_success: slot.at, next_due: Some(slot.next) },
+            after_failure: JobTimes::of(self.timetable, &self.record),
+            is_reported: AtomicBool::new(false),
+        })
+    }
+
+    /// Records the timetable of this call, and warns if several keep replacing each other.
+    async fn select(&self, retry: Retry<'_>) -> Result<()> {
+        let previous = self.record.selection;
+        let id = self.timetable.id();
+        let is_selected = previous.is_some_and(|previous| previous.timetable == id);
+        if is_selected && !self.is_first {
+            return Ok(());
+        }
+        let text = self.timetable.text();
+        // A schedule that is too long for a name is listed as unknown.
+        if let Some(Ok(name)) = text.map(|text| detail(&self.names.key, text)) {
+            self.raise(retry, &name, 1).await?;
+        }
+        let is_return = text.is_some() && !self.is_first;
+        let selection = Selection::after(previous, id, is_return, now(self.core()));
+        if selection.alternates() {
+            report::schedules_alternate(self.core(), &self.names.key);
+        }
+        self.raise(retry, &self.names.selection, selection.encode()).await
+    }
+
+    async fn mark_handled(&self, retry: Retry<'_>, at: u64, is_too_late: bool) -> Result<()> {
+        let Some(name) = &self.names.handled else { return Ok(()) };
+        let handled = Handled { at, is_too_late, timetable: self.timetable.id() };
+        self.raise(retry, name, handled.encode()).await
+    }
+
+    /// Records and reports what a call has found. Its outcome does not depend on these writes, and the
+    /// next call repeats any that fail.
+    async fn finish_without_run(&self, decision: &Decision) {
+        let slot = &decision.slot;
+        let _ = self.select(Retry::Never).await;
+        if decision.outcome == Outcome::FirstSeen && self.is_first {
+            report::skipped(self.core(), &self.names.key, slot.at, 1);
+        }
+        if decision.outcome == Outcome::TooLate
+            && self.record.handled.is_none_or(|last| (last.at, last.is_too_late) < (slot.at, true))
+        {
+            let (first, missed) = self.timetable.missed(&self.record, slot).unwrap_or((slot.at, 0));
+            let _ = self.mark_handled(Retry::Never, slot.at, true).await;
+            report::skipped(self.core(), &self.names.key, first, missed + 1);
+        }
+    }
+
+    async fn raise(&self, retry: Retry<'_>, name: &Key, value: u64) -> Result<()> {
+        self.retry(retry, || self.lock.raise_watermark(name, value)).await
+    }
+
+    async fn retry<T, F>(&self, retry: Retry<'_>, request: impl Fn() -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let is_transient = |error: &Error| match retry {
+            Retry::Never => false,
+            Retry::Always => error.is_retryable(),
+            Retry::WhileHeld(guard) => error.is_retryable() && guard.is_held(),
+        };
+        record::retry(self.core(), self.ttl, is_transient, request).await
+    }
+
+    fn core(&self) -> &'a Core {
+        self.lock.core()
+    }
+}

@@ -1,0 +1,197 @@
+//! What the record of a job shows to an operator.
+
+use std::time::{Duration, SystemTime};
+
+use super::attempt::{Attempt, Ending, Progress};
+use super::decision::Timetable;
+use super::holder::{self, Observed};
+use super::names::RecordNames;
+use super::period::Period;
+use super::record::{NONE_STARTED, Record, now, to_time};
+use super::report;
+use crate::api::DistributedLock;
+use crate::types::{Key, Result};
+
+/// How often a record that keeps changing is read.
+const MAX_READS: u32 = 3;
+
+/// A job, as [`jobs`](crate::LockExt::jobs) lists it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JobStatus {
+    /// The job's key.
+    pub key: Key,
+    /// How its last attempt has ended.
+    pub state: JobState,
+    /// The expression and time zone of its latest call, if that had a schedule.
+    pub schedule: Option<String>,
+    /// The period of its latest call, if that had one.
+    pub period: Option<Duration>,
+    /// The result of [`last_success`](crate::LockExt::last_success).
+    pub last_success: Option<SystemTime>,
+    /// When the last attempt started, if it was recorded.
+    pub started_at: Option<SystemTime>,
+    /// How long it took, in whole seconds and to within 1 %, if its end was recorded.
+    pub duration: Option<Duration>,
+    /// Its exit code, if it failed under `lockkit run`.
+    pub exit_code: Option<u8>,
+    /// The [label](crate::Request::label) of its lock, while it is running.
+    pub label: Option<String>,
+    /// The oldest occurrence or period that has not succeeded and is not running. The job is overdue
+    /// if this is in the past. `None` if the period or schedule is unknown.
+    pub next_due: Option<SystemTime>,
+}
+
+/// How the last attempt of a [job](JobStatus) has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum JobState {
+    /// The job has a schedule, but no attempt yet.
+    New,
+    /// The attempt holds the key. After a crash, that lasts until its lease expires.
+    Running,
+    /// The attempt succeeded.
+    Succeeded,
+    /// The work failed, or its lock was lost.
+    Failed,
+    /// The attempt recorded no end: its process was killed, or the work panicked or was dropped.
+    Crashed,
+    /// An earlier release of lockkit made the attempt, and has not recorded a success.
+    Unknown,
+}
+
+/// Reads the status of a job. `schedule` is the one that `names` are for, if any.
+pub(super) async fn read<L: DistributedLock + ?Sized>(
+    lock: &L,
+    names: &RecordNames,
+    schedule: Option<&dyn Timetable>,
+) -> Result<(JobStatus, Record)> {
+    let mut reads = 0;
+    loop {
+        let record = Record::read(names, |name| lock.watermark(name)).await?;
+        let holder = match record.attempt {
+            Some(Attempt { progress: Progress::Started(_), .. }) => {
+                holder::observe(lock, &names.key).await?
+            }
+            _ => None,
+        };
+        // A run that has ended in the meantime would appear to have crashed.
+        let is_current = record.attempt == Attempt::decode(lock.watermark(&names.attempt).await?)
+            && record.success == lock.watermark(&names.success).await?;
+        reads += 1;
+        if is_current || reads == MAX_READS {
+            let status = describe(&names.key, &record, holder, schedule, now(lock.core()));
+            report::check_record_time(lock.core(), &names.key, &record);
+            return Ok((status, record));
+        }
+    }
+}
+
+fn describe(
+    key: &Key,
+    record: &Record,
+    holder: Option<Observed>,
+    schedule: Option<&dyn Timetable>,
+    now: u64,
+) -> JobStatus {
+    let period = record.selection.and_then(|selection| selection.timetable.period());
+    let mut status = JobStatus {
+        key: key.clone(),
+        state: state_without_attempt(record, period.is_some()),
+        schedule: None,
+        period,
+        last_success: record.last_success(),
+        started_at: None,
+        duration: None,
+        exit_code: None,
+        label: None,
+        next_due: None,
+    };
+    let mut running_since = None;
+    if let Some(attempt) = record.attempt.filter(|attempt| is_last(*attempt, record)) {
+        let holder = holder.filter(|holder| holder.occupant.runs(attempt));
+        status.started_at = Some(to_time(attempt.start));
+        match (attempt.progress, holder) {
+            (Progress::Ended(Ending::Succeeded, duration), _) => {
+                status.state = JobState::Succeeded;
+                status.duration = Some(duration);
+            }
+            (Progress::Started(_), Some(holder)) => {
+                status.state = JobState::Running;
+                status.label = holder.label;
+                running_since = Some(attempt.start);
+            }
+            // Its success was recorded, but not its end. Or an earlier release has retried it.
+            _ if is_settled(attempt, record, period.is_some()) => {
+                status.state = JobState::Succeeded;
+                status.started_at = None;
+            }
+            (Progress::Ended(Ending::Failed(exit_code), duration), _) => {
+                status.state = JobState::Failed;
+                status.duration = Some(duration);
+                status.exit_code = exit_code;
+            }
+            (Progress::Started(_), None) => status.state = JobState::Crashed,
+        }
+    }
+    let period = period.and_then(|period| Period::new(period).ok());
+    let timetable = schedule.or(period.as_ref().map(|period| period as &dyn Timetable));
+    let due = timetable.and_then(|timetable| next_due(timetable, record, running_since, now));
+    status.next_due = due.map(to_time);
+    status
+}
+
+/// Whether no earlier release of lockkit has run or forgotten the job since `attempt`.
+fn is_last(attempt: Attempt, record: &Record) -> bool {
+    let has_succeeded = matches!(attempt.progress, Progress::Ended(Ending::Succeeded, _));
+    attempt.start == record.newest() && !(has_succeeded && record.success == 0)
+}
+
+/// Whether the period or occurrence of `attempt` has a success.
+fn is_settled(attempt: Attempt, record: &Record, has_period: bool) -> bool {
+    if has_period || record.started <= NONE_STARTED {
+        return record.success >= attempt.start;
+    }
+    record.success >= record.started
+}
+
+fn state_without_attempt(record: &Record, has_period: bool) -> JobState {
+    if record.success != 0 && record.success >= record.started {
+        JobState::Succeeded
+    } else if record.started == NONE_STARTED && !has_period {
+        JobState::New
+    } else {
+        JobState::Unknown
+    }
+}
+
+fn next_due(
+    timetable: &dyn Timetable,
+    record: &Record,
+    running_since: Option<u64>,
+    now: u64,
+) -> Option<u64> {
+    if timetable.slot(record, now, now).ok()?.implausible.is_some() {
+        // Every call refuses this record, so its success must not hide that the job is overdue.
+        return timetable.first_due(&Record { success: 0, ..*record }).filter(|due| *due < now);
+    }
+    let due = timetable.first_due(record)?;
+    let Some(start) = running_since else { return Some(due) };
+    let running = timetable.slot(record, start, start).ok()?;
+    // Earlier slots stay due during a run, or a job that keeps crashing would never be overdue.
+    Some(if due < running.opens { due } else { running.next.max(due) })
+}
+
+/// Returns the status of one job without its schedule, which only a listing of the store can find.
+///
+/// # Errors
+/// Any error of [`DistributedLock::watermark`] or [`DistributedLock::inspect`].
+///
+/// # Cancel safety
+/// Cancel-safe.
+#[doc(hidden)]
+pub async fn job_status(lock: &dyn DistributedLock, key: &Key) -> Result<Option<JobStatus>> {
+    let Ok(names) = RecordNames::new(key) else { return Ok(None) };
+    let (status, record) = read(lock, &names.with_started(), None).await?;
+    Ok((record.origin != 0 || record.success != 0 || record.started != 0).then_some(status))
+}

@@ -1,0 +1,63 @@
+//! The arguments of `lockkit jobs`.
+
+use std::time::Duration;
+
+use clap::Args;
+
+use crate::cli::commands::{COMMON_EXIT_CODES, parsers};
+use crate::cli::store::args::StoreArgs;
+
+const DETAILS: &str = "\
+States:
+  new      the job has a schedule, but no attempt yet
+  running  the last attempt holds the key; after a crash, for up to one TTL
+  ok       the last attempt succeeded
+  failed   the last attempt failed, or lost its lock
+  crashed  the last attempt ended without recording how
+  unknown  lockkit 0.1.2 or earlier made the last attempt, and recorded no success
+
+With --json, prints one line per job. Unavailable values are null.
+  key, state    as in the table
+  schedule      the expression and time zone of the job's latest call
+  period_ms     its period, if it had no schedule
+  last_success  the start of the last successful run, or its occurrence
+  last_attempt  null if it was not recorded, otherwise:
+    started_at      its start, such as 2026-01-31T12:00:00.000Z
+    duration_ms     how long it took, to within 1 % and a second
+    exit_code       its exit code, if it failed under `lockkit run`
+    label           the description of its holder, while it is running
+  next_due      the oldest occurrence or period that has not succeeded and is
+                not running; null if only lockkit 0.1.2 or earlier has used it
+  overdue       whether `next_due` is more than --grace in the past";
+
+/// List jobs, how their last attempts ended, and when they are due.
+///
+/// A job is a key that `lockkit run --schedule`, `--once-per` or the library's equivalents have
+/// used. The lock service provides the schedule of each job's latest call. `lockkit forget` removes
+/// a retired job.
+#[derive(Debug, Args)]
+#[command(after_help = format!(
+    "{DETAILS}\n\nExit codes:\n    0  success\n    1  with --check: a job is overdue\n{COMMON_EXIT_CODES}"
+))]
+pub(crate) struct JobsArgs {
+    #[command(flatten)]
+    pub(crate) store: StoreArgs,
+
+    /// Print JSON, one line per job.
+    #[arg(long)]
+    pub(crate) json: bool,
+
+    /// Exit with 1 if a job is overdue by more than --grace.
+    ///
+    /// A warning on stderr reports jobs that cannot be checked, and an empty list.
+    #[arg(long)]
+    pub(crate) check: bool,
+
+    /// How long after it is due a job may still lack a success or a running attempt.
+    #[arg(long, value_name = "DURATION", value_parser = parsers::duration, default_value = "1h")]
+    pub(crate) grace: Duration,
+
+    /// List only jobs whose keys have this prefix, for example `nightly:`.
+    #[arg(default_value = "", hide_default_value = true)]
+    pub(crate) prefix: String,
+}

@@ -1,0 +1,105 @@
+//! `lockkit jobs`.
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::sandbox::{Output, Sandbox, eventually};
+use crate::schedule::daily;
+
+fn lockkit(sandbox: &Sandbox, args: &[&str]) -> Output {
+    sandbox.start(sandbox.lockkit(args).env("LOCKKIT_URL", sandbox.url())).wait()
+}
+
+fn json(sandbox: &Sandbox, prefix: &str) -> Value {
+    serde_json::from_str(&lockkit(sandbox, &["jobs", "--json", prefix]).stdout).unwrap()
+}
+
+#[test]
+fn the_list_shows_how_each_job_has_ended() {
+    let sandbox = Sandbox::new();
+    let (schedule, at) = daily(2);
+    let billing = ["run", "--schedule", &schedule, "--tz", "utc", "billing", "--", "sh", "-c"];
+    assert_eq!(lockkit(&sandbox, &[&billing[..], &["exit 3"]].concat()).code, Some(3));
+    let report = ["run", "--once-per", "1d", "report\u{1b}[2J\n", "--", "true"];
+    assert_eq!(lockkit(&sandbox, &report).code, Some(0));
+    let flags = ["--once-per", "1d", "--ttl", "3s", "--label", "web-2"];
+    let running = sandbox.run(&flags, "touch held; exec sleep 600");
+    sandbox.wait_for("held");
+
+    let output = lockkit(&sandbox, &["jobs"]);
+    let lines: Vec<_> = output.stdout.lines().collect();
+    assert!(lines.len() == 4 && lines[0].ends_with("NEXT DUE"), "{output:?}");
+    for (line, parts) in lines[1..].iter().zip([
+        ["billing", " failed ", " exit 3 after ", " overdue by "],
+        ["key", " running ", " never ", " ago by `web-2` "],
+        ["report\\u{1b}[2J\\n", " ok ", " succeeded after ", "Z"],
+    ]) {
+        assert!(parts.iter().all(|part| line.contains(part)), "{parts:?} in {output:?}");
+    }
+    let job = json(&sandbox, "bill");
+    assert_eq!(job["schedule"], format!("{schedule} UTC"));
+    assert_eq!(job["next_due"], at.replace('Z', ".000Z"));
+    assert!(job["last_attempt"]["exit_code"] == 3 && job["last_success"].is_null(), "{job}");
+    assert_eq!(json(&sandbox, "rep")["period_ms"], 86_400_000);
+
+    running.signal(Signal::KILL);
+    eventually("the job is listed as crashed", || json(&sandbox, "key")["state"] == "crashed");
+}
+
+#[test]
+fn the_check_fails_only_after_the_grace_period() {
+    let sandbox = Sandbox::new();
+    let check = |grace| lockkit(&sandbox, &["jobs", "--check", "--grace", grace]);
+    let output = check("1m");
+    assert_eq!((output.code, output.warnings_with("no job to check")), (Some(0), 1));
+
+    let (schedule, _) = daily(2);
+    assert_eq!(
+        sandbox.run(&["--schedule", &schedule, "--tz", "UTC"], "false").wait().code,
+        Some(1)
+    );
+    let output = check("1m");
+    assert!(output.code == Some(1) && output.stderr.contains("1m: `key`"), "{output:?}");
+    let output = check("1h");
+    assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));
+    assert_eq!(lockkit(&sandbox, &["jobs", "--grace", "1m"]).code, Some(0));
+
+    let (edited, _) = daily(60);
+    assert_eq!(sandbox.run(&["--schedule", &edited, "--tz", "UTC"], "false").wait().code, Some(0));
+    assert_eq!(check("1m").code, Some(0), "the overdue schedule was replaced");
+}
+
+#[test]
+fn the_check_catches_a_job_that_is_no_longer_called() {
+    let sandbox = Sandbox::new();
+    assert_eq!(sandbox.run(&["--once-per", "100ms"], "true").wait().code, Some(0));
+    let check = || lockkit(&sandbox, &["jobs", "--check", "--grace", "0s"]).code;
+    eventually("the job is overdue", || check() == Some(1));
+    assert_eq!(lockkit(&sandbox, &["forget", "key"]).code, Some(0));
+    assert_eq!(check(), Some(0));
+}
+
+#[test]
+fn a_job_of_an_earlier_release_is_not_reported_as_checked() {
+    let sandbox = Sandbox::new();
+    assert_eq!(sandbox.run(&["--once-per", "1d"], "false").wait().code, Some(1));
+    let forget_details = "DELETE FROM lockkit_claims_watermarks WHERE CAST(name AS TEXT) LIKE '%)'";
+    sandbox.create("locks.db", forget_details.to_owned());
+    let job = json(&sandbox, "");
+    assert!(job["state"] == "unknown" && job["overdue"].is_null(), "{job}");
+    assert_eq!(lockkit(&sandbox, &["jobs", "--check"]).warnings_with("not checked"), 1);
+}
+
+#[test]
+fn inspect_shows_a_failure_and_calls_an_occurrence_by_its_name() {
+    let sandbox = Sandbox::new();
+    let (schedule, at) = daily(2);
+    let flags = ["--schedule", &schedule, "--tz", "UTC"];
+    assert_eq!(sandbox.run(&flags, "exit 3").wait().code, Some(3));
+    let output = lockkit(&sandbox, &["inspect", "key"]);
+    assert!(output.stdout.contains("exit 3 after"), "{output:?}");
+    assert_eq!(sandbox.run(&flags, "true").wait().code, Some(0));
+    let output = lockkit(&sandbox, &["inspect", "key"]);
+    let expected = format!("last success for the occurrence at {}", at.trim_end_matches('Z'));
+    assert!(output.stdout.contains(&expected), "{output:?}");
+}
