@@ -111,10 +111,13 @@ impl KeepAliveTask {
         let mut stream = self.stream.take();
         // The first new stream stays with the preferred endpoint.
         let first_new = u32::from(stream.is_some());
+        let mut epoch = self.endpoints.preferred().1;
         let send = |number| {
+            // This has no effect if another request has moved on since the previous copy.
             if number > first_new {
-                self.endpoints.pass_over(self.endpoints.preferred().1);
+                self.endpoints.pass_over(epoch);
             }
+            epoch = self.endpoints.preferred().1;
             self.send_on(stream.take(), deadline)
         };
         let delay = self.endpoints.hedge_delay(deadline);
