@@ -95,7 +95,7 @@ if [ -n "${BASELINE:-}" ] && [ -e "$BASELINE" ]; then
     flags+=(--baseline "$BASELINE" --max-regression "${MAX_REGRESSION:-50%}")
 fi
 code=0
-"$lockkit" compare "${flags[@]}" "${urls[@]}" || code=$?
+"$lockkit" compare --strict "${flags[@]}" "${urls[@]}" || code=$?
 # Shown on the page of the run.
 if [ -n "${GITHUB_STEP_SUMMARY:-}" ] && [ -e "$out/report.md" ]; then
     cat "$out/report.md" >>"$GITHUB_STEP_SUMMARY"

@@ -17,5 +17,7 @@ pub use crate::ext::job::record::copy_job_records;
 pub use crate::ext::job::status::job_status;
 pub use crate::runtime::{CallerRuntime, can_drive_connections, unless_stalled};
 #[doc(hidden)]
+pub use crate::types::{Check, Consequence, Finding, Level, Status};
+#[doc(hidden)]
 pub use crate::util::fnv1a;
 pub use crate::util::{Backoff, Mutex, jitter};

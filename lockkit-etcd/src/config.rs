@@ -197,7 +197,7 @@ mod tests {
             ("etcd://h?tls_ca=/x", "etcds:"),
             ("etcds://h?tls_cert=/x", "must be set together"),
             ("etcd://h?names=plain", "`encoded`, `raw`"),
-            ("etcd://h?db=1", "supported parameters: `connect_timeout`"),
+            ("etcd://h?db=1", "supported parameters: `acknowledge`, `connect_timeout`"),
         ] {
             let error = config(url).unwrap_err().to_string();
             assert!(error.contains(hint) && !error.contains("hunter2"), "{url}: {error}");

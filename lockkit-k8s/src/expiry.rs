@@ -4,7 +4,9 @@
 //! duration has passed since that write, without using a client's wall clock:
 //!
 //! 1. This client first saw the current version that long ago, on its monotonic clock.
-//! 2. The API server's time is that far beyond its own stamp of the write.
+//! 2. The API server's time is that far beyond its own stamp of the write. That time comes from the
+//!    `Date` header, which a proxy may set, so this needs a dry run that has just compared it with
+//!    a stamp. Without one, it only predicts the expiry.
 //!
 //! A takeover is conditional on the version that the rules were applied to.
 
@@ -19,6 +21,18 @@ use crate::format::Record;
 
 /// The number of Leases in one generation of the history. Forgetting one only delays its takeover.
 const GENERATION: usize = 4096;
+
+/// The least time that a Lease has left while its expiry is only predicted.
+const UNPROVEN: Duration = Duration::from_millis(200);
+
+/// When one version of a Lease expires, by all reads of it.
+#[derive(Debug, Clone, Copy)]
+struct Expiry {
+    /// By the first rule.
+    certain: BootInstant,
+    /// By the second rule.
+    predicted: BootInstant,
+}
 
 /// One version of a Lease, and when it expires.
 #[derive(Debug, Clone)]
@@ -55,43 +69,84 @@ impl Observed {
 #[derive(Debug)]
 pub(crate) struct Expiries {
     clock_skew: Duration,
+    /// By how many seconds `Date` may be ahead of the server's clock, once a write has shown that.
+    date_lead: Mutex<Option<i64>>,
     /// The current and the previous generation. Each maps a name to a version and its expiry.
-    history: Mutex<[HashMap<String, (String, BootInstant)>; 2]>,
+    history: Mutex<[HashMap<String, (String, Expiry)>; 2]>,
 }
 
 impl Expiries {
     pub(crate) fn new(clock_skew: Duration) -> Self {
-        Self { clock_skew, history: Mutex::default() }
+        Self { clock_skew, date_lead: Mutex::default(), history: Mutex::default() }
+    }
+
+    /// Compares `Date` with the `stamp` of the write that it responds to, which `took` that long.
+    /// Returns whether `Date` is certainly further ahead than `clock_skew` allows.
+    pub(crate) fn compare_date(&self, stamp: i64, time: ResponseTime, took: Duration) -> bool {
+        let Some(date) = time.date else { return false };
+        let lead = date.saturating_sub(stamp);
+        // Both times are rounded down, so equal clocks can differ by one.
+        *self.date_lead.lock() = Some(if lead > 1 { lead.saturating_add(1) } else { 0 });
+        let lead = Duration::from_secs(lead.try_into().unwrap_or(0));
+        lead.saturating_sub(took) > self.clock_skew.saturating_add(Duration::from_secs(1))
+    }
+
+    /// Whether `record` seems to have expired by the second rule, which a dry run must confirm.
+    pub(crate) fn needs_comparison(&self, record: &Record, time: ResponseTime) -> bool {
+        !record.identity().is_empty()
+            && record.duration().is_some_and(|duration| self.age(record, time, 0) >= duration)
+    }
+
+    /// The least time since the last write of `record`, if `Date` is `lead` seconds ahead.
+    fn age(&self, record: &Record, time: ResponseTime, lead: i64) -> Duration {
+        // Both times are rounded down, so the write may be up to a second younger than it seems.
+        let margin = self.clock_skew.saturating_add(Duration::from_secs(1));
+        let times = time.date.zip(record.write_stamp());
+        let age = times.map_or(0, |(now, at)| now.saturating_sub(at).saturating_sub(lead));
+        Duration::from_secs(age.try_into().unwrap_or(0)).saturating_sub(margin)
     }
 
     /// Applies both rules to one response.
     pub(crate) fn evaluate(&self, record: Record, time: ResponseTime) -> Observed {
-        // Both times are rounded down, so the write may be up to a second younger than it seems.
-        let margin = self.clock_skew.saturating_add(Duration::from_secs(1));
-        let age = time.date.zip(record.write_stamp()).map(|(now, at)| now.saturating_sub(at));
-        let age = Duration::from_secs(age.and_then(|age| age.try_into().ok()).unwrap_or(0));
+        let lead = *self.date_lead.lock();
+        let age = lead.map_or(Duration::ZERO, |lead| self.age(&record, time, lead));
         let expires = record.duration().map_or(BootInstant::FAR_FUTURE, |duration| {
-            time.received + duration.saturating_sub(age.saturating_sub(margin))
+            time.received + duration.saturating_sub(age)
         });
         Observed { record, expires }
     }
 
     /// Like [`evaluate`](Self::evaluate), but also uses earlier reads of the same version.
-    pub(crate) fn observe(&self, record: Record, time: ResponseTime) -> Observed {
+    /// `is_compared` is whether `Date` has been compared with a stamp since this read.
+    pub(crate) fn observe(
+        &self,
+        record: Record,
+        time: ResponseTime,
+        is_compared: bool,
+    ) -> Observed {
+        let certain = record.duration().map_or(BootInstant::FAR_FUTURE, |ttl| time.received + ttl);
         let mut observed = self.evaluate(record, time);
         if observed.record.identity().is_empty() {
             return observed;
         }
-        let (name, version) = (observed.record.name(), version(&observed.record));
+        let is_proven = is_compared && observed.expires <= time.received;
+        let mut expiry = Expiry { certain, predicted: observed.expires };
+        let name = observed.record.name();
+        let version = version(&observed.record);
         let [current, previous] = &mut *self.history.lock();
         let earlier = current.get(name).or_else(|| previous.get(name));
-        if let Some((_, expires)) = earlier.filter(|(seen, _)| *seen == version) {
-            observed.expires = observed.expires.min(*expires);
+        if let Some((_, earlier)) = earlier.filter(|(seen, _)| *seen == version) {
+            expiry.certain = expiry.certain.min(earlier.certain);
+            expiry.predicted = expiry.predicted.min(earlier.predicted);
         }
         if current.len() >= GENERATION {
             *previous = std::mem::take(current);
         }
-        current.insert(name.to_owned(), (version, observed.expires));
+        current.insert(name.to_owned(), (version, expiry));
+        if !is_proven {
+            observed.expires =
+                expiry.predicted.max(BootInstant::now() + UNPROVEN).min(expiry.certain);
+        }
         observed
     }
 }
@@ -109,6 +164,29 @@ mod tests {
 
     use super::*;
 
+    /// The proxy's clock has stepped ahead since the client's last write.
+    #[test]
+    fn an_earlier_comparison_does_not_prove_an_expiry() {
+        let fields = json!([{ "time": "1970-01-01T00:00:10Z" }]);
+        let record = Record::parse(json!({
+            "metadata": { "name": "a", "uid": "u", "resourceVersion": "1", "managedFields": fields },
+            "spec": { "holderIdentity": "h", "leaseDurationSeconds": 30 },
+        }));
+        let record = record.unwrap();
+        let at = |date| ResponseTime { received: BootInstant::now(), date: Some(date) };
+        let expiries = Expiries::new(Duration::from_secs(2));
+        let has_expired = |is_compared| {
+            let time = at(70);
+            expiries.observe(record.clone(), time, is_compared).expires <= time.received
+        };
+        expiries.compare_date(5, at(5), Duration::ZERO);
+        assert!(expiries.needs_comparison(&record, at(70)) && !has_expired(false));
+        expiries.compare_date(10, at(70), Duration::ZERO);
+        assert!(!has_expired(true));
+        expiries.compare_date(70, at(70), Duration::ZERO);
+        assert!(has_expired(true));
+    }
+
     proptest! {
         /// Times are in milliseconds. `ahead` is the offset of the reader's API server.
         #[test]
@@ -117,6 +195,7 @@ mod tests {
             age in 0..20_000_u32,
             ahead in -2000..=2000_i64,
             seconds in 1..10_u64,
+            proxy in prop_oneof![Just(0), 2..100_i64],
         ) {
             let stamp = Timestamp::from_second(written / 1000).unwrap().to_string();
             let fields = json!([{ "time": "1970-01-01T00:00:01Z" }, { "time": stamp }]);
@@ -127,12 +206,19 @@ mod tests {
             let start = BootInstant::from_nanos(1);
             let time = ResponseTime {
                 received: start + Duration::from_millis(age.into()),
-                date: Some((written + i64::from(age) + ahead) / 1000),
+                date: Some((written + i64::from(age) + ahead) / 1000 + proxy),
             };
-            let observed = Expiries::new(Duration::from_secs(2)).evaluate(record.unwrap(), time);
+            let record = record.unwrap();
+            let expiries = Expiries::new(Duration::from_secs(2));
             let end = start + Duration::from_secs(seconds);
+            prop_assert!(expiries.evaluate(record.clone(), time).expires >= end);
+
+            let response = ResponseTime { received: start, date: Some(5 + proxy) };
+            prop_assert_eq!(expiries.compare_date(5, response, Duration::ZERO), proxy > 3);
+            let observed = expiries.evaluate(record, time);
             prop_assert!(observed.expires >= end);
-            prop_assert!(observed.expires <= time.received.max(end + Duration::from_secs(6)));
+            let delay = Duration::from_secs(if proxy == 0 { 6 } else { 7 });
+            prop_assert!(observed.expires <= time.received.max(end + delay));
         }
     }
 }

@@ -4,10 +4,11 @@ use std::time::{Duration, SystemTime};
 
 use http::Method;
 use lockkit_core::Core;
+use lockkit_core::support::{Check, Finding, Status};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use crate::client::{Budget, Client};
+use crate::client::{Budget, Client, ResponseTime};
 use crate::error::{Code, K8sError, K8sResult};
 use crate::expiry::{Expiries, Observed};
 use crate::format::Record;
@@ -40,7 +41,7 @@ impl Leases {
         match self.client.call(Method::GET, &path, None, budget).await {
             Ok((body, time)) => {
                 self.core.record_store_clock(time.reading(sent));
-                Ok(Some(self.expiries.observe(parse(body)?, time)))
+                Ok(self.observe(vec![parse(body)?], time, budget).await.pop())
             }
             Err(error) if error.code == Some(Code::NotFound) => Ok(None),
             Err(error) => Err(error),
@@ -65,7 +66,53 @@ impl Leases {
         let response = self.client.call(method, &path, Some(record.json()), budget).await;
         let Some((body, time)) = unless_conflict(response)? else { return Ok(None) };
         self.core.record_store_clock(time.reading(sent));
-        Ok(Some(self.expiries.evaluate(parse(body)?, time)))
+        let stored = parse(body)?;
+        // A write that changes nothing keeps its stamp.
+        if stored.version() != record.version() {
+            self.compare_date(stored.json(), time, sent);
+        }
+        Ok(Some(self.expiries.evaluate(stored, time)))
+    }
+
+    /// Learns how far `Date` is ahead of the server, from its response to a write that was `sent` then.
+    /// Returns whether the response allows that.
+    pub(crate) fn compare_date(
+        &self,
+        written: &Value,
+        time: ResponseTime,
+        sent: SystemTime,
+    ) -> bool {
+        let took = sent.elapsed().unwrap_or_default();
+        let Some(stamp) = Record::stamp_of(written) else { return false };
+        if self.expiries.compare_date(stamp, time, took) {
+            self.core.warn_about(&Finding::warning(
+                Check::DateHeader,
+                "the `Date` header is ahead of the API server's clock, so clients before lockkit \
+                 0.1.3 take over live locks",
+                "make the proxy pass the header on, or synchronize its clock",
+            ));
+        }
+        time.date.is_some()
+    }
+
+    /// Evaluates Leases that were read. If one seems to have expired, first compares `Date` in a dry
+    /// run, which a full quota does not reject.
+    async fn observe(
+        &self,
+        records: Vec<Record>,
+        time: ResponseTime,
+        budget: Budget,
+    ) -> Vec<Observed> {
+        let mut is_compared = false;
+        if let Some(record) = records.iter().find(|each| self.expiries.needs_comparison(each, time))
+        {
+            let path = format!("{}/{}?dryRun=All", self.path, record.name());
+            let freed = record.without_holder();
+            let sent = SystemTime::now();
+            let response = self.client.call(Method::PUT, &path, Some(freed.json()), budget).await;
+            is_compared = response.is_ok_and(|(body, time)| self.compare_date(&body, time, sent));
+        }
+        records.into_iter().map(|record| self.expiries.observe(record, time, is_compared)).collect()
     }
 
     /// Deletes exactly this version. Returns `false` on a conflict.
@@ -81,7 +128,9 @@ impl Leases {
     pub(crate) async fn free(&self, record: &Record, budget: Budget) -> K8sResult<bool> {
         if record.is_deletable() {
             match self.delete(record, budget).await {
-                Err(error) if error.code == Some(Code::Forbidden) => self.core.warn(CANNOT_DELETE),
+                Err(error) if error.code == Some(Code::Forbidden) => {
+                    warn_about_permission(&self.core, CANNOT_DELETE)
+                }
                 result => return result,
             }
         }
@@ -103,9 +152,13 @@ impl Leases {
         let next = body["metadata"]["continue"].as_str().filter(|next| !next.is_empty());
         let next = next.map(str::to_owned);
         let items = body.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten();
-        let items = items.map(|item| Ok(self.expiries.observe(parse(item.take())?, time)));
-        Ok((items.collect::<K8sResult<_>>()?, next))
+        let records = items.map(|item| parse(item.take())).collect::<K8sResult<_>>()?;
+        Ok((self.observe(records, time, budget).await, next))
     }
+}
+
+pub(crate) fn warn_about_permission(core: &Core, text: &str) {
+    core.warn_about(&Finding::new(Check::Permissions, Status::Failed, text));
 }
 
 fn parse(json: Value) -> K8sResult<Record> {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::client::Budget;
 use crate::error::Code;
-use crate::leases::Leases;
+use crate::leases::{Leases, warn_about_permission};
 
 /// Each watch occupies a connection. The waiters of further keys only poll.
 const MAX_WATCHES: usize = 64;
@@ -138,7 +138,7 @@ impl Reconnect for &Watch {
                 Ok(events) => events,
                 Err(error) => {
                     if error.code == Some(Code::Forbidden) {
-                        core.warn(CANNOT_WATCH);
+                        warn_about_permission(core, CANNOT_WATCH);
                     }
                     if self.waiters.is_live.swap(false, Ordering::AcqRel) {
                         self.waiters.bell.ring();

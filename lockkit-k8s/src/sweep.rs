@@ -9,7 +9,7 @@ use tokio::sync::Mutex;
 
 use crate::client::Budget;
 use crate::error::{Code, K8sResult};
-use crate::leases::Leases;
+use crate::leases::{Leases, warn_about_permission};
 
 const INTERVAL: Duration = Duration::from_secs(60);
 
@@ -35,7 +35,8 @@ impl Sweeper {
         tokio::spawn(async move {
             // The next sweep makes up for any other error.
             if this.sweep().await.is_err_and(|error| error.code == Some(Code::Forbidden)) {
-                this.core.warn(
+                warn_about_permission(
+                    &this.core,
                     "the Role does not allow both `list` and `delete` on Leases, so expired ones \
                      accumulate; `lockkit schema k8s` prints the Role to grant",
                 );

@@ -61,7 +61,12 @@ fn service_names_are_escaped_in_reports_and_baseline_errors() {
     }
     let report: Value = serde_json::from_str(&sandbox.read("json")).unwrap();
     assert_eq!(report["services"][0]["name"], HOSTILE);
-    let output =
-        lockkit(&sandbox, &[&compare[..], &["--baseline", "json", "sqlite:a.db"]].concat());
-    assert!(output.stderr.contains(ESCAPED), "{output:?}");
+    let check = |service| {
+        let flags = ["--max-regression", "1000000%", "--baseline", "json", service];
+        lockkit(&sandbox, &[&compare[..], &flags].concat())
+    };
+    let unmatched = check("other=sqlite:a.db");
+    assert!(unmatched.stderr.contains(ESCAPED), "{unmatched:?}");
+    let renamed = check("sqlite:a.db");
+    assert!(renamed.stdout.contains(ESCAPED), "{renamed:?}");
 }

@@ -36,7 +36,7 @@ fn each_step_prints_the_next_configuration() {
     assert_eq!(last_line(check), format!("migrate_from = \"{old}\""));
     let expected = json!({
         "old": "sqlite", "new": "sqlite", "lost": ["shared", "permits"], "gained": [],
-        "tokens_from": "old", "fence_offset": 0,
+        "tokens_from": "old", "fence_offset": 0, "notes": [],
     });
     assert_eq!(serde_json::from_str::<Value>(&migrate(&["--json"])).unwrap(), expected);
 

@@ -58,8 +58,8 @@ fn backends() -> Vec<(&'static str, Capabilities)> {
 fn table(backends: &[(&str, Capabilities)]) -> String {
     let mut out = String::from(
         "| URL | consistency | failover-safe | lease | minimum TTL | fencing token | fair | shared | permits | \
-         re-entry across processes | inspection | forced release | release notifications | detach |\n\
-         | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |\n",
+         re-entry across processes | inspection | forced release | release notifications | detach | `min_hold` outlives the process | TTL limited by the server |\n\
+         | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |\n",
     );
     let yes = |b: bool| if b { "yes" } else { "no" };
     for (url, c) in backends {
@@ -85,7 +85,7 @@ fn table(backends: &[(&str, Capabilities)]) -> String {
         };
         writeln!(
             out,
-            "| `{url}` | {consistency} | {failover} | {lease} | {} ms | {fence} | {} | {} | {} | {} | {} | {} | {} | {} |",
+            "| `{url}` | {consistency} | {failover} | {lease} | {} ms | {fence} | {} | {} | {} | {} | {} | {} | {} | {} | {} | {} |",
             c.smallest_ttl.as_millis(),
             yes(c.fair),
             yes(c.shared),
@@ -95,6 +95,8 @@ fn table(backends: &[(&str, Capabilities)]) -> String {
             yes(c.forced_release),
             yes(c.push),
             yes(c.detach),
+            yes(c.lease == LeaseKind::Expires),
+            yes(c.lease == LeaseKind::Session),
         )
         .unwrap();
     }

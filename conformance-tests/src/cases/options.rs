@@ -16,6 +16,7 @@ use crate::fixture::timing::check_elapsed;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "options";
+    request_is_honoured_or_causes_a_warning [] safety;
     max_hold_ends_the_claim(modes) engine;
     max_hold_longer_than_the_work_changes_nothing engine;
     min_hold_outlasts_the_release(modes) [Expires];
@@ -197,4 +198,26 @@ async fn invalid_options_are_rejected(t: Test) {
         assert!(matches!(refusal, Error::Configuration(_)), "{what}: {refusal:?}");
     }
     assert!(client.log().is_empty(), "an invalid request was sent to the store");
+}
+
+async fn request_is_honoured_or_causes_a_warning(t: Test) {
+    let client = t.client().await;
+    let warns = |name: &str| client.core().warnings().iter().any(|warning| warning.ends_with(name));
+    let hold = async |request| {
+        let guard = client.acquire(request).await.expect("acquire() failed");
+        let remaining = guard.remaining();
+        guard.skip_min_hold();
+        guard.release().await.expect("release() failed");
+        remaining
+    };
+    hold(t.request(&t.key("plain"))).await;
+    assert!(!warns("[ttl]") && !warns("[min-hold]"), "{:?}", client.core().warnings());
+
+    let long = Duration::from_secs(600);
+    let remaining = hold(t.request(&t.key("ttl")).ttl(long).renew(false)).await;
+    assert_eq!(warns("[ttl]"), remaining < long / 2, "the lock was valid for {remaining:?}");
+
+    hold(t.request(&t.key("min-hold")).min_hold(long)).await;
+    let ends_with_process = client.core().capabilities().lease != lockkit_core::LeaseKind::Expires;
+    assert_eq!(warns("[min-hold]"), ends_with_process);
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::Guard;
 use super::fence_order::FenceFloor;
+use super::weakened::Expectation;
 use crate::driver::LiveClaim;
 use crate::machine::{Input, Status};
 use crate::runtime::Scheduler;
@@ -17,16 +18,20 @@ use crate::types::{Error, Key, Result, Wait};
 /// The timeout starts with the first poll. After it has completed, further polls return `Pending`.
 #[derive(Debug)]
 #[must_use = "futures do nothing unless polled"]
-pub struct Acquire(Option<Result<Arc<LiveClaim>>>, Option<FenceFloor>);
+pub struct Acquire(Option<Result<Arc<LiveClaim>>>, Option<FenceFloor>, Option<Box<Expectation>>);
 
 impl Acquire {
-    pub(super) fn new(claim: Arc<LiveClaim>, floor: FenceFloor) -> Self {
-        Self(Some(Ok(claim)), Some(floor))
+    pub(super) fn new(
+        claim: Arc<LiveClaim>,
+        floor: FenceFloor,
+        expectation: Option<Box<Expectation>>,
+    ) -> Self {
+        Self(Some(Ok(claim)), Some(floor), expectation)
     }
 
     /// An acquire that fails because its request is invalid.
     pub(super) fn invalid(error: Error) -> Self {
-        Self(Some(Err(error)), None)
+        Self(Some(Err(error)), None, None)
     }
 
     fn live(&self) -> Option<&Arc<LiveClaim>> {
@@ -77,6 +82,11 @@ impl Future for Acquire {
             };
         };
         let result = ready!(live.poll_acquire(cx)).map(Guard);
+        if let (Some(expectation), Ok(guard)) = (&self.2, &result)
+            && guard.token() == live.claim.token
+        {
+            expectation.check(guard);
+        }
         self.0 = None;
         if let (Some(floor), Ok(guard)) = (self.1.take(), &result) {
             floor.check(guard);

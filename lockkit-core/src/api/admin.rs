@@ -26,7 +26,10 @@ impl<'a> AdminAdapter<'a> {
         is_supported: bool,
     ) -> Result<Self> {
         let core = lock.core();
-        let adapter = lock.admin().filter(|_| is_supported).map(|admin| Self { core, admin });
+        if !is_supported {
+            return Err(core.capabilities().unsupported(capability));
+        }
+        let adapter = lock.admin().map(|admin| Self { core, admin });
         adapter.ok_or_else(|| Error::unsupported(core.capabilities().name, capability))
     }
 

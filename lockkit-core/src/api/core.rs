@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use super::combined::Parent;
 use super::fence_order::{FenceFloor, IssuedFences};
+use super::findings::Findings;
 use super::offset_check::OffsetCheck;
 use super::slow::SlowStore;
+use super::weakened::Expectation;
 use super::{Acquire, resolve};
 use crate::backend::url::Login;
 use crate::backend::{
@@ -39,6 +41,7 @@ pub(super) struct Inner {
     settings: Settings,
     client: Arc<Client>,
     pub(super) warnings: Mutex<Vec<Arc<str>>>,
+    pub(super) findings: Findings,
     warned_of_encoding: AtomicBool,
     pub(super) issued_fences: IssuedFences,
     pub(super) offset_check: OffsetCheck,
@@ -80,6 +83,7 @@ impl Core {
             capabilities,
             settings,
             warnings: Mutex::default(),
+            findings: Findings::default(),
             warned_of_encoding: AtomicBool::new(false),
             issued_fences: IssuedFences::default(),
             offset_check: OffsetCheck::default(),
@@ -276,19 +280,25 @@ impl Core {
     /// # Errors
     /// [`Error::Unsupported`] if failover safety is required. The backend must not use the server.
     pub fn report_failover_risk(&self, risk: &str) -> Result<()> {
+        self.check_failover_risk(risk)?;
+        self.warn(risk);
+        Ok(())
+    }
+
+    /// Fails if failover safety is required. Otherwise remembers `risk` for a later requirement.
+    pub(super) fn check_failover_risk(&self, risk: &str) -> Result<()> {
         self.0.failover_risk.get_or_init(|| risk.into());
         if self.requires_failover_safety() {
             let missing = format!("failover safety on this deployment: {risk}");
             return Err(Error::unsupported(self.0.capabilities.name, &missing));
         }
-        self.warn(risk);
         Ok(())
     }
 
     pub(crate) fn enforce_failover_safety(&self) -> Result<()> {
         self.0.requires_failover_safety.store(true, Ordering::Release);
         self.parts().iter().try_for_each(Self::enforce_failover_safety)?;
-        self.0.failover_risk.get().map_or(Ok(()), |risk| self.report_failover_risk(risk))
+        self.0.failover_risk.get().map_or(Ok(()), |risk| self.check_failover_risk(risk))
     }
 
     /// Returns all distinct warnings so far, including those emitted while connecting, before the
@@ -418,7 +428,9 @@ impl Core {
             floor = floor.unchecked();
         }
         let contender = self.0.settings.fence_offset.wrap(contender);
-        Acquire::new(LiveClaim::new(Arc::clone(&self.0.client), claim, options, contender), floor)
+        let expectation = Expectation::of(self, &options);
+        let live = LiveClaim::new(Arc::clone(&self.0.client), claim, options, contender);
+        Acquire::new(live, floor, expectation)
     }
 
     /// Rejects new claims and waits up to `deadline` for background cleanup. Returns whether the

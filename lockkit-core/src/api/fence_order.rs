@@ -3,16 +3,17 @@
 use std::collections::HashMap;
 
 use super::{Core, Guard};
-use crate::types::{Key, Token};
+use crate::types::{Check, Finding, Key, Token};
 use crate::util::Mutex;
 
 /// The number of keys at which their tokens are forgotten.
 const CAPACITY: usize = 1024;
 
-const WARNING: &str = "the store issued a fencing token that is not above an earlier one, so \
+const CAUSE: &str = "the store issued a fencing token that is not above an earlier one, so \
     resources that check tokens will reject the new holder or accept a former one; the store has \
-    probably lost data, been restored or had its clock set back; stop all clients and set \
-    `fence_offset` to the highest token that any resource has seen";
+    probably lost data, been restored or had its clock set back";
+const REMEDY: &str =
+    "stop all clients and set `fence_offset` to the highest token that any resource has seen";
 
 /// The highest fencing token that a client has issued for each recently used key. If the store has
 /// one counter for all keys, the only entry is `None`.
@@ -47,7 +48,7 @@ impl FenceFloor {
         let Some(fence) = guard.fence().filter(|_| guard.token() == self.token) else { return };
         self.core.spawn_offset_check();
         if self.floor.is_some_and(|floor| fence <= floor) {
-            return self.core.warn(WARNING);
+            return self.core.warn_about(&Finding::warning(Check::TokenSequence, CAUSE, REMEDY));
         }
         let mut issued = self.core.0.issued_fences.0.lock();
         if issued.len() >= CAPACITY {

@@ -8,6 +8,7 @@ mod combined;
 mod core;
 mod descriptor;
 mod fence_order;
+mod findings;
 mod guard;
 mod guards;
 mod label;
@@ -18,6 +19,7 @@ mod resolve;
 mod resume;
 mod slow;
 mod store_clock;
+mod weakened;
 
 pub use self::acquire::{Acquire, TryAcquire};
 pub use self::bare::Bare;

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use super::{Core, DistributedLock};
 use crate::backend::FenceOffset;
 use crate::runtime::background;
-use crate::types::{Fencing, Key, Result};
+use crate::types::{Check, Fencing, Finding, Key, Result};
 
 const NAME: &str = "migration-offset";
 
@@ -85,11 +85,12 @@ async fn compare_offset(lock: &dyn DistributedLock) -> Result<()> {
     }
     let recorded = lock.watermark(&Key::new(NAME)?).await?;
     if recorded != 0 {
-        lock.core().warn(format!(
+        let cause = format!(
             "the URL has no `fence_offset`, but locks in this store use `fence_offset={recorded}`, \
-             so this client issues lower fencing tokens than earlier holders; add that parameter, or \
-             `fence_offset=0` if the offset belongs to another application's keys"
-        ));
+             so this client issues lower fencing tokens than earlier holders"
+        );
+        let remedy = "add that parameter, or `fence_offset=0` if the offset belongs to another application's keys";
+        lock.core().warn_about(&Finding::warning(Check::TokenSequence, cause, remedy));
     }
     Ok(())
 }

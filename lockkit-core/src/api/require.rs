@@ -102,6 +102,9 @@ impl Require {
         if missing.is_empty() {
             return Ok(());
         }
-        Err(Error::unsupported(capabilities.name, &missing.join(", no ")))
+        let strategy =
+            capabilities.limited_strategy.map(|name| format!(" with the strategy `{name}`"));
+        let missing = missing.join(", no ") + &strategy.unwrap_or_default();
+        Err(Error::unsupported(capabilities.name, &missing))
     }
 }

@@ -44,7 +44,7 @@ pub(crate) fn resolve(
         Mode::Permit { .. } => (!capabilities.permits).then_some("permits"),
     };
     if let Some(missing) = missing {
-        return Err(Error::unsupported(capabilities.name, missing));
+        return Err(capabilities.unsupported(missing));
     }
     let ttl = request.ttl.unwrap_or(settings.ttl);
     let op_timeout = request.op_timeout.or(settings.op_timeout);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Acquire, Core};
 use crate::backend::{Claim, Contender, Resuming};
-use crate::types::{Capability, Error, Request, Result, Ticket};
+use crate::types::{Error, NO_DETACH, Request, Result, Ticket};
 
 impl Core {
     /// See [`LockExt::resume`](crate::LockExt::resume). `ttl` replaces the ticket's TTL.
@@ -29,7 +29,7 @@ impl Core {
     fn parse_ticket(&self, text: &str) -> Result<Ticket> {
         let backend = self.capabilities().name;
         if !self.capabilities().detach {
-            return Err(Error::unsupported(backend, &Capability::Detach.to_string()));
+            return Err(Error::unsupported(backend, NO_DETACH));
         }
         let ticket: Ticket = text.parse()?;
         if ticket.backend != backend {

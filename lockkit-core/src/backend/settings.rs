@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::backend::FenceOffset;
 use crate::backend::url::Params;
 use crate::machine::timing::DEFAULT_POLL_MAX;
-use crate::types::{Error, Result, Wait};
+use crate::types::{Check, Error, Result, Wait};
 
 /// A client's defaults for the options that a [`Request`](crate::Request) does not set.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,14 +27,16 @@ pub struct Settings {
     pub poll: (Duration, Duration),
     /// A constant that is added to the store's fencing tokens. Default: zero.
     pub fence_offset: FenceOffset,
+    /// One bit for each check whose warnings are suppressed.
+    pub(crate) acknowledged: u64,
 }
 
 impl Settings {
-    /// The URL parameters that [`Settings::read`] accepts, apart from `fence_offset`.
+    /// The URL parameters that [`Settings::read`] accepts, apart from `fence_offset` and `acknowledge`.
     pub const PARAMETERS: [&str; 5] = ["ttl", "timeout", "op_timeout", "poll_min", "poll_max"];
 
     /// Applies the URL parameters `ttl`, `timeout` (a duration, or `none` for no limit),
-    /// `op_timeout`, `poll_min`, `poll_max` and `fence_offset`.
+    /// `op_timeout`, `poll_min`, `poll_max`, `fence_offset` and `acknowledge`.
     ///
     /// # Errors
     /// [`Error::Configuration`] if a value is invalid, or if `poll_min` is zero or exceeds
@@ -62,6 +64,11 @@ impl Settings {
         if let Some(offset) = params.number("fence_offset", 0..=FenceOffset::MAX.get())? {
             self.fence_offset = FenceOffset::new(offset)?;
         }
+        if let Some(names) = params.text("acknowledge")? {
+            for name in names.split(',') {
+                self.acknowledged |= find_check(name)?.bit();
+            }
+        }
         if self.poll.0.is_zero() || self.poll.0 > self.poll.1 {
             return Err(Error::configuration(
                 "URL parameter `poll_min` must be greater than zero and at most `poll_max`",
@@ -69,6 +76,18 @@ impl Settings {
         }
         Ok(self)
     }
+}
+
+/// The error omits `name`, which may be a misplaced secret.
+fn find_check(name: &str) -> Result<Check> {
+    let named = || Check::ALL.iter().copied().filter(|check| *check != Check::Other);
+    named().find(|check| check.name() == name).ok_or_else(|| {
+        let names: Vec<_> = named().map(Check::name).collect();
+        Error::configuration(format!(
+            "URL parameter `acknowledge` must be a comma-separated list of these names: {}",
+            names.join(", ")
+        ))
+    })
 }
 
 impl Default for Settings {
@@ -79,6 +98,7 @@ impl Default for Settings {
             op_timeout: None,
             poll: (Duration::from_millis(100), DEFAULT_POLL_MAX),
             fence_offset: FenceOffset::ZERO,
+            acknowledged: 0,
         }
     }
 }

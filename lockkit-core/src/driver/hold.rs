@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{ClaimHandle, LiveClaim};
 use crate::machine::{Input, Status};
 use crate::runtime::background;
-use crate::types::{Capability, Error, Result, Ticket, Token};
+use crate::types::{Error, NO_DETACH, Result, Ticket, Token};
 
 /// Whether the claim lingers for the sake of a ticket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ impl LiveClaim {
 
     fn check_detachable(&self) -> Result<()> {
         if !self.client.can_detach {
-            return Err(Error::unsupported(self.client.backend, &Capability::Detach.to_string()));
+            return Err(Error::unsupported(self.client.backend, NO_DETACH));
         }
         let options = self.state.lock().machine.options().clone();
         if self.claim.owner.is_some() || !options.min_hold.is_zero() || options.max_hold.is_some() {

@@ -7,7 +7,7 @@ use humantime::format_duration;
 
 use super::with::with;
 use crate::api::{DistributedLock, Guard, TryAcquire};
-use crate::types::{Error, LeaseKind, Request, Result, Wait};
+use crate::types::{Error, Request, Result, Wait};
 
 /// See [`LockExt::once`](crate::LockExt::once).
 pub(crate) async fn once<L, T, W>(
@@ -32,12 +32,6 @@ where
     L: DistributedLock + ?Sized,
 {
     let request = for_period(request, period)?;
-    if lock.core().capabilities().lease != LeaseKind::Expires {
-        lock.core().warn(
-            "`once` cannot outlive the process on this backend, whose locks end with their session \
-             or connection, so the job runs again after this process exits; use `once_per`",
-        );
-    }
     TryAcquire::new(lock.acquire_with(request)).await
 }
 

@@ -48,7 +48,14 @@ pub struct Capabilities {
     /// Whether fencing tokens increase across all keys, not just for each key.
     #[doc(hidden)]
     pub has_one_fence_counter: bool,
+    /// The SQL strategy, if it has fewer features than `table`.
+    #[doc(hidden)]
+    pub limited_strategy: Option<&'static str>,
 }
+
+/// Completes the [error](Error::unsupported) of a backend that cannot detach locks.
+pub(crate) const NO_DETACH: &str = "support for detaching locks, which end with their session or \
+    connection; use a backend whose leases expire, such as the SQL strategy `table`";
 
 impl Capabilities {
     /// Describes a backend with none of the optional capabilities.
@@ -70,7 +77,17 @@ impl Capabilities {
             failover: Failover::Unsafe,
             detach: false,
             has_one_fence_counter: false,
+            limited_strategy: None,
         }
+    }
+
+    /// The error for a missing `feature` that the SQL strategy `table` has.
+    pub(crate) fn unsupported(&self, feature: &str) -> Error {
+        let missing = match self.limited_strategy {
+            Some(name) => format!("{feature} with the strategy `{name}`; use the strategy `table`"),
+            None => format!("{feature}; use a single Redis primary, etcd, ZooKeeper or SQL"),
+        };
+        Error::unsupported(self.name, &missing)
     }
 
     /// Whether the backend has `capability`. [`Failover::IfSynchronous`] does not count as

@@ -10,7 +10,8 @@ use super::{Key, Mode};
 /// A caller-chosen identity that may re-enter a lock that it already holds.
 ///
 /// All callers that use the same value are the same owner, so choose a unique one, such as a
-/// request ID rather than a host name.
+/// request ID rather than a host name. On Redis, except Redlock, two processes with the same owner
+/// both hold the key. On every other backend, they exclude each other.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Owner(Arc<str>);
 
@@ -166,7 +167,7 @@ impl Request {
     /// While this client has a guard for the same owner and key, the request succeeds immediately.
     /// The lock is released with the last of those guards. On backends with stored re-entrancy
     /// (Redis), the owner can re-enter from any client or process, so owner values must be globally
-    /// unique.
+    /// unique. On every other backend, two clients with the same owner exclude each other.
     pub fn owner(mut self, owner: impl Into<Owner>) -> Self {
         self.owner = Some(owner.into());
         self
@@ -187,7 +188,8 @@ impl Request {
     }
 
     /// Keeps the key locked for at least this long after the grant, even if the guard is released
-    /// earlier. Default: zero. For scheduled jobs, prefer [`once_per`](crate::LockExt::once_per).
+    /// earlier. A lock that is a session or connection still ends with its process, and the client
+    /// warns about that. Default: zero. For scheduled jobs, prefer [`once_per`](crate::LockExt::once_per).
     pub fn min_hold(mut self, min_hold: Duration) -> Self {
         self.min_hold = min_hold;
         self

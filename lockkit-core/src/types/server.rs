@@ -2,6 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use super::{Check, Finding, Status};
+
 /// Diagnostics that a server reports. They are intended for operators, not for locking decisions.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
@@ -20,12 +22,35 @@ pub struct Server {
     /// Warnings, as pairs of topic and description.
     #[doc(alias = "warnings")]
     pub dangers: Vec<(&'static str, String)>,
+    /// The typed form of some of the `facts` and `dangers`.
+    findings: Vec<Finding>,
 }
 
 impl Server {
     /// Describes a server, with all fields except the name unset.
     pub fn new(name: impl Into<String>) -> Self {
         Self { name: name.into(), ..Self::default() }
+    }
+
+    /// Adds `finding`, and the entry of `facts` or `dangers` that describes it.
+    #[doc(hidden)]
+    pub fn add(&mut self, finding: Finding) {
+        let entries = if finding.is_warning() { &mut self.dangers } else { &mut self.facts };
+        entries.push((finding.topic, finding.text()));
+        self.findings.push(finding.on(&self.name));
+    }
+
+    /// Returns a finding for each entry of `facts` and `dangers`.
+    #[doc(hidden)]
+    pub fn findings(&self) -> Vec<Finding> {
+        let facts = self.facts.iter().map(|entry| (Status::Passed, entry));
+        let dangers = self.dangers.iter().map(|entry| (Status::Failed, entry));
+        let findings = facts.chain(dangers).map(|(status, (topic, text))| {
+            let added = self.findings.iter().find(|f| f.topic == *topic && f.text() == *text);
+            let untyped = || Finding::new(Check::Other, status, text).topic(topic).on(&self.name);
+            added.cloned().unwrap_or_else(untyped)
+        });
+        findings.collect()
     }
 }
 

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{Client, Compare, CompareOp, GetOptions, Txn, TxnOp};
+use lockkit_core::support::Finding;
 use lockkit_core::url::Address;
 use lockkit_core::{Member, Result, Server, Work};
 
 use crate::config::DEFAULT_PORT;
-use crate::deployment::{Finding, HostStatus};
+use crate::deployment::HostStatus;
 use crate::error::Code;
 use crate::format::probe_key;
 use crate::shared::Shared;
@@ -100,6 +101,8 @@ fn describe_server(host: &HostStatus, findings: Vec<Finding>) -> Server {
         let fact = "is a gRPC proxy; the other details describe one of the members behind it";
         server.facts.push(("proxy", fact.to_owned()));
     }
-    server.dangers = findings.into_iter().map(|finding| (finding.topic, finding.text)).collect();
+    for finding in findings {
+        server.add(finding);
+    }
     server
 }

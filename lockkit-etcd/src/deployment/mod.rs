@@ -8,15 +8,14 @@ mod status;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::support::{Mutex, Outcome};
+use lockkit_core::support::{Finding, Mutex, Outcome};
 use lockkit_core::{BootInstant, Core, Result};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use crate::client::{Endpoint, Endpoints, majority};
 use crate::error::BackendError;
-pub(crate) use checks::Finding;
-use checks::{Context, Severity};
+use checks::Context;
 pub(crate) use status::HostStatus;
 
 /// The minimum time before a check is repeated because it missed a host or refused new claims.
@@ -96,8 +95,7 @@ impl Deployment {
     async fn check(self: &Arc<Self>) {
         let changes = self.endpoints.identity.changes();
         let statuses = self.read_statuses().await;
-        let findings = statuses.iter().flat_map(|host| self.findings(host, &statuses));
-        let refusals: Vec<_> = findings.filter_map(|finding| self.report(finding)).collect();
+        let refusal = self.report(&statuses);
         let mut verdict = self.verdict.lock();
         // A minority of the hosts cannot show that the cause of a refusal is gone.
         let earlier = verdict.refusal.take().filter(|_| statuses.len() <= self.hosts() / 2);
@@ -105,28 +103,20 @@ impl Deployment {
             checked_at: Some(BootInstant::now()),
             responses: statuses.len(),
             changes,
-            refusal: refusals.into_iter().next().or(earlier),
+            refusal: refusal.or(earlier),
         };
     }
 
-    /// Emits the warning for `finding`, and returns an error if it rules out new claims.
-    fn report(&self, Finding { severity, text, .. }: Finding) -> Option<BackendError> {
-        match severity {
-            Severity::Unhealthy => None,
-            Severity::Warning => {
-                self.core.warn(text);
-                None
-            }
-            Severity::FailoverRisk => {
-                let error = self.core.report_failover_risk(&text).err()?;
-                Some(BackendError::from_error(&error, Outcome::Rejected))
-            }
-            Severity::Fatal => {
-                // A client that only holds locks would never see the error.
-                self.core.warn(text.as_str());
-                Some(BackendError::configuration(text))
+    /// Emits the warnings about `statuses`, and returns an error if they rule out new claims.
+    fn report(&self, statuses: &[HostStatus]) -> Option<BackendError> {
+        let mut refusal = checks::fatal(&self.context(statuses))
+            .map(|fatal| BackendError::configuration(fatal.text()));
+        for finding in statuses.iter().flat_map(|host| self.findings(host, statuses)) {
+            if let Err(error) = self.core.report(&finding) {
+                refusal.get_or_insert(BackendError::from_error(&error, Outcome::Rejected));
             }
         }
+        refusal
     }
 
     /// Reads all hosts concurrently, and returns those that respond in time.
@@ -156,8 +146,12 @@ impl Deployment {
 
     /// Runs the checks on `host`, which is one of `statuses`.
     pub(crate) fn findings(&self, host: &HostStatus, statuses: &[HostStatus]) -> Vec<Finding> {
-        let (ttl, op_timeout) = (self.core.settings().ttl, self.core.op_timeout());
-        checks::findings(host, &Context { statuses, hosts: self.hosts(), ttl, op_timeout })
+        checks::findings(host, &self.context(statuses))
+    }
+
+    fn context<'a>(&self, statuses: &'a [HostStatus]) -> Context<'a> {
+        let ttl = self.core.settings().ttl;
+        Context { statuses, hosts: self.hosts(), ttl, op_timeout: self.core.op_timeout() }
     }
 
     fn hosts(&self) -> usize {

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use etcd_client::{Client, Error as EtcdError, GetOptions, StatusResponse};
+use etcd_client::{Client, Error as EtcdError, GetOptions, ResponseHeader, StatusResponse};
 use tokio::time;
 
-use crate::client::{Endpoint, FromCluster};
+use crate::client::Endpoint;
 use crate::error::{BackendError, is_permission_denied, response_timeout};
 use crate::session::proxy;
 
@@ -13,6 +13,7 @@ pub(crate) struct HostStatus {
     pub(crate) name: String,
     /// Zero if the host does not report it.
     pub(crate) cluster_id: u64,
+    pub(crate) member_id: u64,
     /// `None` if only administrators may read them, as in etcd 3.6.0.
     pub(crate) details: Option<StatusResponse>,
     pub(crate) is_proxy: bool,
@@ -30,21 +31,26 @@ pub(super) async fn read(
         let client = &connected.client;
         let (status, is_proxy) =
             tokio::join!(identify(client, readable_key), proxy::is_grpc_proxy(client));
-        let (cluster_id, details) =
+        let (header, details) =
             status.map_err(|error| connection.on_error(name, error, connected.generation))?;
         // A member without a leader rejects the watch, but its status is still of interest.
         let is_proxy = is_proxy.unwrap_or(false);
-        Ok(HostStatus { name: name.to_owned(), cluster_id, details, is_proxy })
+        let cluster_id = header.as_ref().map_or(0, ResponseHeader::cluster_id);
+        let member_id = header.as_ref().map_or(0, ResponseHeader::member_id);
+        Ok(HostStatus { name: name.to_owned(), cluster_id, member_id, details, is_proxy })
     };
     time::timeout(timeout, request).await.map_err(|_| response_timeout(name, timeout))?
 }
 
-async fn identify(client: &Client, key: &[u8]) -> Result<(u64, Option<StatusResponse>), EtcdError> {
+async fn identify(
+    client: &Client,
+    key: &[u8],
+) -> Result<(Option<ResponseHeader>, Option<StatusResponse>), EtcdError> {
     match client.maintenance_client().status().await {
-        Ok(status) => Ok((status.cluster_id(), Some(status))),
+        Ok(status) => Ok((status.header().cloned(), Some(status))),
         Err(error) if is_permission_denied(&error) => {
             let options = GetOptions::new().with_count_only();
-            Ok((client.kv_client().get(key, Some(options)).await?.cluster_id(), None))
+            Ok((client.kv_client().get(key, Some(options)).await?.take_header(), None))
         }
         Err(error) => Err(error),
     }

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use http::Method;
-use lockkit_core::support::Deadline;
+use lockkit_core::support::{Check, Deadline, Finding, Status};
 use lockkit_core::{Key, Result, Server, Token};
 use serde_json::json;
 
@@ -43,12 +43,17 @@ pub(super) async fn ping(shared: &Shared, timeout: Duration) -> Result<()> {
         (Method::PUT, format!("{}/{name}?dryRun=All", leases.path), Some(&stale)),
     ] {
         let is_read = method == Method::GET;
+        let is_create = method == Method::POST;
+        let sent = SystemTime::now();
         let response = leases.client.call(method, &path, body, budget(timeout)).await;
         match unless_conflict(response) {
             // A Role for raw names may be limited to `resourceNames`.
             Err(error) if error.code == Some(Code::Forbidden) && locks.is_raw() => {}
             // Held locks can still be renewed, inspected and released.
             Err(error) if error.code == Some(Code::OverQuota) => core.warn(error.message()),
+            Ok(Some((created, time))) if is_create => {
+                leases.compare_date(&created, time, sent);
+            }
             result => drop(result?),
         }
         if is_read {
@@ -67,7 +72,8 @@ pub(super) async fn describe(shared: &Shared, timeout: Duration) -> Result<Serve
     server.version = version["gitVersion"].as_str().map(|v| v.trim_start_matches('v').to_owned());
     server.clock = time.reading(sent);
     if server.clock.is_none() {
-        server.dangers.push(("clock", NO_DATE.to_owned()));
+        let finding = Finding::new(Check::DateHeader, Status::Failed, NO_DATE);
+        server.add(finding.remedy("configure the proxy to pass it on"));
     }
     let scope = if shared.locks.is_raw() { ", unless they are in `resourceNames`," } else { "," };
     let mut is_complete = true;
@@ -80,10 +86,10 @@ pub(super) async fn describe(shared: &Shared, timeout: Duration) -> Result<Serve
         if review["status"]["allowed"] != true {
             is_complete = false;
             let text = format!(
-                "the user may not `{verb}` Leases in `{namespace}`{scope} so {consequence}; `lockkit \
-                 schema k8s` prints the Role to grant"
+                "the user may not `{verb}` Leases in `{namespace}`{scope} so {consequence}"
             );
-            server.dangers.push(("permissions", text));
+            let finding = Finding::new(Check::Permissions, Status::Failed, text);
+            server.add(finding.remedy("`lockkit schema k8s` prints the Role to grant"));
         }
     }
     if is_complete {
@@ -94,4 +100,4 @@ pub(super) async fn describe(shared: &Shared, timeout: Duration) -> Result<Serve
 }
 
 const NO_DATE: &str = "responses have no `Date` header, so a process that tries once never takes \
-                       over the key of a crashed holder; configure the proxy to pass it on";
+                       over the key of a crashed holder";

@@ -97,7 +97,12 @@ impl Record {
 
     /// Returns the API server's time of the last write, in Unix seconds rounded down.
     pub(crate) fn write_stamp(&self) -> Option<i64> {
-        let entries = self.0["metadata"]["managedFields"].as_array()?.iter();
+        Self::stamp_of(&self.0)
+    }
+
+    /// Like [`write_stamp`](Self::write_stamp), also for the response to a dry run.
+    pub(crate) fn stamp_of(lease: &Value) -> Option<i64> {
+        let entries = lease["metadata"]["managedFields"].as_array()?.iter();
         let times = entries.filter_map(|entry| entry["time"].as_str()?.parse::<Timestamp>().ok());
         times.map(Timestamp::as_second).max()
     }

@@ -2,8 +2,9 @@
 //!
 //! `ping` and job records emit the findings as warnings, and `servers` returns them to `doctor`.
 
+use lockkit_core::Core;
+use lockkit_core::support::{Check, Finding, Level, Status};
 use lockkit_core::url::Address;
-use lockkit_core::{Core, Result};
 
 use crate::client::info::Info;
 use crate::client::node::Node;
@@ -19,47 +20,7 @@ pub(super) enum Usage {
     RedlockInstance,
 }
 
-#[derive(Debug)]
-pub(super) struct Finding {
-    topic: &'static str,
-    /// The cause, its consequence and the remedy.
-    text: String,
-    at_connect: AtConnect,
-    loses_job_records: bool,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum AtConnect {
-    /// The finding applies to most servers, and the capabilities already state its risk.
-    Silent,
-    Warning,
-    FailoverRisk,
-}
-
-impl Finding {
-    fn warning(text: impl Into<String>) -> Self {
-        let at_connect = AtConnect::Warning;
-        Self { topic: GENERAL, text: text.into(), at_connect, loses_job_records: false }
-    }
-
-    /// Reports the finding about `server` to a client that is connecting.
-    pub(super) fn report(&self, core: &Core, server: &Address) -> Result<()> {
-        let message = format!("{server}: {}", self.text);
-        match self.at_connect {
-            AtConnect::Silent => {}
-            AtConnect::Warning => core.warn(message),
-            AtConnect::FailoverRisk => core.report_failover_risk(&message)?,
-        }
-        Ok(())
-    }
-
-    /// Converts the finding to an entry of [`Server::dangers`](lockkit_core::Server::dangers).
-    pub(super) fn into_danger(self) -> (&'static str, String) {
-        (self.topic, self.text)
-    }
-}
-
-/// Runs the checks of one server.
+/// Runs the checks of one server that need only `INFO`.
 pub(super) fn check_server(info: &Info, usage: Usage) -> impl Iterator<Item = Finding> {
     let checks: [fn(&Info, Usage) -> Option<Finding>; 5] =
         [info_rejected, eviction, replica, persistence, asynchronous_replicas];
@@ -69,27 +30,48 @@ pub(super) fn check_server(info: &Info, usage: Usage) -> impl Iterator<Item = Fi
 /// Warns if `node` may forget the job record that was just written to it.
 pub(super) fn warn_about_job_records(core: &Core, node: &Node, usage: Usage) {
     let Some(info) = node.latest_info.take() else { return };
-    for Finding { text, .. } in check_server(&info, usage).filter(|each| each.loses_job_records) {
-        let server = node.address();
-        core.warn(format!(
-            "a job may run twice or be skipped, because {server} can lose job records: {text}"
-        ));
+    let server = node.address();
+    for finding in check_server(&info, usage).filter(|each| loses_job_records(each, &info, usage)) {
+        let claim = match finding.status {
+            Status::NotChecked => {
+                format!("lockkit cannot check whether {server} keeps job records")
+            }
+            _ => {
+                format!("a job may run twice or be skipped, because {server} can lose job records")
+            }
+        };
+        let cause = format!("{claim}: {}", finding.cause);
+        core.warn_about(
+            &Finding { check: Check::JobRecords, cause, ..finding }.level(Level::Warning),
+        );
+    }
+}
+
+fn loses_job_records(finding: &Finding, info: &Info, usage: Usage) -> bool {
+    match finding.check {
+        Check::Persistence | Check::Settings => true,
+        // Records have no expiry, so the `volatile-` policies keep them.
+        Check::Eviction => !info.get("maxmemory_policy").starts_with("volatile-"),
+        // The failover of a Redlock instance loses only one copy of a record.
+        Check::Replication => usage != Usage::RedlockInstance,
+        _ => false,
     }
 }
 
 fn info_rejected(info: &Info, usage: Usage) -> Option<Finding> {
     let rejection = info.rejection.as_ref()?;
-    let (at_connect, consequence) = match usage {
-        Usage::Primary { .. } => (AtConnect::Silent, ""),
+    let (level, consequence) = match usage {
+        Usage::Primary { .. } => (Level::Danger, ""),
         Usage::RedlockInstance => {
-            (AtConnect::Warning, ", and so is whether it has two addresses and votes twice")
+            (Level::Warning, ", and so is whether it has two addresses and votes twice")
         }
     };
-    let text = format!(
+    let cause = format!(
         "`INFO` was rejected ({rejection}), so the server's version, role, persistence and \
-         eviction policy are unknown{consequence}; allow `INFO` for this user"
+         eviction policy are unknown{consequence}"
     );
-    Some(Finding { topic: "rights", at_connect, ..Finding::warning(text) })
+    let finding = Finding::new(Check::Settings, Status::NotChecked, cause);
+    Some(finding.remedy("allow `INFO` for this user").level(level))
 }
 
 fn eviction(info: &Info, _: Usage) -> Option<Finding> {
@@ -97,34 +79,57 @@ fn eviction(info: &Info, _: Usage) -> Option<Finding> {
     if info.get("maxmemory") == "0" || ["", "noeviction"].contains(&policy) {
         return None;
     }
-    let text = format!(
+    let cause = format!(
         "the server may evict lock keys when its memory is full (`maxmemory-policy {}`), which a \
-         holder detects only at its next renewal; use a dedicated server with `noeviction`",
+         holder detects only at its next renewal",
         policy.escape_debug()
     );
-    // Records have no expiry, so the `volatile-` policies keep them.
-    Some(Finding { loses_job_records: !policy.starts_with("volatile-"), ..Finding::warning(text) })
+    Some(Finding::warning(Check::Eviction, cause, "use a dedicated server with `noeviction`"))
 }
 
 fn replica(info: &Info, _: Usage) -> Option<Finding> {
-    let text = "the server is a replica, so it either rejects locks or can lose them; connect to \
-                the primary, or through Sentinel";
-    (info.get("role") == "slave").then(|| Finding::warning(text))
+    let cause = "the server is a replica, so it either rejects locks or can lose them";
+    let remedy = "connect to the primary, or through Sentinel";
+    (info.get("role") == "slave")
+        .then(|| Finding::warning(Check::Replica, cause, remedy).topic(GENERAL))
 }
 
 fn persistence(info: &Info, usage: Usage) -> Option<Finding> {
-    let text = "the append-only file is disabled (`appendonly no`), so a restart can free held \
-                locks; use `appendonly yes` with `appendfsync always`";
-    let finding = match usage {
-        _ if info.get("aof_enabled") != "0" => return None,
+    let cause =
+        "the append-only file is disabled (`appendonly no`), so a restart can free held locks";
+    let remedy = "use `appendonly yes` with `appendfsync always`";
+    (info.get("aof_enabled") == "0").then(|| match usage {
+        // This applies to most servers, and the capabilities already state its risk.
         Usage::Primary { .. } => {
-            Finding { topic: "disk", at_connect: AtConnect::Silent, ..Finding::warning(text) }
+            Finding::warning(Check::Persistence, cause, remedy).level(Level::Danger)
         }
-        Usage::RedlockInstance => Finding::warning(format!(
-            "{text}, or for locks alone delay restarts by the longest TTL"
-        )),
+        Usage::RedlockInstance => {
+            let remedy = format!("{remedy}, or for locks alone delay restarts by the longest TTL");
+            Finding::warning(Check::Persistence, cause, remedy).topic(GENERAL)
+        }
+    })
+}
+
+/// Checks the value of `appendfsync`, which is `None` if the user may not read it. This is only a
+/// note, because the default fails the check.
+pub(super) fn fsync(policy: Option<&str>) -> Finding {
+    let lost = |check, cause| {
+        Finding::warning(check, cause, "set `appendfsync always`").level(Level::Note)
     };
-    Some(Finding { loses_job_records: true, ..finding })
+    match policy {
+        Some("always") => {
+            Finding::new(Check::FsyncInterval, Status::Passed, "each write is synced to disk")
+        }
+        Some("everysec") => lost(
+            Check::FsyncInterval,
+            "a crash of the host can lose the last second of locks (`appendfsync everysec`)",
+        ),
+        Some(_) => lost(Check::NoFsync, "a crash of the host can lose locks (`appendfsync no`)"),
+        None => {
+            let cause = "`appendfsync` is unknown, because `CONFIG GET` is not allowed";
+            Finding::new(Check::FsyncInterval, Status::NotChecked, cause)
+        }
+    }
 }
 
 fn asynchronous_replicas(info: &Info, usage: Usage) -> Option<Finding> {
@@ -136,14 +141,12 @@ fn asynchronous_replicas(info: &Info, usage: Usage) -> Option<Finding> {
         ),
         Usage::RedlockInstance => (0, "run Redlock instances without replicas"),
     };
-    (info.get("connected_slaves").parse::<u32>().ok()? > awaited).then(|| Finding {
-        at_connect: AtConnect::FailoverRisk,
-        // The failover of a Redlock instance loses only one copy of a record.
-        loses_job_records: usage != Usage::RedlockInstance,
-        ..Finding::warning(format!(
-            "the server has asynchronous replicas that writes do not wait for, so a failover can \
-             give a held lock to a second holder; {remedy}"
-        ))
+    let cause = "the server has asynchronous replicas that writes do not wait for, so a failover \
+                 can give a held lock to a second holder";
+    (info.get("connected_slaves").parse::<u32>().ok()? > awaited).then(|| {
+        Finding::warning(Check::Replication, cause, remedy)
+            .level(Level::FailoverRisk)
+            .topic(GENERAL)
     })
 }
 
@@ -162,11 +165,12 @@ impl SinglePrimaryBackend {
             true => ("are nodes of separate clusters", "nodes of one cluster"),
             false => ("monitor unrelated primaries under one name", "sentinels of one primary"),
         };
-        let finding = Finding::warning(format!(
-            "this host and {first} {cause}, so two clients can hold the same lock; list only \
-             {remedy} in the URL"
-        ));
-        Some((second, Finding { at_connect: AtConnect::FailoverRisk, ..finding }))
+        let finding = Finding::warning(
+            Check::SeparateStores,
+            format!("this host and {first} {cause}, so two clients can hold the same lock"),
+            format!("list only {remedy} in the URL"),
+        );
+        Some((second, finding.level(Level::FailoverRisk).topic(GENERAL)))
     }
 }
 
@@ -191,19 +195,20 @@ mod tests {
 
     #[test]
     fn each_unsafe_setting_causes_one_finding() {
-        use AtConnect::{FailoverRisk, Silent, Warning};
+        use Level::{Danger, FailoverRisk, Warning};
         for (fields, usage, cause, expected) in [
             ("maxmemory_policy:allkeys-lru", PRIMARY, "allkeys-lru", (Warning, true)),
             ("maxmemory_policy:volatile-ttl", PRIMARY, "volatile-ttl", (Warning, false)),
             ("role:slave", PRIMARY, "is a replica", (Warning, false)),
-            ("aof_enabled:0", PRIMARY, "appendonly", (Silent, true)),
+            ("aof_enabled:0", PRIMARY, "appendonly", (Danger, true)),
             ("aof_enabled:0", Usage::RedlockInstance, "appendonly", (Warning, true)),
             ("connected_slaves:2", PRIMARY, "wait_replicas", (FailoverRisk, true)),
             ("connected_slaves:1", Usage::RedlockInstance, "Redlock", (FailoverRisk, false)),
         ] {
             let [finding] = &findings(fields, usage)[..] else { panic!("{fields}") };
-            assert!(finding.text.contains(cause), "{finding:?}");
-            assert_eq!((finding.at_connect, finding.loses_job_records), expected, "{fields}");
+            assert!(finding.text().contains(cause), "{finding:?}");
+            let loses_records = loses_job_records(finding, &Info::parse(fields), usage);
+            assert_eq!((finding.level, loses_records), expected, "{fields}");
         }
     }
 }

@@ -31,13 +31,13 @@ impl SinglePrimaryBackend {
     pub(crate) async fn ping(&self, timeout: Duration) -> Result<()> {
         let primaries = self.client.topology.primaries().await?;
         if let Some((host, finding)) = self.check_hosts().await {
-            finding.report(&self.core, host)?;
+            self.core.report(&finding.on(host))?;
         }
         for node in primaries {
             let info = info::fetch(&node, timeout).await?;
             info::check_supported(&node.address().to_string(), &info)?;
             for finding in deployment::check_server(&info, self.usage()) {
-                finding.report(&self.core, node.address())?;
+                self.core.report(&finding.on(node.address()))?;
             }
         }
         Ok(tolerate_full_server(&self.core, self.check_permissions(timeout).await)?)
@@ -86,7 +86,7 @@ impl RedlockBackend {
             match result {
                 Ok(info) => {
                     for finding in deployment::check_server(&info, Usage::RedlockInstance) {
-                        finding.report(&self.core, self.instances[index].address())?;
+                        self.core.report(&finding.on(self.instances[index].address()))?;
                     }
                 }
                 // Configuration and permission errors are fatal even if a quorum is available.

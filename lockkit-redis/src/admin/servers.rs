@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use lockkit_core::{Reading, Result, Server, Work};
 
-use super::deployment::{self, Finding, Usage};
+use super::deployment::{self, Usage};
 use crate::client::info::Info;
 use crate::client::node::Node;
 use crate::client::request::command;
@@ -26,8 +26,20 @@ async fn query_server(
     let info = Info::from_reply(replies.get(1));
     let mut server = describe(&node.address().to_string(), &info);
     server.clock = clock;
-    server.dangers.extend(deployment::check_server(&info, usage).map(Finding::into_danger));
+    for finding in deployment::check_server(&info, usage) {
+        server.add(finding);
+    }
+    if info.get("aof_enabled") == "1" {
+        server.add(deployment::fsync(read_fsync_policy(node, timeout).await.as_deref()));
+    }
     Ok(server)
+}
+
+async fn read_fsync_policy(node: &Node, timeout: Duration) -> Option<String> {
+    let get = vec![command(&[b"CONFIG", b"GET", b"appendfsync"])];
+    let replies = node.query(get, timeout).await.ok()?;
+    let (_, value) = replies.first()?.as_map_iter()?.next()?;
+    reply::text(value).ok()
 }
 
 fn describe(name: &str, info: &Info) -> Server {
@@ -75,7 +87,7 @@ impl SinglePrimaryBackend {
                 servers.push(Server::new(&name));
             }
             if let Some(server) = servers.iter_mut().find(|server| server.name == name) {
-                server.dangers.push(finding.into_danger());
+                server.add(finding);
             }
         }
         Ok(servers)

@@ -67,7 +67,12 @@ impl SqlAdmin {
 #[async_trait]
 impl Admin for SqlAdmin {
     async fn ping(&self, timeout: Duration) -> Result<()> {
-        self.strategy.ping(self.core.deadline(timeout)).await
+        match self.strategy.ping(self.core.deadline(timeout)).await {
+            Err(denied @ Error::Permission(_)) => {
+                Err(diagnostics::explain_denial(&self.client, denied, timeout).await)
+            }
+            result => result,
+        }
     }
 
     async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {

@@ -11,6 +11,7 @@ pub(crate) fn capabilities(dialect: Dialect, strategy: Strategy, relaxed: bool) 
     let consistency = if relaxed { Consistency::Ap(RELAXED) } else { Consistency::Cp(FULL) };
     let mut capabilities = Capabilities::new(dialect.name(), consistency, LeaseKind::Expires);
     capabilities.smallest_ttl = Duration::from_secs(1);
+    capabilities.limited_strategy = (strategy != Strategy::Table).then(|| strategy.name());
     capabilities.inspection = true;
     capabilities.forced_release = true;
     capabilities.least_version = Some(match dialect {

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use lockkit_core::{Core, Result, Server, Work};
+use lockkit_core::support::{Check, Finding, Level, Status};
+use lockkit_core::{Core, Error, Result, Server, Work};
 
 use crate::server::client::connection::Request;
 use crate::server::client::deployment::privileges::{self, Privilege};
@@ -36,7 +37,7 @@ pub(crate) async fn describe(
     let timeout = core.op_timeout();
     let mut server = bounded(client, timeout, read_server(client, privileges, timeout)).await?;
     if let Some(finding) = survey::run(&client.connector, timeout).await {
-        finding.describe(&mut server);
+        server.add(finding);
     }
     let jobs = core.run_with_retry(|| {
         let (client, watermarks) = (Arc::clone(client), Arc::clone(watermarks));
@@ -47,12 +48,39 @@ pub(crate) async fn describe(
         async move { bounded(&client, timeout, diagnose_fences(&client, timeout)).await }
     });
     // These are not warnings, because locks need neither table.
-    for (topic, finding) in [("jobs", jobs.await), ("fences", fences.await)] {
-        let finding =
-            finding.unwrap_or_else(|error| Some(format!("cannot check the table: {error}")));
-        server.facts.extend(finding.map(|text| (topic, text)));
+    let tables = [(Check::JobRecords, "jobs", jobs.await), (Check::Other, "fences", fences.await)];
+    for (check, topic, problem) in tables {
+        let (status, text) = match problem {
+            Ok(None) => continue,
+            Ok(Some(text)) => (Status::Failed, text),
+            Err(error) => (Status::NotChecked, format!("cannot check the table: {error}")),
+        };
+        server.add(Finding::new(check, status, text).topic(topic).level(Level::Note));
     }
     Ok(server)
+}
+
+/// Adds the owner of a PostgreSQL lock table that the user may not use to the error `denied`.
+pub(crate) async fn explain_denial(client: &Client, denied: Error, timeout: Duration) -> Error {
+    // After a rejected login, another one could count towards a lock-out.
+    if client.dialect != Dialect::Postgres || !client.connector.has_connected() {
+        return denied;
+    }
+    let find_owner = format!(
+        "SELECT pg_get_userbyid(relowner)::text FROM pg_class WHERE relname = '{}' \
+         AND relkind IN ('r', 'p') AND NOT has_table_privilege(oid, 'SELECT') \
+         ORDER BY pg_table_is_visible(oid) DESC LIMIT 1",
+        client.connector.table().as_str()
+    );
+    let deadline = client.deadline(timeout);
+    let found = client.execute_on_other_table(Request::Text(&find_owner), deadline);
+    let Ok(result) = client.within(deadline, found).await else { return denied };
+    let Some(Ok(owner)) = result.rows.first().map(|row| row.ascii(0)) else { return denied };
+    denied.about(&format!(
+        "the lock table is owned by `{}`; if logins rotate, give lockkit's tables to their common \
+         role with `REASSIGN OWNED`, and make each login use it with `ALTER ROLE login SET role`",
+        owner.escape_debug()
+    ))
 }
 
 async fn bounded<T>(
@@ -129,19 +157,21 @@ async fn read_server(
     let mut conn = client.requests.acquire(client.deadline(timeout)).await?;
     let missing = privileges::find_missing(&mut conn, client.dialect, privileges);
     if let Ok(Ok(missing)) = tokio::time::timeout(timeout / 4, missing).await {
-        server.dangers.extend(missing.into_iter().map(|text| ("privileges", text)));
+        for text in missing {
+            server.add(Finding::new(Check::Permissions, Status::Failed, text).topic("privileges"));
+        }
     } else {
         let text = "cannot determine the user's privileges; the check did not complete";
-        server.facts.push(("privileges", text.to_owned()));
+        server.add(Finding::new(Check::Permissions, Status::NotChecked, text).topic("privileges"));
     }
     match tokio::time::timeout(timeout / 2, client.connector.check(&mut conn)).await {
         Ok(Ok(report)) => {
-            report.findings.into_iter().for_each(|finding| finding.describe(&mut server));
+            report.findings.into_iter().for_each(|finding| server.add(finding));
         }
         _ => {
             let text =
                 "cannot determine whether replication is synchronous; the check did not complete";
-            server.facts.push(("role", text.to_owned()));
+            server.add(Finding::new(Check::Settings, Status::NotChecked, text).topic("role"));
         }
     }
     Ok(server)

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use lockkit_core::listing::behind;
+use lockkit_core::support::{Check, Finding, Level, Status};
 use lockkit_core::{Admin, Cursor, Error, Holder, Key, Page, Result, Server, Which};
 use sqlx::Row;
 use sqlx::sqlite::SqliteRow;
@@ -94,7 +95,7 @@ impl Admin for Client {
         let finding = self.bounded(timeout, self.diagnose_watermarks(timeout)).await?;
         let Some(finding) = finding else { return Ok(Vec::new()) };
         let mut file = Server::new(self.db.path.display().to_string());
-        file.facts.push(("jobs", finding));
+        file.add(Finding::new(Check::JobRecords, Status::Failed, finding).level(Level::Note));
         Ok(vec![file])
     }
 

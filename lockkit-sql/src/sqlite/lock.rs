@@ -136,6 +136,7 @@ fn capabilities(strategy: Strategy) -> Capabilities {
     capabilities.failover = Failover::Safe;
     capabilities.shared = strategy == Strategy::Table;
     capabilities.permits = strategy == Strategy::Table;
+    capabilities.limited_strategy = (strategy != Strategy::Table).then(|| strategy.name());
     capabilities.inspection = true;
     capabilities.forced_release = true;
     capabilities.detach = true;

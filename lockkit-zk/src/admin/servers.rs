@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use lockkit_core::support::{Check, Finding, Status};
 use lockkit_core::{Error, Result, Server, Work};
 
 use crate::client::{SessionSource, status};
@@ -26,8 +27,9 @@ impl Store {
         }
         // The findings apply to the whole URL. `ping` reports the errors.
         if let Some(first) = servers.first_mut() {
-            let findings = self.check_deployment(timeout).await.unwrap_or_default();
-            first.dangers.extend(findings.into_iter().map(|finding| ("backend", finding.text)));
+            for finding in self.check_deployment(timeout).await.unwrap_or_default() {
+                first.add(finding);
+            }
         }
         Ok(servers)
     }
@@ -48,11 +50,11 @@ fn parse_status(address: &str, response: &str) -> Server {
     }
     if response.contains("not currently serving") {
         let text = "is not serving requests: it has no leader or is still starting";
-        server.dangers.push(("role", text.to_owned()));
+        server.add(Finding::new(Check::Health, Status::Failed, text).topic("role"));
     }
     if field("Mode:") == Some("read-only") {
         let text = "is read-only because it has no quorum, so clients skip it";
-        server.dangers.push(("role", text.to_owned()));
+        server.add(Finding::new(Check::Health, Status::Failed, text).topic("role"));
     }
     server
 }

@@ -216,7 +216,7 @@ mod tests {
             ("zk://h?prefix=/x", "locks/"),
             ("zk://h?tls_ca=/x", "zks:"),
             ("zks://h", "tls_ca"),
-            ("zk://h?db=1", "supported parameters: `acl`"),
+            ("zk://h?db=1", "supported parameters: `acknowledge`, `acl`"),
         ] {
             let result = config(url).and_then(|config| {
                 let prefix = Prefix::new(&config.options.prefix)?;

@@ -32,6 +32,29 @@ fn a_doubled_cost_is_a_regression() {
     compare(0, ["--baseline", "baseline"]);
 }
 
+/// The raw commands are slower too, so the cost does not change.
+#[test]
+fn a_slower_store_is_reported_and_can_fail_the_run() {
+    let server = Redis::start().unwrap();
+    let proxy = Proxy::start(server.address()).unwrap();
+    let cli = Cli::new("");
+    let url = format!("redis://{}", proxy.address());
+    let args =
+        "compare --duration 300ms --tasks 2 --workload uncontended --max-regression 1000000%";
+    let compare = |code, flags: &str| {
+        let args: Vec<_> = args.split(' ').chain(flags.split(' ')).chain([&*url]).collect();
+        // A failure is measured three times.
+        let output = cli.start(&args).wait_up_to(Duration::from_secs(120));
+        assert_eq!(output.code, Some(code), "{output:?}");
+        output.stdout
+    };
+    compare(0, "--json baseline");
+    proxy.delay(Toward::Client, LATENCY);
+    let report = compare(0, "--baseline baseline --max-slowdown 1000000");
+    assert!(report.contains("times slower") && !report.contains("No regression"), "{report}");
+    compare(1, "--baseline baseline --max-slowdown 2");
+}
+
 #[test]
 fn a_new_warning_is_less_safe_and_reports_omit_the_address_and_password() {
     let server = Redis::start().unwrap();

@@ -9,6 +9,11 @@ use conformance_tests::servers::{
 
 use super::Cli;
 
+/// The lines of the first paragraph. The verdict at the end repeats one of them.
+fn findings(report: &str) -> impl Iterator<Item = &str> {
+    report.lines().take_while(|line| !line.is_empty())
+}
+
 /// Asserts that `down` is reported as unreachable and `others` as reachable. `url` contains only
 /// one running member.
 #[track_caller]
@@ -63,7 +68,7 @@ fn reports_the_etcd_version_once() {
     let server = Etcd::start().unwrap();
     let output = Cli::new(&format!("etcd://{}", server.address())).start(&["doctor"]).wait();
     let is_about_version = |line: &&str| line.contains(" version ") || line.contains("upgrade");
-    let lines: Vec<_> = output.stdout.lines().filter(is_about_version).collect();
+    let lines: Vec<_> = findings(&output.stdout).filter(is_about_version).collect();
     let [line] = lines[..] else { panic!("{}", output.stdout) };
     assert_eq!(line.starts_with("WARNING  version"), line.contains("revoke live leases"), "{line}");
 }
@@ -216,7 +221,7 @@ fn reports_each_sql_warning_once() {
     primary.sql("CREATE SCHEMA other; CREATE TABLE other.lockkit_claims ()").unwrap();
     let output = Cli::new(&primary.url()).expect(1, &["doctor"]);
     for cause in ["`synchronous_commit`", "`fsync`", "also exists"] {
-        let lines: Vec<_> = output.stdout.lines().filter(|line| line.contains(cause)).collect();
+        let lines: Vec<_> = findings(&output.stdout).filter(|line| line.contains(cause)).collect();
         assert!(matches!(lines[..], [line] if line.starts_with("WARNING")), "{cause}: {output:?}");
     }
 }
@@ -227,5 +232,5 @@ fn a_slow_network_is_not_reported_as_blocked_notifications() {
     let proxy = Proxy::start(server.address()).unwrap();
     proxy.delay(Toward::Both, Duration::from_millis(50));
     let output = Cli::new(&format!("redis://{}", proxy.address())).start(&["doctor"]).wait();
-    assert!(output.stdout.contains("ok       wake-up   not tested"), "{output:?}");
+    assert!(output.stdout.contains("NOTE     wake-up   not tested"), "{output:?}");
 }

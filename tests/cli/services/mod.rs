@@ -13,6 +13,7 @@ mod kubernetes;
 mod migration;
 mod outages;
 mod schema;
+mod verdicts;
 mod warnings;
 
 use crate::sandbox::{Job, Output, Sandbox, eventually};

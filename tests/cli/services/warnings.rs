@@ -24,20 +24,17 @@ fn every_command_prints_a_warning_once() {
             1,
             "expected one warning: {args:?}: {output:?}"
         );
-        // The report of `compare` describes the deployment.
-        let expected = usize::from(args[0] == "compare");
+        // The report of `compare` has it in the verdict, and among the server's warnings.
+        let expected = if args[0] == "compare" { 2 } else { 0 };
         assert_eq!(output.stdout.matches("allkeys-lru").count(), expected, "{output:?}");
     }
     let watch = cli.start(&["watch", "key"]);
     eventually("watch prints the warning", || watch.stderr().contains("allkeys-lru"));
 
     let output = cli.expect(1, &["doctor", "--json"]);
-    serde_json::from_str::<Value>(&output.stdout).unwrap();
-    assert_eq!(
-        (output.stdout.matches("may evict").count(), &*output.stderr),
-        (1, ""),
-        "{output:?}"
-    );
+    let report: Value = serde_json::from_str(&output.stdout).unwrap();
+    assert_eq!(report["findings"].to_string().matches("may evict").count(), 1, "{output:?}");
+    assert_eq!(output.stderr, "");
 }
 
 /// The client subscribes only when it has to wait.

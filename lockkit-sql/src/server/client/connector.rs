@@ -145,7 +145,12 @@ impl Connector {
         self.hosts.timeout
     }
 
-    pub(super) fn table(&self) -> &TableName {
+    /// Whether the server has ever accepted a login.
+    pub(crate) fn has_connected(&self) -> bool {
+        self.last_handshake.load(Ordering::Relaxed) > 0
+    }
+
+    pub(crate) fn table(&self) -> &TableName {
         &self.usage.location.table
     }
 

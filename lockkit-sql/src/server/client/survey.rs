@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use lockkit_core::support::Finding;
 use lockkit_core::{Core, Result};
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 
 use super::connector::Connector;
-use super::deployment::Finding;
 use super::deployment::identity::separate_writers;
 
 /// The delay before an optional survey. A short-lived process would abandon its handshakes, and
@@ -33,7 +33,7 @@ impl FirstSurvey {
             // An unresponsive host must leave the caller time for its request.
             let survey = || async {
                 let finding = run(connector, core.background_deadline().short_delay()).await;
-                finding.map_or(Ok(()), |finding| finding.publish(core))
+                finding.map_or(Ok(()), |finding| core.report(&finding))
             };
             self.passed.get_or_try_init(survey).await?;
         } else if !self.started.swap(true, Ordering::Relaxed) {
@@ -52,7 +52,10 @@ pub(super) fn spawn(connector: &Arc<Connector>, core: &Core, delay: Duration) {
         // The handshake and the check can each take `connect_timeout`.
         if let Some(finding) = run(&connector, connector.connect_timeout().saturating_mul(2)).await
         {
-            finding.publish_as_warning(&core);
+            // There is no connection to refuse.
+            if core.report(&finding).is_err() {
+                core.warn_about(&finding);
+            }
         }
     });
 }

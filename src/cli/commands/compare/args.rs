@@ -37,7 +37,7 @@ additional runs confirm it.
 
 Exit codes:
     0  no safety violation or regression
-    1  slower or less safe than the baseline
+    1  slower or less safe than the baseline, or incomplete with --strict
     2  safety violation
    64  usage or configuration error
    69  a lock service is unavailable
@@ -79,10 +79,11 @@ pub(crate) struct CompareArgs {
     pub(crate) fault: Vec<String>,
 
     /// The TTL of the lock during faults, or the backend's minimum if that is longer. A failover
-    /// that takes longer than the TTL hides an overlap, so use your application's TTL to test one.
-    #[arg(long, value_name = "DURATION", value_parser = parse_ttl, default_value = "3s")]
+    /// that takes longer than the TTL hides an overlap, so use your application's TTL to test one
+    /// [default: 3s, or for --fault the URL's `ttl`].
+    #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
     #[arg(requires = "any_fault")]
-    pub(crate) fault_ttl: Duration,
+    pub(crate) fault_ttl: Option<Duration>,
 
     /// The time limit of each --fault command.
     #[arg(long, value_name = "DURATION", value_parser = parsers::nonzero_duration, default_value = "60s")]
@@ -109,6 +110,17 @@ pub(crate) struct CompareArgs {
     #[arg(long, value_name = "PERCENT", value_parser = parse_percent, default_value = "25%")]
     pub(crate) max_regression: f64,
 
+    /// Fail if a service's rate is more than this many times lower than in the baseline.
+    ///
+    /// Unlike the cost, the rate shows a slower store, but it also depends on the machine. A factor
+    /// above 3 is always reported.
+    #[arg(long, value_name = "FACTOR", value_parser = parse_factor)]
+    pub(crate) max_slowdown: Option<f64>,
+
+    /// Fail if a service is not in the baseline, or a --fault was not tested.
+    #[arg(long)]
+    pub(crate) strict: bool,
+
     #[command(flatten)]
     pub(crate) requirements: Requirements,
 
@@ -133,9 +145,16 @@ pub(crate) enum WorkloadKind {
     Crash,
 }
 
+pub(super) const MAX_FAULT_TTL: Duration = Duration::from_secs(3600);
+
 fn parse_ttl(text: &str) -> Result<Duration, String> {
     let ttl = parsers::nonzero_duration(text)?;
-    if ttl <= Duration::from_secs(3600) { Ok(ttl) } else { Err("must be at most 1h".to_owned()) }
+    if ttl <= MAX_FAULT_TTL { Ok(ttl) } else { Err("must be at most 1h".to_owned()) }
+}
+
+fn parse_factor(text: &str) -> Result<f64, String> {
+    let factor = text.parse::<f64>().ok().filter(|factor| factor.is_finite() && *factor >= 1.0);
+    factor.ok_or_else(|| "expected a number that is at least 1".to_owned())
 }
 
 /// Parses `25%` as 0.25.

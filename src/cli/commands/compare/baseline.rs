@@ -4,7 +4,8 @@ use std::fmt;
 use std::path::Path;
 
 use super::args::WorkloadKind;
-use super::report::{Cost, FORMAT, Report, Service};
+use super::candidate::Candidate;
+use super::report::{Cost, Cycles, FORMAT, Report, Service};
 use crate::cli::output::exit::Exit;
 use crate::cli::store::text_file;
 
@@ -14,7 +15,12 @@ pub(super) struct Comparison {
     pub(super) workload: &'static str,
     pub(super) before: Cost,
     pub(super) now: Cost,
+    /// The baseline's rate divided by the current one. Unlike the cost, it shows a slower store.
+    pub(super) slowdown: f64,
 }
+
+/// A slowdown that is always reported. A busy machine or another one can explain a smaller one.
+pub(super) const NOTABLE_SLOWDOWN: f64 = 3.0;
 
 /// Reads the JSON of an earlier run.
 pub(super) fn read(path: &Path) -> Result<Report, Exit> {
@@ -37,6 +43,44 @@ pub(super) fn check_tasks(baseline: &Report, tasks: u16) -> Result<(), Exit> {
     }
     let expected = baseline.tasks;
     Err(Exit::usage(format!("the baseline used {expected} tasks; pass `--tasks {expected}`")))
+}
+
+/// Renames services of the baseline whose default name has changed with a URL parameter, and returns
+/// their old and new names. Those without a match are paired in order if they have the same backend.
+pub(super) fn match_services(
+    baseline: &mut Report,
+    candidates: &[Candidate],
+) -> Vec<(String, String)> {
+    let mut renamed = Vec::new();
+    // A new parameter on the first of two equal services also passes its name on to the second.
+    let is_same_list = candidates.len() == baseline.services.len()
+        && candidates.iter().any(|candidate| baseline.service(&candidate.name).is_none())
+        && candidates.iter().zip(&baseline.services).all(|(candidate, before)| {
+            candidate.capabilities().name == before.capabilities.backend
+                && (!candidate.is_named || candidate.name == before.name)
+        });
+    if is_same_list {
+        let pairs = candidates.iter().zip(&mut baseline.services);
+        for (candidate, before) in pairs.filter(|(candidate, before)| candidate.name != before.name)
+        {
+            renamed.push(rename(before, candidate));
+        }
+    }
+    for candidate in candidates.iter().filter(|candidate| !candidate.is_named) {
+        if baseline.service(&candidate.name).is_some() {
+            continue;
+        }
+        let unmatched = baseline.services.iter_mut().find(|before| {
+            before.capabilities.backend == candidate.capabilities().name
+                && candidates.iter().all(|other| other.name != before.name)
+        });
+        renamed.extend(unmatched.map(|before| rename(before, candidate)));
+    }
+    renamed
+}
+
+fn rename(before: &mut Service, candidate: &Candidate) -> (String, String) {
+    (std::mem::replace(&mut before.name, candidate.name.clone()), candidate.name.clone())
 }
 
 /// Fails before measuring if there would be nothing to compare: no selected workload reports a
@@ -70,8 +114,7 @@ fn no_overlap(baseline: &Report) -> Exit {
 
 /// Compares every workload that is in both reports.
 pub(super) fn compare_reports(baseline: &Report, now: &Report) -> Result<Vec<Comparison>, Exit> {
-    let before = |name: &str| baseline.services.iter().find(|service| service.name == name);
-    let pairs = now.services.iter().filter_map(|now| Some((before(&now.name)?, now)));
+    let pairs = now.services.iter().filter_map(|now| Some((baseline.service(&now.name)?, now)));
     let comparisons: Vec<_> =
         pairs.flat_map(|(before, now)| compare_service(before, now)).collect();
     if comparisons.is_empty() {
@@ -87,15 +130,21 @@ pub(super) fn missing_services<'a>(baseline: &Report, now: &'a Report) -> Vec<&'
 }
 
 fn compare_service(before: &Service, now: &Service) -> Vec<Comparison> {
-    let costs = |service: &Service| {
-        let all = &service.workloads;
-        [&all.uncontended, &all.contended].map(|cycles| cycles.as_ref().map(|cycles| cycles.cost))
+    let comparison = |workload, select: fn(&Service) -> &Option<Cycles>| {
+        let old = select(before).as_ref()?;
+        let new = select(now).as_ref()?;
+        let slowdown = old.per_second / new.per_second;
+        Some(Comparison {
+            service: now.name.clone(),
+            workload,
+            before: old.cost,
+            now: new.cost,
+            slowdown,
+        })
     };
-    let workloads = ["uncontended", "contended"].into_iter().zip(costs(before)).zip(costs(now));
-    let comparison = |((workload, before), cost): ((_, Option<Cost>), Option<Cost>)| {
-        Some(Comparison { service: now.name.clone(), workload, before: before?, now: cost? })
-    };
-    workloads.filter_map(comparison).collect()
+    let uncontended = comparison("uncontended", |service| &service.workloads.uncontended);
+    let contended = comparison("contended", |service| &service.workloads.contended);
+    uncontended.into_iter().chain(contended).collect()
 }
 
 /// Keeps the better of two runs for each workload, because background load can slow down one run.
@@ -104,11 +153,11 @@ pub(super) fn keep_best(comparisons: &mut [Comparison], rerun: &[Comparison]) {
         let same = |other: &&Comparison| {
             other.service == comparison.service && other.workload == comparison.workload
         };
-        if let Some(other) = rerun.iter().find(same)
-            && other.minimum_change() < comparison.minimum_change()
-        {
+        let Some(other) = rerun.iter().find(same) else { continue };
+        if other.minimum_change() < comparison.minimum_change() {
             comparison.now = other.now;
         }
+        comparison.slowdown = comparison.slowdown.min(other.slowdown);
     }
 }
 
@@ -140,6 +189,12 @@ impl Comparison {
         (1.0 + self.change()) / (1.0 + self.noise()) - 1.0
     }
 
+    /// Describes the slowdown if it exceeds `factor`.
+    pub(super) fn slower_than(&self, factor: f64) -> Option<String> {
+        let Self { service, workload, slowdown, .. } = self;
+        (*slowdown > factor).then(|| format!("{service} {workload} is {slowdown:.1} times slower"))
+    }
+
     /// Whether the cost increased by more than `limit`, after allowing for noise.
     pub(super) fn exceeds(&self, limit: f64) -> bool {
         self.minimum_change() > limit
@@ -161,7 +216,13 @@ mod tests {
     fn comparison(before: (f64, f64), now: (f64, f64)) -> Comparison {
         let cost = |(ratio, noise)| Cost { ratio, noise, stretch: None };
         let service = "redis".to_owned();
-        Comparison { service, workload: "contended", before: cost(before), now: cost(now) }
+        Comparison {
+            service,
+            workload: "contended",
+            before: cost(before),
+            now: cost(now),
+            slowdown: 1.0,
+        }
     }
 
     #[test]

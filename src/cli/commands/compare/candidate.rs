@@ -18,6 +18,8 @@ const CONNECT_RETRY_TIME: Duration = Duration::from_secs(5);
 /// A lock service under test.
 pub(crate) struct Candidate {
     pub(crate) name: String,
+    /// Whether the user has chosen the name.
+    pub(crate) is_named: bool,
     pub(crate) url: String,
     /// One client per task, each with its own connections.
     pub(crate) clients: Vec<LockClient>,
@@ -35,6 +37,7 @@ pub(crate) async fn connect_all(args: &CompareArgs) -> Result<Vec<Candidate>, Ex
         let (name, url) = split_name(arg.trim());
         // In an invalid argument, the apparent name or scheme may be part of a secret.
         crate::open(url).map_err(|error| Exit::from(error).context(&format!("URL {number}")))?;
+        let is_named = name.is_some();
         let (name, count) = match name {
             Some(name) => (name.to_owned(), 1),
             None => (
@@ -46,7 +49,7 @@ pub(crate) async fn connect_all(args: &CompareArgs) -> Result<Vec<Candidate>, Ex
         if candidates.iter().any(|candidate| candidate.name == name) {
             return Err(Exit::usage(format!("two lock services have the name `{name}`")));
         }
-        candidates.push(connect(name, url.trim(), args).await?);
+        candidates.push(Candidate { is_named, ..connect(name, url.trim(), args).await? });
     }
     Ok(candidates)
 }
@@ -58,7 +61,7 @@ async fn connect(name: String, url: &str, args: &CompareArgs) -> Result<Candidat
         let client = store::connect(&selection, CONNECT_RETRY_TIME, None).await;
         clients.push(client.map_err(|exit| exit.context(&name))?);
     }
-    Ok(Candidate { name, url: selection.url().to_owned(), clients })
+    Ok(Candidate { name, is_named: false, url: selection.url().to_owned(), clients })
 }
 
 /// Splits `NAME=URL`. The name is optional. Other text with a `=`, such as a libpq keyword string,

@@ -84,7 +84,34 @@ pub(super) struct Hold {
     pub(super) stale_write_ms: Option<u64>,
 }
 
+/// What a tested fault has shown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Effect {
+    Observed,
+    /// No holder noticed the command, so it may have missed this service.
+    Invisible,
+    /// The outage outlasted the TTL, so a lock that the store had lost would have expired anyway.
+    Inconclusive,
+}
+
 impl Trial {
+    /// Returns `None` if the fault was not tested. A built-in fault is verified to have happened.
+    pub(super) fn effect(&self) -> Option<Effect> {
+        let observed = self.observed()?;
+        let has_anomaly = observed.two_holders_ms > 0 || observed.fences_out_of_order > 0;
+        // A healthy hold lasts up to half of the TTL.
+        let has_gap = observed.longest_gap_ms > observed.ttl_ms / 4 * 3;
+        Some(if !self.custom || has_anomaly {
+            Effect::Observed
+        } else if observed.longest_gap_ms > observed.ttl_ms {
+            Effect::Inconclusive
+        } else if has_gap || !observed.errors.is_empty() {
+            Effect::Observed
+        } else {
+            Effect::Invisible
+        })
+    }
+
     /// Returns the observations, unless the fault was not tested.
     pub(super) fn observed(&self) -> Option<&Observed> {
         match &self.outcome {

@@ -3,10 +3,12 @@
 //! Each rule ignores results that can differ between two runs of an unchanged deployment, so a
 //! change needs no confirmation.
 
-use super::deployment::{Deployment, Warning};
+use lockkit_core::support::Check;
+
+use super::deployment::{Deployment, Failure, Warning};
 use super::fault_report::{Outcome, Trial};
-use super::faults::INTERRUPTED;
 use super::report::{Report, Service};
+use crate::cli::commands::doctor::Rating;
 use crate::cli::output::capabilities::CapabilityReport;
 
 // The values of each capability, from the weakest to the strongest.
@@ -15,16 +17,28 @@ const FENCING: &[&str] =
     &["none", "unless the server crashes", "unless a clock steps back", "strict"];
 const FAILOVER: &[&str] = &["unsafe", "safe if synchronous", "safe"];
 
-/// Describes each change, starting with the name of its service.
-pub(super) fn changes(baseline: &Report, now: &Report) -> Vec<String> {
+/// Describes each change, starting with the name of its service. If a signal interrupted the run,
+/// an untested fault is not a change.
+pub(super) fn changes(baseline: &Report, now: &Report, was_interrupted: bool) -> Vec<String> {
     let mut all = Vec::new();
     for now in &now.services {
-        let Some(before) = baseline.services.iter().find(|s| s.name == now.name) else { continue };
+        let Some(before) = baseline.service(&now.name) else { continue };
         let mut changes = weaker_capabilities(&before.capabilities, &now.capabilities);
         if let (Some(before), Some(now)) = (&before.deployment, &now.deployment) {
-            changes.extend(new_warnings(before, now));
+            if before.was_read() && !now.was_read() {
+                changes.push("the servers' settings can no longer be read".to_owned());
+            }
+            changes.extend(match &before.checks {
+                Some(checks) => new_failures(before, checks, now),
+                None => new_warnings(before, now),
+            });
         }
-        changes.extend(now.injected_faults.iter().flat_map(|trial| worse_trial(before, trial)));
+        changes.extend(worse_verdict(before, now));
+        for trial in &now.injected_faults {
+            if !was_interrupted || matches!(trial.outcome, Outcome::Tested(_)) {
+                changes.extend(worse_trial(before, trial));
+            }
+        }
         all.extend(changes.iter().map(|change| format!("{}: {change}", now.name)));
     }
     all
@@ -44,10 +58,37 @@ fn weaker_capabilities(before: &CapabilityReport, now: &CapabilityReport) -> Vec
     changes.into_iter().flatten().collect()
 }
 
-/// Warnings are counted per check, because a text may contain a version or be reworded.
+/// Only a loss of correctness counts. From an unknown verdict, the deployment may be unchanged.
+fn worse_verdict(before: &Service, now: &Service) -> Option<String> {
+    let before = before.verdict.as_ref()?.rating;
+    let now = now.verdict.as_ref()?.rating;
+    (before == Rating::Correctness && now != before)
+        .then(|| format!("the verdict changed from `{before}` to `{now}`"))
+}
+
+/// The failures of durability, from the mildest to the worst.
+const DURABILITY: [Check; 3] = [Check::FsyncInterval, Check::NoFsync, Check::Persistence];
+
+/// Reports failures of the `checks` that were made `before`.
+fn new_failures(before: &Deployment, checks: &[String], now: &Deployment) -> Vec<String> {
+    let durability = |failure: &Failure| DURABILITY.iter().position(|c| c.name() == failure.name);
+    let worst = |deployment: &Deployment| deployment.failures.iter().filter_map(durability).max();
+    let is_new = |failure: &&Failure| {
+        let count =
+            |all: &Deployment| all.failures.iter().filter(|f| f.name == failure.name).count();
+        let has_improved = durability(failure).is_some() && worst(now) < worst(before);
+        checks.contains(&failure.name)
+            && count(now) > count(before)
+            && !before.failures.contains(failure)
+            && !has_improved
+    };
+    let new = now.failures.iter().filter(is_new);
+    new.map(|failure| format!("new `{}` warning: {}", failure.check, failure.text)).collect()
+}
+
+/// For a baseline without named checks. Warnings are counted per check, because a text may contain a version or be reworded.
 fn new_warnings(before: &Deployment, now: &Deployment) -> Vec<String> {
-    // The baseline shows no warnings of servers that it could not read.
-    if before.servers.iter().all(|server| server.version.is_none()) && before.warnings.is_empty() {
+    if !before.was_read() {
         return Vec::new();
     }
     let is_new = |warning: &&Warning| {
@@ -67,7 +108,6 @@ fn worse_trial(before: &Service, trial: &Trial) -> Vec<String> {
     };
     let now = match &trial.outcome {
         Outcome::Tested(now) => now,
-        Outcome::NotTested { reason } if reason == INTERRUPTED => return Vec::new(),
         Outcome::NotTested { reason } => {
             return vec![format!("the fault `{fault}` is no longer tested: {reason}")];
         }
@@ -77,6 +117,9 @@ fn worse_trial(before: &Service, trial: &Trial) -> Vec<String> {
     let may_overlap = may_lose_grants || before.capabilities.lease == "connection";
     let may_accept = may_lose_grants || !before.capabilities.has_fencing_tokens();
     let mut changes = Vec::new();
+    if old.recovery_ms.is_some() && now.recovery_ms.is_none() {
+        changes.push(format!("no recovery from `{fault}`"));
+    }
     if !may_overlap && old.two_holders_ms == 0 && now.two_holders_ms > 0 {
         changes.push(format!("two holders for {} ms under `{fault}`", now.two_holders_ms));
     }
@@ -90,6 +133,9 @@ fn worse_trial(before: &Service, trial: &Trial) -> Vec<String> {
 /// Whether `service` was known to be able to lose a grant in a server fault. If so, a trial without
 /// two holders was luck.
 fn may_lose_grants(service: &Service) -> bool {
+    if let Some(verdict) = &service.verdict {
+        return verdict.rating != Rating::Correctness;
+    }
     let capabilities = &service.capabilities;
     capabilities.consistency != "CP"
         || capabilities.failover.as_deref() == Some("unsafe")
@@ -103,13 +149,17 @@ mod tests {
     use super::super::report::GOLDEN;
     use super::*;
 
+    fn changes(baseline: &Report, now: &Report) -> Vec<String> {
+        super::changes(baseline, now, false)
+    }
+
     /// A CP service with strict fencing tokens, and no warnings or overlaps.
     fn report(change: impl FnOnce(&mut Service)) -> Report {
         let mut report: Report = serde_json::from_str(GOLDEN).unwrap();
         let service = &mut report.services[0];
         service.capabilities.failover = Some("safe if synchronous".to_owned());
         let server = Server { version: Some("1".to_owned()), ..Server::default() };
-        service.deployment = Some(Deployment { servers: vec![server], warnings: Vec::new() });
+        service.deployment = Some(Deployment { servers: vec![server], ..Deployment::default() });
         for (fault, custom) in [("pause", false), ("failover", true)] {
             let outcome = Outcome::Tested(Box::default());
             service.injected_faults.push(Trial { fault: fault.to_owned(), custom, outcome });
@@ -156,12 +206,42 @@ mod tests {
     }
 
     #[test]
-    fn a_selected_fault_must_still_be_tested() {
-        let untested = |reason: &str| {
-            report(|s| s.injected_faults[1].outcome = Outcome::NotTested { reason: reason.into() })
+    fn a_lost_recovery_counts() {
+        let recovers = report(|service| {
+            let observed = Observed { recovery_ms: Some(5), ..Observed::default() };
+            service.injected_faults[1].outcome = Outcome::Tested(Box::new(observed));
+        });
+        assert_eq!(changes(&recovers, &report(|_| {})), ["sqlite: no recovery from `failover`"]);
+        assert!(changes(&report(|_| {}), &recovers).is_empty());
+    }
+
+    #[test]
+    fn a_failure_counts_if_it_was_checked_and_is_no_improvement() {
+        let failing = |checks: &[&str], name: &str| {
+            report(|service| {
+                let deployment = service.deployment.as_mut().unwrap();
+                deployment.checks = Some(checks.iter().map(ToString::to_string).collect());
+                let text = name.to_owned();
+                deployment.failures =
+                    vec![Failure { name: name.into(), check: "disk".into(), text }];
+            })
         };
-        assert!(changes(&report(|_| {}), &untested(INTERRUPTED)).is_empty());
-        let untested = untested("why");
+        let all = DURABILITY.map(Check::name);
+        for (before, now, count) in [
+            (failing(&all, "fsync-interval"), "no-fsync", 1),
+            (failing(&all, "no-fsync"), "no-fsync", 0),
+            (failing(&all, "persistence"), "no-fsync", 0),
+            (failing(&["eviction"], "eviction"), "no-fsync", 0),
+        ] {
+            assert_eq!(changes(&before, &failing(&all, now)).len(), count, "{before:?}");
+        }
+    }
+
+    #[test]
+    fn a_selected_fault_must_still_be_tested() {
+        let untested =
+            report(|s| s.injected_faults[1].outcome = Outcome::NotTested { reason: "why".into() });
+        assert!(super::changes(&report(|_| {}), &untested, true).is_empty());
         let expected = ["sqlite: the fault `failover` is no longer tested: why"];
         assert_eq!(changes(&report(|_| {}), &untested), expected);
         assert!(changes(&untested, &untested).is_empty());

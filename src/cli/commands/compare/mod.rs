@@ -10,6 +10,8 @@ mod less_safe;
 pub(crate) mod measure;
 mod render;
 mod report;
+mod scope;
+mod verdict;
 
 use std::path::Path;
 
@@ -32,7 +34,7 @@ pub(crate) async fn compare(args: CompareArgs) -> Result<Exit, Exit> {
     // Check the output paths first, so that a typo does not waste a whole run.
     let paths = [&args.json, &args.markdown, &args.html];
     paths.into_iter().flatten().try_for_each(|path| check_parent_directory(path))?;
-    let baseline = args.baseline.as_deref().map(baseline::read).transpose()?;
+    let mut baseline = args.baseline.as_deref().map(baseline::read).transpose()?;
     if let Some(baseline) = &baseline {
         baseline::check_tasks(baseline, args.tasks)?;
     }
@@ -41,7 +43,9 @@ pub(crate) async fn compare(args: CompareArgs) -> Result<Exit, Exit> {
         signal = signals.next() => return Err(Exit::signal(signal, "connecting")),
         candidates = candidate::connect_all(&args) => candidates?,
     };
-    if let Some(baseline) = &baseline {
+    let mut renamed = Vec::new();
+    if let Some(baseline) = &mut baseline {
+        renamed = baseline::match_services(baseline, &candidates);
         baseline::check_overlap(
             baseline,
             candidates.iter().map(|c| c.name.as_str()),
@@ -68,12 +72,27 @@ pub(crate) async fn compare(args: CompareArgs) -> Result<Exit, Exit> {
     for (inspection, service) in inspections.into_iter().zip(&mut report.services) {
         inspection.attach_to(service);
     }
-    let less_safe = baseline.map(|old| less_safe::changes(&old, &report)).unwrap_or_default();
+    let baseline = baseline.as_ref();
+    let less_safe = match baseline {
+        Some(baseline) => less_safe::changes(baseline, &report, interruption.is_some()),
+        None => Vec::new(),
+    };
     let mut exit = exit_status(&report, &comparisons, &less_safe, args.max_regression);
+    let mut failures = slowdowns(&args, &comparisons);
+    if args.strict {
+        failures.extend(scope::gaps(baseline, &report));
+    }
+    if exit.code == 0 && !failures.is_empty() {
+        exit = Exit::new(exit::REGRESSION, failures.join("; "));
+    }
+    let mut sections =
+        render::sections(&report, &comparisons, &less_safe, &failures, args.max_regression);
+    let scope = baseline.map(|old| scope::describe(old, &report, &comparisons, &renamed));
+    sections.extend(scope.map(render::closing));
     if let Some(interruption) = interruption {
         std::mem::replace(&mut exit, interruption).reason.iter().for_each(stderr::print);
     }
-    match write_reports(&args, &report, &comparisons, &less_safe) {
+    match write_reports(&args, &report, &sections) {
         // A safety violation or regression takes precedence over an output error.
         Err(write_error) if exit.code != 0 => {
             write_error.reason.iter().for_each(stderr::print);
@@ -97,7 +116,8 @@ async fn measure_and_compare(
         ));
     }
     for _ in 0..CONFIRMATION_RUNS {
-        if !comparisons.iter().any(|comparison| comparison.exceeds(args.max_regression)) {
+        let is_costlier = comparisons.iter().any(|each| each.exceeds(args.max_regression));
+        if !is_costlier && slowdowns(args, &comparisons).is_empty() {
             break;
         }
         stderr::print("slower than the baseline; measuring again to confirm");
@@ -114,17 +134,15 @@ async fn measure_and_compare(
 fn write_reports(
     args: &CompareArgs,
     report: &Report,
-    comparisons: &[Comparison],
-    less_safe: &[String],
+    sections: &[render::Section],
 ) -> Result<(), Exit> {
-    let sections = render::sections(report, comparisons, less_safe, args.max_regression);
     // Write the files first, because stdout may be closed. One failure does not skip the others.
     let saved = [
         save(args.json.as_deref(), || json(report)),
-        save(args.markdown.as_deref(), || Ok(render::markdown::page(&sections))),
-        save(args.html.as_deref(), || Ok(render::html::page(report, &sections))),
+        save(args.markdown.as_deref(), || Ok(render::markdown::page(sections))),
+        save(args.html.as_deref(), || Ok(render::html::page(report, sections))),
     ];
-    let printed = print(render::text::page(&sections));
+    let printed = print(render::text::page(sections));
     saved.into_iter().chain([printed]).collect()
 }
 
@@ -158,6 +176,11 @@ fn exit_status(
         return Exit::silent(0);
     }
     Exit::new(exit::REGRESSION, format!("slower than the baseline: {}", slower.join("; ")))
+}
+
+/// The slowdowns that exceed `--max-slowdown`.
+fn slowdowns(args: &CompareArgs, comparisons: &[Comparison]) -> Vec<String> {
+    comparisons.iter().filter_map(|each| each.slower_than(args.max_slowdown?)).collect()
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::args::CompareArgs;
 use super::deployment::Deployment;
 use super::fault_report::{Observed, Trial};
+use crate::cli::commands::doctor::Verdict;
 use crate::cli::output::capabilities::CapabilityReport;
 
 pub(super) const FORMAT: u32 = 1;
@@ -39,6 +40,9 @@ pub(super) struct Service {
     /// Missing in older reports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) deployment: Option<Deployment>,
+    /// Missing in older reports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) verdict: Option<Verdict>,
     pub(super) workloads: Workloads,
     /// Missing if no fault was selected, and in older reports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -147,6 +151,10 @@ impl Report {
             duration_ms: args.duration.as_millis(),
             services,
         }
+    }
+
+    pub(super) fn service(&self, name: &str) -> Option<&Service> {
+        self.services.iter().find(|service| service.name == name)
     }
 
     /// Whether the run observed no safety violation.

@@ -13,8 +13,13 @@ NOTE, with the severity \"ok\", because locks do not need those tables.
 With --json, prints one object:
   backend       the name of the backend
   severity      the worst finding: \"ok\", \"warning\" or \"error\"
-  findings      objects with `check`, `severity` and `text`
-  capabilities  as in the report of `lockkit compare`
+  findings      objects with `check`, `severity`, `text`, and:
+    name          the name for the URL parameter `acknowledge`
+    status        \"passed\", \"failed\" or \"not_checked\"
+    consequence   of a failure: \"two_holders\", \"tokens_out_of_order\",
+                  \"lost_job_records\", \"unavailability\" or \"information\"
+    server, remedy, acknowledged
+  capabilities, verdict  as in the report of `lockkit compare`
 
 Exit codes:
     0  no problems found

@@ -3,11 +3,10 @@
 use std::time::{Duration, Instant};
 
 use crate::{Error, Guard, LeaseKind, LockExt, Request};
+use lockkit_core::support::{Check, Finding, Status};
 use tokio::time::sleep;
 
-use super::members;
-use super::servers;
-use super::{Examination, Finding, Severity};
+use super::{Examination, members, servers};
 use crate::cli::commands::compare::measure::handover;
 use crate::cli::store::LockClient;
 
@@ -32,6 +31,10 @@ pub(in crate::cli::commands) async fn run_all(
     examination: &mut Examination,
 ) -> Result<(), FailedCheck> {
     let result = run_until_failure(url, clients, examination).await;
+    if matches!(result, Err(("answer", _))) {
+        let cause = "the servers' settings were not read";
+        examination.findings.push(Finding::new(Check::Settings, Status::NotChecked, cause));
+    }
     // Collect warnings after a failure too, because they may explain it.
     collect_warnings(clients, &mut examination.findings).await;
     result
@@ -49,17 +52,14 @@ async fn run_until_failure(
     first.map_err(|error| ("answer", error))?;
     let start = Instant::now();
     lock.ping().await.map_err(|error| ("answer", error))?;
-    add_finding(findings, "answer", Severity::Ok, format!("the ping took {:.1?}", start.elapsed()));
+    let text = format!("the ping took {:.1?}", start.elapsed());
+    findings.push(Finding::new(Check::Health, Status::Passed, text).topic("answer"));
     examination.servers = servers::check(lock, findings).await;
     let guard = lock.acquire(Request::new(KEY).label("lockkit doctor"));
     let guard = guard.await.map_err(|error| ("lock", error))?;
     check_ttl(lock, &guard, findings);
     guard.release().await.map_err(|error| ("lock", error))?;
     check_notifications(clients, findings).await.map_err(|error| ("wake-up", error))
-}
-
-fn add_finding(findings: &mut Vec<Finding>, check: &'static str, severity: Severity, text: String) {
-    findings.push(Finding { check, severity, text });
 }
 
 /// Checks that the server grants the requested TTL. etcd and ZooKeeper impose their own limits.
@@ -71,13 +71,13 @@ fn check_ttl(lock: &LockClient, guard: &Guard, findings: &mut Vec<Finding>) {
         _ => guard.remaining(),
     };
     let granted = Duration::from_millis(u64::try_from(granted.as_millis()).unwrap_or(u64::MAX));
-    let (severity, text) = if granted < requested * 8 / 10 {
+    let (status, text) = if granted < requested * 8 / 10 {
         let text = format!(
             "requested a TTL of {}, but the server grants about {}, its maximum",
             humantime::format_duration(requested),
             humantime::format_duration(granted),
         );
-        (Severity::Warning, text)
+        (Status::Failed, text)
     } else if granted > requested * 12 / 10 {
         let text = format!(
             "requested a TTL of {}, but the server grants about {}, its minimum; a crashed holder \
@@ -85,14 +85,14 @@ fn check_ttl(lock: &LockClient, guard: &Guard, findings: &mut Vec<Finding>) {
             humantime::format_duration(requested),
             humantime::format_duration(granted),
         );
-        (Severity::Warning, text)
+        (Status::Failed, text)
     } else {
         (
-            Severity::Ok,
+            Status::Passed,
             format!("acquired a lock with a TTL of {}", humantime::format_duration(requested)),
         )
     };
-    add_finding(findings, "lock", severity, text);
+    findings.push(Finding::new(Check::Ttl, status, text));
 }
 
 /// Checks that a release notifies a waiter, if the backend supports that. Poolers, proxies and
@@ -117,11 +117,11 @@ async fn check_notifications(
             break;
         }
     }
-    let (severity, text) = match lock.core().capabilities().push {
+    let (status, text) = match lock.core().capabilities().push {
         true => classify_handover(shortest, round_trip, poll_interval),
-        false => (Severity::Ok, format!("waiters poll; a hand-over took {shortest:.1?}")),
+        false => (Status::Passed, format!("waiters poll; a hand-over took {shortest:.1?}")),
     };
-    add_finding(findings, "wake-up", severity, text);
+    findings.push(Finding::new(Check::Notifications, status, text));
     Ok(())
 }
 
@@ -130,36 +130,36 @@ fn classify_handover(
     took: Duration,
     round_trip: Duration,
     poll_interval: Duration,
-) -> (Severity, String) {
+) -> (Status, String) {
     if took < poll_interval * 8 / 10 {
-        (Severity::Ok, format!("a waiter acquired the lock {took:.1?} after its release"))
+        (Status::Passed, format!("a waiter acquired the lock {took:.1?} after its release"))
     } else if took < round_trip.saturating_mul(HANDOVER_ROUND_TRIPS) {
         let text = format!(
             "not tested: with a round trip of {round_trip:.1?}, a hand-over of {took:.1?} does not \
              show whether the waiter was notified; raise `poll_min` to test it"
         );
-        (Severity::Ok, text)
+        (Status::NotChecked, text)
     } else {
         let text = format!(
             "a hand-over took {took:.1?}, so the waiter polled instead of being notified; check \
              whether a pooler, proxy or missing permission blocks notifications"
         );
-        (Severity::Warning, text)
+        (Status::Failed, text)
     }
 }
 
 /// Adds the warnings of both clients, except those that a check has already reported.
 async fn collect_warnings(clients: &[LockClient; 2], findings: &mut Vec<Finding>) {
     sleep(WARNING_DELAY).await;
-    for message in clients.iter().flat_map(|client| client.core().warnings()) {
-        // Compare only the end of the text, because a finding may start with a server's name,
-        // and a warning with a side of a migration.
-        let is_duplicate = |finding: &Finding| {
-            finding.severity == Severity::Warning
-                && (finding.text.ends_with(&*message) || message.ends_with(&finding.text))
+    for finding in clients.iter().flat_map(|client| client.core().findings()) {
+        // A client does not name the server in each warning, and `doctor` words some differently.
+        let is_known = |known: &Finding| {
+            known.is_warning()
+                && known.check == finding.check
+                && (known.check != Check::Other || known.cause == finding.cause)
         };
-        if !findings.iter().any(is_duplicate) {
-            add_finding(findings, "backend", Severity::Warning, message.to_string());
+        if !findings.iter().any(is_known) {
+            findings.push(finding.topic("backend"));
         }
     }
 }
@@ -171,10 +171,10 @@ mod tests {
     #[test]
     fn a_slow_hand_over_is_a_warning_unless_the_round_trip_explains_it() {
         let ms = Duration::from_millis;
-        let severity = |took, round_trip| classify_handover(ms(took), ms(round_trip), ms(100)).0;
-        assert_eq!(severity(5, 1), Severity::Ok);
-        assert_eq!(severity(110, 1), Severity::Warning);
-        assert_eq!(severity(110, 50), Severity::Ok);
-        assert_eq!(severity(900, 50), Severity::Warning);
+        let status = |took, round_trip| classify_handover(ms(took), ms(round_trip), ms(100)).0;
+        assert_eq!(status(5, 1), Status::Passed);
+        assert_eq!(status(110, 1), Status::Failed);
+        assert_eq!(status(110, 50), Status::NotChecked);
+        assert_eq!(status(900, 50), Status::Failed);
     }
 }

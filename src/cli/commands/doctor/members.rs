@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use crate::backend::url::Authority;
 use crate::migration::url::stores;
+use lockkit_core::support::{Check, Finding, Status};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::{Finding, Member, Severity};
+use super::Member;
 use crate::cli::store::LockClient;
 use crate::connect::registry;
 
@@ -76,14 +77,14 @@ impl Server {
             .map(|description| format!(" ({})", description.escape_debug()));
         let description = description.unwrap_or_default();
         let reachable = self.probes.iter().find(|probe| probe.outcome.is_ok());
-        let (severity, text) = match (reachable, &self.probes[..]) {
+        let (status, text) = match (reachable, &self.probes[..]) {
             (Some(reachable), _) => {
                 let hint = if self.in_url { "" } else { "; it is not in the URL" };
-                (Severity::Ok, format!("{}{description} is reachable{hint}", reachable.address))
+                (Status::Passed, format!("{}{description} is reachable{hint}", reachable.address))
             }
             (None, []) => {
                 let description = description.trim_matches([' ', '(', ')']);
-                (Severity::Warning, format!("{description} has no known address"))
+                (Status::Failed, format!("{description} has no known address"))
             }
             (None, tried) => {
                 let addresses: Vec<_> = tried.iter().map(|probe| &*probe.address).collect();
@@ -97,10 +98,10 @@ impl Server {
                      cluster"
                 };
                 let text = format!("{addresses}{description} is unreachable: {errors}{hint}");
-                (Severity::Warning, text)
+                (Status::Failed, text)
             }
         };
-        Finding { check: "server", severity, text }
+        Finding::new(Check::Health, status, text)
     }
 }
 

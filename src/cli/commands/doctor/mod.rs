@@ -4,13 +4,16 @@ pub(crate) mod args;
 mod checks;
 mod members;
 mod servers;
+mod verdict;
 
 use std::fmt;
 
+use lockkit_core::support::{Check, Consequence, Finding, Status};
 use serde::Serialize;
 
 use self::args::DoctorArgs;
 pub(super) use self::checks::run_all;
+pub(super) use self::verdict::{Rating, Verdict};
 use crate::cli::output::capabilities::CapabilityReport;
 use crate::cli::output::escaped;
 use crate::cli::output::exit::{Exit, WARNINGS};
@@ -21,18 +24,53 @@ use crate::cli::store::selection::SelectedStore;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Severity {
+enum Severity {
     Ok,
     Warning,
     Error,
 }
 
-/// The result of one check. Scripts match on the values of `check`, so do not rename them.
+/// A [`Finding`] in the output. Scripts match on the values, so do not rename them.
 #[derive(Debug, Serialize)]
-pub(super) struct Finding {
-    pub(super) check: &'static str,
-    pub(super) severity: Severity,
-    pub(super) text: String,
+struct Entry {
+    check: &'static str,
+    severity: Severity,
+    text: String,
+    name: &'static str,
+    status: &'static str,
+    consequence: &'static str,
+    server: Option<String>,
+    remedy: Option<String>,
+    acknowledged: bool,
+    #[serde(skip)]
+    finding: Finding,
+}
+
+impl Entry {
+    fn new(finding: Finding, acknowledged: bool) -> Self {
+        Self {
+            check: finding.topic,
+            severity: if finding.is_warning() { Severity::Warning } else { Severity::Ok },
+            text: finding.to_string(),
+            name: finding.check.name(),
+            status: match finding.status {
+                Status::Passed => "passed",
+                Status::Failed => "failed",
+                Status::NotChecked => "not_checked",
+            },
+            consequence: match finding.check.consequence() {
+                Consequence::Information => "information",
+                Consequence::Unavailability => "unavailability",
+                Consequence::LostJobRecords => "lost_job_records",
+                Consequence::TokensOutOfOrder => "tokens_out_of_order",
+                Consequence::TwoHolders => "two_holders",
+            },
+            server: finding.server.clone(),
+            remedy: finding.remedy.clone(),
+            acknowledged,
+            finding,
+        }
+    }
 }
 
 /// The results of all checks. `lockkit compare` also uses the data behind the findings.
@@ -57,8 +95,9 @@ pub(super) struct Member {
 struct Diagnosis {
     backend: &'static str,
     severity: Severity,
-    findings: Vec<Finding>,
+    findings: Vec<Entry>,
     capabilities: CapabilityReport,
+    verdict: Verdict,
 }
 
 pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Exit> {
@@ -75,18 +114,31 @@ pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Exit> {
     };
     // Clean up after a signal too, or a leftover lock would block the next `lockkit doctor`.
     store::close_all(clients.iter()).await;
-    let mut findings = examination.findings;
+    let core = clients[0].core();
+    let mut verdict = Verdict::new(core.capabilities(), &examination.findings);
+    let entry = |finding: Finding| {
+        let acknowledged = core.is_acknowledged(finding.check);
+        Entry::new(finding, acknowledged)
+    };
+    let mut findings: Vec<_> = examination.findings.into_iter().map(entry).collect();
     let code = match result? {
         Ok(()) => None,
         Err((check, error)) => {
-            findings.push(Finding { check, severity: Severity::Error, text: error.to_string() });
+            let failure =
+                Finding::new(Check::Health, Status::Failed, error.to_string()).topic(check);
+            findings.push(Entry { severity: Severity::Error, ..Entry::new(failure, false) });
+            if verdict.rating != Rating::EfficiencyOnly {
+                let reason = format!("the check `{check}` failed");
+                verdict = Verdict { rating: Rating::Unknown, reason, remedy: None };
+            }
             Some(Exit::from(error).code)
         }
     };
     let severity = findings.iter().map(|finding| finding.severity).max().unwrap_or(Severity::Ok);
-    let capabilities = clients[0].core().capabilities();
+    let capabilities = core.capabilities();
     let backend = capabilities.name;
-    let diagnosis = Diagnosis { backend, severity, findings, capabilities: capabilities.into() };
+    let diagnosis =
+        Diagnosis { backend, severity, findings, capabilities: capabilities.into(), verdict };
     if args.json { print_json(&diagnosis) } else { print(&diagnosis) }?;
     let by_severity = if severity == Severity::Ok { 0 } else { WARNINGS };
     Ok(Exit::silent(code.unwrap_or(by_severity)))
@@ -94,15 +146,18 @@ pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Exit> {
 
 impl fmt::Display for Diagnosis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for Finding { check, severity, text } in &self.findings {
+        for Entry { check, severity, text, name, acknowledged, finding, .. } in &self.findings {
             let severity = match severity {
-                // These checks report nothing if they pass.
-                Severity::Ok if matches!(*check, "jobs" | "fences" | "privileges") => "NOTE",
+                Severity::Ok if finding.status != Status::Passed => "NOTE",
                 Severity::Ok => "ok",
                 Severity::Warning => "WARNING",
                 Severity::Error => "ERROR",
             };
-            writeln!(f, "{severity:<8} {check:<9} {}", escaped(text))?;
+            write!(f, "{severity:<8} {check:<9} {}", escaped(text))?;
+            if finding.is_warning() && finding.check != Check::Other {
+                write!(f, " [{name}{}]", if *acknowledged { ", acknowledged" } else { "" })?;
+            }
+            writeln!(f)?;
         }
         match self.backend {
             "migration" => writeln!(f, "\nCapabilities of the migration")?,
@@ -111,6 +166,7 @@ impl fmt::Display for Diagnosis {
         for (name, value) in self.capabilities.entries() {
             writeln!(f, "  {name:<26} {value}")?;
         }
-        write!(f, "  {}", self.capabilities.two_holders)
+        writeln!(f, "  {}", self.capabilities.two_holders)?;
+        write!(f, "\nVerdict: {}: {}", self.verdict.rating, escaped(&self.verdict.explanation()))
     }
 }

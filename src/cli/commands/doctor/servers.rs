@@ -2,51 +2,57 @@
 
 use std::time::Duration;
 
-use crate::{Reading, Server};
+use crate::{Error, Reading, Server};
+use lockkit_core::support::{Check, Finding, Status};
 
-use super::{Finding, Severity};
 use crate::cli::store::LockClient;
 
 /// A larger offset means that the clocks are not synchronized.
 const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(1);
 
-/// Adds findings for each server, and returns the servers. Ignores errors, because locking can
+/// Adds findings for each server, and returns the servers. An error is only a note, because locking can
 /// work even if server information is denied or unavailable.
 pub(super) async fn check(lock: &LockClient, findings: &mut Vec<Finding>) -> Vec<Server> {
     let minimum = lock.core().capabilities().least_version;
-    let mut servers = lock.servers().await.unwrap_or_default();
-    for server in &mut servers {
-        let version = check_version(server, minimum).map(|version| {
-            // The backend may know of a fault in a supported version.
-            let faults = server.dangers.extract_if(.., |(check, _)| *check == "version");
-            faults.fold(version, |(_, text), (_, fault)| (Severity::Warning, text + "; " + &fault))
-        });
-        let mut add_finding = |check, severity, text: String| {
-            findings.push(Finding { check, severity, text: format!("{}: {text}", server.name) });
-        };
-        if let Some((severity, text)) = version {
-            add_finding("version", severity, text);
+    let servers = match lock.servers().await {
+        Err(error) if !matches!(error, Error::Unsupported(_)) => {
+            let cause = format!("the servers' settings could not be read ({})", error.reason());
+            findings.push(Finding::new(Check::Settings, Status::NotChecked, cause));
+            Vec::new()
         }
-        if let Some((severity, text)) = server.clock.as_ref().map(check_clock) {
-            add_finding("clock", severity, text);
+        servers => servers.unwrap_or_default(),
+    };
+    for server in &servers {
+        let mut reported = server.findings();
+        if let Some((status, text)) = check_version(server, minimum) {
+            // A known fault of a supported version shares its line.
+            let is_fault = |each: &Finding| each.check == Check::LeaseRevocation;
+            let index = reported.iter().position(is_fault).filter(|_| status == Status::Passed);
+            match index.map(|index| reported.remove(index)) {
+                Some(fault) => {
+                    let version = server.version.as_deref().unwrap_or_default();
+                    let cause = format!("the version is {version}, and {}", fault.cause);
+                    findings.push(Finding { cause, ..fault });
+                }
+                None => findings.push(Finding::new(Check::Version, status, text).on(&server.name)),
+            }
         }
-        for (severity, entries) in
-            [(Severity::Ok, &server.facts), (Severity::Warning, &server.dangers)]
-        {
-            entries.iter().for_each(|(check, text)| add_finding(check, severity, text.clone()));
+        if let Some((status, text)) = server.clock.as_ref().map(check_clock) {
+            findings.push(Finding::new(Check::Clock, status, text).on(&server.name));
         }
+        findings.append(&mut reported);
     }
     servers
 }
 
-fn check_version(server: &Server, minimum: Option<&str>) -> Option<(Severity, String)> {
+fn check_version(server: &Server, minimum: Option<&str>) -> Option<(Status, String)> {
     let version = server.version.as_deref()?;
     let Some(minimum) = minimum.map(|minimum| minimum_for(version, minimum)) else {
-        return Some((Severity::Ok, version.to_owned()));
+        return Some((Status::Passed, version.to_owned()));
     };
     let text = format!("{version}; the minimum supported version is {minimum}");
     let old = parse_version(version) < parse_version(minimum);
-    Some((if old { Severity::Warning } else { Severity::Ok }, text))
+    Some((if old { Status::Failed } else { Status::Passed }, text))
 }
 
 /// Selects the minimum for this server's product from a list like `MySQL 8.0 or MariaDB 10.6`.
@@ -63,20 +69,20 @@ fn parse_version(version: &str) -> Vec<u32> {
     version[..end].split('.').map_while(|part| part.parse().ok()).collect()
 }
 
-fn check_clock(reading: &Reading) -> (Severity, String) {
+fn check_clock(reading: &Reading) -> (Status, String) {
     let (offset, behind) = reading.difference();
     let millis = Duration::from_millis(u64::try_from(offset.as_millis()).unwrap_or(u64::MAX));
     let offset = humantime::format_duration(millis);
     let direction = if behind { "behind" } else { "ahead of" };
     if millis <= MAX_CLOCK_OFFSET + reading.within {
         let within = reading.within.as_millis() + 1;
-        return (Severity::Ok, format!("matches the local clock (within {within} ms)"));
+        return (Status::Passed, format!("matches the local clock (within {within} ms)"));
     }
     let text = format!(
         "{offset} {direction} the local clock; if the server's clock is wrong, stepping it \
          makes leases expire early or late"
     );
-    (Severity::Warning, text)
+    (Status::Failed, text)
 }
 
 #[cfg(test)]
@@ -85,7 +91,7 @@ mod tests {
 
     use super::*;
 
-    fn version_severity(reported: &str, minimum: &str) -> Severity {
+    fn version_status(reported: &str, minimum: &str) -> Status {
         let mut server = Server::new("s");
         server.version = Some(reported.to_owned());
         check_version(&server, Some(minimum)).unwrap().0
@@ -95,17 +101,17 @@ mod tests {
     fn versions_are_compared_as_numbers() {
         let both = "MySQL 8.0 or MariaDB 10.6";
         for (reported, minimum, expected) in [
-            ("7.0.15", "5.0", Severity::Ok),
-            ("9.1.0 (Valkey, compatible with Redis 7.2.4)", "5.0", Severity::Ok),
-            ("4.0", "5.0", Severity::Warning),
-            ("3.10.1", "3.4", Severity::Ok),
-            ("16beta1", "14", Severity::Ok),
-            ("10.11.6-MariaDB-0+deb12u1", both, Severity::Ok),
-            ("10.5.1-MariaDB", both, Severity::Warning),
-            ("8.0.36", both, Severity::Ok),
-            ("5.7.44-log", both, Severity::Warning),
+            ("7.0.15", "5.0", Status::Passed),
+            ("9.1.0 (Valkey, compatible with Redis 7.2.4)", "5.0", Status::Passed),
+            ("4.0", "5.0", Status::Failed),
+            ("3.10.1", "3.4", Status::Passed),
+            ("16beta1", "14", Status::Passed),
+            ("10.11.6-MariaDB-0+deb12u1", both, Status::Passed),
+            ("10.5.1-MariaDB", both, Status::Failed),
+            ("8.0.36", both, Status::Passed),
+            ("5.7.44-log", both, Status::Failed),
         ] {
-            assert_eq!(version_severity(reported, minimum), expected, "{reported}");
+            assert_eq!(version_status(reported, minimum), expected, "{reported}");
         }
     }
 
@@ -113,9 +119,9 @@ mod tests {
     fn a_clock_offset_is_a_warning() {
         let (here, within) = (SystemTime::now(), Duration::from_millis(3));
         let check = |there| check_clock(&Reading { there, here, within });
-        assert_eq!(check(here + within).0, Severity::Ok);
-        let (severity, text) = check(here - Duration::from_secs(90));
-        assert_eq!(severity, Severity::Warning);
+        assert_eq!(check(here + within).0, Status::Passed);
+        let (status, text) = check(here - Duration::from_secs(90));
+        assert_eq!(status, Status::Failed);
         assert!(text.starts_with("1m 30s behind"), "{text}");
     }
 }

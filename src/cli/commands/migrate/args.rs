@@ -17,6 +17,7 @@ With --json, prints one object:
   old, new      the names of the two backends
   lost          the capabilities that only the old store has, named as in --require
   gained        the capabilities that only the new store has
+  notes         other differences, as sentences
   tokens_from   \"old\" or \"new\", or null unless both stores issue fencing tokens
   fence_offset  the number that is added to that store's tokens, or null
 

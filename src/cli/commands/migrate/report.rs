@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::backend::Core;
 use crate::migration::{Migration, Side, TokenSource};
-use crate::{Capabilities, Capability, Failover, FenceOffset};
+use crate::{Capabilities, Capability, Failover, FenceOffset, LeaseKind};
 use serde::Serialize;
 
 use super::args::MigrateArgs;
@@ -19,7 +19,6 @@ pub(super) struct Report {
     gained: Vec<&'static str>,
     tokens_from: Option<&'static str>,
     fence_offset: Option<u64>,
-    #[serde(skip)]
     notes: Vec<String>,
     #[serde(skip)]
     next_step: String,
@@ -59,6 +58,16 @@ fn notes(old: &Capabilities, new: &Capabilities) -> Vec<String> {
     if new.smallest_ttl > old.smallest_ttl {
         let [old, new] = [old, new].map(|store| humantime::format_duration(store.smallest_ttl));
         notes.push(format!("the minimum TTL rises from {old} to {new}"));
+    }
+    if old.lease == LeaseKind::Expires && new.lease != LeaseKind::Expires {
+        notes.push("`min_hold` and `once` end when the process exits".to_owned());
+    }
+    if old.lease != LeaseKind::Session && new.lease == LeaseKind::Session {
+        notes.push("the server's maximum session timeout limits the TTL".to_owned());
+    }
+    if old.stored_reentrancy != new.stored_reentrancy {
+        let effect = if new.stored_reentrancy { "both hold a key" } else { "exclude each other" };
+        notes.push(format!("two processes with the same `owner` then {effect}"));
     }
     match (old.failover, new.failover) {
         (Failover::Safe, Failover::IfSynchronous) => {

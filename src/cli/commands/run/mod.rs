@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use crate::LockExt;
 use humantime::format_duration;
+use lockkit_core::support::Check;
 use rustix::process::Signal;
 
 use self::acquire::Acquired;
@@ -39,6 +40,8 @@ pub(crate) async fn run(args: RunArgs) -> Result<Exit, Exit> {
     let selection = SelectedStore::resolve(&args.store)?;
     let lock = acquire::connect(&args, &selection, &mut signals).await?;
     args.log(format_args!("connected to {}", location::describe(selection.url())));
+    // This process stays for `--min-hold` if the lock depends on it.
+    lock.core().acknowledge(Check::MinHold);
     warnings::follow(lock.core());
     let timing = ShutdownTiming::new(args.ttl.unwrap_or(lock.core().settings().ttl), args.grace)?;
     let request = request::build(&lock, &args, &key, selection.url());

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use crate::backend::url::ConnectUrl;
-use crate::{Key, Request, Wait, migration};
+use crate::{Key, Request, Wait};
 use humantime::format_duration;
 
 use super::args::{OnBusy, RunArgs};
 use crate::cli::output::warnings;
-use crate::cli::store::LockClient;
+use crate::cli::store::{LockClient, location};
 
 /// Builds the request for `lock`, a client of `url`. Warns if the flags can repeat a job.
 pub(super) fn build(lock: &LockClient, args: &RunArgs, key: &Key, url: &str) -> Request {
@@ -43,17 +42,10 @@ pub(super) fn build(lock: &LockClient, args: &RunArgs, key: &Key, url: &str) -> 
 fn timeout(lock: &LockClient, args: &RunArgs, url: &str) -> Option<Duration> {
     let job_default = args.is_job() && args.on_busy != Some(OnBusy::Wait);
     let from_url = match lock.core().settings().wait {
-        Wait::Within(timeout) if url_sets_timeout(url) => Some(timeout),
+        Wait::Within(timeout) if location::has_parameter(url, "timeout") => Some(timeout),
         _ => None,
     };
     args.wait_timeout().or(job_default.then_some(Duration::ZERO)).or(from_url)
-}
-
-/// A migration has the settings of its new URL.
-fn url_sets_timeout(url: &str) -> bool {
-    let url = migration::url::stores(url).pop().unwrap_or(url);
-    ConnectUrl::parse(url)
-        .is_ok_and(|url| url.into_params().text("timeout").is_ok_and(|limit| limit.is_some()))
 }
 
 /// `--min-hold` keeps other machines from repeating a job only if they stop waiting before it ends.

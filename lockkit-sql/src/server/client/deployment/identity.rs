@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use lockkit_core::Core;
-use lockkit_core::support::Mutex;
-
-use super::{Finding, Severity};
+use lockkit_core::support::{Check, Finding, Level, Mutex};
 
 /// What a server reports about itself. A part is `None` if the server has none or hides it.
 #[derive(Debug)]
@@ -25,9 +23,10 @@ pub(crate) fn separate_writers(hosts: &[(Arc<str>, Identity)]) -> Option<Finding
     let (second, _) = known.find(|(_, other)| *other != writer)?;
     let text = format!(
         "both {first} and {second} accept writes: they are separate servers, so two clients can \
-         hold the same key; make one of them read-only or remove it from the URL"
+         hold the same key"
     );
-    Some(Finding::new(Severity::FailoverRisk, "cluster", text))
+    let remedy = "make one of them read-only or remove it from the URL";
+    Some(Finding::warning(Check::SeparateStores, text, remedy).level(Level::FailoverRisk))
 }
 
 /// The store that a client uses, and the host through which it last reached that store.
@@ -53,18 +52,19 @@ impl CurrentStore {
         let Some(store) = identity.store else { return Ok(()) };
         let previous = self.0.lock().clone().filter(|(previous, _)| *previous != store);
         if let Some((_, previous)) = previous {
-            let (severity, cause) = if has_several_hosts && previous != *host {
+            let (level, cause) = if has_several_hosts && previous != *host {
                 let cause = format!("{host} belongs to another database cluster than {previous}");
-                (Severity::FailoverRisk, cause)
+                (Level::FailoverRisk, cause)
             } else {
-                (Severity::Warning, format!("{host} now leads to another database cluster"))
+                (Level::Warning, format!("{host} now leads to another database cluster"))
             };
             let text = format!(
                 "{cause}: unless the lock table was moved there, two clients can hold the same \
-                 key; let the URL lead only to one primary and its replicas, and restart the \
-                 client after a planned move"
+                 key"
             );
-            Finding::new(severity, "cluster", text).publish(core)?;
+            let remedy = "let the URL lead only to one primary and its replicas, and restart the \
+                          client after a planned move";
+            core.report(&Finding::warning(Check::SeparateStores, text, remedy).level(level))?;
         }
         *self.0.lock() = Some((store, Arc::clone(host)));
         Ok(())

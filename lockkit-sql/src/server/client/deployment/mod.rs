@@ -10,7 +10,8 @@ pub(crate) mod privileges;
 pub(crate) mod probe;
 mod standby_names;
 
-use lockkit_core::{Core, Result, Server};
+use lockkit_core::support::{Check, Finding, Level, Status};
+use lockkit_core::{Core, Result};
 
 use self::identity::Identity;
 use self::probe::Queryable;
@@ -28,106 +29,40 @@ pub(crate) struct Usage {
     pub(crate) relaxed: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Severity {
-    /// Only `doctor` prints it.
-    Detail,
-    /// Like `Detail`, but it fails `failover-safe`.
-    Unverified,
-    Warning,
-    /// Like `Warning`, but it fails `failover-safe`.
-    FailoverRisk,
+fn non_durable_commits(setting: &str, remedy: &str) -> Finding {
+    let cause = format!(
+        "the server acknowledges grants before they are on disk ({setting}): after a crash, two \
+         clients can hold the same key"
+    );
+    Finding::warning(Check::FsyncInterval, cause, remedy).topic("backend")
 }
 
-/// The result of one check.
-#[derive(Debug)]
-pub(crate) struct Finding {
-    severity: Severity,
-    /// The name of the check in the output of `doctor`.
-    topic: &'static str,
-    /// Warnings are deduplicated by text, so it contains no counters.
-    text: String,
+fn safe_replication(text: &str) -> Finding {
+    Finding::new(Check::Replication, Status::Passed, text)
 }
 
-impl Finding {
-    fn new(severity: Severity, topic: &'static str, text: impl Into<String>) -> Self {
-        Self { severity, topic, text: text.into() }
-    }
+fn unsafe_replication(cause: &str, remedy: &str) -> Finding {
+    let cause = format!("{cause}: after a failover, two clients can hold the same key");
+    Finding::warning(Check::Replication, cause, remedy).level(Level::FailoverRisk)
+}
 
-    fn warning(topic: &'static str, text: impl Into<String>) -> Self {
-        Self::new(Severity::Warning, topic, text)
-    }
+fn unknown_replication(privilege: &str) -> Finding {
+    let cause = "cannot determine whether replication is synchronous";
+    let finding = Finding::new(Check::Replication, Status::NotChecked, cause);
+    finding.remedy(format!("the check needs {privilege}")).level(Level::Unverified)
+}
 
-    fn non_durable_commits(cause: &str, remedy: &str) -> Self {
-        let text = format!(
-            "the server acknowledges grants before they are on disk ({cause}): after a crash, two \
-             clients can hold the same key; {remedy}"
-        );
-        Self::warning("backend", text)
+/// Checks the type of the lock table's key column.
+fn key_type(key_type: &str) -> Finding {
+    if matches!(key_type, "bytea" | "varbinary" | "binary" | "blob") {
+        return Finding::new(Check::Collation, Status::Passed, "names are compared byte by byte");
     }
-
-    fn safe_replication(text: &str) -> Self {
-        Self::new(Severity::Detail, "role", text)
-    }
-
-    fn unsafe_replication(cause: &str, remedy: &str) -> Self {
-        let text =
-            format!("{cause}: after a failover, two clients can hold the same key; {remedy}");
-        Self::new(Severity::FailoverRisk, "role", text)
-    }
-
-    fn unknown_replication(privilege: &str) -> Self {
-        let text = format!(
-            "cannot determine whether replication is synchronous; the check needs {privilege}"
-        );
-        Self::new(Severity::Unverified, "role", text)
-    }
-
-    /// Checks the type of the lock table's key column.
-    fn key_type(key_type: &str) -> Self {
-        if matches!(key_type, "bytea" | "varbinary" | "binary" | "blob") {
-            return Self::new(Severity::Detail, "collation", "names are compared byte by byte");
-        }
-        let text = format!(
-            "the table's column `name` has the type `{}`, so a collation decides whether two keys \
-             are the same lock; create the table with `lockkit schema`",
-            key_type.escape_debug()
-        );
-        Self::warning("collation", text)
-    }
-
-    /// Emits the finding if it is a warning.
-    ///
-    /// # Errors
-    /// If the client requires failover safety, and the finding contradicts that.
-    pub(super) fn publish(&self, core: &Core) -> Result<()> {
-        match self.severity {
-            Severity::FailoverRisk => return core.report_failover_risk(&self.text),
-            Severity::Unverified if core.requires_failover_safety() => {
-                return core.report_failover_risk(&self.text);
-            }
-            Severity::Warning => core.warn(self.text.as_str()),
-            Severity::Detail | Severity::Unverified => {}
-        }
-        Ok(())
-    }
-
-    /// Like [`publish`](Self::publish), where there is no connection to refuse.
-    pub(super) fn publish_as_warning(&self, core: &Core) {
-        if self.publish(core).is_err() {
-            core.warn(self.text.as_str());
-        }
-    }
-
-    /// Adds the finding to `server`. It has the same text as its warning, so `doctor` prints it
-    /// once.
-    pub(crate) fn describe(self, server: &mut Server) {
-        let list = match self.severity {
-            Severity::Detail | Severity::Unverified => &mut server.facts,
-            Severity::Warning | Severity::FailoverRisk => &mut server.dangers,
-        };
-        list.push((self.topic, self.text));
-    }
+    let cause = format!(
+        "the table's column `name` has the type `{}`, so a collation decides whether two keys are \
+         the same lock",
+        key_type.escape_debug()
+    );
+    Finding::warning(Check::Collation, cause, "create the table with `lockkit schema`")
 }
 
 /// The results of the checks on one server.
@@ -138,9 +73,9 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// [Publishes](Finding::publish) every finding, and returns the first error.
+    /// [Reports](Core::report) every finding, and returns the first error.
     pub(super) fn publish(&self, core: &Core) -> Result<()> {
-        let results: Vec<_> = self.findings.iter().map(|finding| finding.publish(core)).collect();
+        let results: Vec<_> = self.findings.iter().map(|finding| core.report(finding)).collect();
         results.into_iter().collect()
     }
 }

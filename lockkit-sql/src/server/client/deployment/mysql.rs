@@ -1,8 +1,13 @@
 //! The checks for MySQL and MariaDB.
 
+use lockkit_core::support::{Check, Finding, Level};
+
 use super::identity::Identity;
 use super::probe::{Queryable, Values};
-use super::{Finding, Report, Severity, Usage};
+use super::{
+    Report, Usage, key_type, non_durable_commits, safe_replication, unknown_replication,
+    unsafe_replication,
+};
 use crate::common::strategy::Strategy;
 use crate::server::config::location::Location;
 use crate::server::error::SqlError;
@@ -49,7 +54,7 @@ pub(super) async fn check(session: &mut impl Queryable, usage: &Usage) -> Result
     }
     let findings = [
         Some(replication(&values)),
-        values.get("key_type").map(Finding::key_type),
+        values.get("key_type").map(key_type),
         engine(&values),
         local_locks(&values, usage.strategy),
         unsynced_log(&values, "innodb_flush_log_at_trx_commit"),
@@ -66,21 +71,20 @@ fn engine(values: &Values) -> Option<Finding> {
          clients can hold the same key",
         engine.escape_debug()
     );
-    Some(Finding::warning("engine", text))
+    Some(Finding::warning(Check::TableEngine, text, "alter it with `ENGINE = InnoDB`"))
 }
 
 fn local_locks(values: &Values, strategy: Strategy) -> Option<Finding> {
     let text = "the server belongs to a multi-primary cluster, where row locks and named locks \
-                are local to each node: clients of different nodes can hold the same key; use \
-                the strategy `table` or `version`";
+                are local to each node: clients of different nodes can hold the same key";
     (matches!(strategy, Strategy::ForUpdate | Strategy::Advisory) && is_multi_primary(values))
-        .then(|| Finding::warning("cluster", text))
+        .then(|| Finding::warning(Check::LocalLocks, text, "use the strategy `table` or `version`"))
 }
 
 /// Checks a `setting` that syncs a log at each commit if it is 1.
 fn unsynced_log(values: &Values, setting: &str) -> Option<Finding> {
     (values.number(setting)? != 1)
-        .then(|| Finding::non_durable_commits(&format!("{setting} is not 1"), "set it to 1"))
+        .then(|| non_durable_commits(&format!("{setting} is not 1"), "set it to 1"))
 }
 
 fn identity(values: &Values) -> Identity {
@@ -120,34 +124,35 @@ fn is_multi_primary(values: &Values) -> bool {
 
 fn replication(values: &Values) -> Finding {
     if values.get("log_bin").is_none() {
-        return Finding::unknown_replication("`SHOW GLOBAL VARIABLES` and `SHOW GLOBAL STATUS`");
+        return unknown_replication("`SHOW GLOBAL VARIABLES` and `SHOW GLOBAL STATUS`");
     }
     if values.number("slaves_running").is_some_and(|sources| sources > 0) {
         let text = "the server is a writable replica: its clients and those of its source can hold \
-                    the same key; connect to the source, and set `read_only` on replicas";
-        return Finding::new(Severity::FailoverRisk, "role", text);
+                    the same key";
+        let remedy = "connect to the source, and set `read_only` on replicas";
+        return Finding::warning(Check::Replica, text, remedy).level(Level::FailoverRisk);
     }
     let semi_sync = SemiSync::enabled(values);
     if let Some(risk) = semi_sync.as_ref().and_then(SemiSync::risk) {
         return risk;
     }
     let (Some(replicas), Some(_)) = (replicas(values), values.number("slaves_running")) else {
-        return Finding::unknown_replication("the PROCESS privilege");
+        return unknown_replication("the PROCESS privilege");
     };
     if replicas > semi_sync.as_ref().map_or(0, |semi_sync| semi_sync.number("clients")) {
-        Finding::unsafe_replication(
+        unsafe_replication(
             "the server has an asynchronous replica",
             "enable semi-synchronous replication on the primary and on every replica",
         )
     } else if semi_sync.is_some() {
-        Finding::safe_replication(
+        safe_replication(
             "a primary with semi-synchronous replication; a failover must promote the most \
              advanced replica",
         )
     } else if is_galera(values) || is_group_member(values) {
-        Finding::safe_replication("a member of a cluster that certifies each commit")
+        safe_replication("a member of a cluster that certifies each commit")
     } else {
-        Finding::safe_replication("a primary without connected replicas")
+        safe_replication("a primary without connected replicas")
     }
 }
 
@@ -193,7 +198,7 @@ impl<'a> SemiSync<'a> {
         } else {
             return None;
         };
-        Some(Finding::unsafe_replication(&format!("semi-synchronous replication {cause}"), &remedy))
+        Some(unsafe_replication(&format!("semi-synchronous replication {cause}"), &remedy))
     }
 }
 
@@ -206,7 +211,7 @@ mod tests {
         let safe = "log_bin=ON slaves_connected=1 ~enabled=ON ~status=ON ~clients=1 \
                     ~timeout=4294967295 ~wait_no_replica=ON ~wait_point=AFTER_SYNC slaves_running=0";
         for (change, expected) in [
-            ("", "Detail"),
+            ("", "Passed"),
             ("~enabled=OFF", "an asynchronous replica"),
             ("slaves_connected=2", "an asynchronous replica"),
             ("~timeout=10000", "rpl_semi_sync_source_timeout"),
@@ -236,8 +241,8 @@ mod tests {
                 ))
             };
             assert_eq!(is_multi_primary(&with(0)), multi_primary, "{cluster}");
-            assert_eq!(replication(&with(0)).severity, Severity::Detail, "{cluster}");
-            assert_eq!(replication(&with(1)).severity, Severity::FailoverRisk, "{cluster}");
+            assert_eq!(replication(&with(0)).level, Level::Note, "{cluster}");
+            assert_eq!(replication(&with(1)).level, Level::FailoverRisk, "{cluster}");
         }
     }
 }

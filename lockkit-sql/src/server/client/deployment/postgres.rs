@@ -1,9 +1,14 @@
 //! The checks for PostgreSQL. They need no privileges beyond the defaults.
 
+use lockkit_core::support::{Check, Finding};
+
 use super::identity::Identity;
 use super::probe::{Queryable, Values};
 use super::standby_names::StandbyNames;
-use super::{Finding, Report, Usage};
+use super::{
+    Report, Usage, key_type, non_durable_commits, safe_replication, unknown_replication,
+    unsafe_replication,
+};
 use crate::common::strategy::Strategy;
 use crate::server::config::location::Location;
 use crate::server::error::SqlError;
@@ -76,7 +81,7 @@ pub(super) async fn check(
         pooled_renewals(&values).filter(|_| pooled && usage.strategy == Strategy::ForUpdate),
         no_clock_floor(&values),
         cached_sequence(&values),
-        values.get("key_type").map(Finding::key_type),
+        values.get("key_type").map(key_type),
         other_schemas(&values, &usage.location),
     ];
     let [store, writer] = ["store", "writer"].map(|name| values.get(name).map(str::to_owned));
@@ -87,52 +92,51 @@ pub(super) async fn check(
 fn fsync(values: &Values) -> Option<Finding> {
     let text = "`fsync` is off: if the server's machine crashes, two clients can hold the same \
                 key, or the database is corrupted";
-    (values.get("fsync")? == "off").then(|| Finding::warning("disk", text))
+    (values.get("fsync")? == "off").then(|| Finding::warning(Check::NoFsync, text, "turn it on"))
 }
 
 /// Finds something only behind a pooler. A direct connection changes the setting for its session.
 fn asynchronous_commits(values: &Values) -> Option<Finding> {
     let (cause, remedy) = ("synchronous_commit = off", "set it to `on` for this user");
-    (values.get("commit")? == "off").then(|| Finding::non_durable_commits(cause, remedy))
+    (values.get("commit")? == "off").then(|| non_durable_commits(cause, remedy))
 }
 
 fn pooled_renewals(values: &Values) -> Option<Finding> {
     let text = "with synchronous standbys, a `for-update` renewal needs a second connection: \
-                locks are lost if holders use up the pooler's server pool; enlarge it, or use the \
-                strategy `table`";
-    (!values.get("standby_names")?.is_empty()).then(|| Finding::warning("backend", text))
+                locks are lost if holders use up the pooler's server pool";
+    let remedy = "enlarge it, or use the strategy `table`";
+    (!values.get("standby_names")?.is_empty())
+        .then(|| Finding::warning(Check::Proxy, text, remedy).topic("backend"))
 }
 
 fn no_clock_floor(values: &Values) -> Option<Finding> {
     let text = format!(
         "cannot advance the sequence `{}` to the server's clock, so fencing tokens can decrease \
-         after a restore or an asynchronous failover; grant UPDATE on it, and define it \
-         `AS bigint NO MAXVALUE`",
+         after a restore or an asynchronous failover",
         values.get("no_clock_floor")?.escape_debug()
     );
-    Some(Finding::warning("fencing", text))
+    let remedy = "grant UPDATE on it, and define it `AS bigint NO MAXVALUE`";
+    Some(Finding::warning(Check::TokenSequence, text, remedy))
 }
 
 fn cached_sequence(values: &Values) -> Option<Finding> {
     let text = format!(
         "each session reserves its own values of the sequence `{}`, so a later holder can get a \
-         lower fencing token; alter it with `CACHE 1`",
+         lower fencing token",
         values.get("cached")?.escape_debug()
     );
-    Some(Finding::warning("fencing", text))
+    Some(Finding::warning(Check::TokenSequence, text, "alter it with `CACHE 1`"))
 }
 
 fn replication(values: &Values) -> Finding {
     if values.get("unlogged").is_some() {
-        return Finding::unsafe_replication(
+        return unsafe_replication(
             "the lock table or its sequence is unlogged, so it is not replicated and a crash resets it",
             "alter it with `SET LOGGED`",
         );
     }
     let Some(names) = values.get("standby_names") else {
-        return Finding::unknown_replication(
-            "SELECT on `pg_stat_replication` and `pg_replication_slots`",
-        );
+        return unknown_replication("SELECT on `pg_stat_replication` and `pg_replication_slots`");
     };
     let names = StandbyNames::parse(names);
     let (mut others, mut standbys): (Vec<_>, Vec<_>) =
@@ -145,7 +149,7 @@ fn replication(values: &Values) -> Finding {
     let slots = values.all("inactive_slot").len();
     let has_standbys = !standbys.is_empty() || slots > 0 || names.admits_more_than(&others);
     if has_standbys && names.is_satisfied_by(others.len()) {
-        return Finding::unsafe_replication(
+        return unsafe_replication(
             "a WAL archiver or logical consumer can acknowledge commits in place of a standby",
             "list only standbys in `synchronous_standby_names`, by name",
         );
@@ -153,24 +157,24 @@ fn replication(values: &Values) -> Finding {
     // They compete with the standbys for the synchronous places.
     standbys.extend(others);
     if !has_standbys {
-        Finding::safe_replication("a primary without standbys")
+        safe_replication("a primary without standbys")
     } else if !standbys.is_empty() && !names.covers(&standbys, 0) {
-        Finding::unsafe_replication(
+        unsafe_replication(
             "the server has an asynchronous standby",
             "make every standby synchronous or a quorum member in `synchronous_standby_names`",
         )
     } else if !names.covers(&standbys, slots) {
-        Finding::unsafe_replication(
+        unsafe_replication(
             "an inactive physical replication slot indicates a disconnected asynchronous standby",
             "add the standby to `synchronous_standby_names`, or drop the slot",
         )
     } else if let Some(level @ ("local" | "off")) = values.get("commit") {
-        Finding::unsafe_replication(
+        unsafe_replication(
             &format!("`synchronous_commit` is `{level}`, so grants do not wait for a standby"),
             "set it to `on` for this user, and use `durability=full`",
         )
     } else {
-        Finding::safe_replication(
+        safe_replication(
             "a primary with synchronous replication; a failover must promote the most advanced standby",
         )
     }
@@ -183,13 +187,14 @@ fn other_schemas(values: &Values, location: &Location) -> Option<Finding> {
     let text = format!(
         "this client uses the table `{}` in the schema `{}`, but that table or its sequence also \
          exists in the schema `{}`: clients there can hold the same keys and get unrelated fencing \
-         tokens; set the same `schema=` on all clients and drop the unused copy, or give \
-         independent applications different `table=` names",
+         tokens",
         location.table.as_str(),
         own.escape_debug(),
         other.escape_debug(),
     );
-    Some(Finding::warning("schema", text))
+    let remedy = "set the same `schema=` on all clients and drop the unused copy, or give \
+                  independent applications different `table=` names";
+    Some(Finding::warning(Check::DuplicateTable, text, remedy))
 }
 
 #[cfg(test)]
@@ -198,7 +203,7 @@ mod tests {
 
     #[test]
     fn only_standbys_may_satisfy_a_synchronous_commit() {
-        let (stands_in, safe) = ("in place of a standby", "Detail");
+        let (stands_in, safe) = ("in place of a standby", "Passed");
         for (values, expected) in [
             ("standby_names= physical=pg_receivewal logical=cdc", safe),
             ("standby_names=a physical=a physical=pg_receivewal logical=cdc", safe),

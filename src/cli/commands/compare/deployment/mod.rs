@@ -4,16 +4,21 @@
 
 mod redact;
 
+use lockkit_core::support::{Check, Finding, Status};
 use serde::{Deserialize, Serialize};
 
 use self::redact::Redactor;
 use super::candidate::Candidate;
 use super::fault_report::Outcome;
 use super::report::Service;
-use crate::cli::commands::doctor::{self, Examination, Finding, Severity};
+use super::verdict;
+use crate::cli::commands::doctor::{self, Examination, Rating, Verdict};
 
 /// The checks whose details describe a server's role and durability.
 const SETTINGS: [&str; 5] = ["role", "disk", "memory", "pooler", "proxy"];
+
+/// How often a deployment is examined before its verdict is unknown. A check can time out.
+const EXAMINATIONS: u32 = 3;
 
 /// The checks whose results depend on timing or on a server's momentary health.
 const TRANSIENT: [&str; 6] = ["answer", "clock", "leader", "lock", "server", "wake-up"];
@@ -23,6 +28,20 @@ const TRANSIENT: [&str; 6] = ["answer", "clock", "leader", "lock", "server", "wa
 pub(super) struct Deployment {
     pub(super) servers: Vec<Server>,
     pub(super) warnings: Vec<Warning>,
+    /// The names of all checks, except those that could not be made. Missing in older reports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) checks: Option<Vec<String>>,
+    /// The failed checks that do not depend on the moment, including those that are only notes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) failures: Vec<Failure>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Failure {
+    pub(super) name: String,
+    /// The name of the check in `lockkit doctor`.
+    pub(super) check: String,
+    pub(super) text: String,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -52,6 +71,14 @@ pub(super) struct Warning {
 }
 
 impl Deployment {
+    /// Whether the servers' settings were read. If not, they show no warnings.
+    pub(super) fn was_read(&self) -> bool {
+        match &self.checks {
+            Some(checks) => !checks.is_empty(),
+            None => self.servers.iter().any(|s| s.version.is_some()) || !self.warnings.is_empty(),
+        }
+    }
+
     /// The warnings about the servers' settings, which are the same in every run.
     pub(super) fn lasting_warnings(&self) -> impl Iterator<Item = &Warning> {
         let lasts = |warning: &&Warning| {
@@ -64,6 +91,7 @@ impl Deployment {
 /// A deployment, and the means to remove its addresses from the later results.
 pub(super) struct Inspection {
     deployment: Deployment,
+    verdict: Verdict,
     redactor: Redactor,
 }
 
@@ -71,22 +99,35 @@ pub(super) struct Inspection {
 /// fails too.
 pub(super) async fn inspect_all(candidates: &[Candidate]) -> Vec<Inspection> {
     let mut inspections = Vec::new();
-    for Candidate { url, clients, .. } in candidates {
-        let mut examination = Examination::default();
-        if let Some(clients) = clients.first_chunk()
-            && let Err((check, _)) = doctor::run_all(url, clients, &mut examination).await
-        {
-            // The error is omitted, because it may describe another holder of the test key.
-            let text = format!("the check `{check}` failed; run `lockkit doctor` for the cause");
-            examination.findings.push(Finding { check, severity: Severity::Warning, text });
+    for candidate in candidates {
+        let mut inspection = inspect(candidate).await;
+        for _ in 1..EXAMINATIONS {
+            if inspection.verdict.rating != Rating::Unknown && inspection.deployment.was_read() {
+                break;
+            }
+            inspection = inspect(candidate).await;
         }
-        inspections.push(Inspection::new(url, &examination));
+        inspections.push(inspection);
     }
     inspections
 }
 
+async fn inspect(candidate: &Candidate) -> Inspection {
+    let Candidate { url, clients, .. } = candidate;
+    let mut examination = Examination::default();
+    if let Some(clients) = clients.first_chunk()
+        && let Err((check, _)) = doctor::run_all(url, clients, &mut examination).await
+    {
+        // The error is omitted, because it may describe another holder of the test key.
+        let text = format!("the check `{check}` failed; run `lockkit doctor` for the cause");
+        examination.findings.push(Finding::new(Check::Health, Status::Failed, text).topic(check));
+    }
+    let verdict = Verdict::new(candidate.capabilities(), &examination.findings);
+    Inspection::new(url, &examination, verdict)
+}
+
 impl Inspection {
-    fn new(url: &str, examination: &Examination) -> Self {
+    fn new(url: &str, examination: &Examination, mut verdict: Verdict) -> Self {
         let mut redactor = Redactor::new(url);
         let mut servers = Vec::new();
         for member in &examination.members {
@@ -120,7 +161,11 @@ impl Inspection {
                 .collect();
         }
         let warnings = warnings(examination, &redactor);
-        Self { deployment: Deployment { servers, warnings }, redactor }
+        let checks = Some(checks_made(examination));
+        let failures = failures(&examination.findings, &redactor);
+        verdict.reason = redactor.apply(&verdict.reason);
+        verdict.remedy = verdict.remedy.map(|remedy| redactor.apply(&remedy));
+        Self { deployment: Deployment { servers, warnings, checks, failures }, verdict, redactor }
     }
 
     /// Adds the deployment to its results, and removes its addresses from their texts.
@@ -135,19 +180,52 @@ impl Inspection {
             }
         }
         service.deployment = Some(self.deployment);
+        service.verdict = Some(verdict::with_observations(self.verdict, service));
     }
+}
+
+fn checks_made(examination: &Examination) -> Vec<String> {
+    let has_failed = |check| {
+        examination
+            .findings
+            .iter()
+            .any(|each| each.check == check && each.status == Status::NotChecked)
+    };
+    let is_unread = examination.servers.is_empty() && !examination.members.is_empty();
+    if is_unread || has_failed(Check::Settings) {
+        return Vec::new();
+    }
+    // One setting decides both checks of syncing.
+    let source = |check| if check == Check::NoFsync { Check::FsyncInterval } else { check };
+    let made = Check::ALL.iter().filter(|check| !has_failed(source(**check)));
+    made.map(|check| check.name().to_owned()).collect()
+}
+
+/// Omits a client's own warnings, which depend on what it has happened to do.
+fn failures(findings: &[Finding], redactor: &Redactor) -> Vec<Failure> {
+    let mut failures = Vec::new();
+    for finding in findings.iter().filter(|finding| finding.server.is_some()) {
+        let failure = Failure {
+            name: finding.check.name().to_owned(),
+            check: finding.topic.to_owned(),
+            text: redactor.apply(&finding.text()),
+        };
+        let is_lasting = finding.status == Status::Failed && !finding.check.is_momentary();
+        if is_lasting && !failures.contains(&failure) {
+            failures.push(failure);
+        }
+    }
+    failures
 }
 
 /// Returns each distinct warning once, with the servers that it applies to.
 fn warnings(examination: &Examination, redactor: &Redactor) -> Vec<Warning> {
     let mut warnings: Vec<Warning> = Vec::new();
-    for finding in examination.findings.iter().filter(|f| f.severity != Severity::Ok) {
-        let about_server = examination.servers.iter().find_map(|server| {
-            let text = finding.text.strip_prefix(&server.name)?.strip_prefix(": ")?;
-            Some((redactor.server_name(&server.name).map(str::to_owned), text))
-        });
-        let (server, text) = about_server.unwrap_or((None, &finding.text));
-        let (check, text) = (finding.check.to_owned(), redactor.apply(text));
+    for finding in examination.findings.iter().filter(|f| f.is_warning()) {
+        let server = finding.server.as_ref().and_then(|server| redactor.server_name(server));
+        let server = server.map(str::to_owned);
+        let check = finding.topic.to_owned();
+        let text = redactor.apply(&finding.text());
         match warnings.iter_mut().find(|known| known.check == check && known.text == text) {
             Some(known) => known.servers.extend(server),
             None => warnings.push(Warning { check, servers: Vec::from_iter(server), text }),
@@ -164,7 +242,7 @@ mod tests {
     #[test]
     fn servers_are_numbered_and_equal_warnings_are_merged() {
         let mut examination = Examination::default();
-        let warning = |check, text| Finding { check, severity: Severity::Warning, text };
+        let warning = |check, text: &str| Finding::new(check, Status::Failed, text);
         for host in ["alpha", "beta", "gamma"] {
             let addresses = vec![format!("{host}:1"), format!("{host}.internal:1")];
             let description = Some(format!("member `{host}`"));
@@ -175,12 +253,16 @@ mod tests {
             server.version = Some("3.4".to_owned());
             server.facts = vec![("role", "a follower of alpha:1".into()), ("jobs", "none".into())];
             examination.servers.push(server);
-            examination.findings.push(warning("disk", format!("{name}: no fsync")));
+            examination.findings.push(warning(Check::NoFsync, "no fsync").on(name));
         }
         let unreachable = "gamma:1 (member `gamma`) is unreachable";
-        examination.findings.push(warning("server", unreachable.to_owned()));
+        examination.findings.push(warning(Check::Health, unreachable));
 
-        let deployment = Inspection::new("etcd://alpha:1", &examination).deployment;
+        let reason = "alpha:1 is down".to_owned();
+        let verdict = Verdict { rating: Rating::Unknown, reason, remedy: None };
+        let Inspection { deployment, verdict, .. } =
+            Inspection::new("etcd://alpha:1", &examination, verdict);
+        assert_eq!(verdict.reason, "server 1 is down");
         let settings = serde_json::json!([{"check": "role", "text": "a follower of server 1"}]);
         let expected = serde_json::json!({
             "servers": [
@@ -193,6 +275,8 @@ mod tests {
                 {"check": "disk", "servers": ["server 2", "server 4"], "text": "no fsync"},
                 {"check": "server", "servers": [], "text": "server 3 (member) is unreachable"},
             ],
+            "checks": Check::ALL.iter().map(|check| check.name()).collect::<Vec<_>>(),
+            "failures": [{"name": "no-fsync", "check": "disk", "text": "no fsync"}],
         });
         assert_eq!(serde_json::to_value(&deployment).unwrap(), expected);
         assert_eq!(deployment.lasting_warnings().count(), 1);

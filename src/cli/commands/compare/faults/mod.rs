@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use self::fault::Fault;
 use self::trial::Subject;
-use super::args::CompareArgs;
+use super::args::{CompareArgs, MAX_FAULT_TTL};
 use super::candidate::Candidate;
 use super::fault_report::{Outcome, Trial};
 use super::measure::progress_bar;
@@ -20,8 +20,11 @@ use super::report::Report;
 use crate::cli::output::exit::Exit;
 use crate::cli::output::{escaped, stderr};
 use crate::cli::process::signals::Signals;
+use crate::cli::store::location;
 
-pub(super) const INTERRUPTED: &str = "the run was interrupted";
+const INTERRUPTED: &str = "the run was interrupted";
+
+const DEFAULT_TTL: Duration = Duration::from_secs(3);
 
 /// On a busy machine, a fault can miss the hold that it was aimed at.
 const BUILT_IN_RETRIES: u32 = 1;
@@ -31,8 +34,9 @@ pub(super) fn announce(args: &CompareArgs, faults: &[Fault], candidates: &[Candi
     if faults.is_empty() {
         return;
     }
-    let ttls: Duration = candidates.iter().map(|candidate| ttl(args, candidate)).sum();
-    let total: Duration = faults.iter().map(|f| ttls * if f.is_command() { 2 } else { 3 }).sum();
+    let ttls =
+        |fault| candidates.iter().map(|candidate| ttl(args, fault, candidate)).sum::<Duration>();
+    let total: Duration = faults.iter().map(|f| ttls(f) * if f.is_command() { 2 } else { 3 }).sum();
     let total = humantime::format_duration(Duration::from_secs(total.as_secs().max(1)));
     let commands = match faults.iter().any(Fault::is_command) {
         true => ", plus the run time of the commands",
@@ -53,7 +57,7 @@ pub(super) async fn run(
     if faults.is_empty() {
         return None;
     }
-    let mut subjects: Vec<_> = candidates.iter().map(|c| Subject::new(c, ttl(args, c))).collect();
+    let mut subjects: Vec<_> = candidates.iter().map(Subject::new).collect();
     let (mut number, total) = (0, faults.len() * candidates.len());
     let progress = progress_bar(total as u64);
     let mut interruption = None;
@@ -65,6 +69,7 @@ pub(super) async fn run(
         }
         for (subject, service) in subjects.iter_mut().zip(&mut report.services) {
             number += 1;
+            subject.ttl = ttl(args, fault, subject.candidate);
             let outcome = if interruption.is_some() {
                 Outcome::NotTested { reason: INTERRUPTED.to_owned() }
             } else {
@@ -97,6 +102,10 @@ pub(super) async fn run(
     interruption.or_else(late)
 }
 
-fn ttl(args: &CompareArgs, candidate: &Candidate) -> Duration {
-    args.fault_ttl.max(candidate.capabilities().smallest_ttl)
+/// The built-in faults scale with the TTL, so they need not wait for a long one.
+fn ttl(args: &CompareArgs, fault: &Fault, candidate: &Candidate) -> Duration {
+    let uses_url = fault.is_command() && location::has_parameter(&candidate.url, "ttl");
+    let from_url = uses_url.then(|| candidate.clients[0].core().settings().ttl.min(MAX_FAULT_TTL));
+    let ttl = args.fault_ttl.or(from_url).unwrap_or(DEFAULT_TTL);
+    ttl.max(candidate.capabilities().smallest_ttl)
 }

@@ -29,22 +29,23 @@ const FIXED_KEY: &str = "measure:faults";
 
 /// A lock service, with what its trials share.
 pub(super) struct Subject<'a> {
-    candidate: &'a Candidate,
+    pub(super) candidate: &'a Candidate,
     key: String,
-    ttl: Duration,
+    /// The TTL of the next trial.
+    pub(super) ttl: Duration,
     /// The result of the probe, once a network fault has needed it.
     network: Option<Result<Network, String>>,
 }
 
 impl<'a> Subject<'a> {
-    pub(super) fn new(candidate: &'a Candidate, ttl: Duration) -> Self {
+    pub(super) fn new(candidate: &'a Candidate) -> Self {
         let strategy = |url| registry::parse(url)?.0.into_params().text_or_empty("strategy");
         let mut strategies = migration::url::stores(&candidate.url).into_iter().map(strategy);
         let key = match strategies.any(|strategy| strategy.is_some_and(|name| name != "table")) {
             true => FIXED_KEY.to_owned(),
             false => format!("{FIXED_KEY}:{}", Token::new()),
         };
-        Self { candidate, key, ttl, network: None }
+        Self { candidate, key, ttl: candidate.capabilities().smallest_ttl, network: None }
     }
 
     /// Limits a wait for a grant. It covers an election, after which leases start again.

@@ -123,6 +123,7 @@ pub(super) async fn run(args: &CompareArgs, candidates: &[Candidate]) -> Result<
         name: candidate.name.clone(),
         capabilities: candidate.capabilities().into(),
         deployment: None,
+        verdict: None,
         workloads: Workloads {
             uncontended: summarize(record.uncontended),
             contended: summarize(record.contended),

@@ -30,9 +30,21 @@ pub(in crate::cli::commands::compare) fn page(report: &Report, sections: &[Secti
 }
 
 fn section(report: &Report, content: &Section) -> Markup {
+    let body = section_body(report, content);
     html! {
         section {
-            h2 { (content.title) }
+            @if content.is_headline {
+                h2 { (content.title) }
+                (body)
+            } @else {
+                details { summary { h2 { (content.title) } } (body) }
+            }
+        }
+    }
+}
+
+fn section_body(report: &Report, content: &Section) -> Markup {
+    html! {
             @for text in &content.paragraphs {
                 p class=[class(text)] { (with_code_spans(&text.content)) }
             }
@@ -53,7 +65,6 @@ fn section(report: &Report, content: &Section) -> Markup {
                 }
             }
             @if let Some(Figure::Timelines(fault)) = &content.figure { (timelines(report, fault)) }
-        }
     }
 }
 
@@ -68,7 +79,7 @@ fn table(content: &Section) -> Markup {
                     tr {
                         @for (cell, column) in row.iter().zip(&content.columns) {
                             td data-label=[is_cards.then_some(column)] class=[class(cell)] {
-                                (cell.content)
+                                (with_code_spans(&cell.content))
                             }
                         }
                     }

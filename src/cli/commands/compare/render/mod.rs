@@ -30,6 +30,15 @@ pub(super) struct Section {
     notes: Vec<(String, String)>,
     /// Only HTML has figures.
     figure: Option<Figure>,
+    /// Whether HTML shows it unfolded.
+    is_headline: bool,
+}
+
+/// The last section, which states what was compared with the baseline.
+pub(super) fn closing(scope: String) -> Section {
+    let title = "Scope".to_owned();
+    Section { title, paragraphs: vec![scope.into()], is_headline: true, ..Section::default() }
+        .escaped()
 }
 
 enum Figure {

@@ -27,7 +27,7 @@ fn with_hot_key(faults: Violations) -> Report {
 }
 
 fn pages(report: &Report, comparisons: &[Comparison]) -> [String; 3] {
-    let sections = sections(report, comparisons, &[], 0.25);
+    let sections = sections(report, comparisons, &[], &[], 0.25);
     [text::page(&sections), markdown::page(&sections), html::page(report, &sections)]
 }
 
@@ -140,7 +140,7 @@ fn every_column_is_explained() {
     let mut report = with_hot_key(Violations::default());
     report.services[0].injected_faults = vec![tested("pause", |_| {})];
     let comparisons = compare_reports(&report, &report).unwrap();
-    let sections = sections(&report, &comparisons, &[], 0.25);
+    let sections = sections(&report, &comparisons, &[], &[], 0.25);
     let faults = sections.iter().find(|section| section.title == "Faults").unwrap();
     for section in &sections {
         let mut explained = vec!["service", "workload"];
@@ -180,7 +180,8 @@ fn the_contended_cost_appears_only_against_a_baseline() {
 fn a_less_safe_service_is_not_reported_as_free_of_regressions() {
     let report = golden();
     let comparisons = compare_reports(&report, &report).unwrap();
-    let text = text::page(&sections(&report, &comparisons, &["sqlite: worse".to_owned()], 0.25));
+    let text =
+        text::page(&sections(&report, &comparisons, &["sqlite: worse".to_owned()], &[], 0.25));
     assert!(text.contains("LESS SAFE than the baseline: sqlite: worse."), "{text}");
     assert!(!text.contains("No regression"), "{text}");
 }
@@ -242,6 +243,19 @@ fn faults_that_were_not_tested_are_not_reported_as_survived() {
 }
 
 #[test]
+fn a_command_counts_as_survived_only_if_it_was_noticed_within_the_ttl() {
+    for (gap, expected) in [
+        (1500, "not shown | none | **1 of 1 had no visible effect**"),
+        (2900, "none in 1 fault | none | 1 tested"),
+        (3100, "not shown | none | **1 of 1 inconclusive**"),
+    ] {
+        let trial = tested("failover", |observed| observed.longest_gap_ms = gap);
+        let summary = &rows(vec![Trial { custom: true, ..trial }])[0];
+        assert!(summary.contains(expected), "{summary}");
+    }
+}
+
+#[test]
 fn a_violation_or_missing_recovery_under_a_fault_is_summarized() {
     let trials = vec![
         tested("kill", |seen| (seen.two_holders_ms, seen.violation) = (5, true)),
@@ -276,7 +290,7 @@ fn deployment(text: &str) -> Deployment {
     let servers = vec![server("server 1", "7"), server("server 2", "8"), server("server 3", "7")];
     let warning =
         Warning { check: "disk".into(), servers: vec!["server 2".into()], text: text.into() };
-    Deployment { servers, warnings: vec![warning] }
+    Deployment { servers, warnings: vec![warning], ..Deployment::default() }
 }
 
 #[test]

@@ -1,11 +1,16 @@
 //! The differences from the baseline.
 
 use super::owned;
-use crate::cli::commands::compare::baseline::Comparison;
+use crate::cli::commands::compare::baseline::{Comparison, NOTABLE_SLOWDOWN};
 use crate::cli::commands::compare::render::{Section, Text};
 
 /// The sentences for the summary. There are none without a baseline.
-pub(super) fn verdicts(comparisons: &[Comparison], less_safe: &[String], limit: f64) -> Vec<Text> {
+pub(super) fn verdicts(
+    comparisons: &[Comparison],
+    less_safe: &[String],
+    failures: &[String],
+    limit: f64,
+) -> Vec<Text> {
     let less_safe =
         less_safe.iter().map(|change| format!("LESS SAFE than the baseline: {change}."));
     let mut verdicts: Vec<_> = less_safe.map(Text::alert).collect();
@@ -14,6 +19,10 @@ pub(super) fn verdicts(comparisons: &[Comparison], less_safe: &[String], limit: 
     if !slower.is_empty() {
         verdicts.push(Text::alert(format!("SLOWER than the baseline: {}.", slower.join("; "))));
     }
+    let slowdowns = comparisons.iter().filter_map(|each| each.slower_than(NOTABLE_SLOWDOWN));
+    verdicts
+        .extend(slowdowns.map(|slowdown| Text::caution(format!("{slowdown} than the baseline."))));
+    verdicts.extend(failures.iter().map(|failure| Text::alert(format!("FAILED: {failure}."))));
     if verdicts.is_empty() && !comparisons.is_empty() {
         verdicts.push("No regression against the baseline.".into());
     }

@@ -50,6 +50,10 @@ fn items(deployment: &Deployment) -> Vec<Text> {
             servers => format!("warning for {}: {}", join_names(servers), warning.text),
         })
     }));
+    let is_note = |text: &String| deployment.warnings.iter().all(|warning| warning.text != *text);
+    let notes =
+        deployment.failures.iter().map(|failure| &failure.text).filter(|text| is_note(text));
+    items.extend(notes.map(|text| Text::from(format!("note: {text}"))));
     if deployment.warnings.is_empty() {
         items.push("no warnings".into());
     }

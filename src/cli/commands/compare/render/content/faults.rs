@@ -1,7 +1,7 @@
 //! The results of the injected faults: one table for each fault.
 
 use super::{Note, or_dash, owned, table};
-use crate::cli::commands::compare::fault_report::{Observed, Outcome, Trial};
+use crate::cli::commands::compare::fault_report::{Effect, Observed, Outcome, Trial};
 use crate::cli::commands::compare::render::{Figure, Section, Text, format_millis};
 use crate::cli::commands::compare::report::{Report, Service};
 
@@ -135,6 +135,13 @@ fn remark(trial: &Trial) -> Option<String> {
         Outcome::NotTested { reason } => return Some(format!("not tested: {reason}")),
     };
     let mut parts = Vec::new();
+    match trial.effect() {
+        Some(Effect::Invisible) => parts.push("no visible effect".to_owned()),
+        Some(Effect::Inconclusive) => {
+            parts.push("inconclusive: the outage outlasted the TTL; raise `--fault-ttl`".to_owned())
+        }
+        _ => {}
+    }
     if let Some(caveat) = &observed.caveat {
         parts.push(format!("the fault may not have happened: {caveat}"));
     }

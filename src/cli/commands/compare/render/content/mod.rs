@@ -4,6 +4,7 @@ mod baseline;
 mod deployment;
 mod faults;
 mod summary;
+mod verdict;
 mod workloads;
 
 use std::iter::once;
@@ -17,15 +18,18 @@ use crate::cli::output::capabilities::{FEATURES, Field, GUARANTEES};
 type Note = (&'static str, &'static str);
 
 /// Builds the report, omitting what did not run. `comparisons` and `less_safe` are the differences
-/// from the baseline, and `limit` is `--max-regression`.
+/// from the baseline, `failures` are those of `--max-slowdown` and `--strict`, and `limit` is
+/// `--max-regression`.
 pub(in crate::cli::commands::compare) fn sections(
     report: &Report,
     comparisons: &[Comparison],
     less_safe: &[String],
+    failures: &[String],
     limit: f64,
 ) -> Vec<Section> {
-    let verdicts = baseline::verdicts(comparisons, less_safe, limit);
+    let verdicts = baseline::verdicts(comparisons, less_safe, failures, limit);
     let opening = [
+        verdict::section(report),
         Some(summary::section(report, verdicts)),
         baseline::costs(comparisons, limit),
         Some(deployment::section(report)),

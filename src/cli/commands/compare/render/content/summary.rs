@@ -1,8 +1,8 @@
-//! The opening table: safety, availability and speed side by side.
+//! The table of safety, availability and speed side by side.
 
 use super::faults::stale_writes;
 use super::{Note, counted, or_dash, owned, workloads};
-use crate::cli::commands::compare::fault_report::Observed;
+use crate::cli::commands::compare::fault_report::{Effect, Observed};
 use crate::cli::commands::compare::render::{Section, Text, Tone, format_micros, format_millis};
 use crate::cli::commands::compare::report::{Cycles, Report, Service};
 
@@ -29,9 +29,14 @@ const COLUMNS: [Column; 8] = [
         ),
         all_stale_writes,
     ),
-    (("faults", "a fault that was not tested shows nothing about the service"), |service| {
-        Some(coverage(service))
-    }),
+    (
+        (
+            "faults",
+            "a fault that was not tested, had no visible effect, or is inconclusive because its \
+             outage outlasted the TTL, does not show that the service is safe",
+        ),
+        |service| Some(coverage(service)),
+    ),
     (
         (
             "longest gap",
@@ -77,6 +82,7 @@ pub(super) fn section(report: &Report, baseline_verdicts: Vec<Text>) -> Section 
         rows: report.services.iter().map(row).collect(),
         notes: owned(&notes),
         prose: true,
+        is_headline: true,
         ..Section::default()
     }
 }
@@ -115,6 +121,9 @@ fn verdict(report: &Report) -> Text {
         "" if names(|s| s.tested_faults().next().is_some()).is_empty() => {
             Text::caution("No safety violation was observed, but no fault could be tested.")
         }
+        "" if names(|s| count(s, Effect::Observed) > 0).is_empty() => {
+            Text::caution("No safety violation was observed, but no fault was conclusive.")
+        }
         "" => "No safety violation was observed in the faults that were tested.".into(),
         names => Text::caution(format!(
             "Two holders were observed on {names}. The backends declare that risk, so it is not a \
@@ -125,6 +134,10 @@ fn verdict(report: &Report) -> Text {
 
 fn has_faults(service: &Service) -> bool {
     !service.injected_faults.is_empty()
+}
+
+fn count(service: &Service, effect: Effect) -> usize {
+    service.injected_faults.iter().filter(|trial| trial.effect() == Some(effect)).count()
 }
 
 fn two_holders(service: &Service) -> Text {
@@ -148,8 +161,9 @@ fn two_holders(service: &Service) -> Text {
         let tone = if service.is_safe() { Tone::Caution } else { Tone::Alert };
         return Text { content: findings.join("; "), tone };
     }
-    match (service.tested_faults().count(), service.contended_grants()) {
+    match (count(service, Effect::Observed), service.contended_grants()) {
         (0, grants @ 1..) if !has_faults(service) => format!("none in {grants} grants").into(),
+        (0, _) if service.tested_faults().next().is_some() => "not shown".into(),
         (0, _) => "not tested".into(),
         (tested, _) => format!("none in {}", counted(tested, "fault")).into(),
     }
@@ -180,11 +194,21 @@ fn all_stale_writes(service: &Service) -> Option<Text> {
 }
 
 fn coverage(service: &Service) -> Text {
-    let tested = service.tested_faults().count();
-    match (tested, service.injected_faults.len() - tested) {
-        (0, 0) => "no faults injected".into(),
-        (_, 0) => format!("{tested} tested").into(),
-        (_, untested) => Text::caution(format!("{untested} of {} not tested", tested + untested)),
+    let total = service.injected_faults.len();
+    let shortfalls = [
+        (total - service.tested_faults().count(), "not tested"),
+        (count(service, Effect::Invisible), "had no visible effect"),
+        (count(service, Effect::Inconclusive), "inconclusive"),
+    ];
+    let shortfalls = shortfalls.iter().filter(|(count, _)| *count > 0);
+    let shortfalls: Vec<_> =
+        shortfalls.map(|(count, what)| format!("{count} of {total} {what}")).collect();
+    if total == 0 {
+        "no faults injected".into()
+    } else if shortfalls.is_empty() {
+        format!("{total} tested").into()
+    } else {
+        Text::caution(shortfalls.join(", "))
     }
 }
 

@@ -1,0 +1,84 @@
+//! How a client reacts to the findings about its deployment.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::Core;
+use crate::types::{Check, Finding, Level, Result, Status};
+use crate::util::Mutex;
+
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    /// Those that are warnings, whether acknowledged or not.
+    reported: Mutex<Vec<Finding>>,
+    /// One [bit](Check::bit) per check, in addition to those in the settings.
+    acknowledged: AtomicU64,
+}
+
+fn warning(finding: &Finding) -> String {
+    format!("{finding} [{}]", finding.check.name())
+}
+
+impl Core {
+    /// Emits the warning for `finding`, if its level has one and it is not acknowledged.
+    ///
+    /// # Errors
+    /// [`Error::Unsupported`](crate::Error::Unsupported) if failover safety is required and the
+    /// finding contradicts that, even if it is acknowledged. The backend must not use the server.
+    #[doc(hidden)]
+    pub fn report(&self, finding: &Finding) -> Result<()> {
+        let is_unverified = finding.level == Level::Unverified && self.requires_failover_safety();
+        if finding.level == Level::FailoverRisk || is_unverified {
+            self.check_failover_risk(&finding.to_string())?;
+        }
+        if finding.level >= Level::Warning {
+            self.warn_about(finding);
+        }
+        Ok(())
+    }
+
+    /// Like [`report`](Self::report), for a warning that refuses nothing.
+    #[doc(hidden)]
+    pub fn warn_about(&self, finding: &Finding) {
+        let mut reported = self.0.findings.reported.lock();
+        if !reported.contains(finding) {
+            reported.push(finding.clone());
+        }
+        drop(reported);
+        if !self.is_acknowledged(finding.check) {
+            self.warn(warning(finding));
+        }
+    }
+
+    /// Suppresses this client's warnings about `check`.
+    #[doc(hidden)]
+    pub fn acknowledge(&self, check: Check) {
+        self.0.findings.acknowledged.fetch_or(check.bit(), Ordering::Relaxed);
+    }
+
+    /// Whether the warnings about `check` are suppressed.
+    #[doc(hidden)]
+    pub fn is_acknowledged(&self, check: Check) -> bool {
+        let added = self.0.findings.acknowledged.load(Ordering::Relaxed);
+        (added | self.settings().acknowledged) & check.bit() != 0
+    }
+
+    /// Returns the findings behind all warnings so far, including the acknowledged ones.
+    #[doc(hidden)]
+    pub fn findings(&self) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        let mut explained: Vec<Arc<str>> = Vec::new();
+        for core in self.parts().iter().chain([self]) {
+            let label = core.parent().map(|(_, label)| format!("{label}: ")).unwrap_or_default();
+            let reported = core.0.findings.reported.lock().clone();
+            for finding in reported {
+                explained.push(format!("{label}{}", warning(&finding)).into());
+                findings.push(finding);
+            }
+        }
+        let others = self.warnings().into_iter().filter(|message| !explained.contains(message));
+        findings
+            .extend(others.map(|message| Finding::new(Check::Other, Status::Failed, &*message)));
+        findings
+    }
+}

@@ -1,0 +1,51 @@
+//! Warns about a request that the backend honours only in part.
+//!
+//! A store with expiring leases grants any TTL in its range, and keeps a lock for its `min_hold`.
+//! A session or connection has its own timeout, and ends with the process.
+
+use super::{Core, Guard};
+use crate::machine::Options;
+use crate::types::{BootInstant, Check, Finding, LeaseKind};
+
+/// What a request needs from a lease that is a session or a connection.
+#[derive(Debug)]
+pub(super) struct Expectation {
+    core: Core,
+    has_min_hold: bool,
+    /// A full TTL leaves the holder at least two thirds of it, so this is half of it.
+    min_deadline: BootInstant,
+}
+
+impl Expectation {
+    pub(super) fn of(core: &Core, options: &Options) -> Option<Box<Self>> {
+        if core.capabilities().lease == LeaseKind::Expires {
+            return None;
+        }
+        let needed = options.max_hold.map_or(options.ttl, |max_hold| max_hold.min(options.ttl));
+        Some(Box::new(Self {
+            core: core.clone(),
+            has_min_hold: !options.min_hold.is_zero(),
+            min_deadline: core.scheduler().now() + needed / 2,
+        }))
+    }
+
+    /// `guard` must be a new grant, because a re-entry has the lease of the first request.
+    pub(super) fn check(&self, guard: &Guard) {
+        if self.has_min_hold {
+            self.core.warn_about(&Finding::warning(
+                Check::MinHold,
+                "`min_hold` and `once` cannot outlive the process on this backend, whose locks end \
+                 with their session or connection",
+                "wait for `close` before exiting, or use `once_per` for a job",
+            ));
+        }
+        if guard.deadline().is_some_and(|deadline| deadline < self.min_deadline) {
+            self.core.warn_about(&Finding::warning(
+                Check::Ttl,
+                "the store granted much less than the requested TTL, so a lock that is not renewed \
+                 is lost early",
+                "lower `ttl`, or raise the server's maximum session timeout",
+            ));
+        }
+    }
+}
