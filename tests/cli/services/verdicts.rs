@@ -180,6 +180,7 @@ fn the_gate_catches_each_weaker_postgres() {
     let url = format!("{}?op_timeout=5s", server.url());
     let first = compare(&cli, 0, &["--json", "baseline", &url]).stdout;
     assert!(first.starts_with("Verdict\n") && first.contains(" correctness "), "{first}");
+    assert!(!first.contains("A failover can admit"), "{first}");
     let expect_worse = |parameters: &str, cause: &str| {
         let output = compare(&cli, 1, &["--baseline", "baseline", &format!("{url}{parameters}")]);
         for part in [cause, "the verdict changed from `correctness` to `efficiency only`"] {

@@ -5,6 +5,7 @@ use super::{Note, counted, or_dash, owned, workloads};
 use crate::cli::commands::compare::fault_report::{Effect, Observed};
 use crate::cli::commands::compare::render::{Section, Text, Tone, format_micros, format_millis};
 use crate::cli::commands::compare::report::{Cycles, Report, Service};
+use crate::cli::commands::doctor::Rating;
 
 /// A column's name and explanation, and its cell for a service if that was measured.
 type Column = (Note, fn(&Service) -> Option<Text>);
@@ -93,10 +94,15 @@ fn names(report: &Report, select: impl Fn(&Service) -> bool) -> String {
 }
 
 /// A failover causes an overlap only at some moments, so a clean run must not look like a guarantee.
+/// The verdict "correctness" has already checked the replication.
 fn failover_risks(report: &Report) -> impl Iterator<Item = Text> {
     let risks = [("unsafe", ""), ("safe if synchronous", " unless replication is synchronous")];
     risks.into_iter().filter_map(|(failover, exception)| {
-        let names = names(report, |s| s.capabilities.failover.as_deref() == Some(failover));
+        let names = names(report, |service| {
+            let rating = service.verdict.as_ref().map(|verdict| verdict.rating);
+            service.capabilities.failover.as_deref() == Some(failover)
+                && rating != Some(Rating::Correctness)
+        });
         (!names.is_empty()).then(|| {
             Text::caution(format!(
                 "A failover can admit two holders on {names}{exception}. A clean run does not rule \
