@@ -49,10 +49,11 @@ async fn the_clock_of_the_contender_is_ignored() {
     }
     let (_namespace, user) = namespace();
     let guard = client(&user, "").acquire("alive").await.unwrap();
-    let output = Command::new("faketime")
-        .args(["-f", "+1d"])
-        .arg(std::env::current_exe().unwrap())
+    // The `faketime` program fails if a killed process with its ID has left a semaphore behind.
+    let output = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "expiry::the_clock_of_the_contender_is_ignored"])
+        .env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketime.so.1")
+        .env("FAKETIME", "+1d")
         .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
         .env(URL, url(&user.kubeconfig(), "clock_skew=0s"))
         .output()

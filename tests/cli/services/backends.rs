@@ -121,8 +121,10 @@ fn once_per(cli: &Cli, service: &Service) {
 fn wrong_clock(cli: &Cli, service: &Service) {
     let has_clock = !service.url.starts_with("etcd") && !service.url.starts_with("sqlite");
     for (offset, is_wrong) in [("+20", false), ("+600", has_clock)] {
-        let mut command = std::process::Command::new("faketime");
-        command.args(["-m", "--exclude-monotonic", "-f", offset, env!("CARGO_BIN_EXE_lockkit")]);
+        // The `faketime` program fails if a killed process with its ID has left a semaphore behind.
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_lockkit"));
+        command.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1");
+        command.env("FAKETIME", offset).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         command.args(["run", "--url", service.url, "--once-per", "1d", "clock", "--", "true"]);
         let output = cli.sandbox.start(command.current_dir(cli.sandbox.path(""))).wait();
         let warnings = output.warnings_with("ahead of the store's");
