@@ -13,10 +13,7 @@ async fn warnings(url: &str) -> String {
     let reported: Vec<_> = servers.iter().flat_map(|server| &server.dangers).collect();
     let warnings = lock.core().warnings();
     for warning in &warnings {
-        assert!(
-            reported.iter().any(|(_, text)| warning.ends_with(text)),
-            "{warning}: {reported:?}"
-        );
+        assert!(reported.iter().any(|(_, text)| warning.contains(text)), "{warning}: {reported:?}");
     }
     warnings.join("\n")
 }

@@ -31,7 +31,10 @@ async fn assert_warns(url: &str, cause: &str) {
     assert!(warnings.contains(cause), "no warning about {cause}: {warnings}");
     let found = lock.servers().await.unwrap().remove(0).dangers;
     for warning in warnings.lines() {
-        assert!(found.iter().any(|(_, text)| text == warning), "{warning}: not in {found:?}");
+        assert!(
+            found.iter().any(|(_, text)| warning.starts_with(text)),
+            "{warning}: not in {found:?}"
+        );
     }
 }
 

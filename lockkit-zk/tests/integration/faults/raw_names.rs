@@ -10,7 +10,9 @@ use lockkit_zk::ZkLock;
 use super::fixture::*;
 
 fn raw_client(root: &str, prefix: &str) -> ZkLock {
-    open(&format!("zk://{}{root}?prefix={prefix}&names=raw&{LONG_TIMEOUTS}", server().address()))
+    // The server grants no longer session, so the default TTL would cause a warning.
+    let params = format!("prefix={prefix}&names=raw&ttl=10s&{LONG_TIMEOUTS}");
+    open(&format!("zk://{}{root}?{params}", server().address()))
 }
 
 fn key(name: &str) -> Key {
