@@ -129,7 +129,7 @@ impl Leases {
         if record.is_deletable() {
             match self.delete(record, budget).await {
                 Err(error) if error.code == Some(Code::Forbidden) => {
-                    warn_about_permission(&self.core, CANNOT_DELETE)
+                    warn_about_permission(&self.core, CANNOT_DELETE);
                 }
                 result => return result,
             }

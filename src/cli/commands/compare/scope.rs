@@ -3,7 +3,8 @@
 use lockkit_core::support::Check;
 
 use super::baseline::Comparison;
-use super::fault_report::{Effect, Outcome};
+use super::deployment::Deployment;
+use super::fault_report::{Effect, Outcome, Trial};
 use super::report::{Report, Service};
 
 /// One sentence for what was compared, and one for what was not. `renamed` has the baseline's names
@@ -43,7 +44,7 @@ fn aspects(
     comparisons: &[Comparison],
 ) -> (Vec<String>, Vec<String>) {
     let has_settings =
-        |service: &Service| service.deployment.as_ref().is_some_and(|found| found.was_read());
+        |service: &Service| service.deployment.as_ref().is_some_and(Deployment::was_read);
     let mut all = vec![
         ("capabilities".to_owned(), true),
         ("verdict".to_owned(), before.verdict.is_some()),
@@ -61,7 +62,7 @@ fn aspects(
     }
     for trial in &now.injected_faults {
         let is_conclusive = |service: &Service| {
-            service.trial(&trial.fault).and_then(|trial| trial.effect()) == Some(Effect::Observed)
+            service.trial(&trial.fault).and_then(Trial::effect) == Some(Effect::Observed)
         };
         all.push((format!("`{}`", trial.fault), is_conclusive(before) && is_conclusive(now)));
     }

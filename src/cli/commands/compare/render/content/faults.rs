@@ -138,7 +138,8 @@ fn remark(trial: &Trial) -> Option<String> {
     match trial.effect() {
         Some(Effect::Invisible) => parts.push("no visible effect".to_owned()),
         Some(Effect::Inconclusive) => {
-            parts.push("inconclusive: the outage outlasted the TTL; raise `--fault-ttl`".to_owned())
+            parts
+                .push("inconclusive: the outage outlasted the TTL; raise `--fault-ttl`".to_owned());
         }
         _ => {}
     }
