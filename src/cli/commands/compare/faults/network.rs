@@ -7,6 +7,7 @@ use std::time::Duration;
 use lockkit_measure::proxy::{Policy, Proxy, Toward};
 
 use crate::backend::url::{Address, Authority};
+use crate::cli::output::stderr;
 use crate::connect::registry;
 use crate::{LockExt, Request, migration};
 
@@ -88,12 +89,11 @@ impl Network {
         }
         let network = Self { template, servers };
         let route = network.route().map_err(proxy_failed)?;
-        let unusable = |error: crate::Error| match error.to_string() {
-            // The message lists the certificate's host names, and reports are published.
-            text if text.contains("certificate") => {
-                "the server's TLS certificate is not valid for the proxy's address".to_owned()
-            }
-            text => format!("cannot lock through a proxy: {text}"),
+        // The error may list a certificate's host names, and reports are published.
+        let unusable = |error: crate::Error| {
+            stderr::print(format!("cannot lock through a proxy: {error}"));
+            "cannot lock through a proxy; with TLS, the certificate must be valid for its address"
+                .to_owned()
         };
         let client = crate::open(&route.url).map_err(unusable)?;
         let acquire = |timeout| client.acquire(Request::new(key).ttl(ttl).timeout(timeout));
