@@ -35,7 +35,7 @@ pub(crate) fn with_params(base: String, url: ConnectUrl, names: &[&'static str])
 /// Whether `url` sets the parameter `name`. A migration has the settings of its new URL.
 pub(crate) fn has_parameter(url: &str, name: &'static str) -> bool {
     let url = crate::migration::url::stores(url).pop().unwrap_or(url);
-    crate::backend::url::ConnectUrl::parse(url)
+    ConnectUrl::parse(url)
         .is_ok_and(|url| url.into_params().text(name).is_ok_and(|value| value.is_some()))
 }
 

@@ -49,19 +49,24 @@ pub(crate) async fn connect_all(args: &CompareArgs) -> Result<Vec<Candidate>, Ex
         if candidates.iter().any(|candidate| candidate.name == name) {
             return Err(Exit::usage(format!("two lock services have the name `{name}`")));
         }
-        candidates.push(Candidate { is_named, ..connect(name, url.trim(), args).await? });
+        candidates.push(connect(name, is_named, url.trim(), args).await?);
     }
     Ok(candidates)
 }
 
-async fn connect(name: String, url: &str, args: &CompareArgs) -> Result<Candidate, Exit> {
+async fn connect(
+    name: String,
+    is_named: bool,
+    url: &str,
+    args: &CompareArgs,
+) -> Result<Candidate, Exit> {
     let selection = SelectedStore::from_url(url, &args.requirements).for_test_keys();
     let mut clients = Vec::new();
     for _ in 0..args.tasks {
         let client = store::connect(&selection, CONNECT_RETRY_TIME, None).await;
         clients.push(client.map_err(|exit| exit.context(&name))?);
     }
-    Ok(Candidate { name, is_named: false, url: selection.url().to_owned(), clients })
+    Ok(Candidate { name, is_named, url: selection.url().to_owned(), clients })
 }
 
 /// Splits `NAME=URL`. The name is optional. Other text with a `=`, such as a libpq keyword string,

@@ -2,7 +2,7 @@
 
 use lockkit_core::support::Check;
 
-use super::baseline::Comparison;
+use super::baseline::{Comparison, missing_services};
 use super::deployment::Deployment;
 use super::fault_report::{Effect, Outcome, Trial};
 use super::report::{Report, Service};
@@ -80,11 +80,12 @@ fn aspects(
 /// The reasons for which `--strict` fails the run.
 pub(super) fn gaps(baseline: Option<&Report>, now: &Report) -> Vec<String> {
     let mut gaps = Vec::new();
+    if let Some(baseline) = baseline {
+        let missing = missing_services(baseline, now);
+        gaps.extend(missing.iter().map(|name| format!("{name} is not in the baseline")));
+    }
     for service in &now.services {
         let name = &service.name;
-        if baseline.is_some_and(|baseline| baseline.service(name).is_none()) {
-            gaps.push(format!("{name} is not in the baseline"));
-        }
         for trial in service.injected_faults.iter().filter(|trial| trial.custom) {
             if let Outcome::NotTested { reason } = &trial.outcome {
                 gaps.push(format!("{name}: the fault `{}` was not tested: {reason}", trial.fault));

@@ -185,19 +185,19 @@ impl Inspection {
 }
 
 fn checks_made(examination: &Examination) -> Vec<String> {
-    let has_failed = |check| {
+    let was_not_checked = |check| {
         examination
             .findings
             .iter()
             .any(|each| each.check == check && each.status == Status::NotChecked)
     };
     let is_unread = examination.servers.is_empty() && !examination.members.is_empty();
-    if is_unread || has_failed(Check::Settings) {
+    if is_unread || was_not_checked(Check::Settings) {
         return Vec::new();
     }
     // One setting decides both checks of syncing.
     let source = |check| if check == Check::NoFsync { Check::FsyncInterval } else { check };
-    let made = Check::ALL.iter().filter(|check| !has_failed(source(**check)));
+    let made = Check::ALL.iter().filter(|check| !was_not_checked(source(**check)));
     made.map(|check| check.name().to_owned()).collect()
 }
 
