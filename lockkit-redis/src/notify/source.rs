@@ -62,7 +62,13 @@ impl Source {
         }
         let node = self.client.topology.pubsub_node().await?;
         *self.selected.lock() = Some((Arc::clone(&node), Instant::now()));
-        let opened = self.connector.subscriber(node.address(), Peer::Server).await;
+        let opened = tokio::select! {
+            opened = self.connector.subscriber(node.address(), Peer::Server) => opened,
+            () = self.moved() => {
+                let text = format!("{} has failed or been replaced", node.address());
+                return Err(BackendError::not_sent(text));
+            }
+        };
         opened.map(Connection::classic).inspect_err(|_| self.client.topology.mark_suspect(&node))
     }
 

@@ -60,7 +60,11 @@ enum Event {
 impl Reconnect for Subscriber {
     async fn connect_and_serve(&mut self) -> Disconnect {
         let result = match self.source.open().await {
-            Ok(connection) => Ok(self.serve(connection).await),
+            // A subscription or ping in flight must not keep the subscriber on a failed node.
+            Ok(connection) => Ok(tokio::select! {
+                disconnect = self.serve(connection) => disconnect,
+                () = self.source.moved() => Disconnect::Interrupted,
+            }),
             Err(error) => Err(error),
         };
         let Some(channels) = self.channels.upgrade() else { return Disconnect::Finished };
@@ -151,7 +155,6 @@ impl Subscriber {
                 }
                 Some(Event::Message)
             }
-            () = self.source.moved() => None,
             () = changed => Some(Event::Resync),
             () = sleep(tick) => Some(Event::Resync),
         }

@@ -316,7 +316,9 @@ async fn notifications_cross_nodes_and_survive_a_node_failure() {
             [holder.acquire(&*keys[0]).await.unwrap(), holder.acquire(&*keys[1]).await.unwrap()];
         let mut waiting: Vec<_> =
             keys[..2].iter().map(|k| Some(spawn_waiter(&waiter, &**k))).collect();
-        eventually(TEST_TIMEOUT, "a subscription", || subscribed_nodes(&cluster).len() == 1).await;
+        // A waiter subscribes only after the node of its key has refused an attempt.
+        let channels = || cluster.nodes().iter().map(channel_count).sum::<usize>();
+        eventually(TEST_TIMEOUT, "both subscriptions", || channels() == 2).await;
         let index = subscribed_nodes(&cluster)[0];
         let node = cluster.nodes()[index].process();
         take_down(node, stop);
@@ -343,6 +345,32 @@ async fn notifications_cross_nodes_and_survive_a_node_failure() {
         eventually(TEST_TIMEOUT, "no subscriptions", || subscribed_nodes(&cluster).is_empty())
             .await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_subscription_in_flight_leaves_a_paused_node() {
+    let cluster = cluster_with_partial_coverage();
+    let holder = client(&cluster);
+    // With this `op_timeout`, the subscription does not time out before the test does.
+    let waiter = client_at(&url(&cluster, &format!("{SLOW_POLLS}&op_timeout=10m")));
+    let keys = [0, 1, 2].map(|node| key_on(&cluster, node));
+    let probe_keys = [0, 1, 2].map(|node| prefixed_key_on(&cluster, "probe", node));
+    let _guards = holder.all(keys.clone()).await.unwrap();
+    let _first = spawn_waiter(&waiter, &*keys[0]);
+    eventually(TEST_TIMEOUT, "a subscription", || !subscribed_nodes(&cluster).is_empty()).await;
+    let paused = subscribed_nodes(&cluster)[0];
+    cluster.nodes()[paused].process().stop().unwrap();
+
+    let _second = spawn_waiter(&waiter, &*keys[if paused == 1 { 2 } else { 1 }]);
+    let probe = Request::new(&probe_keys[paused]).op_timeout(SHORT_TIMEOUT);
+    assert!(waiter.try_acquire(probe).await.is_err());
+
+    let elsewhere = || {
+        let others = cluster.nodes().iter().enumerate().filter(|(index, _)| *index != paused);
+        others.map(|(_, node)| channel_count(node)).sum::<usize>() == 2
+    };
+    eventually(Duration::from_secs(4), "both subscriptions elsewhere", elsewhere).await;
+    cluster.nodes()[paused].process().resume().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
