@@ -4,6 +4,7 @@
 //! unsafe. The supervisor therefore spawns lockkit's executable as a shim.
 
 use std::ffi::{OsStr, OsString};
+use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -23,12 +24,22 @@ pub(crate) const SUBCOMMAND: &str = ".exec-shim";
 
 /// The path by which lockkit starts its helper processes.
 pub(crate) fn current_exe() -> PathBuf {
-    if procfs::is_available() {
+    if procfs::is_available() && !is_emulated() {
         // This works even if the file has been replaced.
         return "/proc/self/exe".into();
     }
     let by_name = |_| std::env::args_os().next().unwrap_or_default().into();
     std::env::current_exe().unwrap_or_else(by_name)
+}
+
+/// Whether `/proc/self/exe` would start another program, such as valgrind. That program redirects the
+/// link when it is opened, but not when it is examined or executed.
+fn is_emulated() -> bool {
+    let opened = File::open("/proc/self/exe").and_then(|file| file.metadata());
+    match (opened, std::fs::metadata("/proc/self/exe")) {
+        (Ok(opened), Ok(examined)) => opened.len() != examined.len(),
+        _ => false,
+    }
 }
 
 /// Prepares `command` to run through the shim.
