@@ -1,10 +1,8 @@
 //! Detects a store whose fencing tokens have decreased.
 
-use std::collections::HashMap;
-
 use super::{Core, Guard};
 use crate::types::{Check, Finding, Key, Token};
-use crate::util::Mutex;
+use crate::util::{BoundedMap, Mutex};
 
 /// The number of keys at which their tokens are forgotten.
 const CAPACITY: usize = 1024;
@@ -18,7 +16,7 @@ const REMEDY: &str =
 /// The highest fencing token that a client has issued for each recently used key. If the store has
 /// one counter for all keys, the only entry is `None`.
 #[derive(Debug, Default)]
-pub(super) struct IssuedFences(Mutex<HashMap<Option<Key>, u64>>);
+pub(super) struct IssuedFences(Mutex<BoundedMap<Option<Key>, u64>>);
 
 /// The highest fencing token that had been issued when a claim was created. The claim's own token
 /// must exceed it, in whatever order concurrent grants arrive.

@@ -95,7 +95,7 @@ impl Guard {
         let live = Arc::clone(&self.0.live);
         async move {
             loop {
-                let mut changed = std::pin::pin!(live.changed.notified());
+                let mut changed = std::pin::pin!(live.changed());
                 changed.as_mut().enable();
                 let lost = poll_fn(|cx| {
                     // Check on every poll: after a process pause, this task may run before the
@@ -125,7 +125,7 @@ impl Guard {
         let live = Arc::clone(&self.0.live);
         async move {
             loop {
-                let mut changed = std::pin::pin!(live.changed.notified());
+                let mut changed = std::pin::pin!(live.changed());
                 changed.as_mut().enable();
                 if live.loss().is_some() {
                     return;

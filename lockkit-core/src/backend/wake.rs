@@ -16,7 +16,8 @@ impl Bell {
     /// Notifies all current subscribers.
     #[doc(alias = "notify")]
     pub fn ring(&self) {
-        self.0.send_replace(());
+        // Without subscribers, this fails and costs nothing.
+        let _ = self.0.send(());
     }
 
     /// Subscribes to future notifications. Call it *before* sending an attempt, so that a

@@ -7,6 +7,7 @@ use std::task::Waker;
 
 use tokio::runtime::{Handle, Id};
 use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
 
 use super::hold::Detach;
 use super::queue::QueueGuard;
@@ -22,13 +23,14 @@ use crate::util::Mutex;
 pub(crate) struct LiveClaim {
     pub(crate) client: Arc<Client>,
     pub(crate) claim: Claim,
-    /// Notified when the status changes, the deadline moves closer, or an extension succeeds.
-    pub(crate) changed: Notify,
+    /// See [`changed`](Self::changed).
+    pub(super) changed: Notify,
     pub(super) state: Mutex<State>,
     /// A copy of the machine's deadline in nanoseconds, or zero, for reading without the mutex.
     pub(super) deadline: AtomicU64,
-    /// Dropped once the claim is released, so that a retained guard does not keep a connection open.
-    pub(super) contender: tokio::sync::Mutex<Option<Box<dyn Contender>>>,
+    /// Lent to each request. Dropped once the claim is released, so that a retained guard does not
+    /// keep a connection open.
+    pub(super) contender: Mutex<Option<Box<dyn Contender>>>,
     /// The runtime in which the claim was created.
     pub(super) caller_runtime: Option<Id>,
     /// Whether the application may have done work under any of the claim's guards.
@@ -45,6 +47,8 @@ pub(super) struct State {
     /// Stores the request that the caller's task is polling, between two polls.
     pub(super) parked: Option<PendingRequest>,
     pub(super) task_running: bool,
+    /// Whether anything has ever waited for a change, which is rare for a short hold.
+    pub(super) is_watched: bool,
     /// Wakes the pending acquire or inline release.
     pub(super) caller: Option<Waker>,
     /// The span of the pending acquire, for a `Waiting` event that the watchdog emits.
@@ -79,6 +83,7 @@ impl LiveClaim {
             handoff_at: None,
             parked: None,
             task_running: false,
+            is_watched: false,
             caller: None,
             span: None,
             notifications: None,
@@ -96,7 +101,7 @@ impl LiveClaim {
             changed: Notify::new(),
             state: Mutex::new(state),
             deadline: AtomicU64::new(0),
-            contender: tokio::sync::Mutex::new(Some(contender)),
+            contender: Mutex::new(Some(contender)),
             caller_runtime: Handle::try_current().ok().map(|runtime| runtime.id()),
             used: AtomicBool::new(false),
             wake_task: Notify::new(),
@@ -145,6 +150,13 @@ impl LiveClaim {
         self.loss().map_or_else(|| Error::NotHeld(self.claim.key.clone()), Error::Lost)
     }
 
+    /// Completes when the status changes, the deadline moves closer, or an extension succeeds. Call it
+    /// before reading the state.
+    pub(crate) fn changed(&self) -> Notified<'_> {
+        self.state.lock().is_watched = true;
+        self.changed.notified()
+    }
+
     /// Waits until `read` returns a result, or returns `None` at `deadline`.
     pub(super) async fn wait_for<T>(
         &self,
@@ -152,7 +164,7 @@ impl LiveClaim {
         read: impl Fn(&Machine) -> Option<T>,
     ) -> Option<T> {
         loop {
-            let changed = self.changed.notified();
+            let changed = self.changed();
             if let Some(result) = read(&self.state.lock().machine) {
                 return Some(result);
             }
@@ -171,7 +183,7 @@ impl LiveClaim {
     }
 
     pub(super) fn drop_contender(&self) {
-        let contender = self.contender.try_lock().ok().and_then(|mut contender| contender.take());
+        let contender = self.contender.lock().take();
         if let Some(contender) = contender {
             background::drop_in_context(contender);
         }

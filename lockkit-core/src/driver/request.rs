@@ -40,7 +40,9 @@ impl LiveClaim {
         }
         let live = Arc::clone(self);
         let future = InFlight::new(async move {
-            match live.contender.lock().await.as_deref_mut() {
+            let contender = live.contender.lock().take();
+            let mut loan = Loan { live: &live, contender };
+            match loan.contender.as_deref_mut() {
                 Some(contender) => call(&live, contender, operation, timeout).await,
                 None => Err(Error::unavailable("the claim has already ended")),
             }
@@ -87,6 +89,20 @@ impl LiveClaim {
             Err(_) if self.status() == Status::Sweeping => {}
             Err(Error::Unavailable(_)) => self.client.record_unavailable(),
             _ => self.client.record_available(),
+        }
+    }
+}
+
+/// Returns the contender to its claim when a request ends, even by cancellation or a panic.
+struct Loan<'a> {
+    live: &'a LiveClaim,
+    contender: Option<Box<dyn Contender>>,
+}
+
+impl Drop for Loan<'_> {
+    fn drop(&mut self) {
+        if let Some(contender) = self.contender.take() {
+            *self.live.contender.lock() = Some(contender);
         }
     }
 }

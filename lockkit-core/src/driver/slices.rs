@@ -1,18 +1,16 @@
 //! The [time slices](TimeSlice) of the keys that one client has used recently.
 
-use std::collections::HashMap;
-
 use super::LiveClaim;
 use super::claim::State;
 use crate::machine::{Input, Status, TimeSlice, Usage};
 use crate::types::{BootInstant, Key, Mode};
-use crate::util::Mutex;
+use crate::util::{BoundedMap, Mutex};
 
 /// The number of keys at which slices are evicted. Losing a slice only postpones the next yield.
 const CAPACITY: usize = 1024;
 
 #[derive(Debug, Default)]
-pub(super) struct TimeSlices(Mutex<HashMap<Key, TimeSlice>>);
+pub(super) struct TimeSlices(Mutex<BoundedMap<Key, TimeSlice>>);
 
 impl TimeSlices {
     pub(super) fn record(&self, key: &Key, now: BootInstant, usage: Usage) {

@@ -50,10 +50,11 @@ impl LiveClaim {
         let caller = caller.take_if(|_| !caller_waits);
         let reentry = reentry.take_if(|_| !machine.has_reentry());
         let cleanup = cleanup.take_if(|_| !delays_close(status));
+        let is_watched = state.is_watched;
         drop(state);
 
         // Notify first, so that the steps below cannot delay a loss notification.
-        if deadline_shrank {
+        if is_watched && deadline_shrank {
             notify_all(&self.changed);
         }
         if status == Status::Finished
@@ -67,7 +68,7 @@ impl LiveClaim {
         }
         drop((reentry, cleanup));
         wake(caller);
-        if status != old_status {
+        if is_watched && status != old_status {
             notify_all(&self.changed);
         }
         result
@@ -106,23 +107,23 @@ impl LiveClaim {
     /// Returns the remaining effects.
     fn apply_ordered_effects(&self, state: &mut State, now: BootInstant) -> Vec<Effect> {
         use EventKind::{Acquired, Waiting};
-        let apply = |effect| {
+        let mut deferred = Vec::new();
+        for effect in state.machine.take_effects() {
             match effect {
                 Effect::Emit(Waiting) => {
                     CallerSpan::attribute(state.span.clone(), || self.emit(Waiting));
                 }
                 Effect::Emit(event @ Acquired { .. }) => self.emit(event),
                 Effect::Emit(_) | Effect::NotifyQueue | Effect::Extended | Effect::Overdue => {
-                    return Some(effect);
+                    deferred.push(effect);
                 }
                 Effect::Stalled(stalled) => {
                     state.queue_entry.iter().for_each(|guard| guard.entry().set_stalled(stalled));
                 }
                 Effect::Used(usage) => self.client.slices.record(&self.claim.key, now, usage),
             }
-            None
-        };
-        state.machine.take_effects().into_iter().filter_map(apply).collect()
+        }
+        deferred
     }
 
     fn apply_deferred(&self, effect: Effect) {

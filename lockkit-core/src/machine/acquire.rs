@@ -197,6 +197,7 @@ impl Machine {
     pub(super) fn on_notification(&mut self, now: BootInstant, direct: bool) {
         let Phase::Acquiring(acquiring) = &mut self.phase else { return };
         acquiring.notified = true;
+        self.history.notifications = self.history.notifications.saturating_add(1);
         if direct {
             // The store may have granted the key to this claim, which blocks the waiters ahead of it.
             (acquiring.in_turn_at, acquiring.out_of_turn_at) = (now, now);

@@ -22,6 +22,8 @@ pub(super) struct AttemptHistory {
     pub(super) refused_at: Option<BootInstant>,
     /// The duration of that attempt.
     pub(super) refusal_took: Duration,
+    /// How many notifications of a release the waiter has received.
+    pub(super) notifications: u32,
     holder: Option<Holder>,
     /// When the waiter first saw that holder.
     pub(super) holder_since: BootInstant,
@@ -38,6 +40,7 @@ impl AttemptHistory {
             granted: (started, Duration::ZERO),
             refused_at: None,
             refusal_took: Duration::ZERO,
+            notifications: 0,
             holder: None,
             holder_since: started,
         }

@@ -12,6 +12,8 @@ use crate::types::{BootInstant, Error, EventKind, LossReason, Released, Result};
 #[derive(Debug, Clone)]
 pub(super) struct Held {
     lease: LeaseTimes,
+    /// The deadline of `lease`, which every update reads.
+    lease_end: BootInstant,
     pub(super) since: BootInstant,
     pub(super) min_hold_end: BootInstant,
     max_hold_end: BootInstant,
@@ -30,7 +32,7 @@ pub(super) struct Held {
 
 impl Held {
     pub(super) fn deadline(&self) -> BootInstant {
-        self.lease.deadline().min(self.max_hold_end)
+        self.lease_end.min(self.max_hold_end)
     }
 
     /// Schedules the next renewal, unless the deadline comes first. The lease is renewed even if it
@@ -41,7 +43,7 @@ impl Held {
     }
 
     pub(super) fn lease_left(&self, now: BootInstant) -> Duration {
-        self.lease.deadline().since(now)
+        self.lease_end.since(now)
     }
 }
 
@@ -49,6 +51,7 @@ impl Machine {
     pub(super) fn hold(&mut self, now: BootInstant, lease: LeaseTimes) {
         let mut held = Held {
             lease,
+            lease_end: lease.deadline(),
             since: now,
             min_hold_end: now + self.options.min_hold,
             max_hold_end: self.options.max_hold.map_or(NEVER, |max_hold| now + max_hold),
@@ -117,6 +120,7 @@ impl Machine {
         match result {
             Ok(Some(lease)) => {
                 held.lease = lease;
+                held.lease_end = lease.deadline();
                 held.last_error = None;
                 held.renewed_at = Some(sent);
                 if held.extension_due.is_some() {
@@ -147,7 +151,7 @@ impl Machine {
         if now < held.deadline() {
             return;
         }
-        let reason = if held.max_hold_end <= held.lease.deadline() {
+        let reason = if held.max_hold_end <= held.lease_end {
             LossReason::MaxHold
         } else {
             LossReason::Expired { last_error: held.last_error.clone() }

@@ -172,8 +172,8 @@ impl Machine {
         self.in_flight.map_or(at, |request| at.min(request.overdue_at))
     }
 
-    pub(crate) fn take_effects(&mut self) -> Vec<Effect> {
-        std::mem::take(&mut self.effects)
+    pub(crate) fn take_effects(&mut self) -> impl Iterator<Item = Effect> {
+        self.effects.drain(..)
     }
 
     pub(crate) fn options(&self) -> &Options {

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::history::AttemptHistory;
 use super::hold::Held;
 use super::request::Finished;
 use super::{Effect, Machine, NEVER, Operation, Options, Phase, Usage};
@@ -119,7 +120,8 @@ impl Machine {
         let (attempted_at, round_trip) = self.history.granted;
         let holders = if let Mode::Permit { limit } = self.options.mode { limit.get() } else { 1 };
         let occupied = (held + round_trip) / holders;
-        Usage { attempted_at, round_trip, occupied, refused_at: self.history.refused_at }
+        let AttemptHistory { refused_at, notifications, .. } = self.history;
+        Usage { attempted_at, round_trip, occupied, refused_at, notifications }
     }
 
     pub(super) fn start_release(&mut self, send_at: BootInstant, held: Option<Held>) {

@@ -27,6 +27,10 @@ const MAX_SLICE: Duration = Duration::from_millis(250);
 /// The shortest time for which a client yields after its last release.
 const MIN_YIELD_PERIOD: Duration = Duration::from_millis(300);
 
+/// How long a waiter skips its pause after one that no other client made use of. The next pause then
+/// shows whether it is still the only waiter.
+const ONLY_WAITER_FOR: Duration = Duration::from_millis(100);
+
 /// How one claim used its key.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Usage {
@@ -38,6 +42,8 @@ pub(crate) struct Usage {
     pub(super) occupied: Duration,
     /// The send time of the last attempt that found the key held, possibly by the same client.
     pub(super) refused_at: Option<BootInstant>,
+    /// How many releases it was notified of while it waited.
+    pub(super) notifications: u32,
 }
 
 /// One client's recent use of one key.
@@ -54,6 +60,8 @@ pub(crate) struct TimeSlice {
     /// How long the last claim occupied the key.
     occupied: Duration,
     released_at: BootInstant,
+    /// Until when the client assumes that no other one waits beside it.
+    only_waiter_until: BootInstant,
     /// Whether the client has used the key more than once.
     pub(crate) is_reused: bool,
 }
@@ -69,6 +77,7 @@ impl TimeSlice {
             pause: MIN_PAUSE,
             occupied: Duration::ZERO,
             released_at: now,
+            only_waiter_until: usage.attempted_at,
             is_reused: false,
         };
         slice.add(now, usage, usage.refused_at.is_some());
@@ -86,6 +95,13 @@ impl TimeSlice {
         let free_at = self.yield_after_release().unwrap_or(self.released_at);
         let had_rival =
             usage.refused_at >= Some(self.released_at) && usage.attempted_at > free_at + self.pause;
+        let has_paused = self.used_up_at.is_some() && usage.attempted_at >= self.only_waiter_until;
+        if usage.notifications > 1 {
+            self.only_waiter_until = now;
+        } else if usage.notifications == 1 && has_paused && had_rival {
+            // Any other waiter would have acquired the key during the pause.
+            self.only_waiter_until = now + ONLY_WAITER_FOR;
+        }
         if self.used_up_at.take_if(|at| usage.attempted_at >= *at).is_some() {
             self.pauses = self.pauses.saturating_mul(2);
             self.used = Duration::ZERO;
@@ -132,7 +148,7 @@ impl TimeSlice {
     ///
     /// If all waiters yield, the one that has waited longest has the shortest delay.
     pub(crate) fn yield_after_notification(&self, now: BootInstant) -> Option<BootInstant> {
-        self.used_up_at.filter(|_| !self.is_stale(now))?;
+        self.used_up_at.filter(|_| !self.is_stale(now) && now >= self.only_waiter_until)?;
         let period = self.yield_period();
         let remaining = period.saturating_sub(now.since(self.released_at)).div_duration_f64(period);
         Some(now + self.pause.mul_f64(remaining))
@@ -153,7 +169,13 @@ mod tests {
 
     fn usage(attempted_at: BootInstant, held: Duration, was_busy: bool) -> Usage {
         let refused_at = was_busy.then_some(attempted_at);
-        Usage { attempted_at, round_trip: Duration::ZERO, occupied: held, refused_at }
+        Usage {
+            attempted_at,
+            round_trip: Duration::ZERO,
+            occupied: held,
+            refused_at,
+            notifications: 0,
+        }
     }
 
     impl Client {
@@ -227,6 +249,24 @@ mod tests {
         };
         assert!(delay(0) > delay(150) && delay(150) > Some(Duration::ZERO));
         assert_eq!(delay(300), None);
+    }
+
+    #[test]
+    fn the_only_waiter_rarely_pauses_and_one_of_several_always_does() {
+        let pauses = |notifications| {
+            let mut client = Client::new();
+            let mut wait_and_hold = || {
+                let notified_at = client.now + MS(20);
+                let until = client.slice.yield_after_notification(notified_at);
+                let usage = usage(until.unwrap_or(notified_at), MS(20), true);
+                client.now = usage.attempted_at + MS(20);
+                client.slice.record(client.now, Usage { notifications, ..usage });
+                if until.is_some() { 'p' } else { '-' }
+            };
+            (0..10).map(|_| wait_and_hold()).collect::<String>()
+        };
+        assert_eq!(pauses(1), "-p--p--p--");
+        assert_eq!(pauses(2), "-ppppppppp");
     }
 
     #[test]

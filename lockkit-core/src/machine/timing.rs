@@ -6,7 +6,7 @@ use super::LeaseTimes;
 use crate::types::BootInstant;
 
 /// The resolution of the stores' clocks, and the shortest delay.
-pub(super) const TICK: Duration = Duration::from_millis(1);
+pub(crate) const TICK: Duration = Duration::from_millis(1);
 
 /// The default of the longest poll interval.
 pub(crate) const DEFAULT_POLL_MAX: Duration = Duration::from_millis(500);

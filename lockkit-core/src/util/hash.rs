@@ -1,4 +1,8 @@
-//! The hash function for stored names.
+//! Hash functions.
+
+/// A map that every lock cycle uses. Its hash function is much cheaper than the default one and less
+/// resistant to chosen keys, so its size must be bounded.
+pub(crate) type BoundedMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
 
 /// Returns the 64-bit FNV-1a hash of `text`. **Frozen**, because its results are stored.
 pub fn fnv1a(text: &str) -> u64 {

@@ -7,6 +7,7 @@ mod redact;
 pub(crate) mod waker;
 
 pub use self::backoff::{Backoff, jitter};
+pub(crate) use self::hash::BoundedMap;
 pub use self::hash::fnv1a;
 pub use self::mutex::Mutex;
 pub use self::redact::shown;

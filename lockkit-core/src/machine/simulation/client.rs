@@ -193,7 +193,7 @@ impl Client {
     }
 
     fn apply_effects(&mut self, world: &mut World<'_>) {
-        for effect in self.machine.take_effects() {
+        for effect in self.machine.take_effects().collect::<Vec<_>>() {
             world.log.record(world.now, self.id, &effect);
             if let Effect::Emit(event) = effect {
                 self.check_event(world, &event);
