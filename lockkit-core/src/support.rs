@@ -7,7 +7,10 @@ pub use crate::backend::{
     check_watermark, keep_connected, rejected,
 };
 #[doc(hidden)]
-pub use crate::backend::{ConnectionSlot, Deadline, Liveness, race, step_by_step};
+pub use crate::backend::{
+    Batch, BatchCounter, BatchKind, Batched, BatchedBy, Batcher, ConnectionSlot, Deadline,
+    Liveness, Pending, race, step_by_step,
+};
 pub use crate::ext::job::JobRun;
 #[cfg(feature = "schedule")]
 #[doc(hidden)]

@@ -46,7 +46,7 @@ impl EtcdLock {
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
         let Config { servers, connect, settings, options } = config::parse(url)?;
         let prefix = Prefix::new(&options.prefix)?;
-        let core = Core::new(capabilities(), settings);
+        let core = Core::new(capabilities(options.names), settings);
         core.set_connect_timeout(connect.connect_timeout);
         if connect.tls_insecure {
             core.warn(TlsFiles::UNVERIFIED);
@@ -75,7 +75,7 @@ impl EtcdLock {
         options: EtcdOptions,
     ) -> Result<Self> {
         let prefix = Prefix::new(&options.prefix)?;
-        let core = Core::new(capabilities(), settings);
+        let core = Core::new(capabilities(options.names), settings);
         Ok(Self::new(core, vec![Endpoint::external(client)], prefix, options.names))
     }
 
@@ -126,12 +126,14 @@ impl DistributedLock for EtcdLock {
     }
 }
 
-fn capabilities() -> Capabilities {
+fn capabilities(names: Option<Names>) -> Capabilities {
     let mut capabilities =
         Capabilities::new("etcd", Consistency::Cp(GUARANTEE), LeaseKind::Expires);
     capabilities.smallest_ttl = Duration::from_secs(1);
     capabilities.fencing = Fencing::Strict;
     capabilities.has_one_fence_counter = true;
+    // Raw names can nest, so different keys can be claims on one lock.
+    capabilities.forms_batches = names != Some(Names::Raw);
     capabilities.failover = Failover::Safe;
     capabilities.fair = true;
     capabilities.shared = true;

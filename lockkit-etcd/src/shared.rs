@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockkit_core::support::Batcher;
 use lockkit_core::{Core, Key, Names, Prefix, Result};
 
 use crate::client::{Endpoint, Endpoints};
+use crate::contender::ExclusiveBatch;
 use crate::deployment::Deployment;
 use crate::format::{Keys, probe_key};
 use crate::notify::Notifier;
@@ -17,6 +19,7 @@ pub(crate) struct Shared {
     pub(crate) endpoints: Arc<Endpoints>,
     pub(crate) deployment: Arc<Deployment>,
     pub(crate) leases: Leases,
+    pub(crate) batcher: Option<Arc<Batcher<ExclusiveBatch>>>,
     pub(crate) notifier: Notifier,
     pub(crate) suffixes: Arc<KeySuffixPool>,
     pub(crate) prefix: Prefix,
@@ -35,7 +38,14 @@ impl Shared {
         let leases = Leases::new(Arc::clone(&endpoints));
         let notifier = Notifier::new(Arc::clone(&endpoints));
         let suffixes = KeySuffixPool::new();
-        Self { core, endpoints, deployment, leases, notifier, suffixes, prefix, names }
+        let batcher = core.capabilities().forms_batches.then(|| {
+            let store = ExclusiveBatch {
+                endpoints: Arc::clone(&endpoints),
+                quorum: Arc::clone(&leases.quorum),
+            };
+            Batcher::new(store, core.batch_counter())
+        });
+        Self { core, endpoints, deployment, leases, batcher, notifier, suffixes, prefix, names }
     }
 
     pub(crate) fn names(&self) -> Names {

@@ -53,6 +53,8 @@ pub enum Need {
     Watermarks,
     /// Hand-off of a claim to another client.
     Detach,
+    /// Batches of concurrent acquires and releases.
+    Batches,
 }
 
 impl Need {
@@ -80,6 +82,7 @@ impl Need {
                 return (capabilities.lease != LeaseKind::Expires)
                     .then(|| "no expiring leases".to_owned());
             }
+            Self::Batches => return (!capabilities.forms_batches).then(|| "no batches".to_owned()),
             Self::ManyClaims => {
                 let per_claim = capabilities.lease == LeaseKind::Connection;
                 return per_claim.then(|| "a connection for each claim".to_owned());

@@ -6,6 +6,7 @@
 mod abandoned;
 mod attempts;
 mod baseline;
+mod batches;
 mod blocking;
 mod cancel;
 pub(crate) mod case;
@@ -58,6 +59,7 @@ pub fn all() -> Vec<Case> {
     [
         abandoned::cases(),
         baseline::cases(),
+        batches::cases(),
         blocking::cases(),
         cancel::cases(),
         close::cases(),

@@ -98,8 +98,8 @@ impl<'a> Storm<'a> {
     /// Runs the test, prints the seed and a summary, and checks the history.
     ///
     /// # Panics
-    /// If a worker exits early or fails to shut down, no worker sends a message for 30 s, or the
-    /// run exceeds its duration by 240 s.
+    /// If a worker exits early or fails to shut down, no worker sends a message for 30 s, the run
+    /// exceeds its duration by 240 s, or clients that form batches have confirmed none.
     pub fn run(self) -> Told {
         let seed = self.seed.or_else(|| env_number("HISTORIES_SEED"));
         let seed = seed.unwrap_or_else(|| fastrand::u64(..));
@@ -129,6 +129,7 @@ impl<'a> Storm<'a> {
         let took = start.elapsed();
         finish(&processes, &messages, &mut history);
         report(&history, took, &logs);
+        assert_ne!(history.batched, Some(0), "HISTORIES_SEED={seed}: no batch was confirmed");
         let mut faults = Vec::new();
         let mut disruptions = Vec::new();
         let (mut revocations, mut volatile_losses, mut split_brains, mut stale_servers) =
@@ -313,6 +314,9 @@ fn report(history: &History, took: Duration, logs: &[FaultLog]) {
     println!("outcomes after {took:?}: {outcomes:?}; longest acquire: {longest:?}");
     let stalled: Duration = history.stalls.iter().map(|stall| stall.to.since(stall.from)).sum();
     println!("{} stalls, {stalled:?} in total", history.stalls.len());
+    if let Some(batched) = history.batched {
+        println!("{batched} requests were confirmed in batches");
+    }
     for log in logs {
         println!("faults: {log}");
     }

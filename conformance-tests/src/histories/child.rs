@@ -31,6 +31,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a holder checks its guard.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
+/// The interval between the bursts of a worker.
+const BURST_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The configuration of one worker process.
 #[derive(Debug, Clone)]
 pub(super) struct ChildConfig {
@@ -141,6 +144,9 @@ async fn run_workers(lock: Arc<dyn DistributedLock>, config: ChildConfig) {
         worker.await.expect("a worker task panicked");
     }
     assert!(lock.close(CLOSE_TIMEOUT).await, "closing the client timed out");
+    if capabilities.forms_batches {
+        println!("batched {}", lock.core().batched_requests());
+    }
     println!("done");
 }
 
@@ -168,6 +174,10 @@ struct Worker {
 impl Worker {
     async fn run(mut self, stop: Arc<AtomicBool>) {
         while !stop.load(Ordering::Relaxed) {
+            if self.workload.in_bursts {
+                let late = u128::from(BootInstant::now().as_nanos()) % BURST_INTERVAL.as_nanos();
+                sleep(BURST_INTERVAL - Duration::from_nanos_u128(late)).await;
+            }
             if let Some(pass) = self.run_cycle(&stop).await {
                 println!("{}", pass.to_line());
                 if matches!(&pass.outcome, Outcome::Refused(reason) if reason != "timeout") {

@@ -19,6 +19,8 @@ pub(super) enum Message {
     Ready,
     Pass(Pass),
     Stall(Stall),
+    /// How many of the worker's requests were confirmed in batches, if its client forms any.
+    Batched(u64),
     /// The worker finished its tasks and closed its client.
     Done,
     /// The worker with this index exited before it sent `Done`.
@@ -33,7 +35,8 @@ fn parse_message(index: usize, line: &str) -> Option<Message> {
         Some("done") => Some(Message::Done),
         _ => None,
     };
-    pass().or_else(stall).or_else(status)
+    let batched = || line.strip_prefix("batched ")?.parse().ok().map(Message::Batched);
+    pass().or_else(stall).or_else(status).or_else(batched)
 }
 
 /// The records of all workers.
@@ -41,6 +44,7 @@ fn parse_message(index: usize, line: &str) -> Option<Message> {
 pub(super) struct History {
     pub(super) passes: Vec<Pass>,
     pub(super) stalls: Vec<Stall>,
+    pub(super) batched: Option<u64>,
 }
 
 /// A worker process that can be restarted with the same configuration.
@@ -152,6 +156,7 @@ pub(super) fn receive_until(
         match &message {
             Message::Pass(pass) => history.passes.push(pass.clone()),
             Message::Stall(stall) => history.stalls.push(stall.clone()),
+            Message::Batched(count) => *history.batched.get_or_insert(0) += count,
             Message::Exited(index) => panic!("worker {index} exited unexpectedly"),
             Message::Ready | Message::Done => {}
         }

@@ -16,6 +16,8 @@ pub(super) struct Workload {
     /// The mode of the remaining cycles.
     pub(super) mode: Mode,
     pub(super) max_hold_ms: u64,
+    /// Whether each cycle starts at the same instant as those of other tasks, to form batches.
+    pub(super) in_bursts: bool,
 }
 
 /// Returns one workload per task.
@@ -29,6 +31,7 @@ pub(super) fn workloads(config: &ChildConfig, capabilities: &Capabilities) -> Ve
         shared_percent: 0,
         mode: Mode::Exclusive,
         max_hold_ms,
+        in_bursts: false,
     };
     let pair = |first: usize| exclusive(keys(&format!("pair{first}"), 6), 3);
     let mut workloads = vec![pair(config.index); 6];
@@ -40,6 +43,12 @@ pub(super) fn workloads(config: &ChildConfig, capabilities: &Capabilities) -> Ve
         // Use fewer permits than tasks, to create contention.
         let mode = Mode::Permit { limit: NonZeroU32::MIN.saturating_add(2) };
         workloads.extend(vec![Workload { mode, ..exclusive(keys("some", 1), 5) }; 2]);
+    }
+    if capabilities.forms_batches {
+        // With so few keys, a burst has duplicates, and keys that another process holds.
+        let keys = [config.index, (config.index + 1) % config.processes]
+            .map(|index| keys(&format!("burst{index}"), 12));
+        workloads.extend(vec![Workload { in_bursts: true, ..exclusive(keys.concat(), 1) }; 12]);
     }
     // Hold for up to three TTLs, to exercise renewal.
     let long = u64::try_from(3 * config.ttl.as_millis()).unwrap_or(u64::MAX);

@@ -13,8 +13,8 @@ use super::weakened::Expectation;
 use super::{Acquire, resolve};
 use crate::backend::url::Login;
 use crate::backend::{
-    Claim, Contender, Credentials, CredentialsCache, CredentialsProvider, FenceOffset, Names,
-    Settings,
+    BatchCounter, Claim, Contender, Credentials, CredentialsCache, CredentialsProvider,
+    FenceOffset, Names, Settings,
 };
 use crate::driver::{Client, LiveClaim};
 use crate::events::{Events, Subscriber};
@@ -46,6 +46,7 @@ pub(super) struct Inner {
     pub(super) issued_fences: IssuedFences,
     pub(super) offset_check: OffsetCheck,
     pub(super) slow: SlowStore,
+    batched: BatchCounter,
     pub(super) store_clock: Mutex<Option<Reading>>,
     requires_failover_safety: AtomicBool,
     /// The first failover risk that the backend reported.
@@ -88,6 +89,7 @@ impl Core {
             issued_fences: IssuedFences::default(),
             offset_check: OffsetCheck::default(),
             slow: SlowStore::default(),
+            batched: BatchCounter::default(),
             store_clock: Mutex::default(),
             requires_failover_safety: AtomicBool::new(false),
             failover_risk: OnceLock::new(),
@@ -310,6 +312,18 @@ impl Core {
     /// Returns the number of waiters in this client's local queues.
     pub fn waiting(&self) -> usize {
         self.0.client.queue.len()
+    }
+
+    /// The counter for the client's batches of acquires and releases.
+    #[doc(hidden)]
+    pub fn batch_counter(&self) -> BatchCounter {
+        self.0.batched.clone()
+    }
+
+    /// How many acquires and releases a batch has confirmed.
+    #[doc(hidden)]
+    pub fn batched_requests(&self) -> u64 {
+        self.0.batched.get()
     }
 
     pub(crate) fn client(&self) -> &Client {

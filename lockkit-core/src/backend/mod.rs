@@ -21,7 +21,11 @@ mod wake;
 mod watermark;
 
 pub use self::admin::Admin;
-pub use self::batch::{RenewBatch, RenewalBatcher};
+pub(crate) use self::batch::while_dropping_guard;
+pub use self::batch::{
+    Batch, BatchCounter, BatchKind, Batched, BatchedBy, Batcher, Pending, RenewBatch,
+    RenewalBatcher,
+};
 pub use self::connection_slot::ConnectionSlot;
 pub use self::contender::{Attempt, Claim, Contender, Lease, Renewal, Resumption};
 pub(crate) use self::credentials::CredentialsCache;

@@ -12,6 +12,7 @@ use tokio::task::unconstrained;
 use super::LiveClaim;
 use super::claim::State;
 use super::request::PendingRequest;
+use crate::backend::while_dropping_guard;
 use crate::machine::{Input, Machine, Status};
 use crate::runtime::background;
 use crate::types::Result;
@@ -49,7 +50,8 @@ impl LiveClaim {
         // Unconstrained, because the calling task may have used up tokio's cooperative budget.
         let mut send = pin!(unconstrained(self.release_inline(Some(request))));
         let mut cx = Context::from_waker(Waker::noop());
-        if (0..POLLS_TO_SEND).all(|_| send.as_mut().poll(&mut cx).is_pending()) {
+        let poll = || (0..POLLS_TO_SEND).all(|_| send.as_mut().poll(&mut cx).is_pending());
+        if while_dropping_guard(poll) {
             let guard = HandOffOnDrop(Arc::clone(self));
             runtime.spawn(async move { guard.0.release_inline(None).await });
         }

@@ -48,6 +48,9 @@ pub struct Capabilities {
     /// Whether fencing tokens increase across all keys, not just for each key.
     #[doc(hidden)]
     pub has_one_fence_counter: bool,
+    /// Whether concurrent exclusive acquires and releases share requests.
+    #[doc(hidden)]
+    pub forms_batches: bool,
     /// The SQL strategy, if it has fewer features than `table`.
     #[doc(hidden)]
     pub limited_strategy: Option<&'static str>,
@@ -77,6 +80,7 @@ impl Capabilities {
             failover: Failover::Unsafe,
             detach: false,
             has_one_fence_counter: false,
+            forms_batches: false,
             limited_strategy: None,
         }
     }

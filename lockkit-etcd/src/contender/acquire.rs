@@ -84,6 +84,12 @@ impl EtcdContender {
         let try_fast_path =
             stage == Stage::First && !matches!(self.claim.mode, Mode::Permit { .. });
         if try_fast_path {
+            let pending = self.begin_batchable();
+            if let Some(pending) = pending.as_ref().filter(|pending| pending.should_batch())
+                && let Some(view) = self.create_in_batch(pending, deadline).await?
+            {
+                return Ok(Some(view));
+            }
             match self.create_key(Stage::First, deadline).await? {
                 Some(view) if view.own.is_some() || self.incompatible_mode(&view).is_some() => {
                     return Ok(Some(view));

@@ -19,12 +19,7 @@ impl EtcdContender {
         stage: Stage,
         deadline: Deadline,
     ) -> Result<Option<QueueView>> {
-        let lease_ref = self.shared.leases.join(self.claim.ttl, deadline).await?;
-        let lease = Arc::clone(lease_ref.lease());
-        lease.request_refresh();
-        // Record the lease before sending, because the key may be created even if the response is
-        // lost.
-        self.add_lease_ref(lease_ref);
+        let lease = self.join_lease(deadline).await?;
         let response = match (stage, self.claim.mode) {
             (Stage::Try, Mode::Permit { limit }) => {
                 match self.try_create_permit(limit.get(), &lease, deadline).await? {
@@ -57,6 +52,16 @@ impl EtcdContender {
             }
             Err(error) => self.on_create_error(error, &lease),
         }
+    }
+
+    /// Returns the lease for a new key. It is recorded before the request is sent, because the key may
+    /// be created even if the response is lost.
+    pub(super) async fn join_lease(&mut self, deadline: Deadline) -> Result<Arc<ServerLease>> {
+        let lease_ref = self.shared.leases.join(self.claim.ttl, deadline).await?;
+        let lease = Arc::clone(lease_ref.lease());
+        lease.request_refresh();
+        self.add_lease_ref(lease_ref);
+        Ok(lease)
     }
 
     /// Implements `try_acquire` for a permit: counts the claims, then creates the key if the queue

@@ -4,6 +4,7 @@
 //! their create revisions.
 
 mod acquire;
+mod batch;
 mod create;
 mod linger;
 mod migrate;
@@ -29,6 +30,7 @@ use crate::notify::WatchHandle;
 use crate::session::{Acknowledgement, HeldKey, KeySuffix, LeaseRef, ServerLease};
 use crate::shared::Shared;
 use acquire::Refusal;
+pub(crate) use batch::ExclusiveBatch;
 use overdue::LingerCheck;
 use txn::{ClaimTxns, QueueView, StoredKey};
 
@@ -73,13 +75,20 @@ enum HandOff {
     Lingering,
 }
 
-/// The response to either form of a claim's delete request.
+/// The result of deleting a claim's key.
 struct Deleted {
+    existed: bool,
+    /// Whether another copy of the request may still take effect.
+    in_doubt: bool,
+}
+
+/// The response to either form of a claim's delete request.
+struct DeleteResponse {
     existed: bool,
     cluster_id: u64,
 }
 
-impl FromCluster for Deleted {
+impl FromCluster for DeleteResponse {
     fn cluster_id(&self) -> u64 {
         self.cluster_id
     }
@@ -222,11 +231,10 @@ impl EtcdContender {
     async fn delete_key(&mut self, deadline: Deadline) -> Result<Released> {
         // Set before the request, in case this future is dropped.
         let was_tainted = std::mem::replace(&mut self.suffix_tainted, true);
-        let deleted = match self.send_delete(deadline).await {
-            Ok(response) => {
-                self.suffix_tainted = was_tainted || response.in_doubt;
-                // If the request was sent twice, the other copy may have deleted the key.
-                response.value.existed || response.in_doubt
+        let deleted = match self.delete(deadline).await {
+            Ok(Deleted { existed, in_doubt }) => {
+                self.suffix_tainted = was_tainted || in_doubt;
+                existed
             }
             Err(error) => {
                 self.suffix_tainted = was_tainted || error.in_doubt;
@@ -240,7 +248,7 @@ impl EtcdContender {
         Ok(if deleted { Released::Freed } else { Released::NotFound })
     }
 
-    async fn send_delete(&self, deadline: Deadline) -> Result<Response<Deleted>, CallError> {
+    async fn send_delete(&self, deadline: Deadline) -> Result<Response<DeleteResponse>, CallError> {
         let (key, txns, must_compare) =
             (&self.txns.own_key[..], &self.txns, self.hand_off.is_some());
         let delete = |etcd: Arc<etcd_client::Client>| async move {
@@ -248,10 +256,16 @@ impl EtcdContender {
             if must_compare {
                 // Boxed, because this rarely used future would enlarge that of every release.
                 let response = Box::pin(kv.txn(txns.delete_if_own())).await?;
-                Ok(Deleted { existed: response.succeeded(), cluster_id: response.cluster_id() })
+                Ok(DeleteResponse {
+                    existed: response.succeeded(),
+                    cluster_id: response.cluster_id(),
+                })
             } else {
                 let response = kv.delete(key, None).await?;
-                Ok(Deleted { existed: response.deleted() > 0, cluster_id: response.cluster_id() })
+                Ok(DeleteResponse {
+                    existed: response.deleted() > 0,
+                    cluster_id: response.cluster_id(),
+                })
             }
         };
         self.shared.endpoints.call(deadline, delete).await

@@ -21,8 +21,7 @@ use crate::error::missing_field;
 use batch::BatchRenewer;
 pub(crate) use batch::HeldKey;
 pub(crate) use lease::{LeaseRef, ServerLease};
-pub(crate) use quorum::Acknowledgement;
-use quorum::LastQuorum;
+pub(crate) use quorum::{Acknowledgement, LastQuorum};
 pub(crate) use suffix::{KeySuffix, KeySuffixPool};
 
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(2);

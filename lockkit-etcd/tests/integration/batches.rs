@@ -1,4 +1,4 @@
-//! Claims that are due at the same time are renewed together.
+//! Concurrent requests share a transaction.
 
 use std::time::Duration;
 
@@ -69,4 +69,51 @@ async fn renewals_succeed_if_the_server_allows_only_small_transactions() {
     let lock = client(&[server.address()], "");
     let mut holders = hold(&lock, 40, LIMIT * 3).await;
     assert!(renew_all(&mut holders).await.is_empty(), "a claim was reported as gone");
+}
+
+/// Makes the first attempts for `keys` at once, and returns those that are granted.
+async fn attempt_all(lock: &EtcdLock, keys: &[&'static str]) -> Vec<&'static str> {
+    let mut tasks = JoinSet::new();
+    for &key in keys {
+        let mut claim = lock.contend(Claim::new(Key::new(key).unwrap(), Mode::Exclusive, LIMIT));
+        tasks.spawn(async move { (key, claim.attempt(Stage::First, LIMIT).await.unwrap(), claim) });
+    }
+    let results = tasks.join_all().await;
+    let granted =
+        results.iter().filter(|(_, attempt, _)| matches!(attempt, Attempt::Granted { .. }));
+    let mut granted: Vec<_> = granted.map(|(key, ..)| *key).collect();
+    granted.sort_unstable();
+    granted
+}
+
+/// The first four are sent individually.
+const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
+
+#[tokio::test]
+async fn raw_names_form_no_batch_because_they_can_nest() {
+    for (params, batched) in [("", 4), ("names=raw", 0)] {
+        let server = Etcd::start().unwrap();
+        let lock = client(&[server.address()], params);
+        let _lease = hold(&lock, 1, LIMIT).await;
+        assert_eq!(attempt_all(&lock, &KEYS).await, KEYS);
+        assert_eq!(lock.core().batched_requests(), batched, "requests in batches with `{params}`");
+    }
+}
+
+#[tokio::test]
+async fn members_are_granted_individually_if_their_transaction_fails() {
+    let server = Etcd::builder().arg("--max-txn-ops=4").start().unwrap();
+    let lock = client(&[server.address()], "");
+    let _lease = hold(&lock, 1, LIMIT).await;
+    assert_eq!(attempt_all(&lock, &KEYS).await, KEYS);
+    assert_eq!(lock.core().batched_requests(), 0);
+}
+
+#[tokio::test]
+async fn members_move_to_a_new_lease_if_theirs_has_ended() {
+    let server = Etcd::start().unwrap();
+    let lock = client(&[server.address()], "");
+    let _lost = hold(&lock, 1, LIMIT).await;
+    server.revoke(server.keys(format!("{PREFIX}k0/")).unwrap()[0].lease).unwrap();
+    assert_eq!(attempt_all(&lock, &KEYS).await, KEYS);
 }

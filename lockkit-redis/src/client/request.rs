@@ -26,6 +26,10 @@ pub(crate) enum Request {
         /// Appends `GET`, to report the holder if the key is busy.
         read_holder: bool,
     },
+    /// Like `Set`, for many claims, with one `TIME` after the last. Each command can fail on its own.
+    SetBatch { claims: Vec<PlainClaim>, ttl: Duration, read_time: bool },
+    /// Releases those `claims` whose values have not changed.
+    ReleaseBatch { claims: Vec<PlainClaim> },
     /// Releases a claim that is stored as a single string key.
     ///
     /// If `value` is what `SET` originally stored, waiters are notified only if the stored value
@@ -35,6 +39,13 @@ pub(crate) enum Request {
     Delete { keys: Vec<Vec<u8>> },
     /// Runs a Lua script.
     Script { script: &'static Script, keys: Vec<Vec<u8>>, args: Vec<Vec<u8>> },
+}
+
+/// The base key of a plain claim, and the value that its `SET` stores.
+#[derive(Debug, Clone)]
+pub(crate) struct PlainClaim {
+    pub(crate) base: Arc<[u8]>,
+    pub(crate) value: Vec<u8>,
 }
 
 /// The replies to a request, one per command.
@@ -133,14 +144,24 @@ impl Request {
     /// The script that the request runs, if any.
     pub(crate) fn runs(&self) -> Option<&'static Script> {
         match self {
-            Self::Set { .. } | Self::Delete { .. } => None,
+            Self::Set { .. } | Self::SetBatch { .. } | Self::Delete { .. } => None,
+            Self::ReleaseBatch { .. } => Some(&scripts::RELEASE_BATCH),
             Self::ReleasePlain { .. } => Some(&scripts::RELEASE_PLAIN),
             Self::Script { script, .. } => Some(script),
         }
     }
 
     fn runs_any(&self, scripts: &[&Script]) -> bool {
-        self.runs().is_some_and(|script| scripts.iter().any(|other| script.sha == other.sha))
+        self.runs().is_some_and(|script| scripts.iter().any(|other| std::ptr::eq(script, *other)))
+    }
+
+    /// The error reply that makes the whole request fail, if there is one.
+    pub(super) fn rejection<'a>(&self, response: &'a Response) -> Option<&'a ServerError> {
+        match (self, response.values.first()?) {
+            (Self::SetBatch { .. }, _) => None,
+            (_, Value::ServerError(rejection)) => Some(rejection),
+            _ => None,
+        }
     }
 
     /// A forced release must not be repeated, because it could remove the next holder's claim.
@@ -150,7 +171,8 @@ impl Request {
 
     /// Whether the request can create a claim.
     pub(super) fn is_attempt(&self) -> bool {
-        matches!(self, Self::Set { .. }) || self.runs_any(&[&scripts::ACQUIRE])
+        matches!(self, Self::Set { .. } | Self::SetBatch { .. })
+            || self.runs_any(&[&scripts::ACQUIRE])
     }
 
     /// Whether the request can grant, resume or renew a claim.
@@ -189,6 +211,22 @@ impl Request {
                 if *read_holder {
                     add(&[b"GET", base]);
                 }
+            }
+            Self::SetBatch { claims, ttl, read_time } => {
+                let millis = digits.format(millis(*ttl)).as_bytes();
+                for claim in claims {
+                    add(&[b"SET", &claim.base, &claim.value, b"NX", b"PX", millis]);
+                }
+                if *read_time {
+                    add(&[b"TIME"]);
+                }
+            }
+            Self::ReleaseBatch { claims } => {
+                let (eval, script) = encoding.script(&scripts::RELEASE_BATCH);
+                let mut parts = vec![eval, script, digits.format(claims.len()).as_bytes()];
+                parts.extend(claims.iter().map(|claim| &claim.base[..]));
+                parts.extend(claims.iter().map(|claim| &claim.value[..]));
+                add(&parts);
             }
             Self::ReleasePlain { base, value, channel } => {
                 let (eval, script) = encoding.script(&scripts::RELEASE_PLAIN);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use lockkit_core::support::{Deadline, Outcome, unless_stalled};
 use lockkit_core::until_taken_over;
-use redis::{ServerErrorKind, Value};
+use redis::ServerErrorKind;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
@@ -111,7 +111,7 @@ impl Client {
             sent_twice |= response.sent_twice;
             suspect.armed = false;
             drop(suspect);
-            let Some(Value::ServerError(rejection)) = response.values.first() else {
+            let Some(rejection) = request.rejection(&response) else {
                 return self.accept(&node, request, Response { sent_twice, ..response }, demoted);
             };
             let not_cached = rejection.kind() == Some(ServerErrorKind::NoScript);

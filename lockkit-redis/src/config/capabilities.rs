@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockkit_core::{Capabilities, Consistency, Fencing, LeaseKind};
 
 use super::Servers;
-use super::options::RedisOptions;
+use super::options::{Layout, RedisOptions};
 
 pub(crate) fn capabilities(servers: &Servers, options: &RedisOptions) -> Capabilities {
     let (name, caveat) = match servers {
@@ -27,6 +27,9 @@ pub(crate) fn capabilities(servers: &Servers, options: &RedisOptions) -> Capabil
     capabilities.forced_release = true;
     capabilities.push = true;
     capabilities.detach = true;
+    let has_one_primary = matches!(servers, Servers::Single(_) | Servers::Sentinel { .. });
+    let has_plain_claims = !options.fair && options.layout == Layout::String;
+    capabilities.forms_batches = has_one_primary && has_plain_claims && options.wait_replicas == 0;
     capabilities.least_version = Some("5.0");
     capabilities
 }

@@ -103,6 +103,16 @@ pub(crate) fn each_applied(value: &Value, count: usize) -> Result<Vec<bool>> {
     replies.ok_or_else(malformed)?.iter().map(applied).collect()
 }
 
+/// Parses the reply of `release_batch.lua`: whether each of the `count` claims was released.
+pub(crate) fn each_released(value: &Value, count: usize) -> Result<impl Iterator<Item = bool>> {
+    match value {
+        Value::BulkString(flags) if flags.len() == count => {
+            Ok(flags.iter().map(|flag| *flag == b'1'))
+        }
+        _ => Err(malformed()),
+    }
+}
+
 pub(crate) fn number(value: Option<&Value>) -> Result<i64> {
     match value {
         Some(Value::Int(number)) => Ok(*number),

@@ -1,10 +1,12 @@
-//! Concurrent renewals on one primary share a script call.
+//! Concurrent requests to one primary share a round trip.
 
 use std::time::Duration;
 
 use conformance_tests::servers::{Proxy, Redis, Toward};
+use futures_util::future::join_all;
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, DistributedLock, Key, Mode, Renewal, Stage,
+    Attempt, BootInstant, Claim, Contender, DistributedLock, Key, LockExt, Mode, Released, Renewal,
+    Stage,
 };
 use lockkit_redis::RedisLock;
 use tokio::task::JoinSet;
@@ -118,4 +120,54 @@ async fn claims_are_renewed_individually_if_the_server_rejects_the_batch() {
     let holders = hold(&client(&server, ""), 10).await;
     assert_eq!(renew_all(holders, TEST_TIMEOUT).await, [Some(true); 10]);
     assert!(server.info("errorstat_CROSSSLOT").unwrap().is_some(), "no batch was sent");
+}
+
+/// Makes the first attempts for the keys `0`, `1` and so on at once. The first four go individually.
+async fn attempt_all(
+    client: &RedisLock,
+    count: usize,
+) -> (Vec<Box<dyn Contender>>, Vec<Option<bool>>) {
+    let claim = |n: usize| Claim::new(Key::new(n.to_string()).unwrap(), Mode::Exclusive, TTL);
+    let mut claims: Vec<_> = (0..count).map(|n| client.contend(claim(n))).collect();
+    let attempts =
+        join_all(claims.iter_mut().map(|claim| claim.attempt(Stage::First, TEST_TIMEOUT))).await;
+    let granted =
+        |attempt: lockkit_core::Result<_>| Some(matches!(attempt.ok()?, Attempt::Granted { .. }));
+    (claims, attempts.into_iter().map(granted).collect())
+}
+
+#[tokio::test]
+async fn a_batch_releases_only_its_own_claims_and_leaves_notifications_to_the_individual_release() {
+    let server = Redis::start().unwrap();
+    // Without fencing tokens, a value stays as `SET` stored it.
+    let holder = client(&server, "fences=false");
+    let (mut claims, granted) = attempt_all(&holder, 10).await;
+    assert_eq!(granted, [Some(true); 10]);
+    assert_eq!(holder.core().batched_requests(), 6);
+    run_command(&server, &["SET", "lockkit:5", "a rival"]);
+    run_command(&server, &["DEL", "lockkit:6"]);
+    run_command(&server, &["RPUSH", "lockkit:6", "not a lock"]);
+    let value = || run_command(&server, &["GET", "lockkit:7"]).text();
+    let initial = value();
+    let waiter = tokio::spawn(client(&server, "").acquire("7"));
+    eventually(TEST_TIMEOUT, "the waiter requests a notification", || value() != initial).await;
+
+    let released = join_all(claims.iter_mut().map(|claim| claim.release(TEST_TIMEOUT))).await;
+    let missing: Vec<_> =
+        (0..10).filter(|n| !matches!(released[*n], Ok(Released::Freed))).collect();
+    assert_eq!(missing, [5, 6], "the claims that were gone");
+    assert!(exists(&server, "lockkit:5") && exists(&server, "lockkit:6"), "deleted a rival's key");
+    assert_eq!(holder.core().batched_requests(), 6 + 3);
+    assert!(server.info("cmdstat_publish").unwrap().is_some(), "the waiter was not notified");
+    waiter.await.unwrap().unwrap().release().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_key_that_the_server_rejects_fails_only_its_own_member() {
+    let allowed = "app on >pw ~lockkit:[0-35-9] &* +@all";
+    let server = Redis::builder().user(allowed).start().unwrap();
+    let client = client_at(&format!("redis://app:pw@{}", server.address()));
+    let (_claims, granted) = attempt_all(&client, 8).await;
+    assert_eq!(granted, [0, 1, 2, 3, 4, 5, 6, 7].map(|n| (n != 4).then_some(true)));
+    assert_eq!(client.core().batched_requests(), 3);
 }

@@ -23,6 +23,8 @@ pub(crate) fn capabilities(dialect: Dialect, strategy: Strategy, relaxed: bool) 
             capabilities.shared = true;
             capabilities.permits = true;
             capabilities.push = true;
+            // A MySQL update cannot return the rows that it has changed.
+            capabilities.forms_batches = dialect == Dialect::Postgres;
             match dialect {
                 Dialect::Postgres => capabilities.fencing = Fencing::Strict,
                 Dialect::MySql => capabilities.fencing = Fencing::UnlessClockStepsBack,

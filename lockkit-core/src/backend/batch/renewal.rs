@@ -1,20 +1,15 @@
 //! Combines the renewals of many claims into one request.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::sync::oneshot;
-use tokio::time::Instant;
 
-use super::{Lease, Renewal};
+use super::{Batch, BatchCounter, BatchKind, Batched, BatchedBy, Batcher};
+use crate::backend::{BackendError, Deadline, Lease, Outcome, Renewal};
+use crate::machine::timing::TICK;
 use crate::types::{Error, Result};
-use crate::util::Mutex;
-
-/// How long a batch stays open. The engine aligns renewal times, so they arrive in bursts.
-const GATHER_FOR: Duration = Duration::from_millis(1);
 
 /// A store that can renew several claims with one request. See [`RenewalBatcher`].
 #[async_trait]
@@ -50,25 +45,12 @@ pub trait RenewBatch: Send + Sync + 'static {
 /// A backend keeps one per client and calls [`renew`](Self::renew) from
 /// [`Contender::renew`](crate::Contender::renew). A batch can only confirm a claim: the individual
 /// renewal alone decides that a claim is gone.
-pub struct RenewalBatcher<S: RenewBatch> {
-    store: Arc<S>,
-    open: Arc<Mutex<HashMap<Duration, Batch<S::Item>>>>,
-}
-
-type Reply = oneshot::Sender<Result<Option<Lease>, Arc<Error>>>;
-
-/// The renewals of one TTL that have not been sent yet.
-struct Batch<T> {
-    items: Vec<T>,
-    replies: Vec<Reply>,
-    /// The latest deadline of any item.
-    deadline: Instant,
-}
+pub struct RenewalBatcher<S: RenewBatch>(Arc<Batcher<Renewals<S>>>);
 
 impl<S: RenewBatch> RenewalBatcher<S> {
     /// Creates a batcher. It starts no task until a renewal is due.
     pub fn new(store: S) -> Self {
-        Self { store: Arc::new(store), open: Arc::default() }
+        Self(Batcher::new(Renewals(store), BatchCounter::default()))
     }
 
     /// Renews `item` as part of a batch. If no other renewal is due, or the batch does not confirm
@@ -86,80 +68,56 @@ impl<S: RenewBatch> RenewalBatcher<S> {
         timeout: Duration,
         individually: impl FnOnce(Duration) -> F,
     ) -> Result<Renewal> {
-        let deadline = Instant::now() + timeout;
-        match tokio::time::timeout_at(deadline, self.enqueue(item, ttl, deadline)).await {
-            Ok(Ok(Ok(Some(lease)))) => Ok(Renewal::Extended(lease)),
-            Ok(Ok(Err(cause))) => {
-                Err(Error::unavailable("a batch of renewals failed").with_source(cause))
-            }
+        let deadline = Deadline::new(timeout, timeout);
+        // Shared claims and permits of one key can be renewed together.
+        match deadline.limit(self.0.submit(BatchKind::Renew(ttl), None, item, deadline)).await {
+            Ok(Batched::Confirmed(lease)) => Ok(Renewal::Extended(lease)),
             // Boxed to keep the futures of batched renewals small.
-            Ok(_) => Box::pin(individually(time_until(deadline))).await,
+            Ok(Batched::Unsettled) => Box::pin(individually(deadline.remaining().max(TICK))).await,
+            Ok(Batched::Unknown(cause)) => Err(cause.context("a batch of renewals failed").into()),
             Err(_) => Err(Error::unavailable(format!(
-                "a batch of renewals timed out: no response within {timeout:?}"
+                "a batch of renewals timed out: no response within {timeout:.1?}"
             ))),
         }
     }
+}
 
-    fn enqueue(
+/// Adapts a [`RenewBatch`] to the batcher.
+struct Renewals<S>(S);
+
+impl<S: RenewBatch> Batch for Renewals<S> {
+    type Item = S::Item;
+    type Confirmation = Lease;
+    type Code = ();
+
+    const MAX_LEN: usize = S::MAX_LEN;
+    /// The engine aligns renewal times, and the watchdog thread starts them in bursts.
+    const GATHER_FOR: Duration = Duration::from_millis(1);
+
+    async fn send(
         &self,
-        item: S::Item,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> oneshot::Receiver<Result<Option<Lease>, Arc<Error>>> {
-        let (reply, response) = oneshot::channel();
-        let mut open = self.open.lock();
-        let batch = open.entry(ttl).or_insert_with(|| {
-            self.send_after_gathering(ttl);
-            Batch { items: Vec::new(), replies: Vec::new(), deadline }
-        });
-        batch.items.push(item);
-        batch.replies.push(reply);
-        batch.deadline = batch.deadline.max(deadline);
-        if batch.items.len() >= S::MAX_LEN
-            && let Some(batch) = open.remove(&ttl)
+        kind: BatchKind,
+        items: Vec<S::Item>,
+        deadline: Deadline,
+    ) -> Result<Vec<BatchedBy<Self>>, BackendError<()>> {
+        let count = items.len();
+        let mut leases = Vec::new();
+        if let BatchKind::Renew(ttl) = kind
+            && count > 1
         {
-            tokio::spawn(send(Arc::clone(&self.store), batch, ttl));
-        }
-        response
-    }
-
-    fn send_after_gathering(&self, ttl: Duration) {
-        let (store, open) = (Arc::clone(&self.store), Arc::clone(&self.open));
-        tokio::spawn(async move {
-            tokio::time::sleep(GATHER_FOR).await;
-            let batch = open.lock().remove(&ttl);
-            if let Some(batch) = batch {
-                send(store, batch, ttl).await;
-            }
-        });
-    }
-}
-
-/// Dropping a reply makes its claim renew individually.
-async fn send<S: RenewBatch>(store: Arc<S>, batch: Batch<S::Item>, ttl: Duration) {
-    let Batch { items, replies, deadline } = batch;
-    if items.len() < 2 {
-        return;
-    }
-    match store.renew_batch(&items, ttl, time_until(deadline)).await {
-        // With any other length, a lease could be attributed to the wrong claim.
-        Ok(leases) if leases.len() == replies.len() => {
-            for (reply, lease) in replies.into_iter().zip(leases) {
-                let _ = reply.send(Ok(lease));
+            match self.0.renew_batch(&items, ttl, deadline.remaining().max(TICK)).await {
+                Ok(confirmed) if confirmed.len() == count => leases = confirmed,
+                Err(error) if error.is_retryable() => {
+                    return Err(BackendError::from_error(&error, Outcome::Unknown));
+                }
+                // Unlike other requests, a renewal can be repeated whatever its effect was.
+                _ => {}
             }
         }
-        Err(error) if error.is_retryable() => {
-            let error = Arc::new(error);
-            for reply in replies {
-                let _ = reply.send(Err(Arc::clone(&error)));
-            }
-        }
-        _ => {}
+        leases.resize(count, None);
+        let result = |lease: Option<Lease>| lease.map_or(Batched::Unsettled, Batched::Confirmed);
+        Ok(leases.into_iter().map(result).collect())
     }
-}
-
-fn time_until(deadline: Instant) -> Duration {
-    deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1))
 }
 
 impl<S: RenewBatch> fmt::Debug for RenewalBatcher<S> {
@@ -174,6 +132,7 @@ mod tests {
 
     use super::*;
     use crate::types::BootInstant;
+    use crate::util::Mutex;
 
     const TTL: Duration = Duration::from_secs(9);
 
@@ -226,7 +185,7 @@ mod tests {
         }
         let mut results = tasks.join_all().await;
         results.sort_unstable();
-        let batches = batcher.store.batches.lock().clone();
+        let batches = batcher.0.store.0.batches.lock().clone();
         (results.into_iter().map(|(_, letter)| letter).collect(), batches)
     }
 

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{CallerRuntime, Deadline, Outcome};
+use lockkit_core::support::{
+    BatchKind, Batched, BatchedBy, CallerRuntime, Deadline, Outcome, Pending,
+};
 use lockkit_core::{
     Attempt, BootInstant, Claim, Contender, Error, Holder, Lease, Mode, Released, Renewal, Result,
     Resumption, Stage, Token, Wake,
@@ -12,10 +14,11 @@ use lockkit_core::{
 use redis::Value;
 
 use super::SinglePrimaryBackend;
+use super::batch::{Applied, PlainBatch};
 use super::pending_token_writes::FenceWrite;
 use crate::client::node::ConnectionRole;
 use crate::client::replica_wait::Confirmation;
-use crate::client::request::{Request, Response};
+use crate::client::request::{PlainClaim, Request, Response};
 use crate::error::{BackendError, BackendErrorExt, Code};
 use crate::format::keys::Keys;
 use crate::format::reply::{self, AcquireReply};
@@ -88,28 +91,62 @@ impl SingleContender {
         request: &Request,
         deadline: Deadline,
     ) -> Result<Released, BackendError> {
-        let (response, confirmation) = match self.call(Sender::Caller, request, deadline).await {
-            // A rollback must fail instead: its first copy could still delete the next grant.
-            Err(error) if error.code == Some(Code::StaleConnection) && !self.rollback_in_doubt => {
-                let again = Box::pin(self.call(Sender::Caller, request, deadline)).await;
-                let (response, confirmation) = again.map_err(|error| error.in_doubt_if(true))?;
-                (Response { sent_twice: true, ..response }, confirmation)
-            }
-            result => result?,
+        match self.call(Sender::Caller, request, deadline).await {
+            Ok((response, confirmation)) => released(response, confirmation),
+            Err(error) => Box::pin(self.repeat_if_stale(error, request, deadline)).await,
+        }
+    }
+
+    /// Sends a `request` that ends the claim, after an earlier one has failed with `error`.
+    async fn repeat_if_stale(
+        &mut self,
+        error: BackendError,
+        request: &Request,
+        deadline: Deadline,
+    ) -> Result<Released, BackendError> {
+        // A rollback must fail instead: its first copy could still delete the next grant.
+        if error.code != Some(Code::StaleConnection) || self.rollback_in_doubt {
+            return Err(error);
+        }
+        let again = self.call(Sender::Caller, request, deadline).await;
+        let (response, confirmation) = again.map_err(|error| error.in_doubt_if(true))?;
+        released(Response { sent_twice: true, ..response }, confirmation)
+    }
+
+    /// Counts a request of a plain claim as pending, if the client forms batches.
+    fn begin_plain_request(&self) -> Option<Pending<PlainBatch>> {
+        self.backend.batchers.as_ref().map(|batchers| batchers.begin(&self.caller))
+    }
+
+    async fn send_in_batch(
+        &mut self,
+        pending: Option<&Pending<PlainBatch>>,
+        kind: BatchKind,
+        deadline: Deadline,
+    ) -> BatchedBy<PlainBatch> {
+        let Some(pending) = pending.filter(|pending| pending.should_batch()) else {
+            return Batched::Unsettled;
         };
-        let sent_twice = response.sent_twice;
-        let applied = reply::applied(&response.first());
-        match applied.map_err(|error| BackendError::from_error(&error, Outcome::Unknown))? {
-            true => {
-                confirmation.check("the claim's new expiry")?;
-                Ok(Released::Freed)
+        let claim =
+            PlainClaim { base: Arc::clone(self.keys.base()), value: value::initial(&self.claim) };
+        let result = pending.submit(kind, &self.claim.key, claim, deadline).await;
+        self.needs_full_release |= matches!(result, Batched::Unknown(_));
+        result
+    }
+
+    /// Releases a claim that stored only its base key. A batch releases only an `is_unchanged` value.
+    async fn release_plain(
+        &mut self,
+        is_unchanged: bool,
+        deadline: Deadline,
+    ) -> Result<Released, BackendError> {
+        let pending = is_unchanged.then(|| self.begin_plain_request()).flatten();
+        match self.send_in_batch(pending.as_ref(), BatchKind::Release, deadline).await {
+            Batched::Confirmed(_) => Ok(Released::Freed),
+            Batched::Unsettled => Box::pin(self.end_claim(&self.plain_release(), deadline)).await,
+            Batched::Unknown(error) => {
+                Box::pin(self.repeat_if_stale(error, &self.plain_release(), deadline)).await
             }
-            // The first copy of the request may have released the claim.
-            false if sent_twice => Err(BackendError::unknown(
-                "the connection failed during the release; the claim no longer exists, but it may \
-                 have been lost before the release",
-            )),
-            false => Ok(Released::NotFound),
         }
     }
 
@@ -167,12 +204,26 @@ impl SingleContender {
         self.claim.token.to_string().into_bytes()
     }
 
+    async fn attempt_individually(
+        &mut self,
+        stage: Stage,
+        fast_path: bool,
+        deadline: Deadline,
+    ) -> Result<Attempt> {
+        if fast_path && let Some(attempt) = self.attempt_with_set(stage, deadline).await? {
+            return self.require_replicas(attempt, deadline).await;
+        }
+        let wake =
+            if stage == Stage::Wait { self.subscribe(deadline).await } else { Wake::never() };
+        let attempt = Box::pin(self.attempt_with_script(stage, wake, deadline)).await?;
+        self.require_replicas(attempt, deadline).await
+    }
+
     /// The fast path, which runs no script. Returns `None` if the result is ambiguous and requires
     /// the script.
     async fn attempt_with_set(
         &mut self,
         stage: Stage,
-        sent: BootInstant,
         deadline: Deadline,
     ) -> Result<Option<(Attempt, Confirmation)>> {
         let fences = self.backend.options.fences;
@@ -183,17 +234,16 @@ impl SingleContender {
             read_time: fences,
             read_holder: stage == Stage::Try,
         };
+        let sent = BootInstant::now();
         let (Response { values, sent_twice }, confirmation) =
             self.call(Sender::Caller, &request, deadline).await?;
         if matches!(values.first(), Some(Value::Okay)) {
             let received = BootInstant::now();
             let fence = values.get(1).filter(|_| fences).map(reply::time).transpose()?;
-            // Only this path samples the clock: the script may return the fencing token of an
-            // earlier grant.
-            if let Some(fence) = fence {
-                self.backend.check_clock(fence, sent, received);
-            }
-            return Ok(Some((self.granted(fence, sent, received), confirmation)));
+            return Ok(Some((
+                self.granted_by_set(Applied { fence, sent, received }),
+                confirmation,
+            )));
         }
         if sent_twice {
             // The first copy of the request may have created the key.
@@ -336,6 +386,14 @@ impl SingleContender {
         Ok(())
     }
 
+    /// Only `SET` samples the clock: the script may return the fencing token of an earlier grant.
+    fn granted_by_set(&mut self, Applied { fence, sent, received }: Applied) -> Attempt {
+        if let Some(fence) = fence {
+            self.backend.check_clock(fence, sent, received);
+        }
+        self.granted(fence, sent, received)
+    }
+
     fn granted(&mut self, fence: Option<u64>, sent: BootInstant, received: BootInstant) -> Attempt {
         self.subscription = None;
         self.fence = fence;
@@ -368,6 +426,24 @@ impl SingleContender {
     }
 }
 
+/// Interprets the response to a request that ends a claim.
+fn released(response: Response, confirmation: Confirmation) -> Result<Released, BackendError> {
+    let sent_twice = response.sent_twice;
+    let applied = reply::applied(&response.first());
+    match applied.map_err(|error| BackendError::from_error(&error, Outcome::Unknown))? {
+        true => {
+            confirmation.check("the claim's new expiry")?;
+            Ok(Released::Freed)
+        }
+        // The first copy of the request may have released the claim.
+        false if sent_twice => Err(BackendError::unknown(
+            "the connection failed during the release; the claim no longer exists, but it may have \
+             been lost before the release",
+        )),
+        false => Ok(Released::NotFound),
+    }
+}
+
 /// The origin of a request, which determines its connection.
 #[derive(Debug, Clone, Copy)]
 enum Sender {
@@ -381,20 +457,26 @@ impl Contender for SingleContender {
     async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
         let deadline = Deadline::for_claim(&self.claim, timeout);
         if self.rollback_in_doubt {
-            self.replace_token(deadline.with_reserve()).await?;
+            Box::pin(self.replace_token(deadline.with_reserve())).await?;
         }
-        let sent = BootInstant::now();
-        let wake =
-            if stage == Stage::Wait { self.subscribe(deadline).await } else { Wake::never() };
         // Only the script recognizes a claim that an earlier request created.
         let first = stage != Stage::Wait && !self.needs_full_release && !self.attempted;
         let fast_path = first && self.backend.is_plain(&self.claim);
         self.attempted = true;
-        if fast_path && let Some(attempt) = self.attempt_with_set(stage, sent, deadline).await? {
-            return self.require_replicas(attempt, deadline).await;
+        // A `try_acquire` has no time for a second round trip if its key is busy.
+        let pending =
+            (fast_path && stage == Stage::First).then(|| self.begin_plain_request()).flatten();
+        match self
+            .send_in_batch(pending.as_ref(), BatchKind::Acquire(self.claim.ttl), deadline)
+            .await
+        {
+            Batched::Confirmed(applied) => Ok(self.granted_by_set(applied)),
+            // Boxed, because the members of a batch all allocate this future at the same time.
+            Batched::Unsettled => {
+                Box::pin(self.attempt_individually(stage, fast_path, deadline)).await
+            }
+            Batched::Unknown(error) => Err(error.into()),
         }
-        let attempt = Box::pin(self.attempt_with_script(stage, wake, deadline)).await?;
-        self.require_replicas(attempt, deadline).await
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
@@ -409,17 +491,16 @@ impl Contender for SingleContender {
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {
         let deadline = Deadline::for_claim(&self.claim, timeout);
-        self.backend.pending_token_writes.remove(self.claim.token);
+        let is_fence_unwritten = self.backend.pending_token_writes.remove(self.claim.token);
         self.subscription = None;
         if !self.retired_tokens.is_empty() {
             Box::pin(self.release_retired_tokens(deadline)).await?;
         }
-        let request = if !self.needs_full_release && self.backend.is_plain(&self.claim) {
-            self.plain_release()
-        } else {
-            self.full_release(self.claim.token)
-        };
-        Ok(self.end_claim(&request, deadline).await?)
+        if !self.needs_full_release && self.backend.is_plain(&self.claim) {
+            let is_unchanged = is_fence_unwritten || !self.backend.options.fences;
+            return Ok(self.release_plain(is_unchanged, deadline).await?);
+        }
+        Ok(Box::pin(self.end_claim(&self.full_release(self.claim.token), deadline)).await?)
     }
 
     async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {

@@ -1,5 +1,6 @@
 //! Locks whose claims are stored on a single primary: standalone, Sentinel and Cluster.
 
+mod batch;
 mod clock;
 pub(crate) mod contender;
 pub(crate) mod pending_token_writes;
@@ -12,6 +13,7 @@ use lockkit_core::url::Address;
 use lockkit_core::{BootInstant, Claim, Core, Key, Mode};
 use tokio::sync::OnceCell;
 
+use self::batch::Batchers;
 use self::clock::ServerClock;
 use self::pending_token_writes::DeferredFenceWrites;
 use self::renewal::BatchRenewer;
@@ -40,6 +42,8 @@ pub(crate) struct SinglePrimaryBackend {
     notifier: Notifier,
     shard_notifiers: ShardNotifiers,
     clock: ServerClock,
+    /// For plain claims, if they are also [renewed in batches](Self::renews_in_batches).
+    batchers: Option<Batchers>,
     renewals: RenewalBatcher<BatchRenewer>,
     pending_token_writes: Arc<DeferredFenceWrites>,
 }
@@ -64,7 +68,9 @@ impl SinglePrimaryBackend {
         let notifier = Notifier::new(core.clone(), vec![Arc::clone(&source)], 1);
         let shard_notifiers = ShardNotifiers::new(core.clone(), source);
         let pending_token_writes = DeferredFenceWrites::new(Arc::clone(&client));
+        let forms_batches = core.capabilities().forms_batches;
         Self {
+            batchers: forms_batches.then(|| Batchers::new(Arc::clone(&client), options.fences)),
             renewals: RenewalBatcher::new(BatchRenewer(Arc::clone(&client))),
             core,
             client,

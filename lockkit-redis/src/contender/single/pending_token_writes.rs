@@ -83,9 +83,10 @@ impl DeferredFenceWrites {
         }
     }
 
-    /// Cancels the write for a claim that is being released or detached.
-    pub(crate) fn remove(&self, token: Token) {
-        self.pending.lock().writes.remove(&token);
+    /// Cancels the write for a claim that is being released or detached. Returns whether it was still
+    /// scheduled.
+    pub(crate) fn remove(&self, token: Token) -> bool {
+        self.pending.lock().writes.remove(&token).is_some()
     }
 
     /// Removes and returns the writes that are due. Returns `None` if none is scheduled, and the

@@ -39,15 +39,17 @@ macro_rules! scripts {
 
 scripts! {
     /// Attempts to acquire a claim.
-    ACQUIRE = "common.lua" "acquire.lua";
+    ACQUIRE = "acquire_unused.lua" "common.lua" "acquire.lua";
     /// Extends the lease of a claim.
     RENEW = "common.lua" "renew.lua";
     /// Extends the leases of many exclusive claims on one server.
     RENEW_BATCH = "renew_batch.lua";
     /// Releases a claim that is stored as a string and has no helper keys.
     RELEASE_PLAIN = "release_plain.lua";
+    /// Releases many plain claims for which nobody waits.
+    RELEASE_BATCH = "release_batch.lua";
     /// Releases any claim, including its queue entry and writer-intent marker.
-    RELEASE = "common.lua" "redisson.lua" "release.lua";
+    RELEASE = "release_unqueued.lua" "common.lua" "redisson.lua" "release.lua";
     /// Sets the expiry of a claim that is detached or kept for `min_hold`.
     LINGER = "common.lua" "redisson.lua" "linger.lua";
     /// Moves a claim to a new claim token.

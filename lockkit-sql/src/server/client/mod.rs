@@ -35,6 +35,7 @@ use tokio::sync::Mutex;
 use self::checkout::PooledConnection;
 use self::connection::{QueryResult, Request};
 use self::connector::Connector;
+pub(crate) use self::in_flight::OrderGuard;
 use self::pool::Pool;
 use crate::server::error::{Code, SqlError, SqlErrorExt, response_timeout};
 use crate::server::format::dialect::Dialect;
@@ -68,6 +69,14 @@ pub(crate) struct RequestOrder(Arc<Mutex<()>>);
 impl RequestOrder {
     pub(crate) fn new() -> Self {
         Self(Arc::default())
+    }
+
+    /// Waits for the claim's earlier requests. Later ones wait until the guard is dropped.
+    ///
+    /// # Cancel safety
+    /// Cancel-safe.
+    pub(crate) async fn next(&self) -> OrderGuard {
+        Arc::clone(&self.0).lock_owned().await
     }
 }
 
@@ -134,8 +143,8 @@ impl Client {
         &self,
         statement: &Statement,
         args: Bindings<'_>,
+        deadline: Deadline,
     ) -> Result<Response, SqlError> {
-        let deadline = self.background_deadline();
         let request = Request::Statement(statement, args);
         self.within(deadline, self.send(&self.requests, request, deadline, None, Retry::Once)).await
     }
@@ -195,7 +204,7 @@ impl Client {
         };
         loop {
             let order_guard = match order {
-                Some(order) => Some(Arc::clone(&order.0).lock_owned().await),
+                Some(order) => Some(order.next().await),
                 None => None,
             };
             let mut conn = match spare {

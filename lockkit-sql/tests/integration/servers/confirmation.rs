@@ -60,7 +60,38 @@ async fn writes(url: &str, strategies: &[&str]) -> Vec<Write> {
         }
         writes.push(concurrent_renewals(url, strategy).await);
     }
+    if url.starts_with("postgres") {
+        writes.push(concurrent_acquires(url).await);
+    }
     writes
+}
+
+/// Enough acquires on one client to form a batch.
+async fn concurrent_acquires(url: &str) -> Write {
+    let lock = client(&format!("{url}?op_timeout=3s"));
+    let claims = || -> Vec<_> {
+        (0..6)
+            .map(|n| lock.contend(claim(&format!("acquires {n}"), Mode::Exclusive, TTL)))
+            .collect()
+    };
+    // This opens the connections.
+    let mut earlier = claims();
+    join_all(earlier.iter_mut().map(|claim| claim.attempt(Stage::First, TIMEOUT))).await;
+    for claim in &mut earlier {
+        claim.release(TIMEOUT).await.unwrap();
+    }
+    let mut claims = claims();
+    let write = async move {
+        let mut attempts: FuturesUnordered<_> =
+            claims.iter_mut().map(|claim| claim.attempt(Stage::First, TIMEOUT)).collect();
+        while let Some(attempt) = attempts.next().await {
+            if matches!(attempt, Ok(Attempt::Granted { .. })) {
+                return true;
+            }
+        }
+        false
+    };
+    ("table acquires".to_owned(), write.boxed())
 }
 
 /// Renewals of several claims on one client. The strategies with leases send them as one batch.

@@ -9,6 +9,7 @@ mod confirmation;
 mod cost;
 mod credentials;
 mod errors;
+mod exclusive_batches;
 mod failover_risks;
 mod faults;
 mod fencing;

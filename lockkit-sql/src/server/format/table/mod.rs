@@ -126,6 +126,26 @@ impl TableStatements {
     }
 }
 
+/// PostgreSQL's statements for the exclusive claims of many keys.
+#[derive(Debug)]
+pub(crate) struct ExclusiveBatchStatements {
+    pub(crate) acquire: Statement,
+    pub(crate) release: Statement,
+}
+
+impl ExclusiveBatchStatements {
+    pub(crate) fn new(table: &TableName) -> Self {
+        let new = |text: String| {
+            let text = text.replace("{t}", table.as_str());
+            Statement::new(Dialect::Postgres, &text, &["keys", "tokens", "labels", "ttl"])
+        };
+        Self {
+            acquire: new(postgres::acquire_batch()).confirmed(),
+            release: new(postgres::release_batch()),
+        }
+    }
+}
+
 fn templates(dialect: Dialect) -> Templates {
     match dialect {
         Dialect::Postgres => postgres::templates(),

@@ -69,6 +69,63 @@ RETURNING substr(t.claims, strpos(t.claims, {{token}}) + 67, 19)::bigint"#
     )
 }
 
+/// Grants exclusive claims on many keys, and returns the hex-encoded key and the fencing token of each
+/// that it granted. `keys` (hex-encoded), `tokens` and `labels` (each ending with `;`) are lists,
+/// separated by spaces. The keys must be distinct, and sorted so that batches cannot deadlock.
+///
+/// It skips a row that is held or locked. An insert can still wait for another session's uncommitted
+/// insert, which fails the statement after a short time. As in [`acquire`], the fencing token of an
+/// existing row is generated under its lock.
+pub(super) fn acquire_batch() -> String {
+    let advance_sequence = next_token();
+    format!(
+        r#"INSERT INTO "{{t}}" AS t (name, mode, claims, ends, since)
+WITH n AS (SELECT {NOW} AS now,
+  CASE WHEN {advance_sequence} IS NOT NULL THEN set_config('lock_timeout', '50', true) END)
+SELECT decode(b.name, 'hex'), 0, b.token || ' ' || lpad((n.now + {{ttl}})::text, 16, '0') || ' '
+  || lpad(n.now::text, 16, '0') || ' ' || lpad(nextval('"{{t}}_fence"')::text, 19, '0') || ' '
+  || b.label, n.now + {{ttl}}, n.now
+FROM n, unnest((SELECT string_to_array({{keys}}, ' ')), (SELECT string_to_array({{tokens}}, ' ')),
+  (SELECT string_to_array({{labels}}, ' '))) AS b (name, token, label)
+WHERE coalesce(
+  (SELECT true FROM "{{t}}" AS l WHERE l.name = decode(b.name, 'hex') AND l.ends <= n.now
+    FOR NO KEY UPDATE SKIP LOCKED),
+  (SELECT false FROM "{{t}}" AS e WHERE e.name = decode(b.name, 'hex')), true)
+ON CONFLICT (name) DO UPDATE SET mode = 0, since = EXCLUDED.since, ends = EXCLUDED.ends,
+  claims = overlay(EXCLUDED.claims PLACING lpad(nextval('"{{t}}_fence"')::text, 19, '0') FROM 68 FOR 19)
+WHERE t.ends <= EXCLUDED.since
+RETURNING encode(t.name, 'hex'), substr(t.claims, 68, 19)::bigint"#
+    )
+}
+
+/// Releases exclusive claims on many keys, skips locked rows, and returns the keys like
+/// [`acquire_batch`].
+///
+/// The insert always conflicts with the row that its condition has locked. An `UPDATE` would need a
+/// join, and a plan that was cached while the table was small would keep scanning all of it.
+pub(super) fn release_batch() -> String {
+    let async_commit = Dialect::Postgres.async_commit();
+    format!(
+        r#"INSERT INTO "{{t}}" AS t (name, mode, claims, ends, since)
+SELECT decode(b.name, 'hex'), 0, '', 0, 0
+FROM unnest((SELECT string_to_array({{keys}}, ' ')), (SELECT string_to_array({{tokens}}, ' ')))
+  AS b (name, token)
+WHERE (SELECT true FROM "{{t}}" AS l WHERE l.name = decode(b.name, 'hex')
+  AND left(l.claims, 32) = b.token FOR NO KEY UPDATE SKIP LOCKED) AND (SELECT true{async_commit})
+ON CONFLICT (name) DO UPDATE SET claims = '', ends = 0, {}
+RETURNING encode(t.name, 'hex'), 0::bigint"#,
+        notify_in_assignment()
+    )
+}
+
+/// Like [`NOTIFY`], without the cost of a `RETURNING` row: an assignment that adds zero.
+fn notify_in_assignment() -> String {
+    format!(
+        r#"waited = t.waited + CASE WHEN t.waited > 0 AND t.waited > {NOW}
+    THEN (pg_notify('{{t}}', encode(t.name, 'hex')) IS NULL)::int ELSE 0 END"#
+    )
+}
+
 pub(crate) fn templates() -> Templates {
     let async_commit = Dialect::Postgres.async_commit();
     let has_record = "strpos(t.claims, {token}) > 0";
@@ -115,13 +172,12 @@ pub(crate) fn templates() -> Templates {
   closed = CASE t.closer WHEN {{token}} THEN 0 ELSE t.closed END
 FROM {CLOCK} WHERE t.name = {{key}} AND {has_record}{async_commit} {NOTIFY}"#
         ),
-        // Avoids the cost of a `RETURNING` row by notifying in an assignment that adds zero.
         release_exclusive: format!(
             r#"UPDATE "{{t}}" AS t SET claims = '', ends = 0,
   closed = CASE t.closer WHEN {{token}} THEN 0 ELSE t.closed END,
-  waited = t.waited + CASE WHEN t.waited > 0 AND t.waited > {NOW}
-    THEN (pg_notify('{{t}}', encode(t.name, 'hex')) IS NULL)::int ELSE 0 END
-WHERE t.name = {{key}} AND left(t.claims, 32) = {{token}}{async_commit}"#
+  {}
+WHERE t.name = {{key}} AND left(t.claims, 32) = {{token}}{async_commit}"#,
+            notify_in_assignment()
         ),
         set_intent: format!(
             r#"UPDATE "{{t}}" AS t SET closed = n.now + {{ttl}}, closer = {{token}} FROM {CLOCK}

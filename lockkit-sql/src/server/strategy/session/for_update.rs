@@ -191,7 +191,7 @@ impl SessionStrategy {
     /// Returns the number of affected rows, or `None` if the statement conflicts with a lock.
     async fn execute_once(&self, statement: &Statement, args: Bindings<'_>) -> Result<Option<u64>> {
         let client = &self.client;
-        match client.execute_once(statement, args).await {
+        match client.execute_once(statement, args, client.background_deadline()).await {
             Ok(response) => Ok(Some(response.result.affected)),
             Err(error) if error.code == Some(Code::Conflict) => Ok(None),
             Err(error) => Err(error.into()),

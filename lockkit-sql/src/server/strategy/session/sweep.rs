@@ -28,7 +28,8 @@ impl SessionStrategy {
                 continue;
             }
             let args = [("name", Value::Ascii(&name)), ("part", Value::Int(part))];
-            let swept = client.execute_once(&statements.sweep, &args).await;
+            let swept =
+                client.execute_once(&statements.sweep, &args, client.background_deadline()).await;
             deleted += swept.map_or(0, |swept| swept.result.affected);
         }
         Ok(deleted)

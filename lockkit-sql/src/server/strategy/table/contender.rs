@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::Deadline;
+use lockkit_core::support::{BatchKind, Batched, Deadline, Pending};
 use lockkit_core::{
     Attempt, BootInstant, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result,
     Resumption, Stage, Token, Wake,
 };
 
 use super::TableStrategy;
+use super::batch::{BatchMember, ExclusiveBatch};
 use super::row::KeyRow;
 use crate::common::table::{INTENT_TTL, encode_mode};
 use crate::server::client::connection::QueryResult;
@@ -18,7 +19,7 @@ use crate::server::client::pool::Pool;
 use crate::server::client::{RequestOrder, Response};
 use crate::server::error::malformed;
 use crate::server::format::dialect::Dialect;
-use crate::server::format::hex::encode_label;
+use crate::server::format::hex::{encode_label, push_hex};
 use crate::server::format::statement::{Statement, Value};
 use crate::server::strategy::outcome::OutcomeTracker;
 
@@ -83,24 +84,82 @@ impl TableContender {
             .await?)
     }
 
+    /// Counts a request as pending, if a batch could serve it.
+    fn begin_batchable(&self) -> Option<Pending<ExclusiveBatch>> {
+        let is_plain = self.claim.mode == Mode::Exclusive && !self.may_have_intent;
+        self.table.batcher.as_ref().filter(|_| is_plain).map(|batcher| Arc::clone(batcher).begin())
+    }
+
+    /// Returns the fencing token of a grant and the send time, or `None` if the request must be sent
+    /// individually.
+    async fn send_in_batch(
+        &self,
+        pending: &Pending<ExclusiveBatch>,
+        kind: BatchKind,
+        deadline: Deadline,
+    ) -> Result<Option<(u64, BootInstant)>> {
+        let mut key = String::new();
+        push_hex(&mut key, self.claim.key.as_str().as_bytes());
+        let member = BatchMember {
+            key,
+            token: self.token.clone(),
+            label: [&self.label, ";"].concat(),
+            _order: self.order.next().await,
+        };
+        match pending.submit(kind, &self.claim.key, member, deadline).await {
+            Batched::Confirmed(confirmed) => Ok(Some(confirmed)),
+            Batched::Unsettled => Ok(None),
+            Batched::Unknown(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns `None` if the attempt must be sent individually.
+    async fn grant_in_batch(
+        &mut self,
+        pending: &Pending<ExclusiveBatch>,
+        deadline: Deadline,
+    ) -> Result<Option<Attempt>> {
+        let before = self.outcome.begin();
+        let granted =
+            self.send_in_batch(pending, BatchKind::Acquire(self.claim.ttl), deadline).await;
+        self.outcome.finish(before, granted.as_ref().map(Option::is_some));
+        match granted? {
+            Some(grant) => self.accept_grant(grant, deadline).await,
+            None => Ok(None),
+        }
+    }
+
     /// Sends the acquire statement. Returns `None` if the key is busy. The `first` request of an
     /// attempt may assume that the row exists, and then also returns `None` if it does not.
     async fn try_grant(&mut self, first: bool, deadline: Deadline) -> Result<Option<Attempt>> {
         let table = Arc::clone(&self.table);
-        let (key, mode, ttl) = (&self.claim.key, self.claim.mode, self.claim.ttl);
+        let key = &self.claim.key;
+        let mode = self.claim.mode;
         let is_new = first && !self.outcome.needs_release() && !self.may_have_intent;
         let acquire_existing = table.statements.acquire_existing(mode);
         let statement = acquire_existing.filter(|_| is_new && table.recent.contains(key));
         let statement = statement.unwrap_or_else(|| table.statements.acquire(mode));
-        let Some((mut fence, mut sent)) = self.send_grant(statement, deadline).await? else {
+        let Some(grant) = self.send_grant(statement, deadline).await? else {
             return Ok(None);
         };
         if acquire_existing.is_some() {
             table.recent.insert(&self.claim.key);
         }
+        self.accept_grant(grant, deadline).await
+    }
+
+    /// Repeats a grant that took longer than [`MAX_GRANT_LATENCY`]. Returns `None` if that fails.
+    async fn accept_grant(
+        &mut self,
+        (mut fence, mut sent): (u64, BootInstant),
+        deadline: Deadline,
+    ) -> Result<Option<Attempt>> {
+        let ttl = self.claim.ttl;
         if BootInstant::now().since(sent) > MAX_GRANT_LATENCY {
+            let table = Arc::clone(&self.table);
             let row_exists_until = Lease::new(sent, ttl).deadline();
-            let repeated = self.send_grant(table.statements.acquire(mode), deadline).await?;
+            let statement = table.statements.acquire(self.claim.mode);
+            let repeated = Box::pin(self.send_grant(statement, deadline)).await?;
             let Some(repeated) = repeated else { return Ok(None) };
             if BootInstant::now() >= row_exists_until {
                 return Err(Error::unavailable(
@@ -109,7 +168,7 @@ impl TableContender {
             }
             (fence, sent) = repeated;
         }
-        table.sweep_if_due();
+        self.table.sweep_if_due();
         Ok(Some(Attempt::Granted { fence: Some(fence), lease: Lease::new(sent, ttl) }))
     }
 
@@ -204,6 +263,14 @@ impl Contender for TableContender {
     async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
         let deadline = Deadline::for_claim(&self.claim, timeout);
         self.table.client.renewals.warm_up();
+        // A `try_acquire` has no time for another round trip if its key is busy.
+        let is_new = stage == Stage::First && !self.outcome.needs_release();
+        let pending = is_new.then(|| self.begin_batchable()).flatten();
+        if let Some(pending) = pending.as_ref().filter(|pending| pending.should_batch())
+            && let Some(granted) = self.grant_in_batch(pending, deadline).await?
+        {
+            return Ok(granted);
+        }
         // A waiter reads first, to avoid writes while the key is busy. The read does not recognize
         // this claim's own record, so a claim that may already be held skips the read.
         let read_first = stage == Stage::Wait && !self.outcome.may_be_held();
@@ -258,6 +325,12 @@ impl Contender for TableContender {
             return Ok(Released::NotFound);
         }
         let is_confirmed = std::mem::take(&mut self.outcome.is_confirmed);
+        let pending = is_confirmed.then(|| self.begin_batchable()).flatten();
+        if let Some(pending) = pending.as_ref().filter(|pending| pending.should_batch())
+            && self.send_in_batch(pending, BatchKind::Release, deadline).await?.is_some()
+        {
+            return Ok(Released::Freed);
+        }
         let release = statements.release(self.claim.mode);
         let send = |pool, deadline| self.send(pool, release, Duration::ZERO, deadline);
         table.client.release_claim(is_confirmed, deadline, send).await

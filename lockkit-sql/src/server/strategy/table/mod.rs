@@ -4,6 +4,7 @@
 //! row. A released row is kept briefly, to keep fencing tokens in order. A periodic cleanup, the
 //! *sweep*, then deletes it.
 
+mod batch;
 mod contender;
 mod recent;
 mod row;
@@ -12,9 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{Deadline, RenewalBatcher};
+use lockkit_core::support::{Batcher, Deadline, RenewalBatcher};
 use lockkit_core::{Claim, Contender, Holder, Key, Result, Wake, Which};
 
+use self::batch::ExclusiveBatch;
 use self::contender::TableContender;
 use self::recent::RecentKeys;
 use self::row::{KeyRow, RowUpdate};
@@ -45,6 +47,7 @@ pub(crate) struct TableStrategy {
     client: Arc<Client>,
     name: String,
     statements: TableStatements,
+    batcher: Option<Arc<Batcher<ExclusiveBatch>>>,
     renewals: RenewalBatcher<BatchRenewer>,
     notifier: Arc<Notifier>,
     long_poll: LongPoll,
@@ -54,7 +57,12 @@ pub(crate) struct TableStrategy {
 impl TableStrategy {
     pub(crate) fn new(client: Arc<Client>, table: &TableName) -> Self {
         let renewer = BatchRenewer::new(Arc::clone(&client), Strategy::Table, table);
+        let core = &client.connector.core;
+        let batcher = core.capabilities().forms_batches.then(|| {
+            Batcher::new(ExclusiveBatch::new(Arc::clone(&client), table), core.batch_counter())
+        });
         Self {
+            batcher,
             statements: TableStatements::new(client.dialect, table),
             renewals: RenewalBatcher::new(renewer),
             long_poll: LongPoll::new(Arc::clone(&client.connector), table, TABLE_STATE),

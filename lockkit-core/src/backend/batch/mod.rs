@@ -1,0 +1,315 @@
+//! Combines concurrent requests of one kind into one request to the store.
+//!
+//! **A batch can only confirm.** A request that it does not settle is sent individually, with the same
+//! claim token. If a batch gets no response, the outcome of each member is unknown.
+//!
+//! There is no sender task. The first member of the queue is the *leader*: it lets the tasks that are
+//! ready join, and then sends the batch from its own future. The engine polls that future to
+//! completion, and hands it off to the background runtime if its caller is slow.
+
+mod queue;
+mod renewal;
+#[cfg(test)]
+mod tests;
+
+use std::cell::Cell;
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use self::queue::{Member, Queue};
+pub use self::renewal::{RenewBatch, RenewalBatcher};
+use super::{BackendError, Deadline};
+use crate::runtime::until_taken_over;
+use crate::types::Key;
+use crate::util::{Mutex, fnv1a};
+
+/// A request is sent individually unless at least this many others are pending.
+const MIN_PENDING: usize = 4;
+
+thread_local! {
+    static IS_DROPPING_GUARD: Cell<bool> = const { Cell::new(false) };
+}
+
+/// What all members of a batch request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BatchKind {
+    /// The first attempt of an exclusive claim with this TTL.
+    Acquire(Duration),
+    /// A renewal to this TTL.
+    Renew(Duration),
+    /// The release of an exclusive claim.
+    Release,
+}
+
+/// The result of one member of a batch.
+#[derive(Debug)]
+pub enum Batched<T, C> {
+    /// The request took effect.
+    Confirmed(T),
+    /// The request had no effect, and must be sent individually.
+    Unsettled,
+    /// The request may have taken effect, or may still do so.
+    Unknown(BackendError<C>),
+}
+
+/// The result of one member of a batch of the store `S`.
+pub type BatchedBy<S> = Batched<<S as Batch>::Confirmation, <S as Batch>::Code>;
+
+/// A store that can serve several claims with one request.
+pub trait Batch: Send + Sync + Sized + 'static {
+    /// Describes one claim.
+    type Item: Send + 'static;
+    /// What a claim learns if its request took effect.
+    type Confirmation: Send + 'static;
+    /// The codes of the backend's errors.
+    type Code: Clone + Send + 'static;
+
+    /// The maximum number of claims in one request.
+    const MAX_LEN: usize;
+    /// Further requests wait and form a larger batch, but only until the engine hands one of them
+    /// off as slow.
+    const MAX_IN_FLIGHT: usize = usize::MAX;
+    /// How long a leader waits for others. With zero, it only yields to the tasks that are ready.
+    const GATHER_FOR: Duration = Duration::ZERO;
+    /// Whether the store runs the individual requests of a task in order. The release of a dropped
+    /// guard then joins no batch, because the task's next request could overtake it.
+    const KEEPS_ORDER: bool = false;
+
+    /// Sends one request for `items`, and returns their results in the same order.
+    ///
+    /// # Errors
+    /// An error with an unknown outcome is the result of every member. After any other error, they
+    /// are sent individually.
+    ///
+    /// # Cancel safety
+    /// The call runs to completion, and must return by about `deadline`.
+    fn send(
+        &self,
+        kind: BatchKind,
+        items: Vec<Self::Item>,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<Vec<BatchedBy<Self>>, BackendError<Self::Code>>> + Send;
+}
+
+/// Counts the requests that were confirmed in a batch of several.
+#[derive(Debug, Clone, Default)]
+pub struct BatchCounter(Arc<AtomicU64>);
+
+impl BatchCounter {
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// Forms the batches of one store.
+pub struct Batcher<S: Batch> {
+    store: S,
+    /// The requests that could be batched, including those that are sent individually.
+    pending: AtomicUsize,
+    queue: Mutex<Queue<S>>,
+    counter: BatchCounter,
+}
+
+/// What a member of the queue is woken with.
+enum Message<S: Batch> {
+    /// The member leads the next batch, and then receives its result from this channel.
+    Lead(Turn<S>, oneshot::Receiver<Self>),
+    Done(BatchedBy<S>),
+}
+
+impl<S: Batch> Batcher<S> {
+    /// Creates a batcher. It starts no task.
+    pub fn new(store: S, counter: BatchCounter) -> Arc<Self> {
+        Arc::new(Self { store, pending: AtomicUsize::new(0), queue: Mutex::default(), counter })
+    }
+
+    /// Counts a request as pending until the result is dropped, whether or not it joins a batch.
+    pub fn begin(self: Arc<Self>) -> Pending<S> {
+        let others = self.pending.fetch_add(1, Ordering::Relaxed);
+        let must_go_first = S::KEEPS_ORDER && IS_DROPPING_GUARD.get();
+        Pending { batcher: self, should_batch: others >= MIN_PENDING && !must_go_first }
+    }
+
+    /// Sends `item` as part of a batch. Of the members with the same `key`, only one is sent.
+    async fn submit(
+        self: &Arc<Self>,
+        kind: BatchKind,
+        key: Option<&Key>,
+        item: S::Item,
+        deadline: Deadline,
+    ) -> BatchedBy<S> {
+        let (reply, mut response) = oneshot::channel();
+        let key_hash = key.map(|key| fnv1a(key.as_str()));
+        self.update(|queue| queue.push(Member { kind, key_hash, item, deadline, reply }));
+        loop {
+            let message = match until_taken_over(&mut response).await {
+                Some(message) => message,
+                None => {
+                    self.update(Queue::mark_overdue);
+                    (&mut response).await
+                }
+            };
+            match message {
+                Ok(Message::Done(result)) => return result,
+                Ok(Message::Lead(turn, next)) => {
+                    response = next;
+                    // Boxed to keep the futures of the other members small.
+                    Box::pin(turn.lead()).await;
+                }
+                Err(_) => {
+                    let text = "a batch ended without a result; this is a bug in the backend";
+                    return Batched::Unknown(BackendError::unknown(text));
+                }
+            }
+        }
+    }
+
+    /// Applies `change`, and appoints a leader if the queue needs one.
+    fn update<R>(self: &Arc<Self>, change: impl FnOnce(&mut Queue<S>) -> R) -> R {
+        let mut queue = self.queue.lock();
+        let result = change(&mut queue);
+        let Some((leader, next)) = queue.appoint_leader() else { return result };
+        let is_alone = queue.len() == 1;
+        drop(queue);
+        let turn = Turn { batcher: Arc::clone(self), is_alone, is_sending: false };
+        // If the leader has been cancelled, dropping its turn appoints another.
+        let _ = leader.send(Message::Lead(turn, next));
+        result
+    }
+
+    async fn send(&self, members: Vec<Member<S>>) {
+        let latest = members.iter().max_by_key(|member| member.deadline.end());
+        let Some(&Member { kind, deadline, .. }) = latest else { return };
+        let (items, replies): (Vec<_>, Vec<_>) =
+            members.into_iter().map(|member| (member.item, member.reply)).unzip();
+        let results = match self.store.send(kind, items, deadline).await {
+            Ok(results) => results,
+            Err(error) if error.is_in_doubt() => {
+                replies.iter().map(|_| Batched::Unknown(error.clone())).collect()
+            }
+            Err(_) => replies.iter().map(|_| Batched::Unsettled).collect(),
+        };
+        // With any other length, a result could be attributed to the wrong claim.
+        if results.len() != replies.len() {
+            return;
+        }
+        if results.len() > 1 {
+            let confirmed = results.iter().filter(|each| matches!(each, Batched::Confirmed(_)));
+            self.counter.0.fetch_add(confirmed.count() as u64, Ordering::Relaxed);
+        }
+        for (reply, result) in replies.into_iter().zip(results) {
+            let _ = reply.send(Message::Done(result));
+        }
+    }
+}
+
+impl<S: Batch> fmt::Debug for Batcher<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Batcher").finish_non_exhaustive()
+    }
+}
+
+/// A request that is pending. See [`Batcher::begin`].
+#[derive(Debug)]
+pub struct Pending<S: Batch> {
+    batcher: Arc<Batcher<S>>,
+    should_batch: bool,
+}
+
+impl<S: Batch> Pending<S> {
+    /// Whether so many other requests are pending that this one should join a batch.
+    pub fn should_batch(&self) -> bool {
+        self.should_batch
+    }
+
+    /// Sends `item` as part of a batch, in which `key` appears once. The engine enforces `deadline`.
+    ///
+    /// # Cancel safety
+    /// If this call is cancelled, the request may still take effect.
+    pub fn submit(
+        &self,
+        kind: BatchKind,
+        key: &Key,
+        item: S::Item,
+        deadline: Deadline,
+    ) -> impl Future<Output = BatchedBy<S>> {
+        self.batcher.submit(kind, Some(key), item, deadline)
+    }
+}
+
+impl<S: Batch> Drop for Pending<S> {
+    fn drop(&mut self) {
+        self.batcher.pending.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Runs `send`, which polls the release of a dropped guard and does not panic. See
+/// [`Batch::KEEPS_ORDER`].
+pub(crate) fn while_dropping_guard<R>(send: impl FnOnce() -> R) -> R {
+    let before = IS_DROPPING_GUARD.replace(true);
+    let result = send();
+    IS_DROPPING_GUARD.set(before);
+    result
+}
+
+/// The right to form the next batch, and then that batch's place among those in flight.
+struct Turn<S: Batch> {
+    batcher: Arc<Batcher<S>>,
+    is_alone: bool,
+    is_sending: bool,
+}
+
+impl<S: Batch> Turn<S> {
+    async fn lead(mut self) {
+        if self.is_alone && S::GATHER_FOR.is_zero() {
+            tokio::task::yield_now().await;
+        } else if self.is_alone {
+            tokio::time::sleep(S::GATHER_FOR).await;
+        }
+        self.is_sending = true;
+        let (members, duplicates) = self.batcher.update(Queue::take_batch);
+        for duplicate in duplicates {
+            let _ = duplicate.reply.send(Message::Done(Batched::Unsettled));
+        }
+        let send = async move {
+            self.batcher.send(members).await;
+            drop(self);
+        };
+        FinishOnDrop(Some(Box::pin(send))).run().await;
+    }
+}
+
+impl<S: Batch> Drop for Turn<S> {
+    fn drop(&mut self) {
+        self.batcher.update(if self.is_sending { Queue::finish_batch } else { Queue::resign });
+    }
+}
+
+/// Continues a batch in a task if its leader is cancelled, because other members may have more time.
+struct FinishOnDrop(Option<Pin<Box<dyn Future<Output = ()> + Send>>>);
+
+impl FinishOnDrop {
+    async fn run(mut self) {
+        if let Some(send) = &mut self.0 {
+            send.await;
+        }
+        self.0 = None;
+    }
+}
+
+impl Drop for FinishOnDrop {
+    fn drop(&mut self) {
+        if let Some(send) = self.0.take()
+            && !std::thread::panicking()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            runtime.spawn(send);
+        }
+    }
+}
