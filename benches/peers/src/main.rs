@@ -1,5 +1,6 @@
 //! Benchmarks lockkit against other lock libraries ("peers") on the same servers. See README.md.
 
+mod chart;
 mod faults;
 mod peers;
 mod process;
@@ -24,6 +25,8 @@ use work::{WORKLOAD_NAMES, WORKLOADS, Work, Workload};
 
 /// The TTL in the workloads without faults.
 const TTL: Duration = Duration::from_secs(30);
+
+const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/throughput.svg");
 
 const EXIT_USAGE: u8 = 64;
 
@@ -87,6 +90,9 @@ async fn main() -> ExitCode {
     let processes = start_workers(&mut groups).await;
     run_rounds(processes, &workloads).await;
     print!("{}{}", table::one_client(&groups), table::separate_clients(&groups));
+    if let Some(svg) = groups.iter().find_map(chart::scaling) {
+        std::fs::write(CHART, svg).expect("failed to write the chart");
+    }
     if workloads.contains(&"faults") {
         run_fault_trials(&mut groups).await;
     }
@@ -142,13 +148,14 @@ async fn run_rounds(mut processes: Vec<(&mut Candidate, Process)>, names: &[&str
     }
     // Finish one workload before the next. Otherwise idle connections would close during the long
     // rounds, and the short rounds would measure reconnecting.
-    for (index, &Workload { name, work, rounds }) in workloads {
+    for (index, workload) in workloads {
+        let Workload { name, work, rounds } = *workload;
         for round in 0..=rounds {
             eprint!("\r{name}: round {round} of {rounds}");
             let work = if round == 0 { work.warm_up() } else { work };
             fastrand::shuffle(&mut processes);
             for (candidate, process) in &mut processes {
-                if candidate.peer.supports(&work) {
+                if candidate.peer.supports(workload) {
                     process.send(&work).await;
                     candidate.records[index].add(process.receive().await, round > 0);
                 }

@@ -8,8 +8,9 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
+use crate::chart::LINES;
 use crate::toolchain::Language;
-use crate::work::Work;
+use crate::work::Workload;
 
 /// A lock implementation to benchmark.
 #[derive(Debug, Clone)]
@@ -38,10 +39,14 @@ impl Peer {
         }
     }
 
-    /// Returns whether `work` is meaningful for this peer. A waiter of `kube-lease-manager` sleeps
+    /// Returns whether `workload` is meaningful for this peer. A waiter of `kube-lease-manager` sleeps
     /// until the holder's Lease expires, so contention would measure only the TTL.
-    pub fn supports(&self, work: &Work) -> bool {
-        !(work.contended && self.kind == "kube-lease-manager")
+    pub fn supports(&self, workload: &Workload) -> bool {
+        if workload.name == "scaling" {
+            let is_drawn = LINES.iter().any(|(name, _)| *name == self.name);
+            return is_drawn && self.address.starts_with("redis:");
+        }
+        !(workload.work.contended && self.kind == "kube-lease-manager")
     }
 
     /// Starts a worker and waits until it has connected. Fails if, for example, its toolchain or

@@ -61,6 +61,10 @@ impl Record {
         }
     }
 
+    pub fn median_rate(&self) -> Option<f64> {
+        median(&self.rates)
+    }
+
     fn rate(&self) -> Cell {
         spread(&self.rates, 0)
     }
@@ -103,7 +107,7 @@ pub fn one_client(groups: &[Group]) -> String {
     render(groups, "One client", header, |candidate, baseline| {
         let [one, _, many, contended, ..] = &candidate.records;
         let ratio = |index: usize| {
-            let rate = |candidate: &Candidate| median(&candidate.records[index].rates);
+            let rate = |candidate: &Candidate| candidate.records[index].median_rate();
             Some(format!("{:.2}", rate(candidate)? / rate(baseline)?))
         };
         [

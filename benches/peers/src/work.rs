@@ -1,25 +1,37 @@
 //! The workloads, and the messages exchanged with worker processes. The Python, Go and Java workers
 //! use the same field names.
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 
+/// The number of tasks that every peer supports.
 pub const MAX_TASKS: usize = 16;
 
 /// The duration of a warm-up or uncontended round, in seconds.
 const SHORT_ROUND: f64 = 0.15;
 
 /// The names that select workloads on the command line.
-pub const WORKLOAD_NAMES: [&str; 5] = ["uncontended", "contended", "handover", "hot-key", "faults"];
+pub const WORKLOAD_NAMES: [&str; 6] =
+    ["uncontended", "scaling", "contended", "handover", "hot-key", "faults"];
 
 /// The workloads without faults. Those that take long with a polling lock run in fewer rounds.
-pub const WORKLOADS: [Workload; 6] = [
+pub const WORKLOADS: [Workload; 11] = [
     Workload { name: "uncontended", work: Work::uncontended(1), rounds: 7 },
     Workload { name: "uncontended", work: Work { main: true, ..Work::uncontended(1) }, rounds: 7 },
     Workload { name: "uncontended", work: Work::uncontended(MAX_TASKS), rounds: 7 },
     Workload { name: "contended", work: Work::contended(8), rounds: 5 },
+    Workload { name: "scaling", work: Work::scaling(1), rounds: 15 },
+    Workload { name: "scaling", work: Work::scaling(4), rounds: 15 },
+    Workload { name: "scaling", work: Work::scaling(16), rounds: 15 },
+    Workload { name: "scaling", work: Work::scaling(64), rounds: 15 },
+    Workload { name: "scaling", work: Work::scaling(256), rounds: 15 },
     Workload { name: "handover", work: Work::HANDOVER, rounds: 5 },
     Workload { name: "hot-key", work: Work::HOT_KEY, rounds: 5 },
 ];
+
+/// The indices of the `scaling` workloads.
+pub const SCALING: Range<usize> = 4..9;
 
 /// A [`Work`] and how often it runs.
 pub struct Workload {
@@ -89,6 +101,11 @@ impl Work {
             handover: false,
             report_events: false,
         }
+    }
+
+    /// Uses other keys than the contended workloads, whatever the number of tasks.
+    const fn scaling(tasks: usize) -> Self {
+        Self { first: MAX_TASKS + 1, ..Self::uncontended(tasks) }
     }
 
     /// Uses a fixed count, because a short fixed duration would reward a lock that starves tasks.
