@@ -20,18 +20,29 @@
 //!
 //! A lock alone cannot stop a paused process from writing after its lease has expired. Pass the
 //! [fencing token](Guard::fence), which increases with each grant, to the protected resource, and
-//! reject writes whose token is lower than the highest one seen.
+//! reject writes whose token is lower than the highest one seen. A *claim* is one acquisition of a key.
 //!
-//! # Where to start
-//! - [`connect()`] creates a [`DistributedLock`] client from a URL.
-//! - [`LockExt`] provides exclusive and shared locks, semaphores, scheduled jobs, cache fills and
-//!   leader election.
-//! - [`Request`] sets the options of a *claim* (one acquisition of a key), such as its TTL.
-//! - [`Guard`] represents a held claim. Dropping it releases the lock in the background.
-//! - [`Capabilities`] describes a backend's guarantees. Pass [`Require`] to [`connect_with`] to
-//!   reject an unsuitable backend at start-up.
-//! - [`migration`] moves locks to another store without downtime.
-//! - [`backend`] contains the types for implementing and registering another backend.
+//! # Items by task
+//! | To | Start with | Also |
+//! | --- | --- | --- |
+//! | Connect | [`connect()`] or [`open`], which return a [`DistributedLock`] | [`connect_with_credentials`], [`Credentials`], [`CredentialsProvider`], [`CredentialsError`], [`Settings`], [`Names`], [`Memory`] |
+//! | Acquire a lock | [`LockExt::acquire`], [`LockExt::with`], [`Guard`] | [`Request`] for options such as the TTL, [`Key`], [`Mode`], [`Wait`], [`Owner`] |
+//! | Share a pool, or lock several keys | [`LockExt::any`], [`LockExt::permit`], [`LockExt::all`] | [`all()`], [`Guards`] |
+//! | Run a job once | `LockExt::on_schedule` (feature `schedule`), [`LockExt::once_per`] | `Schedule`, `Occurrence`, `ScheduleOutcome`, [`JobOutcome`] |
+//! | Monitor jobs | [`LockExt::jobs`] | [`JobStatus`], [`JobState`] |
+//! | Elect a leader | [`LockExt::lead`] | [`LockExt::observe`], [`Observer`] |
+//! | Fill a cache entry | [`LockExt::single_flight`] | [`FillOptions`] |
+//! | Shut down | [`LockExt::close`] | |
+//! | Handle errors | [`Error`], [`Result`] | [`NotAcquired`], [`Lost`], [`LossReason`], [`Interrupted`], [`Failure`] |
+//! | Require guarantees | [`connect_with`], [`Require`] | [`Capabilities`], [`Capability`], [`Consistency`], [`Failover`], [`Fencing`], [`LeaseKind`] |
+//! | Receive events | [`LockExt::subscribe`], `Metrics`, `Traces` | [`Subscriber`], [`Event`], [`EventKind`], [`Events`], [`Subject`] |
+//! | Administer locks | [`DistributedLock::inspect`], [`DistributedLock::list`] | [`Holder`], [`Which`], [`Page`], [`Cursor`], [`Server`], [`Member`] |
+//! | Change stores | [`migration`] | [`FenceOffset`] |
+//! | Add a backend | [`backend`] | |
+//!
+//! The rest is plumbing, which applications rarely name: the futures [`Acquire`], [`TryAcquire`] and
+//! [`AcquireAll`], and [`BootInstant`], [`Token`], [`Reading`] and [`Work`]. Each backend's module and
+//! client type are needed only to build a client without a URL.
 //!
 //! # Features
 //! No feature is enabled by default. The in-process [`Memory`] backend (`memory:`) is always
@@ -53,7 +64,7 @@
 //! | `blocking` | The `blocking` module: a synchronous version of the API |
 //! | `schedule` | `LockExt::on_schedule`: jobs on a cron schedule |
 //! | `tower` | The `tower` module: middleware that holds a lock during each request |
-//! | `config` | The `config` module: named locks from a TOML file and environment variables |
+//! | `config` | `config::Config`: named locks from a TOML file and environment variables |
 //! | `metrics` | `Metrics`, a [`Subscriber`] for the `metrics` crate |
 //! | `tracing` | `Traces`, a [`Subscriber`] for the `tracing` crate |
 //! | `testing` | The `testing` module: a lock for your own tests, which follows tokio's paused time |
@@ -64,6 +75,8 @@
 //! use the `-no-provider` features, and either enable `ring` or install your own provider before
 //! you create a client. `zk` always builds aws-lc-rs, and the SQL driver encrypts only with
 //! aws-lc-rs or ring.
+
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 // This crate re-exports `lockkit-core` and the backends, and adds:
 //   connect           backend selection by URL scheme
@@ -170,6 +183,8 @@ mod guides {
     mod leaders {}
     #[doc = include_str!("../docs/guide/operating.md")]
     mod operating {}
+    #[doc = include_str!("../docs/guide/pools.md")]
+    mod pools {}
     #[doc = include_str!("../docs/guide/testing-your-code.md")]
     mod testing_your_code {}
     #[doc = include_str!("../docs/backends/etcd.md")]

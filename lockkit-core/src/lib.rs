@@ -12,6 +12,8 @@
 //!   retries, renewals and cleanup independently of the application's runtime.
 //! - The *watchdog* is a second thread, which runs the timers for renewals and deadlines.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
 // Each line imports only from the lines below it:
 //
 //   blocking, tower, memory, testing   adapters, the in-memory backend, fault injection

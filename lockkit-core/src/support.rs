@@ -21,6 +21,6 @@ pub use crate::ext::job::status::job_status;
 pub use crate::runtime::{CallerRuntime, can_drive_connections, unless_stalled};
 #[doc(hidden)]
 pub use crate::types::{Check, Consequence, Finding, Level, Status};
-#[doc(hidden)]
-pub use crate::util::fnv1a;
 pub use crate::util::{Backoff, Mutex, jitter};
+#[doc(hidden)]
+pub use crate::util::{MAX_FILE_MIB, check_file_size, fnv1a, read_file, rounded};

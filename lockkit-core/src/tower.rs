@@ -4,8 +4,9 @@
 //! This example prevents two instances from processing the same order concurrently:
 //!
 //! ```
+//! # use lockkit_core as lockkit;
 //! use std::sync::Arc;
-//! use lockkit_core::{DistributedLock, Error, Request, tower::LockLayer};
+//! use lockkit::{DistributedLock, Error, Request, tower::LockLayer};
 //!
 //! # struct Submit { order: Option<String> }
 //! # enum Reply { Busy, Later }

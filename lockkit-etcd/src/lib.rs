@@ -23,6 +23,7 @@
 // admin/       ping, inspect, list, force release, watermarks, server information, benchmark baseline
 // contender/   acquire, renew, release and resume one claim
 // shared       the state that all claims of a client share
+// batch        one transaction for the creates or deletes of many claims
 // deployment/  checks of the hosts, for warnings, `Require` and `doctor`
 // notify/      release notifications, through watches
 // session/     leases, keep-alives, batched renewals and reusable key suffixes
@@ -32,6 +33,7 @@
 // error        classification of driver errors
 
 mod admin;
+mod batch;
 mod client;
 mod config;
 mod contender;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use lockkit_core::support::Batcher;
 use lockkit_core::{Core, Key, Names, Prefix, Result};
 
+use crate::batch::ExclusiveBatch;
 use crate::client::{Endpoint, Endpoints};
-use crate::contender::ExclusiveBatch;
 use crate::deployment::Deployment;
 use crate::format::{Keys, probe_key};
 use crate::notify::Notifier;

@@ -100,11 +100,12 @@ impl K8sContender {
         &mut self,
         stage: Stage,
         wake: Wake,
-        is_probably_absent: bool,
+        is_deleted: bool,
         budget: Budget,
     ) -> Result<Attempt> {
-        // A Lease with a raw name often exists already, and the Role may not allow `create`.
-        let creates_first = is_probably_absent && !self.shared.locks.is_raw();
+        // A create counts against the namespace's quota even if the Lease exists, so the read is
+        // skipped only after a deletion. With raw names, the Role may not allow `create`.
+        let creates_first = is_deleted && !self.shared.locks.is_raw();
         let mut current = if creates_first { None } else { self.read(budget).await? };
         let mut conflicts = 0;
         loop {
@@ -197,7 +198,7 @@ impl Contender for K8sContender {
         // timed out would keep an overloaded server from ever reaching the writes.
         if stage != Stage::Wait || self.first_attempt_failed {
             self.first_attempt_failed = true;
-            let attempt = self.acquire(stage, Wake::never(), true, budget).await?;
+            let attempt = self.acquire(stage, Wake::never(), false, budget).await?;
             self.first_attempt_failed = false;
             if stage != Stage::Wait || !matches!(attempt, Attempt::Busy { .. }) {
                 return Ok(attempt);

@@ -27,8 +27,8 @@
 //! because falling back to the file would select a different store. An empty `_REQUIRE` variable is
 //! ignored.
 //!
-//! A relative SQLite path is resolved against the working directory, not the file's directory, and
-//! causes a [warning](lockkit_core::Core::warnings).
+//! The file is limited to 4 MiB. A relative SQLite path is resolved against the working directory, not
+//! the file's directory, and causes a [warning](lockkit_core::Core::warnings).
 //!
 //! ```
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -50,7 +50,7 @@ mod environment;
 mod file;
 mod named;
 mod relative_path;
-mod text_file;
+pub(crate) mod text_file;
 
 use std::collections::BTreeMap;
 use std::path::Path;

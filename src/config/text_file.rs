@@ -3,12 +3,19 @@
 use std::io::{Error, ErrorKind, Result};
 use std::path::Path;
 
+use lockkit_core::support::{MAX_FILE_MIB, read_file};
+
 /// Reads a UTF-8 or UTF-16 file, without its byte order mark. Windows PowerShell writes UTF-16.
 ///
 /// # Errors
-/// [`ErrorKind::InvalidData`] for another encoding, or the error from reading the file.
+/// [`ErrorKind::InvalidData`] for another encoding or more than 4 MiB, or the error from reading the file.
 pub fn read(path: &Path) -> Result<String> {
-    let bytes = std::fs::read(path)?;
+    read_up_to(path, MAX_FILE_MIB)
+}
+
+/// Like [`read`], with a limit of `max_mib` MiB.
+pub(crate) fn read_up_to(path: &Path, max_mib: u64) -> Result<String> {
+    let bytes = read_file(path, max_mib)?;
     // Without a byte order mark, an ASCII character at the start reveals UTF-16 by its zero byte.
     let text = match bytes[..] {
         [0xff, 0xfe, ..] | [_, 0, ..] => utf16(&bytes, u16::from_le_bytes),

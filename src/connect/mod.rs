@@ -104,8 +104,8 @@ pub(crate) async fn checked(lock: Arc<dyn DistributedLock>) -> Result<Arc<dyn Di
 
 /// Creates a client for `url` that connects on first use.
 ///
-/// Use this if the application may start before its lock service, or to subscribe to
-/// [events](lockkit_core::Core::events) before the first connection.
+/// Use this if the application may start before its lock service, if its user may only read, or to
+/// subscribe to [events](lockkit_core::Core::events) before the first connection.
 ///
 /// # Errors
 /// [`Error::Configuration`] if the URL is invalid, or its scheme is unknown or needs a disabled

@@ -219,3 +219,24 @@ fn a_ttl_from_the_command_line_is_renewed() {
     let job = sandbox.run(&["--ttl", "3s"], TWO_TTLS);
     assert_held_for_two_ttls(&sandbox, job);
 }
+
+#[test]
+fn each_command_gets_its_own_key_of_a_pool() {
+    let sandbox = Sandbox::new();
+    let run = |flags: &[&str], script| {
+        let args = [&["run"], flags, &["--any", "a", "b", "--", "sh", "-c", script]].concat();
+        sandbox.start(sandbox.lockkit(&args).env("LOCKKIT_URL", sandbox.url()))
+    };
+    let hold = "touch $LOCKKIT_KEY; while ! [ -e go-$LOCKKIT_KEY ]; do sleep 0.01; done";
+    let holders = [run(&[], hold), run(&[], hold)];
+    sandbox.wait_for("a");
+    sandbox.wait_for("b");
+    let busy = run(&["--no-wait"], "true").wait();
+    assert!(busy.code == Some(75) && busy.stderr.contains("pool of 2"), "{busy:?}");
+    let waiter = run(&[], "echo $LOCKKIT_KEY");
+    sandbox.write("go-b", "");
+    assert_eq!(waiter.wait().stdout, "b\n");
+    sandbox.write("go-a", "");
+    assert_eq!(holders.map(|holder| holder.wait().code), [Some(0); 2]);
+    assert_eq!(run(&["--any", "a"], "true").wait().code, Some(64), "a key is listed twice");
+}

@@ -142,3 +142,23 @@ fn the_command_gets_many_long_and_empty_arguments() {
     let output = sandbox.start(&mut command).wait();
     assert_eq!(output.stdout, "100002 131071 [] 0\n", "{output:?}");
 }
+
+#[test]
+fn a_file_is_read_up_to_its_size_limit() {
+    const LIMIT: usize = 4 << 20;
+    let sandbox = Sandbox::new();
+    let url = sandbox.url();
+    for (flags, text) in [
+        (&["--url-file", "file"][..], format!("{url}\n")),
+        (&["--env-file", "file"], format!("LOCKKIT_URL={url}\n")),
+        (&["--config", "file", "--lock", "a"], format!("[lock.a]\nurl = '{url}'\n")),
+    ] {
+        let with_size = |size: usize| {
+            sandbox.write("file", &(text.clone() + &" ".repeat(size - text.len())));
+            try_run(&sandbox, flags)
+        };
+        assert_eq!(with_size(LIMIT).code, Some(0), "{flags:?}");
+        let output = with_size(LIMIT + 1);
+        assert!(output.code == Some(64) && output.stderr.contains("limit of 4 MiB"), "{output:?}");
+    }
+}

@@ -153,3 +153,16 @@ fn a_warning_cannot_control_the_terminal() {
     assert_eq!((output.code, &*output.stderr), (Some(1), ""));
     assert_eq!(output.stdout.matches(r"a\u{1b}[2J\nb").count(), 1, "{output:?}");
 }
+
+#[test]
+fn a_bare_variable_in_an_env_file_warns() {
+    let sandbox = Sandbox::new();
+    let url = sandbox.url();
+    let with_file = |text: String| {
+        sandbox.write("env", &text);
+        run(&sandbox, &["--env-file", "env"], &[])
+    };
+    assert_warns(with_file(format!("LOCKKIT_URL={url}-$STAGE\n")), "does not expand");
+    assert_quiet(with_file(format!("LOCKKIT_URL='{url}-$STAGE'\n")));
+    assert_quiet(with_file(format!("LOCKKIT_URL={url}\nDATA=$HOME/data\n")));
+}

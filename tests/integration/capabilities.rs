@@ -58,8 +58,8 @@ fn backends() -> Vec<(&'static str, Capabilities)> {
 fn table(backends: &[(&str, Capabilities)]) -> String {
     let mut out = String::from(
         "| URL | consistency | failover-safe | lease | minimum TTL | fencing token | fair | shared | permits | \
-         re-entry across processes | inspection | forced release | release notifications | detach | `min_hold` outlives the process | TTL limited by the server |\n\
-         | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |\n",
+         re-entry across processes | inspection | forced release | release notifications | detach | minimum server |\n\
+         | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |\n",
     );
     let yes = |b: bool| if b { "yes" } else { "no" };
     for (url, c) in backends {
@@ -85,7 +85,7 @@ fn table(backends: &[(&str, Capabilities)]) -> String {
         };
         writeln!(
             out,
-            "| `{url}` | {consistency} | {failover} | {lease} | {} ms | {fence} | {} | {} | {} | {} | {} | {} | {} | {} | {} | {} |",
+            "| `{url}` | {consistency} | {failover} | {lease} | {} ms | {fence} | {} | {} | {} | {} | {} | {} | {} | {} | {} |",
             c.smallest_ttl.as_millis(),
             yes(c.fair),
             yes(c.shared),
@@ -95,8 +95,7 @@ fn table(backends: &[(&str, Capabilities)]) -> String {
             yes(c.forced_release),
             yes(c.push),
             yes(c.detach),
-            yes(c.lease == LeaseKind::Expires),
-            yes(c.lease == LeaseKind::Session),
+            c.least_version.unwrap_or("none"),
         )
         .unwrap();
     }
@@ -106,19 +105,23 @@ fn table(backends: &[(&str, Capabilities)]) -> String {
 fn page(backends: &[(&str, Capabilities)]) -> String {
     let mut out = format!(
         "# Capabilities\n\nGenerated from the code and checked by \
-         `tests/integration/capabilities.rs`.\n\n{}\n## When two holders are possible\n\n",
+         `tests/integration/capabilities.rs`.\n\n{}\n\
+         `min_hold` outlives the process only with a TTL lease. The server limits the TTL of a session.\n\n\
+         ## When two holders are possible\n\n",
         table(backends)
     );
+    let mut guarantees: Vec<(&str, Vec<String>)> = Vec::new();
     for (url, c) in backends {
-        let (kind, description) = match c.consistency {
-            Consistency::Ap(description) => ("AP", description),
-            Consistency::Cp(description) => ("CP", description),
-            _ => panic!("unhandled `Consistency` variant"),
+        let (Consistency::Ap(text) | Consistency::Cp(text)) = c.consistency else {
+            panic!("unhandled `Consistency` variant");
         };
-        writeln!(out, "- `{url}` ({kind}): {description}").unwrap();
-        if let Some(version) = c.least_version {
-            writeln!(out, "  Minimum server version: {version}.").unwrap();
+        match guarantees.iter_mut().find(|(known, _)| *known == text) {
+            Some((_, urls)) => urls.push(format!("`{url}`")),
+            None => guarantees.push((text, vec![format!("`{url}`")])),
         }
+    }
+    for (text, urls) in guarantees {
+        writeln!(out, "- {}: {text}", urls.join(", ")).unwrap();
     }
     out
 }

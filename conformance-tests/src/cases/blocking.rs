@@ -29,7 +29,7 @@ case_group! { "blocking";
     paused_worker_detects_its_loss [Processes Expires];
 }
 
-/// Calls `ping`, `acquire`, `try_acquire`, `Lock::all`, the free function `all`, and `with`.
+/// Calls `ping`, `acquire`, `try_acquire`, `Lock::all`, the free function `all`, `any` and `with`.
 fn exercise_api(lock: &Lock, t: &Test, keys: &[String; 2]) {
     let start = Instant::now();
     lock.ping().expect("ping failed");
@@ -44,6 +44,8 @@ fn exercise_api(lock: &Lock, t: &Test, keys: &[String; 2]) {
     let both = all(keys.iter().map(|key| (lock, t.request(key))))
         .expect("failed to acquire both keys with the free function");
     both.release().expect("failed to release both keys");
+    let one = lock.any(keys.iter().map(|key| t.request(key))).expect("both keys are free");
+    one.release().expect("release failed");
     let output = lock.with(t.request(&keys[0]), |guard| guard.is_held());
     assert!(output.expect("with() failed"));
     // If a blocking call needed the runtime that it is blocking, it would hang until its timeout.

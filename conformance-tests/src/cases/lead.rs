@@ -9,9 +9,12 @@ use lockkit_core::{Capability, Error, Key, LockExt, Mode};
 
 use super::cancel::{MAX_POLLS, assert_no_leftovers};
 use crate::cases::case::case_group;
-use crate::fixture::check::{assert_excludes, assert_safe, must_acquire, release, within};
+use crate::fixture::check::{
+    assert_excludes, assert_safe, eventually, expect_error, has_waited, must_acquire, release,
+    within,
+};
 use crate::fixture::child::Instruction;
-use crate::fixture::context::{MAX_POLL_INTERVAL, SLACK, Test, WAIT_LIMIT};
+use crate::fixture::context::{MAX_POLL_INTERVAL, SLACK, Test, WAIT_LIMIT, close};
 use crate::fixture::critical_section::CriticalSection;
 use crate::fixture::polls::poll_times;
 
@@ -23,6 +26,7 @@ case_group! { "lead";
     stays_a_candidate_through_a_brief_denial engine;
     killed_leader_is_replaced [Processes];
     paused_leader_stops_its_work_and_campaigns_again [Processes Expires];
+    close_ends_only_the_campaign_of_a_follower;
     dropped_at_each_poll engine;
     observer_sees_each_leader [Inspection];
 }
@@ -56,6 +60,31 @@ async fn one_leader_at_a_time(t: Test) {
             "terms lack distinct fencing tokens: {terms:?}"
         );
     }
+}
+
+async fn close_ends_only_the_campaign_of_a_follower(t: Test) {
+    let key = t.key("a");
+    let leader = t.client().await;
+    let follower = t.faulty().await;
+    let request = || t.request(&key).ttl(t.long_ttl());
+    let work = |term: std::sync::Arc<lockkit_core::Guard>| {
+        let campaign = follower.lead(request(), |_term| async {});
+        let shut_down = async {
+            eventually(WAIT_LIMIT, "the follower waits", || has_waited(&follower, &key)).await;
+            assert!(follower.close(WAIT_LIMIT).await, "the follower's cleanup did not finish");
+            close(&leader).await;
+        };
+        async move {
+            let both = async { tokio::join!(campaign, shut_down).0 };
+            let result = within(WAIT_LIMIT, "the campaign ends", both).await;
+            let error = expect_error(result, "the campaign of a closed client");
+            assert!(matches!(error, Error::Configuration(_)), "{error}");
+            assert!(term.is_held(), "closing ended the leader's term");
+        }
+    };
+    leader.lead(request(), work).await.expect("lead() failed");
+    let next = t.client().await;
+    assert_no_leftovers(&t, &next, &key, Mode::Exclusive, "the follower has withdrawn").await;
 }
 
 async fn lost_term_is_followed_by_another(t: Test) {

@@ -37,6 +37,7 @@ mod once;
 mod options;
 mod ownership;
 mod permits;
+mod pools;
 mod processes;
 mod races;
 mod reentry;
@@ -90,6 +91,7 @@ pub fn all() -> Vec<Case> {
         options::cases(),
         ownership::cases(),
         permits::cases(),
+        pools::cases(),
         processes::cases(),
         races::cases(),
         reentry::cases(),

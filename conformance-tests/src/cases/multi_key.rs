@@ -212,7 +212,7 @@ async fn released_in_reverse_order(t: Test) {
 }
 
 /// Returns a client whose requests are delayed, so that its futures need several polls.
-async fn delayed_client(t: &Test) -> Arc<Faulty> {
+pub(super) async fn delayed_client(t: &Test) -> Arc<Faulty> {
     let client = t.faulty().await;
     client.all(&Fault::Delay(Duration::from_millis(2)));
     client

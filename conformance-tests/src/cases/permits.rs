@@ -9,10 +9,10 @@ use lockkit_core::{Error, LockExt, Mode, Request};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    assert_busy, assert_excludes, assert_free, assert_safe, expect_error, must_acquire,
+    assert_busy, assert_excludes, assert_free, assert_safe, eventually, expect_error, must_acquire,
     must_try_acquire, release, timed, within,
 };
-use crate::fixture::context::{SLACK, Test};
+use crate::fixture::context::{SLACK, Test, WAIT_LIMIT};
 use crate::fixture::simulated::now;
 use crate::fixture::timing::check_elapsed;
 
@@ -23,7 +23,7 @@ case_group! { "permits";
     one_permit_is_a_mutex [Permits];
     released_permit_admits_one_waiter [Permits] safety;
     unrenewed_permit_expires [Permits Expires];
-    different_limit_is_rejected_immediately [Permits];
+    new_limit_waits_for_the_old_holders [Permits];
     incompatible_mode_is_rejected_immediately [Permits];
     mode_can_change_once_the_key_is_free [Permits];
 }
@@ -144,12 +144,25 @@ async fn assert_rejected_immediately(t: &Test, requests: &[Request]) {
     }
 }
 
-async fn different_limit_is_rejected_immediately(t: Test) {
-    let (key, a) = (t.key("a"), t.client().await);
-    let permit = must_acquire(&*a, t.request(&key).permit(limit(3))).await;
-    let others = [2, 4, 1].map(|n| t.request(&key).permit(limit(n)));
-    assert_rejected_immediately(&t, &others).await;
-    release(&permit).await;
+async fn new_limit_waits_for_the_old_holders(t: Test) {
+    let key = t.key("a");
+    let old = t.client().await;
+    let new = t.faulty().await;
+    let permit = must_acquire(&*old, t.request(&key).permit(limit(3))).await;
+    for (n, timeout) in [(1, Duration::ZERO), (4, Duration::ZERO), (2, Duration::from_secs(2))] {
+        let request = t.request(&key).permit(limit(n)).timeout(timeout);
+        let (took, result) = timed(new.acquire(request)).await;
+        let refusal = expect_error(result, "a permit with another limit");
+        assert!(matches!(refusal, Error::Configuration(_)), "{refusal:?}");
+        assert!(took >= timeout, "gave up after {took:?} of {timeout:?}");
+    }
+    let sent = new.log().len();
+    let finish_rollout = async {
+        eventually(WAIT_LIMIT, "the new caller retries", || new.log().len() > sent + 1).await;
+        release(&permit).await;
+    };
+    let (next, ()) = tokio::join!(new.acquire(t.request(&key).permit(limit(5))), finish_rollout);
+    release(&next.expect("the old holder has left")).await;
 }
 
 async fn incompatible_mode_is_rejected_immediately(t: Test) {

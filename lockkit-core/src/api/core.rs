@@ -447,13 +447,16 @@ impl Core {
         Acquire::new(live, floor, expectation)
     }
 
-    /// Rejects new claims and waits up to `deadline` for background cleanup. Returns whether the
-    /// cleanup finished. See [`LockExt::close`](crate::LockExt::close).
+    /// Rejects new claims, ends campaigns and waits up to `deadline` for background cleanup. Returns
+    /// whether the cleanup finished. See [`LockExt::close`](crate::LockExt::close).
     ///
     /// # Cancel safety
     /// Cancel-safe. The client remains closed.
     pub async fn close(&self, deadline: Duration) -> bool {
         self.0.client.close();
-        self.cleanups().idle(self.scheduler(), self.scheduler().now() + deadline).await
+        let end = self.scheduler().now() + deadline;
+        // A candidate that withdraws may have to leave the store's queue.
+        self.0.client.campaigns.idle(self.scheduler(), end).await
+            && self.cleanups().idle(self.scheduler(), end).await
     }
 }

@@ -14,8 +14,9 @@ type Constructor = fn(&ConnectUrl) -> Result<Arc<dyn DistributedLock>>;
 /// `lockkit::backend::register`.
 ///
 /// ```
+/// # mod lockkit { pub use lockkit_core::{self as backend, Memory}; }
 /// use std::sync::Arc;
-/// use lockkit_core::{Descriptor, Memory};
+/// use lockkit::{Memory, backend::Descriptor};
 ///
 /// pub const DESCRIPTOR: Descriptor = {
 ///     let mut d = Descriptor::new(&["example"], |url| Ok(Arc::new(Memory::from_url(url)?)));

@@ -9,29 +9,55 @@ use async_trait::async_trait;
 use super::admin::AdminAdapter;
 use super::{Acquire, Bare, Core, TryAcquire};
 use crate::backend::{Admin, Claim, Contender, check_watermark};
-#[cfg(doc)]
-use crate::types::Error;
 use crate::types::{Cursor, Holder, Key, Member, Mode, Page, Request, Result, Server, Which};
+#[cfg(doc)]
+use crate::{Error, Guard, LockExt};
 
 /// A client of a lock service. Every backend implements this trait.
 ///
-/// Applications usually hold an `Arc<dyn DistributedLock>` and call the methods of
-/// [`LockExt`](crate::LockExt).
+/// Applications hold an `Arc<dyn DistributedLock>`, import [`LockExt`] to acquire locks, and work with
+/// the [`Guard`] that it returns:
+///
+/// ```
+/// # use lockkit_core as lockkit;
+/// use std::sync::Arc;
+/// use lockkit::{DistributedLock, LockExt, Result};
+///
+/// async fn ship(lock: &Arc<dyn DistributedLock>) -> Result<()> {
+///     let guard = lock.acquire("order:lock:1001").await?; // Renewed in the background.
+///     guard.run(async { /* Cancelled if the lock is lost. */ }).await?;
+///     guard.release().await
+/// }
+/// ```
+///
+/// | Operation | Applications call | Backends implement |
+/// | --- | --- | --- |
+/// | Acquire | [`LockExt::acquire`], [`LockExt::try_acquire`] | [`Contender::attempt`] |
+/// | Renew | Nothing, or [`Guard::extend`] to renew now | [`Contender::renew`] |
+/// | Detect a loss | [`Guard::run`], [`Guard::lost`], [`Guard::is_held`] | [`Contender::renew`] |
+/// | Release | [`Guard::release`], or drop the guard | [`Contender::release`] |
+/// | Hand over | [`Guard::detach`], [`LockExt::resume`] | [`Contender::linger`], [`Contender::resume`] |
+/// | Administer | [`inspect`](Self::inspect), [`list`](Self::list), [`force_release`](Self::force_release) | [`Admin`] |
+/// | Shut down | [`LockExt::close`] | [`disconnect`](Self::disconnect) |
 #[async_trait]
 pub trait DistributedLock: Debug + Send + Sync + 'static {
-    /// Returns the backend-independent part of the client.
+    /// Returns the backend-independent part of the client, with its capabilities and events.
     fn core(&self) -> &Core;
 
-    /// Creates the [`Contender`] that performs the backend operations for `claim`. Performs no I/O.
+    /// For backends: creates the [`Contender`] that acquires, renews and releases `claim`. Performs no
+    /// I/O.
     fn contend(&self, claim: Claim) -> Box<dyn Contender>;
 
-    /// Returns the backend's [`Admin`]. Performs no I/O. The default implementations of
-    /// [`ping`](Self::ping), inspection, diagnostics, forced release and watermarks call it, and
-    /// report [`Error::Unsupported`] if there is none.
-    ///
-    /// Applications and wrappers call those methods instead, because a backend may override them.
-    fn admin(&self) -> Option<Arc<dyn Admin>> {
-        None
+    /// Acquires a lock. This is the non-generic form of [`LockExt::acquire`], which describes its errors
+    /// and cancel safety.
+    fn acquire_with(&self, request: Request) -> Acquire {
+        self.core().acquire(request, |claim| self.contend(claim))
+    }
+
+    /// Tries to acquire a lock without waiting. This is the non-generic form of
+    /// [`LockExt::try_acquire`].
+    fn try_acquire_with(&self, request: Request) -> TryAcquire {
+        TryAcquire::new(self.acquire_with(request.timeout(Duration::ZERO)))
     }
 
     /// Checks that the store is reachable and accepts requests from this client.
@@ -48,6 +74,17 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     }
 
     /// Returns the holder of `key`, or `None` if the key is free.
+    ///
+    /// ```
+    /// # use lockkit_core as lockkit;
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// use lockkit::{DistributedLock, Key, Memory};
+    ///
+    /// let holder = Memory::new().inspect(&Key::new("order:lock:1001")?).await?;
+    /// assert!(holder.is_none());
+    /// # Ok::<(), lockkit::Error>(())
+    /// # }).unwrap();
+    /// ```
     ///
     /// # Errors
     /// [`Error::Unsupported`] if the backend does not support inspection, or any error of
@@ -217,20 +254,21 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
         }
     }
 
+    /// For backends: returns the [`Admin`]. Performs no I/O. The default implementations of
+    /// [`ping`](Self::ping), inspection, diagnostics, forced release and watermarks call it, and
+    /// report [`Error::Unsupported`] if there is none.
+    ///
+    /// Applications and wrappers call those methods instead, because a backend may override them.
+    fn admin(&self) -> Option<Arc<dyn Admin>> {
+        None
+    }
+
+    /// Applications call [`LockExt::close`] instead, which also waits for pending releases.
+    ///
     /// Closes connections and sessions. The default implementation does nothing.
     ///
     /// # Cancel safety
-    /// [`LockExt::close`](crate::LockExt::close) calls this after the cleanup and cancels it at its
+    /// [`LockExt::close`] calls this after the cleanup and cancels it at its
     /// deadline, so implementations should run slow work in [`Core::run`].
     async fn disconnect(&self) {}
-
-    /// The non-generic form of [`LockExt::acquire`](crate::LockExt::acquire).
-    fn acquire_with(&self, request: Request) -> Acquire {
-        self.core().acquire(request, |claim| self.contend(claim))
-    }
-
-    /// The non-generic form of [`LockExt::try_acquire`](crate::LockExt::try_acquire).
-    fn try_acquire_with(&self, request: Request) -> TryAcquire {
-        TryAcquire::new(self.acquire_with(request.timeout(Duration::ZERO)))
-    }
 }

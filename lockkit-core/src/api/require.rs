@@ -6,7 +6,8 @@ use crate::types::{Capabilities, Capability, Error, Failover, Result};
 /// The capabilities that an application requires of the configured backend.
 ///
 /// ```
-/// use lockkit_core::{Capability, DistributedLock, Memory, Require};
+/// # use lockkit_core as lockkit;
+/// use lockkit::{Capability, DistributedLock, Memory, Require};
 ///
 /// let stock = Require::cp().fenced();
 /// assert!(stock.check(Memory::new().core().capabilities()).is_ok());

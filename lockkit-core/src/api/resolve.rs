@@ -77,6 +77,7 @@ pub(crate) fn resolve(
         store_has_queue: capabilities.fair,
         reentrant_in_store: claim.owner.is_some() && capabilities.stored_reentrancy,
         resumes: false,
+        is_campaign: request.is_campaign,
         late_effects: ttl,
     };
     Ok((claim, options))

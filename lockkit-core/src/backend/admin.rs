@@ -5,6 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use crate::types::{Cursor, Error, Failure, Holder, Key, Member, Page, Result, Server, Which};
+use crate::util::rounded;
 
 /// The operations of a backend that do not belong to a claim: inspection, forced release,
 /// watermarks and diagnostics. A backend returns it from [`DistributedLock::admin`].
@@ -97,7 +98,10 @@ pub trait Admin: Send + Sync + 'static {
     /// requests to `timeout`. This suits methods that continue after a request has timed out, such
     /// as those that need only a majority of the servers.
     fn timeout_error(&self, timeout: Duration) -> Option<Error> {
-        Some(Error::unavailable(format!("the request to the store timed out after {timeout:?}")))
+        Some(Error::unavailable(format!(
+            "the request to the store timed out after {timeout:?}",
+            timeout = rounded(timeout)
+        )))
     }
 }
 

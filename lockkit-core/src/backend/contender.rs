@@ -103,6 +103,13 @@ pub trait Contender: Debug + Send + 'static {
         Vec::new()
     }
 
+    /// Whether another client could [resume](Self::resume) the claim after [`linger`](Self::linger).
+    /// Return `false` if the store denied a write that this needs, so that a detach fails instead of
+    /// returning a useless ticket. A wrapper must forward this method.
+    fn is_resumable(&self) -> bool {
+        true
+    }
+
     /// Takes over a detached claim. The engine calls this instead of `attempt`, with the
     /// [`stored_tokens`](Self::stored_tokens) of that claim. A backend with the
     /// [`detach`](crate::Capabilities::detach) capability must implement this method and

@@ -98,7 +98,15 @@ impl<C> BackendError<C> {
     /// Sets the underlying error, which must not contain secrets.
     #[must_use]
     pub fn with_source(mut self, source: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
-        self.failure.source = Some(source.into().into());
+        self.failure.set_source(source.into());
+        self
+    }
+
+    /// Replaces the text of the source in the message.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_source_text(mut self, text: impl Into<Box<str>>) -> Self {
+        self.failure.source_text = Some(text.into());
         self
     }
 

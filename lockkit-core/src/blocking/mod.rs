@@ -1,14 +1,15 @@
 //! A synchronous version of the API. Each call blocks the calling thread until it completes.
 //!
 //! ```
+//! # use lockkit_core as lockkit;
 //! use std::sync::Arc;
-//! use lockkit_core::{Memory, blocking::Lock};
+//! use lockkit::{Memory, blocking::Lock};
 //!
 //! let lock = Lock::new(Arc::new(Memory::new()));
 //! let guard = lock.acquire("order:lock:1001")?;
 //! println!("fencing token: {:?}", guard.fence());
 //! guard.release()?;
-//! # Ok::<(), lockkit_core::Error>(())
+//! # Ok::<(), lockkit::Error>(())
 //! ```
 //!
 //! The caller needs no async runtime: one thread drives the blocking requests of all clients in the
@@ -40,9 +41,10 @@ pub use observer::Observer;
 /// blocking version of [`all`](crate::all). For a single service, use [`Lock::all`].
 ///
 /// ```
+/// # use lockkit_core as lockkit;
 /// # use std::sync::Arc;
-/// # use lockkit_core::{DistributedLock, Memory};
-/// use lockkit_core::blocking::{Lock, all};
+/// # use lockkit::{DistributedLock, Memory};
+/// use lockkit::blocking::{Lock, all};
 ///
 /// # let (orders, stock) = (Memory::new(), Memory::new());
 /// # stock.core().set_name("stock");
@@ -50,7 +52,7 @@ pub use observer::Observer;
 /// let both = all([(&orders, "order:lock:1001"), (&stock, "item:lock:7")])?;
 /// // ...
 /// both.release()?;
-/// # Ok::<(), lockkit_core::Error>(())
+/// # Ok::<(), lockkit::Error>(())
 /// ```
 ///
 /// # Errors
@@ -123,6 +125,15 @@ impl Lock {
     /// Same as [`all`](crate::all).
     pub fn all<R: Into<Request>>(&self, requests: impl IntoIterator<Item = R>) -> Result<Guards> {
         all(requests.into_iter().map(|request| (self, request)))
+    }
+
+    /// Acquires one free key of a pool. See [`LockExt::any`].
+    ///
+    /// # Errors
+    /// Same as [`LockExt::any`].
+    pub fn any<R: Into<Request>>(&self, requests: impl IntoIterator<Item = R>) -> Result<Guard> {
+        let requests: Vec<Request> = requests.into_iter().map(Into::into).collect();
+        self.wait(move |lock| async move { lock.any(requests).await })?.map(Guard::new)
     }
 
     /// Takes over a detached lock. See [`LockExt::resume`].

@@ -8,8 +8,9 @@ use crate::types::{Holder, Key, Result};
 /// [`Observer::next`](crate::Observer::next).
 ///
 /// ```no_run
-/// # use lockkit_core::Key;
-/// # fn watch(lock: lockkit_core::blocking::Lock) -> lockkit_core::Result<()> {
+/// # use lockkit_core as lockkit;
+/// # use lockkit::Key;
+/// # fn watch(lock: lockkit::blocking::Lock) -> lockkit::Result<()> {
 /// for leader in lock.observe(Key::new("scheduler:lock:leader")?) {
 ///     match leader? {
 ///         Some(holder) => println!("{holder}"),

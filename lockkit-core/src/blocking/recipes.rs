@@ -194,8 +194,9 @@ impl Lock {
     /// then campaigns again.
     ///
     /// ```
+    /// # use lockkit_core as lockkit;
     /// # use std::sync::Arc;
-    /// # use lockkit_core::{Memory, Request, blocking::Lock};
+    /// # use lockkit::{Memory, Request, blocking::Lock};
     /// # let lock = Lock::new(Arc::new(Memory::new()));
     /// # let mut jobs = 3;
     /// # let mut next_job = || { jobs -= 1; (jobs > 0).then_some(jobs) };
@@ -206,7 +207,7 @@ impl Lock {
     ///         println!("job {job} of term {:?}", term.fence());
     ///     }
     /// })?;
-    /// # Ok::<(), lockkit_core::Error>(())
+    /// # Ok::<(), lockkit::Error>(())
     /// ```
     ///
     /// # Errors

@@ -65,7 +65,7 @@ impl LiveClaim {
 
     fn check_client(&self) -> Result<()> {
         if self.client.is_closed() {
-            return Err(Error::configuration("cannot acquire a lock: this client was closed"));
+            return Err(Error::closed());
         }
         background::get_or_start().map(drop)
     }
@@ -75,7 +75,8 @@ impl LiveClaim {
         let Some(first) = self.client.queue.first(&options.key).filter(|_| !options.resumes) else {
             return Input::Start { behind_waiters: false };
         };
-        if !first.mode.same_family(options.mode) {
+        let waits_for_limit = first.mode.differs_in_limit(options.mode) && !options.is_try();
+        if !first.mode.same_family(options.mode) && !waits_for_limit {
             return Input::Reject(Error::other_family(&options.key, first.mode, options.mode));
         }
         // The queued waiters may be waiting for this claim's owner, so a re-entrant claim may
@@ -92,6 +93,9 @@ impl LiveClaim {
         now: BootInstant,
         waker: &Waker,
     ) -> Poll<Result<ClaimHandle>> {
+        if self.client.is_closed() {
+            state.machine.handle(now, Input::ClientClosed);
+        }
         let handle = match state.machine.collect(now).transpose()? {
             Some(Acquired::Held { fence }) => Some(ClaimHandle::new(Arc::clone(self), fence)),
             Some(Acquired::Reentered) => state.reentry.take(),

@@ -68,6 +68,8 @@ pub(super) struct State {
     pub(super) detach: Detach,
     /// Makes `close` wait for this claim's release.
     pub(super) cleanup: Option<PendingGuard>,
+    /// Makes `close` wait until this candidate for leadership has withdrawn.
+    pub(super) campaign: Option<PendingGuard>,
 }
 
 impl LiveClaim {
@@ -79,6 +81,7 @@ impl LiveClaim {
     ) -> Arc<Self> {
         options.late_effects = options.late_effects.min(contender.late_effects());
         let state = State {
+            campaign: options.is_campaign.then(|| client.campaigns.begin()),
             machine: Machine::new(options, fastrand::u64(..)),
             handoff_at: None,
             parked: None,

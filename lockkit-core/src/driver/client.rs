@@ -22,6 +22,8 @@ pub(crate) struct Client {
     pub(crate) events: Emitter,
     /// The releases that `close` waits for.
     pub(crate) cleanups: PendingWork,
+    /// The candidates for leadership, which `close` withdraws.
+    pub(crate) campaigns: PendingWork,
     pub(crate) queue: LocalQueue,
     pub(crate) held: HeldClaims,
     pub(crate) flights: Flights,
@@ -52,6 +54,7 @@ impl Client {
             scheduler,
             events: Emitter::new(backend),
             cleanups: PendingWork::default(),
+            campaigns: PendingWork::default(),
             queue: LocalQueue::default(),
             held: HeldClaims::default(),
             flights: Flights::default(),
@@ -108,6 +111,14 @@ impl Client {
 
     pub(super) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Acquire)
+    }
+
+    /// Completes when the client is closed.
+    pub(crate) async fn closed(&self) {
+        let closing = self.closing.notified();
+        if !self.is_closed() {
+            closing.await;
+        }
     }
 
     /// Whether the latest request of a claim found the store unavailable.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{ClaimHandle, LiveClaim};
 use crate::machine::{Input, Status};
 use crate::runtime::background;
-use crate::types::{Error, NO_DETACH, Result, Ticket, Token};
+use crate::types::{Error, NO_DETACH, Result, Ticket};
 
 /// Whether the claim lingers for the sake of a ticket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,11 +17,10 @@ pub(super) enum Detach {
 }
 
 impl LiveClaim {
-    /// Refuses a requested detach if the claim does not linger under the tokens in its ticket.
-    /// Returns whether it did.
-    pub(super) fn refuse_dead_ticket(&self, lingering: &[Token]) -> bool {
+    /// Refuses the detach of a claim that cannot be resumed. Returns whether one was requested.
+    pub(super) fn refuse_detach(&self) -> bool {
         let mut state = self.state.lock();
-        if state.detach == Detach::Requested && state.stored_tokens != lingering {
+        if state.detach == Detach::Requested {
             state.detach = Detach::Refused;
         }
         state.detach == Detach::Refused

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use crate::types::{Key, Mode};
 use crate::util::Mutex;
 
-/// One FIFO queue per key. The waiters in a queue have compatible modes.
+/// One FIFO queue per key. The modes of its waiters are compatible, or differ only in their limit.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LocalQueue(Arc<Mutex<HashMap<Key, VecDeque<Arc<QueueEntry>>>>>);
 

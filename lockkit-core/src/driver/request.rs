@@ -124,7 +124,7 @@ async fn call(
         Operation::Release => Response::Release(Some(contender.release(timeout).await?)),
         Operation::Linger(remaining) => {
             let mut released = contender.linger(remaining, timeout).await?;
-            if live.refuse_dead_ticket(&contender.stored_tokens()) {
+            if !contender.is_resumable() && live.refuse_detach() {
                 released = contender.release(timeout).await.map(Some)?;
             }
             Response::Release(released)

@@ -42,7 +42,7 @@ impl LiveClaim {
         let needs_task = self.sync_background(&mut state, now);
 
         // The rest can run application or backend code, so it happens after unlocking.
-        let State { machine, caller, reentry, cleanup, handoff_at, .. } = &mut *state;
+        let State { machine, caller, reentry, cleanup, campaign, handoff_at, .. } = &mut *state;
         let status = machine.status();
         self.client.held.update(self, old_status, status);
         let is_acquiring = matches!(status, Status::Attempting | Status::Waiting);
@@ -50,6 +50,8 @@ impl LiveClaim {
         let caller = caller.take_if(|_| !caller_waits);
         let reentry = reentry.take_if(|_| !machine.has_reentry());
         let cleanup = cleanup.take_if(|_| !delays_close(status));
+        let is_candidate = is_acquiring || matches!(status, Status::New | Status::Granted);
+        let campaign = campaign.take_if(|_| !is_candidate);
         let is_watched = state.is_watched;
         drop(state);
 
@@ -66,7 +68,7 @@ impl LiveClaim {
         if needs_task {
             self.client.scheduler.spawn(task::run(Arc::clone(self)));
         }
-        drop((reentry, cleanup));
+        drop((reentry, cleanup, campaign));
         wake(caller);
         if is_watched && status != old_status {
             notify_all(&self.changed);

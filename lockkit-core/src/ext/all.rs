@@ -15,12 +15,13 @@ use crate::types::{Error, Result, Wait};
 /// [`LockExt::all`](crate::LockExt::all).
 ///
 /// ```
+/// # use lockkit_core as lockkit;
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-/// use lockkit_core::{LockExt, Memory, all};
+/// use lockkit::{LockExt, Memory, all};
 ///
 /// let (orders, stock) = (Memory::new(), Memory::new());
 /// stock.core().set_name("stock"); // both are `memory` otherwise
-/// # use lockkit_core::DistributedLock;
+/// # use lockkit::DistributedLock;
 /// let both = all([orders.acquire("order:lock:1001"), stock.acquire("item:lock:7")]).await?;
 /// both.run(async { /* stops when either is lost */ }).await?;
 /// both.release().await

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::with::with;
 use crate::api::{Core, DistributedLock, Guard};
-use crate::runtime::Scheduler;
 use crate::types::{BootInstant, Error, Request, Result, Wait};
 use crate::util::Backoff;
 
@@ -52,7 +51,7 @@ pub(crate) struct Campaign {
     backoff: Backoff,
     /// The first and the last time of the latest denial of access.
     denied: Option<(BootInstant, BootInstant)>,
-    scheduler: Scheduler,
+    core: Core,
 }
 
 impl Campaign {
@@ -64,14 +63,15 @@ impl Campaign {
             ));
         }
         request.wait.get_or_insert(Wait::Forever);
+        request.is_campaign = true;
         let settings = core.settings();
         let ttl = request.ttl.unwrap_or(settings.ttl);
         let backoff = Backoff::between(settings.poll.0, MAX_BACKOFF.max(settings.poll.0));
-        Ok(Self { request, ttl, backoff, denied: None, scheduler: core.scheduler().clone() })
+        Ok(Self { request, ttl, backoff, denied: None, core: core.clone() })
     }
 
     pub(crate) fn now(&self) -> BootInstant {
-        self.scheduler.now()
+        self.core.scheduler().now()
     }
 
     pub(crate) fn request(&self) -> Request {
@@ -113,8 +113,14 @@ impl Campaign {
         self.sleep_until(now + delay)
     }
 
+    /// Ends early if the client is closed, which the next acquire then reports.
     fn sleep_until(&self, at: BootInstant) -> impl Future<Output = ()> + use<> {
-        let scheduler = self.scheduler.clone();
-        async move { scheduler.sleep_until(at).await }
+        let core = self.core.clone();
+        async move {
+            tokio::select! {
+                () = core.scheduler().sleep_until(at) => {}
+                () = core.client().closed() => {}
+            }
+        }
     }
 }

@@ -4,6 +4,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use super::any::any;
 #[cfg(feature = "schedule")]
 use super::job::calendar::on_schedule;
 use super::job::status::JobStatus;
@@ -70,7 +71,19 @@ pub trait LockExt: DistributedLock {
         self.acquire_with(request.into().shared())
     }
 
-    /// Acquires one of `limit` permits of a key.
+    /// Acquires one of `limit` permits of a key. If its holders have another limit, waits until they
+    /// have left. On backends without permits, use [`any`](Self::any).
+    ///
+    /// ```
+    /// # use lockkit_core as lockkit;
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// use std::num::NonZeroU32;
+    /// use lockkit::{LockExt, Memory};
+    ///
+    /// const LIMIT: NonZeroU32 = NonZeroU32::new(3).unwrap();
+    /// Memory::new().permit("export:lock:slots", LIMIT).await?.release().await
+    /// # }).unwrap();
+    /// ```
     ///
     /// # Errors
     /// Same as [`acquire`](Self::acquire).
@@ -85,8 +98,9 @@ pub trait LockExt: DistributedLock {
     /// details, and also accepts locks from different services.
     ///
     /// ```
+    /// # use lockkit_core as lockkit;
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-    /// use lockkit_core::{LockExt, Memory};
+    /// use lockkit::{LockExt, Memory};
     ///
     /// let accounts = Memory::new().all(["account:lock:7", "account:lock:3"]).await?;
     /// let fence = accounts.get("account:lock:3").and_then(|guard| guard.fence());
@@ -103,17 +117,63 @@ pub trait LockExt: DistributedLock {
         all(requests.into_iter().map(|request| self.acquire(request)))
     }
 
+    /// Acquires one free key of a pool. [`Guard::key`] returns which.
+    ///
+    /// This works on every backend, and also serves as a semaphore whose size can change.
+    ///
+    /// ```
+    /// # use lockkit_core as lockkit;
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// use lockkit::{LockExt, Memory};
+    ///
+    /// let lock = Memory::new();
+    /// let devices = || (0..4).map(|n| format!("device:lock:{n}"));
+    /// let first = lock.any(devices()).await?;
+    /// let second = lock.any(devices()).await?;
+    /// assert_ne!(first.key(), second.key());
+    /// # Ok::<(), lockkit::Error>(())
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// The keys are tried one at a time, in random order. If all are busy, the call waits for the first
+    /// that is freed, or polls on backends whose locks are [connections](crate::LeaseKind::Connection).
+    /// Each key that it tries or waits for has its own events.
+    ///
+    /// To set options, pass a [`Request`] for each key. The shortest timeout limits the whole call. With
+    /// a zero timeout, each key is tried once.
+    ///
+    /// # Errors
+    /// Same as [`acquire`](Self::acquire). [`Error::Configuration`], before any I/O, unless there are 1
+    /// to 1,024 requests with different keys, all exclusive and without an `owner`.
+    ///
+    /// # Cancel safety
+    /// Same as [`acquire`](Self::acquire).
+    fn any<R: Into<Request>>(
+        &self,
+        requests: impl IntoIterator<Item = R>,
+    ) -> impl Future<Output = Result<Guard>> + Send {
+        any(self, requests.into_iter().map(Into::into).collect())
+    }
+
     /// Runs `work` while holding a lock. The lock is released when `work` completes, panics or is
     /// cancelled. If the lock is lost, `work` is cancelled at its next await point.
     ///
+    /// If `work` can fail, name its error type. The first `?` is then for the lock, and the second for
+    /// the work:
+    ///
     /// ```
+    /// # use lockkit_core as lockkit;
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-    /// use lockkit_core::{LockExt, Memory};
+    /// use lockkit::{LockExt, Memory};
     ///
     /// let lock = Memory::new();
-    /// let sold = lock.with("stock:lock:7", |guard| async move { guard.fence() }).await?;
-    /// # assert!(sold.is_some());
-    /// # Ok::<(), lockkit_core::Error>(())
+    /// let sell = |_guard| async {
+    ///     let stock: u32 = "12".parse()?;
+    ///     Ok::<_, std::num::ParseIntError>(stock - 1)
+    /// };
+    /// let left = lock.with("stock:lock:7", sell).await??;
+    /// # assert_eq!(left, 11);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();
     /// ```
     ///
@@ -197,9 +257,10 @@ pub trait LockExt: DistributedLock {
     /// next await point.
     ///
     /// ```
+    /// # use lockkit_core as lockkit;
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// use std::time::Duration;
-    /// use lockkit_core::{Error, JobOutcome, LockExt, Memory};
+    /// use lockkit::{Error, JobOutcome, LockExt, Memory};
     ///
     /// let (lock, day) = (Memory::new(), Duration::from_secs(24 * 3600));
     /// let report = || lock.once_per("nightly:lock:report", day, |_guard| async { Ok::<_, Error>(7) });
@@ -265,9 +326,10 @@ pub trait LockExt: DistributedLock {
     /// The store provides their periods and schedules. On Redis this scans all keys.
     ///
     /// ```
+    /// # use lockkit_core as lockkit;
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// use std::time::Duration;
-    /// use lockkit_core::{Error, JobState, LockExt, Memory};
+    /// use lockkit::{Error, JobState, LockExt, Memory};
     ///
     /// let lock = Memory::new();
     /// let fail = |_guard| async { Err::<(), _>(Error::unavailable("the mail server is down")) };
@@ -310,9 +372,10 @@ pub trait LockExt: DistributedLock {
     /// only one task per client contends for the lock.
     ///
     /// ```
+    /// # use lockkit_core as lockkit;
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// use std::sync::OnceLock;
-    /// use lockkit_core::{Error, LockExt, Memory};
+    /// use lockkit::{Error, LockExt, Memory};
     ///
     /// let (lock, cache) = (Memory::new(), OnceLock::new());
     /// let lookup = || async { Ok::<_, Error>(cache.get().copied()) };
@@ -380,8 +443,9 @@ pub trait LockExt: DistributedLock {
     /// A ticket can be used once. Of several concurrent calls, at most one succeeds.
     ///
     /// ```
+    /// # use lockkit_core as lockkit;
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-    /// use lockkit_core::{LockExt, Memory};
+    /// use lockkit::{LockExt, Memory};
     ///
     /// let web = Memory::new();
     /// let worker = web.another_client();
@@ -419,22 +483,25 @@ pub trait LockExt: DistributedLock {
         self.core().resume(ticket, Some(ttl), |claim| self.contend(claim))
     }
 
+    /// Prefer `on_schedule` or [`once_per`](Self::once_per), which record a success and retry a failure.
+    ///
     /// Runs a periodic job on only one of the instances that schedule it, by keeping the key locked.
-    /// A failed run also counts as done, so prefer [`once_per`](Self::once_per).
+    /// A failed run also counts as done.
     ///
     /// Each instance calls this method once per `period`, at about the same time. It returns `None`
     /// if another instance is running the job or has already run it.
     ///
     /// ```
+    /// # use lockkit_core as lockkit;
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// use std::time::Duration;
-    /// use lockkit_core::{LockExt, Memory};
+    /// use lockkit::{LockExt, Memory};
     ///
     /// let (lock, day) = (Memory::new(), Duration::from_secs(24 * 3600));
     /// let report = || lock.once("nightly:lock:report", day, |_guard| async { "sent" });
     /// assert_eq!(report().await?, Some("sent"));
     /// assert_eq!(report().await?, None); // skipped for the next 12 hours
-    /// # Ok::<(), lockkit_core::Error>(())
+    /// # Ok::<(), lockkit::Error>(())
     /// # }).unwrap();
     /// ```
     ///
@@ -475,17 +542,26 @@ pub trait LockExt: DistributedLock {
     /// When the lease expires, `work` is cancelled at its next await point, before another leader
     /// can be elected. After any loss, this instance campaigns again, with a backoff that grows
     /// while terms are short. It also does so if `work` detects the loss and returns. To resign,
-    /// return from `work` while still the leader, or drop this future.
+    /// return from `work` while still the leader, or drop this future. [`close`](Self::close) ends the
+    /// campaign of a follower, but lets a leader finish.
+    ///
+    /// `work` is called once per term, so its future cannot borrow from it mutably. To read a channel in
+    /// each term, share the receiver through a mutex:
     ///
     /// ```
+    /// # use lockkit_core as lockkit;
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-    /// use lockkit_core::{LockExt, Memory, Request};
+    /// use lockkit::{LockExt, Memory, Request};
     ///
     /// let lock = Memory::new();
+    /// let (sender, receiver) = tokio::sync::mpsc::channel::<String>(16);
+    /// # drop(sender);
+    /// let tasks = &tokio::sync::Mutex::new(receiver);
     /// let candidate = Request::new("scheduler:lock:leader").label("node-3");
     /// let leading = lock.lead(candidate, |term| async move {
-    ///     println!("term {:?}", term.fence());
-    ///     // ... until it is time to resign
+    ///     while let Some(task) = tasks.lock().await.recv().await {
+    ///         println!("{task} in term {:?}", term.fence());
+    ///     }
     /// });
     /// leading.await
     /// # }).unwrap();
@@ -498,7 +574,7 @@ pub trait LockExt: DistributedLock {
     /// # Errors
     /// Same as [`acquire`](Self::acquire). Requests to an unresponsive store are retried. Without a
     /// timeout or attempt limit, so is [`Error::Permission`], until it has lasted for one TTL. A request
-    /// with an owner is a configuration error.
+    /// with an owner is a configuration error, and so is a campaign on a closed client.
     ///
     /// # Cancel safety
     /// Dropping the future cancels `work` and releases the lock in the background.
@@ -515,6 +591,20 @@ pub trait LockExt: DistributedLock {
 
     /// Watches the holder of `key`, such as the current leader. Polls the store every `poll_max`
     /// (500 ms by default).
+    ///
+    /// ```
+    /// # use lockkit_core as lockkit;
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// use lockkit::{Key, LockExt, Memory, Request};
+    ///
+    /// let lock = Memory::new();
+    /// let _leader = lock.acquire(Request::new("scheduler:lock:leader").label("node-3")).await?;
+    /// let mut leaders = lock.observe(Key::new("scheduler:lock:leader")?);
+    /// let leader = leaders.next().await?.and_then(|holder| holder.label);
+    /// assert_eq!(leader.as_deref(), Some("node-3"));
+    /// # Ok::<(), lockkit::Error>(())
+    /// # }).unwrap();
+    /// ```
     fn observe(&self, key: Key) -> Observer<'_, Self> {
         Observer::new(self, key)
     }
@@ -524,8 +614,9 @@ pub trait LockExt: DistributedLock {
         self.core().subscribe(subscriber);
     }
 
-    /// Rejects new claims and waits up to `deadline` for the background cleanup of dropped futures
-    /// and guards. Existing guards remain valid and are still renewed.
+    /// Rejects new claims, ends the campaigns of [followers](Self::lead), and waits up to `deadline` for
+    /// the background cleanup of dropped futures and guards. Existing guards remain valid and are still
+    /// renewed, and other acquires that have started keep waiting.
     ///
     /// Returns whether the cleanup finished in time. That includes any `min_hold` that this client
     /// must enforce because the store cannot.

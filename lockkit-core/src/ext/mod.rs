@@ -1,6 +1,7 @@
 //! [`LockExt`] and the recipes that it builds on `acquire`.
 
 mod all;
+mod any;
 pub(crate) mod job;
 pub(crate) mod lead;
 mod lock_ext;

@@ -232,13 +232,11 @@ impl Flight {
             Arc::new(Error::unavailable("this client's latest request to the store failed"))
         });
         Error::NotAcquired(Box::new(NotAcquired {
-            key: self.member.key().clone(),
             waited: core.scheduler().now().since(self.started),
-            attempts: 0,
             last_error: outage,
-            holder: None,
             at_once: self.timeout == Some(Duration::ZERO),
             held_by_this_client: core.client().held.contains(self.member.key()),
+            ..NotAcquired::new(self.member.key().clone())
         }))
     }
 

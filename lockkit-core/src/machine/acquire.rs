@@ -12,7 +12,7 @@ use super::request::{Finished, InFlight};
 use super::{
     Acquired, AttemptOutcome, Busy, Effect, Machine, NEVER, Operation, Options, Phase, timing,
 };
-use crate::types::{BootInstant, Error, EventKind, Mode, Result, Stage, Wait};
+use crate::types::{BootInstant, Error, EventKind, Failure, Mode, Result, Stage, Wait};
 use crate::util::Backoff;
 
 /// The initial delay before a failed attempt is retried, unless `poll_min` is shorter.
@@ -286,6 +286,10 @@ impl Machine {
                 self.on_busy(now, stage, busy);
             }
             Err(error) if stage == Stage::Try => self.on_try_error(now, sent, error),
+            Err(Error::Configuration(failure)) if failure.is_other_limit => {
+                self.history.refusal_took = now.since(sent);
+                self.on_other_limit(now, failure);
+            }
             Err(error) => self.on_error(now, error),
         }
         if left_nothing {
@@ -348,6 +352,15 @@ impl Machine {
             self.yield_until(now, until, false);
         }
         self.retry(now, at);
+    }
+
+    /// Polls until the holders of the previous limit have left. The claim cannot queue among them.
+    fn on_other_limit(&mut self, now: BootInstant, failure: Failure) {
+        let Phase::Acquiring(acquiring) = &mut self.phase else { return };
+        self.history.record_busy(now, None);
+        self.history.other_limit = Some(failure);
+        let delay = acquiring.poll.backoff.next_delay_with(self.rng.f64());
+        self.retry(now, now + delay);
     }
 
     /// Repeats the attempt with the same claim token, unless the caller has limited the attempts.
@@ -436,6 +449,15 @@ impl Machine {
         if let Phase::Acquiring(_) = self.phase {
             let collect_by = until.min(self.acquire_deadline);
             self.withdraw(now, Some(Uncollected::Reentry { collect_by }));
+        }
+    }
+
+    /// Ends the acquire of a candidate for leadership, even if it has been granted.
+    pub(super) fn end_campaign(&mut self, now: BootInstant) {
+        if self.options.is_campaign
+            && matches!(self.phase, Phase::Acquiring(_) | Phase::Granted { .. })
+        {
+            self.withdraw(now, Some(Uncollected::Error(Error::closed())));
         }
     }
 

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Options;
-use crate::types::{BootInstant, Error, Holder, NotAcquired};
+use crate::types::{BootInstant, Error, Failure, Holder, NotAcquired};
+use crate::util::rounded;
 
 #[derive(Debug)]
 pub(super) struct AttemptHistory {
@@ -16,6 +17,8 @@ pub(super) struct AttemptHistory {
     pub(super) seen_busy: bool,
     /// Set if the most recent attempt failed.
     pub(super) last_error: Option<Arc<Error>>,
+    /// Set if the most recent response showed that the key is in use with another permit limit.
+    pub(super) other_limit: Option<Failure>,
     /// The send time and the duration of the successful attempt.
     pub(super) granted: (BootInstant, Duration),
     /// The send time of the last attempt that found the key busy.
@@ -37,6 +40,7 @@ impl AttemptHistory {
             has_waited: false,
             seen_busy: false,
             last_error: None,
+            other_limit: None,
             granted: (started, Duration::ZERO),
             refused_at: None,
             refusal_took: Duration::ZERO,
@@ -60,6 +64,7 @@ impl AttemptHistory {
         }
         self.seen_busy = true;
         self.last_error = None;
+        self.other_limit = None;
         self.attempts > 1 && old != new
     }
 
@@ -85,7 +90,10 @@ impl AttemptHistory {
         if let Some(pending) = attempt_sent.map(|sent| now.since(sent))
             && pending >= tolerated
         {
-            let error = Error::unavailable(format!("the store has not responded for {pending:?}"));
+            let error = Error::unavailable(format!(
+                "the store has not responded for {pending:?}",
+                pending = rounded(pending)
+            ));
             if options.is_try() {
                 return error;
             }
@@ -96,14 +104,16 @@ impl AttemptHistory {
     }
 
     pub(super) fn not_acquired(&self, now: BootInstant, options: &Options) -> Error {
+        if let Some(failure) = self.other_limit.clone().filter(|_| self.last_error.is_none()) {
+            return Error::Configuration(failure);
+        }
         Error::NotAcquired(Box::new(NotAcquired {
-            key: options.key.clone(),
             waited: self.elapsed(now),
             attempts: self.attempts,
             last_error: self.last_error.clone(),
             holder: self.holder.clone(),
             at_once: options.is_try(),
-            held_by_this_client: false,
+            ..NotAcquired::new(options.key.clone())
         }))
     }
 }

@@ -34,6 +34,8 @@ pub(crate) struct Options {
     pub(crate) reentrant_in_store: bool,
     /// Whether the claim takes over a detached one, which already holds the key.
     pub(crate) resumes: bool,
+    /// Whether the claim is that of a candidate for leadership, whose wait ends with its client.
+    pub(crate) is_campaign: bool,
     /// How long after its timeout a request can still take effect.
     pub(crate) late_effects: Duration,
 }

@@ -118,7 +118,10 @@ impl Machine {
             #[cfg(feature = "testing")]
             Input::Expire => self.expire(now),
             Input::SessionEnded(detail) => self.lose(now, LossReason::SessionEnded { detail }),
-            Input::ClientClosed => self.stop_sweeping(),
+            Input::ClientClosed => {
+                self.end_campaign(now);
+                self.stop_sweeping();
+            }
             Input::Timeout => {
                 self.report_if_overdue(now);
                 self.check_acquire_timers(now);

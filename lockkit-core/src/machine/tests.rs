@@ -25,6 +25,7 @@ fn started(timeout: Duration, poll: Duration, seed: u64) -> Machine {
         store_has_queue: false,
         reentrant_in_store: false,
         resumes: false,
+        is_campaign: false,
         late_effects: Duration::ZERO,
     };
     let mut machine = Machine::new(options, seed);

@@ -20,15 +20,16 @@ use crate::util::Mutex;
 /// lock was created, so with paused time they take no real time. Clones refer to the same client.
 ///
 /// ```
+/// # use lockkit_core as lockkit;
 /// # tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap().block_on(async {
-/// use lockkit_core::LockExt;
-/// use lockkit_core::testing::TestLock;
+/// use lockkit::LockExt;
+/// use lockkit::testing::TestLock;
 ///
 /// let lock = TestLock::new();
 /// let guard = lock.acquire("stock:lock:7").await?;
 /// lock.expire("stock:lock:7");
 /// assert!(!guard.is_held());
-/// # Ok::<(), lockkit_core::Error>(())
+/// # Ok::<(), lockkit::Error>(())
 /// # }).unwrap();
 /// ```
 ///

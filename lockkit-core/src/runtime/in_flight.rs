@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::background;
 use crate::types::{Error, Result};
+use crate::util::rounded;
 use crate::util::waker::catching_panics;
 
 /// A future that is always polled and dropped in the context of the background runtime.
@@ -57,7 +58,8 @@ impl<T: 'static> InFlight<T> {
         match tokio::time::timeout(limit, std::future::poll_fn(|cx| self.poll(cx))).await {
             Ok(result) => result,
             Err(_) => Err(Error::unavailable(format!(
-                "request to the store timed out: no response within {timeout:?}"
+                "request to the store timed out: no response within {timeout:?}",
+                timeout = rounded(timeout)
             ))),
         }
     }

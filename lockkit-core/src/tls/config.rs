@@ -35,9 +35,36 @@ pub fn client_config(pem: &TlsPem, verify: bool) -> Result<ClientConfig> {
     let Some((cert, key)) = &pem.client else {
         return Ok(builder.with_no_client_auth());
     };
+    check_certificate_version(cert)?;
     let key = PrivateKeyDer::from_pem_slice(key).map_err(malformed)?;
     // This also checks that there is a certificate, and that the key belongs to it.
     builder.with_client_auth_cert(certificates(cert)?, key).map_err(malformed)
+}
+
+/// Reports a client certificate of X.509 version 1, which OpenSSL before 3.2 issues if it has no
+/// extensions. rustls would report it as malformed.
+///
+/// # Errors
+/// [`Error::Configuration`] if the first certificate in `pem` has that version.
+pub fn check_certificate_version(pem: &[u8]) -> Result<()> {
+    const INTEGER: u8 = 0x02;
+    let Ok(certificate) = CertificateDer::from_pem_slice(pem) else { return Ok(()) };
+    // In later versions, a tagged version field precedes the serial number.
+    let signed_fields = sequence_contents(&certificate).and_then(sequence_contents);
+    if let Some([INTEGER, ..]) = signed_fields {
+        return Err(Error::configuration(
+            "the client certificate has X.509 version 1, which rustls does not support; reissue it as \
+             version 3, for example with the extension `extendedKeyUsage=clientAuth`",
+        ));
+    }
+    Ok(())
+}
+
+/// The bytes after the tag and the length of a DER sequence.
+fn sequence_contents(der: &[u8]) -> Option<&[u8]> {
+    let [0x30, length, rest @ ..] = der else { return None };
+    let length_bytes = length.checked_sub(0x80).unwrap_or(0);
+    rest.get(usize::from(length_bytes)..)
 }
 
 fn roots(ca: Option<&[u8]>) -> Result<RootCertStore> {

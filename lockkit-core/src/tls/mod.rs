@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use rustls::ClientConfig;
 
-pub use self::config::client_config;
+pub use self::config::{check_certificate_version, client_config};
 pub use self::provider::{install_provider, provider};
 use crate::api::Core;
 use crate::backend::url::{TlsCache, TlsFiles, TlsPem};

@@ -14,6 +14,9 @@ type BoxError = Box<dyn StdError + Send + Sync + 'static>;
 
 /// The error type of all lock operations.
 ///
+/// The message includes the cause, so print it alone. The [`source`](StdError::source) chain leads to
+/// the driver's own error for downcasting, and a reporter that prints the chain repeats the cause.
+///
 /// Messages, `Debug` output and sources never contain passwords.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -58,6 +61,10 @@ impl Error {
         Self::Configuration(Failure::new(message))
     }
 
+    pub(crate) fn closed() -> Self {
+        Self::configuration("cannot acquire a lock: this client was closed")
+    }
+
     /// Creates an [`Error::Unsupported`] stating that `backend` lacks `capability`.
     pub fn unsupported(backend: &str, capability: &str) -> Self {
         Self::Unsupported(Failure::new(format!("the backend `{backend}` has no {capability}")))
@@ -65,12 +72,14 @@ impl Error {
 
     /// Creates the [`Error::Configuration`] for incompatible modes: `key` is requested as `wanted`
     /// while it is held or awaited as `other`. Backends must return it instead of letting the claim
-    /// wait.
+    /// wait. If only the permit limit differs, the engine retries until the caller's timeout.
     #[doc(alias = "incompatible_modes")]
     pub fn other_family(key: &Key, other: Mode, wanted: Mode) -> Self {
-        Self::configuration(format!(
+        let mut failure = Failure::new(format!(
             "`{key}` is in use as {other}, which is incompatible with the requested mode: {wanted}"
-        ))
+        ));
+        failure.is_other_limit = other.differs_in_limit(wanted);
+        Self::Configuration(failure)
     }
 
     /// Creates the [`Error::Lost`] for a write with the stale fencing token `fence` to a resource
@@ -86,7 +95,7 @@ impl Error {
             Self::Unavailable(f)
             | Self::Permission(f)
             | Self::Configuration(f)
-            | Self::Unsupported(f) => f.source = Some(source.into().into()),
+            | Self::Unsupported(f) => f.set_source(source.into()),
             Self::NotAcquired(_) | Self::Lost(_) | Self::NotHeld(_) => {}
         }
         self
@@ -150,11 +159,20 @@ impl Error {
 pub struct Failure {
     pub(crate) message: String,
     pub(crate) source: Option<Arc<dyn StdError + Send + Sync>>,
+    /// Replaces the text of `source` in the message.
+    pub(crate) source_text: Option<Box<str>>,
+    /// Whether the key is held with another permit limit, which a rollout can change.
+    pub(crate) is_other_limit: bool,
 }
 
 impl Failure {
     pub(crate) fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), source: None }
+        Self { message: message.into(), source: None, source_text: None, is_other_limit: false }
+    }
+
+    pub(crate) fn set_source(&mut self, source: BoxError) {
+        self.source = Some(source.into());
+        self.source_text = None;
     }
 
     /// Returns the message without the source.
@@ -166,10 +184,11 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)?;
-        if let Some(source) = &self.source {
-            write!(f, ": {source}")?;
+        match (&self.source_text, &self.source) {
+            (Some(text), _) => write!(f, ": {text}"),
+            (None, Some(source)) => write!(f, ": {source}"),
+            (None, None) => Ok(()),
         }
-        Ok(())
     }
 }
 
@@ -183,8 +202,10 @@ impl StdError for Failure {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct NotAcquired {
-    /// The key.
+    /// The key. For [`any`](crate::LockExt::any), the first of the pool.
     pub key: Key,
+    /// How many further keys the pool has.
+    pub(crate) other_keys: usize,
     /// How long the call waited.
     pub waited: Duration,
     /// The number of attempts sent to the store.
@@ -200,15 +221,35 @@ pub struct NotAcquired {
     pub held_by_this_client: bool,
 }
 
+impl NotAcquired {
+    /// A busy key, about which nothing else is known.
+    pub(crate) fn new(key: Key) -> Self {
+        Self {
+            key,
+            other_keys: 0,
+            waited: Duration::ZERO,
+            attempts: 0,
+            last_error: None,
+            holder: None,
+            at_once: false,
+            held_by_this_client: false,
+        }
+    }
+}
+
 impl fmt::Display for NotAcquired {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let waited = humantime::format_duration(Duration::from_millis(
             u64::try_from(self.waited.as_millis()).unwrap_or(u64::MAX),
         ));
+        write!(f, "`{}`", self.key)?;
+        if self.other_keys > 0 {
+            write!(f, ", like the rest of its pool of {},", self.other_keys + 1)?;
+        }
         match (self.at_once, &self.last_error) {
-            (true, None) => write!(f, "`{}` is busy", self.key)?,
-            (true, Some(_)) => write!(f, "`{}` was not acquired", self.key)?,
-            (false, _) => write!(f, "`{}` was not acquired within {waited}", self.key)?,
+            (true, None) => write!(f, " is busy")?,
+            (true, Some(_)) => write!(f, " was not acquired")?,
+            (false, _) => write!(f, " was not acquired within {waited}")?,
         }
         if let Some(holder) = &self.holder {
             write!(f, ", {holder}")?;

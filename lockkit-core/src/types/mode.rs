@@ -6,8 +6,8 @@ use std::num::NonZeroU32;
 /// The mode in which a lock is held.
 ///
 /// All holders and waiters of a key must use compatible modes: either exclusive and shared, or
-/// permits with the same limit. A request with an incompatible mode fails immediately with a
-/// configuration error.
+/// permits with the same limit. A request with an incompatible mode fails with a configuration
+/// error: after its timeout if only the limit differs, and otherwise immediately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 #[non_exhaustive]
 pub enum Mode {
@@ -33,6 +33,11 @@ impl Mode {
             (Self::Permit { .. }, _) | (_, Self::Permit { .. }) => false,
             _ => true,
         }
+    }
+
+    /// Whether both modes are permits, but with different limits.
+    pub(crate) fn differs_in_limit(self, other: Self) -> bool {
+        matches!((self, other), (Self::Permit { limit: a }, Self::Permit { limit: b }) if a != b)
     }
 
     /// Returns whether an owner that holds a lock in this mode may re-enter it in mode `wanted`.

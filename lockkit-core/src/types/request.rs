@@ -54,7 +54,8 @@ pub enum Wait {
 /// [`Settings`](crate::Settings) or the defaults documented here.
 ///
 /// ```
-/// use lockkit_core::Request;
+/// # use lockkit_core as lockkit;
+/// use lockkit::Request;
 /// use std::time::Duration;
 ///
 /// let request = Request::new("order:lock:1001")
@@ -77,6 +78,7 @@ pub struct Request {
     pub(crate) min_hold: Duration,
     pub(crate) max_hold: Option<Duration>,
     pub(crate) awaits_sign_of_life: bool,
+    pub(crate) is_campaign: bool,
 }
 
 impl Request {
@@ -100,6 +102,7 @@ impl Request {
             min_hold: Duration::ZERO,
             max_hold: None,
             awaits_sign_of_life: false,
+            is_campaign: false,
         }
     }
 
@@ -114,7 +117,8 @@ impl Request {
         self.mode(Mode::Shared)
     }
 
-    /// Requests one of `limit` semaphore permits. All users of the key must specify the same limit.
+    /// Requests one of `limit` semaphore permits. A request with another limit than the key's holders
+    /// waits until they have left.
     pub fn permit(self, limit: NonZeroU32) -> Self {
         self.mode(Mode::Permit { limit })
     }

@@ -1,12 +1,16 @@
 //! Helpers that do not depend on the rest of the crate.
 
 mod backoff;
+mod duration;
+mod file;
 mod hash;
 mod mutex;
 mod redact;
 pub(crate) mod waker;
 
 pub use self::backoff::{Backoff, jitter};
+pub use self::duration::rounded;
+pub use self::file::{MAX_FILE_MIB, check_file_size, read_file};
 pub(crate) use self::hash::BoundedMap;
 pub use self::hash::fnv1a;
 pub use self::mutex::Mutex;

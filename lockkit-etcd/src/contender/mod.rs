@@ -30,7 +30,6 @@ use crate::notify::WatchHandle;
 use crate::session::{Acknowledgement, HeldKey, KeySuffix, LeaseRef, ServerLease};
 use crate::shared::Shared;
 use acquire::Refusal;
-pub(crate) use batch::ExclusiveBatch;
 use overdue::LingerCheck;
 use txn::{ClaimTxns, QueueView, StoredKey};
 
@@ -313,9 +312,8 @@ impl Contender for EtcdContender {
         self.linger_for(rest, Deadline::for_claim(&self.claim, timeout)).await.map(Some)
     }
 
-    fn stored_tokens(&self) -> Vec<Token> {
-        // A token that differs from the granted one makes `detach` fail.
-        self.unresumable.then(Token::new).into_iter().collect()
+    fn is_resumable(&self) -> bool {
+        !self.unresumable
     }
 
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {

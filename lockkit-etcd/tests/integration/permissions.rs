@@ -31,6 +31,7 @@ async fn missing_write_access_is_a_permission_error() {
         assert!(matches!(error, Error::Permission(_)), "{error:?}");
         assert!(error.to_string().contains("`readwrite`"), "{error}");
     }
+    assert_eq!(lock.list("", None).await.unwrap().keys.len(), 1, "reading is still allowed");
 }
 
 mod current_servers {

@@ -1,21 +1,23 @@
 //! Loads the server's address and the credentials from a kubeconfig or the pod's service account.
 
-use std::env;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
 use std::time::Duration;
 
 use http::HeaderValue;
 use k8s_openapi::ByteString;
 use kube::client::ConfigExt;
 use kube::client::middleware::AuthLayer;
-use kube::config::{AuthInfo, Kubeconfig, KubeconfigError};
-use lockkit_core::tls::{client_config, provider};
-use lockkit_core::url::{TlsPem, shown};
+use kube::config::AuthInfo;
+use lockkit_core::support::{self, MAX_FILE_MIB};
+use lockkit_core::tls::{check_certificate_version, client_config, provider};
+use lockkit_core::url::TlsPem;
 use lockkit_core::{BootInstant, Core, Error, Result};
 use rustls::ClientConfig;
 use secrecy::ExposeSecret;
 
+use super::kubeconfig::{self, unsupported};
 use super::plugin;
 use crate::config::Source;
 use crate::error::describe_auth_error;
@@ -44,18 +46,19 @@ impl Credentials {
     /// Blocks. Pins the context in `source`, so that `kubectl config use-context` does not affect
     /// later loads.
     pub(super) fn load(source: &mut Source, core: &Core) -> Result<Self> {
-        let mut config = load_config(source)?;
+        let mut config = kubeconfig::load(source)?;
         let user = &mut config.auth_info;
         // kube would neither trim the token nor ignore a file that is being rewritten.
-        let token_file = user.token_file.take().filter(|_| user.token.is_none());
+        let token_file = user.token_file.take();
         let mut refresh_at = BootInstant::FAR_FUTURE;
         if let Some(path) = &token_file {
             refresh_at = BootInstant::now() + TOKEN_FILE_INTERVAL;
-            let token = String::from_utf8_lossy(&read_file(path)?).trim().to_owned();
-            if token.is_empty() {
-                return Err(Error::configuration(format!("the token file `{path}` is empty")));
+            // As in kubectl, `token` is only the fallback.
+            match read_token(path) {
+                Ok(token) => user.token = Some(token.into()),
+                Err(error) if user.token.is_none() => return Err(error),
+                Err(_) => {}
             }
-            user.token = Some(token.into());
         }
         let has_login =
             user.auth_provider.is_some() || user.username.is_some() && user.password.is_some();
@@ -81,6 +84,14 @@ impl Credentials {
     }
 }
 
+fn read_token(path: &str) -> Result<String> {
+    let token = String::from_utf8_lossy(&read_file(path)?).trim().to_owned();
+    if token.is_empty() {
+        return Err(Error::configuration(format!("the token file `{path}` is empty")));
+    }
+    Ok(token)
+}
+
 fn invalid_token() -> Error {
     Error::configuration("the Kubernetes token contains invalid characters")
 }
@@ -93,55 +104,6 @@ fn bearer(token: &str) -> Result<HeaderValue> {
         HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| invalid_token())?;
     header.set_sensitive(true);
     Ok(header)
-}
-
-/// Unlike `kube::Config::infer`, this never falls back from a broken kubeconfig to another cluster.
-fn load_config(source: &mut Source) -> Result<kube::Config> {
-    let is_set = |name| env::var_os(name).is_some_and(|value| !value.is_empty());
-    let mut kubeconfig = match &source.kubeconfig {
-        Some(path) => Kubeconfig::read_from(path),
-        None if source.context.is_none()
-            && !is_set("KUBECONFIG")
-            && is_set("KUBERNETES_SERVICE_HOST") =>
-        {
-            return kube::Config::incluster().map_err(|error| {
-                Error::configuration(format!("cannot use the pod's service account: {error}"))
-            });
-        }
-        None => Kubeconfig::read(),
-    }
-    .map_err(describe)?;
-    kubeconfig.current_context = source.context.clone().or(kubeconfig.current_context);
-    source.context.clone_from(&kubeconfig.current_context);
-
-    let context = kubeconfig.contexts.iter().find(|c| Some(&c.name) == source.context.as_ref());
-    let name = context.and_then(|named| named.context.as_ref()).map(|context| &context.cluster);
-    let cluster = kubeconfig.clusters.iter().find(|named| Some(&named.name) == name);
-    let proxy = cluster.and_then(|named| named.cluster.as_ref()?.proxy_url.as_ref());
-    if proxy.is_some_and(|url| !url.is_empty()) {
-        return Err(unsupported("`proxy-url`"));
-    }
-    kube::Config::try_from(kubeconfig).map_err(describe)
-}
-
-fn describe(error: KubeconfigError) -> Error {
-    Error::configuration(match error {
-        // The parser quotes the file, which contains secrets.
-        KubeconfigError::Parse(_) => "the kubeconfig is malformed".to_owned(),
-        KubeconfigError::ReadConfig(error, path) => format!(
-            "cannot read the kubeconfig `{}`: {error}; outside a pod, set `KUBECONFIG` or the URL \
-             parameter `kubeconfig` to its path",
-            shown(&path.to_string_lossy())
-        ),
-        error => format!("invalid kubeconfig: {error}"),
-    })
-}
-
-fn unsupported(what: &str) -> Error {
-    Error::configuration(format!(
-        "the kubeconfig uses {what}, which is supported only through `K8sLock::from_client` or \
-         `kubectl proxy`"
-    ))
 }
 
 /// kube panics if an `auth-provider` has a token that is not a valid header value.
@@ -174,6 +136,9 @@ fn load_tls(config: &kube::Config, core: &Core, digest: &mut impl Hasher) -> Res
     }
     // Reported separately, because the other errors name URL parameters.
     provider()?;
+    if let Some((certificate, _)) = &client {
+        check_certificate_version(certificate)?;
+    }
     client_config(&TlsPem { ca, client }, !config.accept_invalid_certs).map_err(|_| {
         Error::configuration(
             "the cluster's CA certificate is missing or malformed, or the client's certificate and \
@@ -196,5 +161,6 @@ fn load_pem(base64: Option<&str>, path: Option<&str>) -> Result<Option<Vec<u8>>>
 }
 
 fn read_file(path: &str) -> Result<Vec<u8>> {
-    std::fs::read(path).map_err(|e| Error::configuration(format!("cannot read `{path}`: {e}")))
+    support::read_file(Path::new(path), MAX_FILE_MIB)
+        .map_err(|e| Error::configuration(format!("cannot read `{path}`: {e}")))
 }

@@ -2,6 +2,7 @@
 
 mod connector;
 mod credentials;
+mod kubeconfig;
 mod plugin;
 
 use std::fmt;

@@ -164,3 +164,37 @@ async fn a_valid_token_and_its_connection_outlive_a_failing_plugin() {
     .await;
     holder.release(LIMIT).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_token_is_the_fallback_for_a_token_file() {
+    let (_namespace, user) = namespace();
+    let directory = tempfile::tempdir().unwrap();
+    let valid = fs::read_to_string(user.token_file()).unwrap();
+    for login in [
+        json!({ "token": "stale", "tokenFile": user.token_file() }),
+        json!({ "token": valid, "tokenFile": directory.path().join("missing") }),
+    ] {
+        let path = edit_kubeconfig(&user.kubeconfig(), directory.path(), |config| {
+            config["users"][0]["user"] = login.clone();
+        });
+        open(&url(&path, "")).unwrap().ping().await.unwrap();
+    }
+}
+
+#[test]
+fn a_version_1_certificate_is_named() {
+    let (_namespace, user) = namespace();
+    let directory = tempfile::tempdir().unwrap();
+    // The version is detected from the first field: a certificate that has only a serial number.
+    let der = ByteString(vec![0x30, 5, 0x30, 3, 2, 1, 1]);
+    let base64 = json!(der).as_str().unwrap().to_owned();
+    let pem = format!("-----BEGIN CERTIFICATE-----\n{base64}\n-----END CERTIFICATE-----\n");
+    let path = edit_kubeconfig(&user.kubeconfig(), directory.path(), |config| {
+        config["users"][0]["user"] = json!({
+            "client-certificate-data": ByteString(pem.clone().into_bytes()),
+            "client-key": Kubernetes::shared().unwrap().certificates().client().1,
+        });
+    });
+    let error = open(&url(&path, "")).unwrap_err();
+    assert!(error.to_string().contains("X.509 version 1"), "{error}");
+}

@@ -57,19 +57,21 @@ async fn a_throttled_client_waits_for_retry_after() {
     })
     .await;
 
-    let (lock, before, start) =
-        (client(&user, ""), count_requests(&user, "create"), Instant::now());
-    let brief = Request::new("a").op_timeout(Duration::from_millis(1900));
+    let before = count_requests(&user, "get");
+    let start = Instant::now();
+    let waiter = tokio::spawn(client(&user, "").acquire("a"));
+    eventually("two retries", async || count_requests(&user, "get") >= before + 3).await;
+    let sent = count_requests(&user, "get") - before;
+    assert!(sent as u64 <= start.elapsed().as_secs() + 1, "{sent} in {:?}", start.elapsed());
+    // This comes last, because the cleanup of a failed try is not throttled.
+    let lock = client(&user, "");
+    let brief = Request::new("b").op_timeout(Duration::from_millis(1900));
     eventually("a try fails", async || {
         let error = lock.try_acquire(brief.clone()).await.unwrap_err();
         assert!(matches!(error, Error::Unavailable(_)), "{error}");
         error.to_string().contains("429")
     })
     .await;
-    let waiter = tokio::spawn(lock.acquire("a"));
-    eventually("two retries", async || count_requests(&user, "create") >= before + 3).await;
-    let sent = count_requests(&user, "create") - before;
-    assert!(sent as u64 <= start.elapsed().as_secs() + 1, "{sent} in {:?}", start.elapsed());
     drop(occupant);
     admin.call("DELETE", &format!("{FLOW_CONTROL}/flowschemas/{name}"), None).unwrap();
     waiter.await.unwrap().unwrap().release().await.unwrap();

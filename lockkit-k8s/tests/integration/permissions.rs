@@ -141,3 +141,15 @@ async fn a_full_quota_rejects_only_new_keys() {
     holder.renew(LIMIT).await.unwrap();
     holder.release(LIMIT).await.unwrap();
 }
+
+/// The API server charges a `create` to the quota before it finds that the Lease exists.
+#[tokio::test]
+async fn trying_a_busy_key_sends_no_create() {
+    let (namespace, user) = namespace();
+    let rival = namespace.user(&["*"]).unwrap();
+    let guard = client(&user, "").acquire("a").await.unwrap();
+    assert!(client(&rival, "").try_acquire("a").await.unwrap().is_none());
+    eventually("the read is logged", async || count_requests(&rival, "get") > 0).await;
+    assert_eq!(count_requests(&rival, "create"), 0);
+    guard.release().await.unwrap();
+}

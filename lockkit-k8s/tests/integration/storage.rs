@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::fixture::*;
 
 #[tokio::test]
-async fn each_operation_is_one_request() {
+async fn only_an_acquire_takes_two_requests() {
     let (_namespace, user) = namespace();
     let mut holder = contender(&client(&user, ""), "a", LONG);
     grant(&mut holder).await;
@@ -19,7 +19,7 @@ async fn each_operation_is_one_request() {
     let mut requests = user.requests().unwrap();
     // The first grant starts a sweep.
     requests.retain(|verb| verb != "list");
-    assert_eq!(requests, ["create", "update", "update", "update", "delete"]);
+    assert_eq!(requests, ["get", "create", "update", "update", "update", "delete"]);
 }
 
 #[tokio::test]

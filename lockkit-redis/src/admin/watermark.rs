@@ -27,7 +27,14 @@ const MAX_MINORITY_WAIT: Duration = Duration::from_millis(500);
 
 impl SinglePrimaryBackend {
     pub(crate) async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
-        parse(name, &self.run_on_watermark(&scripts::READ_WATERMARK, name, None, timeout).await?)
+        let read = |script| self.run_on_watermark(script, name, None, timeout);
+        let reply = match read(&scripts::READ_WATERMARK).await {
+            Err(denied @ Error::Permission(_)) => {
+                read(&scripts::PEEK_WATERMARK).await.map_err(|_| denied)?
+            }
+            result => result?,
+        };
+        parse(name, &reply)
     }
 
     pub(crate) async fn raise_watermark(

@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lockkit_core::Core;
-use lockkit_core::support::Deadline;
+use lockkit_core::support::{Deadline, ErrorClass};
 use redis::{ServerError, Value};
 
 use self::node::ConnectionRole;
@@ -106,7 +106,16 @@ impl Client {
         let limit = deadline.op_timeout() - deadline.short_delay();
         let wait = self.wait.filter(|_| request.needs_replicas());
         let wait = wait.map(|wait| Wait { timeout: wait.timeout.min(limit), ..wait });
-        let mut response = self.dispatch(&Call { slot, role, request, wait, deadline }).await?;
+        let call = Call { slot, role, request, wait, read_only: false, deadline };
+        let mut response = match self.dispatch(&call).await {
+            // Older servers and existing ACLs lack the read-only commands, so they are only a fallback.
+            Err(denied) if denied.class == ErrorClass::Permission && request.only_reads() => {
+                Box::pin(self.dispatch(&Call { read_only: true, ..call }))
+                    .await
+                    .map_err(|_| denied)?
+            }
+            result => result?,
+        };
         let confirmation = wait.map(|wait| Confirmation::parse(wait, response.values.pop()));
         if let Some(error) = self.take_publish_error(&mut response) {
             self.core.warn(format!(
@@ -130,7 +139,8 @@ impl Client {
         let wait = wait.map(|wait| Wait { timeout: Duration::from_millis(1), ..wait });
         let role = ConnectionRole::Background;
         let deadline = self.deadline(timeout);
-        let mut response = self.dispatch(&Call { slot, role, request, wait, deadline }).await?;
+        let call = Call { slot, role, request, wait, read_only: false, deadline };
+        let mut response = self.dispatch(&call).await?;
         if let Some(error) = self.take_publish_error(&mut response) {
             return Err(publish_error(&error));
         }

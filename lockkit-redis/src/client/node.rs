@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lockkit_core::support::{Deadline, Outcome, can_drive_connections};
+use lockkit_core::support::{Deadline, Outcome, can_drive_connections, rounded};
 use lockkit_core::url::Address;
 use lockkit_core::{BootInstant, Core, PerRuntime};
 use redis::{Cmd, Value};
@@ -188,7 +188,11 @@ impl Node {
             }
         };
         let response = deadline.limit(query).await.map_err(|_| {
-            BackendError::unknown(format!("request to {} timed out after {limit:?}", self.address))
+            BackendError::unknown(format!(
+                "request to {} timed out after {limit:?}",
+                self.address,
+                limit = rounded(limit)
+            ))
         })??;
         Ok(response.values)
     }

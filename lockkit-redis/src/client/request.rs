@@ -82,6 +82,8 @@ pub(crate) struct Encoding {
     pub(crate) asking: bool,
     /// Uses `EVAL` instead of `EVALSHA`, for a server that has not cached the script.
     pub(crate) with_source: bool,
+    /// Uses `EVAL_RO` or `EVALSHA_RO` (Redis 7), which need no write access to the keys.
+    pub(crate) read_only: bool,
     /// Appends `WAIT`, which covers only the writes on its own connection.
     pub(crate) wait: Option<Wait>,
 }
@@ -94,7 +96,12 @@ impl Encoding {
     }
 
     pub(super) fn script_command(self) -> &'static [u8] {
-        if self.with_source { b"EVAL" } else { b"EVALSHA" }
+        match (self.with_source, self.read_only) {
+            (true, false) => b"EVAL",
+            (true, true) => b"EVAL_RO",
+            (false, false) => b"EVALSHA",
+            (false, true) => b"EVALSHA_RO",
+        }
     }
 
     fn push(self, commands: &mut Pipeline, next: Cmd) {
@@ -167,6 +174,10 @@ impl Request {
     /// A forced release must not be repeated, because it could remove the next holder's claim.
     pub(crate) fn is_forced_release(&self) -> bool {
         self.runs_any(&[&scripts::FORCE_RELEASE])
+    }
+
+    pub(super) fn only_reads(&self) -> bool {
+        self.runs_any(&[&scripts::INSPECT, &scripts::PEEK_WATERMARK])
     }
 
     /// Whether the request can create a claim.

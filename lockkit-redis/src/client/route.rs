@@ -26,6 +26,8 @@ pub(super) struct Call<'a> {
     pub(super) request: &'a Request,
     /// Each copy of the request is followed by its own `WAIT`.
     pub(super) wait: Option<Wait>,
+    /// See [`Encoding::read_only`].
+    pub(super) read_only: bool,
     pub(super) deadline: Deadline,
 }
 
@@ -82,7 +84,8 @@ impl Client {
         let mut node =
             self.topology.node(slot).await.map_err(|e| e.with_outcome(Outcome::NotSent))?;
         let mut primary = Arc::clone(&node);
-        let mut encoding = Encoding { wait: call.wait, ..Encoding::default() };
+        let mut encoding =
+            Encoding { wait: call.wait, read_only: call.read_only, ..Encoding::default() };
         let (mut redirects, mut sent_twice) = (0, false);
         // A replica in a cluster redirects all writes, even if it is writable.
         let checks_role = request.requires_primary() && !self.topology.is_cluster();

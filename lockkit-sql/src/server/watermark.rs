@@ -301,10 +301,9 @@ impl Watermarks {
         let text =
             format!("cannot {operation} the watermark: {cause}; {}", self.instructions(place));
         let explained = SqlError::new(class, outcome, text);
-        let original = Error::from(error);
-        // The last source is the server's own message.
-        match std::iter::successors(original.source(), |&cause| cause.source()).last() {
-            Some(cause) => explained.with_source(cause.to_string()).into(),
+        let source = error.source().and_then(|source| source.downcast_ref::<sqlx::Error>());
+        match source.and_then(sqlx::Error::as_database_error) {
+            Some(server_error) => explained.with_source(server_error.message()).into(),
             None => explained.into(),
         }
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use lockkit_core::listing::behind;
-use lockkit_core::support::{Check, Finding, Level, Status};
+use lockkit_core::support::{Check, Finding, Level, Status, rounded};
 use lockkit_core::{Admin, Cursor, Error, Holder, Key, Page, Result, Server, Which};
 use sqlx::Row;
 use sqlx::sqlite::SqliteRow;
@@ -136,7 +136,10 @@ impl Client {
     ) -> Result<T> {
         tokio::time::timeout(timeout, request).await.map_err(|_| {
             let file = self.db.path.display();
-            Error::unavailable(format!("a request to `{file}` timed out after {timeout:?}"))
+            Error::unavailable(format!(
+                "a request to `{file}` timed out after {timeout:?}",
+                timeout = rounded(timeout)
+            ))
         })?
     }
 }

@@ -73,12 +73,22 @@ async fn open(selection: &SelectedStore, wait: Option<Duration>) -> Result<LockC
 
 /// Connects without retrying, for interactive commands.
 pub(crate) async fn connect_once(store: &StoreArgs) -> Result<LockClient, Exit> {
-    connect_selected(&SelectedStore::resolve(store)?).await
+    let lock = connect(&SelectedStore::resolve(store)?, Duration::ZERO, None).await?;
+    warnings::follow(lock.core());
+    Ok(lock)
 }
 
-/// Like [`connect_once`], for a caller that also needs the selection.
-pub(crate) async fn connect_selected(selection: &SelectedStore) -> Result<LockClient, Exit> {
-    let lock = connect(selection, Duration::ZERO, None).await?;
+/// Like [`connect_once`], for a command that only reads. The store may deny the writes that a ping
+/// checks. If it also denies reads, the command's own request reports that.
+pub(crate) async fn connect_to_read(selection: &SelectedStore) -> Result<LockClient, Exit> {
+    let lock = open(selection, None).await?;
+    warnings::register(lock.core());
+    match lock.ping().await {
+        Ok(()) | Err(Error::Permission(_)) => {}
+        Err(error) => return Err(error.into()),
+    }
+    warnings::print_new();
+    stderr::flush();
     warnings::follow(lock.core());
     Ok(lock)
 }

@@ -139,3 +139,15 @@ fn compare_has_a_raw_baseline() {
     let cost = &report["services"][0]["workloads"]["uncontended"]["cost"];
     assert!(cost["ratio"].as_f64() > Some(0.0), "{report}");
 }
+
+#[test]
+fn a_kubeconfig_list_may_name_missing_files_and_empty_contexts() {
+    let user = Kubernetes::shared().unwrap().default_namespace().user(&["*"]).unwrap();
+    let list = format!("missing:empty:{}", user.kubeconfig().display());
+    let shell = Shell::new(list.into());
+    shell.sandbox.write("empty", "current-context: ''\n");
+    let args = ["list", "--url", "k8s://default"];
+    assert_eq!(shell.run(&args).code, Some(0));
+    let output = Shell::new("missing:absent".into()).run(&args);
+    assert!(output.code == Some(64) && output.stderr.contains("`missing`"), "{output:?}");
+}

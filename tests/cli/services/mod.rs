@@ -12,6 +12,7 @@ mod full_store;
 mod kubernetes;
 mod migration;
 mod outages;
+mod read_only;
 mod schema;
 mod verdicts;
 mod warnings;

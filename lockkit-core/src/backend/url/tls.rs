@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::backend::url::Params;
 use crate::types::{Error, Result};
+use crate::util;
 
 /// The paths of the PEM files for a TLS connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -100,7 +101,7 @@ fn path_parameter(params: &mut Params, name: &'static str) -> Result<Option<Stri
 }
 
 fn read_file(name: &str, path: &Path) -> Result<Vec<u8>> {
-    std::fs::read(path).map_err(|e| {
+    util::read_file(path, util::MAX_FILE_MIB).map_err(|e| {
         let path = path.display();
         Error::configuration(format!("URL parameter `{name}`: cannot read `{path}`: {e}"))
     })

@@ -81,6 +81,7 @@ fn options(rng: &mut Rng, modes: [Mode; 2]) -> Options {
         store_has_queue: rng.bool(),
         reentrant_in_store: rng.u8(..8) == 0,
         resumes: false,
+        is_campaign: false,
         late_effects: TTL,
     }
 }

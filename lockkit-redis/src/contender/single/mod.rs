@@ -8,7 +8,7 @@ mod renewal;
 
 use std::sync::Arc;
 
-use lockkit_core::support::RenewalBatcher;
+use lockkit_core::support::{RenewalBatcher, rounded};
 use lockkit_core::url::Address;
 use lockkit_core::{BootInstant, Claim, Core, Key, Mode};
 use tokio::sync::OnceCell;
@@ -133,6 +133,7 @@ impl SinglePrimaryBackend {
                 "the clock of the Redis server has stepped {direction} by {step:?}: claims may \
                  have expired early or late, and fencing tokens shifted by the same amount; \
                  configure time synchronization to slew the clock",
+                step = rounded(step)
             ));
         }
     }

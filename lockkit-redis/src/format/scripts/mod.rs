@@ -62,6 +62,8 @@ scripts! {
     RECORD_FENCE = "record_fence.lua";
     /// Reads a watermark.
     READ_WATERMARK = "read_watermark.lua";
+    /// Reads a watermark without write access.
+    PEEK_WATERMARK = "peek_watermark.lua";
     /// Raises a watermark.
     RAISE_WATERMARK = "raise_watermark.lua";
     /// Deletes a watermark.

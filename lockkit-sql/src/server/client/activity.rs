@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::support::Outcome;
+use lockkit_core::support::{Outcome, rounded};
 
 use super::connection::Connection;
 use super::connector::Connector;
@@ -36,7 +36,11 @@ pub(super) async fn oldest(
         Ok(Err(error)) if error.outcome == Outcome::Rejected => Ok(None),
         Ok(Err(error)) => Err(error.with_outcome(Outcome::NotSent)),
         Err(_) => {
-            let text = format!("connection to {} timed out after {limit:?}", conn.address);
+            let text = format!(
+                "connection to {} timed out after {limit:?}",
+                conn.address,
+                limit = rounded(limit)
+            );
             Err(SqlError::not_sent(text))
         }
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use lockkit_core::support::{Deadline, Liveness, Outcome, step_by_step};
+use lockkit_core::support::{Deadline, Liveness, Outcome, rounded, step_by_step};
 use lockkit_core::{BootInstant, Core, Result, until_taken_over};
 use tokio::sync::Semaphore;
 
@@ -329,7 +329,8 @@ impl Connector {
                 }))
             }
             Err(timeout) => Err(SqlError::not_sent(format!(
-                "connection to {address} timed out after {timeout:?}"
+                "connection to {address} timed out after {timeout:?}",
+                timeout = rounded(timeout)
             ))),
         }
     }

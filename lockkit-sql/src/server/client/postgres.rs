@@ -15,7 +15,7 @@ use crate::server::config::endpoints::Endpoint;
 use crate::server::config::location::Qualifier;
 use crate::server::config::tls::Tls;
 use crate::server::config::{ConnectSettings, libpq};
-use crate::server::error::{SqlError, classify, read_only};
+use crate::server::error::{SqlError, classify, read_only, with_driver_error};
 
 /// A custom startup parameter that detects transaction poolers, which reject or discard it.
 const POOLER_PROBE: &str = "lockkit.session";
@@ -159,7 +159,7 @@ fn classify_startup(address: &str, options: &PgConnectOptions, error: sqlx::Erro
             "{address} rejected a session setting from `options`, `search_path` or `PGOPTIONS`; \
              behind a pooler, select the schema with `schema=`"
         );
-        return SqlError::configuration(text).with_source(error);
+        return with_driver_error(SqlError::configuration(text), error);
     }
     classify(address, error)
 }

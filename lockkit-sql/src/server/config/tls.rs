@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use lockkit_core::support::check_file_size;
 use lockkit_core::url::{Params, TlsFiles};
 use lockkit_core::{Error, Result};
 
@@ -324,7 +325,8 @@ fn readable(Parameter { name, value }: &Parameter) -> Result<PathBuf> {
             "URL parameter `{name}` takes the name of a PEM file, not its contents"
         )));
     }
-    std::fs::File::open(value).map(|_| value.into()).map_err(|error| {
+    let checked = std::fs::File::open(value).and_then(|_| check_file_size(value.as_ref()));
+    checked.map(|()| value.into()).map_err(|error| {
         Error::configuration(format!("URL parameter `{name}`: cannot read `{value}`: {error}"))
     })
 }

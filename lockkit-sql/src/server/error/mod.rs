@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use lockkit_core::Error;
 use lockkit_core::support::{BackendError, ErrorClass, Outcome};
+use sqlx::postgres::PgDatabaseError;
 
 /// A failed request. The connection remains usable only if the outcome is
 /// [`Outcome::Rejected`].
@@ -51,7 +52,17 @@ impl SqlErrorExt for SqlError {
 /// Classifies an error from the server at `address`.
 pub(crate) fn classify(address: &str, error: sqlx::Error) -> SqlError {
     let rule = rules::for_error(&error);
-    apply(rule, address).with_source(error)
+    with_driver_error(apply(rule, address), error)
+}
+
+/// Sets the source of `error`. The driver's own text of a PostgreSQL error ends with a line number in
+/// the server's source code.
+pub(crate) fn with_driver_error(error: SqlError, source: sqlx::Error) -> SqlError {
+    let postgres = source.as_database_error().and_then(|e| e.try_downcast_ref::<PgDatabaseError>());
+    match postgres.map(|postgres| postgres.message().to_owned()) {
+        Some(message) => error.with_source(source).with_source_text(message),
+        None => error.with_source(source),
+    }
 }
 
 /// Like [`classify`], without the address and the source.

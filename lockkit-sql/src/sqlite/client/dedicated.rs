@@ -7,7 +7,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use lockkit_core::support::jitter;
+use lockkit_core::support::{jitter, rounded};
 use lockkit_core::{Error, Result};
 use sqlx::query::Query;
 use sqlx::sqlite::{Sqlite, SqliteArguments, SqliteQueryResult, SqliteRow};
@@ -64,7 +64,8 @@ impl DedicatedConnection {
             Err(_) => tokio::time::timeout(timeout, self.slot.lock()).await.map_err(|_| {
                 Error::unavailable(format!(
                     "timed out after {timeout:?} waiting for earlier requests to the database `{}`",
-                    db.path.display()
+                    db.path.display(),
+                    timeout = rounded(timeout)
                 ))
             })?,
         };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{RenewBatch, RenewalBatcher};
+use lockkit_core::support::{RenewBatch, RenewalBatcher, rounded};
 use lockkit_core::{Error, Lease, Result};
 
 use crate::sqlite::client::Client;
@@ -68,7 +68,10 @@ impl RenewBatch for BatchRenewer {
         let extended = tokio::time::timeout(timeout, self.extend_all(claims, ttl, timeout)).await;
         let now = extended.map_err(|_| {
             let path = self.client.db.path.display();
-            Error::unavailable(format!("writing to `{path}` timed out after {timeout:?}"))
+            Error::unavailable(format!(
+                "writing to `{path}` timed out after {timeout:?}",
+                timeout = rounded(timeout)
+            ))
         })??;
         Ok(vec![now.map(|now| Lease::new(now.sent, ttl)); claims.len()])
     }

@@ -22,9 +22,11 @@ pub(super) struct Comparison {
 /// A slowdown that is always reported. A busy machine or another one can explain a smaller one.
 pub(super) const NOTABLE_SLOWDOWN: f64 = 3.0;
 
+const MAX_REPORT_MIB: u64 = 64;
+
 /// Reads the JSON of an earlier run.
 pub(super) fn read(path: &Path) -> Result<Report, Exit> {
-    let text = text_file::read(path)?;
+    let text = text_file::read_up_to(path, MAX_REPORT_MIB)?;
     let invalid = |reason: String| {
         let path = path.display();
         Exit::usage(format!("{path} is not a report from `lockkit compare --json`: {reason}"))

@@ -39,7 +39,7 @@ pub(crate) async fn inspect(args: InspectArgs) -> Result<Exit, Exit> {
     let key = Key::new(args.key.as_str())?;
     let schedule = args.calendar.parse()?;
     let selection = SelectedStore::resolve(&args.store)?;
-    let lock = store::connect_selected(&selection).await?;
+    let lock = store::connect_to_read(&selection).await?;
     let state = match KeyState::fetch(&lock, &key).await {
         Err(error) if !matches!(error, Error::Unsupported(_)) => return Err(error.into()),
         state => state,

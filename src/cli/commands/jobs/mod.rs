@@ -14,6 +14,7 @@ use crate::cli::output::{escaped, time, warnings};
 use crate::cli::store;
 use crate::cli::store::job_state::{AttemptJson, describe_attempt, state_name};
 use crate::cli::store::key_state::millis;
+use crate::cli::store::selection::SelectedStore;
 
 const HEADER: [&str; 5] = ["JOB", "STATE", "LAST SUCCESS", "LAST ATTEMPT", "NEXT DUE"];
 
@@ -34,7 +35,7 @@ struct JobJson<'a> {
 }
 
 pub(crate) async fn jobs(args: JobsArgs) -> Result<Exit, Exit> {
-    let lock = store::connect_once(&args.store).await?;
+    let lock = store::connect_to_read(&SelectedStore::resolve(&args.store)?).await?;
     let jobs = lock.jobs(&args.prefix).await?;
     if args.json {
         jobs.iter().try_for_each(|job| print_json(&to_json(job, args.grace)))?;

@@ -4,12 +4,13 @@
 use std::convert::Infallible;
 use std::time::{Duration, Instant, SystemTime};
 
-use crate::{Error, Guard, Key, LockExt, Request};
+use crate::{Error, Guard, Key, LockExt};
 use lockkit_core::support::JobRun;
 use tokio::time::sleep;
 
 use super::args::RunArgs;
 use super::job;
+use super::request::Target;
 use crate::cli::output::exit::Exit;
 use crate::cli::output::stderr;
 use crate::cli::process::signals::Signals;
@@ -61,7 +62,7 @@ pub(crate) async fn acquire(
     lock: &LockClient,
     args: &RunArgs,
     key: &Key,
-    request: Request,
+    target: Target,
     signals: &mut Signals,
 ) -> Result<Acquired, Exit> {
     let start = Instant::now();
@@ -69,10 +70,11 @@ pub(crate) async fn acquire(
         biased;
         signal = signals.next() => Err(Exit::signal(signal, "waiting for the key")),
         never = report_progress(lock, args, key) => match never {},
-        result = acquire_or_begin_job(lock, args, key, request) => result,
+        result = acquire_or_begin_job(lock, args, key, target) => result,
     };
     let failure = match result {
         Ok(acquired) => {
+            let key = acquired.guard().key();
             let fence = acquired.guard().fence();
             let fence = fence.map(|n| format!(" with fencing token {n}")).unwrap_or_default();
             args.log(format_args!("acquired `{key}`{fence} after {:.1?}", start.elapsed()));
@@ -94,8 +96,15 @@ async fn acquire_or_begin_job(
     lock: &LockClient,
     args: &RunArgs,
     key: &Key,
-    request: Request,
+    target: Target,
 ) -> Result<Acquired, Exit> {
+    let request = match target {
+        Target::Key(request) => request,
+        Target::Pool(requests) => {
+            let guard = lock.any(requests).await;
+            return guard.map(Acquired::Lock).map_err(|error| args.acquire_failed(&error));
+        }
+    };
     if let Some(period) = args.once_per {
         return job::begin(lock, args, key, request, period)
             .await
@@ -116,7 +125,7 @@ async fn report_progress(lock: &LockClient, args: &RunArgs, key: &Key) -> Infall
     if args.heartbeat.is_some() || args.shows_status() {
         loop {
             sleep(args.heartbeat.unwrap_or(STATUS_DELAY)).await;
-            print_status(lock, key, start.elapsed()).await;
+            print_status(lock, args, key, start.elapsed()).await;
             if args.heartbeat.is_none() {
                 break;
             }
@@ -125,14 +134,20 @@ async fn report_progress(lock: &LockClient, args: &RunArgs, key: &Key) -> Infall
     std::future::pending().await
 }
 
-async fn print_status(lock: &LockClient, key: &Key, waited: Duration) {
+async fn print_status(lock: &LockClient, args: &RunArgs, key: &Key, waited: Duration) {
+    let tenths = u64::try_from(waited.as_millis() / 100).unwrap_or(u64::MAX);
+    let waited = humantime::format_duration(Duration::from_millis(tenths.saturating_mul(100)));
+    if args.any.len() > 1 {
+        return stderr::print(format_args!(
+            "waiting for any of {} keys for {waited}",
+            args.any.len()
+        ));
+    }
     let state = match lock.inspect(key).await {
         Ok(Some(holder)) => format!(", {holder}"),
         Err(error @ Error::Unavailable(_)) => format!("; {error}"),
         // The key has just been released, or the backend cannot report its holder.
         _ => String::new(),
     };
-    let tenths = u64::try_from(waited.as_millis() / 100).unwrap_or(u64::MAX);
-    let waited = humantime::format_duration(Duration::from_millis(tenths.saturating_mul(100)));
     stderr::print(format_args!("waiting for `{key}` for {waited}{state}"));
 }

@@ -83,7 +83,8 @@ pub(crate) enum OnBusy {
 /// Run a command while holding a lock.
 #[derive(Debug, Args)]
 #[command(override_usage = "lockkit run [OPTIONS] <KEY> -- <CMD>...\n       \
-                            lockkit run [OPTIONS] --key <TEMPLATE> -- <CMD>...")]
+                            lockkit run [OPTIONS] --key <TEMPLATE> -- <CMD>...\n       \
+                            lockkit run [OPTIONS] --any <KEY>... -- <CMD>...")]
 #[command(after_help = EXIT_CODES, after_long_help = format!("{DETAILS}\n\n{EXIT_CODES}"))]
 pub(crate) struct RunArgs {
     #[command(flatten)]
@@ -146,7 +147,7 @@ pub(crate) struct RunArgs {
     #[arg(long, short, conflicts_with_all = ["permits", "schedule"])]
     pub(crate) shared: bool,
 
-    /// Acquire one of N semaphore permits. All users of the key must specify the same N.
+    /// Acquire one of N semaphore permits. Waits while the key is held with another N.
     #[arg(long, value_name = "N", value_parser = parsers::positive_integer)]
     #[arg(conflicts_with = "schedule")]
     pub(crate) permits: Option<NonZeroU32>,
@@ -199,8 +200,13 @@ pub(crate) struct RunArgs {
     #[arg(long = "key", value_name = "TEMPLATE", conflicts_with = "key")]
     pub(crate) template: Option<String>,
 
+    /// Lock one free key of these, up to 1024. The command gets it as LOCKKIT_KEY.
+    #[arg(long, value_name = "KEY", num_args = 1..)]
+    #[arg(conflicts_with_all = ["key", "template", "once_per", "schedule", "shared", "permits"])]
+    pub(crate) any: Vec<String>,
+
     /// The key to lock: 1 to 512 bytes of UTF-8, by convention `domain:lock:id`.
-    #[arg(required_unless_present = "template")]
+    #[arg(required_unless_present_any = ["template", "any"])]
     pub(crate) key: Option<String>,
 
     /// The command and its arguments, after `--`.
@@ -209,7 +215,7 @@ pub(crate) struct RunArgs {
 }
 
 impl RunArgs {
-    /// Returns the literal key, or the expanded `--key` template.
+    /// Returns the literal key, the expanded `--key` template, or the first key of `--any`.
     pub(crate) fn key(&self) -> Result<Key, Exit> {
         let name = match (&self.template, &self.key) {
             (Some(template), _) => {
@@ -217,7 +223,7 @@ impl RunArgs {
                 let now = (!self.is_job()).then(SystemTime::now);
                 key_template::expand(template, &TemplateContext { command, now })?
             }
-            (None, name) => name.clone().unwrap_or_default(),
+            (None, name) => name.as_ref().or(self.any.first()).cloned().unwrap_or_default(),
         };
         Key::new(name).map_err(Exit::from)
     }

@@ -44,8 +44,8 @@ pub(crate) async fn run(args: RunArgs) -> Result<Exit, Exit> {
     lock.core().acknowledge(Check::MinHold);
     warnings::follow(lock.core());
     let timing = ShutdownTiming::new(args.ttl.unwrap_or(lock.core().settings().ttl), args.grace)?;
-    let request = request::build(&lock, &args, &key, selection.url());
-    let acquired = acquire::acquire(&lock, &args, &key, request, &mut signals).await?;
+    let target = request::build(&lock, &args, &key, selection.url());
+    let acquired = acquire::acquire(&lock, &args, &key, target, &mut signals).await?;
     let guard = acquired.guard();
     let timing = timing.fit_to_lease(guard.remaining());
     let ending = run_command(&acquired, &lock, &args, timing, &reaper, &mut signals).await;

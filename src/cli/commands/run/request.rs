@@ -9,10 +9,24 @@ use super::args::{OnBusy, RunArgs};
 use crate::cli::output::warnings;
 use crate::cli::store::{LockClient, location};
 
-/// Builds the request for `lock`, a client of `url`. Warns if the flags can repeat a job.
-pub(super) fn build(lock: &LockClient, args: &RunArgs, key: &Key, url: &str) -> Request {
+/// What to acquire.
+pub(crate) enum Target {
+    Key(Request),
+    /// The keys of `--any`.
+    Pool(Vec<Request>),
+}
+
+/// Builds the requests for `lock`, a client of `url`. Warns if the flags can repeat a job.
+pub(super) fn build(lock: &LockClient, args: &RunArgs, key: &Key, url: &str) -> Target {
+    if args.any.is_empty() {
+        return Target::Key(request(lock, args, key.as_str(), url));
+    }
+    Target::Pool(args.any.iter().map(|key| request(lock, args, key, url)).collect())
+}
+
+fn request(lock: &LockClient, args: &RunArgs, key: &str, url: &str) -> Request {
     let label = args.label.clone().unwrap_or_else(default_label);
-    let mut request = Request::new(key.as_str()).label(label);
+    let mut request = Request::new(key).label(label);
     if let Some(ttl) = args.ttl {
         request = request.ttl(ttl);
     }
@@ -50,7 +64,7 @@ fn timeout(lock: &LockClient, args: &RunArgs, url: &str) -> Option<Duration> {
 
 /// `--min-hold` keeps other machines from repeating a job only if they stop waiting before it ends.
 fn repeated_job_warning(args: &RunArgs, timeout: Option<Duration>) -> Option<String> {
-    let exclusive = !args.shared && args.permits.is_none();
+    let exclusive = !args.shared && args.permits.is_none() && args.any.is_empty();
     let min_hold = args.min_hold.filter(|min_hold| exclusive && !min_hold.is_zero())?;
     let wait = match timeout {
         Some(timeout) if timeout < min_hold => return None,

@@ -12,10 +12,11 @@ use crate::cli::output::exit::Exit;
 use crate::cli::output::stdout::{check_reader, print, print_json};
 use crate::cli::store;
 use crate::cli::store::key_state::KeyState;
+use crate::cli::store::selection::SelectedStore;
 
 pub(crate) async fn watch(args: WatchArgs) -> Result<Infallible, Exit> {
     let key = Key::new(args.key.as_str())?;
-    let lock = store::connect_once(&args.store).await?;
+    let lock = store::connect_to_read(&SelectedStore::resolve(&args.store)?).await?;
     let mut ticks = interval(args.every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut previous: Option<KeyState> = None;

@@ -58,6 +58,14 @@ impl Variables {
             }
             Err(error) => return Err(Exit::usage(format!("{}: {error}", path.display()))),
         };
+        for (name, _) in values.iter().filter(|(name, value)| value.has_bare_variable(name)) {
+            let warning = format!(
+                "{name} in {} contains a `$` and a name, which lockkit does not expand, so a program \
+                 that expands it uses other locks; write the value in full, or in single quotes",
+                path.display()
+            );
+            warnings::print_once(warning.into());
+        }
         let file = values.into_iter().map(|(name, value)| (name.to_owned(), choose(name, value)));
         let file = file.collect();
         Ok(Self { file, path: Some(path.to_owned()) })

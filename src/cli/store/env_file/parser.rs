@@ -18,6 +18,32 @@ pub(super) struct Value<'a> {
     pub(super) text: String,
     /// The rest of the line after the `=`, without quotes if they enclose all of it.
     pub(super) literal: &'a str,
+    /// Whether it starts with a single quote, in which no dialect expands variables.
+    is_single_quoted: bool,
+}
+
+impl<'a> Value<'a> {
+    /// `rest` is the rest of the line after the `=`.
+    fn new(text: String, rest: &'a str) -> Self {
+        let rest = rest.trim();
+        Self { text, literal: unquoted(rest), is_single_quoted: rest.starts_with('\'') }
+    }
+
+    /// Whether a shell would expand a `$NAME` in the variable `name`, and so select another store.
+    /// Credentials are exempt, because passwords contain `$` and do not select the store.
+    pub(super) fn has_bare_variable(&self, name: &str) -> bool {
+        let (address, query) = self.text.split_once('?').unwrap_or((&self.text, ""));
+        let after_login = address.rsplit('@').take(1);
+        let parameters = query.split('&').filter(|parameter| {
+            parameter.split_once('=').is_none_or(|(name, _)| !name.ends_with("password"))
+        });
+        let mut after_dollars =
+            after_login.chain(parameters).flat_map(|part| part.split('$').skip(1));
+        name.starts_with(PREFIX)
+            && !self.is_single_quoted
+            && after_dollars
+                .any(|rest| rest.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_'))
+    }
 }
 
 /// Has only line numbers, because any text of the file may be a secret.
@@ -64,7 +90,7 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<&str, Value<'_>>, Error> {
         if let Some(&line) = literal_settings.values().find(|n| (start + 1..=next).contains(n)) {
             return Err(Error::Ambiguous { start, line });
         }
-        variables.insert(name, Value { text, literal: literal(rest) });
+        variables.insert(name, Value::new(text, rest));
     }
     Ok(variables)
 }
@@ -73,18 +99,13 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<&str, Value<'_>>, Error> {
 /// [ambiguous](Error::Ambiguous) file, so that all versions select the same store.
 pub(super) fn parse_line_by_line(text: &str) -> BTreeMap<&str, Value<'_>> {
     let assignments = lines(text).filter(|line| !is_ignored(line)).filter_map(assignment);
-    let read =
-        |(name, rest)| (name, Value { text: value(name, rest, &[]).0, literal: literal(rest) });
+    let read = |(name, rest)| (name, Value::new(value(name, rest, &[]).0, rest));
     assignments.map(read).collect()
 }
 
 /// Concatenated files have a byte order mark at the start of each part.
 fn lines(text: &str) -> impl Iterator<Item = &str> {
     text.lines().map(|line| line.trim_start_matches('\u{feff}').trim())
-}
-
-fn literal(rest: &str) -> &str {
-    unquoted(rest.trim())
 }
 
 /// Returns the number of the line that sets each of lockkit's variables if the file is read line by

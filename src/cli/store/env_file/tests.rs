@@ -165,3 +165,14 @@ proptest! {
         prop_assert_eq!(url(&parts.join("\n")), Some(value));
     }
 }
+
+#[test]
+fn a_dollar_in_a_password_is_not_a_variable() {
+    let is_variable = |url| {
+        let text = format!("LOCKKIT_URL={url}");
+        super::parser::parse(&text).unwrap()["LOCKKIT_URL"].has_bare_variable("LOCKKIT_URL")
+    };
+    assert!(!is_variable("redis://app:pa$word@host?sentinel_password=pa$word"));
+    assert!(is_variable("redis://app:secret@$HOST"));
+    assert!(is_variable("redis://host?prefix=$STAGE"));
+}

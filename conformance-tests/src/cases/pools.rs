@@ -1,0 +1,156 @@
+//! Acquiring any one key of a pool.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use lockkit_core::testing::Op;
+use lockkit_core::{Error, LockExt, Mode, Request, Stage};
+
+use super::cancel::{MAX_POLLS, assert_no_leftovers};
+use super::multi_key::delayed_client;
+use crate::cases::case::case_group;
+use crate::fixture::check::{
+    assert_safe, eventually, expect_error, expect_not_acquired, must_acquire, release, timed,
+};
+use crate::fixture::context::{SLACK, Test, WAIT_LIMIT};
+use crate::fixture::polls::poll_times;
+use crate::fixture::timing::check_elapsed;
+
+// `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
+case_group! { "pools";
+    concurrent_callers_get_different_keys safety;
+    waiter_gets_the_key_that_is_freed;
+    free_pool_takes_one_attempt engine;
+    one_timeout_covers_the_pool;
+    invalid_pools_are_rejected engine;
+    dropped_at_each_poll engine;
+}
+
+fn keys<const N: usize>(t: &Test) -> [String; N] {
+    std::array::from_fn(|index| t.key(&index.to_string()))
+}
+
+/// The long TTL keeps a leftover claim from expiring unnoticed.
+fn requests(t: &Test, keys: &[String]) -> Vec<Request> {
+    keys.iter().map(|key| t.request(key).ttl(t.long_ttl())).collect()
+}
+
+async fn concurrent_callers_get_different_keys(t: Test) {
+    let keys = keys::<4>(&t);
+    let mut callers = Vec::new();
+    for client in t.clients(2).await.into_iter().cycle().take(keys.len()) {
+        let pool = requests(&t, &keys);
+        callers.push(tokio::spawn(async move { client.any(pool).await }));
+    }
+    let mut guards = Vec::new();
+    for caller in callers {
+        guards.push(caller.await.expect("task panicked").expect("a caller got no key"));
+    }
+    let held: HashSet<&str> = guards.iter().map(|guard| guard.key().as_str()).collect();
+    assert_safe!(held == keys.iter().map(String::as_str).collect(), "the callers hold {held:?}");
+    for guard in &guards {
+        release(guard).await;
+    }
+}
+
+async fn waiter_gets_the_key_that_is_freed(t: Test) {
+    let keys = keys::<3>(&t);
+    let holder = t.client().await;
+    let waiter = t.faulty().await;
+    let mut guards = Vec::new();
+    for request in requests(&t, &keys) {
+        guards.push(must_acquire(&*holder, request).await);
+    }
+    let free_one = async {
+        eventually(WAIT_LIMIT, "the scan ends", || waiter.log().len() > keys.len()).await;
+        release(&guards[1]).await;
+    };
+    let (guard, ()) = tokio::join!(waiter.any(requests(&t, &keys)), free_one);
+    let guard = guard.expect("the waiter got no key");
+    assert_eq!(guard.key().as_str(), keys[1]);
+    for index in [0, 2] {
+        release(&guards[index]).await;
+        assert_no_leftovers(&t, &holder, &keys[index], Mode::Exclusive, "one key is kept").await;
+    }
+    release(&guard).await;
+}
+
+async fn free_pool_takes_one_attempt(t: Test) {
+    let client = t.faulty().await;
+    let guard = client.any(requests(&t, &keys::<20>(&t))).await.expect("the pool is free");
+    assert_eq!(client.count(Op::Attempt(Stage::Try)), 1);
+    assert!(client.log().iter().all(|request| &request.key == guard.key()));
+    release(&guard).await;
+}
+
+async fn one_timeout_covers_the_pool(t: Test) {
+    let keys = keys::<2>(&t);
+    let holder = t.client().await;
+    let rival = t.warm_client(t.long_ttl()).await;
+    let guards = holder.all(requests(&t, &keys)).await.expect("the pool is free");
+    for timeout in [Duration::ZERO, Duration::from_millis(900)] {
+        // The shortest timeout applies to the whole pool.
+        let mut pool = requests(&t, &keys);
+        pool[1] = pool[1].clone().timeout(timeout);
+        let (took, result) = timed(rival.any(pool)).await;
+        let refusal = expect_not_acquired(result, "acquiring from a busy pool");
+        assert!(refusal.to_string().contains("pool of 2"), "{refusal}");
+        assert_safe!(took >= timeout, "gave up after {took:?} of {timeout:?}");
+        check_elapsed(took, timeout + SLACK, "one timeout covers the pool");
+    }
+    guards.release().await.expect("release failed");
+    for key in &keys {
+        assert_no_leftovers(&t, &holder, key, Mode::Exclusive, "a timeout leaves no claim").await;
+    }
+}
+
+async fn invalid_pools_are_rejected(t: Test) {
+    let client = t.faulty().await;
+    let key = t.key("a");
+    let numbered = |count: usize| (0..count).map(|n| t.request(&format!("{key}-{n}"))).collect();
+    let pools: [(Vec<Request>, &str); 5] = [
+        (numbered(0), "this one has 0"),
+        (numbered(1025), "1 to 1024 keys"),
+        (vec![t.request(&key), t.request(&key)], "twice"),
+        (vec![t.request(&key).shared()], "exclusive"),
+        (vec![t.request(&key), t.request("")], "key"),
+    ];
+    for (pool, cause) in pools {
+        let error = expect_error(client.any(pool).await, "an invalid pool");
+        let names_cause = error.to_string().contains(cause);
+        assert!(matches!(error, Error::Configuration(_)) && names_cause, "{error}");
+    }
+    assert!(client.log().is_empty(), "an invalid request was sent to the store");
+    release(&client.any(numbered(1024)).await.expect("the largest pool is valid")).await;
+}
+
+/// The pool is busy at first, so the call is dropped during its scan and during its wait.
+async fn dropped_at_each_poll(t: Test) {
+    let client = delayed_client(&t).await;
+    let holder = t.client().await;
+    for polls in 0..MAX_POLLS {
+        let keys = keys::<2>(&t);
+        let guards = holder.all(requests(&t, &keys)).await.expect("the pool is free");
+        let sent = client.log().len();
+        let has_scanned = || client.log().len() > sent + keys.len();
+        let mut acquire = Box::pin(poll_times(client.any(requests(&t, &keys)), polls));
+        let early = tokio::select! {
+            polled = &mut acquire => Some(polled),
+            () = eventually(WAIT_LIMIT, "the scan ends", has_scanned) => None,
+        };
+        guards.release().await.expect("release failed");
+        let polled = match early {
+            Some(polled) => polled,
+            None => acquire.await,
+        };
+        let done = polled.cancel().is_some();
+        let why = format!("cleanup of a pool's acquire dropped after {polls} polls");
+        for key in &keys {
+            assert_no_leftovers(&t, &holder, key, Mode::Exclusive, &why).await;
+        }
+        if done {
+            return assert!(polls > 2, "too few polls to test cancellation");
+        }
+    }
+    panic!("not granted within {MAX_POLLS} polls");
+}

@@ -1,0 +1,181 @@
+//! Acquires one key of a pool.
+//!
+//! A *scan* tries the keys one at a time, in random order, so a caller never blocks a key that it does
+//! not keep. If all are busy, the caller waits for all of them and keeps the first grant.
+
+use std::collections::HashSet;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use crate::api::{Acquire, Core, DistributedLock, Guard};
+use crate::types::{BootInstant, Error, Key, LeaseKind, Mode, NotAcquired, Request, Result, Wait};
+use crate::util::Backoff;
+
+/// A waiter has a claim on every key of its pool.
+const MAX_KEYS: usize = 1024;
+
+/// See [`LockExt::any`](crate::LockExt::any).
+pub(crate) async fn any<L>(lock: &L, mut requests: Vec<Request>) -> Result<Guard>
+where
+    L: DistributedLock + ?Sized,
+{
+    let core = lock.core();
+    let first = check(&requests)?;
+    let timeout = shortest_timeout(core, &requests);
+    let started = core.scheduler().now();
+    fastrand::shuffle(&mut requests);
+    let pool = Pool { lock, requests };
+    let result = if timeout.is_zero() {
+        pool.scan(BootInstant::FAR_FUTURE).await
+    } else if core.capabilities().lease == LeaseKind::Connection {
+        pool.poll(started + timeout).await
+    } else {
+        pool.scan_and_wait(started + timeout / 2, started + timeout).await
+    };
+    match result {
+        // The error describes the whole pool, whichever key was the last to fail.
+        Err(Error::NotAcquired(last)) => Err(Error::NotAcquired(Box::new(NotAcquired {
+            holder: last.holder.filter(|_| pool.requests.len() == 1),
+            held_by_this_client: core.client().held.contains(&first),
+            key: first,
+            other_keys: pool.requests.len() - 1,
+            waited: core.scheduler().now().since(started),
+            at_once: timeout.is_zero(),
+            ..*last
+        }))),
+        result => result,
+    }
+}
+
+/// Validates the requests, and returns the first key.
+fn check(requests: &[Request]) -> Result<Key> {
+    let size_error = || {
+        Error::configuration(format!(
+            "a pool needs 1 to {MAX_KEYS} keys, but this one has {}",
+            requests.len()
+        ))
+    };
+    let first = requests.first().filter(|_| requests.len() <= MAX_KEYS).ok_or_else(size_error)?;
+    let mut keys = HashSet::new();
+    for request in requests {
+        let key = Key::from_arc(request.key.clone())?;
+        if request.mode != Mode::Exclusive || request.owner.is_some() {
+            return Err(Error::configuration(format!(
+                "`{key}` must be requested as an exclusive lock without an `owner`; otherwise several \
+                 callers of `any` could get it"
+            )));
+        }
+        if let Some(key) = keys.replace(key) {
+            return Err(Error::configuration(format!("`{key}` is in the pool twice")));
+        }
+    }
+    Key::from_arc(first.key.clone())
+}
+
+fn shortest_timeout(core: &Core, requests: &[Request]) -> Duration {
+    let timeout = |request: &Request| match request.wait.unwrap_or(core.settings().wait) {
+        Wait::Within(timeout) => timeout,
+        Wait::Forever => Duration::MAX,
+    };
+    requests.iter().map(timeout).min().unwrap_or_default()
+}
+
+struct Pool<'a, L: ?Sized> {
+    lock: &'a L,
+    requests: Vec<Request>,
+}
+
+impl<L: DistributedLock + ?Sized> Pool<'_, L> {
+    fn now(&self) -> BootInstant {
+        self.lock.core().scheduler().now()
+    }
+
+    fn acquire(&self, request: Request, deadline: BootInstant) -> Acquire {
+        let acquire = self.lock.acquire_with(request);
+        acquire.end_within(deadline.since(self.now()));
+        acquire
+    }
+
+    /// Tries each key until one is free, an attempt fails or `deadline` passes.
+    async fn scan(&self, deadline: BootInstant) -> Result<Guard> {
+        let mut result = Err(Error::configuration("the pool is empty"));
+        for request in &self.requests {
+            result = self.acquire(request.clone().timeout(Duration::ZERO), deadline).await;
+            if !result.as_ref().is_err_and(Error::is_busy) || self.now() >= deadline {
+                break;
+            }
+        }
+        result
+    }
+
+    /// The scan ends early, so that a large pool or a slow store leaves time for the wait.
+    async fn scan_and_wait(&self, scan_until: BootInstant, deadline: BootInstant) -> Result<Guard> {
+        match self.scan(scan_until).await {
+            Err(error) if error.is_retryable() => {}
+            result => return result,
+        }
+        let acquire = |request: &Request| self.acquire(request.clone(), deadline);
+        first_grant(self.requests.iter().map(acquire).collect()).await
+    }
+
+    /// Repeats the scan, for backends on which each waiting claim occupies a connection.
+    async fn poll(&self, deadline: BootInstant) -> Result<Guard> {
+        let core = self.lock.core();
+        let (min, max) = core.settings().poll;
+        let mut backoff = Backoff::between(min, max);
+        let mut previous = None;
+        loop {
+            let error = match self.scan(deadline).await {
+                Err(error) if error.is_retryable() => error,
+                result => return result,
+            };
+            // An attempt that the deadline has cut short shows nothing about the store.
+            let error = previous.take().filter(|_| self.now() >= deadline).unwrap_or(error);
+            core.scheduler().sleep_until(deadline.min(self.now() + backoff.next_delay())).await;
+            if self.now() >= deadline {
+                return Err(self.as_timeout(error));
+            }
+            previous = Some(error);
+        }
+    }
+
+    /// Like any other wait, one that ends with a failed attempt reports that as its last error.
+    fn as_timeout(&self, error: Error) -> Error {
+        let key = self.requests.first().and_then(|first| Key::from_arc(first.key.clone()).ok());
+        match key {
+            Some(key) if !error.is_not_acquired() => Error::NotAcquired(Box::new(NotAcquired {
+                last_error: Some(error.into()),
+                ..NotAcquired::new(key)
+            })),
+            _ => error,
+        }
+    }
+}
+
+/// Returns the first grant, and cancels the other `acquires`. The pool counts as busy only if every
+/// key was.
+async fn first_grant(mut acquires: Vec<Acquire>) -> Result<Guard> {
+    let mut failure: Option<Error> = None;
+    poll_fn(|cx| {
+        let mut index = 0;
+        while let Some(acquire) = acquires.get_mut(index) {
+            match Pin::new(acquire).poll(cx) {
+                Poll::Pending => index += 1,
+                Poll::Ready(Err(error)) if error.is_retryable() => {
+                    drop(acquires.swap_remove(index));
+                    if failure.as_ref().is_none_or(Error::is_busy) {
+                        failure = Some(error);
+                    }
+                }
+                result => return result,
+            }
+        }
+        match failure.take_if(|_| acquires.is_empty()) {
+            Some(error) => Poll::Ready(Err(error)),
+            None => Poll::Pending,
+        }
+    })
+    .await
+}
