@@ -107,6 +107,12 @@ impl Subject for ZookeeperBackend {
         self.faults.is_some()
     }
 
+    /// Under the `latency` fault, a renewal's round trips use most of its third of the TTL. The rest
+    /// must cover three JVMs on a busy machine.
+    fn chaos_ttl(&self) -> Duration {
+        Duration::from_secs(4)
+    }
+
     fn has_connect_timeout(&self) -> bool {
         true
     }

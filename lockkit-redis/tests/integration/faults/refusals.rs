@@ -138,7 +138,7 @@ async fn redlock_operations_name_the_cause_of_a_refusal() {
         let lock = client_at(&format!("redlock://app:pw@{}", nodes.hosts()));
         let plain = must_acquire(&lock, long_lived("plain")).await;
         let lingering = must_acquire(&lock, long_lived("lingering").min_hold(ms(50_000))).await;
-        nodes.iter().for_each(|node| restrict(node, "-evalsha -scan"));
+        nodes.iter().for_each(|node| restrict(node, "-evalsha -evalsha_ro -scan"));
         if one_is_down {
             nodes[0].process().kill().unwrap();
         }

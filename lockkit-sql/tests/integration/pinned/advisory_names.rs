@@ -5,6 +5,7 @@ use std::time::Duration;
 use conformance_tests::servers::{MariaDb, PgBouncer, Postgres};
 use lockkit_core::{DistributedLock, Error, LockExt};
 use lockkit_sql::SqlLock;
+use md5::{Digest, Md5};
 use sqlx::{
     AssertSqlSafe, Connection as _, Executor as _, MySqlConnection, PgConnection, Row as _,
 };
@@ -177,6 +178,12 @@ fn documented(function: &str, literal: &str) -> String {
     call.replace(&format!("'lockkit_rows:{KEY}'"), literal)
 }
 
+/// The first 16 digits that `md5sum` prints for the lock `key`.
+fn digits(key: &str) -> String {
+    let hash = Md5::digest(format!("lockkit_rows:{key}"));
+    hash.iter().take(8).map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+}
+
 /// The formulas must not depend on the encoding of the database or connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_documented_formulas_match_hashed_keys() {
@@ -196,7 +203,7 @@ async fn the_documented_formulas_match_hashed_keys() {
         ("SET character_set_connection = utf8mb4", "锁🔒\\101"),
         ("SET character_set_connection = latin1", "é'\\x"),
     ] {
-        let call = documented("GET_LOCK", &mysql_literal(&format!("lockkit_rows:{key}")));
+        let call = documented("GET_LOCK", "").replace(&digits(KEY), &digits(key));
         let mut program = Program::connect(&server.url()).await;
         program.run(setting).await;
         assert_same_lock(&lock, key, &mut program, &call.replace(", 5)", ", 0)")).await;
