@@ -221,6 +221,9 @@ pub trait LockExt: DistributedLock {
 
     /// Runs `job` unless the latest occurrence of `schedule`, or a later one, has succeeded.
     ///
+    /// Each call checks once and returns, so call it in a loop, such as every minute. It needs the
+    /// `schedule` feature.
+    ///
     /// Any number of instances may call this, as often as they like. `job` gets the time of its
     /// occurrence, which is the same for every attempt and so serves as an idempotency key. Failures,
     /// waiting and the request's defaults are as in [`once_per`](Self::once_per).
@@ -323,7 +326,8 @@ pub trait LockExt: DistributedLock {
     }
 
     /// Lists the [jobs](Self::once_per) whose keys start with `prefix`, in the order of their keys.
-    /// The store provides their periods and schedules. On Redis this scans all keys.
+    /// The store provides their periods and schedules. On Redis this scans all keys. A job is overdue if
+    /// its [`next_due`](JobStatus::next_due) is in the past.
     ///
     /// ```
     /// # use lockkit_core as lockkit;
@@ -542,8 +546,11 @@ pub trait LockExt: DistributedLock {
     /// When the lease expires, `work` is cancelled at its next await point, before another leader
     /// can be elected. After any loss, this instance campaigns again, with a backoff that grows
     /// while terms are short. It also does so if `work` detects the loss and returns. To resign,
-    /// return from `work` while still the leader, or drop this future. [`close`](Self::close) ends the
-    /// campaign of a follower, but lets a leader finish.
+    /// return from `work` while still the leader, or drop this future.
+    ///
+    /// To shut down, make `work` return after its current step, and call [`close`](Self::close) while
+    /// you keep awaiting this future. A follower then returns [`Error::Configuration`], which is its
+    /// normal exit. `close` neither interrupts a leader nor waits for it.
     ///
     /// `work` is called once per term, so its future cannot borrow from it mutably. To read a channel in
     /// each term, share the receiver through a mutex:

@@ -63,8 +63,8 @@ impl Memory {
 
     /// Creates a client from a `memory:` or `memory:NAME` URL.
     ///
-    /// Clients in this process that use the same name share a store, which exists until the last of
-    /// them is dropped. `fair=true` enables a FIFO queue. Clients share a store only if they agree
+    /// Clients in this process that use the same name, or none, share a store, which exists until the
+    /// last of them is dropped. `fair=true` enables a FIFO queue. Clients share a store only if they agree
     /// on `fair`.
     ///
     /// # Errors
