@@ -8,7 +8,7 @@ use lockkit_core::support::Deadline;
 
 use super::EtcdContender;
 use super::txn::StoredKey;
-use crate::session::ServerLease;
+use crate::session::{LeaseRef, ServerLease};
 
 impl EtcdContender {
     /// Returns the lease of the claim's key, or `None` if the key no longer exists.
@@ -35,30 +35,20 @@ impl EtcdContender {
             let only = self.lease(stored.lease).filter(|_| self.lease_refs.len() == 1).cloned();
             let fallback = || only.clone().filter(|lease| lease.is_extendable());
             let latency = self.shared.endpoints.expected_latency();
-            // Reserve time to fall back to the old lease.
+            // Reserve time to move, or to fall back to the old lease.
             let join_by = if fallback().is_some() {
                 deadline.at_most(deadline.remaining() / 2)
             } else {
                 deadline
             };
-            let joined = self.shared.leases.join(self.claim.ttl, join_by).await;
+            let joined = self.join_longer_lease(join_by).await;
             // If etcd is out of space, the failed grant has made the old lease extendable again.
-            let old = fallback();
-            let lease_ref = match (joined, &old) {
-                (Ok(_), Some(old)) if deadline.remaining() < latency => {
-                    return Ok(Some(Arc::clone(old)));
-                }
-                (Err(_), Some(old)) => return Ok(Some(Arc::clone(old))),
+            let lease_ref = match (joined, fallback()) {
+                (Ok(_), Some(old)) if deadline.remaining() < latency => return Ok(Some(old)),
+                (Err(_), Some(old)) => return Ok(Some(old)),
                 (joined, _) => joined?,
             };
             let lease = Arc::clone(lease_ref.lease());
-            let extended = self.extend_to_current_deadline(&lease, deadline).await;
-            if let Some(old) = &old
-                && (extended.is_err() || deadline.remaining() < latency)
-            {
-                return Ok(Some(Arc::clone(old)));
-            }
-            extended?;
             self.add_lease_ref(lease_ref);
             let moved = self.txn(self.txns.move_to_lease(stored, lease.id()), deadline).await;
             let moved = match moved {
@@ -98,15 +88,13 @@ impl EtcdContender {
         }
     }
 
-    /// Makes `new` last as long as every lease on which the holder's deadline may be based.
-    async fn extend_to_current_deadline(
-        &self,
-        new: &ServerLease,
-        deadline: Deadline,
-    ) -> Result<()> {
-        match self.lease_refs.iter().map(|old| old.lease().validity().sent).max() {
-            Some(since) => new.outlast(since, deadline).await,
-            None => Ok(()),
+    /// Joins a lease that lasts as long as every lease on which the holder's deadline may be based.
+    async fn join_longer_lease(&self, deadline: Deadline) -> Result<LeaseRef> {
+        let lease_ref = self.shared.leases.join(self.claim.ttl, deadline).await?;
+        let since = self.lease_refs.iter().map(|old| old.lease().validity().sent).max();
+        if let Some(since) = since {
+            lease_ref.lease().outlast(since, deadline).await?;
         }
+        Ok(lease_ref)
     }
 }

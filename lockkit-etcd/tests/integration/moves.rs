@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use conformance_tests::servers::{Action, Cut, Rule};
-use lockkit_core::{Attempt, Claim, DistributedLock, Key, Mode, Stage};
+use conformance_tests::servers::{Action, Cut, Rule, Toward};
+use lockkit_core::{Attempt, Claim, DistributedLock, Key, LockExt, Mode, Stage};
+use tokio::time::timeout;
 
 use crate::batches::{LIMIT, hold};
 use crate::clients::*;
@@ -44,4 +45,30 @@ async fn a_claim_does_not_move_to_a_lease_that_expires_before_its_deadline() {
     holders[0].renew(Duration::from_secs(1)).await.unwrap_err();
     refused.wait(1, LIMIT).unwrap();
     assert_eq!(lease_of("k0"), old, "the key moved to a lease that expires earlier");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stalled_move_leaves_the_claim_on_its_old_lease() {
+    let (server, proxy) = proxied_server();
+    // With this `op_timeout`, failing keep-alives are retried for as long as the caller waits.
+    let lock = client(&[proxy.address()], "ttl=9s&op_timeout=9s");
+    let lease_of = |key: &str| server.keys(format!("{PREFIX}{key}/")).unwrap()[0].lease;
+    let contend = |key| lock.contend(Claim::new(Key::new(key).unwrap(), Mode::Exclusive, TTL));
+    let guard = lock.acquire("held").await.unwrap();
+
+    // A cancelled create retires the lease.
+    let mut in_doubt = contend("in-doubt");
+    proxy.hold(Toward::Client);
+    timeout(TTL / 30, in_doubt.attempt(Stage::Try, LIMIT)).await.unwrap_err();
+    proxy.pass(Toward::Client);
+    in_doubt.release(LIMIT).await.unwrap();
+    let mut later = contend("later");
+    assert!(matches!(later.attempt(Stage::Try, LIMIT).await, Ok(Attempt::Granted { .. })));
+    let new = lease_of("later");
+    assert_ne!(lease_of("held"), new);
+
+    let refused = proxy.rule(Rule::requests(keep_alive_request(new)).act(Action::Cut(Cut::Reset)));
+    let lost = timeout(TTL, guard.lost()).await;
+    assert!(lost.is_err(), "a stalled move cost the lock: {lost:?}");
+    refused.wait(1, LIMIT).unwrap();
 }
