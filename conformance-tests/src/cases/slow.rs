@@ -22,6 +22,7 @@ case_group! { "slow";
     waiter_takes_over_after_a_crash [Network Processes] progress;
     leader_keeps_its_term [Network] progress;
     job_runs_once_and_is_recorded [Network Watermarks] progress;
+    pool_waiter_gets_the_released_key [Network];
     failed_tries_cost_no_held_lock [Network];
     new_client_connects_and_acquires [Network];
     holder_keeps_its_lock_with_default_settings [Network] long;
@@ -171,6 +172,24 @@ async fn job_runs_once_and_is_recorded(t: Test) {
 
     let recorded = other.last_success(&Key::new(&key).expect("invalid key")).await;
     assert!(recorded.expect("last_success() failed").is_some(), "the run was not recorded");
+}
+
+async fn pool_waiter_gets_the_released_key(t: Test) {
+    let keys = [t.key("a"), t.key("b")];
+    let slow = SlowClient::scaled(&t).await;
+    let holder = t.client().await;
+    let _kept = must_acquire(&*holder, t.request(&keys[0])).await;
+    let freed = must_acquire(&*holder, t.request(&keys[1])).await;
+    slow.slow_down();
+    let release_later = async {
+        sleep(slow.ttl / 2).await;
+        release(&freed).await;
+    };
+    let waiter = slow.client.any(keys.each_ref().map(|key| slow.request(key)));
+    let (acquired, ()) = tokio::join!(waiter, release_later);
+    let guard = acquired.expect("a slow waiter missed the free key of a pool");
+    assert_eq!(guard.key().as_str(), keys[1]);
+    slow.finish(Some(guard)).await;
 }
 
 /// Calls that end after `op_timeout` must not discard the connections that renewals need.

@@ -22,11 +22,11 @@ where
     L: DistributedLock + ?Sized,
 {
     let core = lock.core();
-    let first = check(&requests)?;
+    let name = check(&requests)?;
     let timeout = shortest_timeout(core, &requests);
     let started = core.scheduler().now();
     fastrand::shuffle(&mut requests);
-    let pool = Pool { lock, requests };
+    let pool = Pool { lock, name, requests };
     let result = if timeout.is_zero() {
         pool.scan(BootInstant::FAR_FUTURE).await
     } else if core.capabilities().lease == LeaseKind::Connection {
@@ -38,8 +38,8 @@ where
         // The error describes the whole pool, whichever key was the last to fail.
         Err(Error::NotAcquired(last)) => Err(Error::NotAcquired(Box::new(NotAcquired {
             holder: last.holder.filter(|_| pool.requests.len() == 1),
-            held_by_this_client: core.client().held.contains(&first),
-            key: first,
+            held_by_this_client: core.client().held.contains(&pool.name),
+            key: pool.name,
             other_keys: pool.requests.len() - 1,
             waited: core.scheduler().now().since(started),
             at_once: timeout.is_zero(),
@@ -57,7 +57,10 @@ fn check(requests: &[Request]) -> Result<Key> {
             requests.len()
         ))
     };
-    let first = requests.first().filter(|_| requests.len() <= MAX_KEYS).ok_or_else(size_error)?;
+    if requests.len() > MAX_KEYS {
+        return Err(size_error());
+    }
+    let mut first = None;
     let mut keys = HashSet::new();
     for request in requests {
         let key = Key::from_arc(request.key.clone())?;
@@ -67,11 +70,12 @@ fn check(requests: &[Request]) -> Result<Key> {
                  callers of `any` could get it"
             )));
         }
+        first.get_or_insert_with(|| key.clone());
         if let Some(key) = keys.replace(key) {
             return Err(Error::configuration(format!("`{key}` is in the pool twice")));
         }
     }
-    Key::from_arc(first.key.clone())
+    first.ok_or_else(size_error)
 }
 
 fn shortest_timeout(core: &Core, requests: &[Request]) -> Duration {
@@ -84,6 +88,8 @@ fn shortest_timeout(core: &Core, requests: &[Request]) -> Duration {
 
 struct Pool<'a, L: ?Sized> {
     lock: &'a L,
+    /// The first key in the caller's list, which stands for the pool in errors.
+    name: Key,
     requests: Vec<Request>,
 }
 
@@ -143,14 +149,13 @@ impl<L: DistributedLock + ?Sized> Pool<'_, L> {
 
     /// Like any other wait, one that ends with a failed attempt reports that as its last error.
     fn as_timeout(&self, error: Error) -> Error {
-        let key = self.requests.first().and_then(|first| Key::from_arc(first.key.clone()).ok());
-        match key {
-            Some(key) if !error.is_not_acquired() => Error::NotAcquired(Box::new(NotAcquired {
-                last_error: Some(error.into()),
-                ..NotAcquired::new(key)
-            })),
-            _ => error,
+        if error.is_not_acquired() {
+            return error;
         }
+        Error::NotAcquired(Box::new(NotAcquired {
+            last_error: Some(error.into()),
+            ..NotAcquired::new(self.name.clone())
+        }))
     }
 }
 
