@@ -59,6 +59,18 @@ fn a_baseline_from_windows_is_read() {
 }
 
 #[test]
+fn a_baseline_has_a_size_limit_of_its_own() {
+    let sandbox = Sandbox::new();
+    let report = include_str!("../../src/cli/commands/compare/golden.json");
+    for (padding_mib, says) in [(5, "the baseline used"), (64, "limit of 64 MiB")] {
+        sandbox.write("file", &(report.to_owned() + &" ".repeat(padding_mib << 20)));
+        let args = ["compare", "--tasks", "63", "--baseline", "file", "sqlite:a.db"];
+        let output = lockkit(&sandbox, &args);
+        assert!(output.stderr.contains(says), "{output:?}");
+    }
+}
+
+#[test]
 fn an_applications_env_file_selects_the_same_store() {
     let sandbox = Sandbox::new();
     let (_holder, url) = (hold(&sandbox), sandbox.url());
