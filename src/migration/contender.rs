@@ -234,10 +234,6 @@ impl Contender for MigratingContender {
         self.pair.stored_tokens()
     }
 
-    fn is_resumable(&self) -> bool {
-        self.pair.is_resumable()
-    }
-
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
         let deadline = Deadline::for_claim(&self.claim, timeout);
         let Some((fences, lease)) = self.pair.resume(from, deadline).await? else {

@@ -121,10 +121,6 @@ impl Pair {
         [&self.old, &self.new].map(|part| token(part).unwrap_or(part.token)).into()
     }
 
-    pub(super) fn is_resumable(&self) -> bool {
-        self.old.contender.is_resumable() && self.new.contender.is_resumable()
-    }
-
     /// Takes over a detached claim, and returns the stores' fencing tokens and the lease. The old
     /// store decides between concurrent calls, so that they cannot each win one store.
     pub(super) async fn resume(

@@ -99,15 +99,11 @@ pub trait Contender: Debug + Send + 'static {
 
     /// Returns the token under which each store has the held claim, for the ticket of a
     /// [detached](crate::Guard::detach) lock. The default, an empty list, stands for [`Claim::token`].
+    ///
+    /// After a [`linger`](Self::linger) that no other client could [resume](Self::resume), return
+    /// [`Token::UNRESUMABLE`], so that a detach fails instead of returning a useless ticket.
     fn stored_tokens(&self) -> Vec<Token> {
         Vec::new()
-    }
-
-    /// Whether another client could [resume](Self::resume) the claim after [`linger`](Self::linger).
-    /// Return `false` if the store denied a write that this needs, so that a detach fails instead of
-    /// returning a useless ticket. A wrapper must forward this method.
-    fn is_resumable(&self) -> bool {
-        true
     }
 
     /// Takes over a detached claim. The engine calls this instead of `attempt`, with the

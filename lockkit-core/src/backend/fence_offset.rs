@@ -126,10 +126,6 @@ impl Contender for WithOffset {
         self.0.stored_tokens()
     }
 
-    fn is_resumable(&self) -> bool {
-        self.0.is_resumable()
-    }
-
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
         let mut resumption = self.0.resume(from, timeout).await?;
         if let Resumption::Resumed { fence: Some(fence), .. } = &mut resumption {

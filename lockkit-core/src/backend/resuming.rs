@@ -46,8 +46,4 @@ impl Contender for Resuming {
     fn stored_tokens(&self) -> Vec<Token> {
         self.inner.stored_tokens()
     }
-
-    fn is_resumable(&self) -> bool {
-        self.inner.is_resumable()
-    }
 }

@@ -124,7 +124,7 @@ async fn call(
         Operation::Release => Response::Release(Some(contender.release(timeout).await?)),
         Operation::Linger(remaining) => {
             let mut released = contender.linger(remaining, timeout).await?;
-            if !contender.is_resumable() && live.refuse_detach() {
+            if contender.stored_tokens().contains(&Token::UNRESUMABLE) && live.refuse_detach() {
                 released = contender.release(timeout).await.map(Some)?;
             }
             Response::Release(released)

@@ -385,10 +385,6 @@ impl Contender for FaultyContender {
         self.inner.stored_tokens()
     }
 
-    fn is_resumable(&self) -> bool {
-        self.inner.is_resumable()
-    }
-
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
         let resumed = |response: &Resumption| matches!(response, Resumption::Resumed { .. });
         self.injector.run(Op::Resume, timeout, self.inner.resume(from, timeout), resumed).await

@@ -13,6 +13,9 @@ use uuid::Uuid;
 pub struct Token(Uuid);
 
 impl Token {
+    /// Identifies no claim. See [`Contender::stored_tokens`](crate::Contender::stored_tokens).
+    pub const UNRESUMABLE: Self = Self(Uuid::nil());
+
     /// Generates a random token.
     #[allow(clippy::new_without_default)] // A random `Default` would be misleading.
     pub fn new() -> Self {

@@ -312,8 +312,8 @@ impl Contender for EtcdContender {
         self.linger_for(rest, Deadline::for_claim(&self.claim, timeout)).await.map(Some)
     }
 
-    fn is_resumable(&self) -> bool {
-        !self.unresumable
+    fn stored_tokens(&self) -> Vec<Token> {
+        if self.unresumable { vec![Token::UNRESUMABLE] } else { Vec::new() }
     }
 
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
