@@ -186,7 +186,9 @@ impl EtcdContender {
             self.forget_key();
             return Ok(None);
         };
-        let Some(lease) = self.ensure_lease(stored, deadline).await? else { return Ok(None) };
+        let Some(lease) = self.ensure_lease(stored, BootInstant::now(), deadline).await? else {
+            return Ok(None);
+        };
         match view.position {
             Position::Unblocked => {
                 if let Some(watch) = self.watch.take() {

@@ -3,21 +3,36 @@
 
 use std::sync::Arc;
 
-use lockkit_core::Result;
 use lockkit_core::support::Deadline;
+use lockkit_core::{BootInstant, Result};
 
 use super::EtcdContender;
 use super::txn::StoredKey;
 use crate::session::{LeaseRef, ServerLease};
 
 impl EtcdContender {
+    /// Extends the lease to which the key will move, if it has to. A renewal does this beside its
+    /// other requests, so that only the move itself follows them.
+    pub(super) async fn prepare_move(&self, since: BootInstant, deadline: Deadline) {
+        if !self.lease_refs.iter().all(|lease_ref| lease_ref.lease().is_retired()) {
+            return;
+        }
+        let deadline = leaving_half(deadline);
+        // `ensure_lease` reports any failure.
+        if let Ok(lease_ref) = self.shared.leases.join(self.claim.ttl, deadline).await {
+            let _ = lease_ref.lease().extend(since, deadline).await;
+        }
+    }
+
     /// Returns the lease of the claim's key, or `None` if the key no longer exists.
     ///
     /// A key on a retired lease is moved first. The move is postponed if it might not finish by
-    /// `deadline`, because after an interrupted move the key could be on either lease.
+    /// `deadline`, because after an interrupted move the key could be on either lease. The holder's
+    /// deadline is based on no request that was sent after `since`.
     pub(super) async fn ensure_lease(
         &mut self,
         mut stored: StoredKey,
+        since: BootInstant,
         deadline: Deadline,
     ) -> Result<Option<Arc<ServerLease>>> {
         loop {
@@ -35,15 +50,11 @@ impl EtcdContender {
             let only = self.lease(stored.lease).filter(|_| self.lease_refs.len() == 1).cloned();
             let fallback = || only.clone().filter(|lease| lease.is_extendable());
             let latency = self.shared.endpoints.expected_latency();
-            // Reserve time to move, or to fall back to the old lease.
-            let join_by = if fallback().is_some() {
-                deadline.at_most(deadline.remaining() / 2)
-            } else {
-                deadline
-            };
-            let joined = self.join_longer_lease(join_by).await;
+            let old = fallback();
+            let join_by = if old.is_some() { leaving_half(deadline) } else { deadline };
+            let joined = self.join_longer_lease(since, join_by).await;
             // If etcd is out of space, the failed grant has made the old lease extendable again.
-            let lease_ref = match (joined, fallback()) {
+            let lease_ref = match (joined, old.or_else(fallback)) {
                 (Ok(_), Some(old)) if deadline.remaining() < latency => return Ok(Some(old)),
                 (Err(_), Some(old)) => return Ok(Some(old)),
                 (joined, _) => joined?,
@@ -89,12 +100,17 @@ impl EtcdContender {
     }
 
     /// Joins a lease that lasts as long as every lease on which the holder's deadline may be based.
-    async fn join_longer_lease(&self, deadline: Deadline) -> Result<LeaseRef> {
+    async fn join_longer_lease(&self, since: BootInstant, deadline: Deadline) -> Result<LeaseRef> {
         let lease_ref = self.shared.leases.join(self.claim.ttl, deadline).await?;
-        let since = self.lease_refs.iter().map(|old| old.lease().validity().sent).max();
-        if let Some(since) = since {
-            lease_ref.lease().outlast(since, deadline).await?;
+        let latest = self.lease_refs.iter().map(|old| old.lease().validity().sent).max();
+        if let Some(latest) = latest {
+            lease_ref.lease().outlast(latest.min(since), deadline).await?;
         }
         Ok(lease_ref)
     }
+}
+
+/// The deadline of a step that leaves time to move, or to fall back to the old lease.
+fn leaving_half(deadline: Deadline) -> Deadline {
+    deadline.at_most(deadline.remaining() / 2)
 }

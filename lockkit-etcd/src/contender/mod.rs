@@ -215,12 +215,13 @@ impl EtcdContender {
                 let _ = lease.extend(since, deadline).await;
             }
         };
-        let (current, ()) = tokio::join!(self.read_own_key(deadline), extend);
+        let (current, (), ()) =
+            tokio::join!(self.read_own_key(deadline), extend, self.prepare_move(since, deadline));
         let Some(current) = current?.filter(|key| key.created == stored.created) else {
             self.forget_key();
             return Ok(Renewal::Gone);
         };
-        let Some(lease) = self.ensure_lease(current, deadline).await? else {
+        let Some(lease) = self.ensure_lease(current, since, deadline).await? else {
             return Ok(Renewal::Gone);
         };
         lease.extend(since, deadline).await?;

@@ -28,7 +28,7 @@ impl EtcdContender {
         let since = BootInstant::now();
         let stored = self.take_over(from, deadline).await?;
         let lease = match stored {
-            Some(stored) => self.ensure_lease(stored, deadline).await?,
+            Some(stored) => self.ensure_lease(stored, BootInstant::now(), deadline).await?,
             None => None,
         };
         if let Some(lease) = &lease {

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use conformance_tests::servers::{Action, Cut, Rule, Toward};
+use conformance_tests::servers::{Action, Cut, Proxy, Rule, Toward};
 use lockkit_core::{Attempt, Claim, DistributedLock, Key, LockExt, Mode, Stage};
+use lockkit_etcd::EtcdLock;
 use tokio::time::timeout;
 
 use crate::batches::{LIMIT, hold};
@@ -21,6 +22,15 @@ fn keep_alive_request(lease: i64) -> Vec<u8> {
     }
     bytes.push(rest.to_le_bytes()[0]);
     bytes
+}
+
+/// Retires the open lease with this TTL, by cancelling a create.
+async fn retire_lease(lock: &EtcdLock, proxy: &Proxy, ttl: Duration) {
+    let mut claim = lock.contend(Claim::new(Key::new("cancelled").unwrap(), Mode::Exclusive, ttl));
+    proxy.hold(Toward::Client);
+    timeout(Duration::from_millis(100), claim.attempt(Stage::Try, LIMIT)).await.unwrap_err();
+    proxy.pass(Toward::Client);
+    claim.release(LIMIT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -53,16 +63,9 @@ async fn a_stalled_move_leaves_the_claim_on_its_old_lease() {
     // With this `op_timeout`, failing keep-alives are retried for as long as the caller waits.
     let lock = client(&[proxy.address()], "ttl=9s&op_timeout=9s");
     let lease_of = |key: &str| server.keys(format!("{PREFIX}{key}/")).unwrap()[0].lease;
-    let contend = |key| lock.contend(Claim::new(Key::new(key).unwrap(), Mode::Exclusive, TTL));
     let guard = lock.acquire("held").await.unwrap();
-
-    // A cancelled create retires the lease.
-    let mut in_doubt = contend("in-doubt");
-    proxy.hold(Toward::Client);
-    timeout(TTL / 30, in_doubt.attempt(Stage::Try, LIMIT)).await.unwrap_err();
-    proxy.pass(Toward::Client);
-    in_doubt.release(LIMIT).await.unwrap();
-    let mut later = contend("later");
+    retire_lease(&lock, &proxy, TTL).await;
+    let mut later = lock.contend(Claim::new(Key::new("later").unwrap(), Mode::Exclusive, TTL));
     assert!(matches!(later.attempt(Stage::Try, LIMIT).await, Ok(Attempt::Granted { .. })));
     let new = lease_of("later");
     assert_ne!(lease_of("held"), new);
@@ -71,4 +74,23 @@ async fn a_stalled_move_leaves_the_claim_on_its_old_lease() {
     let lost = timeout(TTL, guard.lost()).await;
     assert!(lost.is_err(), "a stalled move cost the lock: {lost:?}");
     refused.wait(1, LIMIT).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewal_moves_a_claim_in_two_round_trips() {
+    const LONG_TTL: Duration = Duration::from_secs(60);
+    const ROUND_TRIP: Duration = Duration::from_secs(3);
+    let (server, proxy) = proxied_server();
+    let lock = client(&[proxy.address()], "ttl=1m&op_timeout=10s");
+    let lease = || server.keys(format!("{PREFIX}k0/")).unwrap()[0].lease;
+    let mut holder = hold(&lock, 1, LONG_TTL).await.remove(0);
+    // This opens the keep-alive stream.
+    holder.renew(LIMIT).await.unwrap();
+    let old = lease();
+    retire_lease(&lock, &proxy, LONG_TTL).await;
+
+    // A move starts only if one and a half round trips are left.
+    proxy.delay(Toward::Both, ROUND_TRIP / 2);
+    holder.renew(ROUND_TRIP.mul_f64(3.4)).await.unwrap();
+    assert_ne!(lease(), old, "the move was postponed");
 }
