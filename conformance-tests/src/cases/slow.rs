@@ -104,6 +104,9 @@ async fn check_holder(t: &Test, slow: SlowClient) {
     assert!(matches!(released, Ok(()) | Err(Error::Unavailable(_))), "{released:?}");
     assert!(slow.client.close(slow.ttl * 2).await, "the slow release was not acknowledged");
     assert_free(&*other, t.request(&key), "the slow holder's key after its release").await;
+    // `close` does not wait this long for the store to revoke an unused lease. If the network
+    // vanished now, the client would retry until that lease expired.
+    sleep(slow.ttl / 5).await;
 }
 
 async fn waiter_gets_the_released_key(t: Test) {
