@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{AttemptOutcome, Busy, Input, Machine, Options};
-use crate::types::{BootInstant, Holder, Key, Mode, Token, Wait};
+use crate::types::{BootInstant, Error, Holder, Key, Mode, Token, Wait};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 const START: BootInstant = BootInstant::from_nanos(1);
@@ -87,6 +87,17 @@ fn an_overtaken_waiter_sometimes_defers_a_notification_but_only_briefly() {
     assert!((0..64).all(|seed| delay(20, seed) == 0));
     let delays: std::collections::BTreeSet<_> = (0..64).map(|seed| delay(40, seed)).collect();
     assert!(delays.contains(&0) && delays.len() > 5 && delays.last() < Some(&10), "{delays:?}");
+}
+
+/// The failed attempt may have consumed the only notification.
+#[test]
+fn a_failed_attempt_is_retried_before_the_next_poll() {
+    let mut machine = started(MS(600_000), MS(60_000), 0);
+    overtake(&mut machine, START);
+    machine.take_request(START).expect("no attempt is due");
+    machine.handle(START, Input::Attempted(Err(Error::unavailable("connection reset"))));
+    let delay = machine.next_request_at().since(START);
+    assert!(delay < MS(1000), "the retry waited for a poll: {delay:?}");
 }
 
 /// Returns the times of a waiter's attempts in its first two minutes behind one holder.
