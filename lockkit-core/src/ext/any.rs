@@ -10,6 +10,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use crate::api::{Acquire, Core, DistributedLock, Guard};
+use crate::machine::timing::default_op_timeout;
 use crate::types::{BootInstant, Error, Key, LeaseKind, Mode, NotAcquired, Request, Result, Wait};
 use crate::util::Backoff;
 
@@ -26,7 +27,7 @@ where
     let timeout = shortest_timeout(core, &requests);
     let started = core.scheduler().now();
     fastrand::shuffle(&mut requests);
-    let pool = Pool { lock, name, requests };
+    let mut pool = Pool { lock, name, requests };
     let result = if timeout.is_zero() {
         pool.scan(BootInstant::FAR_FUTURE).await
     } else if core.capabilities().lease == LeaseKind::Connection {
@@ -127,16 +128,20 @@ impl<L: DistributedLock + ?Sized> Pool<'_, L> {
     }
 
     /// Repeats the scan, for backends on which each waiting claim occupies a connection.
-    async fn poll(&self, deadline: BootInstant) -> Result<Guard> {
+    async fn poll(&mut self, deadline: BootInstant) -> Result<Guard> {
         let core = self.lock.core();
         let (min, max) = core.settings().poll;
         let mut backoff = Backoff::between(min, max);
         let mut previous = None;
         loop {
+            let started = self.now();
             let error = match self.scan(deadline).await {
                 Err(error) if error.is_retryable() => error,
                 result => return result,
             };
+            if !error.is_busy() {
+                self.raise_op_timeouts(self.now().since(started) * 2);
+            }
             // An attempt that the deadline has cut short shows nothing about the store.
             let error = previous.take().filter(|_| self.now() >= deadline).unwrap_or(error);
             core.scheduler().sleep_until(deadline.min(self.now() + backoff.next_delay())).await;
@@ -144,6 +149,16 @@ impl<L: DistributedLock + ?Sized> Pool<'_, L> {
                 return Err(self.as_timeout(error));
             }
             previous = Some(error);
+        }
+    }
+
+    /// A try ends after its `op_timeout`, so on a slow store no scan would succeed without this.
+    fn raise_op_timeouts(&mut self, at_least: Duration) {
+        let settings = self.lock.core().settings();
+        for request in &mut self.requests {
+            let default = default_op_timeout(request.ttl.unwrap_or(settings.ttl));
+            let current = request.op_timeout.or(settings.op_timeout).unwrap_or(default);
+            request.op_timeout = Some(current.max(at_least));
         }
     }
 
