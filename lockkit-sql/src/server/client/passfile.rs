@@ -2,19 +2,15 @@
 //!
 //! The driver reads it only while parsing a URL, and logs malformed lines with their passwords.
 
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::support::Mutex;
+use lockkit_core::support::{MAX_FILE_MIB, Mutex, read_file};
 use lockkit_core::url::{TlsCache, TlsFiles};
 use lockkit_core::{Core, Result};
 use sqlx::postgres::PgConnectOptions;
-
-/// Stops a wrong path such as `/dev/zero` from filling memory.
-const MAX_BYTES: u64 = 1024 * 1024;
 
 /// The lines of the password files, which are read again for each new connection.
 pub(super) struct Passfile(TlsCache<Arc<str>>);
@@ -55,14 +51,12 @@ impl Passfile {
 }
 
 fn read(path: &Path) -> io::Result<String> {
-    let file = File::open(path)?;
     // The driver applies libpq's rule only on Linux.
     #[cfg(target_os = "linux")]
-    if std::os::unix::fs::MetadataExt::mode(&file.metadata()?) & 0o077 != 0 {
+    if std::os::unix::fs::MetadataExt::mode(&path.metadata()?) & 0o077 != 0 {
         return Err(io::Error::other("other users have access to it; run `chmod 600` on it"));
     }
-    let mut bytes = Vec::new();
-    file.take(MAX_BYTES).read_to_end(&mut bytes)?;
+    let bytes = read_file(path, MAX_FILE_MIB)?;
     Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned())
 }
 
@@ -104,6 +98,16 @@ fn split(line: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_is_read_whole_or_refused() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(4 << 20).unwrap();
+        assert_eq!(read(file.path()).unwrap().len(), 4 << 20);
+        file.as_file().set_len((4 << 20) + 1).unwrap();
+        let error = read(file.path()).unwrap_err();
+        assert!(error.to_string().contains("limit of 4 MiB"), "{error}");
+    }
 
     #[test]
     fn the_first_matching_line_supplies_the_password() {
