@@ -7,6 +7,7 @@ use super::release::Failure;
 use super::request::Finished;
 use super::{Effect, LeaseTimes, Machine, NEVER, Phase, timing};
 use crate::types::{BootInstant, Error, EventKind, LossReason, Released, Result};
+use crate::util::rounded;
 
 /// The lease and time limits of a claim whose guard has been returned to the caller.
 #[derive(Debug, Clone)]
@@ -94,7 +95,8 @@ impl Machine {
         let error = Error::unavailable(format!(
             "the extension of `{}` was not acknowledged (timeout {:?}) and is retried in the \
              background until the lease expires",
-            self.options.key, self.options.op_timeout
+            self.options.key,
+            rounded(self.options.op_timeout)
         ));
         match &self.phase {
             Phase::Held(Held { last_error: Some(cause), .. }) => {

@@ -11,7 +11,7 @@ use super::hold::Held;
 use super::request::Finished;
 use super::{Effect, Machine, NEVER, Operation, Options, Phase, Usage};
 use crate::types::{BootInstant, Error, EventKind, LossReason, Mode, Released, Result};
-use crate::util::Backoff;
+use crate::util::{Backoff, rounded};
 
 /// The schedule of release requests.
 #[derive(Debug)]
@@ -68,7 +68,8 @@ impl Machine {
         let error = Error::unavailable(format!(
             "the release of `{}` was not acknowledged (timeout {:?}) and is retried in the background \
              until the lease expires",
-            self.options.key, self.options.op_timeout
+            self.options.key,
+            rounded(self.options.op_timeout)
         ));
         match &self.phase {
             Phase::Releasing(Releasing { last_error: Some(cause), .. }) => {

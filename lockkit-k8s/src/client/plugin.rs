@@ -10,6 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use k8s_openapi::jiff::Timestamp;
 use kube::config::{ExecConfig, ExecInteractiveMode};
+use lockkit_core::support::rounded;
 use lockkit_core::{Error, Result};
 use serde_json::{Value, json};
 
@@ -40,7 +41,8 @@ fn run_within(config: &ExecConfig, limit: Duration) -> Result<Issued> {
         let _ = child.kill();
         let _ = child.wait();
         return Err(Error::unavailable(format!(
-            "cannot get credentials: the credential plugin did not finish within {limit:?}"
+            "cannot get credentials: the credential plugin did not finish within {:?}",
+            rounded(limit)
         )));
     };
     if !status.success() {

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::{Credentials, CredentialsError, CredentialsProvider};
 use crate::types::{Error, Result};
-use crate::util::Mutex;
+use crate::util::{Mutex, rounded};
 
 /// Connections share a call, so one that never returns would prevent all later ones.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -76,8 +76,9 @@ impl CredentialsCache {
         let mut call = self.start_call().map_err(|error| self.failed().with_source(error))?;
         let Ok(result) = timeout(limit, call.wait_for(Option::is_some)).await else {
             return Err(Error::unavailable(format!(
-                "{} did not respond within {limit:?}; raise `connect_timeout`",
-                self.name
+                "{} did not respond within {:?}; raise `connect_timeout`",
+                self.name,
+                rounded(limit)
             )));
         };
         match result.ok().and_then(|result| result.clone()) {

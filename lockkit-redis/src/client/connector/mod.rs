@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use lockkit_core::support::{Deadline, ErrorClass, Liveness, Outcome, race};
+use lockkit_core::support::{Deadline, ErrorClass, Liveness, Outcome, race, rounded};
 use lockkit_core::tls::{Tls, install_provider};
 use lockkit_core::url::Address;
 use lockkit_core::{Core, on_lock_thread};
@@ -239,7 +239,7 @@ impl Connector {
         let attempt = |_| async {
             let opened = self.core.handshake(limit, self.core.silence_limit(), open()).await;
             opened.map_err(|step_limit| {
-                let limit = self.options.connect_timeout.unwrap_or(step_limit);
+                let limit = rounded(self.options.connect_timeout.unwrap_or(step_limit));
                 BackendError::not_sent(format!("connection to {address} timed out after {limit:?}"))
             })?
         };
