@@ -4,8 +4,9 @@
 //!
 //! ```no_run
 //! # async fn example() -> lockkit_core::Result<()> {
-//! use lockkit_core::{LockExt, url::ConnectUrl};
-//! use lockkit_etcd::EtcdLock;
+//! # mod lockkit { pub use {lockkit_core::{self as backend, LockExt}, lockkit_etcd::EtcdLock}; }
+//! use lockkit::backend::url::ConnectUrl;
+//! use lockkit::{EtcdLock, LockExt};
 //!
 //! let lock = EtcdLock::from_url(&ConnectUrl::parse("etcd://h1,h2,h3?ttl=10s")?)?;
 //! let guard = lock.acquire("order:lock:1001").await?;

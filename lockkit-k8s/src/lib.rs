@@ -2,8 +2,9 @@
 //!
 //! ```no_run
 //! # async fn example() -> lockkit_core::Result<()> {
-//! use lockkit_core::{LockExt, url::ConnectUrl};
-//! use lockkit_k8s::K8sLock;
+//! # mod lockkit { pub use {lockkit_core::{self as backend, LockExt}, lockkit_k8s::K8sLock}; }
+//! use lockkit::backend::url::ConnectUrl;
+//! use lockkit::{K8sLock, LockExt};
 //!
 //! let lock = K8sLock::from_url(&ConnectUrl::parse("k8s://default?ttl=15s")?)?;
 //! let guard = lock.acquire("order:lock:1001").await?;

@@ -5,8 +5,9 @@
 //!
 //! ```no_run
 //! # async fn example() -> lockkit_core::Result<()> {
-//! use lockkit_core::{LockExt, url::ConnectUrl};
-//! use lockkit_redis::RedisLock;
+//! # mod lockkit { pub use {lockkit_core::{self as backend, LockExt}, lockkit_redis::RedisLock}; }
+//! use lockkit::backend::url::ConnectUrl;
+//! use lockkit::{LockExt, RedisLock};
 //!
 //! let lock = RedisLock::from_url(&ConnectUrl::parse("redis://localhost/0?ttl=10s")?)?;
 //! let guard = lock.acquire("order:lock:1001").await?;

@@ -13,8 +13,8 @@
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
 //! # let dir = tempfile::tempdir().unwrap();
 //! # let path = dir.path().join("locks.db");
-//! use lockkit_core::{LockExt, Settings};
-//! use lockkit_sql::SqliteLock;
+//! # mod lockkit { pub use {lockkit_core::{LockExt, Settings}, lockkit_sql::SqliteLock}; }
+//! use lockkit::{LockExt, Settings, SqliteLock};
 //!
 //! let lock = SqliteLock::open(path, Settings::default())?;
 //! let guard = lock.acquire("order:lock:1001").await?;

@@ -4,8 +4,9 @@
 //!
 //! ```no_run
 //! # async fn example() -> lockkit_core::Result<()> {
-//! use lockkit_core::{LockExt, url::ConnectUrl};
-//! use lockkit_zk::ZkLock;
+//! # mod lockkit { pub use {lockkit_core::{self as backend, LockExt}, lockkit_zk::ZkLock}; }
+//! use lockkit::backend::url::ConnectUrl;
+//! use lockkit::{LockExt, ZkLock};
 //!
 //! let lock = ZkLock::from_url(&ConnectUrl::parse("zk://h1,h2,h3/app?ttl=10s")?)?;
 //! let guard = lock.acquire("order:lock:1001").await?;

@@ -27,7 +27,7 @@ pub trait LockExt: DistributedLock {
     /// # Errors
     /// - [`Error::NotAcquired`]: the key stayed busy. If `last_error` is
     ///   set, the last attempt failed instead, and the state of the key is unknown.
-    /// - [`Error::Unavailable`]: the timeout is zero and the store did
+    /// - [`Error::Unavailable`]: the timeout is zero or `attempts` is 1, and the store did
     ///   not respond.
     /// - [`Error::Permission`],
     ///   [`Error::Configuration`] and
@@ -224,6 +224,23 @@ pub trait LockExt: DistributedLock {
     /// Each call checks once and returns, so call it in a loop, such as every minute. It needs the
     /// `schedule` feature.
     ///
+    /// ```
+    /// # use lockkit_core as lockkit;
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// use lockkit::{Error, LockExt, Memory, Schedule};
+    ///
+    /// let lock = Memory::new();
+    /// let nightly = Schedule::new("0 2 * * *", "UTC")?;
+    /// let report = |_guard, scheduled_at| async move {
+    ///     println!("sending the report of {scheduled_at:?}");
+    ///     Ok::<_, Error>(())
+    /// };
+    /// let occurrence = lock.on_schedule("nightly:lock:report", &nightly, report).await?;
+    /// println!("{:?}, next due at {:?}", occurrence.outcome, occurrence.next_due);
+    /// # Ok::<(), Error>(())
+    /// # }).unwrap();
+    /// ```
+    ///
     /// Any number of instances may call this, as often as they like. `job` gets the time of its
     /// occurrence, which is the same for every attempt and so serves as an idempotency key. Failures,
     /// waiting and the request's defaults are as in [`once_per`](Self::once_per).
@@ -326,8 +343,11 @@ pub trait LockExt: DistributedLock {
     }
 
     /// Lists the [jobs](Self::once_per) whose keys start with `prefix`, in the order of their keys.
-    /// The store provides their periods and schedules. On Redis this scans all keys. A job is overdue if
-    /// its [`next_due`](JobStatus::next_due) is in the past.
+    /// An empty prefix lists all jobs. The store provides their periods and schedules. On Redis this
+    /// scans all keys.
+    ///
+    /// A job is overdue if its [`next_due`](JobStatus::next_due) is in the past. Before you alert, allow
+    /// it the time to start and finish.
     ///
     /// ```
     /// # use lockkit_core as lockkit;
@@ -550,7 +570,8 @@ pub trait LockExt: DistributedLock {
     ///
     /// To shut down, make `work` return after its current step, and call [`close`](Self::close) while
     /// you keep awaiting this future. A follower then returns [`Error::Configuration`], which is its
-    /// normal exit. `close` neither interrupts a leader nor waits for it.
+    /// normal exit. `close` neither interrupts a leader nor waits for it. The leader releases the lock
+    /// before this future returns.
     ///
     /// `work` is called once per term, so its future cannot borrow from it mutably. To read a channel in
     /// each term, share the receiver through a mutex:
