@@ -2,6 +2,7 @@
 //!
 //! The times keep the proportions of the defaults, in which such a round trip exceeds `op_timeout`.
 
+use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ case_group! { "slow";
     leader_keeps_its_term [Network] progress;
     job_runs_once_and_is_recorded [Network Watermarks] progress;
     pool_waiter_gets_the_released_key [Network];
+    single_attempt_gets_a_free_key [Network];
     failed_tries_cost_no_held_lock [Network];
     new_client_connects_and_acquires [Network];
     holder_keeps_its_lock_with_default_settings [Network] long;
@@ -192,6 +194,14 @@ async fn pool_waiter_gets_the_released_key(t: Test) {
     let (acquired, ()) = tokio::join!(waiter, release_later);
     let guard = acquired.expect("a slow waiter missed the free key of a pool");
     assert_eq!(guard.key().as_str(), keys[1]);
+    slow.finish(Some(guard)).await;
+}
+
+async fn single_attempt_gets_a_free_key(t: Test) {
+    let slow = SlowClient::scaled(&t).await;
+    slow.slow_down();
+    let request = slow.request(&t.key("a")).attempts(NonZeroU32::MIN);
+    let guard = slow.client.acquire(request).await.expect("a single attempt missed a free key");
     slow.finish(Some(guard)).await;
 }
 

@@ -128,9 +128,7 @@ impl Core {
     /// Returns the timeout for requests that do not belong to a claim, such as a ping.
     pub fn op_timeout(&self) -> Duration {
         let settings = &self.0.settings;
-        let op_timeout =
-            settings.op_timeout.unwrap_or_else(|| timing::default_op_timeout(settings.ttl));
-        op_timeout.min(settings.ttl).min(resolve::MAX_LEASE)
+        settings.op_timeout_for(settings.ttl).min(settings.ttl).min(resolve::MAX_LEASE)
     }
 
     /// Records the `connect_timeout` that the user configured, if any. Only the first value has an

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::label::default_label;
 use crate::backend::{Claim, Settings};
-use crate::machine::{Options, timing};
+use crate::machine::Options;
 use crate::types::{Capabilities, Error, Key, Mode, Request, Result};
 
 /// Longer than any realistic lease, and short enough not to overflow any store's time arithmetic.
@@ -37,6 +37,7 @@ pub(crate) fn resolve(
     settings: &Settings,
     capabilities: &Capabilities,
 ) -> Result<(Claim, Options)> {
+    let op_timeout = settings.op_timeout_of(&request);
     let key = Key::from_arc(request.key)?;
     let missing = match request.mode {
         Mode::Exclusive => None,
@@ -47,9 +48,7 @@ pub(crate) fn resolve(
         return Err(capabilities.unsupported(missing));
     }
     let ttl = request.ttl.unwrap_or(settings.ttl);
-    let op_timeout = request.op_timeout.or(settings.op_timeout);
-    check_times(ttl, op_timeout, capabilities)?;
-    let op_timeout = op_timeout.unwrap_or_else(|| timing::default_op_timeout(ttl));
+    check_times(ttl, Some(op_timeout), capabilities)?;
     if request.max_hold.is_some_and(|max| max <= request.min_hold) {
         return Err(Error::configuration("`max_hold` must be longer than `min_hold`"));
     }

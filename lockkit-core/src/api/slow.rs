@@ -39,8 +39,7 @@ impl Core {
     /// The deadline of an operation for the claims with this `ttl`.
     #[doc(hidden)]
     pub fn deadline_for_ttl(&self, ttl: Duration, timeout: Duration) -> Deadline {
-        let op_timeout = self.settings().op_timeout;
-        Deadline::new(timeout, op_timeout.unwrap_or_else(|| timing::default_op_timeout(ttl)))
+        Deadline::new(timeout, self.settings().op_timeout_for(ttl))
     }
 
     /// The deadline of work that has no deadline of its own, such as a cleanup.

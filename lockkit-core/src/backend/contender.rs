@@ -47,8 +47,8 @@ impl Claim {
 ///   contender is also dropped in that context.
 /// - A request without a response may have taken effect, or may still do so. Every method must be
 ///   correct in either case.
-/// - `timeout` is the claim's `op_timeout`. After a call has timed out, it is at least TTL/6, so that
-///   a slow store costs no lock.
+/// - `timeout` is the claim's `op_timeout`. After a call has timed out, or if the caller allows only
+///   one attempt, it can grow to TTL/6, so that a slow store costs no lock.
 ///
 /// # Errors
 /// - Return [`Error::Unavailable`] when `timeout` elapses.

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use crate::backend::FenceOffset;
 use crate::backend::url::Params;
-use crate::machine::timing::DEFAULT_POLL_MAX;
-use crate::types::{Check, Error, Result, Wait};
+use crate::machine::timing::{DEFAULT_POLL_MAX, default_op_timeout};
+use crate::types::{Check, Error, Request, Result, Wait};
 
-/// A client's defaults for the options that a [`Request`](crate::Request) does not set.
+/// A client's defaults for the options that a [`Request`] does not set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Settings {
@@ -75,6 +75,15 @@ impl Settings {
             ));
         }
         Ok(self)
+    }
+
+    /// The `op_timeout` of a claim with this `ttl`, unless its request sets one.
+    pub(crate) fn op_timeout_for(&self, ttl: Duration) -> Duration {
+        self.op_timeout.unwrap_or_else(|| default_op_timeout(ttl))
+    }
+
+    pub(crate) fn op_timeout_of(&self, request: &Request) -> Duration {
+        request.op_timeout.unwrap_or_else(|| self.op_timeout_for(request.ttl.unwrap_or(self.ttl)))
     }
 }
 

@@ -5,12 +5,13 @@
 
 use std::collections::HashSet;
 use std::future::poll_fn;
+use std::num::NonZeroU32;
 use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
 use crate::api::{Acquire, Core, DistributedLock, Guard};
-use crate::machine::timing::default_op_timeout;
+use crate::machine::timing;
 use crate::types::{BootInstant, Error, Key, LeaseKind, Mode, NotAcquired, Request, Result, Wait};
 use crate::util::Backoff;
 
@@ -27,7 +28,7 @@ where
     let timeout = shortest_timeout(core, &requests);
     let started = core.scheduler().now();
     fastrand::shuffle(&mut requests);
-    let mut pool = Pool { lock, name, requests };
+    let pool = Pool { lock, name, requests };
     let result = if timeout.is_zero() {
         pool.scan(BootInstant::FAR_FUTURE).await
     } else if core.capabilities().lease == LeaseKind::Connection {
@@ -127,38 +128,43 @@ impl<L: DistributedLock + ?Sized> Pool<'_, L> {
         first_grant(self.requests.iter().map(acquire).collect()).await
     }
 
-    /// Repeats the scan, for backends on which each waiting claim occupies a connection.
-    async fn poll(&mut self, deadline: BootInstant) -> Result<Guard> {
+    /// Tries the keys repeatedly, for backends on which each waiting claim occupies a connection.
+    async fn poll(&self, deadline: BootInstant) -> Result<Guard> {
         let core = self.lock.core();
         let (min, max) = core.settings().poll;
         let mut backoff = Backoff::between(min, max);
-        let mut previous = None;
+        let mut failure = None;
+        let mut tolerated = Duration::ZERO;
         loop {
-            let started = self.now();
-            let error = match self.scan(deadline).await {
-                Err(error) if error.is_retryable() => error,
-                result => return result,
-            };
-            if !error.is_busy() {
-                self.raise_op_timeouts(self.now().since(started) * 2);
+            for (index, request) in self.requests.iter().enumerate() {
+                let sent = self.now();
+                // Unlike a zero timeout, this lets the try outlast `op_timeout` on a slow store.
+                let single = request.clone().attempts(NonZeroU32::MIN);
+                let error = match self.acquire(single, deadline).await {
+                    Err(error) if error.is_retryable() => error,
+                    result => return result,
+                };
+                let took = self.now().since(sent);
+                if self.now() >= deadline {
+                    // A try that the deadline has cut short shows nothing, unless it was overdue.
+                    return Err(match failure {
+                        Some(previous) if took < tolerated => self.as_timeout(previous),
+                        _ => self.as_timeout(error),
+                    });
+                }
+                tolerated = timing::overdue_after(core.settings().op_timeout_of(request), took);
+                // The pool counts as busy only if every key was.
+                if !error.is_busy() || index + 1 == self.requests.len() {
+                    failure = Some(error);
+                    break;
+                }
             }
-            // An attempt that the deadline has cut short shows nothing about the store.
-            let error = previous.take().filter(|_| self.now() >= deadline).unwrap_or(error);
             core.scheduler().sleep_until(deadline.min(self.now() + backoff.next_delay())).await;
-            if self.now() >= deadline {
+            if self.now() >= deadline
+                && let Some(error) = failure
+            {
                 return Err(self.as_timeout(error));
             }
-            previous = Some(error);
-        }
-    }
-
-    /// A try ends after its `op_timeout`, so on a slow store no scan would succeed without this.
-    fn raise_op_timeouts(&mut self, at_least: Duration) {
-        let settings = self.lock.core().settings();
-        for request in &mut self.requests {
-            let default = default_op_timeout(request.ttl.unwrap_or(settings.ttl));
-            let current = request.op_timeout.or(settings.op_timeout).unwrap_or(default);
-            request.op_timeout = Some(current.max(at_least));
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Options;
+use super::{Options, timing};
 use crate::types::{BootInstant, Error, Failure, Holder, NotAcquired};
 use crate::util::rounded;
 
@@ -83,9 +83,8 @@ impl AttemptHistory {
         attempt_sent: Option<BootInstant>,
         options: &Options,
     ) -> Error {
-        // A key that was busy is reported as busy unless the pending response is overdue. An attempt
-        // that writes or connects takes several times as long as a refusal.
-        let usual = options.op_timeout.max(self.refusal_took * 6);
+        // A key that was busy is reported as busy unless the pending response is overdue.
+        let usual = timing::overdue_after(options.op_timeout, self.refusal_took);
         let tolerated = if self.seen_busy { usual } else { Duration::ZERO };
         if let Some(pending) = attempt_sent.map(|sent| now.since(sent))
             && pending >= tolerated

@@ -43,7 +43,11 @@ pub(crate) struct Options {
 impl Options {
     /// Whether the acquire ends with the store's first decision, without waiting.
     pub(crate) fn is_try(&self) -> bool {
-        self.wait == Wait::Within(Duration::ZERO) || self.attempts == NonZeroU32::new(1)
+        self.has_zero_timeout() || self.attempts == NonZeroU32::new(1)
+    }
+
+    pub(super) fn has_zero_timeout(&self) -> bool {
+        self.wait == Wait::Within(Duration::ZERO)
     }
 
     /// How long an acquire with a zero timeout may take.

@@ -44,7 +44,8 @@ impl Machine {
         let op_timeout = self.options.op_timeout;
         let available = match (&self.phase, operation) {
             (Phase::Held(held) | Phase::Lingering(held), _) => held.lease_left(now),
-            (_, Operation::Attempt(Stage::Try)) | (Phase::Sweeping(_), _) => return op_timeout,
+            (Phase::Sweeping(_), _) => return op_timeout,
+            (_, Operation::Attempt(_)) if self.options.has_zero_timeout() => return op_timeout,
             // A grant or a release that takes longer than the TTL has no effect.
             (_, Operation::Attempt(_)) => self.acquire_deadline.since(now).min(ttl).max(op_timeout),
             _ => ttl,
@@ -52,8 +53,9 @@ impl Machine {
         if self.options.is_hedged {
             return available;
         }
-        let wanted =
-            if self.has_timed_out { timing::silence_limit(ttl, op_timeout) } else { op_timeout };
+        // A claim's only attempt cannot be repeated with more time.
+        let needs_more = self.has_timed_out || operation == Operation::Attempt(Stage::Try);
+        let wanted = if needs_more { timing::silence_limit(ttl, op_timeout) } else { op_timeout };
         if operation != Operation::Renew {
             return wanted.min(available);
         }

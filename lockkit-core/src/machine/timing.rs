@@ -55,6 +55,12 @@ pub(crate) fn silence_limit(ttl: Duration, op_timeout: Duration) -> Duration {
     op_timeout.max(ttl / 6)
 }
 
+/// How long an attempt may be pending at the caller's timeout while an earlier refusal still shows
+/// that the key is busy. An attempt that writes or connects takes several times as long as a refusal.
+pub(crate) fn overdue_after(op_timeout: Duration, refusal_took: Duration) -> Duration {
+    op_timeout.max(refusal_took * 6)
+}
+
 /// How long a call that does not wait for a key may take, including its retries. A
 /// `connect_timeout` above `op_timeout` leaves time to connect and then send one request.
 pub(crate) fn try_timeout(op_timeout: Duration, connect_timeout: Duration) -> Duration {

@@ -160,6 +160,9 @@ impl Request {
     }
 
     /// Limits the number of attempts sent to the store. Default: no limit.
+    ///
+    /// With a limit of 1, the acquire does not wait for a busy key. Unlike `try_acquire`, it waits for
+    /// a slow store within its [`timeout`](Self::timeout), and does not retry a failed request.
     pub fn attempts(mut self, attempts: NonZeroU32) -> Self {
         self.attempts = Some(attempts);
         self

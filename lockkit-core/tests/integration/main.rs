@@ -19,6 +19,7 @@ mod handoff;
 mod hold_limits;
 mod loss;
 mod overload;
+mod pools;
 mod queue;
 mod reentrancy;
 mod retries;

@@ -97,6 +97,28 @@ async fn a_try_is_repeated_only_once_and_only_if_that_can_help() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_single_attempt_waits_for_the_store_until_its_timeout() {
+    for (delay, succeeds, took) in [(0, true, 0), (3000, true, 3000), (9000, false, 5000)] {
+        let fixture = fixture();
+        fixture.faulty.next(Op::Attempt(Stage::Try), Fault::Delay(MS(delay)));
+        let request = Request::new("k").attempts(NonZeroU32::MIN).timeout(MS(5000));
+        let result = fixture.faulty.acquire(request).await;
+        assert_eq!(result.is_ok(), succeeds, "{result:?}");
+        assert_eq!(fixture.elapsed(), MS(took));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn errors_round_a_timeout_that_derives_from_the_ttl() {
+    let fixture = fixture();
+    let guard = fixture.faulty.acquire(Request::new("k").ttl(MS(10_000))).await.unwrap();
+    fixture.faulty.all(&Fault::Hang);
+    for error in [guard.extend().await.unwrap_err(), guard.release().await.unwrap_err()] {
+        assert!(error.to_string().contains("timeout 1.7s"), "{error}");
+    }
+}
+
 /// The failed attempt may still reach the store after the other holder has left.
 #[tokio::test(start_paused = true)]
 async fn a_repeated_try_on_a_busy_key_cleans_up_its_first_attempt() {

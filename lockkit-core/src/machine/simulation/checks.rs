@@ -86,10 +86,7 @@ impl Client {
         let Wait::Within(timeout) = options.wait else { return false };
         // Without hedging, the first attempt may time out, and is retried after a delay.
         let retry = if options.is_hedged { Duration::ZERO } else { *round_trip + MS(150) };
-        self.is_healthy(0)
-            && !self.observed.met_rival
-            && !options.is_try()
-            && timeout > *round_trip + retry
+        self.is_healthy(0) && !self.observed.met_rival && timeout > *round_trip + retry
     }
 
     /// The end of `min_hold`, if it applies.

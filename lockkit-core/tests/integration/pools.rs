@@ -1,0 +1,86 @@
+//! A pool's waiter on a backend with connection-held locks, where it polls.
+
+use std::sync::Arc;
+
+use lockkit_core::testing::{Fault, Faulty, Op, core_on_clock_of};
+use lockkit_core::{
+    Claim, Contender, Core, DistributedLock, LeaseKind, LockExt, Request, Settings, Stage,
+};
+use tokio::time::sleep;
+
+use crate::common::{Fixture, MS, fixture, timed};
+
+const TRY: Op = Op::Attempt(Stage::Try);
+
+#[derive(Debug)]
+struct ConnectionHeld {
+    core: Core,
+    store: Arc<Faulty>,
+}
+
+impl ConnectionHeld {
+    fn new(fixture: &Fixture) -> Self {
+        let store = Arc::clone(&fixture.faulty);
+        let mut capabilities = store.core().capabilities().clone();
+        capabilities.lease = LeaseKind::Connection;
+        Self { core: core_on_clock_of(store.core(), capabilities, Settings::default()), store }
+    }
+}
+
+impl DistributedLock for ConnectionHeld {
+    fn core(&self) -> &Core {
+        &self.core
+    }
+
+    fn contend(&self, claim: Claim) -> Box<dyn Contender> {
+        self.store.contend(claim)
+    }
+}
+
+fn pool() -> [Request; 2] {
+    ["a", "b"].map(|key| Request::new(key).timeout(MS(20_000)))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_store_takes_one_attempt_and_leaves_op_timeout_unchanged() {
+    let fixture = fixture();
+    let lock = ConnectionHeld::new(&fixture);
+    fixture.faulty.every(TRY, Fault::Delay(MS(3000)));
+    let guard = lock.any(pool()).await.unwrap();
+    assert_eq!(fixture.faulty.count(TRY), 1);
+
+    fixture.faulty.next(Op::Release, Fault::Hang);
+    let (released, took) = timed(guard.release()).await;
+    assert!(released.is_err());
+    assert_eq!(took, lock.core.op_timeout());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_try_on_a_dead_connection_is_repeated() {
+    let fixture = fixture();
+    fixture.faulty.next(TRY, Fault::Hang);
+    let _guard = ConnectionHeld::new(&fixture).any(pool()).await.unwrap();
+    assert_eq!(fixture.faulty.count(TRY), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pool_is_busy_only_while_its_store_responds() {
+    for (fault, reason) in [
+        (Fault::Delay(MS(10)), "timeout"),
+        (Fault::Delay(MS(3000)), "timeout"),
+        (Fault::Hang, "unavailable"),
+        (Fault::Refuse, "unavailable"),
+    ] {
+        let fixture = fixture();
+        let lock = ConnectionHeld::new(&fixture);
+        let _held = fixture.other.all(pool()).await.unwrap();
+        let fail_later = async {
+            sleep(MS(16_000)).await;
+            fixture.faulty.every(TRY, fault.clone());
+        };
+        let (result, ()) = tokio::join!(lock.any(pool()), fail_later);
+        let error = result.unwrap_err();
+        assert_eq!(error.reason(), reason, "the wrong reason after {fault:?}: {error}");
+        assert_eq!(fixture.elapsed(), MS(20_000));
+    }
+}
