@@ -82,9 +82,17 @@ impl Queryable for PooledConnection {
 
 impl Drop for PooledConnection {
     fn drop(&mut self) {
-        if let Some(conn) = self.conn.take() {
-            self.idle.put(conn);
-        }
+        let Some(mut conn) = self.conn.take() else { return };
+        let Some(reservation) = self.idle.take_reservation() else { return self.idle.put(conn) };
+        conn.last_used = BootInstant::now();
+        // If the reservation has just been cancelled, this drop passes the connection on.
+        drop(reservation.send(Self {
+            conn: Some(conn),
+            reused: true,
+            deadline: self.deadline,
+            idle: Arc::clone(&self.idle),
+            permit: self.permit.take(),
+        }));
     }
 }
 

@@ -1,5 +1,6 @@
 //! The unused connections of a pool, including those that are still being opened.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,6 +10,7 @@ use lockkit_core::support::Mutex;
 use tokio::sync::oneshot;
 
 use super::abandoned::AbandonedRequests;
+use super::checkout::PooledConnection;
 use super::connection::Connection;
 use super::connector::Connector;
 use crate::server::error::SqlError;
@@ -23,6 +25,8 @@ pub(crate) struct IdleConnections {
     connections: Mutex<Vec<Box<Connection>>>,
     /// Connection attempts that no caller is waiting for.
     pending: Mutex<Vec<PendingConnection>>,
+    /// The callers that get a returned connection and its slot before any other.
+    reservations: Mutex<VecDeque<oneshot::Sender<PooledConnection>>>,
     pub(super) abandoned: Arc<AbandonedRequests>,
     closed: AtomicBool,
 }
@@ -51,8 +55,32 @@ impl Drop for PendingGuard<'_> {
 
 impl IdleConnections {
     pub(super) fn new(connector: Arc<Connector>) -> Self {
-        let (connections, pending, abandoned, closed) = Default::default();
-        Self { connector, connections, pending, abandoned, closed }
+        Self {
+            connector,
+            connections: Mutex::default(),
+            pending: Mutex::default(),
+            reservations: Mutex::default(),
+            abandoned: Arc::default(),
+            closed: AtomicBool::new(false),
+        }
+    }
+
+    /// Reserves the next connection that is returned. Dropping the receiver cancels that.
+    pub(super) fn reserve_next(&self) -> oneshot::Receiver<PooledConnection> {
+        let (sender, receiver) = oneshot::channel();
+        let mut reservations = self.reservations.lock();
+        // During an outage, no connection is returned, so cancelled reservations would accumulate.
+        while reservations.front().is_some_and(oneshot::Sender::is_closed) {
+            reservations.pop_front();
+        }
+        reservations.push_back(sender);
+        receiver
+    }
+
+    /// Takes the oldest reservation that has not been cancelled.
+    pub(super) fn take_reservation(&self) -> Option<oneshot::Sender<PooledConnection>> {
+        let mut reservations = self.reservations.lock();
+        std::iter::from_fn(|| reservations.pop_front()).find(|sender| !sender.is_closed())
     }
 
     /// Whether no connection is idle or being opened.

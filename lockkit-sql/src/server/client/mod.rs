@@ -49,7 +49,7 @@ pub(crate) struct Client {
     /// Serves acquire attempts, releases and reads.
     pub(crate) requests: Pool,
     /// Serves expiry updates, which must not queue behind acquire attempts. If it has no connection,
-    /// they borrow an idle one from `requests`.
+    /// they borrow one from `requests`.
     pub(crate) renewals: Pool,
     /// The statements that create the table, or `None` with `migrate=false`.
     schema: Option<Vec<String>>,
@@ -196,21 +196,20 @@ impl Client {
         let retries = deadline.at_most(retry_for);
         let mut delay = MIN_RETRY_DELAY;
         let (mut reconnected, mut created) = (0, false);
-        // The requests of a holder may use any open connection. A sweep has no `order`.
-        let spare = if std::ptr::eq(pool, &self.renewals) && order.is_some() {
-            Some(&self.requests)
-        } else {
-            (!uses_lock_table).then_some(&self.renewals)
-        };
+        // A sweep has no `order`.
+        let is_renewal = std::ptr::eq(pool, &self.renewals) && order.is_some();
         loop {
             let order_guard = match order {
                 Some(order) => Some(order.next().await),
                 None => None,
             };
-            let mut conn = match spare {
-                // Boxed to keep the future small in the common case.
-                Some(spare) => Box::pin(pool.acquire_or_borrow(spare, deadline)).await?,
-                None => pool.acquire(deadline).await?,
+            // Boxed to keep the future small in the common case.
+            let mut conn = if is_renewal {
+                Box::pin(pool.acquire_with_priority(&self.requests, deadline)).await?
+            } else if uses_lock_table {
+                pool.acquire(deadline).await?
+            } else {
+                Box::pin(pool.acquire_or_borrow(&self.renewals, deadline)).await?
             };
             let sent = BootInstant::now();
             let error = match conn.send(request, order_guard).await {

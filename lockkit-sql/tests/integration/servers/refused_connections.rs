@@ -2,14 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use conformance_tests::servers::{Postgres, Toward};
-use lockkit_core::{Contender, DistributedLock, Mode, Renewal, Stage};
+use conformance_tests::servers::{Action, Postgres, Rule, Toward};
+use lockkit_core::{Contender, DistributedLock, Mode, Released, Renewal, Stage};
 use lockkit_sql::SqlLock;
+use tokio::task::JoinSet;
 
 use crate::common::server::*;
 use crate::common::{OP_TIMEOUT, claim, try_once};
 
 const TTL: Duration = Duration::from_secs(600);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, Copy)]
 enum Refusal {
@@ -131,6 +133,67 @@ async fn a_connection_whose_response_was_late_is_used_again() {
             proxy.pass(Toward::Client);
             assert_renews(&mut holder, strategy).await;
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewal_without_a_connection_overtakes_queued_requests() {
+    for db in Db::start_both() {
+        for (strategy, _) in LEASE_STRATEGIES {
+            for refuses in [false, true] {
+                let (proxy, url) = db.start_proxy();
+                let lock = client(&format!("{url}?strategy={strategy}&pool=1"));
+                let key = format!("{strategy}, refuses: {refuses}");
+                lock.ping().await.unwrap();
+                if refuses {
+                    proxy.refuse();
+                } else {
+                    proxy.delay_handshakes(TTL);
+                }
+                let mut holder = acquire(&lock, &key).await;
+
+                // Together, these requests take five times as long as the renewal may.
+                let slow = proxy.rule(Rule::requests("queued").act(Action::Delay(OP_TIMEOUT / 20)));
+                let mut queued = JoinSet::new();
+                for n in 0..100 {
+                    let name = format!("queued {n}");
+                    let mut contender = lock.contend(claim(&name, Mode::Exclusive, TTL));
+                    queued.spawn(async move { contender.attempt(Stage::Try, TTL).await.is_ok() });
+                }
+                slow.wait(2, TEST_TIMEOUT).unwrap();
+                let renewed =
+                    tokio::time::timeout(OP_TIMEOUT * 2, assert_renews(&mut holder, &key));
+                renewed.await.expect(&key);
+
+                proxy.clear_rules();
+                assert_eq!(queued.join_all().await, [true; 100], "{key}");
+            }
+        }
+    }
+}
+
+/// These updates use the renewal connections, but are never batched.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_holders_share_a_connection_while_a_handshake_is_slow() {
+    for db in Db::start_both() {
+        let (proxy, url) = db.start_proxy();
+        let lock = client(&format!("{url}?strategy=version&pool=1&op_timeout=60s"));
+        let mut first = acquire(&lock, "first").await;
+        let mut second = acquire(&lock, "second").await;
+        assert!(matches!(first.renew(TTL).await, Ok(Renewal::Extended(_))));
+        proxy.delay_handshakes(TTL);
+        proxy.delay(Toward::Client, Duration::from_millis(100));
+
+        // The other pool has nothing to lend.
+        let blocked = proxy.rule(Rule::requests("blocked").act(Action::Delay(TTL)));
+        let mut other = lock.contend(claim("blocked", Mode::Exclusive, TTL));
+        let other = tokio::spawn(async move { other.attempt(Stage::Try, TTL).await.is_ok() });
+        blocked.wait(1, TEST_TIMEOUT).unwrap();
+
+        let both = async { tokio::try_join!(first.linger(TTL, TTL), second.linger(TTL, TTL)) };
+        let both = tokio::time::timeout(TEST_TIMEOUT, both).await.expect("waited for a handshake");
+        assert!(matches!(both, Ok((Some(Released::Freed), Some(Released::Freed)))), "{both:?}");
+        other.abort();
     }
 }
 

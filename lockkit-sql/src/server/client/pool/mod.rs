@@ -10,7 +10,8 @@
 //! - It reuses a connection whose query was cancelled. A cancelled advisory-lock query can then
 //!   acquire its lock inside the pool, where nothing releases it.
 
-use std::pin::pin;
+mod borrow;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -106,41 +107,6 @@ impl Pool {
         };
         let idle = Arc::clone(&self.idle);
         Ok(PooledConnection { conn: Some(conn), reused, deadline, idle, permit })
-    }
-
-    /// Like [`acquire`](Self::acquire), but borrows an idle connection of `spare` if this pool fails,
-    /// or has provided none after a short delay.
-    ///
-    /// # Cancel safety
-    /// As [`acquire`](Self::acquire).
-    pub(crate) async fn acquire_or_borrow(
-        &self,
-        spare: &Self,
-        deadline: Deadline,
-    ) -> Result<PooledConnection, SqlError> {
-        let mut own = pin!(self.acquire(deadline));
-        loop {
-            let lend = async {
-                sleep(deadline.one_request().hedge_delay()).await;
-                spare.lend(deadline).await
-            };
-            match select(&mut own, Box::pin(lend)).await {
-                Either::Left((Ok(conn), _)) | Either::Right((Some(conn), _)) => return Ok(conn),
-                Either::Left((Err(error), lend)) => {
-                    drop(lend);
-                    return Box::pin(spare.lend(deadline)).await.ok_or(error);
-                }
-                Either::Right((None, _)) => {}
-            }
-        }
-    }
-
-    /// Returns an idle connection.
-    async fn lend(&self, deadline: Deadline) -> Option<PooledConnection> {
-        if self.idle.is_empty() {
-            return None;
-        }
-        self.acquire(deadline).await.ok()
     }
 
     fn needs_check(&self, conn: &Connection) -> bool {
