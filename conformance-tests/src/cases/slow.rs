@@ -200,6 +200,11 @@ async fn pool_waiter_gets_the_released_key(t: Test) {
 async fn single_attempt_gets_a_free_key(t: Test) {
     let slow = SlowClient::scaled(&t).await;
     slow.slow_down();
+    if slow.client.core().capabilities().name == "migration" {
+        // It gives up an attempt rather than block the old store, until it knows that the new one is
+        // only slow.
+        drop(must_acquire(&*slow.client, slow.request(&t.key("b"))).await);
+    }
     let request = slow.request(&t.key("a")).attempts(NonZeroU32::MIN);
     let guard = slow.client.acquire(request).await.expect("a single attempt missed a free key");
     slow.finish(Some(guard)).await;
