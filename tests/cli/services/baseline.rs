@@ -10,6 +10,9 @@ use super::Cli;
 /// cycle, which would hide the doubling of a short one.
 const LATENCY: Duration = Duration::from_millis(60);
 
+/// The limit of one comparison. A failure is measured three times.
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// A cycle takes two responses, so adding twice the latency doubles its cost.
 #[test]
 fn a_doubled_cost_is_a_regression() {
@@ -20,7 +23,8 @@ fn a_doubled_cost_is_a_regression() {
     let url = format!("redis://{}", proxy.address());
     let args = ["compare", "--duration", "900ms", "--tasks", "2", "--workload", "uncontended"];
     let compare = |code, flags: [&str; 2]| {
-        cli.expect(code, &[&args[..], &flags, &[&*url]].concat());
+        let output = cli.start(&[&args[..], &flags, &[&*url]].concat()).wait_up_to(COMPARE_TIMEOUT);
+        assert_eq!(output.code, Some(code), "{output:?}");
     };
     compare(0, ["--json", "baseline"]);
     compare(0, ["--baseline", "baseline"]);
@@ -43,8 +47,7 @@ fn a_slower_store_is_reported_and_can_fail_the_run() {
         "compare --duration 300ms --tasks 2 --workload uncontended --max-regression 1000000%";
     let compare = |code, flags: &str| {
         let args: Vec<_> = args.split(' ').chain(flags.split(' ')).chain([&*url]).collect();
-        // A failure is measured three times.
-        let output = cli.start(&args).wait_up_to(Duration::from_secs(120));
+        let output = cli.start(&args).wait_up_to(COMPARE_TIMEOUT);
         assert_eq!(output.code, Some(code), "{output:?}");
         output.stdout
     };

@@ -17,6 +17,9 @@ pub(crate) const LOCK_PATH: &str = "/locks/order:lock:1001";
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
+/// A Java peer compiles its source first, and several start at once.
+const START_TIMEOUT: Duration = Duration::from_secs(180);
+
 /// How long a waiter is observed to confirm that it stays blocked.
 const BLOCKED_FOR: Duration = Duration::from_millis(300);
 
@@ -44,7 +47,7 @@ impl Peer {
             lines.map_while(Result::ok).try_for_each(|line| sender.send(line))
         });
         let peer = Self { process, stdin, responses };
-        assert_eq!(peer.receive(), "ready");
+        assert_eq!(peer.responses.recv_timeout(START_TIMEOUT).as_deref(), Ok("ready"));
         peer
     }
 
