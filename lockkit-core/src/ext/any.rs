@@ -135,6 +135,8 @@ impl<L: DistributedLock + ?Sized> Pool<'_, L> {
         let mut backoff = Backoff::between(min, max);
         let mut failure = None;
         let mut tolerated = Duration::ZERO;
+        let max_rounds = self.requests.iter().filter_map(|request| request.attempts).min();
+        let mut rounds = 0_u32;
         loop {
             for (index, request) in self.requests.iter().enumerate() {
                 let sent = self.now();
@@ -158,6 +160,13 @@ impl<L: DistributedLock + ?Sized> Pool<'_, L> {
                     failure = Some(error);
                     break;
                 }
+            }
+            rounds = rounds.saturating_add(1);
+            if max_rounds.is_some_and(|max| rounds >= max.get())
+                && let Some(error) = failure
+            {
+                // Like any other single attempt, this one returns the store's error.
+                return Err(if rounds == 1 { error } else { self.as_timeout(error) });
             }
             core.scheduler().sleep_until(deadline.min(self.now() + backoff.next_delay())).await;
             if self.now() >= deadline

@@ -1,5 +1,6 @@
 //! A pool's waiter on a backend with connection-held locks, where it polls.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use lockkit_core::testing::{Fault, Faulty, Op, core_on_clock_of};
@@ -82,5 +83,22 @@ async fn a_pool_is_busy_only_while_its_store_responds() {
         let error = result.unwrap_err();
         assert_eq!(error.reason(), reason, "the wrong reason after {fault:?}: {error}");
         assert_eq!(fixture.elapsed(), MS(20_000));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_limit_on_attempts_ends_the_wait() {
+    for attempts in [1, 3] {
+        let fixture = fixture();
+        let lock = ConnectionHeld::new(&fixture);
+        let _held = fixture.other.all(pool()).await.unwrap();
+        let limited = pool().map(|request| request.attempts(NonZeroU32::new(attempts).unwrap()));
+        assert!(lock.any(limited.clone()).await.unwrap_err().is_busy());
+        assert_eq!(fixture.faulty.count(TRY), attempts as usize * 2, "the limit was ignored");
+
+        fixture.faulty.every(TRY, Fault::Refuse);
+        let error = lock.any(limited).await.unwrap_err();
+        assert!(!error.is_busy(), "{error}");
+        assert_eq!(error.is_not_acquired(), attempts > 1, "{error}");
     }
 }
