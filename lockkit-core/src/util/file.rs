@@ -23,7 +23,17 @@ pub fn read_file(path: &Path, max_mib: u64) -> Result<Vec<u8>> {
 /// # Errors
 /// Same as [`read_file`].
 pub fn check_file_size(path: &Path) -> Result<()> {
-    check_len(std::fs::metadata(path)?.len(), MAX_FILE_MIB)
+    let metadata = std::fs::metadata(path)?;
+    #[cfg(unix)]
+    {
+        use std::os::unix::fs::FileTypeExt;
+
+        // A device reports no length.
+        if metadata.file_type().is_char_device() || metadata.file_type().is_block_device() {
+            return read_file(path, MAX_FILE_MIB).map(drop);
+        }
+    }
+    check_len(metadata.len(), MAX_FILE_MIB)
 }
 
 fn check_len(len: u64, max_mib: u64) -> Result<()> {
@@ -32,4 +42,16 @@ fn check_len(len: u64, max_mib: u64) -> Result<()> {
         return Err(Error::new(ErrorKind::InvalidData, text));
     }
     Ok(())
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_device_is_refused_only_if_it_exceeds_the_limit() {
+        let error = check_file_size(Path::new("/dev/zero")).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::InvalidData);
+        check_file_size(Path::new("/dev/null")).unwrap();
+    }
 }
