@@ -113,18 +113,23 @@ pub use lockkit_core::{
 #[cfg(feature = "schedule")]
 pub use lockkit_core::{Occurrence, Schedule, ScheduleOutcome};
 #[cfg(feature = "etcd-no-provider")]
+#[cfg_attr(docsrs, doc(cfg(feature = "etcd")))]
 pub use lockkit_etcd::{self as etcd, EtcdLock};
 #[cfg(feature = "k8s-no-provider")]
+#[cfg_attr(docsrs, doc(cfg(feature = "k8s")))]
 pub use lockkit_k8s::{self as k8s, K8sLock};
 #[cfg(feature = "redis-no-provider")]
+#[cfg_attr(docsrs, doc(cfg(feature = "redis")))]
 pub use lockkit_redis::{self as redis, RedisLock};
 #[cfg(any(
     feature = "postgres-no-provider",
     feature = "mysql-no-provider",
     feature = "sqlite"
 ))]
+#[cfg_attr(docsrs, doc(cfg(any(feature = "postgres", feature = "mysql", feature = "sqlite"))))]
 pub use lockkit_sql as sql;
 #[cfg(any(feature = "postgres-no-provider", feature = "mysql-no-provider"))]
+#[cfg_attr(docsrs, doc(cfg(any(feature = "postgres", feature = "mysql"))))]
 pub use lockkit_sql::SqlLock;
 #[cfg(feature = "sqlite")]
 pub use lockkit_sql::SqliteLock;

@@ -79,6 +79,15 @@ impl Config {
     /// applies environment overrides. An empty `LOCKKIT_CONFIG` is ignored with a warning on each
     /// client.
     ///
+    /// ```no_run
+    /// # async fn example() -> lockkit::Result<()> {
+    /// use lockkit::config::Config;
+    ///
+    /// let payments = Config::load()?.connect("payments").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// See [`Config::read`].
     pub fn load() -> Result<Self> {

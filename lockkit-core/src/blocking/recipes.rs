@@ -170,6 +170,8 @@ impl Lock {
         })?
     }
 
+    /// Prefer `on_schedule` or [`once_per`](Self::once_per), which record a success and retry a failure.
+    ///
     /// Runs a periodic job on only one of the instances that schedule it. See [`LockExt::once`].
     ///
     /// # Errors

@@ -86,7 +86,8 @@ pub trait LockExt: DistributedLock {
     /// ```
     ///
     /// # Errors
-    /// Same as [`acquire`](Self::acquire).
+    /// Same as [`acquire`](Self::acquire). [`Error::Configuration`] if the holders still have another
+    /// limit at the timeout.
     ///
     /// # Cancel safety
     /// Same as [`acquire`](Self::acquire).
@@ -140,7 +141,8 @@ pub trait LockExt: DistributedLock {
     /// Each key that it tries or waits for has its own events.
     ///
     /// To set options, pass a [`Request`] for each key. The shortest timeout limits the whole call. With
-    /// a zero timeout, each key is tried once.
+    /// a zero timeout, each key is tried once. A limit on [`attempts`](Request::attempts) applies to the
+    /// wait for each key.
     ///
     /// # Errors
     /// Same as [`acquire`](Self::acquire). [`Error::Configuration`], before any I/O, unless there are 1
