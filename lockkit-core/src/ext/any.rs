@@ -26,13 +26,17 @@ where
     let core = lock.core();
     let name = check(&requests)?;
     let timeout = shortest_timeout(core, &requests);
+    let attempts = requests.iter().filter_map(|request| request.attempts).min();
+    for request in &mut requests {
+        request.attempts = attempts;
+    }
     let started = core.scheduler().now();
     fastrand::shuffle(&mut requests);
     let pool = Pool { lock, name, requests };
     let result = if timeout.is_zero() {
         pool.scan(BootInstant::FAR_FUTURE).await
     } else if core.capabilities().lease == LeaseKind::Connection {
-        pool.poll(started + timeout).await
+        pool.poll(started + timeout, attempts).await
     } else {
         pool.scan_and_wait(started + timeout / 2, started + timeout).await
     };
@@ -129,15 +133,15 @@ impl<L: DistributedLock + ?Sized> Pool<'_, L> {
     }
 
     /// Tries the keys repeatedly, for backends on which each waiting claim occupies a connection.
-    async fn poll(&self, deadline: BootInstant) -> Result<Guard> {
+    async fn poll(&self, deadline: BootInstant, max_rounds: Option<NonZeroU32>) -> Result<Guard> {
         let core = self.lock.core();
         let (min, max) = core.settings().poll;
         let mut backoff = Backoff::between(min, max);
         let mut failure = None;
         let mut tolerated = Duration::ZERO;
-        let max_rounds = self.requests.iter().filter_map(|request| request.attempts).min();
         let mut rounds = 0_u32;
         loop {
+            rounds = rounds.saturating_add(1);
             for (index, request) in self.requests.iter().enumerate() {
                 let sent = self.now();
                 // Unlike a zero timeout, this lets the try outlast `op_timeout` on a slow store.
@@ -150,8 +154,8 @@ impl<L: DistributedLock + ?Sized> Pool<'_, L> {
                 if self.now() >= deadline {
                     // A try that the deadline has cut short shows nothing, unless it was overdue.
                     return Err(match failure {
-                        Some(previous) if took < tolerated => self.as_timeout(previous),
-                        _ => self.as_timeout(error),
+                        Some(previous) if took < tolerated => self.as_timeout(previous, rounds),
+                        _ => self.as_timeout(error, rounds),
                     });
                 }
                 tolerated = timing::overdue_after(core.settings().op_timeout_of(request), took);
@@ -161,31 +165,31 @@ impl<L: DistributedLock + ?Sized> Pool<'_, L> {
                     break;
                 }
             }
-            rounds = rounds.saturating_add(1);
             if max_rounds.is_some_and(|max| rounds >= max.get())
                 && let Some(error) = failure
             {
                 // Like any other single attempt, this one returns the store's error.
-                return Err(if rounds == 1 { error } else { self.as_timeout(error) });
+                return Err(if rounds == 1 { error } else { self.as_timeout(error, rounds) });
             }
             core.scheduler().sleep_until(deadline.min(self.now() + backoff.next_delay())).await;
             if self.now() >= deadline
                 && let Some(error) = failure
             {
-                return Err(self.as_timeout(error));
+                return Err(self.as_timeout(error, rounds));
             }
         }
     }
 
     /// Like any other wait, one that ends with a failed attempt reports that as its last error.
-    fn as_timeout(&self, error: Error) -> Error {
-        if error.is_not_acquired() {
-            return error;
-        }
-        Error::NotAcquired(Box::new(NotAcquired {
-            last_error: Some(error.into()),
-            ..NotAcquired::new(self.name.clone())
-        }))
+    fn as_timeout(&self, error: Error, attempts: u32) -> Error {
+        let last = match error {
+            Error::NotAcquired(last) => *last,
+            error => NotAcquired {
+                last_error: Some(error.into()),
+                ..NotAcquired::new(self.name.clone())
+            },
+        };
+        Error::NotAcquired(Box::new(NotAcquired { attempts, ..last }))
     }
 }
 

@@ -141,8 +141,8 @@ pub trait LockExt: DistributedLock {
     /// Each key that it tries or waits for has its own events.
     ///
     /// To set options, pass a [`Request`] for each key. The shortest timeout limits the whole call. With
-    /// a zero timeout, each key is tried once. A limit on [`attempts`](Request::attempts) applies to the
-    /// wait for each key.
+    /// a zero timeout, each key is tried once. The lowest limit on [`attempts`](Request::attempts) applies
+    /// to the wait for each key.
     ///
     /// # Errors
     /// Same as [`acquire`](Self::acquire). [`Error::Configuration`], before any I/O, unless there are 1

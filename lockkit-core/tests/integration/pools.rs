@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use lockkit_core::testing::{Fault, Faulty, Op, core_on_clock_of};
 use lockkit_core::{
-    Claim, Contender, Core, DistributedLock, LeaseKind, LockExt, Request, Settings, Stage,
+    Claim, Contender, Core, DistributedLock, Error, LeaseKind, LockExt, Request, Settings, Stage,
 };
 use tokio::time::sleep;
 
@@ -100,5 +100,19 @@ async fn a_limit_on_attempts_ends_the_wait() {
         let error = lock.any(limited).await.unwrap_err();
         assert!(!error.is_busy(), "{error}");
         assert_eq!(error.is_not_acquired(), attempts > 1, "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_lowest_limit_on_attempts_applies_to_every_key() {
+    let fixture = fixture();
+    let _held = fixture.other.all(pool()).await.unwrap();
+    let [a, b] = pool();
+    let mixed = [a, b.attempts(NonZeroU32::new(3).unwrap())];
+    let polled = ConnectionHeld::new(&fixture).any(mixed.clone()).await;
+    let waited = fixture.faulty.any(mixed).await;
+    for result in [polled, waited] {
+        let Err(Error::NotAcquired(error)) = result else { panic!("{result:?}") };
+        assert_eq!(error.attempts, 3, "the limit was ignored");
     }
 }
