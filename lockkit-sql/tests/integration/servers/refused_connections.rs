@@ -174,26 +174,33 @@ async fn a_renewal_without_a_connection_overtakes_queued_requests() {
 
 /// These updates use the renewal connections, but are never batched.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn concurrent_holders_share_a_connection_while_a_handshake_is_slow() {
+async fn concurrent_holders_share_a_connection_if_no_other_opens() {
     for db in Db::start_both() {
-        let (proxy, url) = db.start_proxy();
-        let lock = client(&format!("{url}?strategy=version&pool=1&op_timeout=60s"));
-        let mut first = acquire(&lock, "first").await;
-        let mut second = acquire(&lock, "second").await;
-        assert!(matches!(first.renew(TTL).await, Ok(Renewal::Extended(_))));
-        proxy.delay_handshakes(TTL);
-        proxy.delay(Toward::Client, Duration::from_millis(100));
+        for refuses in [false, true] {
+            let (proxy, url) = db.start_proxy();
+            let lock = client(&format!("{url}?strategy=version&pool=1&op_timeout=60s"));
+            let mut first = acquire(&lock, &format!("first {refuses}")).await;
+            let mut second = acquire(&lock, &format!("second {refuses}")).await;
+            assert!(matches!(first.renew(TTL).await, Ok(Renewal::Extended(_))));
+            if refuses {
+                proxy.refuse();
+            } else {
+                proxy.delay_handshakes(TTL);
+            }
+            proxy.delay(Toward::Client, Duration::from_millis(100));
 
-        // The other pool has nothing to lend.
-        let blocked = proxy.rule(Rule::requests("blocked").act(Action::Delay(TTL)));
-        let mut other = lock.contend(claim("blocked", Mode::Exclusive, TTL));
-        let other = tokio::spawn(async move { other.attempt(Stage::Try, TTL).await.is_ok() });
-        blocked.wait(1, TEST_TIMEOUT).unwrap();
+            // The other pool has nothing to lend.
+            let blocked = proxy.rule(Rule::requests("blocked").act(Action::Delay(TTL)));
+            let mut other = lock.contend(claim("blocked", Mode::Exclusive, TTL));
+            let other = tokio::spawn(async move { other.attempt(Stage::Try, TTL).await.is_ok() });
+            blocked.wait(1, TEST_TIMEOUT).unwrap();
 
-        let both = async { tokio::try_join!(first.linger(TTL, TTL), second.linger(TTL, TTL)) };
-        let both = tokio::time::timeout(TEST_TIMEOUT, both).await.expect("waited for a handshake");
-        assert!(matches!(both, Ok((Some(Released::Freed), Some(Released::Freed)))), "{both:?}");
-        other.abort();
+            let both = async { tokio::try_join!(first.linger(TTL, TTL), second.linger(TTL, TTL)) };
+            let both =
+                tokio::time::timeout(TEST_TIMEOUT, both).await.expect("ignored a connection");
+            assert!(matches!(both, Ok((Some(Released::Freed), Some(Released::Freed)))), "{both:?}");
+            other.abort();
+        }
     }
 }
 

@@ -22,14 +22,14 @@ impl Pool {
         spare: &Self,
         deadline: Deadline,
     ) -> Result<PooledConnection, SqlError> {
+        let mut own = pin!(self.intercept(deadline));
         let error = {
             let idle_or_new = pin!(self.acquire_or_borrow(spare, deadline));
-            let own = pin!(self.intercept(deadline));
             let borrowed = pin!(async {
                 sleep(deadline.one_request().hedge_delay()).await;
                 spare.intercept(deadline).await
             });
-            match select(idle_or_new, select(own, borrowed)).await {
+            match select(idle_or_new, select(&mut own, borrowed)).await {
                 Either::Left((Err(error), _)) => error,
                 Either::Left((Ok(conn), _)) => return Ok(conn),
                 Either::Right((intercepted, _)) => return Ok(intercepted.factor_first().0),
@@ -40,7 +40,9 @@ impl Pool {
         }
         // The other half of the time is left for a retry.
         let wait = deadline.at_most(deadline.remaining() / 2).one_request();
-        wait.limit(spare.intercept(deadline)).await.map_err(|_| error)
+        let borrowed = pin!(spare.intercept(deadline));
+        let intercepted = wait.limit(select(own, borrowed)).await.map_err(|_| error)?;
+        Ok(intercepted.factor_first().0)
     }
 
     /// Like [`acquire`](Self::acquire), but borrows an idle connection of `spare` if this pool fails,
