@@ -21,6 +21,7 @@ jobs:
       matrix:
         part:
           - lint
+          - docs
           - tests
           - conformance
           - chaos
@@ -55,7 +56,7 @@ jobs:
   latest-dependencies:
     name: Latest dependencies
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/setup
