@@ -163,6 +163,8 @@ async fn busy_client_does_not_starve_others(t: Test) {
     let looping = tokio::spawn(async move {
         loop {
             release(&must_acquire(&*busy, request.clone()).await).await;
+            // On a fair in-memory lock, an uncontended cycle never yields, which `abort` needs.
+            tokio::task::coop::consume_budget().await;
         }
     });
     for client in t.clients(5).await {
