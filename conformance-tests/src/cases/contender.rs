@@ -18,7 +18,7 @@ use crate::fixture::check::{
     must_try_acquire, release, sleep_until,
 };
 use crate::fixture::contender::{
-    REQUEST_TIMEOUT, contend, expect_busy, expect_grant, send_release,
+    REQUEST_TIMEOUT, contend, earliest_end, expect_busy, expect_grant, send_release,
 };
 use crate::fixture::context::{Client, SLACK, Test};
 use crate::fixture::polls::{Polled, poll_times};
@@ -176,9 +176,7 @@ async fn end_of_lease(
             _ => return None,
         }
     };
-    // Allow 1 ms, because stores round to whole milliseconds. This is safe: a holder's local
-    // deadline is at least 2 ms before the end of its lease.
-    Some((key, lease.sent + lease.ttl.saturating_sub(Duration::from_millis(1))))
+    Some((key, earliest_end(&lease)))
 }
 
 async fn pause_after_polls<T>(t: &Test, request: impl Future<Output = T>, polls: usize) -> T {
