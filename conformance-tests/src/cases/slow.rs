@@ -200,13 +200,17 @@ async fn pool_waiter_gets_the_released_key(t: Test) {
 async fn single_attempt_gets_a_free_key(t: Test) {
     let slow = SlowClient::scaled(&t).await;
     slow.slow_down();
-    if slow.client.core().capabilities().name == "migration" {
-        // It gives up an attempt rather than block the old store, until it knows that the new one is
-        // only slow.
-        drop(must_acquire(&*slow.client, slow.request(&t.key("b"))).await);
+    let attempt = || slow.client.acquire(slow.request(&t.key("a")).attempts(NonZeroU32::MIN));
+    let mut acquired = attempt().await;
+    // A migration gives up an attempt rather than block the old store, until it has connections to
+    // the new one and knows its latency.
+    let retries = if slow.client.core().capabilities().name == "migration" { 5 } else { 0 };
+    for _ in 0..retries {
+        if matches!(acquired, Err(Error::Unavailable(_))) {
+            acquired = attempt().await;
+        }
     }
-    let request = slow.request(&t.key("a")).attempts(NonZeroU32::MIN);
-    let guard = slow.client.acquire(request).await.expect("a single attempt missed a free key");
+    let guard = acquired.expect("a single attempt missed a free key");
     slow.finish(Some(guard)).await;
 }
 

@@ -162,7 +162,8 @@ impl Request {
     /// Limits the number of attempts sent to the store. Default: no limit.
     ///
     /// With a limit of 1, the acquire does not wait for a busy key. Unlike `try_acquire`, it waits for
-    /// a slow store within its [`timeout`](Self::timeout), and does not retry a failed request.
+    /// a slow store within its [`timeout`](Self::timeout), and does not retry a failed request. During a
+    /// migration it may fail sooner, so that a slow new store does not block the old one.
     pub fn attempts(mut self, attempts: NonZeroU32) -> Self {
         self.attempts = Some(attempts);
         self
