@@ -247,7 +247,7 @@ pub trait LockExt: DistributedLock {
     /// occurrence, which is the same for every attempt and so serves as an idempotency key. Failures,
     /// waiting and the request's defaults are as in [`once_per`](Self::once_per).
     ///
-    /// Only the latest occurrence is made up, also after a wait. A call that is at most ten seconds
+    /// Of several missed occurrences, only the latest one runs. A call that is at most ten seconds
     /// early waits for the occurrence. A new or edited schedule skips occurrences from more than five
     /// minutes before its first call.
     ///
@@ -349,7 +349,8 @@ pub trait LockExt: DistributedLock {
     /// scans all keys.
     ///
     /// A job is overdue if its [`next_due`](JobStatus::next_due) is in the past. Before you alert, allow
-    /// it the time to start and finish.
+    /// it the time to start. A run that hangs is not overdue until the next one is due, so limit it with
+    /// [`Request::max_hold`]. Also alert if a job is not listed, as happens with the URL of another store.
     ///
     /// ```
     /// # use lockkit_core as lockkit;
@@ -563,7 +564,7 @@ pub trait LockExt: DistributedLock {
     }
 
     /// Takes part in a leader election and runs `work` each time this instance becomes the leader.
-    /// The guard's fencing token is the term number.
+    /// The guard's fencing token identifies the term.
     ///
     /// When the lease expires, `work` is cancelled at its next await point, before another leader
     /// can be elected. After any loss, this instance campaigns again, with a backoff that grows
@@ -574,6 +575,32 @@ pub trait LockExt: DistributedLock {
     /// you keep awaiting this future. A follower then returns [`Error::Configuration`], which is its
     /// normal exit. `close` neither interrupts a leader nor waits for it. The leader releases the lock
     /// before this future returns.
+    ///
+    /// ```
+    /// # use lockkit_core as lockkit;
+    /// # use tokio::task::{yield_now as step, yield_now as shutdown_signal};
+    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    /// use std::sync::atomic::{AtomicBool, Ordering};
+    /// use std::time::Duration;
+    /// use lockkit::{LockExt, Memory};
+    ///
+    /// let lock = Memory::new();
+    /// let stopping = &AtomicBool::new(false);
+    /// let campaign = lock.lead("scheduler:lock:leader", |_term| async move {
+    ///     while !stopping.load(Ordering::Relaxed) {
+    ///         step().await;
+    ///     }
+    /// });
+    /// tokio::pin!(campaign);
+    /// tokio::select! {
+    ///     result = &mut campaign => return result,
+    ///     () = shutdown_signal() => stopping.store(true, Ordering::Relaxed),
+    /// }
+    /// // A follower withdraws, with an error. A leader finishes its step and releases the lock.
+    /// let _ = tokio::join!(campaign, lock.close(Duration::from_secs(5)));
+    /// # Ok(())
+    /// # }).unwrap();
+    /// ```
     ///
     /// `work` is called once per term, so its future cannot borrow from it mutably. To read a channel in
     /// each term, share the receiver through a mutex:

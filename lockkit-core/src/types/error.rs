@@ -37,7 +37,8 @@ pub enum Error {
     /// Authentication or authorization failed. Retrying does not help.
     #[error("permission denied: {0}")]
     Permission(#[source] Failure),
-    /// The request, the URL or the stored data is invalid. Retrying does not help.
+    /// The request, the URL or the stored data is invalid, or the client was closed.
+    /// Retrying does not help.
     #[error("configuration: {0}")]
     Configuration(#[source] Failure),
     /// The backend lacks a capability, which the message names.
