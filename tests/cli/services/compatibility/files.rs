@@ -78,6 +78,9 @@ fn compare_baseline() {
     if released_format() >= 3 {
         check_fault_baseline();
     }
+    if released_format() >= 4 {
+        check_findings_baseline();
+    }
 }
 
 /// The current CLI can only report these regressions if it has read the release's deployment and
@@ -101,4 +104,34 @@ fn check_fault_baseline() {
     server.command(&["CONFIG", "SET", "maxmemory", "100mb"]).unwrap();
     server.command(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]).unwrap();
     assert_regression("--fault drill=true", "evict");
+}
+
+/// Only the names of the release's findings show whether a change of durability is an improvement,
+/// and only its verdict shows that correctness was lost.
+fn check_findings_baseline() {
+    let fixture = Fixture::new(None);
+    let redis = Redis::start().unwrap();
+    let postgres = Postgres::start().unwrap();
+    let compare = format!(
+        "compare --duration 100ms --tasks 2 --workload uncontended redis://{} {}",
+        redis.address(),
+        postgres.url()
+    );
+    let set = |name, value| drop(redis.command(&["CONFIG", "SET", name, value]).unwrap());
+    set("appendonly", "yes");
+    set("appendfsync", "no");
+    postgres.reconfigure("fsync", "on").unwrap();
+    fixture.expect(0, Released, &format!("{compare} --json old.json"));
+    let compare = format!("{compare} --baseline old.json --max-regression 1000000%");
+    set("appendfsync", "everysec");
+    fixture.expect(0, Current, &compare);
+
+    set("appendonly", "no");
+    postgres.reconfigure("fsync", "off").unwrap();
+    let output = fixture.run(Current, &compare);
+    let (_, regressions) = output.stderr.split_once("less safe").unwrap_or_default();
+    assert_eq!(output.code, Some(1), "{output:?}");
+    for cause in ["redis: new", "the verdict changed from `correctness`"] {
+        assert!(regressions.contains(cause), "{output:?}");
+    }
 }

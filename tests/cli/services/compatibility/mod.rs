@@ -2,6 +2,7 @@
 //!
 //! `scripts/release/compatibility.sh` builds each release and runs these tests against it.
 
+mod attempts;
 mod cut_over;
 mod files;
 mod fixture;

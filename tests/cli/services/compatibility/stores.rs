@@ -8,7 +8,7 @@ use super::fixture::Feature::{self, Fencing, Permits, Shared, Tickets};
 use super::fixture::Version::Released;
 use super::fixture::{DIRECTIONS, Fixture, assert_ordered, released_format};
 use super::locking::{self, check_counter_reset};
-use super::{cut_over, jobs, schedules, tickets};
+use super::{attempts, cut_over, jobs, schedules, tickets};
 use crate::sandbox::Sandbox;
 
 const ALL: &[Feature] = &[Fencing, Shared, Permits, Tickets];
@@ -28,6 +28,9 @@ fn check(url: &str, features: &[Feature]) {
     }
     if released_format() >= 3 {
         schedules::check(url);
+    }
+    if released_format() >= 4 {
+        attempts::check(url);
     }
 }
 
