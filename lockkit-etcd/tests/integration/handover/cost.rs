@@ -40,7 +40,8 @@ async fn measure_tasks(contenders: usize, count: usize) -> Counters {
     // Wait until all other tasks have queued again.
     tokio::task::block_in_place(|| wait_for_waiters(&server, contenders - 1));
     let cost = Counters::since(&server, before);
-    tasks.abort_all();
+    // An aborted task lives until it is polled again, and could acquire the lock in the meantime.
+    tasks.shutdown().await;
     last.release().await.unwrap();
     assert!(lock.close(TIMEOUT).await && holder.close(TIMEOUT).await);
     assert_eq!(queued_keys(&server), [], "the queue should be empty");
@@ -50,6 +51,7 @@ async fn measure_tasks(contenders: usize, count: usize) -> Counters {
 /// In each hand-over, the holder deletes its key and the notified waiter reads the queue. The
 /// former holder then tries the uncontended transaction and queues again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: slow"]
 async fn a_hand_over_costs_the_same_with_8_and_with_64_contenders() {
     const COUNT: u64 = 300;
     let few = measure_tasks(8, COUNT as usize).await;
@@ -103,6 +105,7 @@ async fn measure_processes(processes: usize, count: usize) -> Counters {
 
 /// The notified waiter reads once, and the others send no requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: slow"]
 async fn a_cross_process_hand_over_costs_the_same_with_8_and_with_64_contenders() {
     for (processes, count) in [(4, 8), (4, 64)] {
         let cost = measure_processes(processes, count).await;
@@ -118,6 +121,7 @@ async fn a_cross_process_hand_over_costs_the_same_with_8_and_with_64_contenders(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: slow"]
 async fn a_hand_over_wakes_one_waiter() {
     const WAITERS: usize = 64;
     let server = Etcd::start().unwrap();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Redis, Reply};
 use lockkit_core::{DistributedLock, Key, LockExt};
 use lockkit_redis::RedisLock;
@@ -47,7 +48,7 @@ async fn measure_handovers(
     guard.release().await.unwrap();
     let last = within(TEST_TIMEOUT, "all handovers", finished.recv()).await.unwrap();
     let (sent, took) = (counters::read(server), start.elapsed());
-    tasks.abort_all();
+    tasks.shutdown().await;
     drop(last);
     assert!(lock.close(TEST_TIMEOUT).await && holder.close(TEST_TIMEOUT).await);
     (sent, took)
@@ -250,7 +251,7 @@ async fn two_hundred_waiters_cause_no_thundering_herd() {
         let limit = each * (COUNT + 1) + pollers * max_polls(took);
         assert!(sent.scripts <= limit, "{params} {sent:?} in {took:?}, at most {limit}");
         assert_eq!(sent.messages, COUNT + 1, "{params} one message for each release");
-        tasks.abort_all();
+        tasks.shutdown().await;
         drop(last);
     }
 }

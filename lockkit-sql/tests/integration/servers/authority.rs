@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Framing, MariaDb, PgBouncer, Postgres, Proxy};
 use futures_util::future::join_all;
 use lockkit_core::{DistributedLock, Error, Guard, Key, LockExt, Request};
@@ -219,38 +220,36 @@ async fn a_binary_log_alone_does_not_make_renewals_write() {
     assert_eq!(checksum(), before, "a renewal wrote to the table");
 }
 
-/// Returns `count` locks granted by `new`, whose client still has a renewal connection to `old`.
-async fn holder_after_failover(
-    old: &Postgres,
-    new: &Postgres,
-    strategy: &'static str,
-    count: usize,
-) -> (Proxy, Holder) {
-    let proxy = Proxy::start_framed(old.address(), Framing::Raw).unwrap();
-    let url = format!("postgres://postgres@{}/postgres", proxy.address());
-    let holder = holder(&url, strategy, 1).await;
-    // Renewal connections open in the background. Wait for those of both clients, so that the
-    // holder's release is the server's latest statement.
-    for guard in [&grant(&holder.spare, KEY).await, &holder.guards[0]] {
-        guard.extend().await.unwrap();
-        guard.release().await.unwrap();
-    }
-    proxy.set_server(new.address());
-    // Closes only the connection that sent the release.
-    let latest = "SELECT max(query_start) FROM pg_stat_activity \
-                  WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()";
-    old.kill_connections(&format!("query_start = ({latest})")).unwrap();
-    let guards = acquire_many(&holder.lock, KEY, count).await;
-    (proxy, Holder { guards, ..holder })
-}
-
+/// The lock is lost unless a connection to the new primary opens within `op_timeout`, so that is long.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_connection_to_the_old_primary_does_not_end_a_new_lock() {
     let (old, new) = (Postgres::start().unwrap(), Postgres::start().unwrap());
-    for count in LOCK_COUNTS {
-        let (_first, table) = holder_after_failover(&old, &new, "table", count).await;
-        let (_second, version) = holder_after_failover(&old, &new, "version", count).await;
-        assert_renewed(&[table, version]).await;
+    for (strategy, table) in LEASE_STRATEGIES {
+        for count in LOCK_COUNTS {
+            let proxy = Proxy::start_framed(old.address(), Framing::Raw).unwrap();
+            let params = format!("strategy={strategy}&pool=1&ttl=10m&op_timeout=1m&timeout=1m");
+            let lock =
+                client(&format!("postgres://postgres@{}/postgres?{params}", proxy.address()));
+            let first = lock.acquire(KEY).await.unwrap();
+            first.extend().await.unwrap();
+            first.release().await.unwrap();
+
+            // Only the connection for renewals stays on the old primary. The other one reads a
+            // watermark, by which it can be found.
+            lock.watermark(first.key()).await.unwrap();
+            proxy.set_server(new.address());
+            assert_eq!(old.kill_connections("query LIKE '%watermarks%'").unwrap(), 1);
+            let mut guards = Vec::new();
+            for n in 1..=count {
+                guards.push(lock.acquire(format!("{n} of {count}")).await.unwrap());
+            }
+            let granted = new.sql(&format!("SELECT 1 FROM {table}")).unwrap();
+            assert!(granted.len() >= count, "the old primary has granted a lock");
+
+            let renewed = join_all(guards.iter().map(Guard::extend)).await;
+            assert!(renewed.iter().all(Result::is_ok), "a renewal failed: {renewed:?}");
+            join_all(guards.iter().map(Guard::release)).await;
+        }
     }
 }
 
