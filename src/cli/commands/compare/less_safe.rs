@@ -148,6 +148,7 @@ mod tests {
     use super::super::fault_report::Observed;
     use super::super::report::GOLDEN;
     use super::*;
+    use crate::cli::commands::doctor::Verdict;
 
     fn changes(baseline: &Report, now: &Report) -> Vec<String> {
         super::changes(baseline, now, false)
@@ -215,26 +216,19 @@ mod tests {
         assert!(changes(&report(|_| {}), &recovers).is_empty());
     }
 
+    /// Records that the `checks` were made, and that the one with this `name` has failed.
+    fn fail(service: &mut Service, checks: &[&str], name: &str) {
+        let deployment = service.deployment.as_mut().unwrap();
+        deployment.checks = Some(checks.iter().map(ToString::to_string).collect());
+        let text = name.to_owned();
+        deployment.failures = vec![Failure { name: name.into(), check: "disk".into(), text }];
+    }
+
     #[test]
-    fn a_failure_counts_if_it_was_checked_and_is_no_improvement() {
-        let failing = |checks: &[&str], name: &str| {
-            report(|service| {
-                let deployment = service.deployment.as_mut().unwrap();
-                deployment.checks = Some(checks.iter().map(ToString::to_string).collect());
-                let text = name.to_owned();
-                deployment.failures =
-                    vec![Failure { name: name.into(), check: "disk".into(), text }];
-            })
-        };
-        let all = DURABILITY.map(Check::name);
-        for (before, now, count) in [
-            (failing(&all, "fsync-interval"), "no-fsync", 1),
-            (failing(&all, "no-fsync"), "no-fsync", 0),
-            (failing(&all, "persistence"), "no-fsync", 0),
-            (failing(&["eviction"], "eviction"), "no-fsync", 0),
-        ] {
-            assert_eq!(changes(&before, &failing(&all, now)).len(), count, "{before:?}");
-        }
+    fn a_failure_counts_only_if_it_was_checked() {
+        let before = report(|service| fail(service, &["eviction"], "eviction"));
+        let now = report(|service| fail(service, &["eviction", "no-fsync"], "no-fsync"));
+        assert!(changes(&before, &now).is_empty());
     }
 
     #[test]
@@ -246,6 +240,58 @@ mod tests {
         assert_eq!(changes(&report(|_| {}), &untested), expected);
         assert!(changes(&untested, &untested).is_empty());
         assert!(changes(&report(|_| {}), &report(|s| s.injected_faults.clear())).is_empty());
+    }
+
+    /// Checks a change between every pair of `values`. Only those in `worse` must be reported.
+    fn check_pairs<T: Copy + PartialEq + std::fmt::Debug>(
+        values: &[T],
+        set: impl Fn(&mut Service, T),
+        worse: &[(T, T)],
+    ) {
+        for &before in values {
+            for &now in values {
+                let found = changes(&report(|s| set(s, before)), &report(|s| set(s, now)));
+                let expected = usize::from(worse.contains(&(before, now)));
+                assert_eq!(found.len(), expected, "from {before:?} to {now:?}: {found:?}");
+            }
+        }
+    }
+
+    /// The pairs whose second value comes after the first.
+    fn descents<T: Copy>(best_first: &[T]) -> Vec<(T, T)> {
+        let from = |index| best_first[index + 1..].iter().map(move |&now| (best_first[index], now));
+        (0..best_first.len()).flat_map(from).collect()
+    }
+
+    #[test]
+    fn every_loss_of_correctness_counts() {
+        use Rating::{Correctness, EfficiencyOnly, Unknown, Unsafe};
+        let set = |service: &mut Service, rating| {
+            service.verdict = Some(Verdict { rating, reason: String::new(), remedy: None });
+        };
+        let worse = [(Correctness, EfficiencyOnly), (Correctness, Unsafe), (Correctness, Unknown)];
+        check_pairs(&[Correctness, EfficiencyOnly, Unsafe, Unknown], set, &worse);
+    }
+
+    #[test]
+    fn every_step_down_of_a_capability_counts() {
+        let check = |best_first: &[&'static str], set: fn(&mut CapabilityReport, String)| {
+            let set =
+                |service: &mut Service, value: &str| set(&mut service.capabilities, value.into());
+            check_pairs(best_first, set, &descents(best_first));
+        };
+        check(&["CP", "AP"], |report, value| report.consistency = value);
+        let fencing = ["strict", "unless a clock steps back", "unless the server crashes", "none"];
+        check(&fencing, |report, value| report.fence = value);
+        let failover = ["safe", "safe if synchronous", "unsafe"];
+        check(&failover, |report, value| report.failover = Some(value));
+    }
+
+    #[test]
+    fn every_step_down_of_durability_counts() {
+        let best_first = ["fsync-interval", "no-fsync", "persistence"];
+        let set = |service: &mut Service, name| fail(service, &best_first, name);
+        check_pairs(&best_first, set, &descents(&best_first));
     }
 
     #[test]
