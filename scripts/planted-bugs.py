@@ -152,7 +152,7 @@ def copy_tree(planted):
 def build(targets):
     """The test programs, by package and target, with the folders that they are run in."""
     tests = [word for name in sorted({name for _, name in targets} - {"lib"}) for word in ("--test", name)]
-    command = ["cargo", "test", "--workspace", "--all-features", "--no-run", "--message-format=json-render-diagnostics"]
+    command = ["cargo", "test", "--workspace", "--no-run", "--message-format=json-render-diagnostics"]
     command += ["--target-dir", str(TARGET), "--lib", *tests]
     # The bugs are no model of style.
     built = subprocess.run(command, cwd=COPY, stdout=subprocess.PIPE, text=True)
@@ -176,7 +176,7 @@ def run(programs, test, bug, timing):
     if timing:
         environment["LOCKKIT_TIMING"] = "1"
     try:
-        done = subprocess.run([program, "--exact", name], cwd=folder, env=environment, timeout=LIMIT,
+        done = subprocess.run([program, "--include-ignored", "--exact", name], cwd=folder, env=environment, timeout=LIMIT,
                               stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
         return done.returncode != 0, done.stdout.decode(errors="replace")
     except subprocess.TimeoutExpired as hung:

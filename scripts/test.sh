@@ -8,9 +8,9 @@ cd "$(dirname "$0")/.."
 
 quick=(quick-build quick-suite quick-cli doctests)
 standard=(lint build docs tests conformance chaos)
-full=("${standard[@]}" timing examples features interop mysql current-servers deployments disk
+full=("${standard[@]}" slow timing examples features interop mysql current-servers deployments disk
     portable-clock external-backend planted-bugs semver compatibility targets install)
-stores=(redis etcd zookeeper kubernetes postgres mariadb sqlite)
+mapfile -t stores < <(store_names)
 logs=${CARGO_TARGET_DIR:-target}/test-logs
 
 usage() {
@@ -134,5 +134,6 @@ if [ -n "$LOCKKIT_SKIP_KUBERNETES" ]; then
     if $strict; then failed+=(kubernetes); fi
 fi
 awk -f scripts/test/summary.awk -v deferred="${deferred[*]}" -v list="$logs/not-run.txt" \
-    -v failed_parts="$failed_parts" "${written[@]}" || failed+=(summary)
+    -v stores_file=scripts/test/stores.tsv -v failed_parts="$failed_parts" \
+    "${written[@]}" || failed+=(summary)
 [ ${#failed[@]} = 0 ] || fail "failed: ${failed[*]}"

@@ -25,6 +25,7 @@ jobs:
           - tests
           - conformance
           - chaos
+          - slow
           - timing
           - examples
           - features

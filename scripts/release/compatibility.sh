@@ -36,7 +36,7 @@ check_release() {
     export LOCKKIT_RELEASED_DIR=$CHECKS_DIR/programs/$1 LOCKKIT_RELEASED_FORMAT=$2
     build_release "$1" "$2" "$LOCKKIT_RELEASED_DIR"
     say "testing compatibility with $1"
-    cargo test --locked --workspace --all-features --test cli -- --ignored compatibility:: "${skipped[@]}" |
+    cargo test --locked --workspace --test cli -- --ignored compatibility:: "${skipped[@]}" |
         tee "$SCRATCH/results"
     # scripts/test.sh counts the tests of all releases together, so it would miss a shortfall.
     local tagged ran

@@ -26,14 +26,14 @@ if grep -E '^(sqlx|libsqlite3|redis|rustls|etcd|tonic|kube|k8s|zookeeper)' <<<"$
 fi
 
 { subsets 2 "" "${backends[@]}" && subsets 3 "" "${others[@]}" && subsets 2 "" blocking schedule testing &&
-    echo cli,k8s && printf 'cli,%s-no-provider\n' etcd k8s mysql postgres redis; } |
+    echo cli,k8s && echo postgres,redis,ring && printf 'cli,%s-no-provider\n' etcd k8s mysql postgres redis; } |
     sort -u | while read -r features; do
     say "features: ${features:-none}"
     cargo clippy --quiet --locked -p lockkit --no-default-features --features "$features" -- "$@"
 done
 
 say "an application with each crypto provider"
-cargo test --locked --workspace --all-features --test integration -- --ignored crypto_providers::
+cargo test --locked --workspace --test integration -- --ignored crypto_providers::
 
 say "plain \`cargo test\`, without protoc"
 PROTOC=/nonexistent cargo test --locked --no-fail-fast

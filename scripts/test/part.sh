@@ -11,12 +11,13 @@ cd "$(dirname "$0")/../.."
 
 scope=$1
 target=${CARGO_TARGET_DIR:-target}
-# All parts select the same packages and features, so that they share one build.
-workspace=(--locked --workspace --all-features)
+# All parts select the same packages, so that they share one build. `tests/features` adds the features.
+workspace=(--locked --workspace)
+export LOCKKIT_RUSTC_WRAPPER=${RUSTC_WRAPPER:-} RUSTC_WRAPPER=$PWD/scripts/test/rustc-wrapper.sh
 # A deprecation in a newer dependency is shown, but does not fail the scheduled run.
 lints=(-D warnings --force-warn deprecated)
-# etcd and etcdctl then spend less CPU time on garbage collection.
-export GOGC=400
+# etcd and kube-apiserver then spend less CPU time on garbage collection and on waking threads.
+export GOGC=400 GOMAXPROCS=1
 # Selects a portion of the shared suite. Only the parts set it.
 unset LOCKKIT_SUITE
 # Scripts that predate the shell and Python lints.
@@ -75,7 +76,7 @@ part_lint() {
     fi
     cargo clippy "${workspace[@]}" --all-targets -- "${lints[@]}"
     # One command would write the docs of a binary and a library of the same name to one file.
-    lint_docs --bins
+    [ "$scope" != full ] || lint_docs --bins
     lint_docs --lib
 }
 
@@ -131,6 +132,13 @@ part_tests() {
 part_conformance() {
     [ "$scope" != rest ] || export LOCKKIT_SUITE=rest
     run_suite --skip ::torture
+}
+
+# libtest cannot select tests by the reason for which they are ignored.
+part_slow() {
+    local names
+    mapfile -t names < <(git grep --untracked -h -A1 -F '"full tier: slow"' -- '*.rs' | grep -oP 'fn \K\w+')
+    run_tests --test integration --test cli -- --ignored "${names[@]}"
 }
 
 part_chaos() { run_suite ::torture; }
@@ -196,7 +204,7 @@ part_examples() {
     check_failover_example
     check_systemd_units
     scripts/check-alerts.sh
-    cargo run --quiet --locked --release -p oversell -- --json
+    cargo run --quiet --locked -p oversell -- --json
 }
 
 part_features() { scripts/test/features.sh "${lints[@]}"; }
@@ -266,6 +274,5 @@ part_planted_bugs() { python3 scripts/planted-bugs.py; }
 
 case $2 in
     semver | compatibility | targets | install) "scripts/release/$2.sh" ;;
-    redis | etcd | zookeeper | kubernetes | postgres | mariadb | sqlite) test_store "$2" ;;
-    *) "part_${2//-/_}" ;;
+    *) if grep --quiet -xF "$2" <<<"$(store_names)"; then test_store "$2"; else "part_${2//-/_}"; fi ;;
 esac

@@ -1,6 +1,8 @@
 # shellcheck shell=bash
 # Installs the prerequisites of the tests. Source it after scripts/lib.sh.
 
+store_names() { grep -v '^#' scripts/test/stores.tsv | cut -f 1; }
+
 install_build_tools() {
     command -v cargo >/dev/null 2>&1 || fail "cargo is missing; install it with rustup (rustup.rs)"
     install_missing cc build-essential

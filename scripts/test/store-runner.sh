@@ -5,17 +5,8 @@ set -euo pipefail
 
 store=$1
 shift
-# `pattern` matches the source of a test that uses the store.
-case $store in
-    redis) crate=lockkit-redis pattern='\b(Redis|Sentinels|Cluster)::' ;;
-    etcd) crate=lockkit-etcd pattern='\bEtcd(Cluster)?::' ;;
-    zookeeper) crate=lockkit-zk pattern='\bZookeeper(Ensemble)?::' ;;
-    kubernetes) crate=lockkit-k8s pattern='\bKubernetes::' ;;
-    postgres) crate=lockkit-sql pattern='\bPostgres::' ;;
-    mariadb) crate=lockkit-sql pattern='\bMariaDb::' ;;
-    sqlite) crate=lockkit-sql pattern='"sqlite:|\bSandbox::' ;;
-    *) echo "error: unknown store \`$store\`" >&2 && exit 2 ;;
-esac
+row=$(grep "^$store"$'	' "$(dirname "$0")/stores.tsv") || { echo "error: unknown store \`$store\`" >&2 && exit 2; }
+IFS=$'	' read -r _ _ crate pattern <<<"$row"
 
 if [ "$CARGO_PKG_NAME" = "$crate" ]; then exec "$@"; fi
 

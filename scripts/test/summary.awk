@@ -3,12 +3,16 @@
 # Valid reasons are "not applicable: ..." and "full tier: PART". A test with the second must have
 # run in one of the logs unless PART is in `deferred`.
 #
-# Variables: `deferred` (space-separated parts), `list` (file that receives every test not run) and
-# `failed_parts` (their number).
+# Variables: `deferred` (space-separated parts), `list` (file that receives every test not run),
+# `stores_file` (the list of stores) and `failed_parts` (their number).
 
 BEGIN {
-    store_count = split("redis etcd zookeeper kubernetes postgres mariadb sqlite", stores)
-    split("Redis etcd ZooKeeper Kubernetes PostgreSQL MySQL SQLite", titles)
+    while ((getline row < stores_file) > 0) {
+        if (row ~ /^#/) continue
+        split(row, columns, "\t")
+        stores[++store_count] = columns[1]
+        titles[store_count] = columns[2]
+    }
 }
 
 function reject(name, reason) {

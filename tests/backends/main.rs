@@ -31,7 +31,7 @@ use std::process::ExitCode;
 
 use conformance_tests::{Simulated, Subject};
 
-use crate::tiers::{PLAN, Portion};
+use crate::tiers::Portion;
 
 fn main() -> ExitCode {
     let portion = match Portion::from_env() {
@@ -44,7 +44,7 @@ fn main() -> ExitCode {
     let mut subjects = [erase(&[Simulated]), single_stores(), migration::available()].concat();
     subjects.retain(|subject| portion.has_subject(*subject));
     let filter = |subject: &dyn Subject, case: &_| portion.has_case(subject, case);
-    conformance_tests::main_with_filter(&subjects, PLAN, &filter)
+    conformance_tests::main_with_filter(&subjects, tiers::plan(), &filter)
 }
 
 fn single_stores() -> Vec<&'static dyn Subject> {

@@ -1,40 +1,28 @@
 //! Divides the suite between the tiers of `scripts/test.sh`.
 
+use std::sync::LazyLock;
+
 use conformance_tests::{Case, Plan, Subject};
 
-/// What the CI tier runs, in addition to the safety cases on every configuration.
-pub(crate) const PLAN: Plan<'_> = Plan {
-    all_cases: &["simulated"],
-    store_cases: &[
-        "memory",
-        "sqlite",
-        "migration-memory",
-        "redis",
-        "etcd",
-        "zookeeper",
-        "kubernetes",
-        "postgres",
-        "mariadb",
-    ],
-    chaos: &["sqlite", "redis", "etcd-cluster", "zookeeper-ensemble", "postgres", "mariadb"],
-};
-
 /// The default configuration of each store.
-const STORES: [&str; 7] =
-    ["redis", "etcd", "zookeeper", "kubernetes", "postgres", "mariadb", "sqlite"];
+static STORES: LazyLock<Vec<&str>> = LazyLock::new(|| {
+    let rows = include_str!("../../scripts/test/stores.tsv").lines();
+    rows.filter(|row| !row.starts_with('#')).filter_map(|row| row.split('\t').next()).collect()
+});
 
-/// The other configurations of the quick tier: the engine, and every other locking algorithm.
-const ALSO_QUICK: [&str; 9] = [
-    "simulated",
-    "redlock",
-    "postgres-version",
-    "postgres-for-update",
-    "postgres-advisory",
-    "mariadb-version",
-    "mariadb-for-update",
-    "mariadb-advisory",
-    "sqlite-version",
-];
+/// What the CI tier runs, in addition to the safety cases on every configuration.
+pub(crate) fn plan() -> Plan<'static> {
+    static STORE_CASES: LazyLock<Vec<&str>> =
+        LazyLock::new(|| [&STORES[..], &["memory", "migration-memory"]].concat());
+    Plan {
+        all_cases: &["simulated"],
+        store_cases: &STORE_CASES,
+        chaos: &["sqlite", "redis", "etcd-cluster", "zookeeper-ensemble", "postgres", "mariadb"],
+    }
+}
+
+/// The other configurations of the quick tier: the engine, and the quorum algorithm.
+const ALSO_QUICK: [&str; 2] = ["simulated", "redlock"];
 
 const VARIABLE: &str = "LOCKKIT_SUITE";
 
@@ -78,5 +66,6 @@ impl Portion {
 
 fn is_quick(subject: &dyn Subject, case: &Case) -> bool {
     let name = subject.name();
-    (STORES.contains(&name) || ALSO_QUICK.contains(&name)) && (case.is_safety() || !case.is_heavy())
+    let is_costly = (case.is_heavy() && !case.is_safety()) || case.name().ends_with("/batched");
+    (STORES.contains(&name) || ALSO_QUICK.contains(&name)) && !is_costly
 }

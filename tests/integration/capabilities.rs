@@ -1,5 +1,5 @@
 //! Checks the capability tables in `docs/reference/capabilities.md` against the code.
-//! `UPDATE_TABLES=1 cargo test --all-features --test integration capabilities::` regenerates them.
+//! `UPDATE_TABLES=1 cargo test --workspace --test integration capabilities::` regenerates them.
 
 #![cfg(all(
     feature = "sqlite",

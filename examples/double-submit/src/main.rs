@@ -3,7 +3,7 @@
 //! runs once without a lock and once with lockkit's tower layer.
 //!
 //! ```sh
-//! cargo run --release -p double-submit
+//! cargo run -p double-submit
 //! ```
 //!
 //! The exit code is 0 only if the layer prevented every double charge.

@@ -3,7 +3,7 @@
 //! is paused for longer than its TTL.
 //!
 //! ```sh
-//! cargo run --release -p oversell
+//! cargo run -p oversell
 //! ```
 //!
 //! The results are read from the inventory database after each round. The exit code is 0 only if

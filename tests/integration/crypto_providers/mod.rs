@@ -1,5 +1,6 @@
 //! The features that choose the TLS crypto provider.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -40,6 +41,22 @@ fn the_usual_features_build_only_aws_lc() {
     for package in ["lockkit-etcd", "lockkit-k8s", "lockkit-redis"] {
         assert_eq!(providers(package, &[]), ["aws-lc-sys"], "{package}");
     }
+}
+
+/// The features of `lockkit` in a build of the workspace.
+fn workspace_features(flags: &[&str]) -> BTreeSet<String> {
+    let tree = run(Command::new("cargo")
+        .args(["tree", "--locked", "--workspace", "--depth=0", "--format={p} {f}"])
+        .args(flags));
+    let line = tree.lines().find(|line| line.starts_with("lockkit v")).unwrap();
+    line.rsplit(' ').next().unwrap().split(',').map(str::to_owned).collect()
+}
+
+#[test]
+fn the_workspace_is_tested_with_every_feature_but_ring() {
+    let untested = &workspace_features(&["--all-features"]) - &workspace_features(&[]);
+    assert_eq!(Vec::from_iter(untested), ["ring"], "update tests/features/Cargo.toml");
+    assert_eq!(providers("test-features", &[]), ["aws-lc-sys"]);
 }
 
 /// Builds an application whose own rustls has `rustls_features`, and returns its executable.

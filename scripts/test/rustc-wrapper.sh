@@ -1,0 +1,13 @@
+#!/usr/bin/env bash
+# Runs rustc with settings that shorten the build, and that a Cargo profile cannot express.
+case " $* " in
+    # A check generates no code, but at a higher level it still prepares functions for inlining.
+    *" --emit=dep-info,metadata "*) set -- "$@" -C opt-level=0 ;;
+    # The unit tests of these crates include the simulations.
+    *" --crate-name lockkit "* | *" --crate-name lockkit_core "*) ;;
+    # Other tests mostly wait, and the libraries that they link are optimized.
+    *" --test "* | *" --cfg test "*) set -- "$@" -C opt-level=0 ;;
+esac
+# With huge pages for its allocator, rustc is about 7 % faster.
+export MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always}
+exec ${LOCKKIT_RUSTC_WRAPPER:+"$LOCKKIT_RUSTC_WRAPPER"} "$@"
