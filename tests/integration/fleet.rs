@@ -119,10 +119,14 @@ impl Fleet {
         let mut truth = self.truth.lock().unwrap();
         let now = self.now();
         let slot = at.map_or_else(|| truth.slot(timetable, now), relative);
-        let context = format!("seed {} at {now}: {truth:?}", self.seed);
-        assert_eq!(slot, truth.slot(timetable, now), "not the latest occurrence; {context}");
-        assert!(truth.last_success(now).is_none_or(|run| run.slot < slot), "a repeat; {context}");
-        assert!(truth.runs.iter().all(|run| run.end <= now), "two runs at once; {context}");
+        let context = || format!("seed {} at {now}: {truth:?}", self.seed);
+        assert_eq!(slot, truth.slot(timetable, now), "not the latest occurrence; {}", context());
+        assert!(
+            truth.last_success(now).is_none_or(|run| run.slot < slot),
+            "a repeat; {}",
+            context()
+        );
+        assert!(truth.runs.iter().all(|run| run.end <= now), "two runs at once; {}", context());
         truth.runs.push(Run { slot, start: now, end: now + length, fate });
         truth.latest = Some(timetable);
     }
@@ -247,7 +251,7 @@ impl Fleet {
             let is_unrecorded = truth.runs.is_empty() && truth.first_calls.len() <= 3;
             return assert!(is_unrecorded && jobs.len() <= 1, "seed {}: {jobs:?}", self.seed);
         };
-        let context = format!("seed {} at {now}: {job:?} for {truth:?}", self.seed);
+        let context = || format!("seed {} at {now}: {job:?} for {truth:?}", self.seed);
         let last = truth.runs.last().copied();
         let expected = match last {
             None => JobState::New,
@@ -257,12 +261,12 @@ impl Fleet {
             Some(run) if run.may_hold_the_key(now) && job.state == JobState::Running => job.state,
             Some(_) => JobState::Crashed,
         };
-        assert_eq!(job.state, expected, "{context}");
-        assert_eq!(job.started_at.map(relative), last.map(|run| run.start), "{context}");
+        assert_eq!(job.state, expected, "{}", context());
+        assert_eq!(job.started_at.map(relative), last.map(|run| run.start), "{}", context());
         if let Some(run) = last.filter(|run| run.end < now && run.fate != Fate::Crashes) {
             let length = duration(run.end - run.start);
             let error = length.abs_diff(job.duration.unwrap());
-            assert!(error <= length / 100 + Duration::from_secs(1), "{context}");
+            assert!(error <= length / 100 + Duration::from_secs(1), "{}", context());
         }
 
         let success = truth.last_success(now);
@@ -277,13 +281,13 @@ impl Fleet {
                 (period, first, success.map(|run| run.start))
             }
         };
-        assert_eq!(job.last_success.map(relative), recorded, "{context}");
+        assert_eq!(job.last_success.map(relative), recorded, "{}", context());
         let running = last.filter(|_| expected == JobState::Running);
         let is_running = running.is_some_and(|run| truth.slot(timetable, run.start) == first);
         // A schedule whose first call is still waiting has no text yet.
         if job.next_due.is_some() || truth.first_calls.len() == 1 {
             let due = if is_running { first + interval } else { first };
-            assert_eq!(job.next_due.map(relative), Some(due), "{context}");
+            assert_eq!(job.next_due.map(relative), Some(due), "{}", context());
         }
         truth.seen.insert(format!("{expected:?}"));
     }

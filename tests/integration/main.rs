@@ -14,6 +14,8 @@ mod fencing;
 #[cfg(all(feature = "schedule", feature = "testing"))]
 mod fleet;
 mod full_disk;
+#[cfg(feature = "testing")]
+mod interleavings;
 mod layering;
 mod migration;
 #[cfg(all(feature = "redis", feature = "cp", feature = "postgres", feature = "mysql"))]
