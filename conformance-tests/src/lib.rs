@@ -88,6 +88,8 @@ mod util;
 pub use async_trait::async_trait;
 pub use cases::case::{Case, Need};
 pub use fixture::context::Test;
+#[doc(hidden)]
+pub use fixture::eventually::{Limit, eventually};
 pub use fixture::nested::do_not_nest;
 pub use fixture::simulated::Simulated;
 pub use fixture::subject::{Midway, Subject};

@@ -5,7 +5,7 @@ use std::io::{PipeReader, Write};
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::process::Signal;
 
-use crate::sandbox::{Job, Sandbox, eventually, is_running};
+use crate::sandbox::{Job, Sandbox, is_running, wait_until};
 
 /// Starts `lockkit run ARGS` with a configuration that causes a warning.
 fn run_blocked(sandbox: &Sandbox, args: &[&str]) -> (Job, PipeReader) {
@@ -27,7 +27,7 @@ fn a_lost_lock_stops_the_command() {
     // Causes a message while the lock is held.
     job.signal(Signal::TSTP);
     sandbox.query("DELETE FROM lockkit_claims WHERE key = CAST('key' AS BLOB) RETURNING 1");
-    eventually("the command is stopped", || !is_running(command));
+    wait_until("the command is stopped", || !is_running(command));
     assert_eq!(job.wait().code, Some(76));
 }
 
@@ -40,8 +40,8 @@ fn a_waiter_with_a_heartbeat_acquires_and_releases() {
     let (mut waiter, _pipe) = run_blocked(&sandbox, &args);
     sandbox.wait_until_blocked(&mut waiter);
     holder.signal(Signal::TERM);
-    eventually("the waiter runs its command", || sandbox.exists("ran"));
-    eventually("the key is released", || sandbox.claims() == 0);
+    wait_until("the waiter runs its command", || sandbox.exists("ran"));
+    wait_until("the key is released", || sandbox.claims() == 0);
 }
 
 #[test]

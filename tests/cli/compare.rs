@@ -6,7 +6,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::sandbox::{Output, Sandbox, eventually};
+use crate::sandbox::{Output, Sandbox, wait_until};
 
 /// Runs a short comparison.
 fn compare(sandbox: &Sandbox, args: &[&str]) -> Output {
@@ -169,12 +169,12 @@ fn an_interrupted_run_leaves_no_claims_or_report() {
     // The row with mode -3 is the boot marker, not a claim.
     let claims = "SELECT count(*) FROM lockkit_claims WHERE mode <> -3";
     let table = "SELECT count(*) FROM sqlite_master WHERE name = 'lockkit_claims'";
-    eventually("the table is created", || {
+    wait_until("the table is created", || {
         sandbox.exists("locks.db-wal") && sandbox.query(table) > 0
     });
     let grants = || sandbox.query("SELECT coalesce(max(seq), 0) FROM sqlite_sequence");
     let mut last = grants();
-    eventually("the benchmark starts", || {
+    wait_until("the benchmark starts", || {
         // The first connection makes the sequence jump, whereas each grant adds one.
         let increase = grants() - last;
         last += increase;
@@ -211,6 +211,7 @@ fn the_ci_script_writes_and_uses_a_baseline() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn the_ci_script_starts_its_own_servers() {
     let sandbox = Sandbox::new();
     let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/examples/ci/compare.sh"));

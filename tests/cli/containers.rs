@@ -4,7 +4,7 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
-use crate::sandbox::{Job, Sandbox, eventually, is_running};
+use crate::sandbox::{Job, Sandbox, is_running, wait_until};
 use crate::terminal::{PROMPT, run_on_terminal};
 
 /// Runs a shell script in new namespaces.
@@ -51,9 +51,9 @@ fn without_proc_the_group_is_killed_with_lockkit() {
     );
     let job = unshare(&sandbox, &["--mount"], &script);
     let inner = sandbox.read_pid("inner");
-    eventually("lockkit warns", || job.stderr().contains("warning: /proc"));
+    wait_until("lockkit warns", || job.stderr().contains("warning: /proc"));
     job.signal(Signal::KILL);
-    eventually("the command's child exits", || !is_running(inner));
+    wait_until("the command's child exits", || !is_running(inner));
 }
 
 /// Its process IDs would refer to other processes.

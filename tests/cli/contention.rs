@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use conformance_tests::is_on_time;
 
-use crate::sandbox::{Job, Sandbox, eventually};
+use crate::sandbox::{Job, Sandbox, wait_until};
 
 /// Starts a process that holds the key until the file `go` exists.
 fn holder(sandbox: &Sandbox, flags: &[&str]) -> Job {
@@ -103,7 +103,7 @@ fn verbose_reports_each_step_on_stderr() {
     let output = sandbox.run(&["--verbose", "--on-busy", "skip"], "true").wait();
     assert!(output.stderr.contains("skipped: `key` is busy"), "{output:?}");
     let waiter = sandbox.run(&["--verbose"], "exit 3");
-    eventually("the wait is reported", || waiter.stderr().contains("waiting for `key`"));
+    wait_until("the wait is reported", || waiter.stderr().contains("waiting for `key`"));
     sandbox.write("go", "");
     assert_eq!(first.wait().code, Some(0));
     let output = waiter.wait();
@@ -122,7 +122,7 @@ fn a_heartbeat_names_the_holder() {
     let first = holder(&sandbox, &[]);
     let pid = format!("process {} ", first.pid().as_raw_nonzero());
     let waiter = sandbox.run(&["--heartbeat", "50ms"], "true");
-    eventually("three heartbeats are printed", || waiter.stderr().lines().count() > 2);
+    wait_until("three heartbeats are printed", || waiter.stderr().lines().count() > 2);
     sandbox.write("go", "");
     assert_eq!(first.wait().code, Some(0));
     let output = waiter.wait();

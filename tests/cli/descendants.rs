@@ -2,7 +2,7 @@
 
 use rustix::process::{Signal, kill_process};
 
-use crate::sandbox::{Sandbox, eventually, is_running, supervisor_of};
+use crate::sandbox::{Sandbox, is_running, supervisor_of, wait_until};
 
 #[test]
 fn a_daemon_delays_neither_release_nor_exit() {
@@ -86,7 +86,7 @@ fn no_descendant_survives_if_lockkit_is_killed_or_suspended() {
         let job = sandbox.run(&["--ttl", "3s"], STUBBORN);
         let pids = ["command", "member", "orphan"].map(|name| sandbox.read_pid(name));
         job.signal(signal);
-        eventually("the descendants exit", || pids.map(is_running) == [false; 3]);
+        wait_until("the descendants exit", || pids.map(is_running) == [false; 3]);
     }
 }
 
@@ -139,7 +139,7 @@ fn a_process_that_keeps_forking_does_not_escape() {
         job.signal(signal);
         job.wait();
         let alive = std::fs::File::open(sandbox.path("alive")).unwrap();
-        eventually("the last generation exits", || alive.try_lock().is_ok());
+        wait_until("the last generation exits", || alive.try_lock().is_ok());
     }
 }
 

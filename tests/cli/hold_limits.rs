@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::sandbox::{Sandbox, eventually, is_running};
+use crate::sandbox::{Sandbox, is_running, wait_until};
 
 const RELEASE_ON_FAILURE: [&str; 4] = ["--no-wait", "--min-hold", "1h", "--release-on-failure"];
 
@@ -24,7 +24,7 @@ fn release_on_failure_keeps_the_lock_only_after_a_success() {
     let script = "trap 'exit 0' TERM; touch held; sleep 600 & wait";
     let job = sandbox.run(&RELEASE_ON_FAILURE, script);
     // `wait_for` would mistake the message of the failed start for an error.
-    eventually("the command starts", || sandbox.exists("held"));
+    wait_until("the command starts", || sandbox.exists("held"));
     job.signal(Signal::TERM);
     assert_eq!((job.wait().code, sandbox.claims()), (Some(0), 0));
 

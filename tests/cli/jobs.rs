@@ -3,7 +3,7 @@
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::sandbox::{Output, Sandbox, eventually};
+use crate::sandbox::{Output, Sandbox, wait_until};
 use crate::schedule::daily;
 
 fn lockkit(sandbox: &Sandbox, args: &[&str]) -> Output {
@@ -43,7 +43,7 @@ fn the_list_shows_how_each_job_has_ended() {
     assert_eq!(json(&sandbox, "rep")["period_ms"], 86_400_000);
 
     running.signal(Signal::KILL);
-    eventually("the job is listed as crashed", || json(&sandbox, "key")["state"] == "crashed");
+    wait_until("the job is listed as crashed", || json(&sandbox, "key")["state"] == "crashed");
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn the_check_catches_a_job_that_is_no_longer_called() {
     let sandbox = Sandbox::new();
     assert_eq!(sandbox.run(&["--once-per", "100ms"], "true").wait().code, Some(0));
     let check = || lockkit(&sandbox, &["jobs", "--check", "--grace", "0s"]).code;
-    eventually("the job is overdue", || check() == Some(1));
+    wait_until("the job is overdue", || check() == Some(1));
     assert_eq!(lockkit(&sandbox, &["forget", "key"]).code, Some(0));
     assert_eq!(check(), Some(0));
 }

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::sandbox::{Job, Output, Sandbox, eventually};
+use crate::sandbox::{Job, Output, Sandbox, wait_until};
 use crate::terminal::run_on_terminal;
 
 /// Runs `lockkit SUBCOMMAND --url URL ARGS...` to completion.
@@ -162,12 +162,12 @@ fn watch_prints_each_change_once() {
         let lines = lines.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         lines.map(|line| line["state"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
     };
-    eventually("watch reports a free key", || states() == ["free"]);
+    wait_until("watch reports a free key", || states() == ["free"]);
     let (job, _) = holder(&sandbox);
-    eventually("watch reports the holder", || states() == ["free", "held"]);
+    wait_until("watch reports the holder", || states() == ["free", "held"]);
     sandbox.write("go", "");
     assert_eq!(job.wait().code, Some(0));
-    eventually("watch reports the release", || states() == ["free", "held", "free"]);
+    wait_until("watch reports the release", || states() == ["free", "held", "free"]);
     watch.signal(rustix::process::Signal::INT);
     assert_eq!(watch.wait().signal, Some(2));
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 use conformance_tests::is_on_time;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::sandbox::{Job, Sandbox, eventually, is_running, supervisor_of};
+use crate::sandbox::{Job, Sandbox, is_running, supervisor_of, wait_until};
 
 const TTL: Duration = Duration::from_secs(2);
 const FLAGS: [&str; 2] = ["--ttl", "2s"];
@@ -27,8 +27,8 @@ fn killing_lockkit_kills_the_group_and_frees_the_key_within_the_ttl() {
     let (job, outer, inner) = run_with_child(&sandbox, &FLAGS);
     let start = Instant::now();
     job.signal(Signal::KILL);
-    eventually("the command exits", || !is_running(outer));
-    eventually("the command's child exits", || !is_running(inner));
+    wait_until("the command exits", || !is_running(outer));
+    wait_until("the command's child exits", || !is_running(inner));
     assert!(start.elapsed() < TTL, "{:?}", start.elapsed());
     let next = sandbox.run(&["--wait", "20s"], "true").wait();
     assert_eq!(next.code, Some(0), "{}", next.stderr);
@@ -46,7 +46,7 @@ fn killing_both_lockkit_and_the_supervisor_kills_the_command() {
     job.signal(Signal::STOP);
     kill_process(supervisor_of(&job), Signal::KILL).unwrap();
     job.signal(Signal::KILL);
-    eventually("the command exits", || !is_running(outer));
+    wait_until("the command exits", || !is_running(outer));
 }
 
 /// A script that writes the current time to the file `pulse` until it is killed.
@@ -91,7 +91,7 @@ fn lockkit_kills_the_command_if_the_supervisor_is_suspended() {
     assert_eq!(output.code, Some(76), "{}", output.stderr);
     assert!(start.elapsed() < TTL, "{:?}", start.elapsed());
     assert!(!is_running(outer));
-    eventually("the command's child exits", || !is_running(inner));
+    wait_until("the command's child exits", || !is_running(inner));
     assert_eq!(sandbox.claims(), 0);
 }
 
@@ -171,7 +171,7 @@ fn deleting_the_claim_kills_the_command() {
     assert_eq!(output.code, Some(76), "{}", output.stderr);
     assert!(start.elapsed() < TTL, "{:?}", start.elapsed());
     assert!(!is_running(outer));
-    eventually("the command's child exits", || !is_running(inner));
+    wait_until("the command's child exits", || !is_running(inner));
 }
 
 /// GEN-34.
@@ -184,7 +184,7 @@ fn the_error_reports_both_the_loss_and_the_exit_status() {
     job.signal(Signal::STOP);
     sandbox.query("DELETE FROM lockkit_claims WHERE key = CAST('key' AS BLOB) RETURNING 1");
     sandbox.write("go", "");
-    eventually("the command exits", || !is_running(pid));
+    wait_until("the command exits", || !is_running(pid));
     job.signal(Signal::CONT);
     let output = job.wait();
     assert_eq!(output.code, Some(76), "{}", output.stderr);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::sandbox::{Job, Output, Sandbox, eventually};
+use crate::sandbox::{Job, Output, Sandbox, wait_until};
 
 const DAILY: [&str; 2] = ["--once-per", "1d"];
 
@@ -56,7 +56,7 @@ fn one_of_many_processes_runs_the_job() {
 fn the_job_runs_again_in_the_next_period() {
     let sandbox = Sandbox::new();
     let start = Instant::now();
-    eventually("the job has run twice", || {
+    wait_until("the job has run twice", || {
         assert_eq!(sandbox.run(&["--once-per", "2s"], "echo x >> runs").wait().code, Some(0));
         sandbox.read("runs") == "x\nx\n"
     });

@@ -8,6 +8,7 @@ use std::process::{Child, ChildStdin, Command, ExitStatus};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use conformance_tests::servers::until;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{Connection, Row, SqliteConnection};
@@ -67,7 +68,7 @@ impl Sandbox {
 
     #[track_caller]
     pub(crate) fn wait_for(&self, name: &str) {
-        eventually(&format!("{name} exists"), || {
+        wait_until(&format!("{name} exists"), || {
             let exists = self.exists(name);
             if !exists {
                 self.assert_no_errors(name);
@@ -90,7 +91,7 @@ impl Sandbox {
     /// Waits until a file contains a process ID, and returns it.
     #[track_caller]
     pub(crate) fn read_pid(&self, name: &str) -> Pid {
-        eventually(&format!("{name} contains a process ID"), || {
+        wait_until(&format!("{name} contains a process ID"), || {
             let complete = self.read(name).ends_with('\n');
             if !complete {
                 self.assert_no_errors(name);
@@ -148,7 +149,7 @@ impl Sandbox {
     pub(crate) fn wait_until_blocked(&self, job: &mut Job) {
         let store = self.path("locks.db");
         let descriptors = format!("/proc/{}/fd", job.pid().as_raw_nonzero());
-        eventually("the store is open", || {
+        wait_until("the store is open", || {
             let open = std::fs::read_dir(&descriptors).into_iter().flatten().flatten();
             !cfg!(target_os = "linux")
                 || open
@@ -300,12 +301,8 @@ impl Drop for Job {
 
 /// Polls until `condition` is true. Panics after [`TIMEOUT`].
 #[track_caller]
-pub(crate) fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(start.elapsed() < TIMEOUT, "timed out waiting until {description}");
-        std::thread::sleep(Duration::from_millis(2));
-    }
+pub(crate) fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    until(description, TIMEOUT, || Ok(condition())).unwrap();
 }
 
 /// Whether a process exists and is not a zombie.
@@ -323,7 +320,7 @@ pub(crate) fn supervisor_of(job: &Job) -> Pid {
     let parent = job.pid().as_raw_nonzero();
     let children = format!("/proc/{parent}/task/{parent}/children");
     let mut found = None;
-    eventually("the supervisor starts", || {
+    wait_until("the supervisor starts", || {
         let pids = std::fs::read_to_string(&children).unwrap();
         found = pids
             .split_whitespace()

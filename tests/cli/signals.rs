@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use conformance_tests::is_on_time;
 use rustix::process::Signal;
 
-use crate::sandbox::{Job, Sandbox, eventually, is_running};
+use crate::sandbox::{Job, Sandbox, is_running, wait_until};
 
 const FORWARDED: [(Signal, &str); 6] = [
     (Signal::HUP, "HUP"),
@@ -66,7 +66,7 @@ fn a_forwarded_signal_exits_with_128_plus_its_number() {
         job.signal(signal);
         let output = job.wait();
         assert_eq!(output.shell_status(), 128 + signal.as_raw(), "{name}: {}", output.stderr);
-        eventually("the command's child exits", || !is_running(inner));
+        wait_until("the command's child exits", || !is_running(inner));
         assert_eq!(sandbox.claims(), 0, "{name}");
     }
 }
@@ -152,7 +152,7 @@ fn a_signal_interrupts_the_wait_and_leaves_no_claim() {
     for (signal, name) in FORWARDED {
         let sandbox = Sandbox::new();
         let (holder, waiter) = waiter(&sandbox, &["--heartbeat", "100ms"]);
-        eventually("the waiter has connected", || waiter.stderr().contains("waiting for `key`"));
+        wait_until("the waiter has connected", || waiter.stderr().contains("waiting for `key`"));
         let start = Instant::now();
         waiter.signal(signal);
         let output = waiter.wait();

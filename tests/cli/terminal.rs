@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use crate::sandbox::{Job, Sandbox, eventually};
+use crate::sandbox::{Job, Sandbox, wait_until};
 
 /// Starts a shell command on a new terminal.
 fn start_on_terminal(sandbox: &Sandbox, line: &str) -> Job {
@@ -19,7 +19,7 @@ fn press(job: &mut Job, keys: &str) {
 
 #[track_caller]
 fn wait_for_text(job: &Job, text: &str) {
-    eventually(&format!("the terminal shows {text:?}"), || job.stdout().contains(text));
+    wait_until(&format!("the terminal shows {text:?}"), || job.stdout().contains(text));
 }
 
 /// Runs a shell command on a new terminal, and types `keys` once the file `ready` exists. Returns
@@ -63,7 +63,7 @@ fn ctrl_z_does_not_suspend_a_holder() {
     let (code, screen) = std::thread::scope(|scope| {
         let run = scope.spawn(|| run_on_terminal(sandbox, line, "\u{1a}"));
         sandbox.wait_for("ready");
-        eventually("lockkit handles Ctrl-Z", || sandbox.read("0.out").contains("not suspended"));
+        wait_until("lockkit handles Ctrl-Z", || sandbox.read("0.out").contains("not suspended"));
         sandbox.write("go", "");
         run.join().unwrap()
     });
@@ -134,12 +134,12 @@ fn ctrl_c_reaches_the_command_once_but_kill_is_forwarded() {
     let lockkit = sandbox.read_pid("lockkit");
     let signal_and_expect = |signal, expected: &str| {
         kill_process(lockkit, signal).unwrap();
-        eventually("the command handles the signal", || sandbox.read("got").ends_with(expected));
+        wait_until("the command handles the signal", || sandbox.read("got").ends_with(expected));
     };
     signal_and_expect(Signal::USR1, "usr1\n");
     kill_process(lockkit, Signal::STOP).unwrap();
     press(&mut job, "\u{3}");
-    eventually("the command handles Ctrl-C", || sandbox.read("got").ends_with("int\n"));
+    wait_until("the command handles Ctrl-C", || sandbox.read("got").ends_with("int\n"));
     kill_process(lockkit, Signal::CONT).unwrap();
     signal_and_expect(Signal::USR1, "usr1\n");
     signal_and_expect(Signal::INT, "int\n");
@@ -199,9 +199,9 @@ fn killing_the_foreground_group_also_kills_other_groups() {
     let _job = start_on_terminal(&sandbox, "echo $$ > group; exec \"$LOCKKIT\" run key -- sh step");
     let [group, daemon, supervisor] =
         ["group", "daemon", "supervisor"].map(|f| sandbox.read_pid(f));
-    eventually("the supervisor leaves the group", || {
+    wait_until("the supervisor leaves the group", || {
         rustix::process::getpgid(Some(supervisor)) == Ok(supervisor)
     });
     rustix::process::kill_process_group(group, rustix::process::Signal::KILL).unwrap();
-    eventually("the daemon exits", || !crate::sandbox::is_running(daemon));
+    wait_until("the daemon exits", || !crate::sandbox::is_running(daemon));
 }

@@ -8,8 +8,9 @@ use lockkit_core::{Key, LockExt, LossReason, Stage};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::cases::case::case_group;
-use crate::fixture::check::{eventually, expect_not_acquired, must_acquire, release, within};
+use crate::fixture::check::{expect_not_acquired, must_acquire, release, within};
 use crate::fixture::context::{Client, SLACK, Test, WAIT_LIMIT, close};
+use crate::fixture::eventually::eventually;
 use crate::fixture::polls::{Polled, poll_times};
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.

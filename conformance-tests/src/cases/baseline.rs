@@ -5,8 +5,9 @@ use std::time::Duration;
 use lockkit_core::Key;
 
 use crate::cases::case::case_group;
-use crate::fixture::check::{eventually, must_acquire, release};
+use crate::fixture::check::{must_acquire, release};
 use crate::fixture::context::Test;
+use crate::fixture::eventually::eventually;
 
 case_group! { "baseline";
     leaves_the_key_free;

@@ -7,8 +7,9 @@ use lockkit_core::testing::{Fault, Op};
 use lockkit_core::{LockExt, Mode, Stage};
 
 use crate::cases::case::{case_group, conflicting_mode};
-use crate::fixture::check::{eventually, must_acquire, release, within};
+use crate::fixture::check::{must_acquire, release, within};
 use crate::fixture::context::{Client, OP_TIMEOUT, Test};
+use crate::fixture::eventually::eventually;
 use crate::fixture::polls::{Polled, poll_times};
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.

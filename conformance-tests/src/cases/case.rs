@@ -120,7 +120,7 @@ pub(crate) enum Scope {
     Safety,
     /// Progress on a slow store: on every strategy and topology.
     Progress,
-    /// A case that takes about a minute: only where a plan runs all cases.
+    /// A slow case that checks no safety property: only where a plan runs all cases.
     Long,
     /// Other behaviour that a backend implements: once on each store.
     Store,
@@ -175,6 +175,27 @@ impl Case {
         modes.into_iter().map(case).collect()
     }
 
+    /// Returns a copy of this case in which every acquire and release takes the batch path. There is
+    /// none if the case needs no store, has no exclusive claim, or forms batches by its own load.
+    pub(crate) fn batched(&self) -> Option<Self> {
+        let is_exclusive =
+            !self.needs.iter().any(|need| matches!(need, Need::Shared | Need::Permits));
+        if self.scope == Scope::Engine || !is_exclusive || self.heavy {
+            return None;
+        }
+        let original = Arc::clone(&self.run);
+        let run = move |test: Test| {
+            test.batch_every_request();
+            original(test)
+        };
+        Some(Self {
+            name: format!("{}/batched", self.name),
+            needs: [&self.needs[..], &[Need::Batches]].concat(),
+            run: Arc::new(run),
+            ..self.clone()
+        })
+    }
+
     pub(crate) fn heavy(self) -> Self {
         Self { heavy: true, ..self }
     }
@@ -208,7 +229,8 @@ impl Case {
         self.needs_faketime.then(clock::faketime)?.err().map(|missing| missing.to_string())
     }
 
-    /// Returns the name: `group::case`, followed by `/mode` if the case runs once per mode.
+    /// Returns the name: `group::case`, followed by `/mode` if the case runs once per mode, and by
+    /// `/batched` if all its requests take the batch path.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -274,7 +296,7 @@ pub(crate) fn conflicting_mode(mode: Mode) -> Mode {
 ///
 /// - `safety`: tests exclusion, ownership, expiry or fencing token order. Runs on every backend.
 /// - `progress`: tests that a slow store costs no lock. Runs on every backend.
-/// - `long`: takes about a minute. Runs only on `Plan::all_cases`.
+/// - `long`: is slow or costly, and checks no safety property. Runs only on `Plan::all_cases`.
 /// - `engine`: tests backend-independent code in `lockkit-core`. Runs only on `Plan::all_cases`. It
 ///   must also pass in simulated time, so it cannot use threads, processes or the real clock.
 ///

@@ -14,14 +14,15 @@ use super::extend::must_extend;
 use super::runtimes::on_a_thread;
 use crate::cases::case::{case_group, conflicting_mode};
 use crate::fixture::check::{
-    acquire_within, assert_busy, assert_free, assert_safe, eventually, expect_error, expect_lost,
-    has_waited, must_acquire, release, strictly_within, within,
+    acquire_within, assert_busy, assert_free, assert_safe, expect_error, expect_lost, has_waited,
+    must_acquire, release, strictly_within, within,
 };
 use crate::fixture::child::Instruction;
 use crate::fixture::contender::{
     REQUEST_TIMEOUT, claim, contend, expect_busy, expect_grant, send_release,
 };
 use crate::fixture::context::{Client, SLACK, Test, WAIT_LIMIT, close};
+use crate::fixture::eventually::eventually;
 use crate::fixture::polls::poll_times;
 use crate::fixture::simulated::now;
 

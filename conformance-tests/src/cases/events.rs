@@ -8,10 +8,9 @@ use lockkit_core::{DistributedLock, Event, EventKind, Events, LockExt, Which};
 use tokio::time::Instant;
 
 use crate::cases::case::case_group;
-use crate::fixture::check::{
-    eventually, expect_not_acquired, must_acquire, release, sleep_until, timed,
-};
+use crate::fixture::check::{expect_not_acquired, must_acquire, release, sleep_until, timed};
 use crate::fixture::context::{Test, WAIT_LIMIT, close};
+use crate::fixture::eventually::eventually;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "events";

@@ -14,8 +14,8 @@ use crate::fixture::context::{Client, Test};
 
 case_group! { "fairness";
     looping_clients_share_a_key heavy;
-    looping_clients_share_a_permit [Permits] heavy;
-    client_with_queued_tasks_lets_other_clients_in heavy;
+    looping_clients_share_a_permit [Permits] heavy long;
+    client_with_queued_tasks_lets_other_clients_in heavy long;
 }
 
 const GRANTS: usize = 600;

@@ -7,10 +7,11 @@ use lockkit_core::{DistributedLock, Error, Guard, LockExt, LossReason, Stage};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    assert_excludes, assert_safe, eventually, expect_error, expect_lost, in_time, must_acquire,
-    release, sleep_until, timed, within,
+    assert_excludes, assert_safe, expect_error, expect_lost, in_time, must_acquire, release,
+    sleep_until, timed, within,
 };
 use crate::fixture::context::{SLACK, Test, WAIT_LIMIT};
+use crate::fixture::eventually::eventually;
 use crate::fixture::simulated::now;
 use crate::fixture::timing::check_elapsed;
 

@@ -9,12 +9,13 @@ use lockkit_core::{DistributedLock, LockExt, Stage};
 use tokio::time::Instant;
 
 use crate::cases::case::case_group;
-use crate::fixture::check::{eventually, must_acquire, release, within};
+use crate::fixture::check::{must_acquire, release, within};
 use crate::fixture::context::{Test, WAIT_LIMIT};
+use crate::fixture::eventually::eventually;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "handover";
-    two_hundred_waiters_of_one_client heavy;
+    two_hundred_waiters_of_one_client heavy long;
     waiters_of_several_clients heavy;
     waiter_polls_at_a_bounded_rate;
     fifo_across_clients [Fair];

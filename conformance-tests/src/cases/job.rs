@@ -19,9 +19,10 @@ use tokio::task::JoinHandle;
 use super::runtimes::on_a_thread;
 use super::watermarks;
 use crate::cases::case::case_group;
-use crate::fixture::check::{assert_free, eventually, expect_error, expect_lost, has_waited};
+use crate::fixture::check::{assert_free, expect_error, expect_lost, has_waited};
 use crate::fixture::child::{Child, ChildRequest, Instruction};
 use crate::fixture::context::{Client, OP_TIMEOUT, SLACK, Test, WAIT_LIMIT};
+use crate::fixture::eventually::eventually;
 use crate::fixture::interruption::{InterruptedWork, Interruption};
 use crate::fixture::timing::stretched;
 

@@ -10,12 +10,12 @@ use lockkit_core::{Capability, Error, Key, LockExt, Mode};
 use super::cancel::{MAX_POLLS, assert_no_leftovers};
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    assert_excludes, assert_safe, eventually, expect_error, has_waited, must_acquire, release,
-    within,
+    assert_excludes, assert_safe, expect_error, has_waited, must_acquire, release, within,
 };
 use crate::fixture::child::Instruction;
 use crate::fixture::context::{MAX_POLL_INTERVAL, SLACK, Test, WAIT_LIMIT, close};
 use crate::fixture::critical_section::CriticalSection;
+use crate::fixture::eventually::eventually;
 use crate::fixture::polls::poll_times;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.

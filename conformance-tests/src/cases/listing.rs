@@ -16,7 +16,7 @@ case_group! { "list";
     special_characters_round_trip [Inspection];
     expired_claim_is_not_listed [Inspection Expires];
     key_with_a_waiter_is_listed_once [Inspection];
-    more_than_a_page [Inspection ManyClaims] heavy;
+    more_than_a_page [Inspection ManyClaims] heavy long;
 }
 
 /// Returns the sorted keys of all pages.

@@ -58,11 +58,11 @@ use crate::cases::case::Case;
 /// Returns all registered cases.
 pub fn all() -> Vec<Case> {
     [
-        abandoned::cases(),
+        also_batched(abandoned::cases()),
         baseline::cases(),
         batches::cases(),
         blocking::cases(),
-        cancel::cases(),
+        also_batched(cancel::cases()),
         close::cases(),
         contender::cases(),
         detach::cases(),
@@ -102,10 +102,16 @@ pub fn all() -> Vec<Case> {
         slow::cases(),
         stored_reentry::cases(),
         tower::cases(),
-        unknown_outcome::cases(),
-        waiting::cases(),
+        also_batched(unknown_outcome::cases()),
+        also_batched(waiting::cases()),
         watermarks::cases(),
         with::cases(),
     ]
     .concat()
+}
+
+/// Adds each case's [batched](Case::batched) copy. A client otherwise forms batches only under load.
+fn also_batched(cases: Vec<Case>) -> Vec<Case> {
+    let copies = cases.iter().filter_map(Case::batched).collect();
+    [cases, copies].concat()
 }

@@ -6,9 +6,10 @@ use lockkit_core::LockExt;
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    acquire_within, assert_safe, eventually, expect_error, in_time, must_acquire, release, within,
+    acquire_within, assert_safe, expect_error, in_time, must_acquire, release, within,
 };
 use crate::fixture::context::{SLACK, Test, WAIT_LIMIT, close};
+use crate::fixture::eventually::eventually;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "network";

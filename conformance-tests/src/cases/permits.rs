@@ -9,10 +9,11 @@ use lockkit_core::{Error, LockExt, Mode, Request};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    assert_busy, assert_excludes, assert_free, assert_safe, eventually, expect_error, must_acquire,
+    assert_busy, assert_excludes, assert_free, assert_safe, expect_error, must_acquire,
     must_try_acquire, release, timed, within,
 };
 use crate::fixture::context::{SLACK, Test, WAIT_LIMIT};
+use crate::fixture::eventually::eventually;
 use crate::fixture::simulated::now;
 use crate::fixture::timing::check_elapsed;
 

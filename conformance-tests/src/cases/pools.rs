@@ -10,9 +10,10 @@ use super::cancel::{MAX_POLLS, assert_no_leftovers};
 use super::multi_key::delayed_client;
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    assert_safe, eventually, expect_error, expect_not_acquired, must_acquire, release, timed,
+    assert_safe, expect_error, expect_not_acquired, must_acquire, release, timed,
 };
 use crate::fixture::context::{SLACK, Test, WAIT_LIMIT};
+use crate::fixture::eventually::eventually;
 use crate::fixture::polls::poll_times;
 use crate::fixture::timing::check_elapsed;
 

@@ -8,11 +8,12 @@ use lockkit_core::{Guard, LockExt};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    acquire_within, assert_busy, assert_excludes, assert_safe, eventually, must_acquire,
-    must_try_acquire, poll_until_free, release, within,
+    acquire_within, assert_busy, assert_excludes, assert_safe, must_acquire, must_try_acquire,
+    poll_until_free, release, within,
 };
 use crate::fixture::child::Instruction;
 use crate::fixture::context::{Client, SLACK, Test};
+use crate::fixture::eventually::eventually;
 use crate::fixture::simulated::now;
 use crate::fixture::timing::check_elapsed;
 

@@ -9,9 +9,10 @@ use lockkit_core::{Error, LockExt};
 use super::runtimes::on_a_thread;
 use crate::cases::case::case_group;
 use crate::fixture::cache::FileCache;
-use crate::fixture::check::{eventually, expect_error, expect_lost, must_acquire, release, within};
+use crate::fixture::check::{expect_error, expect_lost, must_acquire, release, within};
 use crate::fixture::child::{ChildRequest, Instruction};
 use crate::fixture::context::{Client, MAX_POLL_INTERVAL, SLACK, Test, WAIT_LIMIT};
+use crate::fixture::eventually::eventually;
 use crate::fixture::interruption::{InterruptedWork, Interruption};
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.

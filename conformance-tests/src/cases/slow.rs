@@ -14,11 +14,12 @@ use crate::fixture::check::{assert_busy, assert_free, must_acquire, release, wit
 use crate::fixture::context::{Client, Test, WAIT_LIMIT, close};
 use crate::fixture::network::Network;
 use crate::fixture::timing::stretched;
-use crate::servers::Toward;
+use crate::servers::{Proxy, Toward};
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "slow";
     holder_keeps_its_lock [Network] progress;
+    holder_keeps_its_lock_if_new_connections_are_refused [Network];
     waiter_gets_the_released_key [Network] progress;
     waiter_takes_over_after_a_crash [Network Processes] progress;
     leader_keeps_its_term [Network] progress;
@@ -91,6 +92,17 @@ async fn holder_keeps_its_lock(t: Test) {
 
 async fn holder_keeps_its_lock_with_default_settings(t: Test) {
     check_holder(&t, SlowClient::connect(&t, DEFAULT_TTL).await).await;
+}
+
+/// A probe or a copy of an overdue request then fails, which proves nothing about the request.
+async fn holder_keeps_its_lock_if_new_connections_are_refused(t: Test) {
+    let slow = SlowClient::scaled(&t).await;
+    let guard = must_acquire(&*slow.client, slow.request(&t.key("a"))).await;
+    slow.network.each(Proxy::refuse);
+    slow.slow_down();
+    slow.assert_keeps(&guard).await;
+    slow.network.each(|proxy| proxy.accept().expect("failed to accept connections again"));
+    slow.finish(Some(guard)).await;
 }
 
 async fn check_holder(t: &Test, slow: SlowClient) {

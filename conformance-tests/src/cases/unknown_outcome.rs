@@ -7,10 +7,10 @@ use lockkit_core::{DistributedLock, Error, LockExt, Stage};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    assert_valid_for, eventually, expect_error, in_time, must_acquire, release, strictly_within,
-    timed, within,
+    assert_valid_for, expect_error, in_time, must_acquire, release, strictly_within, timed, within,
 };
 use crate::fixture::context::{SLACK, Test, WAIT_LIMIT};
+use crate::fixture::eventually::eventually;
 use crate::fixture::simulated::now;
 use crate::fixture::timing::{check_elapsed, stretched};
 

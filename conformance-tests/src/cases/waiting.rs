@@ -8,10 +8,11 @@ use lockkit_core::{LockExt, Mode, Request};
 use super::cancel::CLEANUP_LIMIT;
 use crate::cases::case::{case_group, conflicting_mode};
 use crate::fixture::check::{
-    assert_safe, assert_valid_for, eventually, expect_not_acquired, in_time, must_acquire, release,
-    timed, within,
+    assert_safe, assert_valid_for, expect_not_acquired, in_time, must_acquire, release, timed,
+    within,
 };
 use crate::fixture::context::{SLACK, Test};
+use crate::fixture::eventually::eventually;
 use crate::fixture::simulated::now;
 use crate::fixture::timing::check_elapsed;
 
@@ -29,7 +30,7 @@ case_group! { "waiting";
     grant_after_a_long_wait_has_a_full_ttl [Expires];
     long_idle_waiter_still_acquires;
     timeouts_in_a_row;
-    every_waiter_of_every_client_acquires heavy;
+    every_waiter_of_every_client_acquires heavy long;
     default_wait_from_the_url;
 }
 

@@ -8,7 +8,7 @@ use crate::fixture::context::{Client, Test};
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "watermarks";
     are_listed_by_prefix_and_removed [Watermarks];
-    listing_spans_several_pages [Watermarks] heavy;
+    listing_spans_several_pages [Watermarks] heavy long;
 }
 
 fn key(name: &str) -> Key {

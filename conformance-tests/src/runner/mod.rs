@@ -25,7 +25,7 @@ use crate::fixture::context::Test;
 use crate::fixture::namespace::Namespace;
 use crate::fixture::simulated::{self, Simulated};
 use crate::fixture::subject::{Midway, Subject};
-use crate::fixture::timing::stretched;
+use crate::fixture::timing::{self, stretched};
 use crate::runner::backend_run::BackendRun;
 use crate::runner::leaks::ResourceCounts;
 use crate::runner::plan::Plan;
@@ -79,6 +79,7 @@ pub fn main_with_filter(
         return chaos::main(subjects);
     }
     let Ok(name) = std::env::var(CASE_VARIABLE) else { return run_suite(subjects, plan, filter) };
+    timing::record_failures();
     let parts = name.split_once("::");
     let found = parts.and_then(|(subject, case)| {
         let subject = subjects.iter().find(|known| known.name() == subject)?;

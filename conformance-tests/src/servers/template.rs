@@ -36,8 +36,9 @@ pub(super) fn template(
     Ok(template)
 }
 
-/// Copies the contents of `from` into `to`, preserving ownership and permissions.
+/// Copies the contents of `from` into `to`, preserving ownership and permissions. Much of a new
+/// data directory is zeros, which a sparse copy need not allocate.
 pub(super) fn copy(from: &Path, to: &Path) -> Result<()> {
     let (from, to) = (from.join("."), to.to_string_lossy());
-    COPY.run(&["--archive", "--reflink=auto", &from.to_string_lossy(), &to]).map(drop)
+    COPY.run(&["--archive", "--sparse=always", &from.to_string_lossy(), &to]).map(drop)
 }

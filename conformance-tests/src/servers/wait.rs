@@ -3,9 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::{Fault, Result};
-
-/// Short compared with server state changes, and long compared with one probe.
-const POLL_INTERVAL: Duration = Duration::from_millis(4);
+use crate::util::polling;
 
 /// Calls `probe` until it succeeds, and returns its value.
 ///
@@ -18,12 +16,13 @@ pub fn eventually<T>(
 ) -> Result<T> {
     let start = Instant::now();
     loop {
+        let polled = Instant::now();
         match probe() {
             Ok(value) => return Ok(value),
             Err(error) if start.elapsed() > limit => {
                 return Err(error.during(&format!("{what}: timed out after {limit:?}")));
             }
-            Err(_) => std::thread::sleep(POLL_INTERVAL),
+            Err(_) => std::thread::sleep(polling::pause(start.elapsed(), polled.elapsed())),
         }
     }
 }
@@ -33,12 +32,10 @@ pub fn eventually<T>(
 /// # Errors
 /// If `limit` elapses or `probe` fails. The error includes the description `what`.
 pub fn until(what: &str, limit: Duration, mut probe: impl FnMut() -> Result<bool>) -> Result<()> {
-    let start = Instant::now();
-    while !probe().map_err(|error| error.during(what))? {
-        if start.elapsed() > limit {
-            return Err(Fault::new(format!("{what}: timed out after {limit:?}")));
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    Ok(())
+    // An error of `probe` ends the wait, so it is wrapped in `Ok`.
+    eventually(what, limit, || match probe() {
+        Ok(true) => Ok(Ok(())),
+        Ok(false) => Err(Fault::new("the condition is false")),
+        Err(error) => Ok(Err(error.during(what))),
+    })?
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod isolation;
 pub(crate) mod latency;
+pub(crate) mod polling;
 pub(crate) mod scratch;
 pub(crate) mod stall;
 

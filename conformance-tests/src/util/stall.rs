@@ -34,7 +34,8 @@ impl StallLog {
 fn log() -> MutexGuard<'static, StallLog> {
     static LOG: OnceLock<Mutex<StallLog>> = OnceLock::new();
     let start_monitor = || {
-        std::thread::spawn(|| {
+        let thread = std::thread::Builder::new().name("stall-monitor".to_owned());
+        let monitor = || {
             let shared = LOG.wait();
             loop {
                 std::thread::sleep(STEP);
@@ -44,7 +45,8 @@ fn log() -> MutexGuard<'static, StallLog> {
                     log.stalls.push((due, now));
                 }
             }
-        });
+        };
+        thread.spawn(monitor).expect("failed to start the stall monitor");
         Mutex::new(StallLog { stalls: Vec::new(), due: Instant::now() + STEP })
     };
     LOG.get_or_init(start_monitor).lock()

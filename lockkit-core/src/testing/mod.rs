@@ -22,6 +22,12 @@ pub fn core_on_clock_of(other: &Core, capabilities: Capabilities, settings: Sett
     Core::with_scheduler(capabilities, settings, other.scheduler().clone())
 }
 
+/// Makes the client send every acquire and release that a batch can serve as a batch, even of one.
+#[doc(hidden)]
+pub fn batch_every_request(core: &Core) {
+    core.batch_counter().ignore_pending();
+}
+
 /// Returns the number of tasks on the background runtime. Each waiter, in-flight renewal and
 /// cleanup has one; an idle held lock has none.
 #[doc(alias = "background_tasks")]

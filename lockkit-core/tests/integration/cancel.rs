@@ -8,9 +8,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::common::{
-    Fixture, LIMIT, MS, assert_no_tasks, eventually, poll_up_to, real_fixture, timed,
-};
+use crate::common::{Fixture, LIMIT, MS, assert_no_tasks, poll_up_to, real_fixture, timed};
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::is_on_time;
 use lockkit_core::testing::{Exchanged, Fault, Op, Outcome, watchdog_entries};
 use lockkit_core::{Acquire, DistributedLock, LockExt, Memory, Request, Stage};
@@ -112,7 +112,7 @@ async fn abandoned_futures_leak_nothing() {
     cancelled_release().await;
     guards_dropped_in_unusual_contexts().await;
     acquire_that_fails_early().await;
-    eventually("the watchdog has no entry", || watchdog_entries() == 0).await;
+    eventually(Strict(LIMIT), "the watchdog has no entry", || watchdog_entries() == 0).await;
 }
 
 /// The response is delayed so that the future is polled several times.
@@ -142,8 +142,11 @@ async fn acquire_of_a_busy_key(
         if abandonment == Abandonment::Dropped { request().wait_forever() } else { request() };
     let kept = abandon_while_busy(move || faulty.acquire(request), polls, abandonment).await;
     // A waiter joins the queue after its first attempt, and before it sends another request.
-    eventually("the first attempt ends", || fixture.faulty.log().len() != 1).await;
-    eventually("the waiter leaves the queue", || fixture.faulty.core().waiting() == 0).await;
+    eventually(Strict(LIMIT), "the first attempt ends", || fixture.faulty.log().len() != 1).await;
+    eventually(Strict(LIMIT), "the waiter leaves the queue", || {
+        fixture.faulty.core().waiting() == 0
+    })
+    .await;
     holder.release().await.unwrap();
     fixture.assert_free("k").await;
     drop(kept);
@@ -181,10 +184,14 @@ async fn acquire_that_gets_the_key_but_is_not_polled(fixture: Fixture<Memory>) {
     // The grant must arrive before the timeout.
     let waiting = fixture.faulty.acquire(request().timeout(MS(3000)));
     let waiting = poll_up_to(waiting, 1).await.unwrap_err();
-    eventually("the waiter retries", || fixture.faulty.count(Op::Attempt(Stage::Wait)) > 0).await;
+    eventually(Strict(LIMIT), "the waiter retries", || {
+        fixture.faulty.count(Op::Attempt(Stage::Wait)) > 0
+    })
+    .await;
     holder.release().await.unwrap();
     let granted = |e: &Exchanged| e.op == Op::Attempt(Stage::Wait) && e.outcome == Outcome::Yes;
-    eventually("the key is granted", || fixture.faulty.log().iter().any(granted)).await;
+    eventually(Strict(LIMIT), "the key is granted", || fixture.faulty.log().iter().any(granted))
+        .await;
     fixture.assert_free("k").await;
     assert_eq!(fixture.faulty.count(Op::Renew), 0, "renewed before it was collected");
     let error = waiting.await.unwrap_err();
@@ -296,7 +303,7 @@ async fn acquire_that_fails_early() {
         }
         holder.release().await.unwrap();
         fixture.assert_clean().await;
-        eventually("the watchdog has no entry", || watchdog_entries() == 0).await;
+        eventually(Strict(LIMIT), "the watchdog has no entry", || watchdog_entries() == 0).await;
     }
     assert_no_tasks().await;
 }

@@ -8,7 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::common::{LIMIT, MS, eventually, poll_up_to};
+use crate::common::{LIMIT, MS, poll_up_to};
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use lockkit_core::testing::{Fault, Faulty, Op, lock_thread_tasks, watchdog_entries};
 use lockkit_core::{DistributedLock, Guard, LockExt, Memory, Request, Stage};
 
@@ -135,7 +137,7 @@ async fn run(memory: Memory, seed: u64, end: Instant) {
         assert!(client.close(LIMIT).await, "the cleanup did not finish");
         assert_eq!(client.core().waiting(), 0);
     }
-    eventually("the store is empty", || memory.entries() == 0).await;
+    eventually(Strict(LIMIT), "the store is empty", || memory.entries() == 0).await;
     let grants = total_grants(&checkers);
     println!(
         "{grants} grants, last fencing tokens {:?}",
@@ -154,6 +156,7 @@ async fn holders_never_overlap_under_random_faults() {
     let end = Instant::now() + Duration::from_secs(number("CHAOS_SECONDS").unwrap_or(5));
     println!("CHAOS_SEED={seed}");
     tokio::join!(run(Memory::new(), seed, end), run(Memory::fair(), seed, end));
-    eventually("the background runtime has no task", || lock_thread_tasks() == 0).await;
-    eventually("the watchdog has no entry", || watchdog_entries() == 0).await;
+    eventually(Strict(LIMIT), "the background runtime has no task", || lock_thread_tasks() == 0)
+        .await;
+    eventually(Strict(LIMIT), "the watchdog has no entry", || watchdog_entries() == 0).await;
 }

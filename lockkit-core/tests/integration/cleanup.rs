@@ -6,13 +6,15 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use lockkit_core::testing::{Fault, Op, TestLock};
 use lockkit_core::{
     Attempt, Contender, DistributedLock, Error, LockExt, Memory, Released, Renewal, Request,
     Result, Stage, Which,
 };
 
-use crate::common::{MS, eventually, fixture, timed};
+use crate::common::{LIMIT, MS, fixture, timed};
 
 #[tokio::test(start_paused = true)]
 async fn a_denied_release_keeps_returning_its_error() {
@@ -35,7 +37,8 @@ async fn the_release_is_repeated_after_in_doubt_attempts() {
     fixture.faulty.every(Op::Attempt(Stage::Wait), Fault::Refuse);
     let request = Request::new("k").ttl(MS(1200)).op_timeout(MS(60)).timeout(MS(400));
     assert!(fixture.faulty.acquire(request).await.is_err());
-    eventually("the release is repeated", || fixture.faulty.count(Op::Release) == 4).await;
+    eventually(Strict(LIMIT), "the release is repeated", || fixture.faulty.count(Op::Release) == 4)
+        .await;
     assert_eq!(fixture.sent_at(Op::Release), [400, 460, 580, 820].map(MS));
 }
 
@@ -48,7 +51,8 @@ async fn a_retried_release_is_still_repeated() {
     fixture.faulty.next(Op::Release, Fault::Refuse);
     let request = Request::new("k").ttl(MS(1200)).op_timeout(MS(60));
     assert!(fixture.faulty.try_acquire(request).await.is_err());
-    eventually("the release is repeated", || fixture.faulty.count(Op::Release) > 2).await;
+    eventually(Strict(LIMIT), "the release is repeated", || fixture.faulty.count(Op::Release) > 2)
+        .await;
     let releases = fixture.sent_at(Op::Release);
     assert_eq!(releases[2] - releases[1], MS(60));
 }

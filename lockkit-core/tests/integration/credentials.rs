@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use lockkit_core::testing::{Fault, Op};
 use lockkit_core::url::Login;
 use lockkit_core::{
@@ -14,7 +16,7 @@ use lockkit_core::{
 };
 use tokio::sync::Notify;
 
-use crate::common::{MS, eventually, real_fixture};
+use crate::common::{LIMIT, MS, real_fixture};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -127,9 +129,10 @@ async fn a_blocking_provider_does_not_delay_renewals() {
     let fetched = tokio::time::timeout(TIMEOUT, lock.core().run(fetch)).await;
     let error = fetched.expect("the provider blocked the background runtime").unwrap_err();
     assert!(error.to_string().contains("raise `connect_timeout`"), "{error}");
-    eventually("the provider is called", || calls.load(Ordering::SeqCst) == 1).await;
+    eventually(Strict(LIMIT), "the provider is called", || calls.load(Ordering::SeqCst) == 1).await;
     let deadline = guard.deadline();
-    eventually("the lease is renewed or lost", || guard.deadline() != deadline).await;
+    eventually(Strict(LIMIT), "the lease is renewed or lost", || guard.deadline() != deadline)
+        .await;
     assert!(guard.is_held(), "the provider blocked the renewals: {:?}", guard.loss());
 }
 
@@ -139,7 +142,8 @@ async fn the_provider_is_dropped_with_the_client() {
     let calls = provide(&core, |_| async { Ok(Credentials::from_password("one")) });
     password(&core, &url_login()).await;
     drop(core);
-    eventually("the provider's thread ends", || Arc::strong_count(&calls) == 1).await;
+    eventually(Strict(LIMIT), "the provider's thread ends", || Arc::strong_count(&calls) == 1)
+        .await;
 }
 
 #[tokio::test]

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::common::{MS, eventually, fixture, poll_up_to};
+use crate::common::{LIMIT, MS, fixture, poll_up_to};
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use lockkit_core::testing::{Fault, Op};
 use lockkit_core::{DistributedLock, EventKind, LockExt, Request, Stage};
 
@@ -79,7 +81,7 @@ async fn gauges_return_to_zero() {
     });
     assert!(panicked.await.is_err());
 
-    eventually("the cleanup finishes", || lock.core().cleaning_up() == 0).await;
+    eventually(Strict(LIMIT), "the cleanup finishes", || lock.core().cleaning_up() == 0).await;
     assert_eq!(gauges(std::iter::from_fn(|| Some(events.try_recv()?.kind))), (0, 0));
     assert_eq!(events.missed(), 0);
 }

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use lockkit_core::testing::{Fault, Op, TestLock};
 use lockkit_core::{DistributedLock, LockExt, Request, Stage, Which};
 
-use crate::common::{MS, eventually, fixture, timed};
+use crate::common::{LIMIT, MS, fixture, timed};
 
 #[tokio::test(start_paused = true)]
 async fn a_lost_response_does_not_shorten_min_hold() {
@@ -51,10 +53,16 @@ async fn an_in_doubt_renewal_does_not_extend_min_hold() {
     fixture.faulty.next(Op::Renew, Fault::Hang);
     let request = Request::new("k").ttl(MS(1200)).op_timeout(MS(60)).min_hold(MS(1100));
     let guard = fixture.faulty.acquire(request).await.unwrap();
-    eventually("the hung renewal is retried", || fixture.faulty.count(Op::Renew) > 1).await;
+    eventually(Strict(LIMIT), "the hung renewal is retried", || {
+        fixture.faulty.count(Op::Renew) > 1
+    })
+    .await;
     guard.release().await.unwrap();
     assert_eq!(fixture.faulty.count(Op::Release), 0, "released before `min_hold` elapsed");
-    eventually("a release follows `min_hold`", || fixture.faulty.count(Op::Release) > 0).await;
+    eventually(Strict(LIMIT), "a release follows `min_hold`", || {
+        fixture.faulty.count(Op::Release) > 0
+    })
+    .await;
     assert_eq!(fixture.sent_at(Op::Release), [MS(1100)]);
 }
 

@@ -1,9 +1,11 @@
 //! Renewals have priority over new acquires when the store cannot keep up.
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use lockkit_core::testing::{Fault, Op};
 use lockkit_core::{Guard, LockExt, Request, Stage};
 
-use crate::common::{Fixture, MS, eventually, fixture};
+use crate::common::{Fixture, LIMIT, MS, fixture};
 
 const LOCKS: usize = 100;
 
@@ -15,7 +17,10 @@ async fn hold_with_backlog(fixture: &Fixture) -> Vec<Guard> {
         let request = Request::new(n.to_string()).ttl(MS(9000)).op_timeout(MS(3000));
         guards.push(fixture.faulty.acquire(request).await.unwrap());
     }
-    eventually("all renewals are in flight", || fixture.faulty.count(Op::Renew) == LOCKS).await;
+    eventually(Strict(LIMIT), "all renewals are in flight", || {
+        fixture.faulty.count(Op::Renew) == LOCKS
+    })
+    .await;
     guards
 }
 
@@ -26,7 +31,10 @@ async fn acquires_wait_until_late_renewals_have_caught_up() {
     client.next(Op::Renew, Fault::Delay(MS(600)));
     let guards = hold_with_backlog(&fixture).await;
     let deadlines = || guards.iter().map(Guard::remaining);
-    eventually("one renewal succeeds late", || deadlines().any(|left| left > MS(7000))).await;
+    eventually(Strict(LIMIT), "one renewal succeeds late", || {
+        deadlines().any(|left| left > MS(7000))
+    })
+    .await;
 
     let error =
         client.try_acquire("new").await.expect_err("an acquire succeeded during the overload");

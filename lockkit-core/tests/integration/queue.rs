@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use lockkit_core::testing::{Fault, Op, TestLock, core_on_clock_of, now};
 use lockkit_core::{
     Attempt, Bell, Contender, DistributedLock, Lease, LockExt, Released, Renewal, Request, Result,
@@ -12,7 +14,7 @@ use lockkit_core::{
 };
 use tokio::sync::Notify;
 
-use crate::common::{MS, eventually, fixture, poll_up_to, timed};
+use crate::common::{LIMIT, MS, fixture, poll_up_to, timed};
 
 /// The client's other waiters may be able to reach the store on other connections.
 #[tokio::test(start_paused = true)]
@@ -25,7 +27,10 @@ async fn a_hung_attempt_does_not_block_the_next_waiter() {
         let holder = fixture.other.acquire("k").await.unwrap();
         fixture.faulty.next(Op::Attempt(stage), Fault::Hang);
         let first = tokio::spawn(fixture.faulty.acquire(request()));
-        eventually("the first waiter is queued", || fixture.faulty.core().waiting() == 1).await;
+        eventually(Strict(LIMIT), "the first waiter is queued", || {
+            fixture.faulty.core().waiting() == 1
+        })
+        .await;
         let second = fixture.faulty.acquire(request());
         holder.release().await.unwrap();
         let guard = tokio::time::timeout(MS(1500), second)
@@ -48,7 +53,8 @@ async fn an_in_doubt_waiter_retries_out_of_turn() {
     let granted = poll_up_to(fixture.faulty.acquire(request()), 1).await.unwrap_err();
     fixture.faulty.next(Op::Attempt(Stage::First), Fault::Refuse);
     let first = poll_up_to(fixture.faulty.acquire(request()), 1).await.unwrap_err();
-    eventually("both waiters are queued", || fixture.faulty.core().waiting() == 2).await;
+    eventually(Strict(LIMIT), "both waiters are queued", || fixture.faulty.core().waiting() == 2)
+        .await;
     let granted = tokio::time::timeout(MS(3000), granted)
         .await
         .expect("the in-doubt waiter should retry")
@@ -148,14 +154,17 @@ async fn a_directly_notified_waiter_acquires_out_of_turn() {
         };
         let gate = Arc::new(Notify::new());
         let (first, first_attempted, ..) = wait(Some(Arc::clone(&gate)));
-        eventually("the first waiter is queued", || core.waiting() == 1).await;
+        eventually(Strict(LIMIT), "the first waiter is queued", || core.waiting() == 1).await;
         let (second, second_attempted, notifier, granted) = wait(None);
-        eventually("the second waiter's attempt completes", || {
+        eventually(Strict(LIMIT), "the second waiter's attempt completes", || {
             second_attempted.load(Ordering::Acquire)
         })
         .await;
         gate.notify_one();
-        eventually("the slow attempt completes", || first_attempted.load(Ordering::Acquire)).await;
+        eventually(Strict(LIMIT), "the slow attempt completes", || {
+            first_attempted.load(Ordering::Acquire)
+        })
+        .await;
         tokio::time::sleep(MS(50)).await;
         granted.store(true, Ordering::Release);
         notifier.ring();

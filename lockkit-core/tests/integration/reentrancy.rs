@@ -1,9 +1,11 @@
 //! Re-entrancy under contention.
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use lockkit_core::testing::{Fault, Op, TestLock, core_on_clock_of};
 use lockkit_core::{DistributedLock, Error, LockExt, Request, Settings, Stage};
 
-use crate::common::{MS, eventually, fixture, poll_up_to, without_polling};
+use crate::common::{LIMIT, MS, fixture, poll_up_to, without_polling};
 
 /// A re-entry offered to a future that is never polled again must not keep the lock held.
 #[tokio::test(start_paused = true)]
@@ -54,7 +56,7 @@ async fn an_owner_tries_the_store_before_queueing() {
     let core = core_on_clock_of(fixture.other.core(), capabilities, without_polling());
     let _holder = fixture.other.acquire("k").await.unwrap();
     let rival = tokio::spawn(core.acquire(Request::new("k"), |claim| fixture.other.contend(claim)));
-    eventually("the rival is queued", || core.waiting() == 1).await;
+    eventually(Strict(LIMIT), "the rival is queued", || core.waiting() == 1).await;
     for timeout in [MS(0), MS(1500), MS(0), MS(1500)] {
         // A separate, empty store simulates a re-entry, which is always granted.
         let request = Request::new("k").owner("o").timeout(timeout);
@@ -78,7 +80,7 @@ async fn an_owner_that_reacquires_does_not_starve_waiters() {
     let owner = || Request::new("k").owner("o").timeout(MS(5000));
     let guard = acquire(owner()).await.unwrap();
     let rival = tokio::spawn(acquire(Request::new("k").wait_forever()));
-    eventually("the rival is queued", || core.waiting() == 1).await;
+    eventually(Strict(LIMIT), "the rival is queued", || core.waiting() == 1).await;
     fixture.faulty.next(Op::Attempt(Stage::Wait), Fault::Delay(MS(50)));
     guard.release().await.unwrap();
     let mut next = acquire(owner());

@@ -3,10 +3,12 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use lockkit_core::testing::{Fault, Faulty, Op, TestLock};
 use lockkit_core::{DistributedLock, LockExt, Request, Stage};
 
-use crate::common::{MS, eventually, fixture, timed, without_polling};
+use crate::common::{LIMIT, MS, fixture, timed, without_polling};
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_request_is_retried_before_the_next_poll() {
@@ -37,7 +39,7 @@ async fn the_second_attempt_is_delayed() {
     let request = Request::new("k").attempts(NonZeroU32::new(2).unwrap());
     let waiter = memory.another_client();
     let waiting = tokio::spawn(waiter.acquire(request));
-    eventually("the waiter is queued", || waiter.core().waiting() == 1).await;
+    eventually(Strict(LIMIT), "the waiter is queued", || waiter.core().waiting() == 1).await;
     holder.release().await.unwrap();
     let guard = waiting.await.unwrap().expect("the waiter should have an attempt left");
     guard.release().await.unwrap();
@@ -126,7 +128,10 @@ async fn a_repeated_try_on_a_busy_key_cleans_up_its_first_attempt() {
     let _held = fixture.other.acquire("k").await.unwrap();
     fixture.faulty.next(Op::Attempt(Stage::Try), Fault::LoseAnswer);
     assert!(fixture.faulty.try_acquire("k").await.unwrap().is_none());
-    eventually("the first attempt is undone", || fixture.faulty.count(Op::Release) > 0).await;
+    eventually(Strict(LIMIT), "the first attempt is undone", || {
+        fixture.faulty.count(Op::Release) > 0
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]

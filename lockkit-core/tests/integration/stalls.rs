@@ -2,12 +2,14 @@
 
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use lockkit_core::{DistributedLock, Event, EventKind, LockExt, Memory, Request, Subscriber};
 use tokio::time::timeout;
 use tracing::field::Field;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
-use crate::common::{LIMIT, MS, eventually, poll_up_to};
+use crate::common::{LIMIT, MS, poll_up_to};
 use crate::events::gauges;
 
 /// A subscriber and logger that blocks until it is resumed.
@@ -65,7 +67,7 @@ fn isolated(test: impl Future<Output = ()> + Send + 'static) {
 async fn assert_renews(lock: &Memory) {
     let guard = lock.acquire(Request::new("renewed").ttl(MS(3000))).await.unwrap();
     let first = guard.deadline();
-    eventually("the lock is renewed", || guard.deadline() > first).await;
+    eventually(Strict(LIMIT), "the lock is renewed", || guard.deadline() > first).await;
 }
 
 async fn assert_reports_loss(lock: &Memory) {
@@ -84,7 +86,7 @@ fn a_blocked_subscriber_delays_neither_locks_nor_other_subscribers() {
         assert_reports_loss(&lock).await;
         assert_renews(&lock).await;
         let received = || other.events.lock().unwrap().len() >= 4;
-        eventually("the other subscriber receives events", received).await;
+        eventually(Strict(LIMIT), "the other subscriber receives events", received).await;
         assert!(lock.close(LIMIT).await);
     });
 }

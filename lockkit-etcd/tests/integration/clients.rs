@@ -1,8 +1,10 @@
 //! Helpers for creating clients and checking the state of a server.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::servers::{Etcd, Framing, Proxy};
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, Guard, LockExt, Request};
@@ -47,17 +49,8 @@ pub(crate) fn has_warning(lock: &EtcdLock, text: &str) -> bool {
     lock.core().warnings().iter().any(|warning| warning.contains(text))
 }
 
-/// Polls `done` until it returns `true`. Panics after `limit`.
-pub(crate) async fn eventually(limit: Duration, what: &str, mut done: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !done() {
-        assert!(start.elapsed() < limit, "timed out after {limit:?}, expected: {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-}
-
 /// Waits until the server has no keys and no leases.
 pub(crate) async fn wait_until_empty(server: &Etcd) {
     let nothing = || server.keys("").unwrap().is_empty() && server.leases().unwrap().is_empty();
-    eventually(Duration::from_secs(3), "all keys and leases are removed", nothing).await;
+    eventually(Strict(Duration::from_secs(3)), "all keys and leases are removed", nothing).await;
 }

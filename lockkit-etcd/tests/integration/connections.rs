@@ -4,12 +4,14 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::servers::{Etcd, EtcdCluster, Toward, free_port};
 use etcd_client::{Client, MemberAddOptions};
 use lockkit_core::{BootInstant, DistributedLock, Guard, LockExt};
 use tokio::runtime::Builder;
 
-use crate::clients::{client, eventually, must_acquire, proxied_server};
+use crate::clients::{client, must_acquire, proxied_server};
 
 /// Renews soon, and leaves a busy machine time to reconnect.
 pub(crate) const TIMES: &str = "ttl=9s&op_timeout=4s";
@@ -20,7 +22,7 @@ pub(crate) async fn assert_renewed(guard: &Guard) {
     // The deadline is 1 % of the TTL before the end of the lease.
     let target = BootInstant::now() + ttl * 99 / 100;
     let renewed = || guard.deadline().is_none_or(|deadline| deadline > target);
-    eventually(ttl * 2, "the claim is renewed", renewed).await;
+    eventually(Strict(ttl * 2), "the claim is renewed", renewed).await;
     assert!(guard.is_held(), "{:?}", guard.loss());
 }
 
@@ -43,7 +45,8 @@ async fn first_host_without_a_leader_does_not_prevent_start_up() {
     // The member first lets requests hang, and rejects them once it has noticed the partition.
     client(&hosts, "").ping().await.unwrap();
     let has_leader = || cluster.members()[isolated].metric("etcd_server_has_leader", &[]).unwrap();
-    eventually(Duration::from_secs(20), "the member has no leader", || has_leader() == 0).await;
+    eventually(Strict(Duration::from_secs(20)), "the member has no leader", || has_leader() == 0)
+        .await;
     client(&hosts, "").ping().await.unwrap();
     client(&hosts, "").try_acquire("k").await.unwrap().unwrap().release().await.unwrap();
 }

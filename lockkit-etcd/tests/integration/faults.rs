@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::clients::*;
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::servers::{Cut, Data, Etcd, Toward};
 use conformance_tests::{is_on_time, stood_still};
 use lockkit_core::{BootInstant, DistributedLock, Error, LockExt, LossReason, Request};
@@ -141,7 +143,7 @@ async fn revoking_a_lease_affects_only_its_own_claims() {
     // This waiter for another lock shares the lease that is revoked.
     let blocker = must_acquire(&lock, Request::new("busy").ttl(Duration::from_secs(60))).await;
     let waiter = tokio::spawn(lock.acquire(long_wait("busy")));
-    eventually(TEST_TIMEOUT, "the lease has two keys", || {
+    eventually(Strict(TEST_TIMEOUT), "the lease has two keys", || {
         server.lease(lease).unwrap().unwrap().keys.len() == 2
     })
     .await;
@@ -153,7 +155,7 @@ async fn revoking_a_lease_affects_only_its_own_claims() {
     must_acquire(&lock, KEY).await.release().await.unwrap();
     // The waiter rejoins the queue with a new lease.
     let again = || server.keys(format!("{PREFIX}busy/")).unwrap().len() == 2;
-    eventually(TEST_TIMEOUT, "the waiter is queued again", again).await;
+    eventually(Strict(TEST_TIMEOUT), "the waiter is queued again", again).await;
     blocker.release().await.unwrap();
     waiter.await.unwrap().unwrap().release().await.unwrap();
 }

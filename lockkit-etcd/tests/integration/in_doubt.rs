@@ -3,7 +3,10 @@
 use std::time::{Duration, Instant};
 
 use crate::clients::*;
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::servers::{Etcd, Framing, Proxy, Toward};
+use lockkit_core::testing::batch_every_request;
 use lockkit_core::{DistributedLock, Guard, LockExt, Request};
 
 /// The time limit for a step that should complete immediately.
@@ -11,6 +14,35 @@ const PROMPTLY: Duration = Duration::from_secs(2);
 
 /// How long the proxy delays requests.
 const DELAY: Duration = Duration::from_secs(4);
+
+/// How a client sends its acquires and releases.
+enum Path {
+    Individual,
+    Batched,
+}
+
+/// Defines a module for each function, with one test per [`Path`].
+macro_rules! on_both_paths {
+    ($($name:ident),*) => {$(
+        mod $name {
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            async fn individual() {
+                super::$name(super::Path::Individual).await;
+            }
+
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            async fn batched() {
+                super::$name(super::Path::Batched).await;
+            }
+        }
+    )*};
+}
+
+on_both_paths!(
+    retired_lease_is_revoked_after_its_claims_move,
+    retired_lease_without_claims_is_revoked_immediately,
+    delayed_release_does_not_delete_the_next_claim
+);
 
 /// One server with two endpoints: a proxy that can delay requests, and its direct address.
 struct Fixture {
@@ -28,8 +60,12 @@ impl Fixture {
         Self { server, slow }
     }
 
-    fn client(&self) -> lockkit_etcd::EtcdLock {
-        client(&[self.slow.address(), self.server.address()], "ttl=6s&op_timeout=2s")
+    fn client(&self, path: Path) -> lockkit_etcd::EtcdLock {
+        let lock = client(&[self.slow.address(), self.server.address()], "ttl=6s&op_timeout=2s");
+        if let Path::Batched = path {
+            batch_every_request(lock.core());
+        }
+        lock
     }
 
     /// Delays all further requests through the proxy.
@@ -75,29 +111,28 @@ impl DelayedRequest<'_> {
     /// Waits until the server responds to the delayed request.
     async fn wait_for_response(self) {
         let responded = || self.fixture.slow.frames(Toward::Client) > self.responses;
-        eventually(DELAY * 2, "a response to the delayed request", responded).await;
+        eventually(Strict(DELAY * 2), "a response to the delayed request", responded).await;
         assert!(self.since.elapsed() >= DELAY, "the response belongs to another request");
     }
 }
 
 /// A create that arrives after its clean-up must fail, or renewals of other claims on its lease
 /// would keep the orphaned key alive. Those claims move and keep their queue positions.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn retired_lease_is_revoked_after_its_claims_move() {
+async fn retired_lease_is_revoked_after_its_claims_move(path: Path) {
     let fixture = Fixture::start();
-    let lock = fixture.client();
+    let lock = fixture.client(path);
     lock.ping().await.unwrap();
     let other = must_acquire(&lock, "other").await;
     let (fence, old) = (other.fence(), fixture.lease_of_oldest_key());
     // A waiter's key is on the same lease.
     let waiter = tokio::spawn(lock.acquire(Request::new("other").timeout(PROMPTLY * 20)));
-    eventually(TEST_TIMEOUT, "the waiter is queued", || fixture.claims() == 2).await;
+    eventually(Strict(TEST_TIMEOUT), "the waiter is queued", || fixture.claims() == 2).await;
     let (guard, delayed) = fixture.acquire_hedged(&lock).await;
     guard.release().await.unwrap();
     let moved = || fixture.lease_of_oldest_key() != old;
-    eventually(Duration::from_secs(3), "the other claim is on another lease", moved).await;
+    eventually(Strict(Duration::from_secs(3)), "the other claim is on another lease", moved).await;
     let gone = || !fixture.server.leases().unwrap().contains(&old);
-    eventually(PROMPTLY, "the retired lease is revoked", gone).await;
+    eventually(Strict(PROMPTLY), "the retired lease is revoked", gone).await;
     delayed.wait_for_response().await;
     assert!(other.is_held() && other.fence() == fence, "{:?}", other.loss());
     assert_eq!(fixture.claims(), 2, "only the holder and the waiter should have keys");
@@ -129,15 +164,14 @@ async fn retired_lease_is_kept_while_etcd_is_out_of_space() {
     assert!(lock.close(PROMPTLY).await);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn retired_lease_without_claims_is_revoked_immediately() {
+async fn retired_lease_without_claims_is_revoked_immediately(path: Path) {
     let fixture = Fixture::start();
-    let lock = fixture.client();
+    let lock = fixture.client(path);
     must_acquire(&lock, "first").await.release().await.unwrap();
     let [old] = fixture.server.leases().unwrap()[..] else { panic!("expected exactly one lease") };
     let (guard, delayed) = fixture.acquire_hedged(&lock).await;
     let gone = || !fixture.server.leases().unwrap().contains(&old);
-    eventually(PROMPTLY, "the retired lease is revoked", gone).await;
+    eventually(Strict(PROMPTLY), "the retired lease is revoked", gone).await;
     assert!(guard.is_held());
     guard.release().await.unwrap();
     delayed.wait_for_response().await;
@@ -148,10 +182,9 @@ async fn retired_lease_without_claims_is_revoked_immediately() {
 }
 
 /// Key names are normally reused, but not while a delete is in doubt.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn delayed_release_does_not_delete_the_next_claim() {
+async fn delayed_release_does_not_delete_the_next_claim(path: Path) {
     let fixture = Fixture::start();
-    let lock = fixture.client();
+    let lock = fixture.client(path);
     let first = must_acquire(&lock, "a").await;
     let name = fixture.server.keys(PREFIX).unwrap().remove(0).key;
     first.release().await.unwrap();

@@ -6,6 +6,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use crate::clients::*;
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::servers::Etcd;
 use lockkit_core::{DistributedLock, Key, LockExt, Mode, Request, Which};
 
@@ -45,8 +47,10 @@ impl Drop for Etcdctl {
 }
 
 async fn wait_for_queue_len(server: &Etcd, count: usize) {
-    eventually(TIMEOUT, "the expected queue length", || server.keys(NAME).unwrap().len() == count)
-        .await;
+    eventually(Strict(TIMEOUT), "the expected queue length", || {
+        server.keys(NAME).unwrap().len() == count
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -98,7 +102,8 @@ async fn etcdctl_lock_excludes_a_raw_name() {
     let lock = unprefixed_client(&server, "names=raw");
     for name in RAW_NAMES {
         let theirs = Etcdctl::lock(&server, name);
-        eventually(TIMEOUT, "etcdctl holds", || server.keys(name).unwrap().len() == 1).await;
+        eventually(Strict(TIMEOUT), "etcdctl holds", || server.keys(name).unwrap().len() == 1)
+            .await;
         assert!(lock.try_acquire(name).await.unwrap().is_none(), "{name}");
         theirs.release();
         must_acquire(&lock, Request::new(name).timeout(TIMEOUT)).await.release().await.unwrap();

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::servers::Etcd;
 use lockkit_core::{DistributedLock, Error, Key, LockExt, Request, Which};
 use lockkit_etcd::EtcdLock;
@@ -55,7 +57,8 @@ async fn a_nested_claim_blocks_the_outer_name_but_is_not_its_holder() {
     outer.release().await.unwrap();
 
     let waiter = tokio::spawn(lock.acquire(Request::new("a").timeout(TIMEOUT)));
-    eventually(TIMEOUT, "the waiter is queued", || server.keys("a/").unwrap().len() == 2).await;
+    eventually(Strict(TIMEOUT), "the waiter is queued", || server.keys("a/").unwrap().len() == 2)
+        .await;
     for other in [&lock, &unprefixed_client(&server, "op_timeout=9s")] {
         let error = other.inspect(&key("a")).await.unwrap_err();
         assert!(error.to_string().contains("`a/b/"), "{error}");

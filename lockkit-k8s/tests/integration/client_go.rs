@@ -2,6 +2,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use lockkit_core::{BootInstant, DistributedLock, Error, LockExt, Renewal, Which};
 use serde_json::json;
 
@@ -25,7 +27,7 @@ async fn an_elector_outwaits_two_renewals_within_a_second() {
     tokio::time::sleep(Duration::from_millis(900)).await;
     // On a stalled machine, the claim has expired by now.
     let Renewal::Extended(lease) = holder.renew(LIMIT).await.unwrap() else { return };
-    eventually("the elector takes over", async || {
+    eventually(Strict(LIMIT), "the elector takes over", async || {
         let lease = only_lease(&namespace);
         !lease["spec"]["holderIdentity"].as_str().unwrap().starts_with("lockkit-")
     })

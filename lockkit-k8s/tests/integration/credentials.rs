@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::PathBuf;
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::servers::{Cut, Kubernetes};
 use conformance_tests::tls_checks::check_rewritten_files;
 use k8s_openapi::ByteString;
@@ -23,7 +25,7 @@ async fn a_lock_survives_the_rotation_of_its_token() {
     });
     let stale = open(&url(&stale, "")).unwrap();
     user.rotate_token().unwrap();
-    eventually("the old token is rejected", async || {
+    eventually(Strict(LIMIT), "the old token is rejected", async || {
         matches!(stale.inspect(&key("a")).await, Err(Error::Permission(_)))
     })
     .await;
@@ -42,8 +44,10 @@ async fn an_empty_token_file_does_not_replace_the_token() {
     fs::write(user.token_file(), "").unwrap();
     // Failed connections make the client reload its credentials.
     proxy.refuse();
-    eventually("a warning", async || lock.ping().await.is_err() && has_warning(&lock, "is empty"))
-        .await;
+    eventually(Strict(LIMIT), "a warning", async || {
+        lock.ping().await.is_err() && has_warning(&lock, "is empty")
+    })
+    .await;
     proxy.accept().unwrap();
     lock.ping().await.unwrap();
 }
@@ -58,7 +62,7 @@ async fn a_client_never_moves_to_another_server() {
     edit_kubeconfig(&user.kubeconfig(), directory.path(), |_| {});
     proxy.refuse();
     proxy.cut(Cut::Reset);
-    eventually("a warning", async || {
+    eventually(Strict(LIMIT), "a warning", async || {
         lock.ping().await.unwrap_err();
         has_warning(&lock, "another server")
     })
@@ -157,7 +161,7 @@ async fn a_valid_token_and_its_connection_outlive_a_failing_plugin() {
     let other = key("b");
     tokio::try_join!(lock.inspect(&other), lock.inspect(&other)).unwrap();
     proxy.refuse();
-    eventually("the plugin has failed twice", async || {
+    eventually(Strict(LIMIT), "the plugin has failed twice", async || {
         assert!(matches!(holder.renew(LIMIT).await.unwrap(), Renewal::Extended(_)));
         fs::read_to_string(&runs).unwrap().len() >= 3
     })

@@ -3,6 +3,8 @@
 use std::process::Command;
 use std::time::Duration;
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use lockkit_core::{BootInstant, DistributedLock, LockExt};
 use serde_json::json;
 
@@ -15,7 +17,7 @@ const TTL: Duration = Duration::from_secs(1);
 async fn a_single_try_takes_over_from_a_dead_holder_but_not_early() {
     let (_namespace, user) = namespace();
     let (fence, lease) = grant(&mut contender(&client(&user, ""), "a", TTL)).await;
-    eventually("a try succeeds", async || {
+    eventually(Strict(LIMIT), "a try succeeds", async || {
         let guard = client(&user, "clock_skew=1s").try_acquire("a").await.unwrap();
         guard.inspect(|guard| assert!(guard.fence() > Some(fence))).is_some()
     })
@@ -31,7 +33,8 @@ async fn the_clock_of_the_holder_is_ignored() {
     let try_once = async |name| {
         client(&user, "names=raw&clock_skew=0s").try_acquire(name).await.unwrap().is_some()
     };
-    eventually("the dead holder is replaced", async || try_once("future").await).await;
+    eventually(Strict(LIMIT), "the dead holder is replaced", async || try_once("future").await)
+        .await;
     assert!(!try_once("past").await);
 }
 
@@ -61,7 +64,8 @@ async fn the_clock_of_the_contender_is_ignored() {
     assert!(String::from_utf8_lossy(&output.stdout).contains(" 1 passed"), "{output:?}");
     guard.release().await.unwrap();
     let try_once = async || client(&user, "clock_skew=0s").try_acquire("dead").await.unwrap();
-    eventually("the skewed holder is replaced", async || try_once().await.is_some()).await;
+    eventually(Strict(LIMIT), "the skewed holder is replaced", async || try_once().await.is_some())
+        .await;
 }
 
 #[tokio::test]

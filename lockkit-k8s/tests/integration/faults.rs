@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::servers::{Cut, Data, KubeNamespace, KubeUser, Kubernetes, Stale, Toward};
 use lockkit_core::{DistributedLock, Error, LockExt, Renewal, Request};
 use serde_json::json;
@@ -17,7 +19,7 @@ async fn a_release_notifies_a_waiter() {
         let other = namespace.user(&["*"]).unwrap();
         let guard = client(&user, params).acquire(name).await.unwrap();
         let waiter = tokio::spawn(client(&other, &format!("{params}&{NO_POLLING}")).acquire(name));
-        eventually("a watch", async || count_requests(&other, "watch") > 0).await;
+        eventually(Strict(LIMIT), "a watch", async || count_requests(&other, "watch") > 0).await;
         tokio::time::sleep(Duration::from_millis(200)).await;
         guard.release().await.unwrap();
         waiter.await.unwrap().unwrap().release().await.unwrap();
@@ -51,7 +53,7 @@ async fn a_throttled_client_waits_for_retry_after() {
 
     // The level serves one request at a time. An update whose body never arrives occupies it.
     let mut occupant = None;
-    eventually("the server throttles", async || {
+    eventually(Strict(LIMIT), "the server throttles", async || {
         occupant = Some(Occupant::start(&namespace, &user).await);
         user.api().request("GET", &namespace.leases_path(), None).unwrap().status == 429
     })
@@ -60,13 +62,14 @@ async fn a_throttled_client_waits_for_retry_after() {
     let before = count_requests(&user, "get");
     let start = Instant::now();
     let waiter = tokio::spawn(client(&user, "").acquire("a"));
-    eventually("two retries", async || count_requests(&user, "get") >= before + 3).await;
+    eventually(Strict(LIMIT), "two retries", async || count_requests(&user, "get") >= before + 3)
+        .await;
     let sent = count_requests(&user, "get") - before;
     assert!(sent as u64 <= start.elapsed().as_secs() + 1, "{sent} in {:?}", start.elapsed());
     // This comes last, because the cleanup of a failed try is not throttled.
     let lock = client(&user, "");
     let brief = Request::new("b").op_timeout(Duration::from_millis(1900));
-    eventually("a try fails", async || {
+    eventually(Strict(LIMIT), "a try fails", async || {
         let error = lock.try_acquire(brief.clone()).await.unwrap_err();
         assert!(matches!(error, Error::Unavailable(_)), "{error}");
         error.to_string().contains("429")
@@ -94,7 +97,10 @@ impl Occupant {
             .stdout(std::process::Stdio::null())
             .kill_on_drop(true)
             .spawn();
-        eventually("the request arrives", async || count_requests(user, "update") > before).await;
+        eventually(Strict(LIMIT), "the request arrives", async || {
+            count_requests(user, "update") > before
+        })
+        .await;
         Self(curl.unwrap())
     }
 }
@@ -109,7 +115,7 @@ async fn a_request_on_a_dead_connection_is_repeated_and_the_idle_ones_are_replac
     tokio::try_join!(lock.inspect(&a), lock.inspect(&b), lock.ping()).unwrap();
     grant(&mut holder).await;
     // Waits for the sweep, whose response would count as a sign of life.
-    eventually("the sweep starts", async || count_requests(&user, "list") > 0).await;
+    eventually(Strict(LIMIT), "the sweep starts", async || count_requests(&user, "list") > 0).await;
     lock.ping().await.unwrap();
     proxy.forget(Stale::Discard);
     assert!(matches!(holder.renew(Duration::from_secs(4)).await.unwrap(), Renewal::Extended(_)));
@@ -127,7 +133,7 @@ async fn a_slow_server_gets_a_bounded_number_of_connections() {
     proxy.hold(Toward::Client);
     let tasks: Vec<_> =
         (0..50).map(|index| tokio::spawn(lock.acquire(index.to_string()))).collect();
-    eventually("the connections open", async || proxy.open() >= 16).await;
+    eventually(Strict(LIMIT), "the connections open", async || proxy.open() >= 16).await;
     assert_eq!(proxy.open(), 16);
     proxy.pass(Toward::Client);
     for task in tasks {
@@ -153,7 +159,7 @@ async fn claims_and_waiters_survive_a_compaction_and_a_restart() {
     // The release happens while the watch is down, and its event is compacted away.
     let guard = lock.acquire("a").await.unwrap();
     let waiter = tokio::spawn(rival.acquire("a"));
-    eventually("a watch", async || count_requests(&other, "watch") > 0).await;
+    eventually(Strict(LIMIT), "a watch", async || count_requests(&other, "watch") > 0).await;
     proxy.hold(Toward::Both);
     guard.release().await.unwrap();
     lock.acquire("b").await.unwrap().release().await.unwrap();
@@ -178,9 +184,9 @@ async fn claims_and_waiters_survive_a_compaction_and_a_restart() {
             json!({ "client-certificate": certificate, "client-key": private_key });
     });
     let impatient = open(&url(&path, "poll_min=10ms&poll_max=20ms")).unwrap();
-    eventually("the Role applies", async || impatient.ping().await.is_ok()).await;
+    eventually(Strict(LIMIT), "the Role applies", async || impatient.ping().await.is_ok()).await;
     let waiter = tokio::spawn(impatient.acquire(Request::new("a").timeout(LONG)));
-    eventually("the waiter starts", async || impatient.core().waiting() > 0).await;
+    eventually(Strict(LIMIT), "the waiter starts", async || impatient.core().waiting() > 0).await;
     server.process().restart(Data::Kept).unwrap();
     assert!(!waiter.is_finished(), "{:?}", waiter.await);
     guard.release().await.unwrap();
@@ -199,7 +205,7 @@ async fn a_standby_is_quiet() {
     let standby = namespace.user(&["*"]).unwrap();
     let guard = client(&user, "").acquire("a").await.unwrap();
     let waiter = tokio::spawn(client(&standby, "").acquire("a"));
-    eventually("a watch", async || count_requests(&standby, "watch") > 0).await;
+    eventually(Strict(LIMIT), "a watch", async || count_requests(&standby, "watch") > 0).await;
     tokio::time::sleep(Duration::from_secs(5)).await;
     let before = standby.requests().unwrap().len();
     tokio::time::sleep(Duration::from_secs(10)).await;
@@ -228,7 +234,10 @@ async fn a_client_connects_while_an_admission_webhook_delays_writes() {
     let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
     namespace.server().admin().call("POST", path, Some(&configuration)).unwrap();
     let lock = open(&format!("k8s:?kubeconfig={}", user.kubeconfig().display())).unwrap();
-    eventually("writes are delayed", async || lock.try_acquire("first").await.is_err()).await;
+    eventually(Strict(LIMIT), "writes are delayed", async || {
+        lock.try_acquire("first").await.is_err()
+    })
+    .await;
     lock.ping().await.unwrap();
     let guard = lock.acquire(Request::new("a").timeout(LIMIT)).await.unwrap();
     assert!(guard.is_held());

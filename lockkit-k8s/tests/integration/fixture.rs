@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use conformance_tests::servers::{KubeNamespace, KubeUser, Kubernetes};
 use lockkit_core::url::ConnectUrl;
@@ -91,13 +91,4 @@ pub(crate) fn count_requests(user: &KubeUser<'_>, verb: &str) -> usize {
 
 pub(crate) fn has_warning(lock: &K8sLock, text: &str) -> bool {
     lock.core().warnings().iter().any(|warning| warning.contains(text))
-}
-
-/// Polls `done` until it returns `true`. Panics after [`LIMIT`].
-pub(crate) async fn eventually(what: &str, mut done: impl AsyncFnMut() -> bool) {
-    let start = Instant::now();
-    while !done().await {
-        assert!(start.elapsed() < LIMIT, "timed out, expected: {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
 }

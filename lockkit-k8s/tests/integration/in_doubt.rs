@@ -4,6 +4,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::servers::{KubeApi, KubeUser};
 use http::{Request, Response};
 use kube::client::Body;
@@ -114,13 +116,13 @@ async fn a_sweep_spares_a_lease_that_is_taken_over_after_its_list() {
     crashed.close(LIMIT).await;
     let (sweeper, tap) = Tap::client(&user, namespace.name());
     let has_expired = async || sweeper.inspect(&key("a")).await.unwrap().is_none();
-    eventually("the Lease expires", has_expired).await;
+    eventually(Strict(LIMIT), "the Lease expires", has_expired).await;
 
     let gate = tap.delete_gate.lock().await;
     // The first grant starts a sweep.
     let trigger = sweeper.acquire("b").await.unwrap();
     let is_deleting = async || tap.writes.lock().iter().any(|(method, ..)| method == "DELETE");
-    eventually("the sweep sends its delete", is_deleting).await;
+    eventually(Strict(LIMIT), "the sweep sends its delete", is_deleting).await;
     let successor = client(&user, "clock_skew=0s").acquire("a").await.unwrap();
     drop(gate);
     trigger.release().await.unwrap();

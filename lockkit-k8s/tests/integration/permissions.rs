@@ -1,5 +1,7 @@
 //! Roles that lack a verb, and missing namespaces.
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::servers::KubeUser;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, Error, LockExt};
@@ -77,7 +79,7 @@ async fn without_list_only_listing_and_sweeps_fail() {
     let lock = client_without(&user, "list").await;
     lock.acquire("a").await.unwrap().release().await.unwrap();
     assert_names(&lock.list("", None).await.unwrap_err(), "list");
-    eventually("a warning", async || has_warning(&lock, "`list`")).await;
+    eventually(Strict(LIMIT), "a warning", async || has_warning(&lock, "`list`")).await;
 }
 
 #[tokio::test]
@@ -86,7 +88,7 @@ async fn without_watch_waiters_poll() {
     let lock = client_without(&user, "watch").await;
     let guard = client(&user, "").acquire("a").await.unwrap();
     let waiter = tokio::spawn(lock.acquire("a"));
-    eventually("a warning", async || has_warning(&lock, "`watch`")).await;
+    eventually(Strict(LIMIT), "a warning", async || has_warning(&lock, "`watch`")).await;
     guard.release().await.unwrap();
     waiter.await.unwrap().unwrap().release().await.unwrap();
 }
@@ -131,7 +133,7 @@ async fn a_full_quota_rejects_only_new_keys() {
     admin.call("POST", &path, Some(&quota)).unwrap();
     let status = json!({ "status": { "hard": one, "used": one } });
     admin.call("PATCH", &format!("{path}/q/status"), Some(&status)).unwrap();
-    eventually("a warning", async || {
+    eventually(Strict(LIMIT), "a warning", async || {
         lock.ping().await.unwrap();
         has_warning(&lock, "exceeded quota")
     })
@@ -149,7 +151,8 @@ async fn trying_a_busy_key_sends_no_create() {
     let rival = namespace.user(&["*"]).unwrap();
     let guard = client(&user, "").acquire("a").await.unwrap();
     assert!(client(&rival, "").try_acquire("a").await.unwrap().is_none());
-    eventually("the read is logged", async || count_requests(&rival, "get") > 0).await;
+    eventually(Strict(LIMIT), "the read is logged", async || count_requests(&rival, "get") > 0)
+        .await;
     assert_eq!(count_requests(&rival, "create"), 0);
     guard.release().await.unwrap();
 }

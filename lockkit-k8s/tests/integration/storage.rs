@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use lockkit_core::{DistributedLock, Error, LockExt, Released, Renewal, Request};
 use serde_json::json;
 
@@ -45,7 +47,7 @@ async fn a_short_lived_client_deletes_expired_leases_and_nothing_else() {
     grant(&mut contender(&lock, "crashed", brief)).await;
     lock.acquire(Request::new("lingers").min_hold(brief)).await.unwrap().release().await.unwrap();
 
-    eventually("the expired Leases are deleted", async || {
+    eventually(Strict(LIMIT), "the expired Leases are deleted", async || {
         let job = client(&user, "clock_skew=0s");
         job.acquire("job").await.unwrap().release().await.unwrap();
         job.close(LIMIT).await;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Proxy, Redis, Toward};
 use futures_util::future::join_all;
 use lockkit_core::{
@@ -11,9 +12,7 @@ use lockkit_core::{
 use lockkit_redis::RedisLock;
 use tokio::task::JoinSet;
 
-use crate::helpers::single_server::{
-    TEST_TIMEOUT, client, client_at, eventually, exists, run_command,
-};
+use crate::helpers::single_server::{TEST_TIMEOUT, client, client_at, exists, run_command};
 
 const TTL: Duration = Duration::from_secs(600);
 

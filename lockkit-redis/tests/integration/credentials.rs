@@ -4,6 +4,7 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Certificates, Redis, RedisBuilder};
 use futures_util::future::join_all;
 use lockkit_core::support::Mutex;

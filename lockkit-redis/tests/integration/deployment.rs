@@ -1,5 +1,6 @@
 //! The deployment checks, which `ping` emits as warnings and `servers` reports to `doctor`.
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Cluster, Nodes, Redis, Sentinels};
 use lockkit_core::DistributedLock;
 

@@ -1,5 +1,6 @@
 //! Lock names that are stored unchanged (`names=raw`).
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Cluster, Redis};
 use lockkit_core::{DistributedLock, Error, Key, LockExt, Which};
 use lockkit_redis::RedisLock;

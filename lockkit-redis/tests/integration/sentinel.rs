@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::helpers::multi_server::*;
+use conformance_tests::eventually;
 use conformance_tests::is_on_time;
 use conformance_tests::servers::{Redis, Sentinels};
 use lockkit_core::{DistributedLock, Error, Guard, Key, LockExt, LossReason, Request};

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use conformance_tests::eventually;
 use conformance_tests::passed_in_own_process;
 use conformance_tests::servers::{Certificates, Redis, RedisBuilder};
 pub(crate) use conformance_tests::tls_checks::url_parameters as params;

@@ -1,5 +1,6 @@
 //! URLs that were written for other clients, and the errors for common mistakes.
 
+use conformance_tests::eventually;
 use conformance_tests::servers::Redis;
 use lockkit_core::{DistributedLock, Error, Settings};
 use lockkit_redis::{RedisLock, RedisOptions};

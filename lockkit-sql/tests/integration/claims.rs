@@ -5,11 +5,15 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use crate::common::*;
-use conformance_tests::is_on_time;
+use conformance_tests::Limit::Strict;
+use conformance_tests::{eventually, is_on_time};
 use lockkit_core::{
     Attempt, BootInstant, DistributedLock, Error, Key, Mode, Released, Renewal, Stage, Which,
 };
 use sqlx::{Connection, Executor, Row, SqliteConnection};
+
+/// How long a test waits for an event.
+const LIMIT: Duration = Duration::from_secs(10);
 
 #[tokio::test]
 async fn two_clients_exclude_each_other() {
@@ -86,7 +90,8 @@ async fn one_of_ten_reclaims_an_expired_claim() {
     for client in &clients {
         client.ping().await.unwrap();
     }
-    eventually(async || BootInstant::now() > lease.sent + lease.ttl).await;
+    eventually(Strict(LIMIT), "the lease expires", || BootInstant::now() > lease.sent + lease.ttl)
+        .await;
     let attempts = clients.into_iter().map(|client| {
         tokio::spawn(async move {
             let mut contender = contend(&client, "k", Mode::Exclusive, 30_000);
@@ -113,7 +118,8 @@ async fn a_renewal_with_a_stale_timestamp_does_not_revive_a_claim() {
     let mut paused = lock.contend(own_claim);
     let (_, lease) = try_once(&mut paused).await.unwrap();
     let stamp = i64::try_from(lease.sent.as_nanos()).unwrap();
-    eventually(async || BootInstant::now() > lease.sent + lease.ttl).await;
+    eventually(Strict(LIMIT), "the lease expires", || BootInstant::now() > lease.sent + lease.ttl)
+        .await;
     let mut successor = contend(&file.lock(), "k", Mode::Exclusive, 30_000);
     assert!(try_once(&mut successor).await.is_some());
     let mut raw = file.raw().await;
@@ -236,7 +242,7 @@ async fn retrying_an_in_doubt_attempt_is_idempotent() {
         let lock = warm_lock(&file).await;
         let mut contender = contend(&lock, "k", mode, 30_000);
         dropped_attempt(&mut contender).await;
-        eventually(async || file.rows().await.len() == 1).await;
+        eventually(Strict(LIMIT), "one row remains", async || file.rows().await.len() == 1).await;
         let (fence, lease) =
             try_once(&mut contender).await.expect("the retry should recognize its own claim");
         let mut raw = file.raw().await;
@@ -290,7 +296,7 @@ async fn linger_frees_the_key_after_the_given_time() {
         .unwrap();
     assert!(BootInstant::from_nanos(u64::try_from(end).unwrap()) <= latest, "lingers too long");
     let rival_lock = file.lock();
-    eventually(async || {
+    eventually(Strict(LIMIT), "a rival acquires", async || {
         try_once(&mut contend(&rival_lock, "k", Mode::Exclusive, 30_000)).await.is_some()
     })
     .await;
@@ -362,8 +368,10 @@ async fn a_waiting_writer_blocks_new_readers_for_two_seconds() {
     assert!(end < BootInstant::now() + Duration::from_secs(2));
     assert!(try_once(&mut contend(&three, "k", Mode::Shared, 30_000)).await.is_none());
 
-    eventually(async || try_once(&mut contend(&three, "k", Mode::Shared, 30_000)).await.is_some())
-        .await;
+    eventually(Strict(LIMIT), "the intent marker expires", async || {
+        try_once(&mut contend(&three, "k", Mode::Shared, 30_000)).await.is_some()
+    })
+    .await;
     let now = BootInstant::now();
     let late = now.since(end);
     assert!(now >= end && is_on_time(late, Duration::from_millis(1500)), "{late:?}");
@@ -410,7 +418,10 @@ async fn expired_claims_of_unused_keys_are_swept() {
     for n in 0..20 {
         leases.extend(try_once(&mut contend(&lock, &format!("{n}"), Mode::Exclusive, 100)).await);
     }
-    eventually(async || leases.iter().all(|(_, l)| BootInstant::now() > l.sent + l.ttl)).await;
+    eventually(Strict(LIMIT), "the leases expire", || {
+        leases.iter().all(|(_, l)| BootInstant::now() > l.sent + l.ttl)
+    })
+    .await;
     // A client's first release triggers a sweep.
     let mut other = contend(&lock, "other", Mode::Exclusive, 1000);
     try_once(&mut other).await.unwrap();

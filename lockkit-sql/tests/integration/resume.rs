@@ -108,7 +108,8 @@ mod servers {
     use sqlx::{Connection as _, Executor as _, PgConnection};
 
     use super::*;
-    use crate::common::server::{Db, KEY, LEASE_STRATEGIES, client, eventually};
+    use crate::common::server::{Db, KEY, LEASE_STRATEGIES, client};
+    use conformance_tests::eventually;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn only_the_resumed_claim_changes() {

@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::Cli;
-use crate::sandbox::eventually;
+use crate::sandbox::wait_until;
 
 const COMMAND_CHECKS: [Check; 10] = [
     run,
@@ -73,7 +73,7 @@ fn run(cli: &Cli, service: &Service) {
     cli.expect(0, &["run", "--on-busy", "skip", "run", "--", "touch", "started"]);
     // Interrupt a waiter and a holder. Neither may leave a claim behind.
     let mut waiting = cli.start(&["run", "--heartbeat", "50ms", "run", "--", "touch", "started"]);
-    eventually("the second process waits", || waiting.stderr().contains("waiting for `run`"));
+    wait_until("the second process waits", || waiting.stderr().contains("waiting for `run`"));
     assert!(!waiting.has_exited());
     waiting.signal(Signal::INT);
     assert_eq!(waiting.wait().shell_status(), 128 + 2);
@@ -95,7 +95,7 @@ fn once_per(cli: &Cli, service: &Service) {
     assert_eq!(attempt(3, "echo ran; exit 3"), "ran\n");
     let script = "trap 'exit 0' TERM; touch running; sleep 600 & wait";
     let job = cli.start(&["run", "--once-per", "1d", "job", "--", "sh", "-c", script]);
-    eventually("the job runs", || cli.sandbox.exists("running"));
+    wait_until("the job runs", || cli.sandbox.exists("running"));
     cli.expect(0, &["run", "--once-per", "1d", "--wait", "0", "job", "--", "false"]);
     let list = || cli.expect(0, &["jobs", "--check", "job"]).stdout;
     assert!(list().contains(" running "), "{}", list());
@@ -161,7 +161,7 @@ fn watch(cli: &Cli, service: &Service) {
     }
     let watch = cli.start(&["watch", "--every", "20ms", "watch"]);
     let wait_for_line = |line: usize, expected: &str| {
-        eventually(expected, || {
+        wait_until(expected, || {
             watch.stdout().lines().nth(line).is_some_and(|l| l.contains(expected))
         });
     };

@@ -15,6 +15,7 @@ const COMPARE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A cycle takes two responses, so adding twice the latency doubles its cost.
 #[test]
+#[ignore = "full tier: slow"]
 fn a_doubled_cost_is_a_regression() {
     let server = Redis::start().unwrap();
     let proxy = Proxy::start(server.address()).unwrap();

@@ -54,7 +54,7 @@ mod kubernetes {
     use serde_json::{Value, json};
 
     use super::{assert_runs_once, example, start};
-    use crate::sandbox::{Sandbox, eventually};
+    use crate::sandbox::{Sandbox, wait_until};
 
     fn create(namespace: &KubeNamespace, api: &str, collection: &str, object: &Value) -> Value {
         let name = namespace.name();
@@ -95,7 +95,7 @@ mod kubernetes {
         config["users"][0]["user"] = json!({ "token": issued["status"]["token"] });
         sandbox.write("kubeconfig", &config.to_string());
         // The authorizer reads Roles from a cache. `doctor` succeeds only if every verb is granted.
-        eventually("the Role is in effect", || {
+        wait_until("the Role is in effect", || {
             let mut doctor = sandbox.lockkit(&["doctor", "k8s:"]);
             doctor.env("KUBECONFIG", sandbox.path("kubeconfig"));
             sandbox.start(&mut doctor).wait().code == Some(0)
@@ -131,12 +131,12 @@ mod kubernetes {
     fn the_deployment_hands_over_when_its_leader_is_terminated() {
         let (sandbox, mut command) = deploy("deployment.yaml", "/spec/template");
         let script = "trap 'echo stop >> log; exit' TERM; echo start >> log; sleep 600 & wait";
-        let wait_for = |log: &str| eventually(log, || sandbox.read("log") == log);
+        let wait_for = |log: &str| wait_until(log, || sandbox.read("log") == log);
         let leader = start(&sandbox, &command, script);
         wait_for("start\n");
         command.insert(2, "--heartbeat=100ms".to_owned());
         let standby = start(&sandbox, &command, script);
-        eventually("the standby waits", || standby.stderr().contains("waiting"));
+        wait_until("the standby waits", || standby.stderr().contains("waiting"));
         leader.signal(Signal::TERM);
         wait_for("start\nstop\nstart\n");
         standby.signal(Signal::TERM);

@@ -3,13 +3,13 @@
 use conformance_tests::servers::{Etcd, Redis};
 
 use super::Cli;
-use crate::sandbox::eventually;
+use crate::sandbox::wait_until;
 
 fn check_commands(url: &str, fill: impl FnOnce()) {
     let cli = Cli::new(url);
     let (_job, fence) = cli.hold("held");
     // Redis stores the fencing token after the grant, which a full server would refuse.
-    eventually("the fencing token is stored", || {
+    wait_until("the fencing token is stored", || {
         cli.expect(0, &["inspect", "--json", "held"]).stdout.contains(&format!("\"fence\":{fence}"))
     });
     fill();
@@ -24,8 +24,8 @@ fn check_commands(url: &str, fill: impl FnOnce()) {
 fn etcd() {
     let server = Etcd::builder().arg("--quota-backend-bytes=1000000").start().unwrap();
     check_commands(&format!("etcd://{}", server.address()), || {
-        eventually("etcd is out of space", || server.put("fill", vec![0; 300_000], 0).is_err());
-        eventually("the alarm is raised", || server.put("small", "", 0).is_err());
+        wait_until("etcd is out of space", || server.put("fill", vec![0; 300_000], 0).is_err());
+        wait_until("the alarm is raised", || server.put("small", "", 0).is_err());
     });
 }
 

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::Cli;
-use crate::sandbox::{Job, Output, Sandbox, eventually};
+use crate::sandbox::{Job, Output, Sandbox, wait_until};
 use crate::schedule::daily;
 
 fn namespace() -> KubeNamespace<'static> {
@@ -94,7 +94,7 @@ fn a_process_that_tries_once_takes_over_from_a_killed_holder() {
     let job = shell.hold(&["--url", "k8s:", "--ttl", "4s"]);
     job.signal(Signal::KILL);
     job.wait();
-    eventually("a try succeeds", || {
+    wait_until("a try succeeds", || {
         let output = shell.run(&["run", "--url", "k8s:", "--no-wait", "key", "--", "true"]);
         assert!(matches!(output.code, Some(0 | 75)), "{output:?}");
         std::thread::sleep(Duration::from_millis(300));

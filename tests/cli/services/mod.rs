@@ -17,7 +17,7 @@ mod schema;
 mod verdicts;
 mod warnings;
 
-use crate::sandbox::{Job, Output, Sandbox, eventually};
+use crate::sandbox::{Job, Output, Sandbox, wait_until};
 
 /// Runs the CLI in a sandbox, with `LOCKKIT_URL` set to `url`.
 struct Cli<'a> {
@@ -50,7 +50,7 @@ impl<'a> Cli<'a> {
     fn hold_with_ttl(&self, key: &str, ttl: &str) -> (Job, u64) {
         let script = "echo ${LOCKKIT_FENCE:-0} > new; mv new held; exec sleep 600";
         let job = self.start(&["run", "--ttl", ttl, key, "--", "sh", "-c", script]);
-        eventually("the key is held", || self.sandbox.exists("held"));
+        wait_until("the key is held", || self.sandbox.exists("held"));
         let fence = self.sandbox.read_number("held");
         std::fs::remove_file(self.sandbox.path("held")).unwrap();
         (job, fence)

@@ -3,7 +3,7 @@
 use conformance_tests::servers::Redis;
 
 use super::Cli;
-use crate::sandbox::eventually;
+use crate::sandbox::wait_until;
 
 #[test]
 fn watch_continues_after_an_outage() {
@@ -12,7 +12,7 @@ fn watch_continues_after_an_outage() {
     let cli = Cli::new(&url);
     let watch = cli.start(&["watch", "--every", "20ms", "key"]);
     let wait_for_line = |count: usize, expected: &str| {
-        eventually(expected, || {
+        wait_until(expected, || {
             let lines = watch.stdout();
             lines.lines().count() == count
                 && lines.lines().all(|line| line.len() > 20)

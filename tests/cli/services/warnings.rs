@@ -4,7 +4,7 @@ use conformance_tests::servers::Redis;
 use serde_json::Value;
 
 use super::Cli;
-use crate::sandbox::eventually;
+use crate::sandbox::wait_until;
 
 #[test]
 fn every_command_prints_a_warning_once() {
@@ -29,7 +29,7 @@ fn every_command_prints_a_warning_once() {
         assert_eq!(output.stdout.matches("allkeys-lru").count(), expected, "{output:?}");
     }
     let watch = cli.start(&["watch", "key"]);
-    eventually("watch prints the warning", || watch.stderr().contains("allkeys-lru"));
+    wait_until("watch prints the warning", || watch.stderr().contains("allkeys-lru"));
 
     let output = cli.expect(1, &["doctor", "--json"]);
     let report: Value = serde_json::from_str(&output.stdout).unwrap();
@@ -48,7 +48,7 @@ fn a_warning_raised_after_connecting_is_printed_immediately() {
     cli.sandbox.wait_for("held");
     assert_eq!(holder.stderr(), "");
     let waiter = cli.start(&["run", "key", "--", "true"]);
-    eventually("the waiter prints the warning", || waiter.stderr().contains("subscribing"));
+    wait_until("the waiter prints the warning", || waiter.stderr().contains("subscribing"));
 
     let output = cli.expect(1, &["doctor"]);
     assert_eq!(output.stdout.matches("subscribing").count(), 1, "{output:?}");

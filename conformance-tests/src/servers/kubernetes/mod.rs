@@ -27,9 +27,6 @@ const PACKAGE: &str = "kubernetes-server";
 
 const SERVER: Program = Program { name: "kube-apiserver", package: PACKAGE };
 
-/// The pause after a failed readiness probe, each of which starts a process.
-const PROBE_PAUSE: Duration = Duration::from_millis(200);
-
 /// Guards only against a hang while the server applies a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -110,10 +107,9 @@ impl KubernetesBuilder {
         let probe = admin.clone();
         let process = Process::start(launch.args(&self.args), move || {
             // The server creates the default namespace in the background.
-            let ready = ["/readyz", "/api/v1/namespaces/default"]
+            ["/readyz", "/api/v1/namespaces/default"]
                 .into_iter()
-                .try_for_each(|path| probe.call("GET", path, None).map(drop));
-            ready.inspect_err(|_| std::thread::sleep(PROBE_PAUSE))
+                .try_for_each(|path| probe.call("GET", path, None).map(drop))
         })?;
         Ok((process, admin, certificates))
     }

@@ -25,8 +25,9 @@ const JARS: [&str; 5] = [
 const PACKAGE: &str = "libzookeeper-java";
 
 /// Tuned for fast startup and low memory use, because test servers only live for seconds.
-const JVM_OPTIONS: [&str; 6] = [
+const JVM_OPTIONS: [&str; 7] = [
     "-Xmx256m",
+    "-XX:-UsePerfData",
     "-XX:+UseSerialGC",
     "-XX:TieredStopAtLevel=1",
     "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",

@@ -33,6 +33,7 @@ fn others(member: usize) -> [usize; 2] {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_killed_leader_is_replaced_and_rejoins() {
     let cluster = EtcdCluster::start().unwrap();
     assert_eq!(cluster.hosts().split(',').count(), 3);
@@ -49,6 +50,7 @@ fn a_killed_leader_is_replaced_and_rejoins() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_paused_leader_is_replaced_and_a_minority_cannot_write() {
     let cluster = EtcdCluster::start().unwrap();
     let members = cluster.members();
@@ -65,6 +67,7 @@ fn a_paused_leader_is_replaced_and_a_minority_cannot_write() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn leadership_can_be_transferred() {
     let cluster = EtcdCluster::start().unwrap();
     let old = cluster.leader().unwrap();
@@ -75,6 +78,7 @@ fn leadership_can_be_transferred() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_partitioned_leader_is_replaced_but_stays_reachable() {
     let cluster = EtcdCluster::start().unwrap();
     let members = cluster.members();
@@ -96,6 +100,7 @@ fn a_partitioned_leader_is_replaced_but_stays_reachable() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_partitioned_follower_does_not_affect_the_majority() {
     let cluster = EtcdCluster::start().unwrap();
     let members = cluster.members();
@@ -128,6 +133,7 @@ fn a_partitioned_follower_does_not_affect_the_majority() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn the_cluster_recovers_after_all_members_are_killed() {
     let member = Etcd::builder().user("app", "secret", "app:");
     let cluster = EtcdCluster::builder().member(member).start().unwrap();

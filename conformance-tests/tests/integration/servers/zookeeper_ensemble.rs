@@ -17,6 +17,7 @@ fn create_with_retry(member: &Zookeeper, path: &str) {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_killed_leader_is_replaced_and_rejoins() {
     let ensemble = ZookeeperEnsemble::start().unwrap();
     assert_eq!(ensemble.hosts().split(',').count(), 3);
@@ -32,6 +33,7 @@ fn a_killed_leader_is_replaced_and_rejoins() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_paused_leader_is_replaced_and_a_minority_cannot_write() {
     let ensemble = ZookeeperEnsemble::start().unwrap();
     let members = ensemble.members();
@@ -48,6 +50,7 @@ fn a_paused_leader_is_replaced_and_a_minority_cannot_write() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn partitioned_members_stay_reachable_but_stop_serving() {
     let ensemble = ZookeeperEnsemble::start().unwrap();
     let members = ensemble.members();
@@ -78,6 +81,7 @@ fn partitioned_members_stay_reachable_but_stop_serving() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn the_ensemble_recovers_after_all_members_are_killed() {
     let member = Zookeeper::builder().user("app", "secret", "/app");
     let ensemble = ZookeeperEnsemble::builder().member(member).start().unwrap();

@@ -16,7 +16,7 @@ use std::cell::Cell;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -99,11 +99,23 @@ pub trait Batch: Send + Sync + Sized + 'static {
 
 /// Counts the requests that were confirmed in a batch of several.
 #[derive(Debug, Clone, Default)]
-pub struct BatchCounter(Arc<AtomicU64>);
+pub struct BatchCounter(Arc<Counts>);
+
+#[derive(Debug, Default)]
+struct Counts {
+    confirmed: AtomicU64,
+    /// Set by tests, so that a request takes the batch path even if no other is pending.
+    ignores_pending: AtomicBool,
+}
 
 impl BatchCounter {
     pub(crate) fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+        self.0.confirmed.load(Ordering::Relaxed)
+    }
+
+    #[cfg(feature = "testing")]
+    pub(crate) fn ignore_pending(&self) {
+        self.0.ignores_pending.store(true, Ordering::Relaxed);
     }
 }
 
@@ -133,7 +145,9 @@ impl<S: Batch> Batcher<S> {
     pub fn begin(self: Arc<Self>) -> Pending<S> {
         let others = self.pending.fetch_add(1, Ordering::Relaxed);
         let must_go_first = S::KEEPS_ORDER && IS_DROPPING_GUARD.get();
-        Pending { batcher: self, should_batch: others >= MIN_PENDING && !must_go_first }
+        let is_busy =
+            others >= MIN_PENDING || self.counter.0.ignores_pending.load(Ordering::Relaxed);
+        Pending { batcher: self, should_batch: is_busy && !must_go_first }
     }
 
     /// Sends `item` as part of a batch. Of the members with the same `key`, only one is sent.
@@ -201,7 +215,7 @@ impl<S: Batch> Batcher<S> {
         }
         if results.len() > 1 {
             let confirmed = results.iter().filter(|each| matches!(each, Batched::Confirmed(_)));
-            self.counter.0.fetch_add(confirmed.count() as u64, Ordering::Relaxed);
+            self.counter.0.confirmed.fetch_add(confirmed.count() as u64, Ordering::Relaxed);
         }
         for (reply, result) in replies.into_iter().zip(results) {
             let _ = reply.send(Message::Done(result));

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use lockkit_core::testing::{Faulty, Op, TestLock, lock_thread_tasks, now};
 use lockkit_core::{
     BootInstant, DistributedLock, EventKind, Events, LockExt, Memory, Request, Settings,
@@ -57,7 +59,8 @@ impl<L: DistributedLock> Fixture<L> {
     }
 
     async fn assert_client_is_idle(&self) {
-        eventually("the cleanup finishes", || self.faulty.core().cleaning_up() == 0).await;
+        eventually(Strict(LIMIT), "the cleanup finishes", || self.faulty.core().cleaning_up() == 0)
+            .await;
         assert_eq!(self.faulty.core().waiting(), 0, "a waiter remains in the local queue");
     }
 }
@@ -109,17 +112,6 @@ pub async fn timed<T>(future: impl Future<Output = T>) -> (T, Duration) {
     (result, start.elapsed())
 }
 
-/// Waits until `done` returns `true`. Panics after sleeping for [`LIMIT`] in total.
-pub async fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    for _ in 0..LIMIT.as_millis() / 2 {
-        if done() {
-            return;
-        }
-        sleep(MS(2)).await;
-    }
-    panic!("condition not met within {LIMIT:?}: {what}");
-}
-
 /// Waits for the next `Waiting` event.
 pub async fn until_waiting(events: &mut Events) {
     let waiting =
@@ -130,7 +122,8 @@ pub async fn until_waiting(events: &mut Events) {
 /// Waits until the background runtime has no tasks. Only for tests that use real time and run in
 /// their own process.
 pub async fn assert_no_tasks() {
-    eventually("the background runtime has no task", || lock_thread_tasks() == 0).await;
+    eventually(Strict(LIMIT), "the background runtime has no task", || lock_thread_tasks() == 0)
+        .await;
 }
 
 /// Polls `future` at most `n` times, once per wakeup. Returns it as `Err` if it is still pending.

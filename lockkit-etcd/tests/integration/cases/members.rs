@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::is_on_time;
 use conformance_tests::servers::{Data, Etcd, EtcdCluster};
 use lockkit_core::{BootInstant, Guard, LockExt, LossReason, Request, Result};
@@ -37,13 +39,14 @@ async fn waiter_at(cluster: &EtcdCluster, index: usize) -> (EtcdLock, JoinHandle
     for _ in 0..5 {
         let waiter = client_at(cluster, index);
         let waiting = tokio::spawn(waiter.acquire(long_wait(KEY)));
-        eventually(TEST_TIMEOUT, "the waiter watches the key", || watched().is_some()).await;
+        eventually(Strict(TEST_TIMEOUT), "the waiter watches the key", || watched().is_some())
+            .await;
         if watched() == Some(index) {
             return (waiter, waiting);
         }
         waiting.abort();
         assert!(waiter.close(TEST_TIMEOUT).await, "the waiter did not leave the queue");
-        eventually(TEST_TIMEOUT, "the watch ends", || watched().is_none()).await;
+        eventually(Strict(TEST_TIMEOUT), "the watch ends", || watched().is_none()).await;
     }
     panic!("no waiter kept its watch on member {index}");
 }
@@ -61,7 +64,8 @@ async fn lock_survives_a_leader_crash() {
     let elected = BootInstant::now();
     // Only a renewal sent around or after the election can reach this deadline.
     let renewed = |guard: &Guard| guard.deadline().is_some_and(|end| end > elected + TTL * 9 / 10);
-    eventually(TTL, "the new leader renews the claims", || guards.iter().all(renewed)).await;
+    eventually(Strict(TTL), "the new leader renews the claims", || guards.iter().all(renewed))
+        .await;
     for n in 0..20 {
         must_acquire(&lock, format!("a{n}")).await.release().await.unwrap();
     }
@@ -96,7 +100,7 @@ async fn locks_survive_rolling_restarts() {
     let end = BootInstant::now() + TTL * 9 / 10;
     let renewed = |guard: &Guard| guard.deadline().is_some_and(|at| at > end);
     let all = || holders.iter().all(|(_, guard)| renewed(guard));
-    eventually(TTL, "all claims are renewed", all).await;
+    eventually(Strict(TTL), "all claims are renewed", all).await;
 }
 
 /// Covers ETC-17.
@@ -115,7 +119,7 @@ async fn waiter_fails_over_from_a_partitioned_member() {
     // Keep-alives must fail over too.
     let deadline = guard.deadline().unwrap();
     let renewed = || guard.deadline().is_some_and(|now| now > deadline);
-    eventually(TTL, "the claim is renewed", renewed).await;
+    eventually(Strict(TTL), "the claim is renewed", renewed).await;
     guard.release().await.unwrap();
 }
 

@@ -7,6 +7,8 @@ mod streams;
 
 use std::time::Duration;
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::servers::Etcd;
 use lockkit_core::Request;
 
@@ -25,6 +27,5 @@ fn long_wait(key: &str) -> Request {
 /// Waits until `KEY` has `count` claims, including the holder.
 async fn wait_for_queue_len(server: &Etcd, count: usize) {
     let claims = || server.keys(format!("{}{KEY}/", crate::clients::PREFIX)).unwrap().len();
-    crate::clients::eventually(PROMPTLY * 5, "the expected queue length", || claims() == count)
-        .await;
+    eventually(Strict(PROMPTLY * 5), "the expected queue length", || claims() == count).await;
 }

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::is_on_time;
 use conformance_tests::servers::{Etcd, Toward};
 use lockkit_core::{DistributedLock, Key, LockExt, Request, Which};
@@ -72,10 +74,10 @@ async fn timed_out_waits_leak_no_keys_or_leases() {
     assert!(server.leases().unwrap().len() <= 2, "500 waits of one client share a lease");
     // Check before closing, because revoking the lease would delete any leaked keys.
     let no_waiter_keys = || server.keys("").unwrap().len() == 1;
-    eventually(PROMPTLY * 5, "the waiters' keys are deleted", no_waiter_keys).await;
+    eventually(Strict(PROMPTLY * 5), "the waiters' keys are deleted", no_waiter_keys).await;
     assert!(waiter.close(PROMPTLY * 5).await);
     let no_waiter_leases = || server.leases().unwrap() == holder_leases;
-    eventually(PROMPTLY * 5, "only the holder's lease remains", no_waiter_leases).await;
+    eventually(Strict(PROMPTLY * 5), "only the holder's lease remains", no_waiter_leases).await;
     held.release().await.unwrap();
 }
 

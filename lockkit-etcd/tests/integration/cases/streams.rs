@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::is_on_time;
 use conformance_tests::servers::{Cut, Data, Etcd, Toward};
 use lockkit_core::{BootInstant, DistributedLock, EventKind, Guard, LockExt, Request, Result};
@@ -57,7 +59,7 @@ async fn keep_alive_stream_is_reopened_after_every_disconnect() {
     for round in 0..4 {
         let deadline = guard.deadline().unwrap();
         let renewed = || guard.deadline().is_some_and(|now| now > deadline);
-        eventually(Duration::from_secs(3), "the claim is renewed", renewed).await;
+        eventually(Strict(Duration::from_secs(3)), "the claim is renewed", renewed).await;
         assert!(proxy.cut(Cut::Reset) > 0);
         must_acquire(&lock, long_wait(&format!("after{round}"))).await.release().await.unwrap();
     }
@@ -116,7 +118,7 @@ async fn a_read_that_fails_after_a_notification_is_retried_before_the_next_poll(
     proxy.swallow(Toward::Server);
     server.revoke(lease).unwrap();
     let failed = || events.try_recv().is_some_and(|e| matches!(e.kind, EventKind::Unavailable));
-    eventually(PROMPTLY * 5, "the read fails", failed).await;
+    eventually(Strict(PROMPTLY * 5), "the read fails", failed).await;
     proxy.pass(Toward::Server);
     proxy.cut(Cut::Reset);
     let start = Instant::now();
@@ -176,7 +178,7 @@ async fn thousands_of_claims_share_leases_and_one_connection() {
     assert_eq!(proxy.total(), 1, "connections");
     let end = BootInstant::now() + ttl * 2;
     let renewed = || guards.iter().all(|guard| guard.deadline().is_some_and(|at| at > end));
-    eventually(ttl * 3, "all claims are renewed beyond two TTLs", renewed).await;
+    eventually(Strict(ttl * 3), "all claims are renewed beyond two TTLs", renewed).await;
     let lost = guards.iter().filter(|guard| !guard.is_held()).count();
     assert_eq!((lost, proxy.total()), (0, 1), "(lost claims, connections)");
     assert!(lock.close(ttl).await);
@@ -194,7 +196,7 @@ async fn expired_auth_token_is_refreshed() {
     // Each renewal advances the deadline by about a third of the TTL.
     let end = held.deadline().unwrap() + ttl / 2;
     let renewed = || held.deadline().is_some_and(|at| at >= end);
-    eventually(ttl * 2, "the claim is renewed twice", renewed).await;
+    eventually(Strict(ttl * 2), "the claim is renewed twice", renewed).await;
     let waiting = tokio::spawn(lock.acquire(long_wait(KEY)));
     wait_for_queue_len(&server, 2).await;
     server.wait_until_watchers(1, TEST_TIMEOUT).unwrap();

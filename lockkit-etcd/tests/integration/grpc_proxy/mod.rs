@@ -5,6 +5,8 @@ mod server;
 
 use std::time::Duration;
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::servers::Etcd;
 use lockkit_core::{BootInstant, DistributedLock, Key, LockExt, Renewal, Request};
 use lockkit_etcd::EtcdLock;
@@ -36,7 +38,7 @@ async fn locks_are_held_for_longer_than_their_ttl() {
         guards.iter().for_each(|guard| assert!(guard.is_held(), "{:?}", guard.loss()));
         guards.iter().all(|guard| guard.deadline().is_some_and(|at| at > end))
     };
-    eventually(LIMIT, "all claims are renewed beyond two TTLs", renewed).await;
+    eventually(Strict(LIMIT), "all claims are renewed beyond two TTLs", renewed).await;
     for guard in guards {
         guard.release().await.unwrap();
     }
@@ -52,7 +54,8 @@ async fn a_lease_expires_after_its_deadline_and_is_not_extended_without_renewals
     let mut holder = hold(&lock, 1, TTL).await.remove(0);
     let Ok(Renewal::Extended(lease)) = holder.renew(LIMIT).await else { panic!("not renewed") };
     let keep_alives = server.messages("LeaseKeepAlive").unwrap();
-    eventually(LIMIT, "the lease expires", || server.keys(PREFIX).unwrap().is_empty()).await;
+    eventually(Strict(LIMIT), "the lease expires", || server.keys(PREFIX).unwrap().is_empty())
+        .await;
     assert!(BootInstant::now() >= lease.sent + lease.ttl, "the key was free before the deadline");
     // The proxy repeats a keep-alive whose response is slow, which may arrive after the count.
     let later = server.messages("LeaseKeepAlive").unwrap() - keep_alives;
@@ -67,14 +70,17 @@ async fn each_waiter_is_notified_of_its_own_release() {
     let direct = client(&[server.address()], "");
     // The proxy has watches of its own.
     let any = || server.watchers().unwrap() > 0;
-    eventually(LIMIT, "the proxy watches the leader", any).await;
+    eventually(Strict(LIMIT), "the proxy watches the leader", any).await;
     for _ in 0..2 {
         let mut queues = Vec::new();
         for name in ["a", "b", "c"] {
             let guard = must_acquire(&direct, name).await;
             let watches = server.messages("Watch").unwrap();
             let waiter = tokio::spawn(lock.acquire(Request::new(name).timeout(LIMIT * 3)));
-            eventually(LIMIT, "a new watch", || server.messages("Watch").unwrap() > watches).await;
+            eventually(Strict(LIMIT), "a new watch", || {
+                server.messages("Watch").unwrap() > watches
+            })
+            .await;
             queues.push((guard, waiter));
         }
         for (guard, waiter) in queues {

@@ -3,6 +3,8 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::servers::{Etcd, Program};
 use lockkit_core::{DistributedLock, Key, LockExt, Request, Which};
 use tempfile::TempDir;
@@ -72,9 +74,9 @@ async fn assert_shared_queue(server: &Etcd, params: &str, peer: &mut Peer, name:
     let first = must_acquire(&lock, request()).await;
     assert_eq!(peer.request("try", name).await, "refused", "{name}");
     peer.send("lock", name).await;
-    eventually(TIMEOUT, "Go is queued", || queued() == 2).await;
+    eventually(Strict(TIMEOUT), "Go is queued", || queued() == 2).await;
     let next = tokio::spawn(lock.acquire(request()));
-    eventually(TIMEOUT, "lockkit is queued", || queued() == 3).await;
+    eventually(Strict(TIMEOUT), "lockkit is queued", || queued() == 3).await;
     assert!(timeout(BLOCKED_FOR, peer.receive()).await.is_err(), "Go did not wait for {name}");
 
     first.release().await.unwrap();

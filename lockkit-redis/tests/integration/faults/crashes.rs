@@ -1,5 +1,6 @@
 //! A server that is killed and restarts with or without its data.
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Data, Redis, Rule};
 use lockkit_core::{JobOutcome, LossReason};
 

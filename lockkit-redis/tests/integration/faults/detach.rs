@@ -1,5 +1,6 @@
 //! Detaching and resuming a claim, with failed writes, replicas and clients whose options differ.
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Action, Cut, Rule};
 use lockkit_core::Key;
 

@@ -1,5 +1,6 @@
 //! Connections that close between a request and its response.
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Action, Cut, Redis, Rule};
 use tokio::task::JoinSet;
 

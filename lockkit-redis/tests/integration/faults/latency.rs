@@ -1,5 +1,6 @@
 //! Delayed responses.
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Action, Hits, Rule};
 use lockkit_core::{Key, Token, Which};
 

@@ -22,6 +22,7 @@ mod stale;
 use std::time::{Duration, Instant};
 
 use crate::helpers::single_server::*;
+use conformance_tests::eventually;
 use conformance_tests::servers::{Proxy, Redis, Reply, Toward};
 use conformance_tests::{is_on_time, stood_still};
 use futures_util::future::join_all;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Cut, Redis, Rule};
 
 use super::*;

@@ -1,5 +1,6 @@
 //! Release notifications when subscriptions are disconnected, delayed, lossy or flooded.
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Action, Redis, Rule};
 use tokio::task::JoinSet;
 

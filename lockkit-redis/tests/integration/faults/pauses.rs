@@ -1,5 +1,6 @@
 //! A paused server, which keeps its connections open but does not respond.
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Action, Redis, Rule};
 use lockkit_core::LossReason;
 

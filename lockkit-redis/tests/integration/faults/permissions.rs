@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU32;
 
+use conformance_tests::eventually;
 use conformance_tests::servers::Redis;
 use lockkit_core::{JobOutcome, Key, Which};
 

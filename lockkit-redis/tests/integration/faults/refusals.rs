@@ -1,5 +1,6 @@
 //! Commands that the server lacks or denies. The errors must name them, and must not be retryable.
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Cluster, Nodes, RedisBuilder};
 use lockkit_core::{Key, Which};
 

@@ -1,5 +1,6 @@
 //! Claims that replicas must acknowledge (`wait_replicas`).
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Action, Redis, Rule};
 
 use super::*;

@@ -1,5 +1,6 @@
 //! Servers that are out of memory, loading, demoted, or that reject the credentials.
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Nodes, Proxy, Redis, Resp};
 use lockkit_core::{LossReason, Which};
 

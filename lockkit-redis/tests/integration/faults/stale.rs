@@ -1,5 +1,6 @@
 //! Connections that no longer work, or are slow to open, while the servers are healthy.
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Action, Cluster, Nodes, Rule, Sentinels, Stale};
 use lockkit_core::{Claim, Key, Mode, Stage, Which};
 use tokio::runtime::Builder;

@@ -8,7 +8,7 @@ use lockkit_core::url::ConnectUrl;
 use lockkit_core::{EventKind, Events, Guard, LockExt, Request};
 use lockkit_redis::RedisLock;
 
-pub(crate) use super::time_limits::{eventually, is_strictly_on_time, strictly_within, within};
+pub(crate) use super::time_limits::{is_strictly_on_time, strictly_within, within};
 
 /// The timeout for anything that a test expects to happen. It is long because sentinels wait six
 /// seconds to retry an election after a split vote.

@@ -9,7 +9,7 @@ use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, Error, Guard, Key, LockExt, Request};
 use lockkit_redis::RedisLock;
 
-pub(crate) use super::time_limits::{eventually, strictly_within, within};
+pub(crate) use super::time_limits::{strictly_within, within};
 
 /// Allowance for scheduling delays on a loaded machine.
 pub const SLACK: Duration = Duration::from_millis(300);

@@ -4,9 +4,9 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use conformance_tests::{is_on_time, stood_still};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-/// How often a condition or an exceeded limit is checked.
+/// How often an exceeded limit is checked.
 const STEP: Duration = Duration::from_millis(2);
 
 /// Awaits `future`. Panics if it misses the latency bound `limit`, as defined by [`is_on_time`].
@@ -42,14 +42,5 @@ async fn wait_while<T>(
         }
         assert!(is_on_time(start.elapsed(), limit), "{what}: not within {limit:?}");
         wait = STEP;
-    }
-}
-
-/// Polls `condition` until it is true. Panics if that misses the latency bound `limit`.
-pub(crate) async fn eventually(limit: Duration, what: &str, mut condition: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(is_on_time(start.elapsed(), limit), "{what}: not within {limit:?}");
-        sleep(STEP).await;
     }
 }

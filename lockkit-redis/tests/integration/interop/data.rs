@@ -3,6 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use conformance_tests::eventually;
 use conformance_tests::servers::Redis;
 use lockkit_core::{DistributedLock, Key, LockExt, Request, Which};
 

@@ -4,6 +4,7 @@
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
+use conformance_tests::eventually;
 use conformance_tests::is_on_time;
 use conformance_tests::servers::Redis;
 use lockkit_core::{DistributedLock, Key, LockExt, Request, Token, Which};

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Cluster, Redis};
 use futures_util::future::join_all;
 use lockkit_core::{DistributedLock, Key, LockExt, Which};

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Cluster, Redis};
 use lockkit_core::{DistributedLock, Key, LockExt, Request, Which};
 use lockkit_redis::RedisLock;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use conformance_tests::eventually;
 use conformance_tests::servers::Redis;
 
 use crate::helpers::single_server::*;

@@ -1,5 +1,6 @@
 //! Memory leaks in the client.
 
+use conformance_tests::eventually;
 use conformance_tests::servers::Redis;
 use lockkit_core::DistributedLock;
 use lockkit_redis::RedisLock;
@@ -24,6 +25,7 @@ async fn contended_pairs(holder: &RedisLock, rival: &RedisLock, names: std::ops:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full tier: slow"]
 async fn contended_locks_leak_no_client_memory() {
     if conformance_tests::passed_in_own_process() {
         return;

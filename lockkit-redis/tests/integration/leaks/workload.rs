@@ -1,5 +1,6 @@
 //! A workload in which one client holds each lock while another waits for it.
 
+use conformance_tests::eventually;
 use lockkit_core::{DistributedLock, LockExt, Request};
 use lockkit_redis::RedisLock;
 

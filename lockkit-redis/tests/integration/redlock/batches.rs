@@ -1,5 +1,6 @@
 //! Concurrent renewals share a script call, and each claim still needs its own majority.
 
+use conformance_tests::eventually;
 use lockkit_core::{Attempt, Claim, Contender, Key, Mode, Stage};
 
 use super::*;

@@ -1,5 +1,6 @@
 //! Resuming a claim needs a majority of the instances.
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Action, Rule, Toward};
 use lockkit_core::{Claim, Error, Key, Mode, Resumption, Token};
 

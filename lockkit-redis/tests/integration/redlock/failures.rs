@@ -1,5 +1,6 @@
 //! Instances that crash, pause or lose their data.
 
+use conformance_tests::eventually;
 use conformance_tests::servers::Data;
 use lockkit_core::LossReason;
 

@@ -1,5 +1,6 @@
 //! Requests that take effect although the client receives no response in time.
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Action, Cut, Rule, Toward};
 
 use super::latency::digest;

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Action, Cut, Hits, Rule, Toward};
 use lockkit_core::{Error, LossReason};
 

@@ -1,5 +1,6 @@
 //! How quickly a holder detects that it has lost its quorum.
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Action, Data, Rule};
 use lockkit_core::{Error, LossReason};
 

@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::helpers::multi_server::*;
+use conformance_tests::eventually;
 use conformance_tests::servers::{Nodes, Proxy, Redis};
 use conformance_tests::{is_on_time, passed_in_own_process, stood_still};
 use lockkit_core::{BootInstant, DistributedLock, Guard, LockExt, Request};

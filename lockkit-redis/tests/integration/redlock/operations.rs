@@ -1,5 +1,6 @@
 //! Basic operations: release, renewal, shared locks, `min_hold`, inspection and forced release.
 
+use conformance_tests::eventually;
 use lockkit_core::{Claim, Error, Key, Mode, Renewal, Which};
 
 use super::*;

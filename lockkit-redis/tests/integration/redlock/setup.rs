@@ -1,5 +1,6 @@
 //! Configuration errors and warnings.
 
+use conformance_tests::eventually;
 use conformance_tests::servers::Sentinels;
 use lockkit_core::Error;
 

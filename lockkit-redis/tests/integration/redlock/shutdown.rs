@@ -1,9 +1,9 @@
 //! A closed or dropped Redlock client leaves no tasks on the background runtime. The test runs in
 //! its own process because that runtime is process-wide.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use conformance_tests::is_on_time;
+use conformance_tests::eventually;
 use conformance_tests::servers::{Action, Nodes, Proxy, Redis, Rule, Toward};
 use lockkit_core::testing::lock_thread_tasks;
 use lockkit_core::url::ConnectUrl;
@@ -12,18 +12,6 @@ use lockkit_redis::RedisLock;
 
 /// A TTL that outlasts the test.
 const TTL: Duration = Duration::from_secs(60);
-
-fn eventually(limit: Duration, what: &str, condition: impl Fn() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(
-            is_on_time(start.elapsed(), limit),
-            "{what}: not within {limit:?}, {}",
-            lock_thread_tasks()
-        );
-        std::thread::sleep(Duration::from_millis(2));
-    }
-}
 
 fn client(proxies: &[Proxy]) -> RedisLock {
     let hosts: Vec<_> = proxies.iter().map(|proxy| proxy.address().to_string()).collect();
@@ -60,7 +48,7 @@ async fn leave_pending_min_hold(nodes: &Nodes, _: &[Proxy], client: &RedisLock) 
     let guard = client.acquire(request).await.unwrap();
     let has_key =
         |node: &Redis| node.command(&["EXISTS", "lockkit:kept"]).unwrap().number() == Some(1);
-    eventually(SHUTDOWN_TIMEOUT, "all votes", || nodes.iter().all(has_key));
+    eventually(SHUTDOWN_TIMEOUT, "all votes", || nodes.iter().all(has_key)).await;
     nodes[1].process().stop().unwrap();
     guard.release().await.unwrap();
     // Let the request to the paused instance time out.
@@ -80,10 +68,12 @@ async fn check_shutdown(close: bool, scenario: impl AsyncFn(&Nodes, &[Proxy], &R
     scenario(&nodes, &proxies, &client).await;
     if close {
         assert!(client.close(SHUTDOWN_TIMEOUT).await);
-        eventually(TASKS_TIMEOUT, "no tasks after closing the client", || lock_thread_tasks() == 0);
+        eventually(TASKS_TIMEOUT, "no tasks after closing the client", || lock_thread_tasks() == 0)
+            .await;
     }
     drop(client);
-    eventually(TASKS_TIMEOUT, "no tasks after dropping the client", || lock_thread_tasks() == 0);
+    eventually(TASKS_TIMEOUT, "no tasks after dropping the client", || lock_thread_tasks() == 0)
+        .await;
     for proxy in &proxies {
         proxy.wait_until_open(0, SHUTDOWN_TIMEOUT).unwrap();
     }

@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Rule, Toward};
 use lockkit_core::Token;
 

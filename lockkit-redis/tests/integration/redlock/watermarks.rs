@@ -1,5 +1,6 @@
 //! Watermarks and job records on a majority of the instances.
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Data, Toward};
 use lockkit_core::{Error, JobOutcome, Key};
 

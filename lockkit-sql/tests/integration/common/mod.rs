@@ -6,7 +6,7 @@ pub mod server;
 
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockkit_core::{Attempt, Claim, Contender, DistributedLock, Key, Lease, Mode, Settings, Stage};
 use lockkit_sql::SqliteLock;
@@ -87,14 +87,4 @@ pub async fn try_once(contender: &mut Box<dyn Contender>) -> Option<(u64, Lease)
         Attempt::Granted { fence, lease } => Some((fence.unwrap(), lease)),
         Attempt::Busy { .. } => None,
     }
-}
-
-/// Polls until `condition` holds and returns the elapsed time. Panics after 10 s.
-pub async fn eventually(mut condition: impl AsyncFnMut() -> bool) -> Duration {
-    let start = Instant::now();
-    while !condition().await {
-        assert!(start.elapsed() < Duration::from_secs(10), "timed out waiting for the condition");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    start.elapsed()
 }

@@ -1,9 +1,8 @@
 //! PostgreSQL and MariaDB fixtures, and helpers for their clients.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use conformance_tests::is_on_time;
 use conformance_tests::servers::{Framing, MariaDb, Postgres, Process, Proxy, WallClock};
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, Guard, LockExt, Request};
@@ -176,18 +175,6 @@ pub(crate) async fn assert_lost_within(guard: &Guard, ttl: Duration) {
 /// Checks that connecting to `url` fails, and returns the error message.
 pub(crate) async fn connect_error(url: &str) -> String {
     client(url).ping().await.unwrap_err().to_string()
-}
-
-/// Polls until `done` returns `true`. Panics if that misses the latency bound `limit`.
-pub(crate) async fn eventually(limit: Duration, what: &str, done: impl Fn() -> bool) {
-    let start = Instant::now();
-    while !done() {
-        assert!(
-            is_on_time(start.elapsed(), limit),
-            "timed out after {limit:?} waiting until: {what}"
-        );
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
 }
 
 /// Every value of `strategy=`.

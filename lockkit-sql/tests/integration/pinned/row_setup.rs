@@ -4,13 +4,14 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use conformance_tests::eventually;
 use conformance_tests::servers::MariaDb;
 use lockkit_core::{Error, Guard, LockExt, Mode, Result};
 use lockkit_sql::SqlLock;
 use sqlx::{Connection as _, MySqlConnection};
 
 use super::helpers::{WAIT_TIMEOUT, connect};
-use crate::common::server::{Db, KEY, contended_request, eventually, grant};
+use crate::common::server::{Db, KEY, contended_request, grant};
 
 const STRATEGY: &str = "strategy=for-update";
 

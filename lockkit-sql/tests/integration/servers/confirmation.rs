@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{MariaDb, Postgres};
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Certificates, MariaDb, Postgres};
 use lockkit_core::{
     Credentials, CredentialsError, DistributedLock, Error, Guard, LockExt, Settings,

@@ -1,5 +1,6 @@
 //! Connection and setup failures, and the errors that report them.
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{MariaDb, Postgres, free_port};
 use lockkit_core::{DistributedLock, LockExt};
 

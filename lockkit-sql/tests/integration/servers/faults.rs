@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use conformance_tests::eventually;
 use conformance_tests::is_on_time;
 use conformance_tests::servers::{Data, Postgres};
 use lockkit_core::{DistributedLock, Error, LockExt, Request};

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Postgres, Toward};
 use lockkit_core::{DistributedLock, LockExt};
 use lockkit_sql::SqlLock;

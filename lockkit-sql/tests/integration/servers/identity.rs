@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Data, Postgres};
 use lockkit_core::{DistributedLock, Error, LockExt, Require};
 use lockkit_sql::SqlLock;

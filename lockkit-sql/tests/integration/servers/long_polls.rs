@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Framing, MariaDb, Proxy};
 use lockkit_core::{Attempt, Contender, DistributedLock, Mode, Stage, Wake};
 use lockkit_sql::SqlLock;

@@ -1,5 +1,6 @@
 //! Statements that are overtaken inside the server, where a proxy cannot delay them.
 
+use conformance_tests::eventually;
 use conformance_tests::servers::Postgres;
 use futures_util::future::join_all;
 use lockkit_core::{LockExt, Mode, Request};

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{PgBouncer, Postgres};
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{DistributedLock, Error, Key, LockExt, Settings};

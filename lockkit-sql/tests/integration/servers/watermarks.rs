@@ -1,5 +1,6 @@
 //! The table of watermarks: its creation, its privileges, and the server that is read.
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{MariaDb, PgBouncer, Postgres, on_free_port};
 use futures_util::future::try_join_all;
 use lockkit_core::{DistributedLock, Error, Key, Settings};

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::servers::{Cut, Framing, Proxy, Zookeeper};
 use conformance_tests::{is_on_time, passed_in_own_process};
 use lockkit_core::{LockExt, Request};
@@ -175,7 +177,10 @@ async fn a_session_with_many_waiters_survives_a_reconnect() {
     wait_for_queue_len(&server, &key, WAITERS as usize + 1).await;
     // Waiters beyond the quota must poll instead.
     let watches = || server.metric("zk_watch_count").unwrap();
-    eventually("waiters within the quota set watches", || watches() >= MIN_WATCHES).await;
+    eventually(Strict(TIMEOUT), "waiters within the quota set watches", || {
+        watches() >= MIN_WATCHES
+    })
+    .await;
     assert!(watches() < WAITERS - 100, "{}", watches());
     proxy.cut(Cut::Reset);
     within(TIMEOUT, "the release completes", guard.release()).await.unwrap();

@@ -2,6 +2,8 @@
 
 use std::net::TcpStream;
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::servers::{Framing, Proxy, Zookeeper, ZookeeperEnsemble};
 use lockkit_core::{DistributedLock, Error, Renewal, Require};
 
@@ -38,7 +40,7 @@ async fn members_of_one_ensemble_cause_no_warning_and_keep_no_probe() {
     let lock = client(&hosts, PARAMS);
     lock.ping().await.unwrap();
     assert_eq!(lock.core().warnings(), []);
-    eventually("the probe is deleted", || {
+    eventually(Strict(TIMEOUT), "the probe is deleted", || {
         members[0].ephemerals().unwrap().into_iter().all(|(_, paths)| paths.is_empty())
     })
     .await;

@@ -4,6 +4,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::servers::{Data, Framing, Proxy, Zookeeper, ZookeeperEnsemble};
 use lockkit_core::{BootInstant, Error, Guard, LockExt, LossReason, Request};
 
@@ -106,7 +108,7 @@ async fn orphans_created_by_a_resumed_server_are_deleted(
     for acquire in attempts {
         assert!(acquire.await.unwrap().is_err(), "a paused server responded");
     }
-    eventually("the client tries to reconnect", || proxy.total() > 1).await;
+    eventually(Strict(TIMEOUT), "the client tries to reconnect", || proxy.total() > 1).await;
     proxy.set_server(next);
     release_eventually(must_acquire(&lock, "another").await).await;
     paused.resume().unwrap();

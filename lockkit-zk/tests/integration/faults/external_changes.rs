@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use lockkit_core::{DistributedLock, Error, Key, LockExt, LossReason, Request, Which};
 
 use super::fixture::*;
@@ -14,7 +16,10 @@ async fn holders_and_waiters_detect_manual_deletion() {
     wait_for_queue_len(server(), "manual-gone", 2).await;
     let nodes = queue(server(), "manual-gone");
     assert!(server().delete(&nodes[1]).unwrap());
-    eventually("the waiter queues again", || queue(server(), "manual-gone").len() == 2).await;
+    eventually(Strict(TIMEOUT), "the waiter queues again", || {
+        queue(server(), "manual-gone").len() == 2
+    })
+    .await;
     assert_ne!(queue(server(), "manual-gone")[1], nodes[1]);
     assert!(guard.is_held() && !waiter.is_finished());
     assert!(server().delete(&nodes[0]).unwrap());

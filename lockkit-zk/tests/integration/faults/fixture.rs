@@ -2,8 +2,10 @@
 
 use std::net::SocketAddr;
 use std::sync::OnceLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::servers::Zookeeper;
 use futures_util::future::join_all;
 use lockkit_core::url::ConnectUrl;
@@ -87,18 +89,12 @@ pub(crate) fn session_of(server: &Zookeeper, path: &str) -> i64 {
     sessions.into_iter().find(|(_, paths)| paths.iter().any(|p| p == path)).unwrap().0
 }
 
-/// Polls until `done` returns true.
-pub(crate) async fn eventually(expected: &str, done: impl Fn() -> bool) {
-    let start = Instant::now();
-    while !done() {
-        assert!(start.elapsed() < TIMEOUT, "timed out after {TIMEOUT:?}; expected: {expected}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-}
-
 /// Waits until `key` has `count` holders and waiters in total.
 pub(crate) async fn wait_for_queue_len(server: &Zookeeper, key: &str, count: usize) {
-    eventually(&format!("{count} queued nodes"), || queue(server, key).len() == count).await;
+    eventually(Strict(TIMEOUT), &format!("{count} queued nodes"), || {
+        queue(server, key).len() == count
+    })
+    .await;
 }
 
 pub(crate) async fn within<T>(

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::servers::Zookeeper;
 use futures_util::{StreamExt, stream};
 use lockkit_core::{Error, LockExt, Request, Settings, Stage};
@@ -41,7 +43,7 @@ async fn holders_and_waiters_are_spread_over_sessions() {
     assert!(bytes.iter().all(|&bytes| bytes <= SESSION_LIMIT), "session too large: {bytes:?}");
     assert_eq!(bytes.len(), 2, "path bytes of each live session: {bytes:?}");
     drop(claims);
-    eventually("all nodes are deleted", || path_bytes(&root).is_empty()).await;
+    eventually(Strict(TIMEOUT), "all nodes are deleted", || path_bytes(&root).is_empty()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

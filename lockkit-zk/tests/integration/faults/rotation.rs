@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::servers::{
     Certificates, Cut, Data, Framing, Proxy, Zookeeper, ZookeeperBuilder,
 };
@@ -53,7 +55,7 @@ async fn a_session_adds_a_new_digest_password() {
     fs::write(&file, "second").unwrap();
     proxy.cut(Cut::Reset);
     let warned = |lock: &ZkLock| lock.core().warnings().iter().any(|w| w.contains("acl=creator"));
-    eventually("a warning about `acl=creator`", || locks.iter().all(warned)).await;
+    eventually(Strict(TIMEOUT), "a warning about `acl=creator`", || locks.iter().all(warned)).await;
 
     // So does a denied request.
     fs::write(&file, "third").unwrap();
@@ -78,7 +80,7 @@ async fn a_session_resumes_with_a_new_sasl_password() {
     let waiter = tokio::spawn(locks[1].acquire(waiting_request("c").timeout(TIMEOUT * 3)));
     let claims =
         || server.ephemerals().unwrap().iter().map(|(_, nodes)| nodes.len()).sum::<usize>();
-    eventually("the waiter has queued", || claims() == 5).await;
+    eventually(Strict(TIMEOUT), "the waiter has queued", || claims() == 5).await;
 
     let users = server.process().launch().data().join("sasl.conf");
     fs::write(&users, fs::read_to_string(&users).unwrap().replace("first", "second")).unwrap();
@@ -96,7 +98,7 @@ async fn a_session_resumes_with_a_new_sasl_password() {
     guard.release().await.unwrap();
     waiter.await.unwrap().unwrap().release().await.unwrap();
     drop(holders);
-    eventually("only the lost claim remains", || claims() == 1).await;
+    eventually(Strict(TIMEOUT), "only the lost claim remains", || claims() == 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

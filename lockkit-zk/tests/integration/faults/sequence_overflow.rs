@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use conformance_tests::Limit::Strict;
+use conformance_tests::eventually;
 use conformance_tests::servers::{Data, Zookeeper};
 use lockkit_core::LockExt;
 
@@ -28,7 +30,7 @@ async fn exclusion_and_fifo_order_survive_sequence_overflow() {
     let mut waiters = std::collections::VecDeque::new();
     for n in 1..9 {
         waiters.push_back(tokio::spawn(clients[n % 3].acquire(waiting_request(KEY))));
-        eventually("the waiter is queued", || {
+        eventually(Strict(TIMEOUT), "the waiter is queued", || {
             server.nodes(&format!("/{KEY}")).unwrap().len() == n + 1
         })
         .await;

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use crate::sandbox::{Job, Output, Sandbox, eventually};
+use crate::sandbox::{Job, Output, Sandbox, wait_until};
 
 /// The exit code for a lock that is held by another process.
 const BUSY: i32 = 75;
@@ -145,14 +145,14 @@ impl Client {
 
     #[track_caller]
     pub(super) fn wait_until_held(&mut self) {
-        eventually("the lock is acquired", || self.has_acquired() || self.0.has_exited());
+        wait_until("the lock is acquired", || self.has_acquired() || self.0.has_exited());
         assert!(self.has_acquired(), "the lock was not acquired: {}", self.0.stderr());
     }
 
     /// Requires `--heartbeat`.
     #[track_caller]
     pub(super) fn wait_until_blocked(&self) {
-        eventually("the client waits", || {
+        wait_until("the client waits", || {
             self.has_acquired() || self.0.stderr().contains("waiting for")
         });
         assert!(!self.has_acquired(), "the client acquired a held lock");

@@ -3,7 +3,7 @@
 use rustix::process::{Pid, Signal};
 
 use super::{PASSWORD, Run, SharedRedis, TTL, processes_in, start};
-use crate::sandbox::{Job, Sandbox, eventually};
+use crate::sandbox::{Job, Sandbox, wait_until};
 
 fn is_stopped(pid: Pid) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()));
@@ -12,8 +12,8 @@ fn is_stopped(pid: Pid) -> bool {
 
 fn start_until_paused(sandbox: &Sandbox, redis: &SharedRedis) -> Job {
     let job = start(sandbox, TTL, &["--faults", &redis.url]);
-    eventually("the second fault starts", || job.stderr().contains("fault 2 of 6"));
-    eventually("a holder is paused", || {
+    wait_until("the second fault starts", || job.stderr().contains("fault 2 of 6"));
+    wait_until("a holder is paused", || {
         // Scanning all processes is expensive, and the pause lasts for seconds.
         std::thread::sleep(std::time::Duration::from_millis(50));
         processes_in(sandbox).into_iter().any(is_stopped)
@@ -40,7 +40,7 @@ fn ctrl_c_while_a_command_runs() {
     let (sandbox, redis) = (Sandbox::new(), SharedRedis::start());
     let (first, second) = ("first=sleep 600 & touch started; wait", "second=touch ran");
     let job = start(&sandbox, TTL, &["--fault", first, "--fault", second, &redis.url]);
-    eventually("the command runs", || sandbox.exists("started"));
+    wait_until("the command runs", || sandbox.exists("started"));
     job.signal(Signal::INT);
     let run = Run::finish(130, &sandbox, job);
     redis.assert_unchanged();
@@ -55,5 +55,5 @@ fn a_paused_holder_does_not_outlive_a_killed_compare() {
     let job = start_until_paused(&sandbox, &redis);
     job.signal(Signal::KILL);
     job.wait();
-    eventually("the holders exit", || processes_in(&sandbox).is_empty());
+    wait_until("the holders exit", || processes_in(&sandbox).is_empty());
 }

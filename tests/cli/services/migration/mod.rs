@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use self::stockroom::Ledger;
 use super::Cli;
-use crate::sandbox::{Job, Sandbox, eventually};
+use crate::sandbox::{Job, Sandbox, wait_until};
 
 const SETTINGS: &str = "ttl=2s&op_timeout=2s&timeout=20s";
 
@@ -54,7 +54,7 @@ impl Shop {
         };
         let targets: Vec<_> = self.sellers.iter().map(|seller| sales(seller) + 10).collect();
         for (seller, target) in self.sellers.iter().zip(targets) {
-            eventually("every seller sells", || {
+            wait_until("every seller sells", || {
                 assert_eq!(seller.stderr(), "", "a seller failed");
                 sales(seller) >= target || self.ledger().valid_rejected > 0
             });
@@ -81,12 +81,12 @@ impl Shop {
         let seller = self.sellers.last().unwrap();
         let rejected = self.ledger().stale_rejected;
         self.ledger().pause_next = Some(seller.pid());
-        eventually("the seller is paused", || self.ledger().pause_next.is_none());
+        wait_until("the seller is paused", || self.ledger().pause_next.is_none());
         let sales = self.ledger().total_sales();
-        eventually("the others sell", || self.ledger().total_sales() > sales + 10);
+        wait_until("the others sell", || self.ledger().total_sales() > sales + 10);
         let result = meanwhile();
         seller.signal(Signal::CONT);
-        eventually("the stale write is rejected", || self.ledger().stale_rejected > rejected);
+        wait_until("the stale write is rejected", || self.ledger().stale_rejected > rejected);
         self.wait_for_sales();
         result
     }
@@ -175,7 +175,7 @@ fn a_plain_url_change_fails_the_same_checks() {
     let (_servers, [redis, etcd]) = redis_and_etcd();
     let mut shop = Shop::open(&redis);
     shop.restart_one(&etcd);
-    eventually("holders overlap, tokens decrease and valid requests are rejected", || {
+    wait_until("holders overlap, tokens decrease and valid requests are rejected", || {
         shop.violations()[..3].iter().all(|count| *count > 0)
     });
 }

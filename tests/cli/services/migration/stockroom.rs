@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use lockkit::BootInstant;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::sandbox::eventually;
+use crate::sandbox::wait_until;
 
 const INITIAL_STOCK: u64 = 10_000_000;
 
@@ -67,7 +67,7 @@ impl Ledger {
             kill_process(seller, Signal::STOP).unwrap();
             // Until one thread has handled the signal, another could still complete the sale.
             let stat = || std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-            eventually("the seller stops", || stat().contains(") T "));
+            wait_until("the seller stops", || stat().contains(") T "));
         }
         Some(self.stock)
     }
