@@ -11,13 +11,16 @@ cd "$(dirname "$0")/../.."
 
 scope=$1
 target=${CARGO_TARGET_DIR:-target}
-# All parts select the same packages, so that they share one build. `tests/features` adds the features.
-workspace=(--locked --workspace)
+# All parts select the same packages, so that they share one build. `tests/features` adds the features
+# of lockkit, and those of the examples enable their tests on servers.
+workspace=(--locked --workspace --features "double-submit/etcd,double-submit/postgres,double-submit/redis,oversell/k8s")
 export LOCKKIT_RUSTC_WRAPPER=${RUSTC_WRAPPER:-} RUSTC_WRAPPER=$PWD/scripts/test/rustc-wrapper.sh
 # A deprecation in a newer dependency is shown, but does not fail the scheduled run.
 lints=(-D warnings --force-warn deprecated)
-# etcd and kube-apiserver then spend less CPU time on garbage collection and on waking threads.
-export GOGC=400 GOMAXPROCS=1
+# etcd and kube-apiserver then spend less CPU time on garbage collection and on waking threads. The
+# full tier compiles Go programs and measures latency, so it leaves them every CPU.
+export GOGC=400
+[ "$scope" = full ] || export GOMAXPROCS=1
 # Selects a portion of the shared suite. Only the parts set it.
 unset LOCKKIT_SUITE
 # Scripts that predate the shell and Python lints.

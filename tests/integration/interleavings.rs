@@ -1,5 +1,5 @@
 //! The recipes in simulated time, on a store that delays or fails each request as a seed decides.
-//! Their requests therefore interleave in many orders, and every result must still be true.
+//! Their requests therefore interleave in many orders, and every result must still be correct.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
@@ -68,7 +68,7 @@ impl Simulation {
     }
 }
 
-/// A client whose requests meet the simulation's faults.
+/// A client whose requests are subject to the simulation's faults.
 #[derive(Debug)]
 struct Client {
     simulation: Simulation,
@@ -192,13 +192,13 @@ async fn check_pool(
             "granted"
         }
         Err(error) if error.is_busy() => {
-            let is_true = failing.is_empty() && (free.is_empty() || is_lossy);
-            assert!(is_true, "the pool was reported as busy; {context}");
+            let is_correct = failing.is_empty() && (free.is_empty() || is_lossy);
+            assert!(is_correct, "the pool was reported as busy; {context}");
             "busy"
         }
         Err(error) => {
-            let is_true = error.is_retryable() && (!failing.is_empty() || is_lossy);
-            assert!(is_true, "a healthy pool failed; {context}");
+            let is_correct = error.is_retryable() && (!failing.is_empty() || is_lossy);
+            assert!(is_correct, "a healthy pool failed; {context}");
             "failed"
         }
     };
@@ -252,13 +252,13 @@ async fn monitor_job(simulation: &Simulation, work: &Work) -> Vec<JobState> {
         simulation.pause(300).await;
         let jobs = client.jobs("").await.unwrap_or_default();
         let Some(job) = jobs.first() else { continue };
-        let is_true = match job.state {
+        let is_correct = match job.state {
             JobState::Crashed => false,
             JobState::Succeeded => work.successes() == 1,
             JobState::Failed => work.started.load(Ordering::Relaxed) > 0,
             _ => true,
         };
-        assert!(is_true, "seed {}: the job was listed as {:?}", simulation.seed, job.state);
+        assert!(is_correct, "seed {}: the job was listed as {:?}", simulation.seed, job.state);
         states.push(job.state);
     }
     states

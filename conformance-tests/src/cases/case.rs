@@ -184,9 +184,12 @@ impl Case {
             return None;
         }
         let original = Arc::clone(&self.run);
-        let run = move |test: Test| {
-            test.batch_every_request();
-            original(test)
+        let run = move |test: Test| -> CaseFuture {
+            let original = Arc::clone(&original);
+            Box::pin(async move {
+                test.batch_every_request().await;
+                original(test).await;
+            })
         };
         Some(Self {
             name: format!("{}/batched", self.name),

@@ -25,7 +25,7 @@ case_group! { "exclusion";
     one_of_ten_gets_a_free_key safety;
     one_of_ten_gets_an_expired_key [Expires] safety;
     names_are_independent;
-    thousand_names_in_one_client [ManyClaims] heavy long;
+    thousand_names_in_one_client [ManyClaims] heavy;
     guard_moves_between_threads;
     tokens_never_repeat engine;
 }

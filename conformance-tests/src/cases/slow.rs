@@ -19,7 +19,7 @@ use crate::servers::{Proxy, Toward};
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "slow";
     holder_keeps_its_lock [Network] progress;
-    holder_keeps_its_lock_if_new_connections_are_refused [Network];
+    holder_keeps_its_lock_if_new_connections_are_refused [Network] progress;
     waiter_gets_the_released_key [Network] progress;
     waiter_takes_over_after_a_crash [Network Processes] progress;
     leader_keeps_its_term [Network] progress;

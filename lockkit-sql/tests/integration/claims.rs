@@ -242,7 +242,8 @@ async fn retrying_an_in_doubt_attempt_is_idempotent() {
         let lock = warm_lock(&file).await;
         let mut contender = contend(&lock, "k", mode, 30_000);
         dropped_attempt(&mut contender).await;
-        eventually(Strict(LIMIT), "one row remains", async || file.rows().await.len() == 1).await;
+        eventually(Strict(LIMIT), "the row is inserted", async || file.rows().await.len() == 1)
+            .await;
         let (fence, lease) =
             try_once(&mut contender).await.expect("the retry should recognize its own claim");
         let mut raw = file.raw().await;

@@ -56,7 +56,9 @@ fn workspace_features(flags: &[&str]) -> BTreeSet<String> {
 fn the_workspace_is_tested_with_every_feature_but_ring() {
     let untested = &workspace_features(&["--all-features"]) - &workspace_features(&[]);
     assert_eq!(Vec::from_iter(untested), ["ring"], "update tests/features/Cargo.toml");
-    assert_eq!(providers("test-features", &[]), ["aws-lc-sys"]);
+    let tree =
+        run(Command::new("cargo").args(["tree", "--locked", "--workspace", "--prefix=none"]));
+    assert!(!tree.lines().any(|line| line.starts_with("ring ")), "sqlx would use ring");
 }
 
 /// Builds an application whose own rustls has `rustls_features`, and returns its executable.

@@ -104,13 +104,17 @@ pub struct BatchCounter(Arc<Counts>);
 #[derive(Debug, Default)]
 struct Counts {
     confirmed: AtomicU64,
-    /// Set by tests, so that a request takes the batch path even if no other is pending.
+    /// Set by tests, so that a request takes the batch path, and is counted, even if it is alone.
     ignores_pending: AtomicBool,
 }
 
 impl BatchCounter {
     pub(crate) fn get(&self) -> u64 {
         self.0.confirmed.load(Ordering::Relaxed)
+    }
+
+    fn ignores_pending(&self) -> bool {
+        self.0.ignores_pending.load(Ordering::Relaxed)
     }
 
     #[cfg(feature = "testing")]
@@ -145,8 +149,7 @@ impl<S: Batch> Batcher<S> {
     pub fn begin(self: Arc<Self>) -> Pending<S> {
         let others = self.pending.fetch_add(1, Ordering::Relaxed);
         let must_go_first = S::KEEPS_ORDER && IS_DROPPING_GUARD.get();
-        let is_busy =
-            others >= MIN_PENDING || self.counter.0.ignores_pending.load(Ordering::Relaxed);
+        let is_busy = others >= MIN_PENDING || self.counter.ignores_pending();
         Pending { batcher: self, should_batch: is_busy && !must_go_first }
     }
 
@@ -213,7 +216,7 @@ impl<S: Batch> Batcher<S> {
         if results.len() != replies.len() {
             return;
         }
-        if results.len() > 1 {
+        if results.len() > 1 || self.counter.ignores_pending() {
             let confirmed = results.iter().filter(|each| matches!(each, Batched::Confirmed(_)));
             self.counter.0.confirmed.fetch_add(confirmed.count() as u64, Ordering::Relaxed);
         }

@@ -220,11 +220,12 @@ async fn a_binary_log_alone_does_not_make_renewals_write() {
     assert_eq!(checksum(), before, "a renewal wrote to the table");
 }
 
-/// The lock is lost unless a connection to the new primary opens within `op_timeout`, so that is long.
+/// The lock is lost unless a connection to the new primary opens within `op_timeout`, so the test
+/// sets a long one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_connection_to_the_old_primary_does_not_end_a_new_lock() {
     let (old, new) = (Postgres::start().unwrap(), Postgres::start().unwrap());
-    for (strategy, table) in LEASE_STRATEGIES {
+    for (strategy, _) in LEASE_STRATEGIES {
         for count in LOCK_COUNTS {
             let proxy = Proxy::start_framed(old.address(), Framing::Raw).unwrap();
             let params = format!("strategy={strategy}&pool=1&ttl=10m&op_timeout=1m&timeout=1m");
@@ -235,16 +236,18 @@ async fn an_idle_connection_to_the_old_primary_does_not_end_a_new_lock() {
             first.release().await.unwrap();
 
             // Only the connection for renewals stays on the old primary. The other one reads a
-            // watermark, by which it can be found.
+            // watermark, so that its query identifies it.
             lock.watermark(first.key()).await.unwrap();
             proxy.set_server(new.address());
             assert_eq!(old.kill_connections("query LIKE '%watermarks%'").unwrap(), 1);
+            let observer = client(&format!("{}?{params}", new.url()));
             let mut guards = Vec::new();
             for n in 1..=count {
-                guards.push(lock.acquire(format!("{n} of {count}")).await.unwrap());
+                let guard = lock.acquire(format!("{n} of {count}")).await.unwrap();
+                let holder = observer.inspect(guard.key()).await.unwrap();
+                assert!(holder.is_some(), "the old primary has granted the lock");
+                guards.push(guard);
             }
-            let granted = new.sql(&format!("SELECT 1 FROM {table}")).unwrap();
-            assert!(granted.len() >= count, "the old primary has granted a lock");
 
             let renewed = join_all(guards.iter().map(Guard::extend)).await;
             assert!(renewed.iter().all(Result::is_ok), "a renewal failed: {renewed:?}");
