@@ -111,7 +111,7 @@ fn check_fault_baseline() {
 fn check_findings_baseline() {
     let fixture = Fixture::new(None);
     let redis = Redis::start().unwrap();
-    let postgres = Postgres::start().unwrap();
+    let postgres = Postgres::builder().set("fsync", "on").start().unwrap();
     let compare = format!(
         "compare --duration 100ms --tasks 2 --workload uncontended redis://{} {}",
         redis.address(),
@@ -120,14 +120,14 @@ fn check_findings_baseline() {
     let set = |name, value| drop(redis.command(&["CONFIG", "SET", name, value]).unwrap());
     set("appendonly", "yes");
     set("appendfsync", "no");
-    postgres.reconfigure("fsync", "on").unwrap();
     fixture.expect(0, Released, &format!("{compare} --json old.json"));
     let compare = format!("{compare} --baseline old.json --max-regression 1000000%");
     set("appendfsync", "everysec");
     fixture.expect(0, Current, &compare);
 
     set("appendonly", "no");
-    postgres.reconfigure("fsync", "off").unwrap();
+    let standby = postgres.standby().unwrap();
+    postgres.wait_until_replicated(&standby).unwrap();
     let output = fixture.run(Current, &compare);
     let (_, regressions) = output.stderr.split_once("less safe").unwrap_or_default();
     assert_eq!(output.code, Some(1), "{output:?}");
