@@ -5,8 +5,8 @@ set -euo pipefail
 
 store=$1
 shift
-row=$(grep "^$store"$'	' "$(dirname "$0")/stores.tsv") || { echo "error: unknown store \`$store\`" >&2 && exit 2; }
-IFS=$'	' read -r _ _ crate pattern <<<"$row"
+row=$(grep "^$store"$'\t' "$(dirname "$0")/stores.tsv") || { echo "error: unknown store \`$store\`" >&2 && exit 2; }
+IFS=$'\t' read -r _ _ crate pattern <<<"$row"
 
 if [ "$CARGO_PKG_NAME" = "$crate" ]; then exec "$@"; fi
 
