@@ -35,6 +35,7 @@ mod names;
 mod network;
 mod once;
 mod options;
+mod overload;
 mod ownership;
 mod permits;
 mod pools;
@@ -89,6 +90,7 @@ pub fn all() -> Vec<Case> {
         connections::cases(),
         once::cases(),
         options::cases(),
+        overload::cases(),
         ownership::cases(),
         permits::cases(),
         pools::cases(),

@@ -23,6 +23,7 @@ case_group! { "options";
     min_hold_outlasts_the_drop [Expires];
     min_hold_outlasts_the_process [Expires Processes];
     min_hold_longer_than_the_ttl [Expires];
+    min_hold_of_one_permit_wakes_a_waiter [Expires Permits];
     min_hold_shorter_than_the_work;
     min_hold_can_be_skipped engine;
     attempts_are_limited;
@@ -123,6 +124,27 @@ async fn min_hold_longer_than_the_ttl(t: Test) {
     let guard = must_acquire(&*a, t.short_request(&key).min_hold(t.short_ttl() * 3)).await;
     release(&guard).await;
     assert_held_for_min_hold(&t, &key, Mode::Exclusive, requested, t.short_ttl() * 3).await;
+}
+
+/// The waiter has seen the same holders for so long that it sleeps until their expiry. The other
+/// permit keeps the expiry of the key as a whole unchanged.
+async fn min_hold_of_one_permit_wakes_a_waiter(t: Test) {
+    let key = t.key("a");
+    let limit = NonZeroU32::new(2).expect("two is not zero");
+    let request = t.request_with_mode(&key, Mode::Permit { limit }).ttl(t.long_ttl());
+    let min_hold = Duration::from_secs(6);
+    let holder = t.client().await;
+    let waiter = t.client().await;
+    let kept = must_acquire(&*holder, request.clone()).await;
+    let lingering = must_acquire(&*holder, request.clone().min_hold(min_hold)).await;
+    let waiting = tokio::spawn(waiter.acquire(request.timeout(t.long_ttl())));
+    tokio::time::sleep(min_hold * 3 / 4).await;
+    release(&lingering).await;
+    // Without a notification, the next poll would be 15 s after the last one.
+    let granted = tokio::time::timeout(min_hold + t.granularity(), waiting).await;
+    let guard = granted.expect("the waiter slept through the end of min_hold");
+    release(&guard.expect("task panicked").expect("acquire failed")).await;
+    release(&kept).await;
 }
 
 async fn min_hold_shorter_than_the_work(t: Test) {

@@ -4,28 +4,37 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use lockkit_core::testing::Op;
-use lockkit_core::{Error, LockExt, Mode, Request, Stage};
+use lockkit_core::{Error, Guard, LockExt, Mode, Request, Stage};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
 use super::cancel::{MAX_POLLS, assert_no_leftovers};
 use super::multi_key::delayed_client;
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    assert_safe, expect_error, expect_not_acquired, must_acquire, release, timed,
+    assert_safe, expect_error, expect_not_acquired, must_acquire, release, timed, within,
 };
-use crate::fixture::context::{SLACK, Test, WAIT_LIMIT};
+use crate::fixture::context::{Client, SLACK, Test, WAIT_LIMIT, close};
 use crate::fixture::eventually::eventually;
 use crate::fixture::polls::poll_times;
-use crate::fixture::timing::check_elapsed;
+use crate::fixture::timing::{check_elapsed, stretched};
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "pools";
     concurrent_callers_get_different_keys safety;
     waiter_gets_the_key_that_is_freed;
+    waiter_that_is_cut_off_blocks_at_most_one_key [Network ManyClaims] progress;
+    waiter_that_is_not_polled_blocks_at_most_one_key;
+    waiter_gets_a_key_that_keeps_changing_hands [ManyClaims];
+    hand_over_costs_few_requests [Network Push ManyClaims];
     free_pool_takes_one_attempt engine;
     one_timeout_covers_the_pool;
     invalid_pools_are_rejected engine;
     dropped_at_each_poll engine;
 }
+
+/// How long a waiter gets to scan its pool and start waiting.
+const SETTLE: Duration = Duration::from_secs(1);
 
 fn keys<const N: usize>(t: &Test) -> [String; N] {
     std::array::from_fn(|index| t.key(&index.to_string()))
@@ -58,10 +67,7 @@ async fn waiter_gets_the_key_that_is_freed(t: Test) {
     let keys = keys::<3>(&t);
     let holder = t.client().await;
     let waiter = t.faulty().await;
-    let mut guards = Vec::new();
-    for request in requests(&t, &keys) {
-        guards.push(must_acquire(&*holder, request).await);
-    }
+    let guards = hold_all(&t, &holder, &keys).await;
     let free_one = async {
         eventually(WAIT_LIMIT, "the scan ends", || waiter.log().len() > keys.len()).await;
         release(&guards[1]).await;
@@ -74,6 +80,130 @@ async fn waiter_gets_the_key_that_is_freed(t: Test) {
         assert_no_leftovers(&t, &holder, &keys[index], Mode::Exclusive, "one key is kept").await;
     }
     release(&guard).await;
+}
+
+async fn hold_all(t: &Test, holder: &Client, keys: &[String]) -> Vec<Guard> {
+    let mut guards = Vec::new();
+    for request in requests(t, keys) {
+        guards.push(must_acquire(&**holder, request).await);
+    }
+    guards
+}
+
+/// Releases the `guards` of a pool, and asserts that at most one of their keys stays blocked.
+async fn assert_at_most_one_is_blocked(t: &Test, holder: &Client, guards: &[Guard]) {
+    for guard in guards {
+        release(guard).await;
+    }
+    sleep(t.max_wake_latency()).await;
+    let mut blocked = 0;
+    for guard in guards {
+        let tried = holder.try_acquire(t.request(guard.key().as_str())).await;
+        match tried.expect("try_acquire failed") {
+            Some(guard) => release(&guard).await,
+            None => blocked += 1,
+        }
+    }
+    assert!(blocked <= 1, "one waiter blocks {blocked} of {} keys", guards.len());
+}
+
+async fn waiter_that_is_cut_off_blocks_at_most_one_key(t: Test) {
+    let keys = keys::<4>(&t);
+    let holder = t.client().await;
+    let guards = hold_all(&t, &holder, &keys).await;
+    let (waiter, network) = t.proxied_client().await;
+    t.warm_up(&waiter, t.long_ttl()).await;
+    let mut waiting = Box::pin(waiter.any(requests(&t, &keys)));
+    assert!(timeout(stretched(SETTLE), &mut waiting).await.is_err(), "the pool is busy");
+    network.hold_requests();
+    assert_at_most_one_is_blocked(&t, &holder, &guards).await;
+    drop(waiting);
+    network.pass_requests();
+    assert!(close(&waiter).await, "the client did not close");
+}
+
+async fn waiter_that_is_not_polled_blocks_at_most_one_key(t: Test) {
+    let keys = keys::<4>(&t);
+    let holder = t.client().await;
+    let guards = hold_all(&t, &holder, &keys).await;
+    let waiter = t.warm_client(t.long_ttl()).await;
+    let mut waiting = Box::pin(waiter.any(requests(&t, &keys)));
+    assert!(timeout(stretched(SETTLE), &mut waiting).await.is_err(), "the pool is busy");
+    assert_at_most_one_is_blocked(&t, &holder, &guards).await;
+}
+
+/// In a store with a queue, such a key is never free. The other keys are never released.
+async fn waiter_gets_a_key_that_keeps_changing_hands(t: Test) {
+    let keys = keys::<8>(&t);
+    let holder = t.client().await;
+    let kept = hold_all(&t, &holder, &keys[1..]).await;
+    let rivals = t.warm_clients(3, t.normal_ttl()).await;
+    let waiter = t.warm_client(t.long_ttl()).await;
+    let take_turns = async |rival: &Client| loop {
+        let guard = must_acquire(&**rival, t.request(&keys[0])).await;
+        sleep(Duration::from_millis(50)).await;
+        release(&guard).await;
+    };
+    let wait = async {
+        sleep(SLACK).await;
+        waiter.any(requests(&t, &keys)).await
+    };
+    let rivals = async {
+        tokio::join!(take_turns(&rivals[0]), take_turns(&rivals[1]), take_turns(&rivals[2]))
+    };
+    let guard = tokio::select! {
+        acquired = wait => acquired.expect("the waiter starved"),
+        (never, ..) = rivals => never,
+    };
+    assert_eq!(guard.key().as_str(), keys[0]);
+    for guard in kept.iter().chain([&guard]) {
+        release(guard).await;
+    }
+}
+
+/// Requests are counted by their bytes, because a client can send several in one write.
+async fn hand_over_costs_few_requests(t: Test) {
+    const WAITERS: usize = 20;
+    const HAND_OVERS: usize = 8;
+    const MAX_REQUESTS: u64 = 60;
+    let keys = keys::<100>(&t);
+    let holder = t.client().await;
+    let mut guards = hold_all(&t, &holder, &keys).await;
+    let (client, network) = t.proxied_client().await;
+    t.warm_up(&client, t.long_ttl()).await;
+    let before = network.most_request_bytes();
+    for _ in 0..HAND_OVERS {
+        t.warm_up(&client, t.long_ttl()).await;
+    }
+    let request_bytes = (network.most_request_bytes() - before) / (HAND_OVERS as u64 * 2);
+
+    let mut waiters = JoinSet::new();
+    let add_waiter = |waiters: &mut JoinSet<_>| {
+        let client = client.clone();
+        let pool = requests(&t, &keys).into_iter().map(|each| each.timeout(t.long_ttl()));
+        let pool: Vec<_> = pool.collect();
+        waiters.spawn(async move { client.any(pool).await });
+    };
+    for _ in 0..WAITERS {
+        add_waiter(&mut waiters);
+    }
+    sleep(stretched(SETTLE * 4)).await;
+    let before = network.most_request_bytes();
+    for index in 0..HAND_OVERS {
+        release(&guards[index]).await;
+        let next = within(WAIT_LIMIT, "a waiter gets the key", waiters.join_next()).await;
+        guards[index] = next.expect("no waiter").expect("task panicked").expect("any() failed");
+        add_waiter(&mut waiters);
+        sleep(Duration::from_millis(30)).await;
+    }
+    let cost = (network.most_request_bytes() - before) / HAND_OVERS as u64 / request_bytes;
+    assert!(cost <= MAX_REQUESTS, "a hand-over cost as many bytes as {cost} requests");
+
+    waiters.shutdown().await;
+    for guard in &guards {
+        release(guard).await;
+    }
+    assert!(close(&client).await, "the client did not close");
 }
 
 async fn free_pool_takes_one_attempt(t: Test) {

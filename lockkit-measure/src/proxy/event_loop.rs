@@ -28,13 +28,34 @@ struct Direction {
     delay: Duration,
     /// The pause between bytes, or zero to forward whole items.
     drip: Duration,
+    /// The bytes per second of all connections together, or zero for no limit.
+    bandwidth: u64,
+    /// When that bandwidth will have carried the bytes received so far.
+    busy_until: Instant,
     bytes: u64,
 }
 
 impl Direction {
     fn new() -> Self {
-        let (delay, drip) = (Duration::ZERO, Duration::ZERO);
-        Self { policy: Policy::Pass, delay, drip, bytes: 0 }
+        Self {
+            policy: Policy::Pass,
+            delay: Duration::ZERO,
+            drip: Duration::ZERO,
+            bandwidth: 0,
+            busy_until: Instant::now(),
+            bytes: 0,
+        }
+    }
+
+    /// Queues `len` bytes for the bandwidth, and returns how long they take to pass.
+    fn transmit(&mut self, len: usize) -> Duration {
+        if self.bandwidth == 0 {
+            return Duration::ZERO;
+        }
+        let now = Instant::now();
+        let duration = Duration::from_nanos(len as u64 * 1_000_000_000 / self.bandwidth);
+        self.busy_until = self.busy_until.max(now) + duration;
+        self.busy_until - now
     }
 }
 
@@ -185,6 +206,7 @@ impl EventLoop {
         }
         let (read, end) = self.links[link].read(dir, &mut buffer);
         self.directions[dir].bytes += read as u64;
+        let queued_for = self.directions[dir].transmit(read);
         let bytes = &buffer[..read];
         let items = match &mut self.links[link].filter {
             Some(filter) => {
@@ -195,7 +217,7 @@ impl EventLoop {
             None => vec![(Item::Bytes(bytes.to_vec()), Duration::ZERO)],
         };
         for (item, latency) in items.into_iter().chain(end.map(|end| (end, Duration::ZERO))) {
-            self.push(link, dir, item, latency);
+            self.push(link, dir, item, latency + queued_for);
         }
         self.flush(link, dir);
     }
@@ -293,6 +315,12 @@ impl EventLoop {
     pub(super) fn set_drip(&mut self, toward: Toward, pause: Duration) {
         for &dir in toward.directions() {
             self.directions[dir].drip = pause;
+        }
+    }
+
+    pub(super) fn set_bandwidth(&mut self, toward: Toward, bytes_per_second: u64) {
+        for &dir in toward.directions() {
+            self.directions[dir].bandwidth = bytes_per_second;
         }
     }
 

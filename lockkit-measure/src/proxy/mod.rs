@@ -108,6 +108,12 @@ impl Proxy {
         self.execute(move |event_loop| event_loop.set_drip(toward, pause.min(MAX_DELAY)))
     }
 
+    /// Makes the new traffic of all connections share one queue, which forwards `bytes_per_second`.
+    /// Zero disables this.
+    pub fn set_bandwidth(&self, toward: Toward, bytes_per_second: u64) -> io::Result<()> {
+        self.execute(move |event_loop| event_loop.set_bandwidth(toward, bytes_per_second))
+    }
+
     /// Holds back all traffic of each new connection until it has been open for `by`.
     pub fn set_handshake_delay(&self, by: Duration) -> io::Result<()> {
         self.execute(move |event_loop| event_loop.set_handshake_delay(by.min(MAX_DELAY)))

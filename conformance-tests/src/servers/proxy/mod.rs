@@ -143,6 +143,12 @@ impl Proxy {
         self.inner.set_drip(toward, pause).expect(FAILED);
     }
 
+    /// Simulates a server of limited capacity: the requests of all connections share one queue, which
+    /// forwards `bytes_per_second`. Zero disables this.
+    pub(crate) fn limit_requests(&self, bytes_per_second: u64) {
+        self.inner.set_bandwidth(Toward::Server, bytes_per_second).expect(FAILED);
+    }
+
     /// Applies `rule` to all later frames, and returns its match counter.
     pub fn rule(&self, rule: Rule) -> Hits {
         self.rules.lock().add(rule)
