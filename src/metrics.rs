@@ -20,6 +20,8 @@ const HELD: &str = "lockkit_held";
 const WAITING: &str = "lockkit_waiting";
 const LOST: &str = "lockkit_lost_total";
 const DROPPED: &str = "lockkit_events_dropped_total";
+const QUEUED: &str = "lockkit_queued_requests";
+const NOT_SENT: &str = "lockkit_requests_not_sent_total";
 const JOB_CALLS: &str = "lockkit_job_calls_total";
 const JOB_SUCCESS: &str = "lockkit_job_last_success_timestamp_seconds";
 const JOB_DUE: &str = "lockkit_job_next_due_timestamp_seconds";
@@ -38,6 +40,8 @@ const JOB_SKIPPED: &str = "lockkit_job_skipped_occurrences_total";
 /// | `lockkit_unavailable_seconds_total` | How long the store was observed to be unavailable |
 /// | `lockkit_held`, `lockkit_waiting` (gauges) | Current number of held claims and of waiting acquires |
 /// | `lockkit_lost_total{reason}` | Lost claims, by [`LossReason::reason`] |
+/// | `lockkit_queued_requests` (gauge) | Requests that wait in the client, because the store or the client's connections cannot keep up |
+/// | `lockkit_requests_not_sent_total` | Requests that left that queue without being sent |
 /// | `lockkit_events_dropped_total` | Events missing from the counters and histograms because the recorder was too slow; see [`Subscriber`] |
 /// | `lockkit_job_calls_total{key,outcome}` | Calls of jobs, by [outcome](EventKind::JobCalled) |
 /// | `lockkit_job_last_success_timestamp_seconds{key}` (gauge) | The job's last success on any instance, as of this client's latest call |
@@ -63,6 +67,9 @@ pub struct Metrics {
     initialized: AtomicBool,
     unavailable: AtomicBool,
     downtime: Mutex<Downtime>,
+    /// The figures of the last [`EventKind::Backlog`]. Only their changes are recorded, because several
+    /// clients can share a time series.
+    backlog: Mutex<(usize, u64)>,
 }
 
 /// Accumulated store downtime. Keeps the fractions of a second that an integer counter cannot.
@@ -108,13 +115,23 @@ impl Metrics {
         for name in [EXPIRED, MISMATCH] {
             counter!(name, labels.to_vec()).increment(0);
         }
-        // This counter has only the `backend` label.
-        counter!(UNAVAILABLE, labels[..1].to_vec()).increment(0);
+        // These counters have only the `backend` label.
+        for name in [UNAVAILABLE, NOT_SENT] {
+            counter!(name, labels[..1].to_vec()).increment(0);
+        }
         for reason in LossReason::REASONS {
             let mut labels = labels.to_vec();
             labels.push(Label::from_static_parts("reason", reason));
             counter!(LOST, labels).increment(0);
         }
+    }
+
+    fn record_backlog(&self, labels: Vec<Label>, queued: usize, not_sent: u64) {
+        let (old_queued, old_not_sent) =
+            std::mem::replace(&mut *self.backlog.lock(), (queued, not_sent));
+        let as_f64 = |count: usize| f64::from(u32::try_from(count).unwrap_or(u32::MAX));
+        gauge!(QUEUED, labels.clone()).increment(as_f64(queued) - as_f64(old_queued));
+        counter!(NOT_SENT, labels).increment(not_sent.saturating_sub(old_not_sent));
     }
 
     /// Advances the downtime counter on each failed request during an outage, and on recovery.
@@ -166,6 +183,8 @@ fn describe() {
     describe_gauge!(HELD, "Claims currently held.");
     describe_gauge!(WAITING, "Acquires currently waiting.");
     describe_counter!(LOST, "Claims that were lost while they were held.");
+    describe_gauge!(QUEUED, "Requests that wait in the client.");
+    describe_counter!(NOT_SENT, "Requests that waited in the client and were not sent.");
     describe_counter!(DROPPED, "Events dropped because the recorder was too slow.");
     describe_counter!(JOB_CALLS, "Calls of jobs.");
     describe_gauge!(JOB_SUCCESS, Unit::Seconds, "When a job last succeeded.");
@@ -252,6 +271,9 @@ impl Subscriber for Metrics {
             }
             EventKind::OccurrencesSkipped { key, count, .. } => {
                 counter!(JOB_SKIPPED, job_labels(event, key)).increment((*count).into());
+            }
+            EventKind::Backlog { queued, not_sent, .. } => {
+                self.record_backlog(labels, *queued, *not_sent);
             }
             EventKind::EventsDropped { count } => counter!(DROPPED, labels).increment(*count),
             _ => {}

@@ -72,6 +72,13 @@ groups:
         annotations:
           summary: "{{ $value }} acquires are waiting ({{ $labels.backend }})."
           action: Requests arrive faster than they are processed under the lock. Use more keys, permits, or a partitioned queue.
+      - alert: LockClientIsOverloaded
+        expr: sum by (backend) (rate(lockkit_requests_not_sent_total[5m])) > 1 and sum by (backend) (lockkit_queued_requests) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Requests to the lock store are not being sent ({{ $labels.backend }}).
+          action: Callers ask for more than the store can serve. Reduce the load or enlarge the store. On SQL, consider a larger `pool`.
       - alert: JobIsOverdue
         expr: time() - max by (backend, key) (lockkit_job_next_due_timestamp_seconds) > 3600
         for: 5m

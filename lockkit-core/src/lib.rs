@@ -24,7 +24,7 @@
 //   events    delivery to subscribers and streams
 //   runtime   background threads and timers
 //   backend   `Contender`, `Admin`, leases, notifications, URLs, credentials
-//   machine   the claim life cycle as a pure state machine
+//   machine   the claim life cycle and the admission policy, as pure state machines
 //   types     plain data
 //   util      mutex, backoff, redaction
 

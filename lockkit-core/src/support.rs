@@ -9,8 +9,10 @@ pub use crate::backend::{
 #[doc(hidden)]
 pub use crate::backend::{
     Batch, BatchCounter, BatchKind, Batched, BatchedBy, Batcher, ConnectionSlot, Deadline,
-    Liveness, Pending, race, step_by_step,
+    Liveness, Pending, Watched, race, step_by_step,
 };
+#[doc(hidden)]
+pub use crate::driver::QueuedRequest;
 pub use crate::ext::job::JobRun;
 #[cfg(feature = "schedule")]
 #[doc(hidden)]
@@ -18,6 +20,8 @@ pub use crate::ext::job::calendar::latest_occurrence;
 pub use crate::ext::job::record::copy_job_records;
 #[doc(hidden)]
 pub use crate::ext::job::status::job_status;
+#[doc(hidden)]
+pub use crate::machine::admission::{Priority, Rank, RequestQueue};
 pub use crate::runtime::{CallerRuntime, can_drive_connections, unless_stalled};
 #[doc(hidden)]
 pub use crate::types::{Check, Consequence, Finding, Level, Status};

@@ -19,6 +19,15 @@ pub(crate) struct ExclusiveBatch {
     pub(crate) quorum: Arc<LastQuorum>,
 }
 
+/// One claim's part of a batch.
+#[derive(Debug)]
+pub(crate) struct Member {
+    /// A nested transaction that creates a key, or a delete.
+    pub(crate) operation: TxnOp,
+    /// The put within a create.
+    pub(crate) put: Option<TxnOp>,
+}
+
 /// What the confirmed members of a batch share.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Applied {
@@ -29,8 +38,7 @@ pub(crate) struct Applied {
 }
 
 impl Batch for ExclusiveBatch {
-    /// A nested transaction that creates a key, or a delete.
-    type Item = TxnOp;
+    type Item = Member;
     type Confirmation = Applied;
     type Code = Code;
 
@@ -42,10 +50,15 @@ impl Batch for ExclusiveBatch {
     async fn send(
         &self,
         _: BatchKind,
-        operations: Vec<TxnOp>,
+        members: Vec<Member>,
         deadline: Deadline,
     ) -> Result<Vec<BatchedBy<Self>>, BackendError> {
-        let response = self.endpoints.txn(Txn::new().and_then(operations), deadline).await;
+        // etcd applies its quota only to a transaction that has a put at its top level, in either
+        // branch. Without a comparison, the second branch never runs.
+        let put = members.first().and_then(|member| member.put.clone());
+        let operations: Vec<_> = members.into_iter().map(|member| member.operation).collect();
+        let txn = Txn::new().and_then(operations).or_else(Vec::from_iter(put));
+        let response = self.endpoints.txn(txn, deadline).await;
         let Response { value, sent, in_doubt } = response.map_err(with_outcome)?;
         self.quorum.record(Acknowledgement::new(sent, value.header()));
         let header = value.header().filter(|header| header.revision() > 0);

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use k8s_openapi::jiff::Timestamp;
-use lockkit_core::support::Deadline;
+use lockkit_core::support::{Deadline, Priority, Watched};
 use lockkit_core::{
     Attempt, BootInstant, Claim, Contender, Error, Lease, Released, Renewal, Result, Resumption,
     Stage, Token, Wake,
@@ -37,6 +37,8 @@ pub(crate) struct K8sContender {
     created: (Timestamp, BootInstant),
     held: Option<Held>,
     first_attempt_failed: bool,
+    /// Whether a write may have stored this claim.
+    may_be_stored: bool,
 }
 
 #[derive(Debug)]
@@ -50,7 +52,19 @@ impl K8sContender {
     pub(crate) fn new(shared: Arc<Shared>, claim: Claim, name: String) -> Self {
         let wall_clock = Timestamp::try_from(SystemTime::now()).unwrap_or_default();
         let created = (wall_clock, BootInstant::now());
-        Self { shared, claim, name, created, held: None, first_attempt_failed: false }
+        Self {
+            shared,
+            claim,
+            name,
+            created,
+            held: None,
+            first_attempt_failed: false,
+            may_be_stored: false,
+        }
+    }
+
+    fn budget(&self, priority: Priority, timeout: Duration) -> Budget {
+        Budget::new(Deadline::for_claim(&self.claim, timeout).with_priority(priority))
     }
 
     async fn read(&self, budget: Budget) -> Result<Option<Observed>> {
@@ -75,6 +89,7 @@ impl K8sContender {
         let label = self.claim.label.as_deref().map(str::to_owned);
         let next =
             base.with_claim(&StoredClaim { token: self.claim.token, ttl, fence, label }, now);
+        self.may_be_stored = true;
         let Some(lease) = self.shared.leases.write(&next, budget).await? else { return Ok(None) };
         // A mutating admission webhook can change any field, or undo the whole write.
         let stored = &lease.record;
@@ -150,7 +165,7 @@ impl K8sContender {
 
     /// Makes the held claim expire after `ttl`. Returns `None` if it is gone.
     async fn extend(&mut self, ttl: Duration, timeout: Duration) -> Result<Option<Lease>> {
-        let budget = Budget::for_holder(Deadline::for_claim(&self.claim, timeout));
+        let budget = self.budget(Priority::Renewal, timeout);
         let Some(Held { lease, fence }) = &self.held else { return Ok(None) };
         let fence = Some(*fence);
         // A request without a response may have extended the version that seems to have expired.
@@ -193,7 +208,7 @@ impl K8sContender {
 #[async_trait]
 impl Contender for K8sContender {
     async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
-        let budget = Budget::new(Deadline::for_claim(&self.claim, timeout));
+        let budget = self.budget(Priority::Acquire, timeout);
         // A failed first attempt is repeated as it was. A watch and a read for each waiter that has
         // timed out would keep an overloaded server from ever reaching the writes.
         if stage != Stage::Wait || self.first_attempt_failed {
@@ -208,12 +223,21 @@ impl Contender for K8sContender {
         self.acquire(stage, wake, is_deleted, budget).await
     }
 
+    async fn watch(&mut self, timeout: Duration) -> Result<Watched> {
+        let (wake, _) = self.shared.notifier.subscribe(&self.name);
+        let lease = self.read(self.budget(Priority::Poll, timeout)).await?;
+        Ok(Watched::of(lease.and_then(|lease| lease.holder()), wake))
+    }
+
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
         Ok(self.extend(self.claim.ttl, timeout).await?.map_or(Renewal::Gone, Renewal::Extended))
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {
-        let budget = Budget::for_holder(Deadline::for_claim(&self.claim, timeout));
+        if !self.may_be_stored {
+            return Ok(Released::NotFound);
+        }
+        let budget = self.budget(Priority::Release, timeout);
         let mut current = match &self.held {
             Some(held) => Some(held.lease.clone()),
             None => self.read(budget).await?,
@@ -237,7 +261,7 @@ impl Contender for K8sContender {
     }
 
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
-        let budget = Budget::for_holder(Deadline::for_claim(&self.claim, timeout));
+        let budget = self.budget(Priority::Release, timeout);
         while let Some(current) = self.read(budget).await?.filter(Observed::is_held) {
             let is_resumable = |claim: &StoredClaim| {
                 from.contains(&claim.token) || claim.token == self.claim.token

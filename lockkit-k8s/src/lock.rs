@@ -49,7 +49,7 @@ impl K8sLock {
         let Config { source, settings, options } = config::parse(url)?;
         let core = Core::new(capabilities(), settings);
         core.set_hedged();
-        let client = Client::new(Connector::new(source, core.clone())?);
+        let client = Client::new(core.clone(), Connector::new(source, core.clone())?);
         Ok(Self { shared: Arc::new(Shared::new(core, client, options)?) })
     }
 
@@ -70,7 +70,8 @@ impl K8sLock {
     ) -> Result<Self> {
         let core = Core::new(capabilities(), settings);
         core.set_hedged();
-        Ok(Self { shared: Arc::new(Shared::new(core, Client::external(client), options)?) })
+        let client = Client::external(core.clone(), client);
+        Ok(Self { shared: Arc::new(Shared::new(core, client, options)?) })
     }
 }
 

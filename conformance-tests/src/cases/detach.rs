@@ -34,6 +34,7 @@ case_group! { "detach";
     concurrent_resumes_never_both_hold [Detach] safety;
     from_an_exited_process_to_one_that_is_killed [Detach Processes];
     resume_with_ttl_shortens_the_lease(modes) [Detach];
+    shorter_ttl_of_a_resumed_claim_wakes_a_waiter [Detach];
     resume_recovers_from_a_failed_request [Detach];
     cancelled_resume_leaves_no_claim [Detach];
     cancelled_detach_releases_the_lock [Detach];
@@ -141,6 +142,29 @@ async fn send_resume(contender: &mut Box<dyn Contender>, from: &[Token]) -> Opti
 fn stored_tokens(contender: &dyn Contender, token: Token) -> Vec<Token> {
     let tokens = contender.stored_tokens();
     if tokens.is_empty() { vec![token] } else { tokens }
+}
+
+/// The waiter has seen the same holder for so long that it sleeps until that holder's expiry.
+async fn shorter_ttl_of_a_resumed_claim_wakes_a_waiter(t: Test) {
+    let key = t.key("a");
+    let holder = t.client().await;
+    let waiter = t.client().await;
+    let request = t.request(&key).ttl(t.long_ttl()).timeout(t.long_ttl());
+    let old_claim = claim(&holder, request.clone());
+    let token = old_claim.token;
+    let mut old = holder.contend(old_claim);
+    expect_grant(&mut old, Stage::First).await;
+    old.linger(t.long_ttl(), REQUEST_TIMEOUT).await.expect("linger failed");
+    let waiting = tokio::spawn(waiter.acquire(request));
+    tokio::time::sleep(Duration::from_millis(4500)).await;
+
+    let mut crashed = contend(&holder, t.short_request(&key));
+    assert!(send_resume(&mut crashed, &stored_tokens(&*old, token)).await.is_some());
+    // Without a notification, the next poll would be 15 s after the last one.
+    let limit = t.short_ttl() + t.granularity() + Duration::from_secs(6);
+    let guard =
+        tokio::time::timeout(limit, waiting).await.expect("the waiter slept through the expiry");
+    release(&guard.expect("task panicked").expect("acquire failed")).await;
 }
 
 async fn resume_with_ttl_shortens_the_lease(t: Test, mode: Mode) {

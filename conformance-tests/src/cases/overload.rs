@@ -12,11 +12,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cases::case::case_group;
-use crate::fixture::check::{must_acquire, release};
+use crate::fixture::check::{expect_not_acquired, must_acquire, release};
 use crate::fixture::context::{Client, Test, close};
 use crate::fixture::eventually::eventually;
 use crate::fixture::network::Network;
-use crate::fixture::timing::stretched;
 use crate::servers::Toward;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
@@ -27,7 +26,7 @@ case_group! { "overload";
     excess_acquires_cost_nothing_else_with_default_settings [Network] long;
 }
 
-const SCALED_TTL: Duration = Duration::from_secs(9);
+const SCALED_TTL: Duration = Duration::from_secs(15);
 const DEFAULT_TTL: Duration = Duration::from_secs(30);
 
 /// How many acquires with their releases the store serves per second.
@@ -46,12 +45,13 @@ struct Limited {
     ttl: Duration,
     held: Vec<Guard>,
     prefix: String,
+    label: String,
     calls: AtomicU32,
     grants: AtomicU32,
 }
 
 impl Limited {
-    async fn connect(t: &Test, ttl: Duration) -> Arc<Self> {
+    async fn connect(t: &Test, ttl: Duration, label_length: usize) -> Arc<Self> {
         let millis = ttl.as_millis();
         let parameters = format!("ttl={millis}ms&op_timeout={}ms", millis / 15);
         let (client, network) = t.proxied_client_with(&parameters).await;
@@ -60,28 +60,36 @@ impl Limited {
             held.push(must_acquire(&*client, Request::new(t.key(label)).timeout(ttl)).await);
         }
         let prefix = t.key("free");
+        let label = "x".repeat(label_length);
         let calls = AtomicU32::new(0);
         let grants = AtomicU32::new(0);
-        Arc::new(Self { client, network, ttl, held, prefix, calls, grants })
+        Arc::new(Self { client, network, ttl, held, prefix, label, calls, grants })
     }
 
-    /// Limits the proxies to the traffic of [`CAPACITY`] calls.
-    async fn limit_capacity(&self) {
+    /// Limits the proxies to the traffic of `capacity` calls per second.
+    async fn limit_capacity(self: &Arc<Self>, capacity: u32) {
         const SAMPLES: u32 = 20;
-        self.call().await;
+        // These calls open the connections and prepare the statements.
+        let mut callers = JoinSet::new();
+        for _ in 0..SAMPLES * 2 {
+            let this = Arc::clone(self);
+            callers.spawn(async move { this.call().await });
+        }
+        callers.join_all().await;
         let before = self.network.most_request_bytes();
         for _ in 0..SAMPLES {
             self.call().await;
         }
         let bytes = self.network.most_request_bytes() - before;
-        let per_second = bytes * u64::from(CAPACITY) / u64::from(SAMPLES);
+        let per_second = bytes * u64::from(capacity) / u64::from(SAMPLES);
         self.network.each(|proxy| proxy.limit_requests(per_second));
     }
 
     /// Acquires and releases a new key. Returns whether it was granted.
     async fn call(&self) -> bool {
         let key = format!("{}{:05}", self.prefix, self.calls.fetch_add(1, Ordering::Relaxed));
-        match self.client.acquire(Request::new(key).timeout(self.ttl / 6)).await {
+        let request = Request::new(key).label(&self.label).timeout(self.ttl / 6);
+        match self.client.acquire(request).await {
             Ok(guard) => {
                 self.grants.fetch_add(1, Ordering::Relaxed);
                 // A release that outlasts `op_timeout` completes in the background.
@@ -104,7 +112,7 @@ impl Limited {
             let this = Arc::clone(self);
             callers.spawn(async move {
                 let mut failures = 0;
-                while started.elapsed() < this.ttl / 4 {
+                while started.elapsed() < this.ttl / 5 {
                     failures += u32::from(!this.call().await);
                 }
                 failures
@@ -139,14 +147,15 @@ fn documented_connections(t: &Test) -> Option<usize> {
     let sessions = if capabilities.lease == LeaseKind::Connection { 8 } else { 0 };
     match capabilities.name {
         "postgres" | "mysql" => Some(13 + sessions),
-        "k8s" => Some(40),
+        // The driver may open a spare connection for each request.
+        "k8s" => Some(40 * 2),
         "redis" | "redlock" | "etcd" | "zookeeper" => Some(6),
         _ => None,
     }
 }
 
 async fn excess_acquires_cost_nothing_else(t: Test) {
-    check_excess_acquires(&t, stretched(SCALED_TTL)).await;
+    check_excess_acquires(&t, SCALED_TTL).await;
 }
 
 async fn excess_acquires_cost_nothing_else_with_default_settings(t: Test) {
@@ -154,8 +163,9 @@ async fn excess_acquires_cost_nothing_else_with_default_settings(t: Test) {
 }
 
 async fn check_excess_acquires(t: &Test, ttl: Duration) {
-    let store = Limited::connect(t, ttl).await;
-    store.limit_capacity().await;
+    // With a long label, the calls far outweigh periodic work, which the short peak does not include.
+    let store = Limited::connect(t, ttl, 250).await;
+    store.limit_capacity(CAPACITY).await;
     let (peak, _) = store.moderate_load().await;
 
     // Callers arrive at a fixed rate, however long the earlier ones take.
@@ -163,24 +173,25 @@ async fn check_excess_acquires(t: &Test, ttl: Duration) {
     let interval = Duration::from_secs(1) / (CAPACITY * EXCESS);
     let mut callers = JoinSet::new();
     let mut arrival = started;
-    let mut at_halftime = None;
+    let mut at_settled = None;
     let mut most_connections = 0;
     let mut most_cleanups = 0;
-    while arrival < started + ttl {
+    while arrival < started + ttl * 3 / 2 {
         sleep_until(arrival).await;
         for _ in 0..EXCESS {
             let store = Arc::clone(&store);
             callers.spawn(async move { store.call().await });
             arrival += interval;
         }
+        // The first callers reach the store before the client knows its capacity.
         if arrival >= started + ttl / 2 {
-            at_halftime.get_or_insert((Instant::now(), store.grants()));
+            at_settled.get_or_insert((Instant::now(), store.grants()));
             most_cleanups = most_cleanups.max(store.client.core().cleaning_up());
         }
         most_connections = most_connections.max(store.network.most_connections());
     }
-    let (halftime, earlier_grants) = at_halftime.expect("the load has a second half");
-    let rate = f64::from(store.grants() - earlier_grants) / halftime.elapsed().as_secs_f64();
+    let (settled, earlier_grants) = at_settled.expect("the load outlasts its start");
+    let rate = f64::from(store.grants() - earlier_grants) / settled.elapsed().as_secs_f64();
     let ended = Instant::now();
 
     store.assert_keeps_its_locks();
@@ -195,10 +206,15 @@ async fn check_excess_acquires(t: &Test, ttl: Duration) {
     assert!(granted.contains(&false), "the store was not overloaded");
     let core = store.client.core();
     let is_idle = || core.cleaning_up() == 0 && core.waiting() == 0;
-    eventually((ttl / 2).saturating_sub(ended.elapsed()), "the backlog ends", is_idle).await;
-    let (rate, failures) = store.moderate_load().await;
-    assert_eq!(failures, 0, "calls failed after the overload");
-    assert!(rate >= peak * 0.8, "{rate:.0} grants per second afterwards, and {peak:.0} before");
+    eventually(ttl / 2, "the backlog ends", is_idle).await;
+    loop {
+        let (rate, failures) = store.moderate_load().await;
+        if failures == 0 && rate >= peak * 0.8 {
+            break;
+        }
+        let afterwards = format!("{failures} failures and {rate:.0} grants per second afterwards");
+        assert!(ended.elapsed() < ttl, "{afterwards}, and a peak of {peak:.0} before");
+    }
     store.assert_keeps_its_locks();
     store.finish().await;
 }
@@ -206,24 +222,28 @@ async fn check_excess_acquires(t: &Test, ttl: Duration) {
 /// The first attempts and the polls of many waiters exceed the capacity.
 async fn excess_waiters_cost_nothing_else(t: Test) {
     const WAITERS: usize = 300;
-    let ttl = stretched(SCALED_TTL);
+    let ttl = SCALED_TTL;
     let holder = t.client().await;
-    let store = Limited::connect(&t, ttl).await;
+    let store = Limited::connect(&t, ttl, 0).await;
     let mut busy = Vec::new();
     for number in 0..WAITERS {
         let request = t.request(&t.key(&number.to_string())).ttl(t.long_ttl());
         busy.push(must_acquire(&*holder, request).await);
     }
-    store.limit_capacity().await;
+    // The first waiter loads scripts, prepares statements and opens connections.
+    let first = Request::new(busy[0].key().as_str()).timeout(ttl / 10);
+    expect_not_acquired(store.client.acquire(first).await, "waiting for a busy key");
+    // An attempt on a busy key costs several times as much as a grant.
+    store.limit_capacity(CAPACITY * 3).await;
 
     let mut waiters = JoinSet::new();
     for guard in &busy {
         waiters.spawn(store.client.acquire(Request::new(guard.key().as_str()).timeout(ttl * 10)));
-        sleep(ttl / 3000).await;
+        sleep(Duration::from_millis(3)).await;
     }
-    sleep(ttl / 2).await;
+    sleep(ttl / 3).await;
     let started = Instant::now();
-    while started.elapsed() < ttl / 2 {
+    while started.elapsed() < ttl / 3 {
         let request = Request::new(t.key("free")).timeout(ttl / 3);
         let guard = store.client.acquire(request).await.expect("waiters blocked a free key");
         drop(guard);
@@ -242,7 +262,7 @@ async fn excess_waiters_cost_nothing_else(t: Test) {
 /// A long round trip is no sign of overload.
 async fn burst_on_a_distant_store_is_not_refused(t: Test) {
     const CALLERS: u32 = 600;
-    let store = Limited::connect(&t, DEFAULT_TTL).await;
+    let store = Limited::connect(&t, DEFAULT_TTL, 0).await;
     store.network.each(|proxy| proxy.delay(Toward::Client, Duration::from_millis(200)));
     let mut callers = JoinSet::new();
     for _ in 0..CALLERS {

@@ -161,7 +161,6 @@ async fn waiter_gets_a_key_that_keeps_changing_hands(t: Test) {
     }
 }
 
-/// Requests are counted by their bytes, because a client can send several in one write.
 async fn hand_over_costs_few_requests(t: Test) {
     const WAITERS: usize = 20;
     const HAND_OVERS: usize = 8;
@@ -171,11 +170,15 @@ async fn hand_over_costs_few_requests(t: Test) {
     let mut guards = hold_all(&t, &holder, &keys).await;
     let (client, network) = t.proxied_client().await;
     t.warm_up(&client, t.long_ttl()).await;
-    let before = network.most_request_bytes();
+    // Requests are counted by their bytes, because a client can send several in one write. A MySQL
+    // client cannot, and its long poll is one request that lists every key.
+    let is_mysql = t.capabilities().name == "mysql";
+    let traffic = || if is_mysql { network.most_writes() } else { network.most_request_bytes() };
+    let before = traffic();
     for _ in 0..HAND_OVERS {
         t.warm_up(&client, t.long_ttl()).await;
     }
-    let request_bytes = (network.most_request_bytes() - before) / (HAND_OVERS as u64 * 2);
+    let per_request = ((traffic() - before) / (HAND_OVERS as u64 * 2)).max(1);
 
     let mut waiters = JoinSet::new();
     let add_waiter = |waiters: &mut JoinSet<_>| {
@@ -188,16 +191,16 @@ async fn hand_over_costs_few_requests(t: Test) {
         add_waiter(&mut waiters);
     }
     sleep(stretched(SETTLE * 4)).await;
-    let before = network.most_request_bytes();
-    for index in 0..HAND_OVERS {
-        release(&guards[index]).await;
+    let before = traffic();
+    for guard in &mut guards[..HAND_OVERS] {
+        release(guard).await;
         let next = within(WAIT_LIMIT, "a waiter gets the key", waiters.join_next()).await;
-        guards[index] = next.expect("no waiter").expect("task panicked").expect("any() failed");
+        *guard = next.expect("no waiter").expect("task panicked").expect("any() failed");
         add_waiter(&mut waiters);
         sleep(Duration::from_millis(30)).await;
     }
-    let cost = (network.most_request_bytes() - before) / HAND_OVERS as u64 / request_bytes;
-    assert!(cost <= MAX_REQUESTS, "a hand-over cost as many bytes as {cost} requests");
+    let cost = (traffic() - before) / HAND_OVERS as u64 / per_request;
+    assert!(cost <= MAX_REQUESTS, "a hand-over cost {cost} requests");
 
     waiters.shutdown().await;
     for guard in &guards {

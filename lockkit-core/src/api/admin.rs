@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use super::{Core, DistributedLock};
 use crate::backend::{Admin, Deadline};
+use crate::machine::admission::{Demand, Priority, Rank};
+use crate::machine::timing;
 use crate::types::{BootInstant, Error, Fencing, Key, Result, Server, Which};
 
 type Response<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
@@ -16,6 +18,7 @@ type Method<A, T> = for<'a> fn(&'a dyn Admin, &'a A, Duration) -> Response<'a, T
 pub(super) struct AdminAdapter<'a> {
     core: &'a Core,
     admin: Arc<dyn Admin>,
+    priority: Priority,
 }
 
 impl<'a> AdminAdapter<'a> {
@@ -29,8 +32,12 @@ impl<'a> AdminAdapter<'a> {
         if !is_supported {
             return Err(core.capabilities().unsupported(capability));
         }
-        let adapter = lock.admin().map(|admin| Self { core, admin });
+        let adapter = lock.admin().map(|admin| Self { core, admin, priority: Priority::Acquire });
         adapter.ok_or_else(|| Error::unsupported(core.capabilities().name, capability))
+    }
+
+    pub(super) fn with_priority(self, priority: Priority) -> Self {
+        Self { priority, ..self }
     }
 
     /// Calls a method that is safe to repeat. It has `op_timeout`, unless the caller has a longer
@@ -101,8 +108,20 @@ impl<'a> AdminAdapter<'a> {
         T: 'static,
     {
         let admin = Arc::clone(&self.admin);
+        let client = Arc::clone(self.core.client());
+        let started = client.scheduler.now();
+        let demand = Demand {
+            rank: Rank { priority: self.priority, key: None },
+            is_retry: false,
+            can_wait: true,
+            finish_by: started + timeout,
+            tolerance: timing::tolerance(self.core.op_timeout()),
+        };
         Box::pin(async move {
-            let response = method(&*admin, &args, timeout);
+            let slot = client.admit(demand).await?;
+            let waited = client.scheduler.now().since(started);
+            let timeout = if slot.has_waited() { timeout.saturating_sub(waited) } else { timeout };
+            let response = slot.run(method(&*admin, &args, timeout));
             match admin.timeout_error(timeout) {
                 Some(error) => tokio::time::timeout(timeout, response).await.map_err(|_| error)?,
                 None => response.await,

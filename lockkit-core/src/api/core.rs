@@ -18,6 +18,7 @@ use crate::backend::{
 };
 use crate::driver::{Client, LiveClaim};
 use crate::events::{Events, Subscriber};
+use crate::machine::admission::Priority;
 use crate::machine::{Options, timing};
 use crate::runtime::{PendingWork, Scheduler, background};
 use crate::types::{
@@ -79,8 +80,10 @@ impl Core {
         let (min, max) = settings.poll;
         let min = min.clamp(Duration::from_millis(1), MAX_POLL_INTERVAL);
         settings.poll = (min, max.clamp(min, MAX_POLL_INTERVAL));
+        let ttl = settings.ttl.min(resolve::MAX_LEASE);
+        let max_latency = timing::silence_limit(ttl, settings.op_timeout_for(ttl).min(ttl));
         Self(Arc::new(Inner {
-            client: Arc::new(Client::new(&capabilities, scheduler)),
+            client: Arc::new(Client::new(&capabilities, scheduler, max_latency)),
             capabilities,
             settings,
             warnings: Mutex::default(),
@@ -324,7 +327,7 @@ impl Core {
         self.0.batched.get()
     }
 
-    pub(crate) fn client(&self) -> &Client {
+    pub(crate) fn client(&self) -> &Arc<Client> {
         &self.0.client
     }
 
@@ -391,7 +394,8 @@ impl Core {
             attempts = attempts.saturating_add(1);
             let retries = matches!(result, Err(Error::Unavailable(_)))
                 && now + margin < deadline
-                && timing::retries_at_once(attempts, now.since(sent), op_timeout);
+                && timing::retries_at_once(attempts, now.since(sent), op_timeout)
+                && self.0.client.allows_repeat(Priority::Acquire);
             if !retries {
                 return result;
             }

@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use super::admin::AdminAdapter;
 use super::{Acquire, Bare, Core, TryAcquire};
 use crate::backend::{Admin, Claim, Contender, check_watermark};
+use crate::machine::admission::Priority;
 use crate::types::{Cursor, Holder, Key, Member, Mode, Page, Request, Result, Server, Which};
 #[cfg(doc)]
 use crate::{Error, Guard, LockExt};
@@ -175,7 +176,8 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// If cancelled after the first poll, the release may still take effect.
     async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
         let is_supported = self.core().capabilities().forced_release;
-        AdminAdapter::of(self, "forced release", is_supported)?.force_release(key, which).await
+        let adapter = AdminAdapter::of(self, "forced release", is_supported)?;
+        adapter.with_priority(Priority::Release).force_release(key, which).await
     }
 
     /// Returns the high-water mark `name`, or zero if it has never been raised.
@@ -207,7 +209,7 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// # Cancel safety
     /// If cancelled after the first poll, the write may still take effect.
     async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
-        let adapter = AdminAdapter::of(self, "watermarks", true)?;
+        let adapter = AdminAdapter::of(self, "watermarks", true)?.with_priority(Priority::Release);
         check_watermark(value)?;
         let raised = adapter.call((name.clone(), value), |admin, (name, value), timeout| {
             admin.raise_watermark(name, *value, timeout)
@@ -224,7 +226,7 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// # Cancel safety
     /// If cancelled after the first poll, the deletion may still take effect.
     async fn remove_watermark(&self, name: &Key) -> Result<bool> {
-        let adapter = AdminAdapter::of(self, "watermarks", true)?;
+        let adapter = AdminAdapter::of(self, "watermarks", true)?.with_priority(Priority::Release);
         adapter
             .call(name.clone(), |admin, name, timeout| admin.remove_watermark(name, timeout))
             .await

@@ -14,6 +14,7 @@ mod guards;
 mod label;
 mod lock;
 mod offset_check;
+mod overload;
 mod require;
 mod resolve;
 mod resume;

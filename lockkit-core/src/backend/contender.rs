@@ -119,6 +119,41 @@ pub trait Contender: Debug + Send + 'static {
         let _ = (from, timeout);
         Err(Error::configuration("the backend declares `detach`, but does not implement `resume`"))
     }
+
+    /// Reads whether an exclusive claim would be refused, and subscribes to the key's release. It must
+    /// store nothing that could block another claim. The engine calls no other method of a contender
+    /// that it uses to watch a key.
+    #[doc(hidden)]
+    async fn watch(&mut self, timeout: Duration) -> Result<Watched> {
+        let _ = timeout;
+        Ok(Watched::Unknown)
+    }
+}
+
+/// The result of [`Contender::watch`].
+#[derive(Debug)]
+pub enum Watched {
+    /// An attempt may succeed.
+    Free,
+    /// Another claim holds the key. The fields are those of [`Attempt::Busy`].
+    Busy {
+        /// Notifies when the key may be free, or has a new holder.
+        wake: Wake,
+        /// The holder's claim token.
+        holder: Option<Token>,
+        /// The maximum time until the key becomes free, unless its lease is renewed.
+        free_in: Option<Duration>,
+    },
+    /// The backend cannot watch keys, so waiters poll by trying them.
+    Unknown,
+}
+
+impl Watched {
+    /// Describes a key that has this `holder`, or none.
+    pub fn of(holder: Option<Holder>, wake: Wake) -> Self {
+        let Some(holder) = holder else { return Self::Free };
+        Self::Busy { wake, holder: holder.token, free_in: holder.expires_in }
+    }
 }
 
 /// The result of [`Contender::attempt`].

@@ -6,7 +6,9 @@ use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 
 use super::Claim;
+use crate::machine::admission::{Priority, Rank};
 use crate::machine::timing;
+use crate::util::fnv1a;
 
 /// Longer than any operation, and within the range of every platform's `Instant`.
 const MAX_TIMEOUT: Duration = Duration::from_secs(400 * 24 * 3600);
@@ -15,7 +17,7 @@ tokio::task_local! {
     static CURRENT: Deadline;
 }
 
-/// The end of one operation, which may take several requests.
+/// The end and the priority of one operation, which may take several requests.
 ///
 /// A request may use all the time that is left. `op_timeout` only decides when it also tries
 /// another way, such as a new connection or another host.
@@ -24,18 +26,34 @@ pub struct Deadline {
     end: Instant,
     timeout: Duration,
     op_timeout: Duration,
+    rank: Rank,
 }
 
 impl Deadline {
-    /// Ends `timeout` from now.
+    /// Ends `timeout` from now, and has the priority of an acquire.
     pub fn new(timeout: Duration, op_timeout: Duration) -> Self {
         let timeout = timeout.min(MAX_TIMEOUT);
-        Self { end: Instant::now() + timeout, timeout, op_timeout: op_timeout.min(timeout) }
+        let rank = Rank { priority: Priority::Acquire, key: None };
+        Self { end: Instant::now() + timeout, timeout, op_timeout: op_timeout.min(timeout), rank }
     }
 
     /// For a call of a [`Contender`](super::Contender) method.
     pub fn for_claim(claim: &Claim, timeout: Duration) -> Self {
-        Self::new(timeout, claim.op_timeout)
+        let mut deadline = Self::new(timeout, claim.op_timeout);
+        deadline.rank.key = Some(fnv1a(claim.key.as_str()));
+        deadline
+    }
+
+    /// Sets the priority, for a backend that has a queue of its own or sends copies.
+    #[must_use]
+    pub fn with_priority(mut self, priority: Priority) -> Self {
+        self.rank.priority = priority;
+        self
+    }
+
+    /// The place of the operation's requests in a queue.
+    pub fn rank(self) -> Rank {
+        self.rank
     }
 
     /// The time that the operation had at its start.
@@ -77,7 +95,7 @@ impl Deadline {
     /// The deadline of a step that must not take longer than `limit`.
     #[must_use]
     pub fn at_most(self, limit: Duration) -> Self {
-        Self::new(limit.min(self.remaining()), self.op_timeout)
+        Self { rank: self.rank, ..Self::new(limit.min(self.remaining()), self.op_timeout) }
     }
 
     /// The deadline of a step that is repeated rather than awaited if it takes long.

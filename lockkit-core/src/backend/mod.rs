@@ -27,7 +27,7 @@ pub use self::batch::{
     RenewalBatcher,
 };
 pub use self::connection_slot::ConnectionSlot;
-pub use self::contender::{Attempt, Claim, Contender, Lease, Renewal, Resumption};
+pub use self::contender::{Attempt, Claim, Contender, Lease, Renewal, Resumption, Watched};
 pub(crate) use self::credentials::CredentialsCache;
 pub use self::credentials::{Credentials, CredentialsError, CredentialsProvider};
 pub use self::deadline::Deadline;

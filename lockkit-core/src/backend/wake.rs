@@ -86,7 +86,11 @@ impl Wake {
     }
 
     pub(crate) fn is_reliable(&self) -> bool {
-        self.is_reliable && self.receiver.is_some()
+        self.is_reliable && self.can_wake()
+    }
+
+    pub(crate) fn can_wake(&self) -> bool {
+        self.receiver.is_some()
     }
 
     pub(crate) fn blocks_others(&self) -> bool {

@@ -9,6 +9,7 @@ use tokio::runtime::{Handle, Id};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
+use super::admission::Slot;
 use super::hold::Detach;
 use super::queue::QueueGuard;
 use super::request::PendingRequest;
@@ -46,6 +47,8 @@ pub(super) struct State {
     pub(super) handoff_at: Option<BootInstant>,
     /// Stores the request that the caller's task is polling, between two polls.
     pub(super) parked: Option<PendingRequest>,
+    /// The place of the request that is due, while it waits for admission.
+    pub(super) queued: Option<Slot>,
     pub(super) task_running: bool,
     /// Whether anything has ever waited for a change, which is rare for a short hold.
     pub(super) is_watched: bool,
@@ -85,6 +88,7 @@ impl LiveClaim {
             machine: Machine::new(options, fastrand::u64(..)),
             handoff_at: None,
             parked: None,
+            queued: None,
             task_running: false,
             is_watched: false,
             caller: None,

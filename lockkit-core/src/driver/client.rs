@@ -2,15 +2,17 @@
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use super::backlog::RenewalBacklog;
+use super::admission::Admission;
 use super::flights::Flights;
 use super::held::HeldClaims;
 use super::owners::Owners;
 use super::queue::LocalQueue;
 use super::slices::TimeSlices;
+use super::watches::Watches;
 use crate::events::Emitter;
 use crate::runtime::{PendingWork, Scheduler};
 use crate::types::{BootInstant, Capabilities, Error, EventKind};
@@ -27,9 +29,10 @@ pub(crate) struct Client {
     pub(crate) queue: LocalQueue,
     pub(crate) held: HeldClaims,
     pub(crate) flights: Flights,
+    pub(crate) watches: Watches,
     pub(super) owners: Owners,
     pub(super) slices: TimeSlices,
-    pub(super) renewals: RenewalBacklog,
+    pub(super) admission: Admission,
     /// Notified when the client is closed.
     pub(super) closing: Notify,
     closed: AtomicBool,
@@ -48,7 +51,12 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn new(capabilities: &Capabilities, scheduler: Scheduler) -> Self {
+    /// `max_latency` is the most that the client's load may make of the store's latency.
+    pub(crate) fn new(
+        capabilities: &Capabilities,
+        scheduler: Scheduler,
+        max_latency: Duration,
+    ) -> Self {
         let backend = capabilities.name;
         Self {
             scheduler,
@@ -58,9 +66,10 @@ impl Client {
             queue: LocalQueue::default(),
             held: HeldClaims::default(),
             flights: Flights::default(),
+            watches: Watches::default(),
             owners: Owners::default(),
             slices: TimeSlices::default(),
-            renewals: RenewalBacklog::default(),
+            admission: Admission::new(max_latency),
             closing: Notify::new(),
             closed: AtomicBool::new(false),
             backend,

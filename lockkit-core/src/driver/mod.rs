@@ -7,7 +7,7 @@
 //! Every state change goes through [`LiveClaim::update`]. Backend code never runs under its mutex.
 
 mod acquire;
-mod backlog;
+mod admission;
 mod claim;
 mod client;
 mod flights;
@@ -23,9 +23,12 @@ mod request;
 mod slices;
 mod task;
 mod update;
+mod watches;
 
+pub use admission::QueuedRequest;
 pub(crate) use claim::LiveClaim;
 pub(crate) use client::Client;
 pub(crate) use flights::FlightMember;
 pub(crate) use handle::ClaimHandle;
 pub(crate) use losses::Losses;
+pub(crate) use watches::KeyWatch;

@@ -1,11 +1,14 @@
 //! Translates between the machine's operations and the backend's [`Contender`].
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::LiveClaim;
+use super::admission::Slot;
 use super::claim::State;
 use crate::backend::{Attempt, Contender, Lease, Renewal};
+use crate::machine::admission::Decision;
 use crate::machine::{AttemptOutcome, Busy, Grant, Input, LeaseTimes, Operation, Status};
 use crate::runtime::InFlight;
 use crate::types::{BootInstant, Error, Released, Result, Token};
@@ -25,29 +28,40 @@ pub(super) enum Response {
 }
 
 impl LiveClaim {
-    /// Returns the request that is due, if any. Its first poll sends it.
+    /// Returns the request that is due, once it is admitted. Its first poll sends it.
     pub(super) fn take_request(
         self: &Arc<Self>,
         state: &mut State,
         now: BootInstant,
     ) -> Option<PendingRequest> {
-        if self.client.renewals.is_overloaded() {
-            state.machine.handle(now, Input::Overloaded);
-        }
+        let slot = self.admit(state, now)?;
         let (operation, timeout) = state.machine.take_request(now)?;
-        if operation == Operation::Renew {
-            self.client.renewals.begin();
-        }
         let live = Arc::clone(self);
         let future = InFlight::new(async move {
             let contender = live.contender.lock().take();
             let mut loan = Loan { live: &live, contender };
             match loan.contender.as_deref_mut() {
-                Some(contender) => call(&live, contender, operation, timeout).await,
+                Some(contender) => slot.run(pin!(call(&live, contender, operation, timeout))).await,
                 None => Err(Error::unavailable("the claim has already ended")),
             }
         });
         Some(PendingRequest { operation, timeout, future })
+    }
+
+    /// Returns the slot of the request that is due, or `None` if there is none or it cannot be sent now.
+    fn admit(&self, state: &mut State, now: BootInstant) -> Option<Slot> {
+        state.leave_outdated_slot(now);
+        let demand = state.machine.demand(now)?;
+        let slot = state.queued.take().unwrap_or_else(|| self.client.offer(now, demand));
+        match slot.decision() {
+            Some(Decision::Send) => return Some(slot),
+            Some(Decision::Discard) => state.machine.handle(now, Input::NotSent),
+            None => {
+                state.machine.handle(now, Input::Queued);
+                state.queued = Some(slot);
+            }
+        }
+        None
     }
 
     /// Passes the result of `operation` to the machine, and runs `then` under the same mutex.
@@ -60,9 +74,6 @@ impl LiveClaim {
         let result = result.map_err(|error| self.client.reclassify(error));
         self.track_availability(&result);
         self.update(|state, now| {
-            if operation == Operation::Renew {
-                self.client.renewals.finish(result.is_ok() && state.machine.is_renewal_late(now));
-            }
             let input = match (result, operation) {
                 (Ok(response), _) => state.unpack(response),
                 (Err(error), Operation::Attempt(_)) => Input::Attempted(Err(error)),
@@ -133,6 +144,13 @@ async fn call(
 }
 
 impl State {
+    /// Leaves the queue if the request is no longer due, or another has taken its place.
+    pub(super) fn leave_outdated_slot(&mut self, now: BootInstant) {
+        self.queued.take_if(|slot| {
+            self.machine.demand(now).is_none_or(|demand| demand.rank.priority != slot.priority())
+        });
+    }
+
     /// Keeps the notification receiver and the session of `response`, and returns its plain data.
     fn unpack(&mut self, response: Response) -> Input {
         match response {

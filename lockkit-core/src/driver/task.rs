@@ -5,6 +5,7 @@ use std::future::pending;
 use std::sync::Arc;
 
 use super::LiveClaim;
+use super::admission::Turn;
 use super::claim::State;
 use super::queue::QueueEntry;
 use super::request::PendingRequest;
@@ -14,14 +15,16 @@ use crate::types::BootInstant;
 
 enum Step {
     Send(PendingRequest),
-    Listen { new_receiver: Option<Wake>, entry: Option<Arc<QueueEntry>> },
+    Listen { new_receiver: Option<Wake>, entry: Option<Arc<QueueEntry>>, turn: Option<Arc<Turn>> },
     Exit,
 }
 
-/// Whether the task keeps running between requests in this `status`, to wait for a notification or
-/// for the client to close.
-pub(super) fn listens_in(status: Status) -> bool {
-    matches!(status, Status::Waiting | Status::Sweeping)
+impl State {
+    /// Whether the task keeps running between requests, to wait for a notification, for admission or
+    /// for the client to close.
+    pub(super) fn task_listens(&self) -> bool {
+        matches!(self.machine.status(), Status::Waiting | Status::Sweeping) || self.queued.is_some()
+    }
 }
 
 pub(super) async fn run(live: Arc<LiveClaim>) {
@@ -37,13 +40,14 @@ pub(super) async fn run(live: Arc<LiveClaim>) {
                 receiver = Wake::never();
                 live.complete(operation, future.finish(timeout).await, |_, _| ());
             }
-            Step::Listen { new_receiver, entry } => {
+            Step::Listen { new_receiver, entry, turn } => {
                 receiver = new_receiver.unwrap_or(receiver);
                 let direct = receiver.is_for_one_claim();
                 tokio::select! {
                     biased;
                     () = receiver.woken() => input = Some(Input::Notified { direct }),
                     notification = queue_changed(entry) => input = notification,
+                    () = decided(turn) => {}
                     () = live.wake_task.notified() => {}
                     () = owner_acquired, if live.claim.owner.is_some() => {}
                     () = closed => {}
@@ -60,6 +64,11 @@ async fn queue_changed(entry: Option<Arc<QueueEntry>>) -> Option<Input> {
         () = entry.key_released.notified() => Some(Input::Notified { direct: false }),
         () = entry.turn_granted.notified() => None,
     }
+}
+
+async fn decided(turn: Option<Arc<Turn>>) {
+    let Some(turn) = turn else { return pending().await };
+    turn.decided().await;
 }
 
 impl LiveClaim {
@@ -84,8 +93,9 @@ impl LiveClaim {
         let new_receiver = state.notifications.take();
         if let Some(request) = handed_off.or_else(|| self.take_request(state, now)) {
             Step::Send(request)
-        } else if listens_in(state.machine.status()) {
-            Step::Listen { new_receiver, entry }
+        } else if state.task_listens() {
+            let turn = state.queued.as_ref().and_then(|slot| slot.turn.clone());
+            Step::Listen { new_receiver, entry, turn }
         } else {
             state.task_running = false;
             Step::Exit

@@ -38,6 +38,7 @@ impl LiveClaim {
         self.sync_session(&mut state, now);
         let deadline_shrank = self.publish_deadline(&state);
         self.sync_queue(&mut state);
+        state.leave_outdated_slot(now);
         let deferred = self.apply_ordered_effects(&mut state, now);
         let needs_task = self.sync_background(&mut state, now);
 
@@ -157,12 +158,12 @@ impl LiveClaim {
             return false;
         }
 
-        let has_request =
-            request_at <= now || (state.parked.is_some() && state.handoff_at.is_none());
-        if state.task_running && (has_request || !task::listens_in(status)) {
+        let is_due = request_at <= now && state.queued.is_none();
+        let has_request = is_due || (state.parked.is_some() && state.handoff_at.is_none());
+        if state.task_running && (has_request || !state.task_listens()) {
             self.wake_task.notify_one();
         }
-        let needs_task = !state.task_running && (has_request || task::listens_in(status));
+        let needs_task = !state.task_running && (has_request || state.task_listens());
         state.task_running |= needs_task;
 
         let times = [state.handoff_at, Some(request_at).filter(|at| *at > now)];

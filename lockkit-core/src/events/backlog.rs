@@ -20,6 +20,8 @@ pub(super) struct Backlog {
     next_index: u64,
     /// The entries of the unfinished sequences that started while the backlog was full.
     droppable: HashMap<SequenceId, Vec<u64>>,
+    /// The entry of the [`EventKind::Backlog`] that arrived last while this backlog was full.
+    latest_report: Option<u64>,
     dropped: u64,
 }
 
@@ -40,6 +42,12 @@ impl Backlog {
         self.next_index += 1;
         if self.entries.len() < CAPACITY {
             self.entries.insert(index, (event.clone(), caller.cloned()));
+        } else if let EventKind::Backlog { .. } = event.kind {
+            // It reports totals, so the latest is enough, but that one must arrive.
+            let replaced =
+                self.latest_report.replace(index).and_then(|old| self.entries.remove(&old));
+            self.dropped += u64::from(replaced.is_some());
+            self.entries.insert(index, (event.clone(), None));
         } else if self.admit_overflow(event, index) {
             // Omit the span: any thread may drop this entry, and closing a span can block on the
             // application's logger.
@@ -105,6 +113,7 @@ fn position(event: &Event) -> Position {
         | EventKind::Renewed
         | EventKind::RenewalFailed { .. }
         | EventKind::ReleaseFailed { .. }
+        | EventKind::Backlog { .. }
         | EventKind::Warning { .. }
         | EventKind::JobCalled { .. }
         | EventKind::OccurrencesSkipped { .. }

@@ -136,13 +136,14 @@ pub trait LockExt: DistributedLock {
     /// # }).unwrap();
     /// ```
     ///
-    /// The keys are tried one at a time, in random order. If all are busy, the call waits for the first
-    /// that is freed, or polls on backends whose locks are [connections](crate::LeaseKind::Connection).
-    /// Each key that it tries or waits for has its own events.
+    /// The keys are tried one at a time, in random order. If they are busy, the call waits for the first
+    /// that is freed. It queues on only one key, and watches the others without a claim. On backends whose
+    /// locks are [connections](crate::LeaseKind::Connection), it polls. Each key that it tries or queues
+    /// on has its own events.
     ///
     /// To set options, pass a [`Request`] for each key. The shortest timeout limits the whole call. With
-    /// a zero timeout, each key is tried once. The lowest limit on [`attempts`](Request::attempts) applies
-    /// to the wait for each key.
+    /// a zero timeout, each key is tried once. With a limit on [`attempts`](Request::attempts), the call
+    /// polls, and the lowest limit applies to every key.
     ///
     /// # Errors
     /// Same as [`acquire`](Self::acquire). [`Error::Configuration`], before any I/O, unless there are 1

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::admission::{Priority, not_sent};
 use super::history::AttemptHistory;
 use super::poll::{PollSchedule, QUIET_AFTER, STARVING_AFTER, quiet_interval};
 use super::request::{Finished, InFlight};
@@ -50,6 +51,8 @@ pub(super) struct Acquiring {
     /// Whether the next attempt repeats the first one in order to subscribe to notifications. It
     /// does not count towards the attempt limit.
     subscribing: bool,
+    /// Whether the last attempt that was sent has failed.
+    pub(super) has_failed: bool,
     /// Why a `try_acquire` is being repeated. It is reported if the retry does not finish in time.
     try_error: Option<Error>,
     poll: PollSchedule,
@@ -77,6 +80,7 @@ impl Acquiring {
             notified: false,
             stalled_at: NEVER,
             subscribing: false,
+            has_failed: false,
             try_error: None,
             poll: PollSchedule::new(min, max),
             error_backoff: Backoff::between(min.min(FIRST_RETRY), max),
@@ -88,6 +92,15 @@ impl Acquiring {
         self.not_before.max(if self.has_turn { self.in_turn_at } else { out_of_turn_at })
     }
 
+    pub(super) fn priority(&self, history: &AttemptHistory) -> Priority {
+        let is_notified = self.notified && !self.subscribing;
+        if !history.seen_busy || is_notified || self.has_failed {
+            Priority::Acquire
+        } else {
+            Priority::Poll
+        }
+    }
+
     pub(super) fn attempt(
         &mut self,
         now: BootInstant,
@@ -96,6 +109,7 @@ impl Acquiring {
     ) -> Operation {
         self.fallback_poll_at = NEVER;
         self.restarted_at = None;
+        history.queued_since = None;
         if !std::mem::take(&mut self.subscribing) {
             history.attempts = history.attempts.saturating_add(1);
         }
@@ -104,9 +118,10 @@ impl Acquiring {
         }
         if history.has_waited {
             self.start_stall_timer(now, options);
-            return Operation::Attempt(Stage::Wait);
         }
-        Operation::Attempt(Stage::First)
+        // A claim that has only waited for admission still expects a free key.
+        let is_first = history.attempts == 1 && !history.seen_busy;
+        Operation::Attempt(if is_first { Stage::First } else { Stage::Wait })
     }
 
     fn start_stall_timer(&mut self, now: BootInstant, options: &Options) {
@@ -220,14 +235,26 @@ impl Machine {
         acquiring.not_before = until.min(limit);
     }
 
-    /// Treats a due first attempt as failed without sending it. Later attempts are still sent,
-    /// because the claim may already block a queue in the store.
-    pub(super) fn postpone_first_attempt(&mut self, now: BootInstant) {
-        if self.history.attempts == 0 && now >= self.next_request_at() {
-            let message = "the store cannot keep up with renewing the locks that this client \
-                           holds, so new acquires are postponed; hold fewer locks or raise the TTL";
-            self.on_error(now, Error::unavailable(message));
+    /// A waiter takes its place in the local queue now, so that later ones cannot overtake it.
+    pub(super) fn on_queued(&mut self, now: BootInstant) {
+        if matches!(self.phase, Phase::Acquiring(_)) && now >= self.next_request_at() {
+            self.history.queued_since.get_or_insert(now);
+            self.start_waiting(now);
         }
+    }
+
+    /// If this was a retry, the error of the store is more specific than that of the queue.
+    pub(super) fn on_attempt_not_sent(&mut self, now: BootInstant) {
+        let Phase::Acquiring(acquiring) = &mut self.phase else { return };
+        self.history.queued_since = None;
+        if self.options.is_try() {
+            let error = acquiring.try_error.take().unwrap_or_else(not_sent);
+            return self.reject(now, error);
+        }
+        // A retry would have even less time, so only a notification leads to another attempt.
+        acquiring.fallback_poll_at = NEVER;
+        self.history.last_error.get_or_insert_with(|| Arc::new(not_sent()));
+        self.retry(now, NEVER);
     }
 
     fn schedule_attempt(&mut self, at: BootInstant) {
@@ -253,6 +280,9 @@ impl Machine {
             return;
         };
         self.in_doubt.record_attempt(now, &result);
+        if let Phase::Acquiring(acquiring) = &mut self.phase {
+            acquiring.has_failed = matches!(result, Err(Error::Unavailable(_)));
+        }
         if may_have_copy {
             self.in_doubt.record_failure(now);
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::admission::not_sent;
 use super::{Options, timing};
 use crate::types::{BootInstant, Error, Failure, Holder, NotAcquired};
 use crate::util::rounded;
@@ -15,6 +16,8 @@ pub(super) struct AttemptHistory {
     pub(super) has_waited: bool,
     /// Whether the key was ever found held or awaited by another claim.
     pub(super) seen_busy: bool,
+    /// Since when the next attempt has waited for admission.
+    pub(super) queued_since: Option<BootInstant>,
     /// Set if the most recent attempt failed.
     pub(super) last_error: Option<Arc<Error>>,
     /// Set if the most recent response showed that the key is in use with another permit limit.
@@ -39,6 +42,7 @@ impl AttemptHistory {
             attempts: 0,
             has_waited: false,
             seen_busy: false,
+            queued_since: None,
             last_error: None,
             other_limit: None,
             granted: (started, Duration::ZERO),
@@ -85,14 +89,19 @@ impl AttemptHistory {
     ) -> Error {
         // A key that was busy is reported as busy unless the pending response is overdue.
         let usual = timing::overdue_after(options.op_timeout, self.refusal_took);
-        let tolerated = if self.seen_busy { usual } else { Duration::ZERO };
-        if let Some(pending) = attempt_sent.map(|sent| now.since(sent))
-            && pending >= tolerated
-        {
-            let error = Error::unavailable(format!(
-                "the store has not responded for {pending:?}",
-                pending = rounded(pending)
-            ));
+        let is_overdue = |since, was_busy: bool| !was_busy || now.since(since) >= usual;
+        let error = match (attempt_sent, self.queued_since) {
+            (Some(sent), _) if is_overdue(sent, self.seen_busy) => {
+                Some(Error::unavailable(format!(
+                    "the store has not responded for {pending:?}",
+                    pending = rounded(now.since(sent))
+                )))
+            }
+            // The waiter ahead of this one may not have been admitted either.
+            (_, Some(queued)) if is_overdue(queued, self.refused_at.is_some()) => Some(not_sent()),
+            _ => None,
+        };
+        if let Some(error) = error {
             if options.is_try() {
                 return error;
             }

@@ -68,11 +68,6 @@ impl Machine {
         self.phase = Phase::Held(held);
     }
 
-    /// Whether the next renewal has been due for long enough to suggest an overloaded store.
-    pub(crate) fn is_renewal_late(&self, now: BootInstant) -> bool {
-        matches!(&self.phase, Phase::Held(held) if now.since(held.renew_at) > held.lease.ttl / 20)
-    }
-
     pub(super) fn extend(&mut self, now: BootInstant) {
         if let Phase::Held(held) = &mut self.phase {
             held.extension_due = Some(now);

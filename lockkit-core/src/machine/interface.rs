@@ -122,8 +122,10 @@ pub(crate) enum Input {
         /// Whether it replaces a pending delay.
         restarts: bool,
     },
-    /// The store cannot keep up with the client's renewals, which have priority over new claims.
-    Overloaded,
+    /// The request that is due has to wait for admission.
+    Queued,
+    /// The request that is due was not admitted, because it could no longer finish in time.
+    NotSent,
     /// The claim's owner holds the key through another claim, whose deadline is `until`.
     OwnerHolds {
         until: BootInstant,

@@ -1,9 +1,10 @@
 //! The life cycle of one claim as a pure state machine: no clock, mutex, task or I/O.
 //!
-//! The driver passes the time and an [`Input`] to [`Machine::handle`]. It then asks the machine which
-//! request to send ([`Machine::take_request`]), when to call again ([`Machine::next_timeout`]) and what
-//! else to do ([`Machine::take_effects`]). At most one request is in flight, and the driver always
-//! reports its result, even after a cancellation.
+//! The driver passes the time and an [`Input`] to [`Machine::handle`]. It then asks the machine whether
+//! a request is due ([`Machine::demand`]), when to call again ([`Machine::next_timeout`]) and what else
+//! to do ([`Machine::take_effects`]). It takes the request ([`Machine::take_request`]) once the client's
+//! [`admission`] policy allows that. At most one request is in flight, and the driver always reports its
+//! result, even after a cancellation.
 //!
 //! ```text
 //! New -> Attempting -> Granted -> Held -> Releasing -> Finished
@@ -16,6 +17,7 @@
 //! claim. [`Status`] describes each state.
 
 mod acquire;
+pub(crate) mod admission;
 mod history;
 mod hold;
 mod in_doubt;
@@ -39,6 +41,7 @@ use self::in_doubt::InDoubtRequests;
 pub(crate) use self::interface::{
     Acquired, AttemptOutcome, Busy, Effect, Grant, Input, LeaseTimes, Operation, Options, Status,
 };
+pub(crate) use self::poll::quiet_interval;
 use self::release::{Failure, Releasing, Sweeping};
 use self::request::InFlight;
 pub(crate) use self::time_slice::{TimeSlice, Usage};
@@ -107,7 +110,8 @@ impl Machine {
             Input::Turn(has_turn) => self.set_turn(has_turn),
             Input::Notified { direct } => self.on_notification(now, direct),
             Input::Yield { until, restarts } => self.yield_until(now, until, restarts),
-            Input::Overloaded => self.postpone_first_attempt(now),
+            Input::Queued => self.on_queued(now),
+            Input::NotSent => self.on_not_sent(now),
             Input::OwnerHolds { until } => self.reenter(now, until),
             Input::Reject(error) => self.reject(now, error),
             Input::Cancel => self.cancel(now),

@@ -19,7 +19,7 @@ pub(super) const QUIET_AFTER: Duration = Duration::from_secs(3);
 
 /// The poll interval of such a waiter. A lost notification then delays it less than a crashed holder
 /// would.
-pub(super) fn quiet_interval(ttl: Duration, random: f64) -> Duration {
+pub(crate) fn quiet_interval(ttl: Duration, random: f64) -> Duration {
     ttl.min(Duration::from_secs(30)).mul_f64(0.5 + random / 10.0)
 }
 

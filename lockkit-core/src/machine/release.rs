@@ -20,7 +20,7 @@ pub(super) struct Releasing {
     held: Option<Held>,
     pub(super) send_at: BootInstant,
     /// One TTL after the first request, when the claim has expired anyway.
-    give_up_at: BootInstant,
+    pub(super) give_up_at: BootInstant,
     last_error: Option<Arc<Error>>,
     backoff: Backoff,
 }
@@ -41,6 +41,10 @@ pub(super) enum Failure {
 }
 
 impl Releasing {
+    pub(super) fn has_failed(&self) -> bool {
+        self.last_error.is_some()
+    }
+
     pub(super) fn request(&mut self, now: BootInstant, options: &Options) -> Operation {
         self.give_up_at = self.give_up_at.min(now + options.ttl);
         match &self.held {
@@ -181,7 +185,12 @@ impl Machine {
         }
     }
 
-    fn on_release_error(&mut self, now: BootInstant, sent: BootInstant, error: Arc<Error>) {
+    pub(super) fn on_release_error(
+        &mut self,
+        now: BootInstant,
+        sent: BootInstant,
+        error: Arc<Error>,
+    ) {
         self.emit(EventKind::ReleaseFailed { error: Arc::clone(&error) });
         let Phase::Releasing(releasing) = &mut self.phase else { return };
         if !error.is_retryable() || now >= releasing.give_up_at {

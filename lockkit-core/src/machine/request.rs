@@ -1,4 +1,4 @@
-//! Decides how long each request may take, and reports one that is overdue.
+//! Decides how urgent each request is and how long it may take, and reports one that is overdue.
 //!
 //! A renewal may use the rest of its lease, and an attempt the rest of the caller's timeout. That
 //! requires a backend which replaces a dead connection by itself. Any other backend learns of one
@@ -7,8 +7,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::admission::{Demand, Priority, Rank, not_sent};
 use super::{Effect, Machine, NEVER, Operation, Phase, timing};
-use crate::types::{BootInstant, Error, EventKind, Stage};
+use crate::types::{BootInstant, Error, EventKind, Stage, Wait};
+use crate::util::fnv1a;
 
 /// The request whose result the machine is waiting for.
 #[derive(Debug, Clone, Copy)]
@@ -29,6 +31,44 @@ pub(super) struct Finished {
 }
 
 impl Machine {
+    /// Describes the request that is due, if any.
+    pub(crate) fn demand(&self, now: BootInstant) -> Option<Demand> {
+        if now < self.next_request_at() {
+            return None;
+        }
+        let mut timeout = self.options.op_timeout;
+        let (priority, is_retry, finish_by) = match &self.phase {
+            Phase::Acquiring(acquiring) => {
+                if let Wait::Within(wait) = self.options.wait
+                    && !wait.is_zero()
+                {
+                    timeout = timeout.min(wait);
+                }
+                (acquiring.priority(&self.history), acquiring.has_failed, self.acquire_deadline)
+            }
+            Phase::Held(_) | Phase::Lingering(_) => (Priority::Renewal, false, NEVER),
+            Phase::Releasing(releasing) => {
+                (Priority::Release, releasing.has_failed(), releasing.give_up_at)
+            }
+            Phase::Sweeping(_) => (Priority::Poll, false, NEVER),
+            Phase::New | Phase::Granted { .. } | Phase::Finished => return None,
+        };
+        let rank = Rank { priority, key: Some(fnv1a(self.options.key.as_str())) };
+        // A try that has failed reports that error rather than wait for its retry.
+        let can_wait = priority != Priority::Acquire || !self.options.is_try();
+        Some(Demand { rank, is_retry, can_wait, finish_by, tolerance: timing::tolerance(timeout) })
+    }
+
+    /// Treats the request that is due as failed. Nothing was sent, so there is nothing to clean up.
+    pub(super) fn on_not_sent(&mut self, now: BootInstant) {
+        match self.phase {
+            _ if self.demand(now).is_none() => {}
+            Phase::Acquiring(_) => self.on_attempt_not_sent(now),
+            Phase::Releasing(_) => self.on_release_error(now, now, Arc::new(not_sent())),
+            _ => {}
+        }
+    }
+
     /// Records that `operation` is sent now, and returns its timeout.
     pub(super) fn begin_request(&mut self, now: BootInstant, operation: Operation) -> Duration {
         let timeout = self.request_timeout(now, operation).max(timing::TICK);

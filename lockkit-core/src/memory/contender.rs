@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::backend::{Attempt, Claim, Contender, Lease, Renewal, Resumption};
+use crate::backend::{Attempt, Claim, Contender, Lease, Renewal, Resumption, Watched};
 use crate::memory::shared::SharedStore;
 use crate::memory::store::{AttemptResult, WaitPolicy};
 use crate::types::{Released, Result, Stage, Token};
@@ -78,5 +78,10 @@ impl Contender for MemoryContender {
         let lease = Lease::new(now, self.claim.ttl);
         Ok(fence
             .map_or(Resumption::Gone, |fence| Resumption::Resumed { fence: Some(fence), lease }))
+    }
+
+    async fn watch(&mut self, _timeout: Duration) -> Result<Watched> {
+        let (mut store, now) = self.store.access()?;
+        Ok(store.watch(&self.claim.key, now))
     }
 }

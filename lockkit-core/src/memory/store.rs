@@ -4,7 +4,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::backend::{Bell, Claim, Wake};
+use crate::backend::{Bell, Claim, Wake, Watched};
 use crate::types::{BootInstant, Error, Holder, Key, Mode, Result, Token, Which};
 
 #[derive(Debug, Default)]
@@ -109,20 +109,32 @@ impl Store {
         let Some(entry) = self.keys.get_mut(&claim.key) else { return false };
         let held = entry.held.iter_mut().find(|h| h.token == claim.token && h.expires > now);
         let Some(held) = held else { return false };
-        held.expires = until;
+        if until < std::mem::replace(&mut held.expires, until) {
+            entry.notify_waiters();
+        }
         true
     }
 
     /// Gives the held claim with the token `from` to `claim`, and returns its fencing token.
     pub(super) fn resume(&mut self, claim: &Claim, from: Token, now: BootInstant) -> Option<u64> {
-        let held = self.keys.get_mut(&claim.key)?.held.iter_mut().find(|held| {
+        let entry = self.keys.get_mut(&claim.key)?;
+        let held = entry.held.iter_mut().find(|held| {
             [from, claim.token].contains(&held.token)
                 && held.mode == claim.mode
                 && held.expires > now
         })?;
         (held.token, held.label, held.expires) =
             (claim.token, claim.label.clone(), now + claim.ttl);
-        Some(held.fence)
+        let fence = held.fence;
+        // The new TTL may be shorter.
+        entry.notify_waiters();
+        Some(fence)
+    }
+
+    pub(super) fn watch(&mut self, key: &Key, now: BootInstant) -> Watched {
+        let holder = self.inspect(key, now);
+        let wake = self.keys.get(key).map_or_else(Wake::never, |entry| entry.notifier.listen());
+        Watched::of(holder, wake)
     }
 
     /// Removes the claim as a holder and as a waiter. Returns whether it was held.

@@ -125,6 +125,16 @@ pub enum EventKind {
         /// The time between the first and the last failed request.
         after: Duration,
     },
+    /// Requests are waiting in the client, because the store or the client's connections cannot keep up.
+    /// It is emitted a few times per second while any wait, and once more when none does.
+    #[non_exhaustive]
+    Backlog {
+        /// The number of requests that are waiting.
+        queued: usize,
+        /// The number of requests that have left the queue without being sent, since the client was
+        /// created.
+        not_sent: u64,
+    },
     /// The configuration works but is unsafe, such as an eviction policy or a connection to a
     /// replica.
     Warning {

@@ -1,61 +1,130 @@
-//! Renewals have priority over new acquires when the store cannot keep up.
+//! The admission policy as claims see it. Its own simulation covers the estimate of the limit.
 
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
 use lockkit_core::testing::{Fault, Op};
-use lockkit_core::{Guard, LockExt, Request, Stage};
+use lockkit_core::{DistributedLock, EventKind, Guard, LockExt, Request, Stage};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 use crate::common::{Fixture, LIMIT, MS, fixture};
 
-const LOCKS: usize = 100;
+const FIRST: Op = Op::Attempt(Stage::First);
 
-/// Acquires many locks, and waits until all their renewals are stuck in flight.
-async fn hold_with_backlog(fixture: &Fixture) -> Vec<Guard> {
-    fixture.faulty.every(Op::Renew, Fault::Hold);
-    let mut guards = Vec::new();
-    for n in 0..LOCKS {
-        let request = Request::new(n.to_string()).ttl(MS(9000)).op_timeout(MS(3000));
-        guards.push(fixture.faulty.acquire(request).await.unwrap());
+/// More than a client sends before it has had a response.
+const MANY: usize = 400;
+
+/// Starts acquires of `MANY` keys, whose attempts get no response.
+async fn saturate(fixture: &Fixture) -> JoinSet<lockkit_core::Result<Guard>> {
+    fixture.faulty.every(FIRST, Fault::Hold);
+    let mut callers = JoinSet::new();
+    for n in 0..MANY {
+        callers.spawn(fixture.faulty.acquire(Request::new(n.to_string()).op_timeout(MS(8000))));
     }
-    eventually(Strict(LIMIT), "all renewals are in flight", || {
-        fixture.faulty.count(Op::Renew) == LOCKS
-    })
-    .await;
-    guards
+    sleep(MS(1)).await;
+    callers
 }
 
 #[tokio::test(start_paused = true)]
-async fn acquires_wait_until_late_renewals_have_caught_up() {
+async fn a_request_that_is_not_sent_names_the_cause_and_needs_no_release() {
     let fixture = fixture();
     let client = &fixture.faulty;
-    client.next(Op::Renew, Fault::Delay(MS(600)));
-    let guards = hold_with_backlog(&fixture).await;
-    let deadlines = || guards.iter().map(Guard::remaining);
-    eventually(Strict(LIMIT), "one renewal succeeds late", || {
-        deadlines().any(|left| left > MS(7000))
-    })
-    .await;
-
-    let error =
-        client.try_acquire("new").await.expect_err("an acquire succeeded during the overload");
+    let mut events = client.core().events();
+    let callers = saturate(&fixture).await;
+    let error = client.acquire(Request::new("late").timeout(MS(20))).await.unwrap_err();
+    assert_eq!(error.reason(), "unavailable");
     assert!(error.is_retryable() && error.to_string().contains("cannot keep up"), "{error}");
-    let mut waiting = tokio::spawn(client.acquire("new"));
-    assert!(tokio::time::timeout(MS(200), &mut waiting).await.is_err());
-    let attempts = [Stage::Try, Stage::First, Stage::Wait].map(|s| client.count(Op::Attempt(s)));
-    assert_eq!(attempts, [0, LOCKS, 0], "an attempt was sent during the overload");
+    assert!(client.log().iter().all(|request| request.key.as_str() != "late"));
 
+    sleep(MS(300)).await;
+    client.every(FIRST, Fault::None);
     client.let_go();
-    let _guard =
-        waiting.await.unwrap().expect("the acquire should succeed once the backlog has drained");
-    assert!(guards.iter().all(Guard::is_held));
+    assert!(callers.join_all().await.iter().all(Result::is_ok));
+    sleep(MS(1000)).await;
+    let reports = std::iter::from_fn(|| events.try_recv()).filter_map(|event| match event.kind {
+        EventKind::Backlog { queued, not_sent, .. } => Some((queued, not_sent)),
+        _ => None,
+    });
+    let reports: Vec<_> = reports.collect();
+    assert!(reports[0].0 > 100 && reports.last() == Some(&(0, 1)), "{reports:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewals_and_releases_do_not_wait_for_acquires() {
+    let fixture = fixture();
+    let guard = fixture.faulty.acquire("held").await.unwrap();
+    let _callers = saturate(&fixture).await;
+    let before = fixture.elapsed();
+    guard.extend().await.unwrap();
+    guard.release().await.unwrap();
+    assert_eq!(fixture.elapsed(), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_waiters_of_a_key_keep_their_order() {
+    let fixture = fixture();
+    let client = &fixture.faulty;
+    let _callers = saturate(&fixture).await;
+    let mut waiters = JoinSet::new();
+    for n in 0..5 {
+        let acquire = client.acquire("contended");
+        waiters.spawn(async move { (acquire.await.unwrap().fence(), n) });
+        sleep(MS(1)).await;
+    }
+    client.every(FIRST, Fault::None);
+    client.let_go();
+    let mut grants = waiters.join_all().await;
+    grants.sort_unstable();
+    assert_eq!(Vec::from_iter(grants.into_iter().map(|(_, n)| n)), [0, 1, 2, 3, 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_moderate_load_is_never_queued() {
+    let fixture = fixture();
+    let mut events = fixture.faulty.core().events();
+    fixture.faulty.every(FIRST, Fault::Delay(MS(1500)));
+    let mut callers = JoinSet::new();
+    for n in 0..200 {
+        callers.spawn(fixture.faulty.acquire(n.to_string()));
+    }
+    assert!(callers.join_all().await.iter().all(Result::is_ok));
+    assert_eq!(fixture.elapsed(), MS(1500));
+    let mut kinds = std::iter::from_fn(|| events.try_recv()).map(|event| event.kind);
+    assert!(!kinds.any(|kind| matches!(kind, EventKind::Backlog { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn retries_are_a_bounded_share_of_the_requests() {
+    let fixture = fixture();
+    let client = &fixture.faulty;
+    let retry = Op::Attempt(Stage::Wait);
+    client.every(FIRST, Fault::Refuse);
+    client.every(retry, Fault::Refuse);
+    let mut callers = JoinSet::new();
+    for n in 0..MANY {
+        callers.spawn(client.acquire(n.to_string()));
+    }
+    sleep(MS(4000)).await;
+    let reserve_and_floor = 100 + 4 * 10;
+    let retries = client.count(retry);
+    assert!(retries <= MANY / 5 + reserve_and_floor, "too many retries: {retries}");
+    client.every(retry, Fault::None);
+    assert!(callers.join_all().await.iter().all(Result::is_ok), "a retry waited after the outage");
 }
 
 /// In a cluster, the unresponsive node may be unrelated to the new key.
 #[tokio::test(start_paused = true)]
 async fn unacknowledged_renewals_do_not_block_acquires() {
     let fixture = fixture();
-    let _guards = hold_with_backlog(&fixture).await;
-    tokio::time::sleep(MS(600)).await;
+    fixture.faulty.every(Op::Renew, Fault::Hold);
+    let mut guards = Vec::new();
+    for n in 0..MANY {
+        let request = Request::new(n.to_string()).ttl(MS(9000)).op_timeout(MS(3000));
+        guards.push(fixture.faulty.acquire(request).await.unwrap());
+    }
+    let are_in_flight = || fixture.faulty.count(Op::Renew) == MANY;
+    eventually(Strict(LIMIT), "all renewals are in flight", are_in_flight).await;
+    sleep(MS(1000)).await;
     assert!(fixture.faulty.try_acquire("new").await.unwrap().is_some());
     fixture.faulty.let_go();
 }

@@ -1,11 +1,15 @@
-//! A pool's waiter on a backend with connection-held locks, where it polls.
+//! A pool's waiter on a slow or failing store.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
+use async_trait::async_trait;
+use lockkit_core::support::Watched;
 use lockkit_core::testing::{Fault, Faulty, Op, core_on_clock_of};
 use lockkit_core::{
-    Claim, Contender, Core, DistributedLock, Error, LeaseKind, LockExt, Request, Settings, Stage,
+    Attempt, Claim, Contender, Core, DistributedLock, Error, LeaseKind, LockExt, Released, Renewal,
+    Request, Result, Settings, Stage, Wake,
 };
 use tokio::time::sleep;
 
@@ -13,6 +17,7 @@ use crate::common::{Fixture, MS, fixture, timed};
 
 const TRY: Op = Op::Attempt(Stage::Try);
 
+/// A backend with connection-held locks, whose waiters poll.
 #[derive(Debug)]
 struct ConnectionHeld {
     core: Core,
@@ -114,5 +119,61 @@ async fn the_lowest_limit_on_attempts_applies_to_every_key() {
     for result in [polled, waited] {
         let Err(Error::NotAcquired(error)) = result else { panic!("{result:?}") };
         assert_eq!(error.attempts, 3, "the limit was ignored");
+    }
+}
+
+/// A backend whose keys are all busy. Its watches take `latency`, except the first of each key.
+#[derive(Debug)]
+struct SlowWatches {
+    core: Core,
+    latency: Duration,
+}
+
+#[derive(Debug)]
+struct BusyKey {
+    latency: Duration,
+    was_read: bool,
+}
+
+impl DistributedLock for SlowWatches {
+    fn core(&self) -> &Core {
+        &self.core
+    }
+
+    fn contend(&self, _: Claim) -> Box<dyn Contender> {
+        Box::new(BusyKey { latency: self.latency, was_read: false })
+    }
+}
+
+#[async_trait]
+impl Contender for BusyKey {
+    async fn attempt(&mut self, _: Stage, _: Duration) -> Result<Attempt> {
+        Ok(Attempt::Busy { wake: Wake::never(), holder: None, free_in: None })
+    }
+
+    async fn renew(&mut self, _: Duration) -> Result<Renewal> {
+        unreachable!("no key is granted")
+    }
+
+    async fn release(&mut self, _: Duration) -> Result<Released> {
+        Ok(Released::NotFound)
+    }
+
+    async fn watch(&mut self, _: Duration) -> Result<Watched> {
+        if std::mem::replace(&mut self.was_read, true) {
+            sleep(self.latency).await;
+        }
+        Ok(Watched::Busy { wake: Wake::never(), holder: None, free_in: None })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pool_is_not_busy_while_the_read_of_a_key_is_overdue() {
+    for (latency, reason) in [(MS(500), "timeout"), (MS(25_000), "unavailable")] {
+        let fixture = fixture();
+        let store = fixture.faulty.core();
+        let core = core_on_clock_of(store, store.capabilities().clone(), Settings::default());
+        let error = SlowWatches { core, latency }.any(pool()).await.unwrap_err();
+        assert_eq!(error.reason(), reason, "the wrong reason with reads of {latency:?}: {error}");
     }
 }

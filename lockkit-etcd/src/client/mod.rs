@@ -179,8 +179,8 @@ impl Endpoints {
     }
 
     /// Sends a request to the preferred endpoint, and to the next one after each failure or hedge
-    /// delay. The first response wins, so the request must be safe to apply more than once, even
-    /// after this call has returned.
+    /// delay, if the client's budget allows that copy. The first response wins, so the request must be
+    /// safe to apply more than once, even after this call has returned.
     pub(crate) async fn call<T: FromCluster, F>(
         &self,
         deadline: Deadline,
@@ -199,7 +199,7 @@ impl Endpoints {
         // Each endpoint's driver client logs in separately.
         let mut logins_left = self.endpoints.len();
         let mut in_doubt = false;
-        let mut has_hedged = false;
+        let mut was_overdue = false;
         let mut pending = vec![start()];
         loop {
             // While the caller's task polls this future, a timer would only wake the background
@@ -220,18 +220,21 @@ impl Endpoints {
                 if deadline.has_passed() {
                     return Err(time_out(&pending, deadline, in_doubt));
                 }
+                was_overdue = true;
+                if !self.core.allows_copy(deadline) {
+                    continue;
+                }
                 if pending.len() >= self.endpoints.len() + EXTRA_COPIES {
                     // The oldest copies are kept, because the cluster may only be slow.
                     in_doubt |= pending.remove(self.endpoints.len()).was_sent();
                 }
-                has_hedged = true;
                 pending.push(start());
                 continue;
             };
             let error = match result {
                 Ok(value) => {
                     self.record_latency(sent);
-                    if has_hedged {
+                    if was_overdue {
                         self.return_to(epoch);
                     }
                     in_doubt |= pending.iter().any(PendingRequest::was_sent);

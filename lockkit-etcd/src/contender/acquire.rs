@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use etcd_client::KeyValue;
-use lockkit_core::support::Deadline;
+use etcd_client::{KeyValue, ResponseHeader, TxnOpResponse};
+use lockkit_core::support::{Deadline, Watched};
 use lockkit_core::{Attempt, BootInstant, Error, Holder, Mode, Result, Stage, Wake};
 use tokio::time::Instant;
 
@@ -208,16 +208,36 @@ impl EtcdContender {
                 lease.keep_alive_until(
                     BootInstant::now() + lease.ttl() + self.shared.max_poll_gap(),
                 );
-                let same_target = self.watch.as_ref().is_some_and(|w| w.is_for(&target));
-                let wake = match subscription.filter(|_| same_target) {
-                    Some(wake) => wake,
-                    None => self.start_watch(target, view.revision + 1),
-                };
-                let wake = wake.reliable_if(self.watch.as_ref().is_some_and(WatchHandle::is_live));
+                let wake = self.wake_for(target, view.revision, subscription);
                 Ok(Some(busy(wake, self.holder(view.oldest.as_ref()))))
             }
             Position::Unknown => Ok(None),
         }
+    }
+
+    /// Reads the oldest key of the queue and watches for its deletion, without joining the queue.
+    pub(super) async fn watch_holder(&mut self, deadline: Deadline) -> Result<Watched> {
+        let subscription = self.watch.as_ref().map(WatchHandle::subscribe);
+        let response = self.txn(self.txns.read_oldest(), deadline).await?.value;
+        let revision = response.header().map_or(0, ResponseHeader::revision);
+        let oldest = match response.op_responses().pop() {
+            Some(TxnOpResponse::Get(mut get)) => get.take_kvs().pop(),
+            _ => None,
+        };
+        let Some(oldest) = oldest else { return Ok(Watched::Free) };
+        let wake = self.wake_for(WatchTarget::Key(oldest.key().to_vec()), revision, subscription);
+        Ok(Watched::of(self.holder(Some(&oldest)), wake))
+    }
+
+    /// Returns the receiver for a deletion of `target` after `revision`. `subscription` is that of the
+    /// current watch, and must predate the read of that revision.
+    fn wake_for(&mut self, target: WatchTarget, revision: i64, subscription: Option<Wake>) -> Wake {
+        let same_target = self.watch.as_ref().is_some_and(|watch| watch.is_for(&target));
+        let wake = match subscription.filter(|_| same_target) {
+            Some(wake) => wake,
+            None => self.start_watch(target, revision + 1),
+        };
+        wake.reliable_if(self.watch.as_ref().is_some_and(WatchHandle::is_live))
     }
 
     /// Watches `target` from revision `from`, and returns the receiver of its notifications.

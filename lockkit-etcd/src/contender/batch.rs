@@ -8,7 +8,7 @@ use lockkit_core::{Mode, Result};
 
 use super::txn::{CreateOptions, Position, QueueView, StoredKey};
 use super::{Deleted, EtcdContender};
-use crate::batch::{Applied, ExclusiveBatch};
+use crate::batch::{Applied, ExclusiveBatch, Member};
 use crate::client::{CallError, Response};
 
 impl EtcdContender {
@@ -26,7 +26,8 @@ impl EtcdContender {
         deadline: Deadline,
     ) -> Result<Option<QueueView>> {
         let lease = self.join_lease(deadline).await?;
-        let create = TxnOp::txn(self.txns.create_if_free(lease.id(), CreateOptions::default()));
+        let operation = TxnOp::txn(self.txns.create_if_free(lease.id(), CreateOptions::default()));
+        let create = Member { operation, put: Some(self.txns.put(lease.id())) };
         self.create_in_flight = Some(Arc::clone(&lease));
         let kind = BatchKind::Acquire(self.claim.ttl);
         let result = pending.submit(kind, &self.claim.key, create, deadline).await;
@@ -55,7 +56,8 @@ impl EtcdContender {
     pub(super) async fn delete(&self, deadline: Deadline) -> Result<Deleted, CallError> {
         let pending = self.begin_batchable();
         if let Some(pending) = pending.as_ref().filter(|pending| pending.should_batch()) {
-            let delete = TxnOp::delete(&self.txns.own_key[..], None);
+            let delete =
+                Member { operation: TxnOp::delete(&self.txns.own_key[..], None), put: None };
             match pending.submit(BatchKind::Release, &self.claim.key, delete, deadline).await {
                 Batched::Confirmed(Applied { in_doubt, .. }) => {
                     return Ok(Deleted { existed: true, in_doubt });

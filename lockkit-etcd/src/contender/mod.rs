@@ -17,7 +17,7 @@ use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use etcd_client::{Txn, TxnResponse};
-use lockkit_core::support::Deadline;
+use lockkit_core::support::{Deadline, Priority, Watched};
 use lockkit_core::{
     Attempt, BootInstant, Claim, Contender, Error, Mode, Released, Renewal, Result, Resumption,
     Stage, Token,
@@ -286,7 +286,7 @@ impl Contender for EtcdContender {
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
         self.check_cancelled_create();
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+        let deadline = Deadline::for_claim(&self.claim, timeout).with_priority(Priority::Renewal);
         let Some((key, ttl)) = self.batchable_key() else {
             // Boxed, because all claims of a lease allocate this future at the same time.
             return Box::pin(self.renew_individually(deadline)).await;
@@ -315,6 +315,10 @@ impl Contender for EtcdContender {
 
     fn stored_tokens(&self) -> Vec<Token> {
         if self.unresumable { vec![Token::UNRESUMABLE] } else { Vec::new() }
+    }
+
+    async fn watch(&mut self, timeout: Duration) -> Result<Watched> {
+        self.watch_holder(Deadline::for_claim(&self.claim, timeout)).await
     }
 
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {

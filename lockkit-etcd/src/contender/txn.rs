@@ -153,6 +153,11 @@ impl ClaimTxns {
             .or_else([self.get_oldest(), self.get_own_key()])
     }
 
+    /// Reads the first key of the queue.
+    pub(crate) fn read_oldest(&self) -> Txn {
+        Txn::new().and_then([self.get_oldest()])
+    }
+
     /// Counts the claims in the queue, for `try_acquire` of a permit.
     pub(crate) fn count(&self) -> Txn {
         let all = self.keys.all();
@@ -226,7 +231,7 @@ impl ClaimTxns {
         }
     }
 
-    fn put(&self, lease: i64) -> TxnOp {
+    pub(crate) fn put(&self, lease: i64) -> TxnOp {
         let options = PutOptions::new().with_lease(lease);
         TxnOp::put(self.own_key.clone(), self.value.clone(), Some(options))
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use etcd_client::{Txn, TxnOp, TxnOpResponse};
-use lockkit_core::support::{Deadline, RenewBatch};
+use lockkit_core::support::{Deadline, Priority, RenewBatch};
 use lockkit_core::{BootInstant, Lease, Result};
 
 use super::lease::ServerLease;
@@ -44,7 +44,8 @@ impl RenewBatch for BatchRenewer {
         ttl: Duration,
         timeout: Duration,
     ) -> Result<Vec<Option<Lease>>> {
-        let deadline = self.endpoints.core.deadline_for_ttl(ttl, timeout);
+        let deadline =
+            self.endpoints.core.deadline_for_ttl(ttl, timeout).with_priority(Priority::Renewal);
         let since = BootInstant::now() - ttl / KEEP_ALIVE_AGE_DIVISOR;
         let mut leases: Vec<_> = items.iter().map(|item| &item.lease).collect();
         leases.sort_unstable_by_key(|lease| lease.id());

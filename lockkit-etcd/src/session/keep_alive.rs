@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use etcd_client::{LeaseKeepAliveStream, LeaseKeeper, LeaseTimeToLiveResponse};
 use lockkit_core::BootInstant;
-use lockkit_core::support::{Backoff, Deadline, Outcome, race};
+use lockkit_core::support::{Backoff, Deadline, Outcome, Priority, race};
 use tokio::time;
 
 use super::lease::{Action, ServerLease};
@@ -101,7 +101,7 @@ impl KeepAliveTask {
         let look_up = |client: Arc<etcd_client::Client>| async move {
             client.lease_client().time_to_live(id, None).await
         };
-        self.endpoints.call(self.deadline(), look_up).await
+        self.endpoints.call(self.deadline().with_priority(Priority::Renewal), look_up).await
     }
 
     /// Sends one keep-alive, and copies on new streams while it is overdue. A paused leader also stalls

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use conformance_tests::servers::Etcd;
-use lockkit_core::{DistributedLock, Key, LockExt, Renewal, Which};
+use lockkit_core::testing::batch_every_request;
+use lockkit_core::{DistributedLock, Key, LockExt, Renewal, Request, Which};
 
 use crate::batches::{LIMIT, hold, renew_all};
 use crate::clients::*;
@@ -52,6 +53,22 @@ async fn assert_locks_survive_a_full_database() {
 #[tokio::test]
 async fn locks_survive_a_full_database() {
     assert_locks_survive_a_full_database().await;
+}
+
+#[tokio::test]
+async fn a_batch_is_refused_like_its_members() {
+    let server = start_with_quota();
+    let lock = client(&[server.address()], "");
+    batch_every_request(lock.core());
+    // A full server grants no new lease, so the client must already have one.
+    let held = lock.acquire("held").await.unwrap();
+    assert_eq!(lock.core().batched_requests(), 1, "a batch is refused below the quota");
+    fill(&server);
+    let error =
+        lock.acquire(Request::new("new").timeout(Duration::from_secs(1))).await.unwrap_err();
+    assert!(error.to_string().contains("out of space"), "{error}");
+    assert_eq!(server.keys(PREFIX).unwrap().len(), 1, "a full server has stored a claim");
+    held.release().await.unwrap();
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::jiff::Timestamp;
+use lockkit_core::support::Priority;
 use lockkit_core::{Bare, Key, Result, Token};
 
 use crate::client::Budget;
@@ -17,6 +18,7 @@ pub(crate) async fn cycle(shared: Arc<Shared>, key: Key) -> Result<()> {
     let record = locks.new_record(&key, &locks.name(&key)?).with_claim(&claim, Timestamp::now());
     let created = leases.write(&record, Budget::new(core.deadline(core.op_timeout()))).await?;
     let created = created.ok_or_else(Bare::busy)?;
-    leases.delete(&created.record, Budget::for_holder(core.deadline(core.op_timeout()))).await?;
+    let deadline = core.deadline(core.op_timeout()).with_priority(Priority::Release);
+    leases.delete(&created.record, Budget::new(deadline)).await?;
     Ok(())
 }

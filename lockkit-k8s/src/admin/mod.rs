@@ -6,6 +6,7 @@ mod servers;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use lockkit_core::support::Priority;
 use lockkit_core::{Admin, Cursor, Error, Holder, Key, Page, Result, Server, Which};
 
 pub(crate) use self::servers::VERBS;
@@ -62,7 +63,7 @@ impl Admin for Shared {
 
     async fn raise_watermark(&self, name: &Key, value: u64, timeout: Duration) -> Result<()> {
         let lease_name = self.watermarks.name(name)?;
-        let budget = self.budget(timeout);
+        let budget = Budget::new(self.core.deadline(timeout).with_priority(Priority::Release));
         loop {
             let base = match self.leases.get(&lease_name, budget).await? {
                 Some(lease) if parse_watermark(name, &lease.record)? > value => return Ok(()),

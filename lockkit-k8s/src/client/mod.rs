@@ -15,8 +15,8 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::fmt::rfc2822::DateTimeParser;
 use kube::client::Body;
-use lockkit_core::support::{Deadline, Mutex, race};
-use lockkit_core::{BootInstant, Reading};
+use lockkit_core::support::{Deadline, Mutex, Priority, race};
+use lockkit_core::{BootInstant, Core, Reading};
 use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -35,22 +35,21 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 const MAX_RETRY_AFTER_SECONDS: u64 = 8;
 
-/// The deadline and the priority of one operation, which may take several requests.
+/// The deadline of one operation, and whether its overdue requests are copied.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Budget {
     deadline: Deadline,
-    is_for_holder: bool,
     allows_copies: bool,
 }
 
 impl Budget {
     pub(crate) fn new(deadline: Deadline) -> Self {
-        Self { deadline, is_for_holder: false, allows_copies: true }
+        Self { deadline, allows_copies: true }
     }
 
-    /// For renewals and releases. They have their own connections and ignore `Retry-After`.
-    pub(crate) fn for_holder(deadline: Deadline) -> Self {
-        Self { deadline, is_for_holder: true, allows_copies: true }
+    /// Renewals, releases and job records have their own connections, and ignore `Retry-After`.
+    fn is_for_holder(self) -> bool {
+        self.deadline.rank().priority < Priority::Acquire
     }
 
     /// For an operation that would take a conflict with its own copy for a missing Lease.
@@ -84,6 +83,7 @@ enum Transport {
 }
 
 pub(crate) struct Client {
+    core: Core,
     transport: Transport,
     holder_slots: Semaphore,
     other_slots: Semaphore,
@@ -96,16 +96,17 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn new(connector: Connector) -> Self {
-        Self::with_transport(Transport::Own(Arc::new(connector)))
+    pub(crate) fn new(core: Core, connector: Connector) -> Self {
+        Self::with_transport(core, Transport::Own(Arc::new(connector)))
     }
 
-    pub(crate) fn external(client: kube::Client) -> Self {
-        Self::with_transport(Transport::External(client))
+    pub(crate) fn external(core: Core, client: kube::Client) -> Self {
+        Self::with_transport(core, Transport::External(client))
     }
 
-    fn with_transport(transport: Transport) -> Self {
+    fn with_transport(core: Core, transport: Transport) -> Self {
         Self {
+            core,
             transport,
             holder_slots: Semaphore::new(MAX_IN_FLIGHT),
             other_slots: Semaphore::new(MAX_IN_FLIGHT),
@@ -180,7 +181,7 @@ impl Client {
             };
             match (error.code, self.connector()) {
                 // The next round waits for `Retry-After`, or fails if there is no time for that.
-                (Some(Code::Throttled), _) if !budget.is_for_holder => {}
+                (Some(Code::Throttled), _) if !budget.is_for_holder() => {}
                 (Some(Code::Unauthenticated), Some(connector)) if !has_reloaded => {
                     has_reloaded = true;
                     budget.deadline.limit(connector.replace(token.as_ref())).await.map_err(
@@ -207,8 +208,10 @@ impl Client {
         &self,
         call: &Call<'_>,
         token: Option<&HeaderValue>,
-        Budget { deadline, is_for_holder, allows_copies }: Budget,
+        budget: Budget,
     ) -> K8sResult<Reply> {
+        let deadline = budget.deadline;
+        let is_for_holder = budget.is_for_holder();
         // A request that is sent with little time left would only break its connection.
         let now = Instant::now();
         let send_by = now + deadline.remaining() / 2;
@@ -232,8 +235,8 @@ impl Client {
             if number == 0 {
                 return self.send_first(call, token).await;
             }
-            if !allows_copies {
-                return std::future::pending().await;
+            if !budget.allows_copies || !self.core.allows_copy(deadline) {
+                return Err(K8sError::not_sent("the request is not copied"));
             }
             // A copy that hangs must not keep its slot from later ones. The first has more time,
             // in case the server is slow as well.

@@ -7,15 +7,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use lockkit_core::listing::behind;
+use lockkit_core::support::Priority;
 use lockkit_core::{Admin, Core, Cursor, Error, Holder, Key, Page, Result, Server, Which};
 
 use crate::common::table::TableName;
 use crate::common::watermark::{page_of, remaining_names};
 use crate::server::client::Client;
-use crate::server::client::connection::Row;
-use crate::server::client::deployment::privileges::Privilege;
 use crate::server::config::options::SqlOptions;
+use crate::server::deployment::privileges::Privilege;
 use crate::server::diagnostics;
+use crate::server::driver::connection::Row;
 use crate::server::error::{malformed, response_timeout};
 use crate::server::format::dialect::Dialect;
 use crate::server::format::hex::decode_hex;
@@ -83,9 +84,7 @@ impl Admin for SqlAdmin {
         let (client, until) = (&self.client, behind(prefix.as_bytes()));
         let from = from.map_or(prefix.as_bytes(), Cursor::as_bytes);
         let args = [("from", Value::Bytes(from)), ("until", Value::Bytes(&until))];
-        let response = client
-            .execute(&client.requests, &self.list, &args, self.core.deadline(timeout))
-            .await?;
+        let response = client.execute(&self.list, &args, self.core.deadline(timeout)).await?;
         let row = |row: &Row| {
             // A name that is not UTF-8 is not a lockkit key.
             Ok((decode_hex(&row.ascii(0)?).unwrap_or_default(), row.int(1)? != 0))
@@ -100,7 +99,8 @@ impl Admin for SqlAdmin {
     }
 
     async fn force_release(&self, key: &Key, which: Which, timeout: Duration) -> Result<bool> {
-        self.strategy.force_release(key, which, self.core.deadline(timeout)).await
+        let deadline = self.core.deadline(timeout).with_priority(Priority::Release);
+        self.strategy.force_release(key, which, deadline).await
     }
 
     async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
@@ -108,11 +108,13 @@ impl Admin for SqlAdmin {
     }
 
     async fn raise_watermark(&self, name: &Key, value: u64, timeout: Duration) -> Result<()> {
-        self.watermarks.raise(name, value, self.core.deadline(timeout)).await
+        let deadline = self.core.deadline(timeout).with_priority(Priority::Release);
+        self.watermarks.raise(name, value, deadline).await
     }
 
     async fn remove_watermark(&self, name: &Key, timeout: Duration) -> Result<bool> {
-        self.watermarks.remove(name, self.core.deadline(timeout)).await
+        let deadline = self.core.deadline(timeout).with_priority(Priority::Release);
+        self.watermarks.remove(name, deadline).await
     }
 
     async fn list_watermarks(

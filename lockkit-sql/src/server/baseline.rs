@@ -11,6 +11,7 @@ use crate::common::table::TableName;
 use crate::server::client::{Client, RequestOrder};
 use crate::server::format::dialect::Dialect;
 use crate::server::format::statement::{Statement, Value};
+use crate::server::pool::Via;
 
 /// An upsert and an update for the table of one strategy.
 #[derive(Debug)]
@@ -62,7 +63,7 @@ impl Baseline {
         let args = [("name", Value::Bytes(&name))];
         for statement in &self.0 {
             client
-                .execute_in_order(&client.requests, statement, &args, deadline, Some(order))
+                .execute_in_order(Via::AnyConnection, statement, &args, deadline, Some(order))
                 .await?;
         }
         Ok(())

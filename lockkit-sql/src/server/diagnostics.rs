@@ -6,12 +6,13 @@ use std::time::{Duration, SystemTime};
 use lockkit_core::support::{Check, Finding, Level, Status};
 use lockkit_core::{Core, Error, Result, Server, Work};
 
-use crate::server::client::connection::Request;
-use crate::server::client::deployment::privileges::{self, Privilege};
-use crate::server::client::{Client, survey};
+use crate::server::client::Client;
+use crate::server::deployment::privileges::{self, Privilege};
+use crate::server::driver::connection::Request;
 use crate::server::error::{Code, malformed, response_timeout};
 use crate::server::format::dialect::Dialect;
 use crate::server::format::statement::Statement;
+use crate::server::hosts::survey;
 use crate::server::transactions;
 use crate::server::watermark::Watermarks;
 
@@ -129,8 +130,7 @@ async fn read_server(
     let text = SERVER[usize::from(client.dialect == Dialect::MySql)];
     let statement = Statement::new(client.dialect, text, &[]);
     let sent = SystemTime::now();
-    let response =
-        client.execute(&client.requests, &statement, &[], client.deadline(timeout)).await?;
+    let response = client.execute(&statement, &[], client.deadline(timeout)).await?;
     let Some(row) = response.result.rows.first() else { return Ok(Server::default()) };
     let read = || Ok((row.ascii(0)?, row.int(2)?));
     let (version, written) = read().map_err(malformed)?;
@@ -144,8 +144,7 @@ async fn read_server(
         }
         Dialect::MySql => {
             let statement = Statement::new(client.dialect, STATEMENT_COUNT, &[]);
-            let response =
-                client.execute(&client.requests, &statement, &[], client.deadline(timeout)).await?;
+            let response = client.execute(&statement, &[], client.deadline(timeout)).await?;
             let count = response.result.rows.first().and_then(|row| row.ascii(1).ok());
             count.and_then(|n| n.parse().ok()).map(|done| Work { done, what: "statements" })
         }
@@ -154,7 +153,7 @@ async fn read_server(
         let text = "a connection pooler is between this client and the server";
         server.facts.push(("pooler", text.to_owned()));
     }
-    let mut conn = client.requests.acquire(client.deadline(timeout)).await?;
+    let mut conn = client.pool.acquire(client.deadline(timeout)).await?;
     let missing = privileges::find_missing(&mut conn, client.dialect, privileges);
     if let Ok(Ok(missing)) = tokio::time::timeout(timeout / 4, missing).await {
         for text in missing {

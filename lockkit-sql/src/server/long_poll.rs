@@ -15,9 +15,9 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::table::TableName;
-use crate::server::client::connection::Connection;
-use crate::server::client::connector::Connector;
+use crate::server::driver::connection::Connection;
 use crate::server::format::long_poll::wait_for_change;
+use crate::server::hosts::connector::Connector;
 
 /// The duration of a request in which no row changes. A request cannot be interrupted, so this is
 /// also how long a newly awaited key can go unwatched.

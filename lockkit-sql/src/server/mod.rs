@@ -11,7 +11,11 @@
 //! | `transactions` | locks and fencing checks in the application's transactions |
 //! | `strategy` | acquire, renew and release, for each strategy |
 //! | `notify`, `long_poll` | release notifications in PostgreSQL; in MySQL |
-//! | `client` | connections, pools, retries and failover |
+//! | `client` | sending and retrying statements |
+//! | `pool` | which request gets a connection, and when one is opened or closed |
+//! | `hosts` | choosing the server, and failover |
+//! | `deployment` | checks of the server's configuration |
+//! | `driver` | one connection |
 //! | `config`, `error` | URL and options; classification of driver errors |
 //! | `format` | frozen schemas and statements |
 
@@ -20,12 +24,16 @@ mod baseline;
 mod capabilities;
 mod client;
 mod config;
+mod deployment;
 mod diagnostics;
+mod driver;
 mod error;
 mod format;
+mod hosts;
 mod lock;
 mod long_poll;
 mod notify;
+mod pool;
 mod strategy;
 pub mod transactions;
 mod watermark;

@@ -17,8 +17,8 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
 
 use crate::server::client::Client;
-use crate::server::client::connection::Request;
-use crate::server::client::tls::handshake;
+use crate::server::driver::connection::Request;
+use crate::server::driver::tls::handshake;
 use crate::server::format::hex::push_hex;
 
 /// Routes notifications to the waiters of one client, by key.
@@ -199,9 +199,9 @@ async fn open(notifier: &Notifier, client: &Client) -> Option<PgListener> {
 async fn send_heartbeat(client: &Client, channel: &str, payload: &str) -> bool {
     let deadline = client.background_deadline();
     let text = format!("SELECT pg_notify('{channel}', '{payload}') IS NULL");
-    let Ok(mut conn) = client.requests.acquire(deadline).await else { return false };
+    let Ok(mut conn) = client.pool.acquire(deadline).await else { return false };
     deadline
-        .limit(conn.send(Request::Text(&text), None))
+        .limit(conn.send_watched(Request::Text(&text), None))
         .await
         .is_ok_and(|response| response.is_ok())
 }

@@ -5,13 +5,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use lockkit_core::support::{Deadline, Mutex};
-use lockkit_core::{Core, Error, Key, Result};
+use lockkit_core::{BootInstant, Core, Error, Key, Result};
 
 use crate::common::table::TableName;
 use crate::server::client::Client;
-use crate::server::client::connection::{QueryResult, Request, Row};
-use crate::server::client::deployment::privileges::probe_upsert;
 use crate::server::config::options::SqlOptions;
+use crate::server::deployment::privileges::probe_upsert;
+use crate::server::driver::connection::{QueryResult, Request, Row};
 use crate::server::error::{Code, SqlError, malformed, read_only};
 use crate::server::format::dialect::{Dialect, WRITABLE};
 use crate::server::format::hex::decode_bytes;
@@ -154,7 +154,7 @@ impl Watermarks {
             // Creates the lock table, which determines the schema.
             let text = format!(r#"SELECT 1 FROM "{}" WHERE false"#, self.lock_table.as_str());
             let probe = Statement::unprepared(dialect, &text);
-            client.execute(&client.requests, &probe, &[], deadline).await?;
+            client.execute(&probe, &[], deadline).await?;
             place = self.locate(deadline).await?;
         }
         self.create(&place, deadline).await.map_err(|e| self.explain("raise", &place, e))?;
@@ -248,7 +248,7 @@ impl Watermarks {
         let decode = || Ok((row.ascii(0)?, row.int(1)? != 0, row.int(2)? != 0));
         let (schema, has_table, is_writable) = decode().map_err(malformed)?;
         if !is_writable {
-            self.client.requests.close_idle();
+            self.client.pool.invalidate(BootInstant::now());
             return Err(read_only(self.client.connector.address()).into());
         }
         Ok(Place { schema, has_table })

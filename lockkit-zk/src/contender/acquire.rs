@@ -57,7 +57,6 @@ impl ZkContender {
         if self.incompatible_head.is_some() {
             retry_delay().await;
         }
-        let _permit = session.attempt_permit().await?;
         if self.in_doubt.is_some() {
             self.resolve_in_doubt(&session).await?;
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use lockkit_core::support::Deadline;
+use lockkit_core::support::{Deadline, Watched};
 use lockkit_core::{
     Attempt, BootInstant, Claim, Contender, Holder, Released, Renewal, Result, Stage, Wake,
 };
@@ -132,6 +132,12 @@ impl Contender for ZkContender {
         let deadline = Deadline::for_claim(&self.claim, timeout);
         let sessions = Arc::clone(&self.store.sessions);
         sessions.limit(deadline, self.release_with_retries()).await
+    }
+
+    async fn watch(&mut self, timeout: Duration) -> Result<Watched> {
+        let deadline = Deadline::for_claim(&self.claim, timeout);
+        let sessions = Arc::clone(&self.store.sessions);
+        sessions.limit(deadline, async { Ok(self.watch_head().await?) }).await
     }
 
     /// Zero, because `lockkit-core` need not repeat its cleanup: a session's requests take effect

@@ -1,5 +1,6 @@
 //! Watches and polls the predecessor of a waiting claim.
 
+use lockkit_core::support::Watched;
 use lockkit_core::{Attempt, Mode};
 use zookeeper_client::Error as ZkError;
 
@@ -89,6 +90,32 @@ impl ZkContender {
         let wake = watch.subscribe();
         self.watch = Some(watch);
         Ok(Some(busy(wake, holder)))
+    }
+
+    /// Watches the head of the queue, without joining the queue.
+    pub(super) async fn watch_head(&mut self) -> RequestResult<Watched> {
+        let session = self.store.default_session().await?;
+        loop {
+            let lock = &self.paths.lock;
+            let claims = queue::parse_claims(nodes::children(&session, lock).await?);
+            let queue = nodes::sort_queue(&session, lock, claims).await?;
+            let Some(head) = queue.head() else { return Ok(Watched::Free) };
+            let holder = head.parsed.token;
+            let path = self.paths.path(&head.name);
+            if let Some(watch) = self.watch.as_ref().filter(|watch| watch.is_set()) {
+                // Subscribe first, so that a notification in between is not lost.
+                let wake = watch.subscribe();
+                if watch.node.as_ref() == Some(&path) && !watch.has_fired() {
+                    return Ok(Watched::Busy { wake, holder, free_in: None });
+                }
+            }
+            let predecessor = Predecessor::Node(head.name.clone());
+            if let Some(Attempt::Busy { wake, .. }) =
+                self.watch_predecessor(&session, predecessor, path).await?
+            {
+                return Ok(Watched::Busy { wake, holder, free_in: None });
+            }
+        }
     }
 
     /// Confirms that the claim must keep waiting, or returns `None` if the queue must be listed.

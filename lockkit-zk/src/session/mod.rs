@@ -18,7 +18,7 @@ use std::time::Duration;
 use lockkit_core::support::{Mutex, RenewalBatcher};
 use lockkit_core::{BootInstant, Credentials, Lease, SharedLease, Token};
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, SetOnce};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce};
 use zookeeper_client::{Client, SessionState};
 
 use self::path_quota::{PathQuota, Reservation};
@@ -27,9 +27,7 @@ use self::renewal::BatchRenewer;
 use self::uncontended::UncontendedCache;
 use self::version::ServerVersion;
 use crate::client::{DriverTask, Opened};
-use crate::error::{
-    RequestError, RequestResult, session_ended, session_resumed, termination_reason,
-};
+use crate::error::{RequestResult, session_ended, session_resumed, termination_reason};
 
 /// A session shared by claims. It closes when the pool and the last claim have dropped it.
 #[derive(Debug)]
@@ -37,7 +35,6 @@ pub(crate) struct Session {
     pub(crate) zk: Client,
     pub(crate) driver: DriverTask,
     lease: SharedLease,
-    attempts: Semaphore,
     runtime: Handle,
     /// The claim tokens of registered claims. A node with any other token is an orphan: its claim
     /// has ended.
@@ -82,10 +79,6 @@ impl Drop for Registration {
     }
 }
 
-/// Limits concurrent acquire attempts. A session's requests are processed in order, so too many
-/// attempts would delay renewals.
-const MAX_CONCURRENT_ATTEMPTS: usize = 64;
-
 /// The limit on the total length of the paths that waiters watch.
 ///
 /// The driver restores all watches on reconnect. Above 128 KiB it splits the request, treats the
@@ -114,7 +107,7 @@ impl Session {
         lease: SharedLease,
         claims: Claims,
     ) -> Self {
-        let (attempts, runtime) = (Semaphore::new(MAX_CONCURRENT_ATTEMPTS), Handle::current());
+        let runtime = Handle::current();
         let uncontended = UncontendedCache::default();
         let watch_quota = Arc::new(Semaphore::new(MAX_WATCHED_BYTES));
         let writes = QuorumWrites::new(zk.clone(), id);
@@ -126,7 +119,6 @@ impl Session {
             zk,
             driver,
             lease,
-            attempts,
             runtime,
             claims,
             uncontended,
@@ -206,12 +198,6 @@ impl Session {
     /// The session timeout that the server granted.
     pub(crate) fn timeout(&self) -> Duration {
         self.zk.session_timeout()
-    }
-
-    /// Waits until fewer than [`MAX_CONCURRENT_ATTEMPTS`] acquire attempts are in flight.
-    pub(crate) async fn attempt_permit(&self) -> RequestResult<SemaphorePermit<'_>> {
-        let permit = self.attempts.acquire().await;
-        permit.map_err(|_| RequestError::not_sent("the ZooKeeper session was closed"))
     }
 
     /// The lease of a claim whose node existed after a quorum write sent at `sent`.

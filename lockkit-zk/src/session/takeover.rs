@@ -1,8 +1,9 @@
 //! Moves a session to a new driver client if its connection is dead or its login is rejected.
 //!
 //! The driver waits two fifths of the session timeout for a response, which lets a slow server
-//! respond. A dead connection is detected sooner: a server accepts a new session while a request
-//! that was sent earlier is still unanswered. Both wait for the same writes on a slow ensemble.
+//! respond. A dead connection is detected sooner: a server commits a write on a new session while a
+//! request that was sent earlier is still unanswered. Both wait for the same writes on a slow ensemble.
+//! Opening the session would not prove that, because a local session needs no write.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -12,9 +13,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use zookeeper_client::{Client, Error as ZkError, SessionState};
 
+use super::quorum::commit_no_op;
 use super::{Session, login, orphans};
 use crate::client::{Connector, Opened};
-use crate::error::{Code, termination_reason};
+use crate::error::{Code, RequestResult, classify, termination_reason};
 
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -91,14 +93,16 @@ async fn responds(zk: &Client) -> bool {
     has_responded
 }
 
-/// After `delay`, looks for a host that accepts a session until there is one.
+/// After `delay`, looks for a host that commits a write on a new session until there is one.
 async fn find_other_way(connector: &Connector, ttl: Duration, delay: Duration) -> String {
     sleep(delay).await;
     let deadline = connector.deadline(ttl);
     loop {
         let probe = async |_| {
             let started = Instant::now();
-            connector.open_at_any(ttl).await.map(|(host, _)| (host, started.elapsed()))
+            let (host, opened) = connector.open_at_any(ttl).await?;
+            commit_no_op(&opened.zk, "/").await.map_err(|error| classify("/", error))?;
+            RequestResult::Ok((host, started.elapsed()))
         };
         match race(deadline.op_timeout(), deadline.op_timeout(), probe).await {
             Ok((host, elapsed)) => {

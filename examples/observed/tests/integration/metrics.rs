@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, UNIX_EPOCH};
 
+use conformance_tests::eventually;
 use conformance_tests::servers::{Redis, RedisBuilder, free_port};
 use lockkit::{Error, Event, EventKind, Events, LockExt, Metrics, Request, Which, connect};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 
 /// The result of a scrape: each series (name and labels) with its value.
 struct Scraped(Vec<(String, f64)>);
@@ -173,6 +175,22 @@ async fn every_metric_has_the_expected_value() {
     assert!(scraped.value("lockkit_renewals_total", "\"failed\"") >= 1.0);
     drop(kept);
 
+    // An overload: more callers than the client sends to a store that does not respond.
+    server.process().stop().unwrap();
+    let mut callers = JoinSet::new();
+    for n in 0..1000 {
+        callers.spawn(lock.acquire(Request::new(format!("burst:{n}")).wait_forever()));
+    }
+    let is_backlog = |kind: &EventKind| matches!(kind, EventKind::Backlog { queued: 1.., .. });
+    wait_for_event(&mut lock.core().events(), is_backlog).await;
+    assert!(scrape().await.value("lockkit_queued_requests", "redis") > 0.0);
+    callers.shutdown().await;
+    server.process().resume().unwrap();
+    let has_ended = async || scrape().await.value("lockkit_queued_requests", "redis") == 0.0;
+    eventually(Duration::from_secs(30), "the queue is empty", has_ended).await;
+    let scraped = scrape().await;
+    assert!(scraped.value("lockkit_requests_not_sent_total", "redis") > 0.0);
+
     // The number of series does not grow with the number of keys.
     for n in 0..500 {
         lock.acquire(format!("name:{n}")).await.unwrap().release().await.unwrap();
@@ -181,7 +199,7 @@ async fn every_metric_has_the_expected_value() {
 
     // The dashboard and the alert rules use exactly the exported metrics.
     let names = scraped.names();
-    assert_eq!(names.len(), 14, "{names:?}");
+    assert_eq!(names.len(), 16, "{names:?}");
     for (file, text) in [
         ("dashboard.json", include_str!("../../dashboard.json")),
         ("alerts.yaml", include_str!("../../alerts.yaml")),

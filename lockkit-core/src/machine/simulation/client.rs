@@ -106,10 +106,16 @@ impl Client {
             self.input(world, Input::Notified { direct });
             match world.rng.u8(..8) {
                 0 => self.input(world, Input::Yield { until: world.now + MS(3), restarts: true }),
-                1 => self.input(world, Input::Overloaded),
+                1 if self.is_out_of_time(world.now) => self.input(world, Input::NotSent),
+                2 => self.input(world, Input::Queued),
                 _ => {}
             }
         }
+    }
+
+    /// Whether the admission policy could discard the request that is due.
+    fn is_out_of_time(&self, now: BootInstant) -> bool {
+        self.machine.demand(now).is_some_and(|demand| demand.finish_by < now + TTL / 3)
     }
 
     fn fire_timers(&mut self, world: &mut World<'_>) {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{Deadline, Outcome};
+use lockkit_core::support::{Deadline, Outcome, Watched};
 use lockkit_core::{
     Attempt, BootInstant, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result,
     Resumption, Stage, Token, Wake,
@@ -157,7 +157,7 @@ impl RedlockContender {
     /// Sends a resume to all instances, and collects votes until they show whether the claim is on a
     /// majority. Unlike [`round`](Self::round), this must distinguish refusals from failures.
     async fn resume_round(&self, from: Token, deadline: Deadline) -> Votes {
-        let args = scripts::resume_args(from, self.state.token, &self.claim);
+        let args = scripts::resume_args(&self.state.keys, from, self.state.token, &self.claim);
         let request = Request::script(&scripts::RESUME, &self.state.keys, args);
         let (round, targets) = self.state.start_round(false);
         let in_progress = watch::Sender::new(());
@@ -522,6 +522,15 @@ impl Contender for RedlockContender {
     /// The token differs from the engine's after an unacknowledged rollback.
     fn stored_tokens(&self) -> Vec<Token> {
         vec![self.state.token]
+    }
+
+    /// Every release of a Redlock claim notifies, so reading the holder is enough.
+    async fn watch(&mut self, timeout: Duration) -> Result<Watched> {
+        let deadline = Deadline::for_claim(&self.claim, timeout);
+        let wake = self.subscribe(deadline).await;
+        // `inspect` waits for every instance, so an unresponsive one must not have the whole timeout.
+        let limit = self.backend.core.silence_limit();
+        Ok(Watched::of(self.backend.inspect(&self.claim.key, limit).await?, wake))
     }
 
     /// Each instance gives its copy of the claim to one resume, so only one can reach a majority.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use lockkit_core::support::{
-    BatchKind, Batched, BatchedBy, CallerRuntime, Deadline, Outcome, Pending,
+    BatchKind, Batched, BatchedBy, CallerRuntime, Deadline, Outcome, Pending, Watched,
 };
 use lockkit_core::{
     Attempt, BootInstant, Claim, Contender, Error, Holder, Lease, Mode, Released, Renewal, Result,
@@ -305,13 +305,17 @@ impl SingleContender {
                     let refresh_in = value::queue_entry_ttl(self.claim.ttl) / 3;
                     free_in = Some(free_in.map_or(refresh_in, |free_in| free_in.min(refresh_in)));
                 }
-                // Another library's releases may not notify.
-                let notifies = holder.as_ref().is_some_and(|holder| holder.token.is_some())
-                    && self.subscription.as_ref().is_some_and(Subscription::is_confirmed);
+                let notifies = self.is_notified_by(holder.as_ref());
                 Attempt::Busy { wake: wake.reliable_if(notifies), holder, free_in }
             }
         };
         Ok((attempt, confirmation))
+    }
+
+    /// Whether the release of `holder` is known to notify this claim. Another library's may not.
+    fn is_notified_by(&self, holder: Option<&Holder>) -> bool {
+        holder.is_some_and(|holder| holder.token.is_some())
+            && self.subscription.as_ref().is_some_and(Subscription::is_confirmed)
     }
 
     /// The cheaper release, for a plain claim that stored only its base key.
@@ -529,12 +533,23 @@ impl Contender for SingleContender {
         vec![self.claim.token]
     }
 
+    async fn watch(&mut self, timeout: Duration) -> Result<Watched> {
+        let deadline = Deadline::for_claim(&self.claim, timeout);
+        let wake = self.subscribe(deadline).await;
+        let request = Request::script(&scripts::WATCH, &self.keys, Vec::new());
+        let (response, _) = self.call(Sender::Background, &request, deadline).await?;
+        let holder = reply::inspect(&response.first())?;
+        // With a fair queue, a release may notify only the next claim.
+        let notifies = self.is_notified_by(holder.as_ref()) && !self.backend.options.fair;
+        Ok(Watched::of(holder, wake.reliable_if(notifies)))
+    }
+
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
         let deadline = Deadline::for_claim(&self.claim, timeout);
         let Some(&from) = from.first() else { return Ok(Resumption::Gone) };
         // The claim may come from a client with another `layout`, or with a fair queue.
         self.needs_full_release = true;
-        let args = scripts::resume_args(from, self.claim.token, &self.claim);
+        let args = scripts::resume_args(&self.keys, from, self.claim.token, &self.claim);
         let request = Request::script(&scripts::RESUME, &self.keys, args);
         let sent = BootInstant::now();
         let (response, confirmation) = self.call(Sender::Caller, &request, deadline).await?;

@@ -144,19 +144,9 @@ elseif mode == 's' and not blocked then
   blocked = intent
 end
 
--- Changes the holder's value, because the release of an unchanged value publishes no notification.
-local function request_notification()
-  local ttl_left = redis.call('PTTL', base)
-  if ttl_left > 0 then
-    -- This no-op write lets the next one succeed when the server is out of memory; see renew.lua.
-    redis.call('PEXPIRE', base, ttl_left)
-    redis.call('SET', base, lock.token .. ':t:0' .. lock.raw_number .. ':' .. lock.label, 'PX', ttl_left)
-  end
-end
-
 if blocked then
-  if will_wait and lock.form == 't' and string.sub(lock.raw_number, 1, 1) ~= '0' then
-    request_notification()
+  if will_wait then
+    request_notification(lock)
   end
   if fair and will_wait then
     local ticket = redis.call('ZSCORE', queue, entry)

@@ -6,15 +6,7 @@
 local token, remaining = ARGV[1], tonumber(ARGV[2])
 local expires_at = now + remaining
 local lock = read_lock()
-
--- Waiters sleep until the expiry that they last read, so they must hear of an earlier one.
-local old_remaining = redis.call('PTTL', base)
-local function applied()
-  if redis.call('PTTL', base) < old_remaining - 1000 then
-    publish(ARGV[6], '')
-  end
-  return with_publish_error(1)
-end
+notify_if_earlier(lock, token, expires_at, ARGV[6])
 
 if lock.kind == 'string' and lock.token == token then
   redis.call('PEXPIRE', base, remaining)
@@ -22,7 +14,7 @@ if lock.kind == 'string' and lock.token == token then
     -- The claim may outlive its client, which alone knows the fencing token.
     redis.call('SET', base, token .. ':f:' .. ARGV[5] .. ':' .. lock.label, 'PX', remaining)
   end
-  return applied()
+  return with_publish_error(1)
 elseif lock.kind == 'hash' and lock.claims[token] then
   local claim, notify_redisson = lock.claims[token], watch_for_redisson(ARGV[3], ARGV[4])
   redis.call('HDEL', base, '')
@@ -31,14 +23,14 @@ elseif lock.kind == 'hash' and lock.claims[token] then
   claim.expires = expires_at
   update_hash_expiry(lock.claims)
   notify_redisson()
-  return applied()
+  return with_publish_error(1)
 elseif lock.kind == 'zset' then
   local expires = tonumber(redis.call('ZSCORE', base, token) or 0)
   if expires > now then
     redis.call('ZREM', base, '')
     redis.call('ZADD', base, digits(expires_at), token)
     update_zset_expiry()
-    return applied()
+    return with_publish_error(1)
   end
 end
 return 0

@@ -39,7 +39,7 @@ macro_rules! scripts {
 
 scripts! {
     /// Attempts to acquire a claim.
-    ACQUIRE = "acquire_unused.lua" "common.lua" "acquire.lua";
+    ACQUIRE = "acquire_unused.lua" "common.lua" "request_notification.lua" "acquire.lua";
     /// Extends the lease of a claim.
     RENEW = "common.lua" "renew.lua";
     /// Extends the leases of many exclusive claims on one server.
@@ -51,11 +51,13 @@ scripts! {
     /// Releases any claim, including its queue entry and writer-intent marker.
     RELEASE = "release_unqueued.lua" "common.lua" "redisson.lua" "release.lua";
     /// Sets the expiry of a claim that is detached or kept for `min_hold`.
-    LINGER = "common.lua" "redisson.lua" "linger.lua";
+    LINGER = "common.lua" "redisson.lua" "earlier_expiry.lua" "linger.lua";
     /// Moves a claim to a new claim token.
-    RESUME = "common.lua" "resume.lua";
+    RESUME = "common.lua" "earlier_expiry.lua" "resume.lua";
     /// Describes the holder of a key.
     INSPECT = "common.lua" "inspect.lua";
+    /// Describes the holder of a key, and requests a notification of its release.
+    WATCH = "common.lua" "request_notification.lua" "watch.lua";
     /// Removes claims regardless of which client holds them.
     FORCE_RELEASE = "common.lua" "redisson.lua" "force_release.lua";
     /// Adds the fencing token to a claim that was created with `SET`.
@@ -133,13 +135,14 @@ pub(crate) fn linger_args(
 
 /// The arguments of [`RESUME`], which moves the claim `from` to the token `to`. The mode, TTL and
 /// label are those of `claim`.
-pub(crate) fn resume_args(from: Token, to: Token, claim: &Claim) -> Vec<Vec<u8>> {
+pub(crate) fn resume_args(keys: &Keys, from: Token, to: Token, claim: &Claim) -> Vec<Vec<u8>> {
     vec![
         from.to_string().into(),
         to.to_string().into(),
         encode_mode(claim.mode),
         millis(claim.ttl).to_string().into(),
         claim.label.as_deref().unwrap_or_default().into(),
+        keys.channel(),
     ]
 }
 

@@ -1,6 +1,6 @@
 -- Moves an unexpired claim to a new token and restarts its TTL. Never creates a claim. Idempotent
 -- per new token. The behaviour is FROZEN.
--- ARGV: 1 old token, 2 new token, 3 mode (x, s, p<limit>), 4 TTL (ms), 5 label
+-- ARGV: 1 old token, 2 new token, 3 mode (x, s, p<limit>), 4 TTL (ms), 5 label, 6 channel
 -- Reply: as in acquire.lua: {1, fencing token} if resumed, or {0, -1} if there is no such claim
 -- Each branch starts with a write that does not allocate; see renew.lua.
 local from, token, mode, ttl, label = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4]), ARGV[5]
@@ -14,7 +14,9 @@ end
 local lock = read_lock()
 if lock.mode ~= mode then
   return gone
-elseif lock.kind == 'string' and (lock.token == token or lock.token == from) then
+end
+notify_if_earlier(lock, from, expires_at, ARGV[6])
+if lock.kind == 'string' and (lock.token == token or lock.token == from) then
   -- The fencing token is missing if the claim had none, or if a failover lost that write. The
   -- current time also lies between the previous holder's fencing token and the next one's.
   local fence = lock.form == 'f' and lock.number or now_us

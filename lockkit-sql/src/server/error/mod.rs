@@ -36,6 +36,8 @@ pub(crate) enum Code {
     /// A prepared statement is missing or belongs to another client, because a pooler has assigned
     /// a different server session.
     WrongSession,
+    /// The statement never reached a server, because all of the client's connections were in use.
+    PoolBusy,
 }
 
 pub(crate) trait SqlErrorExt {

@@ -80,7 +80,7 @@ impl Statement {
     }
 
     /// Marks a write that grants or extends a claim, or changes a watermark. It succeeds only if its
-    /// commit is [confirmed](crate::server::client::confirmation).
+    /// commit is [confirmed](crate::server::driver::confirmation).
     pub(crate) fn confirmed(self) -> Self {
         Self { needs_confirmation: true, ..self }
     }

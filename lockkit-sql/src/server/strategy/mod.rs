@@ -10,8 +10,13 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use lockkit_core::support::Deadline;
-use lockkit_core::{Claim, Contender, Error, Holder, Key, Result, Which};
+use lockkit_core::support::{Deadline, Priority};
+use lockkit_core::{Claim, Contender, Error, Holder, Key, Result, Stage, Which};
+
+/// The deadline of an attempt's read. That of a waiter usually finds the key still busy.
+fn for_read(stage: Stage, deadline: Deadline) -> Deadline {
+    if stage == Stage::Wait { deadline.with_priority(Priority::Poll) } else { deadline }
+}
 
 /// A strategy bound to one table. All methods except `contend` run on the background runtime.
 #[async_trait]

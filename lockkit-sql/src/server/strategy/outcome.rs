@@ -1,6 +1,8 @@
 //! Tracks whether a claim may be stored in its row, given that responses can be lost.
 
-use lockkit_core::{Error, Result};
+use lockkit_core::support::ErrorClass;
+
+use crate::server::error::{Code, SqlError};
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct OutcomeTracker {
@@ -29,10 +31,12 @@ impl OutcomeTracker {
         std::mem::replace(self, Self { may_be_held: true, in_doubt: true, is_confirmed: false })
     }
 
-    /// Records whether the request granted the claim. Any error other than [`Error::Unavailable`]
-    /// means that it had no effect.
-    pub(crate) fn finish(&mut self, before: Self, held: Result<bool, &Error>) {
-        let unknown = matches!(held, Err(Error::Unavailable(_)));
+    /// Records whether the request granted the claim. A server that is unavailable can report an error
+    /// after it has committed.
+    pub(crate) fn finish(&mut self, before: Self, held: Result<bool, &SqlError>) {
+        let unknown = held.is_err_and(|error| {
+            error.class == ErrorClass::Unavailable && error.code != Some(Code::PoolBusy)
+        });
         *self = Self {
             may_be_held: held.unwrap_or(before.may_be_held || unknown),
             in_doubt: before.in_doubt || unknown,
@@ -54,11 +58,16 @@ mod tests {
         assert!(!claim.needs_release(), "a busy response leaves nothing to release");
 
         let before = claim.begin();
-        claim.finish(before, Err(&Error::permission("no")));
-        assert!(!claim.needs_release(), "a rejected request leaves nothing to release");
+        claim.finish(before, Err(&SqlError::rejected("busy").with_code(Code::PoolBusy)));
+        assert!(!claim.needs_release(), "a request without a connection leaves nothing to release");
+
+        let mut terminated = claim;
+        let before = terminated.begin();
+        terminated.finish(before, Err(&SqlError::not_sent("terminated the connection")));
+        assert!(terminated.needs_release(), "the session may have committed before it ended");
 
         let before = claim.begin();
-        claim.finish(before, Err(&Error::unavailable("timed out")));
+        claim.finish(before, Err(&SqlError::unknown("timed out")));
         assert!(claim.may_be_held());
         let before = claim.begin();
         claim.finish(before, Ok(false));

@@ -8,16 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{Deadline, Outcome, RenewBatch};
+use lockkit_core::support::{Deadline, Outcome, Priority, RenewBatch};
 use lockkit_core::{Lease, Result};
 
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
-use crate::server::client::{Client, RequestOrder, Response};
+use crate::server::client::{Client, Response};
 use crate::server::error::SqlError;
 use crate::server::format::batch::{BatchStatements, ClaimId};
 use crate::server::format::dialect::Dialect;
-use crate::server::format::statement::Statement;
 
 /// The indexes of a batch's claims, by group.
 type Groups = BTreeMap<usize, Vec<usize>>;
@@ -33,15 +32,6 @@ impl BatchRenewer {
         Self { client, statements: BatchStatements::new(strategy, table) }
     }
 
-    async fn send(&self, statement: &Statement, deadline: Deadline) -> Result<Response, SqlError> {
-        let client = &self.client;
-        // Like an individual renewal, an ordered request may borrow a connection.
-        let order = RequestOrder::new();
-        let request =
-            client.execute_in_order(&client.renewals, statement, &[], deadline, Some(&order));
-        client.within(deadline, request).await
-    }
-
     /// Groups the claims by the offset of their claim token in the row.
     ///
     /// MySQL has no `UPDATE ... RETURNING`, so the update confirms claims only if it matches all of
@@ -51,7 +41,8 @@ impl BatchRenewer {
         claims: &[ClaimId],
         deadline: Deadline,
     ) -> Result<Groups, SqlError> {
-        let found = self.send(&self.statements.mysql_find(claims), deadline).await?.result;
+        let found =
+            self.client.execute(&self.statements.mysql_find(claims), &[], deadline).await?.result;
         let rows = found.rows.iter().filter_map(|row| row.ascii(0).ok().zip(row.ascii(1).ok()));
         let rows: HashMap<_, _> = rows.collect();
         let mut groups = Groups::new();
@@ -72,7 +63,12 @@ impl BatchRenewer {
         leases: &mut [Option<Lease>],
     ) -> Result<(), SqlError> {
         let dialect = self.client.dialect;
-        let deadline = self.client.connector.core.deadline_for_ttl(ttl, timeout);
+        let deadline = self
+            .client
+            .connector
+            .core
+            .deadline_for_ttl(ttl, timeout)
+            .with_priority(Priority::Renewal);
         let leave_time = deadline.at_most(timeout / 2);
         let micros = i64::try_from(ttl.as_micros()).unwrap_or(i64::MAX);
         let groups = match dialect {
@@ -85,7 +81,7 @@ impl BatchRenewer {
                 Dialect::Postgres => self.statements.postgres_renew(&group, micros),
                 Dialect::MySql => self.statements.mysql_renew(&group, number, micros),
             };
-            let Response { result, sent } = self.send(&statement, deadline).await?;
+            let Response { result, sent } = self.client.execute(&statement, &[], deadline).await?;
             match dialect {
                 Dialect::Postgres => {
                     let places = result.rows.iter().filter_map(|row| row.int(0).ok());

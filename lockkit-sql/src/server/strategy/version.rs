@@ -4,29 +4,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{Deadline, RenewalBatcher};
+use lockkit_core::support::{Deadline, Priority, RenewalBatcher, Watched};
 use lockkit_core::{
     Attempt, Claim, Contender, Holder, Key, Lease, Released, Renewal, Result, Resumption, Stage,
     Token, Wake, Which,
 };
 
-use super::LockStrategy;
 use super::outcome::OutcomeTracker;
 use super::renewal::BatchRenewer;
+use super::{LockStrategy, for_read};
 use crate::common::snapshot::is_selected;
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
 use crate::common::version::{Decision, VersionRow, granted_or_busy, required_token};
-use crate::server::client::connection::{QueryResult, Row};
-use crate::server::client::pool::Pool;
 use crate::server::client::{Client, RequestOrder, Response};
-use crate::server::error::malformed;
+use crate::server::driver::connection::{QueryResult, Row};
+use crate::server::error::{SqlError, malformed};
 use crate::server::format::dialect::Dialect;
 use crate::server::format::hex::{decode_hex, encode_label};
 use crate::server::format::long_poll::{VERSION_STATE, version_state};
 use crate::server::format::statement::{Statement, Value};
 use crate::server::format::version::VersionStatements;
 use crate::server::long_poll::LongPoll;
+use crate::server::pool::Via;
 
 #[derive(Debug)]
 pub(crate) struct VersionStrategy {
@@ -58,7 +58,7 @@ impl VersionStrategy {
     async fn read(&self, key: &Key, deadline: Deadline) -> Result<Option<VersionRow>> {
         let args = [("key", Value::Bytes(key.as_str().as_bytes()))];
         let read = &self.statements.read;
-        let response = self.client.execute(&self.client.requests, read, &args, deadline).await?;
+        let response = self.client.execute(read, &args, deadline).await?;
         decode_row(&response.result)
     }
 }
@@ -87,7 +87,7 @@ impl LockStrategy for VersionStrategy {
 
     async fn ping(&self, deadline: Deadline) -> Result<()> {
         let client = &self.client;
-        client.execute(&client.requests, &self.statements.probe, &[], deadline).await?;
+        client.execute(&self.statements.probe, &[], deadline).await?;
         Ok(())
     }
 
@@ -107,9 +107,7 @@ impl LockStrategy for VersionStrategy {
             ("token", Value::Ascii(&token)),
         ];
         let client = &self.client;
-        let response = client
-            .execute(&client.requests, &self.statements.force_release, &args, deadline)
-            .await?;
+        let response = client.execute(&self.statements.force_release, &args, deadline).await?;
         Ok(response.result.affected > 0)
     }
 
@@ -146,11 +144,11 @@ impl VersionContender {
 
     async fn send(
         &self,
-        pool: &Pool,
+        via: Via,
         statement: &Statement,
         (version, time): (i64, Duration),
         deadline: Deadline,
-    ) -> Result<Response> {
+    ) -> Result<Response, SqlError> {
         let args = [
             ("key", Value::Bytes(self.claim.key.as_str().as_bytes())),
             ("token", Value::Ascii(&self.token)),
@@ -160,7 +158,7 @@ impl VersionContender {
             ("ttl", Value::Int(i64::try_from(time.as_micros()).unwrap_or(i64::MAX))),
         ];
         let client = &self.strategy.client;
-        Ok(client.execute_in_order(pool, statement, &args, deadline, Some(&self.order)).await?)
+        client.execute_in_order(via, statement, &args, deadline, Some(&self.order)).await
     }
 
     /// Sends a conditional write that grants or resumes the claim. Returns `None` if it affected no row.
@@ -171,8 +169,8 @@ impl VersionContender {
         deadline: Deadline,
     ) -> Result<Option<Response>> {
         let before = self.outcome.begin();
-        let (requests, ttl) = (&self.strategy.client.requests, self.claim.ttl);
-        let response = self.send(requests, statement, (version, ttl), deadline).await;
+        let ttl = self.claim.ttl;
+        let response = self.send(Via::AnyConnection, statement, (version, ttl), deadline).await;
         let held = response.as_ref().map(|response| response.result.affected > 0);
         self.outcome.finish(before, held);
         let held = self.outcome.may_be_held();
@@ -183,9 +181,11 @@ impl VersionContender {
     /// the row changed between the two requests.
     async fn read_and_write(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
         let strategy = Arc::clone(&self.strategy);
-        let (requests, statements) = (&strategy.client.requests, &strategy.statements);
+        let statements = &strategy.statements;
         let ttl = self.claim.ttl;
-        let read = self.send(requests, &statements.read, (0, ttl), deadline).await?;
+        let read = self
+            .send(Via::AnyConnection, &statements.read, (0, ttl), for_read(stage, deadline))
+            .await?;
         let row = decode_row(&read.result)?;
         let state = row.as_ref().map_or(0, |row| version_state(row.version, row.is_held));
         let grant = match Decision::new(row, self.claim.token) {
@@ -226,8 +226,8 @@ impl VersionContender {
         deadline: Deadline,
     ) -> Result<Option<Lease>> {
         let client = &self.strategy.client;
-        let send = |pool, deadline| self.send(pool, statement, (0, time), deadline);
-        let response = client.update_claim(&client.renewals, deadline, send).await?;
+        let send = |via, deadline| self.send(via, statement, (0, time), deadline);
+        let response = client.update_claim(deadline, send).await?;
         Ok(response.map(|response| Lease::new(response.sent, time)))
     }
 }
@@ -236,7 +236,7 @@ impl VersionContender {
 impl Contender for VersionContender {
     async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
         let deadline = Deadline::for_claim(&self.claim, timeout);
-        self.strategy.client.renewals.warm_up();
+        self.strategy.client.pool.warm_up();
         let in_doubt = self.outcome.needs_release();
         match self.read_and_write(stage, deadline).await? {
             // The row has changed, possibly by a deletion or a delayed write of this claim. A
@@ -253,7 +253,7 @@ impl Contender for VersionContender {
         let Some(from) = from.first() else { return Ok(Resumption::Gone) };
         self.resumed_from = from.to_string();
         let strategy = Arc::clone(&self.strategy);
-        strategy.client.renewals.warm_up();
+        strategy.client.pool.warm_up();
         Ok(match self.try_grant(&strategy.statements.resume, 0, deadline).await? {
             Some(Response { result, sent }) => Resumption::Resumed {
                 fence: u64::try_from(result.number()).ok(),
@@ -264,7 +264,7 @@ impl Contender for VersionContender {
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+        let deadline = Deadline::for_claim(&self.claim, timeout).with_priority(Priority::Renewal);
         self.outcome.is_confirmed = false;
         let (this, ttl) = (&*self, self.claim.ttl);
         let individually = |_| async move {
@@ -278,21 +278,30 @@ impl Contender for VersionContender {
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+        let deadline = Deadline::for_claim(&self.claim, timeout).with_priority(Priority::Release);
         if !self.outcome.needs_release() {
             return Ok(Released::NotFound);
         }
         let is_confirmed = std::mem::take(&mut self.outcome.is_confirmed);
         let release = &self.strategy.statements.release;
         let unused = (0, Duration::ZERO);
-        let send = |pool, deadline| self.send(pool, release, unused, deadline);
+        let send = |via, deadline| self.send(via, release, unused, deadline);
         self.strategy.client.release_claim(is_confirmed, deadline, send).await
     }
 
     async fn linger(&mut self, rest: Duration, timeout: Duration) -> Result<Option<Released>> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+        let deadline = Deadline::for_claim(&self.claim, timeout).with_priority(Priority::Renewal);
         let held =
             self.update_expiry(&self.strategy.statements.linger, rest, deadline).await?.is_some();
         Ok(Some(if held { Released::Freed } else { Released::NotFound }))
+    }
+
+    async fn watch(&mut self, timeout: Duration) -> Result<Watched> {
+        let deadline = for_read(Stage::Wait, Deadline::for_claim(&self.claim, timeout));
+        let key = &self.claim.key;
+        let Some(row) = self.strategy.read(key, deadline).await? else { return Ok(Watched::Free) };
+        let wake =
+            self.strategy.subscribe(Stage::Wait, key, version_state(row.version, row.is_held));
+        Ok(Watched::of(row.into_holder(), wake))
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use lockkit_core::support::Watched;
 use lockkit_core::{
     Attempt, BootInstant, Claim, Contender, Lease, Mode, Released, Renewal, Result, Resumption,
     Stage, Token, Wake,
@@ -240,6 +241,11 @@ impl Contender for TableContender {
             }
             read_first = false;
         }
+    }
+
+    async fn watch(&mut self, timeout: Duration) -> Result<Watched> {
+        let wake = self.notifier.subscribe();
+        Ok(Watched::of(self.client.read_claims(&self.claim.key, timeout).await?.holder(), wake))
     }
 
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {

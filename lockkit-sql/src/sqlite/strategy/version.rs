@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use lockkit_core::support::Watched;
 use lockkit_core::{
     Attempt, Claim, Contender, Lease, Released, Renewal, Result, Resumption, Stage, Token, Wake,
 };
@@ -12,7 +13,7 @@ use sqlx::Row;
 use super::LATE_EFFECTS;
 use super::renewal::{HeldClaim, Renewals};
 use super::resume::resume;
-use crate::common::version::{Decision, granted_or_busy};
+use crate::common::version::{Decision, VersionRow, granted_or_busy};
 use crate::sqlite::client::Client;
 use crate::sqlite::client::boot::ClockSample;
 use crate::sqlite::client::dedicated::{BoundQuery, ConnectionGuard};
@@ -150,6 +151,12 @@ impl Contender for VersionContender {
             }
             attempt => Ok(attempt),
         }
+    }
+
+    async fn watch(&mut self, timeout: Duration) -> Result<Watched> {
+        let wake = self.notifier.subscribe();
+        let row = self.client.read_version(&self.claim.key, timeout).await?;
+        Ok(Watched::of(row.and_then(VersionRow::into_holder), wake))
     }
 
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {

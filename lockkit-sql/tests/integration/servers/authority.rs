@@ -220,35 +220,62 @@ async fn a_binary_log_alone_does_not_make_renewals_write() {
     assert_eq!(checksum(), before, "a renewal wrote to the table");
 }
 
-/// The lock is lost unless a connection to the new primary opens within `op_timeout`, so the test
-/// sets a long one.
+/// Acquires `count` locks on a new primary, and leaves the client with an idle connection to the old
+/// one. A request on it ends after the grants, so the next request gets that connection.
+///
+/// The locks are lost unless a new connection opens within `op_timeout`, so that is long.
+async fn hold_after_a_failover(
+    (old, new): (&Postgres, &Postgres),
+    proxy: &Proxy,
+    strategy: &str,
+    count: usize,
+) -> Vec<Guard> {
+    let params = format!("strategy={strategy}&table=t{strategy}{count}&ttl=10m&op_timeout=1m");
+    let lock = client(&format!("postgres://postgres@{}/postgres?{params}", proxy.address()));
+    let name = Key::new("slow").unwrap();
+    proxy.set_server(old.address());
+    grant(&lock, KEY).await.release().await.unwrap();
+    lock.raise_watermark(&name, 1).await.unwrap();
+    let tables =
+        format!("SELECT tablename FROM pg_tables WHERE tablename LIKE 't{strategy}{count}%marks'");
+    let table = old.sql(&tables).unwrap().concat();
+    old.sql(&format!(
+        "DROP TABLE IF EXISTS go; CREATE TABLE go (); CREATE OR REPLACE FUNCTION stall() RETURNS \
+         trigger LANGUAGE plpgsql AS $$BEGIN WHILE NOT EXISTS (SELECT FROM go) LOOP PERFORM \
+         pg_sleep(0.01); END LOOP; RETURN NEW; END$$; \
+         CREATE TRIGGER stall BEFORE INSERT ON {table} FOR EACH ROW EXECUTE FUNCTION stall()"
+    ))
+    .unwrap();
+
+    let fail_over = async {
+        let stalled = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+        eventually(WAIT_TIMEOUT, "the write stalls", || old.sql(stalled).unwrap() == ["1"]).await;
+        proxy.set_server(new.address());
+        old.kill_connections("state = 'idle'").unwrap();
+        let observer = client(&format!("{}?{params}", new.url()));
+        let mut guards = Vec::new();
+        for n in 0..count {
+            let guard = lock.acquire(generous_request(&n.to_string())).await.unwrap();
+            let holder = observer.inspect(guard.key()).await.unwrap();
+            assert!(holder.is_some(), "the old primary has granted the lock");
+            guards.push(guard);
+        }
+        old.sql("INSERT INTO go DEFAULT VALUES").unwrap();
+        guards
+    };
+    let (raised, guards) = tokio::join!(lock.raise_watermark(&name, 2), fail_over);
+    raised.unwrap();
+    guards
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_connection_to_the_old_primary_does_not_end_a_new_lock() {
-    let (old, new) = (Postgres::start().unwrap(), Postgres::start().unwrap());
+    let old = Postgres::start().unwrap();
+    let new = Postgres::start().unwrap();
+    let proxy = Proxy::start_framed(old.address(), Framing::Raw).unwrap();
     for (strategy, _) in LEASE_STRATEGIES {
         for count in LOCK_COUNTS {
-            let proxy = Proxy::start_framed(old.address(), Framing::Raw).unwrap();
-            let params = format!("strategy={strategy}&pool=1&ttl=10m&op_timeout=1m&timeout=1m");
-            let lock =
-                client(&format!("postgres://postgres@{}/postgres?{params}", proxy.address()));
-            let first = lock.acquire(KEY).await.unwrap();
-            first.extend().await.unwrap();
-            first.release().await.unwrap();
-
-            // Only the connection for renewals stays on the old primary. The other one reads a
-            // watermark, so that its query identifies it.
-            lock.watermark(first.key()).await.unwrap();
-            proxy.set_server(new.address());
-            assert_eq!(old.kill_connections("query LIKE '%watermarks%'").unwrap(), 1);
-            let observer = client(&format!("{}?{params}", new.url()));
-            let mut guards = Vec::new();
-            for n in 1..=count {
-                let guard = lock.acquire(format!("{n} of {count}")).await.unwrap();
-                let holder = observer.inspect(guard.key()).await.unwrap();
-                assert!(holder.is_some(), "the old primary has granted the lock");
-                guards.push(guard);
-            }
-
+            let guards = hold_after_a_failover((&old, &new), &proxy, strategy, count).await;
             let renewed = join_all(guards.iter().map(Guard::extend)).await;
             assert!(renewed.iter().all(Result::is_ok), "a renewal failed: {renewed:?}");
             join_all(guards.iter().map(Guard::release)).await;
@@ -256,46 +283,16 @@ async fn an_idle_connection_to_the_old_primary_does_not_end_a_new_lock() {
     }
 }
 
-/// A request to the old primary ends after a grant by the new one, so the release gets its connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_connection_to_the_old_primary_does_not_fail_a_release() {
+    let old = Postgres::start().unwrap();
+    let new = Postgres::start().unwrap();
+    let proxy = Proxy::start_framed(old.address(), Framing::Raw).unwrap();
     for (strategy, _) in LEASE_STRATEGIES {
-        let old = Postgres::start().unwrap();
-        let new = Postgres::start().unwrap();
-        let proxy = Proxy::start_framed(old.address(), Framing::Raw).unwrap();
-        let params = format!("strategy={strategy}&ttl=10m&op_timeout=1m");
-        let lock = client(&format!("postgres://postgres@{}/postgres?{params}", proxy.address()));
-        let name = Key::new("slow").unwrap();
-        grant(&lock, KEY).await.release().await.unwrap();
-        lock.raise_watermark(&name, 1).await.unwrap();
-        old.sql(
-            "CREATE TABLE go (); CREATE FUNCTION stall() RETURNS trigger LANGUAGE plpgsql AS \
-             $$BEGIN WHILE NOT EXISTS (SELECT FROM go) LOOP PERFORM pg_sleep(0.01); END LOOP; \
-             RETURN NEW; END$$",
-        )
-        .unwrap();
-        let tables = "SELECT tablename FROM pg_tables WHERE tablename LIKE '%watermarks'";
-        let table = old.sql(tables).unwrap().concat();
-        old.sql(&format!(
-            "CREATE TRIGGER stall BEFORE INSERT ON {table} FOR EACH ROW EXECUTE FUNCTION stall()"
-        ))
-        .unwrap();
-
-        let fail_over = async {
-            let stalled = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-            eventually(WAIT_TIMEOUT, "the write stalls", || old.sql(stalled).unwrap() == ["1"])
-                .await;
-            proxy.set_server(new.address());
-            old.kill_connections("state = 'idle'").unwrap();
-            let guard = lock.acquire(generous_request(KEY)).await.unwrap();
-            old.sql("INSERT INTO go DEFAULT VALUES").unwrap();
-            guard
-        };
-        let (raised, guard) = tokio::join!(lock.raise_watermark(&name, 2), fail_over);
-        raised.unwrap();
+        let guard = hold_after_a_failover((&old, &new), &proxy, strategy, 1).await.remove(0);
         let released = guard.release().await;
         assert!(released.is_ok(), "`{strategy}` reported a held lock as lost: {released:?}");
-        let rival = client(&format!("postgres://postgres@{}/postgres?{params}", new.address()));
+        let rival = client(&format!("{}?strategy={strategy}&table=t{strategy}1", new.url()));
         assert!(rival.inspect(guard.key()).await.unwrap().is_none(), "the key is still held");
     }
 }

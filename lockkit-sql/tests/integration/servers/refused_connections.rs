@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use conformance_tests::servers::{Action, Postgres, Rule, Toward};
+use futures_util::future::join_all;
 use lockkit_core::{Contender, DistributedLock, Mode, Released, Renewal, Stage};
 use lockkit_sql::SqlLock;
 use tokio::task::JoinSet;
@@ -172,7 +173,28 @@ async fn a_renewal_without_a_connection_overtakes_queued_requests() {
     }
 }
 
-/// These updates use the renewal connections, but are never batched.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_that_is_refused_backs_off_and_uses_the_connections_that_it_has() {
+    for db in Db::start_both() {
+        let (proxy, url) = db.start_proxy();
+        let (user, lock) = User::create(&db, &url, "table");
+        let _holder = acquire(&lock, KEY).await;
+        user.refuse(Refusal::ConnectionLimit);
+        let started = Instant::now();
+        let before = proxy.total();
+        let cycles = async |task| {
+            for _ in 0..30 {
+                acquire(&lock, &format!("{task}")).await.release(OP_TIMEOUT).await.unwrap();
+            }
+        };
+        join_all((0..16).map(cycles)).await;
+        // The first attempts are concurrent.
+        let limit = 8 + 10 * (started.elapsed().as_secs() + 1);
+        assert!(proxy.total() - before <= limit, "{} connections", proxy.total() - before);
+    }
+}
+
+/// These updates have the priority of renewals, but are never batched.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_holders_share_a_connection_if_no_other_opens() {
     for db in Db::start_both() {
@@ -189,7 +211,7 @@ async fn concurrent_holders_share_a_connection_if_no_other_opens() {
             }
             proxy.delay(Toward::Client, Duration::from_millis(100));
 
-            // The other pool has nothing to lend.
+            // This occupies the only connection for other requests.
             let blocked = proxy.rule(Rule::requests("blocked").act(Action::Delay(TTL)));
             let mut other = lock.contend(claim("blocked", Mode::Exclusive, TTL));
             let other = tokio::spawn(async move { other.attempt(Stage::Try, TTL).await.is_ok() });

@@ -72,6 +72,28 @@ async fn an_idle_connection_to_a_slow_server_is_kept() {
     lock.try_acquire(request(KEY)).await.unwrap().unwrap().release().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn connections_that_are_only_slow_are_not_replaced() {
+    const POOL: usize = 4;
+    let db = Db::Postgres(Postgres::start().unwrap());
+    let (proxy, url) = db.start_proxy();
+    let lock = client(&format!("{url}?pool={POOL}&op_timeout=800ms"));
+    let cycle = async |n: usize| {
+        let request = request(&n.to_string()).timeout(TTL);
+        lock.acquire(request).await.unwrap().release().await.unwrap();
+    };
+    join_all((0..POOL).map(cycle)).await;
+    let before = proxy.total();
+    // Each check outlasts a quarter of `op_timeout`.
+    proxy.delay(Toward::Client, Duration::from_millis(300));
+    for _ in 0..3 {
+        tokio::time::sleep(IDLE).await;
+        join_all((0..POOL).map(cycle)).await;
+    }
+    // The pool may grow to its limit, and open one more while the first checks are overdue.
+    assert!(proxy.total() <= before.max(POOL as u64 + 2) + 1, "{before}, then {}", proxy.total());
+}
+
 /// The former primary no longer replicates, so it never sees the release.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_demoted_primary_does_not_report_a_free_key_as_busy() {

@@ -121,3 +121,20 @@ async fn a_slow_connection_stays_in_use() {
     }
     assert_eq!(resumed.count(), 0);
 }
+
+/// With local sessions, a slow ensemble still opens a session at once.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_connection_stays_in_use_while_only_writes_are_slow() {
+    /// The header of a version check within a transaction, which is how a client makes a quorum write.
+    const CHECK: [u8; 9] = [0, 0, 0, 13, 0, 255, 255, 255, 255];
+    let proxy = Proxy::start_framed(server().address(), Framing::Raw).unwrap();
+    let lock = client(&[proxy.address()], "ttl=9s&op_timeout=300ms");
+    let mut holder = holding(&lock, "slow-writes").await;
+    let session = session_of(server(), &queue(server(), "slow-writes")[0]);
+    let resumed = proxy.rule(Rule::requests(session.to_be_bytes()));
+    let writes = proxy.rule(Rule::requests(CHECK).act(Action::Delay(Duration::from_millis(800))));
+    while writes.count() < 3 {
+        assert!(matches!(holder.renew(TIMEOUT).await.unwrap(), Renewal::Extended(_)));
+    }
+    assert_eq!(resumed.count(), 0);
+}

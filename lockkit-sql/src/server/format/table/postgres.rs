@@ -53,6 +53,8 @@ WHERE t.name = {{key}} AND strpos(t.claims, {{token}}) > 0
 /// Builds [`Templates::resume`]. The 38 characters after the expiry are the grant time and the
 /// fencing token, with their separators.
 fn resume() -> String {
+    // The new TTL may end before the expiry that waiters last read.
+    let notify = notify_in_assignment();
     let start = "coalesce(nullif(strpos(t.claims, {token}), 0), \
                  strpos(';' || t.claims, ';' || {from} || ' '))";
     let end = format!("substr(t.claims, {start} + 33, 16)");
@@ -62,7 +64,8 @@ fn resume() -> String {
   claims = overlay(t.claims PLACING {{token}} || ' '
     || lpad((n.now + {{ttl}})::text, 16, '0')
     || substr(t.claims, {start} + 49, 38) || {{label}} || ';'
-    FROM {start} FOR strpos(substr(t.claims, {start}), ';'))
+    FROM {start} FOR strpos(substr(t.claims, {start}), ';')),
+  {notify}
 FROM {CLOCK} WHERE t.name = {{key}} AND t.mode = {{mode}} AND t.ends > n.now
   AND {start} > 0 AND {end} > lpad(n.now::text, 16, '0')
 RETURNING substr(t.claims, strpos(t.claims, {{token}}) + 67, 19)::bigint"#

@@ -6,15 +6,16 @@
 //! replica.
 
 use lockkit_core::support::Deadline;
-use lockkit_core::{Claim, Error, Result};
+use lockkit_core::{BootInstant, Claim, Error, Result};
 
 use super::SessionStrategy;
 use super::connection::Session;
 use super::statements::NEEDS_COMMIT;
 use crate::common::strategy::Strategy;
 use crate::server::client::RequestOrder;
-use crate::server::client::connection::QueryResult;
+use crate::server::driver::connection::QueryResult;
 use crate::server::format::statement::{Bindings, Value};
+use crate::server::pool::Via;
 
 /// Appended to the check of a MySQL renewal, because these settings can change at run time. `SHOW`
 /// omits those that a server does not have. Every server has `log_bin`.
@@ -76,13 +77,13 @@ impl SessionStrategy {
             return Ok(self.run(session, fence, args, deadline).await?.result);
         }
         // The session's transaction must stay open, so commit on a second connection. The
-        // `requests` pool has one connection for each session.
+        // client's pool has one connection for each session.
         let response =
-            client.execute_in_order(&client.requests, fence, args, deadline, Some(order)).await?;
+            client.execute_in_order(Via::AnyConnection, fence, args, deadline, Some(order)).await?;
         if response.result.affected == 0 {
             // Either pool may still be connected to the former primary.
-            self.sessions.close_idle();
-            client.requests.close_idle();
+            self.sessions.invalidate(BootInstant::now());
+            client.pool.invalidate(BootInstant::now());
             return Err(Error::unavailable(
                 "cannot confirm the row lock: a second connection reached a different server",
             ));

@@ -9,12 +9,13 @@ use lockkit_core::BootInstant;
 use lockkit_core::support::{Deadline, Outcome};
 
 use super::statements::batch::{StatementBatch, SuccessCondition};
-use crate::server::client::checkout::PinnedConnection;
-use crate::server::client::confirmation::ConfirmedRequest;
-use crate::server::client::connection::{QueryResult, Request, SessionSettings};
-use crate::server::client::connector::Connector;
+use crate::server::driver::confirmation::ConfirmedRequest;
+use crate::server::driver::connection::{QueryResult, Request, SessionSettings};
 use crate::server::error::{Code, SqlError};
 use crate::server::format::statement::{Bindings, Statement};
+use crate::server::hosts::activity::SentRequest;
+use crate::server::hosts::connector::Connector;
+use crate::server::pool::PinnedConnection;
 
 type QueryFuture =
     Pin<Box<dyn Future<Output = (PinnedConnection, Result<QueryResult, SqlError>)> + Send>>;
@@ -35,7 +36,7 @@ enum State {
     InFlight {
         future: QueryFuture,
         condition: SuccessCondition,
-        sent: BootInstant,
+        sent: SentRequest,
         /// Whether the request has had to wait for the network.
         waited: bool,
     },
@@ -88,7 +89,7 @@ impl Session {
 
     /// Whether the connection may have been idle, so that the server may have closed it.
     pub(super) fn is_reused(&self) -> bool {
-        matches!(&self.state, State::Idle(pinned) if pinned.reused)
+        matches!(&self.state, State::Idle(pinned) if pinned.conn.is_reused)
     }
 
     /// Whether the peer is a pooler that may run each transaction in a different server session.
@@ -175,7 +176,7 @@ impl Session {
         }
         match std::mem::replace(&mut self.state, State::Closed) {
             State::Idle(mut pinned) => {
-                let sent = BootInstant::now();
+                let sent = SentRequest::on(&pinned.conn);
                 let guarded = pinned.conn.settings.guard.as_ref().map(|guard| match request {
                     Request::Statement(statement, args) => {
                         format!("{guard}; {}", statement.with_literals(args).0)
@@ -184,10 +185,10 @@ impl Session {
                 });
                 let request = guarded.as_deref().map_or(request, Request::Text);
                 let request = ConfirmedRequest::new(&pinned.conn, request, needs_confirmation);
+                pinned.set_unanswered(Some(sent.clone()));
                 let future = Box::pin(async move {
-                    let unanswered = pinned.track(sent);
-                    let result = request.send(&mut pinned.conn).await;
-                    unanswered.answered();
+                    let result = request.send_confirmed(&mut pinned.conn).await;
+                    pinned.set_unanswered(None);
                     (pinned, result)
                 });
                 self.state = State::InFlight { future, condition, sent, waited: false };
@@ -205,19 +206,20 @@ impl Session {
         let State::InFlight { future, sent, waited, .. } = &mut self.state else {
             return Err(closed_error());
         };
-        let sent = *sent;
         let response = poll_fn(|cx| {
             let polled = future.as_mut().poll(cx);
             *waited |= polled.is_pending();
             polled
         });
         let response = match self.watched {
-            Some(deadline) => self.connector.unless_dead(deadline, response).await,
+            Some(deadline) => self.connector.unless_dead(sent, deadline, response).await,
             None => Ok(response.await),
         };
+        let sent = sent.at;
         let (pinned, result) = match response {
             Ok(response) => response,
             Err(dead) => {
+                self.connector.record_failure();
                 self.used = true;
                 self.state = State::Closed;
                 return Err(dead);
@@ -227,7 +229,7 @@ impl Session {
         let failure = result.as_ref().err().filter(|error| error.code != Some(Code::Unconfirmed));
         let failure = failure.map(|error| error.outcome);
         // The server closed the connection while it was idle, so it never received the request.
-        let was_closed = failure == Some(Outcome::Unknown) && pinned.reused && !*waited;
+        let was_closed = failure == Some(Outcome::Unknown) && pinned.conn.is_reused && !*waited;
         self.used |= !was_closed && failure != Some(Outcome::NotSent);
         let next = if failure.is_some_and(|outcome| outcome != Outcome::Rejected) {
             pinned.discard();

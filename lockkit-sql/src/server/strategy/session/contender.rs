@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use lockkit_core::support::Deadline;
+use lockkit_core::support::{Deadline, Priority};
 use lockkit_core::{
     Attempt, BootInstant, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result, Stage,
     Wake,
@@ -306,7 +306,7 @@ impl Contender for SessionContender {
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+        let deadline = Deadline::for_claim(&self.claim, timeout).with_priority(Priority::Renewal);
         let Some((response, needs_commit)) = self.check(true).await? else {
             return Ok(Renewal::Gone);
         };

@@ -136,9 +136,7 @@ impl SessionStrategy {
             let args = [("key", Value::Bytes(claim.key.as_str().as_bytes()))];
             let (client, set_intent) = (&self.client, &self.statements.set_intent);
             // Best effort: without the marker, the writer only waits longer.
-            let _ = client
-                .execute(&client.requests, set_intent, &args, self.client.background_deadline())
-                .await;
+            let _ = client.execute(set_intent, &args, self.client.background_deadline()).await;
         }
     }
 

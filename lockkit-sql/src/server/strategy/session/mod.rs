@@ -34,13 +34,13 @@ use self::statements::{LockStatements, LockTimeout};
 use super::LockStrategy;
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
-use crate::server::client::pool::Pool;
 use crate::server::client::{Client, RequestOrder};
 use crate::server::config::options::SqlOptions;
 use crate::server::error::{Code, SqlError, SqlErrorExt};
 use crate::server::format::dialect::Dialect;
 use crate::server::format::session::{SessionStatements, variant};
 use crate::server::format::statement::{Bindings, Statement, Value};
+use crate::server::pool::{Limits, Pool, Via};
 
 /// How long a waiter waits for a free connection before it retries. It is short, so that the caller
 /// sees a "pool exhausted" error rather than a response timeout.
@@ -91,7 +91,8 @@ impl SessionStrategy {
     pub(crate) fn new(client: Arc<Client>, options: &SqlOptions, table: &TableName) -> Self {
         let (strategy, pool_size) = (options.strategy, options.pool);
         let pooler = SessionPooler::new(options.session_pooler);
-        let sessions = Pool::new(Arc::clone(&client.connector), pool_size);
+        let limits = Limits { shared: pool_size, reserved: 0, pins: true };
+        let sessions = Pool::new(Arc::clone(&client.connector), limits);
         let sql = LockStatements::new(client.dialect, options, table.clone());
         let statements = SessionStatements::new(client.dialect, strategy, table);
         let (warmed_up, checks_arrive, waits_quietly) = Default::default();
@@ -115,7 +116,7 @@ impl SessionStrategy {
 
     /// Like [`session`](Self::session), but waits up to `pool_wait` for a free connection.
     async fn session_within(&self, pool_wait: Duration, deadline: Deadline) -> Result<Session> {
-        let conn = self.sessions.acquire_within(deadline.at_most(pool_wait), deadline).await?;
+        let conn = self.sessions.acquire_via(Via::AnyConnection, pool_wait, deadline).await?;
         let Some(pinned) = conn.pin() else {
             return Err(Error::unavailable(
                 "cannot start a database session for the lock: the connection was closed after an \
@@ -165,7 +166,7 @@ impl SessionStrategy {
 
     async fn probe(&self, deadline: Deadline) -> Result<()> {
         let client = &self.client;
-        client.execute(&client.requests, &self.statements.probe, &[], deadline).await?;
+        client.execute(&self.statements.probe, &[], deadline).await?;
         Ok(())
     }
 

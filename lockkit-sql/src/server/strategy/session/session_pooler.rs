@@ -15,8 +15,8 @@ use lockkit_core::{Error, Result};
 use super::SessionStrategy;
 use super::connection::Session;
 use super::statements::batch::{StatementBatch, SuccessCondition};
-use crate::server::client::connection::QueryResult;
-use crate::server::client::deployment::probe::Queryable;
+use crate::server::driver::connection::QueryResult;
+use crate::server::driver::probe::Queryable;
 use crate::server::error::{Code, SqlError};
 
 /// How long the pooler may take to reset the session of a client that has disconnected, and the

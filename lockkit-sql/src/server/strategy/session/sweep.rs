@@ -17,9 +17,8 @@ impl SessionStrategy {
     /// MySQL locks every row that a statement scans, which would block claims.
     async fn sweep(&self) -> Result<u64> {
         let (client, statements) = (&self.client, &self.statements);
-        let old_rows = client
-            .execute(&client.requests, &statements.find_old, &[], client.background_deadline())
-            .await?;
+        let old_rows =
+            client.execute(&statements.find_old, &[], client.background_deadline()).await?;
         let mut deleted = 0;
         for row in old_rows.result.rows {
             let (Ok(name), Ok(part)) = (row.ascii(0), row.int(1)) else { continue };

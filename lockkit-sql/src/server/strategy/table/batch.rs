@@ -6,10 +6,11 @@ use lockkit_core::BootInstant;
 use lockkit_core::support::{Batch, BatchKind, Batched, BatchedBy, Deadline, Outcome};
 
 use crate::common::table::TableName;
-use crate::server::client::{Client, OrderGuard, Response};
+use crate::server::client::{Client, Response};
 use crate::server::error::{Code, SqlError, malformed};
 use crate::server::format::statement::Value;
 use crate::server::format::table::ExclusiveBatchStatements;
+use crate::server::pool::OrderGuard;
 
 /// One claim, in the form that the statements take.
 #[derive(Debug)]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{BatchKind, Batched, Deadline, Pending};
+use lockkit_core::support::{BatchKind, Batched, Deadline, Outcome, Pending, Priority, Watched};
 use lockkit_core::{
     Attempt, BootInstant, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result,
     Resumption, Stage, Token, Wake,
@@ -14,13 +14,14 @@ use super::TableStrategy;
 use super::batch::{BatchMember, ExclusiveBatch};
 use super::row::KeyRow;
 use crate::common::table::{INTENT_TTL, encode_mode};
-use crate::server::client::connection::QueryResult;
-use crate::server::client::pool::Pool;
 use crate::server::client::{RequestOrder, Response};
-use crate::server::error::malformed;
+use crate::server::driver::connection::QueryResult;
+use crate::server::error::{SqlError, malformed};
 use crate::server::format::dialect::Dialect;
 use crate::server::format::hex::{encode_label, push_hex};
 use crate::server::format::statement::{Statement, Value};
+use crate::server::pool::Via;
+use crate::server::strategy::for_read;
 use crate::server::strategy::outcome::OutcomeTracker;
 
 /// How many times an acquire attempt retries when its write is refused but the next read shows the
@@ -64,24 +65,22 @@ impl TableContender {
 
     async fn send(
         &self,
-        pool: &Pool,
+        via: Via,
         statement: &Statement,
         time: Duration,
         deadline: Deadline,
-    ) -> Result<Response> {
+    ) -> Result<Response, SqlError> {
+        let mode = encode_mode(self.claim.mode);
+        let mode = mode.map_err(|error| SqlError::from_error(&error, Outcome::NotSent))?;
         let args = [
             ("key", Value::Bytes(self.claim.key.as_str().as_bytes())),
             ("token", Value::Ascii(&self.token)),
-            ("mode", Value::Int(encode_mode(self.claim.mode)?)),
+            ("mode", Value::Int(mode)),
             ("label", Value::Ascii(&self.label)),
             ("from", Value::Ascii(&self.resumed_from)),
             ("ttl", Value::Int(i64::try_from(time.as_micros()).unwrap_or(i64::MAX))),
         ];
-        Ok(self
-            .table
-            .client
-            .execute_in_order(pool, statement, &args, deadline, Some(&self.order))
-            .await?)
+        self.table.client.execute_in_order(via, statement, &args, deadline, Some(&self.order)).await
     }
 
     /// Counts a request as pending, if a batch could serve it.
@@ -97,7 +96,7 @@ impl TableContender {
         pending: &Pending<ExclusiveBatch>,
         kind: BatchKind,
         deadline: Deadline,
-    ) -> Result<Option<(u64, BootInstant)>> {
+    ) -> Result<Option<(u64, BootInstant)>, SqlError> {
         let mut key = String::new();
         push_hex(&mut key, self.claim.key.as_str().as_bytes());
         let member = BatchMember {
@@ -109,7 +108,7 @@ impl TableContender {
         match pending.submit(kind, &self.claim.key, member, deadline).await {
             Batched::Confirmed(confirmed) => Ok(Some(confirmed)),
             Batched::Unsettled => Ok(None),
-            Batched::Unknown(error) => Err(error.into()),
+            Batched::Unknown(error) => Err(error),
         }
     }
 
@@ -179,8 +178,7 @@ impl TableContender {
         deadline: Deadline,
     ) -> Result<Option<(u64, BootInstant)>> {
         let before = self.outcome.begin();
-        let requests = &self.table.client.requests;
-        let response = self.send(requests, statement, self.claim.ttl, deadline).await;
+        let response = self.send(Via::AnyConnection, statement, self.claim.ttl, deadline).await;
         let response = response.inspect_err(|error| self.outcome.finish(before, Err(error)))?;
         let fence = self.table.fence(&response.result);
         self.outcome.finish(before, Ok(!matches!(fence, Ok(None))));
@@ -199,7 +197,7 @@ impl TableContender {
             // If this holds now, the read below requests a notification from the holder.
             let notifies = table.notifier.is_up();
             let row = match stage {
-                Stage::Wait => table.watch(&self.claim.key, deadline).await?,
+                Stage::Wait => table.watch(&self.claim.key, for_read(stage, deadline)).await?,
                 _ => table.read(&self.claim.key, deadline).await?,
             };
             rounds += 1;
@@ -240,9 +238,8 @@ impl TableContender {
         }
         self.may_have_intent = true;
         let table = Arc::clone(&self.table);
-        let _ = self
-            .send(&table.client.requests, &table.statements.set_intent, INTENT_TTL, deadline)
-            .await;
+        let _ =
+            self.send(Via::AnyConnection, &table.statements.set_intent, INTENT_TTL, deadline).await;
     }
 
     /// Returns `None` if the claim is no longer held.
@@ -253,8 +250,8 @@ impl TableContender {
         deadline: Deadline,
     ) -> Result<Option<Response>> {
         let client = &self.table.client;
-        let send = |pool, deadline| self.send(pool, statement, time, deadline);
-        client.update_claim(&client.renewals, deadline, send).await
+        let send = |via, deadline| self.send(via, statement, time, deadline);
+        client.update_claim(deadline, send).await
     }
 }
 
@@ -262,7 +259,7 @@ impl TableContender {
 impl Contender for TableContender {
     async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
         let deadline = Deadline::for_claim(&self.claim, timeout);
-        self.table.client.renewals.warm_up();
+        self.table.client.pool.warm_up();
         // A `try_acquire` has no time for another round trip if its key is busy.
         let is_new = stage == Stage::First && !self.outcome.needs_release();
         let pending = is_new.then(|| self.begin_batchable()).flatten();
@@ -286,10 +283,9 @@ impl Contender for TableContender {
         let Some(from) = from.first() else { return Ok(Resumption::Gone) };
         self.resumed_from = from.to_string();
         let (table, ttl) = (Arc::clone(&self.table), self.claim.ttl);
-        table.client.renewals.warm_up();
+        table.client.pool.warm_up();
         let before = self.outcome.begin();
-        let response =
-            self.send(&table.client.requests, &table.statements.resume, ttl, deadline).await;
+        let response = self.send(Via::AnyConnection, &table.statements.resume, ttl, deadline).await;
         self.outcome.finish(before, response.as_ref().map(|response| response.result.affected > 0));
         let Response { result, sent } = response?;
         Ok(match table.fence(&result)? {
@@ -299,7 +295,7 @@ impl Contender for TableContender {
     }
 
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+        let deadline = Deadline::for_claim(&self.claim, timeout).with_priority(Priority::Renewal);
         self.outcome.is_confirmed = false;
         let (this, ttl) = (&*self, self.claim.ttl);
         let individually = |_| async move {
@@ -315,11 +311,12 @@ impl Contender for TableContender {
     }
 
     async fn release(&mut self, timeout: Duration) -> Result<Released> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+        let deadline = Deadline::for_claim(&self.claim, timeout).with_priority(Priority::Release);
         let table = Arc::clone(&self.table);
-        let (requests, statements) = (&table.client.requests, &table.statements);
+        let statements = &table.statements;
         if self.may_have_intent {
-            self.send(requests, &statements.clear_intent, Duration::ZERO, deadline).await?;
+            self.send(Via::AnyConnection, &statements.clear_intent, Duration::ZERO, deadline)
+                .await?;
         }
         if !self.outcome.needs_release() {
             return Ok(Released::NotFound);
@@ -332,15 +329,29 @@ impl Contender for TableContender {
             return Ok(Released::Freed);
         }
         let release = statements.release(self.claim.mode);
-        let send = |pool, deadline| self.send(pool, release, Duration::ZERO, deadline);
+        let send = |via, deadline| self.send(via, release, Duration::ZERO, deadline);
         table.client.release_claim(is_confirmed, deadline, send).await
     }
 
     async fn linger(&mut self, rest: Duration, timeout: Duration) -> Result<Option<Released>> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+        let deadline = Deadline::for_claim(&self.claim, timeout).with_priority(Priority::Renewal);
         let held =
             self.update_expiry(&self.table.statements.linger, rest, deadline).await?.is_some();
         Ok(Some(if held { Released::Freed } else { Released::NotFound }))
+    }
+
+    async fn watch(&mut self, timeout: Duration) -> Result<Watched> {
+        let deadline = for_read(Stage::Wait, Deadline::for_claim(&self.claim, timeout));
+        let table = &self.table;
+        let key = &self.claim.key;
+        let notification = table.listen(key);
+        let notifies = table.notifier.is_up();
+        let Some(row) = table.watch(key, deadline).await? else { return Ok(Watched::Free) };
+        let wake = match row.state {
+            Some(state) => table.long_poll.subscribe(key, state),
+            None => notification.unwrap_or_else(Wake::never),
+        };
+        Ok(Watched::of(row.snapshot().holder(), wake.reliable_if(notifies)))
     }
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{Batcher, Deadline, RenewalBatcher};
+use lockkit_core::support::{Batcher, Deadline, Priority, RenewalBatcher};
 use lockkit_core::{Claim, Contender, Holder, Key, Result, Wake, Which};
 
 use self::batch::ExclusiveBatch;
@@ -26,7 +26,7 @@ use crate::common::snapshot::is_selected;
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
 use crate::server::client::Client;
-use crate::server::client::connection::Request;
+use crate::server::driver::connection::Request;
 use crate::server::error::malformed;
 use crate::server::format::dialect::Dialect;
 use crate::server::format::long_poll::TABLE_STATE;
@@ -98,8 +98,7 @@ impl TableStrategy {
     ) -> Result<Option<KeyRow>> {
         let time = i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
         let args = [("key", Value::Bytes(key.as_str().as_bytes())), ("ttl", Value::Int(time))];
-        let response =
-            self.client.execute(&self.client.requests, statement, &args, deadline).await?;
+        let response = self.client.execute(statement, &args, deadline).await?;
         response.result.rows.first().map(KeyRow::read).transpose().map_err(malformed)
     }
 
@@ -119,7 +118,7 @@ impl TableStrategy {
             ("ends", Value::Int(new.ends)),
         ];
         let rewrite = &self.statements.rewrite;
-        let response = self.client.execute(&self.client.requests, rewrite, &args, deadline).await?;
+        let response = self.client.execute(rewrite, &args, deadline).await?;
         Ok(response.result.affected > 0)
     }
 
@@ -145,11 +144,8 @@ impl TableStrategy {
     async fn sweep(&self) -> Result<u64> {
         let time = i64::try_from(RETENTION.as_micros()).unwrap_or(i64::MAX);
         let (client, args) = (&self.client, [("ttl", Value::Int(time))]);
-        // Use the renewal pool. A sweep starts after a grant, and the claim's next request is more
-        // likely to be a release, which needs the `requests` pool, than a renewal.
-        let spare = &client.renewals;
-        let deadline = client.background_deadline();
-        let swept = client.execute(spare, &self.statements.sweep, &args, deadline).await?;
+        let deadline = client.background_deadline().with_priority(Priority::Poll);
+        let swept = client.execute(&self.statements.sweep, &args, deadline).await?;
         match client.dialect {
             Dialect::Postgres => Ok(swept.result.affected),
             Dialect::MySql => {
@@ -158,9 +154,9 @@ impl TableStrategy {
                 if names.is_empty() {
                     return Ok(0);
                 }
-                let mut conn = spare.acquire(deadline).await?;
+                let mut conn = client.pool.acquire(deadline).await?;
                 let text = delete_expired(&self.name, &names, time);
-                Ok(conn.send(Request::Text(&text), None).await?.affected)
+                Ok(conn.send_watched(Request::Text(&text), None).await?.affected)
             }
         }
     }
@@ -174,7 +170,7 @@ impl LockStrategy for TableStrategy {
 
     async fn ping(&self, deadline: Deadline) -> Result<()> {
         let client = &self.client;
-        client.execute(&client.requests, &self.statements.probe, &[], deadline).await?;
+        client.execute(&self.statements.probe, &[], deadline).await?;
         Ok(())
     }
 

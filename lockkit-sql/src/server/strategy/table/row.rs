@@ -6,7 +6,7 @@ use lockkit_core::Token;
 
 use crate::common::snapshot::{KeySnapshot, ModeGroup};
 use crate::common::table::{INTENT, decode_mode};
-use crate::server::client::connection::Row;
+use crate::server::driver::connection::Row;
 use crate::server::format::hex::decode_hex;
 
 /// One claim in the `claims` column: `token ends since fence label;` (claim token, expiry, grant

@@ -10,7 +10,7 @@ use super::batch::{StatementBatch, SuccessCondition};
 use super::quiet::catch_timeout;
 use super::{CLAIM, check_held, millis, mysql_idle_timeout};
 use crate::common::table::TableName;
-use crate::server::client::connection::SessionSettings;
+use crate::server::driver::connection::SessionSettings;
 use crate::server::format::advisory_key::{self, AdvisoryId};
 use crate::server::format::dialect::{Dialect, WRITABLE};
 use crate::server::format::hex::push_hex;

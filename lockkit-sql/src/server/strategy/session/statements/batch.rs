@@ -1,6 +1,6 @@
 //! A batch of statements for a session, and the condition under which it has succeeded.
 
-use crate::server::client::connection::QueryResult;
+use crate::server::driver::connection::QueryResult;
 
 /// Statements that are sent together, in one round trip.
 #[derive(Debug)]

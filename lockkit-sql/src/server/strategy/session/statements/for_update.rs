@@ -15,7 +15,7 @@ use super::pooled::local_settings;
 use super::quiet::catch_timeout;
 use super::{CLAIM, LockTimeout, check_held, millis, mysql_idle_timeout, with_timeout};
 use crate::common::table::{TableName, encode_mode};
-use crate::server::client::connection::{QueryResult, Row, SessionSettings};
+use crate::server::driver::connection::{QueryResult, Row, SessionSettings};
 use crate::server::error::malformed;
 use crate::server::format::dialect::{Dialect, WRITABLE, server_id, session_id};
 use crate::server::format::hex::push_hex;

@@ -16,8 +16,8 @@ use self::batch::{StatementBatch, SuccessCondition};
 use self::for_update::{ForUpdateSql, LockOwner};
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
-use crate::server::client::connection::SessionSettings;
 use crate::server::config::options::SqlOptions;
+use crate::server::driver::connection::SessionSettings;
 use crate::server::format::dialect::{Dialect, IS_PRIMARY};
 
 /// A transaction-local PostgreSQL setting with the claim token. It identifies the transaction

@@ -5,7 +5,7 @@ use lockkit_core::{Claim, Mode, Result};
 use super::batch::{StatementBatch, SuccessCondition};
 use super::for_update::{ForUpdateSql, permit_limit};
 use crate::common::table::decode_mode;
-use crate::server::client::connection::QueryResult;
+use crate::server::driver::connection::QueryResult;
 use crate::server::error::malformed;
 use crate::server::format::dialect::Dialect;
 use crate::server::format::session::is_old;

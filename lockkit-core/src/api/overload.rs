@@ -1,0 +1,25 @@
+//! The parts of [`Core`] with which the built-in backends take part in the client's admission policy.
+
+use super::Core;
+use crate::backend::Deadline;
+use crate::driver::QueuedRequest;
+
+impl Core {
+    /// Draws a copy of an overdue request from the client's budget for copies and retries. Returns
+    /// `false` if the copy must not be sent.
+    #[doc(hidden)]
+    pub fn allows_copy(&self, deadline: Deadline) -> bool {
+        self.outermost().client().allows_repeat(deadline.rank().priority)
+    }
+
+    /// Counts a request that waits in a queue of the backend.
+    #[doc(hidden)]
+    pub fn queued_request(&self) -> QueuedRequest {
+        QueuedRequest::new(self.outermost().client())
+    }
+
+    /// The core that runs the claims of this one's backend.
+    fn outermost(&self) -> Self {
+        self.parent().map_or_else(|| self.clone(), |(parent, _)| parent)
+    }
+}

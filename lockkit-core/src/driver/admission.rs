@@ -1,0 +1,223 @@
+//! Connects the [admission policy](crate::machine::admission) to time and to the waiting tasks.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use super::Client;
+use crate::machine::admission::{Decision, Demand, Ending, Policy, Priority, RequestId, not_sent};
+use crate::runtime::{TimerHandler, TimerSlot};
+use crate::types::{BootInstant, Error, EventKind, Result};
+use crate::util::Mutex;
+
+/// The interval of [`EventKind::Backlog`] while requests wait.
+const REPORT_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The admission state of one client.
+#[derive(Debug)]
+pub(super) struct Admission {
+    policy: Mutex<Policy<Waiter>>,
+    timer: TimerSlot,
+    queued: AtomicUsize,
+    not_sent: AtomicU64,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    turn: Arc<Turn>,
+    counted: QueuedRequest,
+}
+
+/// Delivers the decision about a request that has had to wait.
+#[derive(Debug, Default)]
+pub(super) struct Turn {
+    decision: OnceLock<Decision>,
+    decided: Notify,
+}
+
+impl Turn {
+    /// # Cancel safety
+    /// Cancel-safe.
+    pub(super) async fn decided(&self) -> Decision {
+        loop {
+            let decided = self.decided.notified();
+            if let Some(decision) = self.decision.get() {
+                return *decision;
+            }
+            decided.await;
+        }
+    }
+}
+
+/// A request's place in the queue, and then among those in flight. Dropping it gives the place up.
+#[derive(Debug)]
+pub(crate) struct Slot {
+    client: Arc<Client>,
+    id: RequestId,
+    /// `None` if the request was admitted at once.
+    pub(super) turn: Option<Arc<Turn>>,
+    ending: Ending,
+}
+
+impl Slot {
+    pub(super) fn priority(&self) -> Priority {
+        self.id.priority
+    }
+
+    pub(crate) fn has_waited(&self) -> bool {
+        self.turn.is_some()
+    }
+
+    /// `None` while the request waits.
+    pub(super) fn decision(&self) -> Option<Decision> {
+        self.turn.as_ref().map_or(Some(Decision::Send), |turn| turn.decision.get().copied())
+    }
+
+    /// Awaits the admitted `request`, and then gives up its place.
+    ///
+    /// # Cancel safety
+    /// As cancel-safe as `request`, which then counts as timed out.
+    pub(crate) async fn run<T>(
+        mut self,
+        mut request: impl Future<Output = Result<T>> + Unpin,
+    ) -> Result<T> {
+        let mut has_waited = false;
+        self.ending = Ending::Failed;
+        let response = poll_fn(|cx| {
+            let polled = Pin::new(&mut request).poll(cx);
+            has_waited |= polled.is_pending();
+            polled
+        });
+        let result = response.await;
+        if !matches!(result, Err(Error::Unavailable(_))) {
+            self.ending = if has_waited { Ending::Answered } else { Ending::Local };
+        }
+        result
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let now = self.client.scheduler.now();
+        self.client.update_policy(now, |policy| policy.end(now, self.id, self.ending));
+    }
+}
+
+/// Counts a request as queued in [`EventKind::Backlog`]. If it is dropped before
+/// [`sent`](Self::sent), the request counts as not sent.
+#[derive(Debug)]
+pub struct QueuedRequest {
+    client: Arc<Client>,
+    is_sent: bool,
+}
+
+impl QueuedRequest {
+    pub(crate) fn new(client: &Arc<Client>) -> Self {
+        if client.admission.queued.fetch_add(1, Ordering::Relaxed) == 0 {
+            client.scheduler.schedule(client, client.scheduler.now() + REPORT_INTERVAL);
+        }
+        Self { client: Arc::clone(client), is_sent: false }
+    }
+
+    /// Records that the request has left the queue in order to be sent.
+    pub fn sent(mut self) {
+        self.is_sent = true;
+    }
+}
+
+impl Drop for QueuedRequest {
+    fn drop(&mut self) {
+        let admission = &self.client.admission;
+        admission.not_sent.fetch_add(u64::from(!self.is_sent), Ordering::Relaxed);
+        admission.queued.fetch_sub(1, Ordering::Release);
+    }
+}
+
+impl Admission {
+    pub(super) fn new(max_latency: Duration) -> Self {
+        Self {
+            policy: Mutex::new(Policy::new(max_latency)),
+            timer: TimerSlot::new(),
+            queued: AtomicUsize::new(0),
+            not_sent: AtomicU64::new(0),
+        }
+    }
+}
+
+impl Client {
+    /// Offers a request to the policy, without waiting for the decision.
+    pub(super) fn offer(self: &Arc<Self>, now: BootInstant, demand: Demand) -> Slot {
+        let mut turn = None;
+        let waiter = || {
+            let turn = Arc::clone(turn.insert(Arc::default()));
+            Waiter { turn, counted: QueuedRequest::new(self) }
+        };
+        let id = self.update_policy(now, |policy| policy.offer(now, demand, waiter));
+        Slot { client: Arc::clone(self), id, turn, ending: Ending::Cancelled }
+    }
+
+    /// Waits until a request that does not belong to a claim may be sent.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if it can no longer finish in time.
+    ///
+    /// # Cancel safety
+    /// Cancel-safe.
+    pub(crate) async fn admit(self: &Arc<Self>, demand: Demand) -> Result<Slot> {
+        let slot = self.offer(self.scheduler.now(), demand);
+        let Some(turn) = &slot.turn else { return Ok(slot) };
+        let decision = tokio::select! {
+            decision = turn.decided() => decision,
+            () = self.scheduler.sleep_until(demand.finish_by) => Decision::Discard,
+        };
+        if decision == Decision::Send { Ok(slot) } else { Err(not_sent()) }
+    }
+
+    /// See [`Policy::allows_repeat`].
+    pub(crate) fn allows_repeat(&self, priority: Priority) -> bool {
+        self.admission.policy.lock().allows_repeat(self.scheduler.now(), priority)
+    }
+
+    /// Applies `change`, and delivers the decisions that follow. This only wakes background tasks, so
+    /// it is safe under a claim's mutex.
+    fn update_policy<R>(
+        self: &Arc<Self>,
+        now: BootInstant,
+        change: impl FnOnce(&mut Policy<Waiter>) -> R,
+    ) -> R {
+        let mut policy = self.admission.policy.lock();
+        let result = change(&mut policy);
+        while let Some((Waiter { turn, counted }, decision)) = policy.next_decision(now) {
+            if decision == Decision::Send {
+                counted.sent();
+            }
+            turn.decision.get_or_init(|| decision);
+            turn.decided.notify_waiters();
+        }
+        if let Some(at) = policy.next_timeout(now) {
+            self.scheduler.schedule(self, at);
+        }
+        result
+    }
+}
+
+impl TimerHandler for Client {
+    fn slot(&self) -> &TimerSlot {
+        &self.admission.timer
+    }
+
+    fn on_timer(self: Arc<Self>) {
+        let now = self.scheduler.now();
+        self.update_policy(now, |_| ());
+        let queued = self.admission.queued.load(Ordering::Acquire);
+        let not_sent = self.admission.not_sent.load(Ordering::Relaxed);
+        self.events.emit(|| (None, EventKind::Backlog { queued, not_sent }));
+        if queued > 0 {
+            self.scheduler.schedule(&self, now + REPORT_INTERVAL);
+        }
+    }
+}

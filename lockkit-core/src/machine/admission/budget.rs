@@ -1,0 +1,55 @@
+//! Limits copies and retries to a share of a client's requests.
+//!
+//! The idea and the figures are those of Finagle's retry budget.
+
+use std::time::Duration;
+
+use crate::types::BootInstant;
+
+/// How many retries each request earns.
+const SHARE: f64 = 0.2;
+
+/// The balance returns to [`RESERVE`] with this time constant. Earnings therefore expire, and an empty
+/// budget refills at ten retries per second.
+const PERIOD: Duration = Duration::from_secs(10);
+const RESERVE: f64 = 100.0;
+
+#[derive(Debug)]
+pub(super) struct RetryBudget {
+    balance: f64,
+    updated: BootInstant,
+}
+
+impl RetryBudget {
+    pub(super) fn new() -> Self {
+        Self { balance: RESERVE, updated: BootInstant::from_nanos(0) }
+    }
+
+    pub(super) fn on_request(&mut self, now: BootInstant) {
+        self.update(now);
+        self.balance += SHARE;
+    }
+
+    /// A retry that gets a response was not wasted, so it counts as an ordinary request. After an
+    /// outage, the waiting retries therefore follow each other as fast as the store responds.
+    pub(super) fn on_answered_retry(&mut self, now: BootInstant) {
+        self.on_request(now);
+        self.balance += 1.0;
+    }
+
+    /// Returns `false` if the budget is used up.
+    pub(super) fn withdraw(&mut self, now: BootInstant) -> bool {
+        self.update(now);
+        if self.balance < 1.0 {
+            return false;
+        }
+        self.balance -= 1.0;
+        true
+    }
+
+    fn update(&mut self, now: BootInstant) {
+        let decay = (-now.since(self.updated).div_duration_f64(PERIOD)).exp();
+        self.balance = RESERVE + (self.balance - RESERVE) * decay;
+        self.updated = self.updated.max(now);
+    }
+}

@@ -1,0 +1,203 @@
+//! Estimates how many requests the store can serve promptly.
+//!
+//! A response shows that the store served the requests ahead of it within its latency. By Little's
+//! law, the store can then serve `requests * target / latency` within the *target* latency. The
+//! target allows for the store's distance, which the responses to a nearly idle client show.
+//!
+//! Each priority has its own limit, because its requests have their own cost: an acquire may take
+//! several round trips, and one batch serves dozens of releases.
+
+use std::time::Duration;
+
+use super::Priority;
+use crate::types::BootInstant;
+
+/// So few requests are no load, and they keep the estimate up to date.
+const MIN: usize = 8;
+
+/// The limit while there has been no sign of overload.
+pub(super) const INITIAL: usize = 256;
+
+/// The limit while the store is silent. Several round trips can pass before the first late response.
+const WHILE_SILENT: usize = 64;
+
+const MAX: usize = 8192;
+
+/// The factor by which the limit can exceed the load that the store has been seen to serve. The second
+/// applies after a late response or a timeout, when one prompt response may only have found a gap in the queue.
+const MAX_GROWTH: f64 = 4.0;
+const MAX_GROWTH_WHEN_BEHIND: f64 = 1.2;
+
+/// A shorter wait would mistake a busy processor for an overloaded store.
+const MIN_TOLERANCE: Duration = Duration::from_millis(25);
+
+/// A tolerance applies for this multiple of itself, which exceeds the interval between renewals.
+const TOLERANCE_LIFETIME: u32 = 30;
+
+/// After a timeout, the target stays lower for this multiple of its maximum: a minute by default.
+const CAUTION_LIFETIME: u32 = 12;
+
+/// What was in flight when a request was sent.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Load {
+    priority: Priority,
+    /// The requests of that priority, including itself.
+    requests: usize,
+    /// Whether the client had too few requests in the store to delay this one.
+    is_light: bool,
+    /// How many requests had been sent.
+    sent: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct Limit {
+    /// For each priority.
+    requests: [usize; 4],
+    /// How many requests have been sent.
+    sent: usize,
+    /// The average latency under a light load, and that of all recent responses.
+    unloaded: Option<Duration>,
+    recent: Duration,
+    /// The lowest [tolerance](super::Demand::tolerance) of the recent requests, and when it ends.
+    tolerance: (Duration, BootInstant),
+    /// The highest target. The load of other clients looks like distance, so without it, clients
+    /// would keep raising each other's targets.
+    max_target: Duration,
+    /// Until when that is halved, because requests have timed out.
+    cautious_until: Option<BootInstant>,
+    /// When a request last had to wait, in the client or in the store.
+    pressure_at: BootInstant,
+    /// When the store last responded, and when it last responded late.
+    response_at: BootInstant,
+    late_response_at: BootInstant,
+    /// When a request last timed out, until one that was sent after that has been answered. The store
+    /// may still be working on it.
+    abandoned_at: Option<BootInstant>,
+}
+
+/// Moves `average` towards `sample`.
+fn smooth(average: Duration, sample: Duration) -> Duration {
+    average - average / 4 + sample / 4
+}
+
+impl Limit {
+    pub(super) fn new(max_target: Duration) -> Self {
+        let start = BootInstant::from_nanos(0);
+        Self {
+            requests: [INITIAL; 4],
+            sent: 0,
+            unloaded: None,
+            recent: Duration::ZERO,
+            tolerance: (MIN_TOLERANCE, start),
+            max_target: max_target.max(MIN_TOLERANCE),
+            cautious_until: None,
+            pressure_at: start,
+            response_at: start,
+            late_response_at: start,
+            abandoned_at: None,
+        }
+    }
+
+    /// The limit of `priority`, given when its oldest request in flight was sent.
+    pub(super) fn get(&self, now: BootInstant, priority: Priority, oldest: BootInstant) -> usize {
+        let limit = self.requests[priority as usize];
+        let is_silent = now.since(oldest.max(self.response_at)) > self.target() / 2;
+        if is_silent { limit.min(WHILE_SILENT) } else { limit }
+    }
+
+    /// A response that takes longer is *late*.
+    pub(super) fn target(&self) -> Duration {
+        let limit =
+            if self.cautious_until.is_some() { self.max_target / 2 } else { self.max_target };
+        (self.distance() + self.tolerance.0).min(limit)
+    }
+
+    /// The latency that the store's distance explains. Some requests take several round trips.
+    fn distance(&self) -> Duration {
+        self.unloaded.unwrap_or_default().min(self.recent) * 2
+    }
+
+    /// The average latency of the recent responses.
+    pub(super) fn latency(&self) -> Duration {
+        self.recent
+    }
+
+    /// When a late response last showed that the store is behind, rather than unreachable.
+    pub(super) fn late_response_at(&self) -> BootInstant {
+        self.late_response_at
+    }
+
+    /// Records a request that is one of the `requests` of its priority in flight, among a `total`.
+    pub(super) fn on_sent(&mut self, priority: Priority, requests: usize, total: usize) -> Load {
+        self.sent = self.sent.wrapping_add(1);
+        let is_light = total <= MIN && self.abandoned_at.is_none();
+        Load { priority, requests, is_light, sent: self.sent }
+    }
+
+    /// Takes account of a new request, and forgets an overload that has ended.
+    pub(super) fn on_demand(&mut self, now: BootInstant, tolerance: Duration) {
+        let tolerance = tolerance.clamp(MIN_TOLERANCE, self.max_target);
+        if tolerance <= self.tolerance.0 || now >= self.tolerance.1 {
+            self.tolerance = (tolerance, now + tolerance * TOLERANCE_LIFETIME);
+        }
+        self.cautious_until.take_if(|until| now >= *until);
+        if now.since(self.pressure_at) > self.max_target {
+            self.requests = self.requests.map(|limit| limit.max(INITIAL));
+        }
+    }
+
+    pub(super) fn on_pressure(&mut self, now: BootInstant) {
+        self.pressure_at = now;
+    }
+
+    pub(super) fn on_response(&mut self, now: BootInstant, latency: Duration, load: Load) {
+        self.recent = smooth(self.recent, latency);
+        self.response_at = now;
+        self.abandoned_at.take_if(|at| now - latency >= *at);
+        // Later requests can delay it too, by joining its batch.
+        let had_few_followers = self.sent.wrapping_sub(load.sent) <= MIN * 2;
+        if load.is_light && (had_few_followers || self.unloaded.is_none()) {
+            self.unloaded = Some(smooth(self.unloaded.unwrap_or(latency), latency));
+        }
+        let is_late = latency > self.target();
+        if is_late {
+            self.late_response_at = now;
+        }
+        let estimate = self.estimate(now, load, latency);
+        // Only a response that has waited behind others shows what the store cannot do.
+        let has_waited = is_late || latency > self.distance() + self.tolerance.0 / 4;
+        let limit = &mut self.requests[load.priority as usize];
+        if has_waited && !load.is_light {
+            *limit = estimate;
+            self.on_pressure(now);
+        } else {
+            *limit = estimate.max(*limit);
+        }
+    }
+
+    /// Handles a request that failed after `waited`. Its response would have taken even longer.
+    pub(super) fn on_failure(&mut self, now: BootInstant, waited: Duration, load: Load) {
+        if waited > self.target().min(self.max_target / 2) && !load.is_light {
+            self.cautious_until = Some(now + self.max_target * CAUTION_LIFETIME);
+            let estimate = self.estimate(now, load, waited);
+            let limit = &mut self.requests[load.priority as usize];
+            *limit = estimate.min(*limit);
+            self.abandoned_at = Some(now);
+            self.on_pressure(now);
+        }
+    }
+
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_precision_loss,
+        clippy::cast_sign_loss,
+        reason = "the numbers are small and positive"
+    )]
+    fn estimate(&self, now: BootInstant, load: Load, latency: Duration) -> usize {
+        let is_behind =
+            self.cautious_until.is_some() || now.since(self.late_response_at) < self.max_target;
+        let max_growth = if is_behind { MAX_GROWTH_WHEN_BEHIND } else { MAX_GROWTH };
+        let factor = self.target().div_duration_f64(latency).min(max_growth);
+        ((load.requests as f64 * factor) as usize).clamp(MIN, MAX)
+    }
+}

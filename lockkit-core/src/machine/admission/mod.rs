@@ -1,0 +1,299 @@
+//! Decides which of a client's requests are sent, and when. Like the claim's state machine, the
+//! policy is pure: it takes the time as an argument.
+//!
+//! - **The requests in flight are [limited](limit)** to what the store serves promptly. The others wait
+//!   in a [`RequestQueue`], and none is sent while a more urgent one waits.
+//! - **A renewal never waits.** A claim has at most one, so their number is already bounded. They hold
+//!   back other requests only once they are late.
+//! - **A retry, or a request that has had to wait, is not sent** if it can no longer finish in time.
+//! - **Retries draw from a [budget]**, except those of renewals.
+//! - **A stalled host or key does not use up the limit.** A request stops counting once a much later
+//!   one has been answered. If no request is answered, a few are still sent, so that one can be.
+
+mod budget;
+mod limit;
+mod queue;
+#[cfg(test)]
+mod simulation;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use self::budget::RetryBudget;
+use self::limit::{Limit, Load};
+pub use self::queue::{Priority, Rank, RequestQueue};
+use crate::types::{BootInstant, Error};
+
+/// The shortest interval at which requests are sent beyond the limit.
+const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A request that is due.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Demand {
+    pub(crate) rank: Rank,
+    /// Whether it repeats a request that failed.
+    pub(crate) is_retry: bool,
+    /// Whether a retry may wait for the budget.
+    pub(crate) can_wait: bool,
+    /// After this time, its response is of no use.
+    pub(crate) finish_by: BootInstant,
+    /// How long the claim's requests can wait behind others in the store without harm.
+    pub(crate) tolerance: Duration,
+}
+
+/// Identifies a request that has been [offered](Policy::offer).
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RequestId {
+    number: u64,
+    pub(crate) priority: Priority,
+    is_retry: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Decision {
+    Send,
+    /// The request can no longer finish in time.
+    Discard,
+}
+
+/// How a request ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ending {
+    Answered,
+    /// The store was unavailable, or did not respond.
+    Failed,
+    /// The backend had the result without asking the store.
+    Local,
+    /// It was withdrawn before it was sent.
+    Cancelled,
+}
+
+/// The cause that a caller gets if its request was not sent.
+pub(crate) fn not_sent() -> Error {
+    Error::unavailable(
+        "the request was not sent, because the store cannot keep up with this client's requests",
+    )
+}
+
+/// The admission state of one client. Each waiting request has a `T`, with which the driver tells
+/// its owner of the decision.
+#[derive(Debug)]
+pub(crate) struct Policy<T> {
+    next_number: u64,
+    /// For each priority, the requests in flight that have not been overtaken, in the order of sending.
+    in_flight: [InFlight; 4],
+    queue: RequestQueue<(Demand, T)>,
+    /// The retries that wait for the budget, before they join the queue.
+    retries: BTreeMap<(Priority, u64), (Demand, T)>,
+    /// The retry that `offer` has just refused.
+    discarded: Option<T>,
+    limit: Limit,
+    budget: RetryBudget,
+    /// When a request other than a renewal was last sent.
+    sent_at: BootInstant,
+}
+
+/// The requests of one priority that count against the limit.
+#[derive(Debug, Default)]
+struct InFlight {
+    by_time: BTreeMap<(BootInstant, u64), Load>,
+    sent_at: BTreeMap<u64, BootInstant>,
+}
+
+impl InFlight {
+    fn insert(&mut self, number: u64, sent: BootInstant, load: Load) {
+        self.by_time.insert((sent, number), load);
+        self.sent_at.insert(number, sent);
+    }
+
+    fn remove(&mut self, number: u64) -> Option<(BootInstant, Load)> {
+        let sent = self.sent_at.remove(&number)?;
+        Some((sent, self.by_time.remove(&(sent, number))?))
+    }
+
+    fn len(&self) -> usize {
+        self.sent_at.len()
+    }
+
+    fn oldest(&self) -> Option<BootInstant> {
+        self.by_time.keys().next().map(|(sent, _)| *sent)
+    }
+
+    fn sent_before(&self, time: BootInstant) -> impl Iterator<Item = u64> {
+        self.by_time.keys().take_while(move |(sent, _)| *sent < time).map(|(_, number)| *number)
+    }
+
+    fn forget_before(&mut self, time: BootInstant) {
+        loop {
+            let Some(number) = self.sent_before(time).next() else { return };
+            self.remove(number);
+        }
+    }
+}
+
+impl<T> Policy<T> {
+    /// `max_latency` is the most that the client's load may make of the store's latency.
+    pub(crate) fn new(max_latency: Duration) -> Self {
+        Self {
+            next_number: 0,
+            in_flight: Default::default(),
+            queue: RequestQueue::default(),
+            retries: BTreeMap::new(),
+            discarded: None,
+            limit: Limit::new(max_latency),
+            budget: RetryBudget::new(),
+            sent_at: BootInstant::from_nanos(0),
+        }
+    }
+
+    /// Admits a request at once, or else calls `waiter` and later returns its result from
+    /// [`next_decision`](Self::next_decision). Either way, the driver must call [`end`](Self::end).
+    pub(crate) fn offer(
+        &mut self,
+        now: BootInstant,
+        demand: Demand,
+        waiter: impl FnOnce() -> T,
+    ) -> RequestId {
+        let number = self.next_number;
+        self.next_number += 1;
+        let priority = demand.rank.priority;
+        let is_retry = demand.is_retry && priority != Priority::Renewal;
+        self.limit.on_demand(now, demand.tolerance);
+        let is_futile = is_retry && !self.can_finish(now, &demand);
+        let is_refused =
+            is_retry && !is_futile && !(self.retries.is_empty() && self.budget.withdraw(now));
+        if is_futile || (is_refused && !demand.can_wait) {
+            self.discarded = Some(waiter());
+        } else if is_refused {
+            self.retries.insert((priority, number), (demand, waiter()));
+        } else if self.is_next(priority) && self.has_room(now, priority) {
+            self.queue.record_pass(priority);
+            self.record_sent(now, number, demand);
+        } else {
+            self.queue.push(number, demand.rank, (demand, waiter()));
+        }
+        RequestId { number, priority, is_retry }
+    }
+
+    /// Returns a waiting request that has been decided. Call it after every change and at
+    /// [`next_timeout`](Self::next_timeout), until it returns `None`.
+    pub(crate) fn next_decision(&mut self, now: BootInstant) -> Option<(T, Decision)> {
+        if let Some(waiter) = self.discarded.take() {
+            return Some((waiter, Decision::Discard));
+        }
+        while let Some((&(_, number), (demand, _))) = self.retries.first_key_value() {
+            if !self.can_finish(now, demand) {
+                return self
+                    .retries
+                    .pop_first()
+                    .map(|(_, (_, waiter))| (waiter, Decision::Discard));
+            }
+            if !self.budget.withdraw(now) {
+                break;
+            }
+            let (_, retry) = self.retries.pop_first()?;
+            self.queue.push(number, retry.0.rank, retry);
+        }
+        if self.queue.is_empty() {
+            return None;
+        }
+        self.limit.on_pressure(now);
+        // With less time, a request would be overdue and get copies before its response arrived.
+        let ample = now + self.limit.latency().max(self.limit.target()) * 4;
+        self.queue.skip_oldest_while(|(demand, _)| demand.finish_by < ample);
+        let mut next = self.queue.peek()?;
+        if !self.has_room(now, next.1) && !self.queue.is_oldest_due() {
+            if now < self.probe_at() {
+                return None;
+            }
+            // The most urgent requests may all be for a stalled host.
+            next = self.queue.peek_newest()?;
+        }
+        let (number, _, (demand, _)) = next;
+        if !self.can_finish(now, demand) {
+            return self.queue.remove(number).map(|(_, waiter)| (waiter, Decision::Discard));
+        }
+        let (demand, waiter) = self.queue.take(number)?;
+        self.record_sent(now, number, demand);
+        Some((waiter, Decision::Send))
+    }
+
+    /// When [`next_decision`](Self::next_decision) may have a result although nothing has changed.
+    pub(crate) fn next_timeout(&self, now: BootInstant) -> Option<BootInstant> {
+        if !self.queue.is_empty() {
+            return Some(self.probe_at());
+        }
+        (!self.retries.is_empty()).then(|| now + MIN_PROBE_INTERVAL)
+    }
+
+    /// Removes a request, whether it is waiting, discarded or in flight.
+    pub(crate) fn end(&mut self, now: BootInstant, id: RequestId, ending: Ending) {
+        if id.is_retry && matches!(ending, Ending::Answered | Ending::Local) {
+            self.budget.on_answered_retry(now);
+        }
+        let Some((sent, load)) = self.in_flight[id.priority as usize].remove(id.number) else {
+            self.queue.remove(id.number);
+            self.retries.remove(&(id.priority, id.number));
+            return;
+        };
+        let latency = now.since(sent);
+        match ending {
+            Ending::Answered => self.limit.on_response(now, latency, load),
+            Ending::Failed => return self.limit.on_failure(now, latency, load),
+            Ending::Local | Ending::Cancelled => return,
+        }
+        let target = self.limit.target();
+        // A backend may serve urgent requests first, so less urgent ones have not been overtaken.
+        for requests in &mut self.in_flight[..=id.priority as usize] {
+            requests.forget_before(sent - target);
+        }
+    }
+
+    /// Draws a copy of a request, or a retry that cannot wait, from the budget. Returns `false` if
+    /// it must not be sent. A repeat would only add to the queue of a store that is behind.
+    pub(crate) fn allows_repeat(&mut self, now: BootInstant, priority: Priority) -> bool {
+        let is_behind = now < self.limit.late_response_at() + self.limit.target();
+        priority == Priority::Renewal || (!is_behind && self.budget.withdraw(now))
+    }
+
+    /// Whether no request waits that is at least as urgent as `priority`.
+    fn is_next(&self, priority: Priority) -> bool {
+        self.queue.by_urgency().next().is_none_or(|(_, waiting)| waiting > priority)
+    }
+
+    fn has_room(&self, now: BootInstant, priority: Priority) -> bool {
+        if priority == Priority::Renewal {
+            return true;
+        }
+        let own = &self.in_flight[priority as usize];
+        let limit = self.limit.get(now, priority, own.oldest().unwrap_or(now));
+        let renewals = &self.in_flight[Priority::Renewal as usize];
+        let late_renewals = renewals.sent_before(now - self.limit.target()).take(limit).count();
+        own.len() + late_renewals < limit
+    }
+
+    /// Allows for a response that takes twice as long as the recent ones.
+    fn can_finish(&self, now: BootInstant, demand: &Demand) -> bool {
+        now + self.limit.latency() * 2 < demand.finish_by
+    }
+
+    /// When a request is sent beyond the limit, unless the store shows by then that it is only behind.
+    fn probe_at(&self) -> BootInstant {
+        let interval = (self.limit.target() / 4).max(MIN_PROBE_INTERVAL);
+        self.sent_at.max(self.limit.late_response_at()) + interval
+    }
+
+    fn record_sent(&mut self, now: BootInstant, number: u64, demand: Demand) {
+        let priority = demand.rank.priority;
+        let total: usize = self.in_flight.iter().map(InFlight::len).sum();
+        let load =
+            self.limit.on_sent(priority, self.in_flight[priority as usize].len() + 1, total + 1);
+        self.in_flight[priority as usize].insert(number, now, load);
+        if !demand.is_retry {
+            self.budget.on_request(now);
+        }
+        if priority != Priority::Renewal {
+            self.sent_at = now;
+        }
+    }
+}

@@ -1,0 +1,319 @@
+//! The rules for sending and retrying statements.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use lockkit_core::support::{Deadline, Outcome, jitter};
+use lockkit_core::{BootInstant, Error, Released, Result};
+use tokio::sync::Mutex;
+
+use crate::server::driver::connection::{QueryResult, Request};
+use crate::server::error::{Code, SqlError, SqlErrorExt, response_timeout};
+use crate::server::format::dialect::Dialect;
+use crate::server::format::statement::{Bindings, Statement};
+use crate::server::hosts::connector::Connector;
+use crate::server::pool::{Limits, OrderGuard, Pool, PooledConnection, Via};
+
+/// The connections that all claims of one client share.
+#[derive(Debug)]
+pub(crate) struct Client {
+    pub(crate) dialect: Dialect,
+    pub(crate) connector: Arc<Connector>,
+    pub(crate) pool: Pool,
+    /// The statements that create the table, or `None` with `migrate=false`.
+    schema: Option<Vec<String>>,
+    last_sweep: AtomicU64,
+}
+
+/// How many connections holders may use beyond `pool`.
+const RESERVED_CONNECTIONS: usize = 2;
+
+/// The minimum interval between a client's sweeps. A sweep deletes unused rows from the lock table.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Serializes the requests of one claim, so that a release cannot overtake a cancelled acquire
+/// attempt.
+#[derive(Debug)]
+pub(crate) struct RequestOrder(Arc<Mutex<()>>);
+
+impl RequestOrder {
+    pub(crate) fn new() -> Self {
+        Self(Arc::default())
+    }
+
+    /// Waits for the claim's earlier requests. Later ones wait until the guard is dropped.
+    ///
+    /// # Cancel safety
+    /// Cancel-safe.
+    pub(crate) async fn next(&self) -> OrderGuard {
+        Arc::clone(&self.0).lock_owned().await
+    }
+}
+
+/// Which failures of a statement are retried.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Retry {
+    All,
+    /// All except conflicts.
+    Once,
+    /// All except a missing table.
+    OnOtherTable,
+}
+
+/// The result of a request, and the instant just before the request was sent.
+#[derive(Debug)]
+pub(crate) struct Response {
+    pub(crate) result: QueryResult,
+    pub(crate) sent: BootInstant,
+}
+
+impl Client {
+    pub(crate) fn new(connector: Connector, pool_size: usize, schema: Option<Vec<String>>) -> Self {
+        let dialect = connector.dialect;
+        let connector = Arc::new(connector);
+        let limits = Limits { shared: pool_size, reserved: RESERVED_CONNECTIONS, pins: false };
+        let pool = Pool::new(Arc::clone(&connector), limits);
+        Self { dialect, connector, pool, schema, last_sweep: AtomicU64::new(0) }
+    }
+
+    /// The deadline of an operation that does not belong to a claim.
+    pub(crate) fn deadline(&self, timeout: Duration) -> Deadline {
+        self.connector.core.deadline(timeout)
+    }
+
+    /// The deadline of work that has no deadline of its own.
+    pub(crate) fn background_deadline(&self) -> Deadline {
+        self.connector.core.background_deadline()
+    }
+
+    /// Awaits `request` until `deadline`.
+    pub(crate) async fn within<T>(
+        &self,
+        deadline: Deadline,
+        request: impl Future<Output = Result<T, SqlError>>,
+    ) -> Result<T, SqlError> {
+        let timed_out = |_| Err(response_timeout(self.connector.address(), deadline.timeout()));
+        deadline.limit(request).await.unwrap_or_else(timed_out)
+    }
+
+    /// Like [`execute_in_order`](Self::execute_in_order), for a statement that need not wait for a
+    /// claim's earlier requests. This method enforces the deadline, because `lockkit-core` does not
+    /// apply one to every caller.
+    pub(crate) async fn execute(
+        &self,
+        statement: &Statement,
+        args: Bindings<'_>,
+        deadline: Deadline,
+    ) -> Result<Response, SqlError> {
+        let request = self.execute_in_order(Via::AnyConnection, statement, args, deadline, None);
+        self.within(deadline, request).await
+    }
+
+    /// Like [`execute`](Self::execute), but a conflict is not retried.
+    pub(crate) async fn execute_once(
+        &self,
+        statement: &Statement,
+        args: Bindings<'_>,
+        deadline: Deadline,
+    ) -> Result<Response, SqlError> {
+        let request = Request::Statement(statement, args);
+        let response =
+            self.send_with_retries(Via::AnyConnection, request, deadline, None, Retry::Once);
+        self.within(deadline, response).await
+    }
+
+    /// Sends a statement, and retries failures that had no effect: on another connection if the
+    /// statement was not sent, after a delay if the error is transient, or after creating the table
+    /// if that is missing. `deadline` bounds the wait for a pooled connection, and `op_timeout` the
+    /// retries.
+    ///
+    /// # Errors
+    /// The last error. Any class other than `Unavailable` means that the statement had no effect.
+    ///
+    /// # Cancel safety
+    /// Once polled, the statement may take effect. Later requests with the same `order` wait for
+    /// it, even if this future is dropped.
+    pub(crate) fn execute_in_order<'a>(
+        &'a self,
+        via: Via,
+        statement: &'a Statement,
+        args: Bindings<'a>,
+        deadline: Deadline,
+        order: Option<&'a RequestOrder>,
+    ) -> impl Future<Output = Result<Response, SqlError>> {
+        self.send_with_retries(
+            via,
+            Request::Statement(statement, args),
+            deadline,
+            order,
+            Retry::All,
+        )
+    }
+
+    /// Like [`execute_in_order`](Self::execute_in_order) without an order, but a missing table is
+    /// returned as an error. Held locks never occupy the connections that it uses, so a holder can
+    /// record its job for as long as it can renew its lock.
+    pub(crate) async fn execute_on_other_table(
+        &self,
+        request: Request<'_>,
+        deadline: Deadline,
+    ) -> Result<QueryResult, SqlError> {
+        let via = Via::AnyConnection;
+        Ok(self.send_with_retries(via, request, deadline, None, Retry::OnOtherTable).await?.result)
+    }
+
+    async fn send_with_retries(
+        &self,
+        via: Via,
+        request: Request<'_>,
+        deadline: Deadline,
+        order: Option<&RequestOrder>,
+        retry: Retry,
+    ) -> Result<Response, SqlError> {
+        let uses_lock_table = retry != Retry::OnOtherTable;
+        let retry_for = if retry == Retry::Once { Duration::ZERO } else { deadline.op_timeout() };
+        let retries = deadline.at_most(retry_for);
+        let mut delay = MIN_RETRY_DELAY;
+        let (mut reconnected, mut created) = (0, false);
+        loop {
+            let order_guard = match order {
+                Some(order) => Some(order.next().await),
+                None => None,
+            };
+            let mut conn = match self.pool.acquire_via(via, deadline.timeout(), deadline).await {
+                // A session that was terminated may have committed the statement first.
+                Err(error) if reconnected > 0 && error.code == Some(Code::PoolBusy) => {
+                    return Err(error.with_code(None));
+                }
+                conn => conn?,
+            };
+            let sent = BootInstant::now();
+            let error = match conn.send_watched(request, order_guard).await {
+                Ok(result) => return Ok(Response { result, sent }),
+                Err(error) => error,
+            };
+            match (error.outcome, error.code) {
+                (_, Some(Code::MissingTable)) if uses_lock_table && !created => {
+                    created = true;
+                    let Some(schema) = &self.schema else { return Err(not_migrated(error)) };
+                    Box::pin(create_table(&mut conn, schema)).await?;
+                    if self.dialect == Dialect::Postgres {
+                        // Another client may have created the table in a different PostgreSQL
+                        // schema at the same time, so repeat the check that warns about duplicates.
+                        Box::pin(self.connector.verify(&mut conn, self.connector.is_pooled()))
+                            .await?;
+                    }
+                }
+                (Outcome::NotSent, _) if reconnected < MAX_RECONNECTS => reconnected += 1,
+                _ if error.is_transient() && delay < retries.remaining() => {
+                    drop(conn);
+                    tokio::time::sleep(jitter(delay)).await;
+                    delay = (delay * 2).min(MAX_RETRY_DELAY);
+                }
+                _ => return Err(error),
+            }
+        }
+    }
+
+    /// Calls `send`, which must update or release a claim that is held.
+    /// Returns `None` if the claim no longer exists.
+    ///
+    /// An idle connection may still be connected to a former primary that never stored the claim,
+    /// so a statement that matches no row is repeated once on a new connection.
+    ///
+    /// # Errors
+    /// Only if the first request fails. If the retry fails, the result is `None`, because an error
+    /// would hide that the first request did not find the claim.
+    ///
+    /// # Cancel safety
+    /// As [`execute_in_order`](Self::execute_in_order).
+    pub(crate) async fn update_claim<F: Future<Output = Result<Response, SqlError>>>(
+        &self,
+        deadline: Deadline,
+        send: impl Fn(Via, Deadline) -> F,
+    ) -> Result<Option<Response>> {
+        let first = send(Via::AnyConnection, deadline).await?;
+        if first.result.affected > 0 {
+            return Ok(Some(first));
+        }
+        // The retry must finish before the caller times out, or the first result would be lost.
+        let deadline = deadline.one_request().with_reserve();
+        let missed = BootInstant::now();
+        let second = Box::pin(deadline.limit(send(Via::NewConnection, deadline))).await;
+        let found = second.ok().and_then(Result::ok).filter(|second| second.result.affected > 0);
+        if found.is_some() {
+            self.pool.invalidate(missed);
+        }
+        Ok(found)
+    }
+
+    /// Calls `send`, which must release a claim. If the claim `is_confirmed`, a missing row is checked
+    /// as in [`update_claim`](Self::update_claim). Any other claim is often missing, which must not
+    /// cost a connection.
+    ///
+    /// # Cancel safety
+    /// As [`execute_in_order`](Self::execute_in_order).
+    pub(crate) async fn release_claim<F: Future<Output = Result<Response, SqlError>>>(
+        &self,
+        is_confirmed: bool,
+        deadline: Deadline,
+        send: impl Fn(Via, Deadline) -> F,
+    ) -> Result<Released> {
+        let was_found = if is_confirmed {
+            self.update_claim(deadline, send).await?.is_some()
+        } else {
+            send(Via::AnyConnection, deadline).await?.result.affected > 0
+        };
+        Ok(if was_found { Released::Freed } else { Released::NotFound })
+    }
+
+    /// Whether the caller should delete unused rows now. Returns `true` at most once per
+    /// [`SWEEP_INTERVAL`].
+    pub(crate) fn sweep_is_due(&self) -> bool {
+        let now = BootInstant::now().as_nanos();
+        let last = self.last_sweep.load(Ordering::Relaxed);
+        let interval = u64::try_from(SWEEP_INTERVAL.as_nanos()).unwrap_or(u64::MAX);
+        (last == 0 || now.saturating_sub(last) >= interval)
+            && self
+                .last_sweep
+                .compare_exchange(last, now, Ordering::Relaxed, Ordering::Relaxed)
+                .is_ok()
+    }
+
+    pub(crate) fn close(&self) {
+        self.pool.close();
+    }
+}
+
+/// The bounds of the backoff after a transient error.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// How many times one request is retried on another connection.
+const MAX_RECONNECTS: u32 = 2;
+
+/// Runs the statements of `schema` in reverse, so that the table is created after its sequence.
+/// Clients assume that the schema is complete if the table exists, and this order keeps that true
+/// even if creation is interrupted.
+async fn create_table(conn: &mut PooledConnection, schema: &[String]) -> Result<(), SqlError> {
+    for part in schema.iter().rev() {
+        match conn.send_watched(Request::Text(part), None).await {
+            // PostgreSQL fails one of two concurrent creations despite `IF NOT EXISTS`.
+            Err(error) if error.code == Some(Code::AlreadyExists) => {}
+            other => drop(other?),
+        }
+    }
+    Ok(())
+}
+
+fn not_migrated(cause: SqlError) -> SqlError {
+    let error = SqlError::configuration(
+        "the lock table does not exist, and `migrate=false` forbids creating it; create it with \
+         the SQL from `lockkit_sql::postgres_schema` or `lockkit_sql::mysql_schema`",
+    );
+    match cause.into() {
+        Error::Configuration(failure) => error.with_source(failure),
+        _ => error,
+    }
+}

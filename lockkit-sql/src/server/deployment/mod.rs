@@ -1,0 +1,96 @@
+//! Detects server configurations that weaken mutual exclusion.
+//!
+//! Every check yields a [`Finding`]. Connect warnings, `Require` and `lockkit doctor` all read the
+//! same findings.
+
+pub(super) mod identity;
+mod mysql;
+mod postgres;
+pub(crate) mod privileges;
+mod standby_names;
+
+use lockkit_core::support::{Check, Finding, Level, Status};
+use lockkit_core::{Core, Result};
+
+use self::identity::Identity;
+use crate::common::strategy::Strategy;
+use crate::server::config::location::Location;
+use crate::server::driver::probe::Queryable;
+use crate::server::error::SqlError;
+use crate::server::format::dialect::Dialect;
+
+/// The client's options that decide which configurations are safe.
+#[derive(Debug)]
+pub(crate) struct Usage {
+    pub(crate) location: Location,
+    pub(crate) strategy: Strategy,
+    /// `durability=relaxed`.
+    pub(crate) relaxed: bool,
+}
+
+fn non_durable_commits(setting: &str, remedy: &str) -> Finding {
+    let cause = format!(
+        "the server acknowledges grants before they are on disk ({setting}): after a crash, two \
+         clients can hold the same key"
+    );
+    Finding::warning(Check::FsyncInterval, cause, remedy).topic("backend")
+}
+
+fn safe_replication(text: &str) -> Finding {
+    Finding::new(Check::Replication, Status::Passed, text)
+}
+
+fn unsafe_replication(cause: &str, remedy: &str) -> Finding {
+    let cause = format!("{cause}: after a failover, two clients can hold the same key");
+    Finding::warning(Check::Replication, cause, remedy).level(Level::FailoverRisk)
+}
+
+fn unknown_replication(privilege: &str) -> Finding {
+    let cause = "cannot determine whether replication is synchronous";
+    let finding = Finding::new(Check::Replication, Status::NotChecked, cause);
+    finding.remedy(format!("the check needs {privilege}")).level(Level::Unverified)
+}
+
+/// Checks the type of the lock table's key column.
+fn key_type(key_type: &str) -> Finding {
+    if matches!(key_type, "bytea" | "varbinary" | "binary" | "blob") {
+        return Finding::new(Check::Collation, Status::Passed, "names are compared byte by byte");
+    }
+    let cause = format!(
+        "the table's column `name` has the type `{}`, so a collation decides whether two keys are \
+         the same lock",
+        key_type.escape_debug()
+    );
+    Finding::warning(Check::Collation, cause, "create the table with `lockkit schema`")
+}
+
+/// The results of the checks on one server.
+#[derive(Debug)]
+pub(crate) struct Report {
+    pub(crate) findings: Vec<Finding>,
+    pub(super) identity: Identity,
+}
+
+impl Report {
+    /// [Reports](Core::report) every finding, and returns the first error.
+    pub(super) fn publish(&self, core: &Core) -> Result<()> {
+        let results: Vec<_> = self.findings.iter().map(|finding| core.report(finding)).collect();
+        results.into_iter().collect()
+    }
+}
+
+/// Checks the server that `session` is connected to, skipping the queries that the server rejects.
+///
+/// # Errors
+/// If the connection fails or the server cancels a query.
+pub(super) async fn check(
+    session: &mut impl Queryable,
+    dialect: Dialect,
+    usage: &Usage,
+    pooled: bool,
+) -> Result<Report, SqlError> {
+    match dialect {
+        Dialect::Postgres => postgres::check(session, usage, pooled).await,
+        Dialect::MySql => mysql::check(session, usage).await,
+    }
+}

@@ -1,0 +1,248 @@
+//! The checks for MySQL and MariaDB.
+
+use lockkit_core::support::{Check, Finding, Level};
+
+use super::identity::Identity;
+use super::{
+    Report, Usage, key_type, non_durable_commits, safe_replication, unknown_replication,
+    unsafe_replication,
+};
+use crate::common::strategy::Strategy;
+use crate::server::config::location::Location;
+use crate::server::driver::probe::{Queryable, Values};
+use crate::server::error::SqlError;
+
+/// `SHOW` needs no privilege, and omits the variables that a server does not have.
+const SETTINGS: &str = "\
+SHOW GLOBAL VARIABLES WHERE variable_name LIKE 'rpl_semi_sync%' OR variable_name IN
+  ('log_bin', 'wsrep_on', 'group_replication_group_name', 'group_replication_single_primary_mode',
+  'innodb_flush_log_at_trx_commit', 'sync_binlog', 'innodb_read_only',
+  'server_uuid', 'server_id', 'hostname', 'port');
+SHOW GLOBAL STATUS WHERE variable_name LIKE 'Rpl_semi_sync%'
+  OR variable_name IN ('Slaves_connected', 'Slaves_running', 'wsrep_cluster_state_uuid')";
+
+/// MySQL has neither `Slaves_connected` nor `Slaves_running`. Without the PROCESS privilege, the
+/// process list silently omits other users, so the first statement reads a small table that fails
+/// without that privilege. A receiver thread is recognised by its state; the applier channel of
+/// Group Replication has no such thread.
+const COUNT_REPLICAS: &str = "\
+SELECT 'privileged', CAST(COUNT(*) AS CHAR) FROM information_schema.innodb_cmp;
+SELECT 'slaves_connected', CAST(COUNT(*) AS CHAR) FROM information_schema.processlist
+  WHERE command LIKE 'Binlog Dump%';
+SELECT 'slaves_running', CAST(COUNT(*) AS CHAR) FROM information_schema.processlist
+  WHERE user = 'system user' AND command = 'Connect'
+  AND LOWER(state) REGEXP 'source|master|binlog dump|relay log space'";
+
+/// The fallback to asynchronous replication cannot be disabled. A timeout of a day counts as never.
+const MIN_FALLBACK_MILLIS: u64 = 86_400_000;
+
+fn table_definition(location: &Location) -> String {
+    let table = format!("table_schema = DATABASE() AND table_name = '{}'", location.table.as_str());
+    format!(
+        "SELECT 'key_type', CAST(data_type AS BINARY) FROM information_schema.columns \
+         WHERE {table} AND column_name = 'name'; \
+         SELECT 'engine', CAST(engine AS BINARY) FROM information_schema.tables \
+         WHERE {table} AND engine IS NOT NULL"
+    )
+}
+
+pub(super) async fn check(session: &mut impl Queryable, usage: &Usage) -> Result<Report, SqlError> {
+    let mut values = Values::default();
+    values.load(session, &[SETTINGS, &table_definition(&usage.location)]).await?;
+    if replicas(&values).is_none() || values.get("slaves_running").is_none() {
+        values.load(session, &[COUNT_REPLICAS]).await?;
+    }
+    let findings = [
+        Some(replication(&values)),
+        values.get("key_type").map(key_type),
+        engine(&values),
+        local_locks(&values, usage.strategy),
+        unsynced_log(&values, "innodb_flush_log_at_trx_commit"),
+        // Crash recovery rolls back the transactions that the binary log lacks.
+        unsynced_log(&values, "sync_binlog").filter(|_| values.get("log_bin") == Some("ON")),
+    ];
+    Ok(Report { findings: findings.into_iter().flatten().collect(), identity: identity(&values) })
+}
+
+fn engine(values: &Values) -> Option<Finding> {
+    let engine = values.get("engine").filter(|name| !name.eq_ignore_ascii_case("InnoDB"))?;
+    let text = format!(
+        "the lock table uses the engine `{}`: without InnoDB's row locks and crash recovery, two \
+         clients can hold the same key",
+        engine.escape_debug()
+    );
+    Some(Finding::warning(Check::TableEngine, text, "alter it with `ENGINE = InnoDB`"))
+}
+
+fn local_locks(values: &Values, strategy: Strategy) -> Option<Finding> {
+    let text = "the server belongs to a multi-primary cluster, where row locks and named locks \
+                are local to each node: clients of different nodes can hold the same key";
+    (matches!(strategy, Strategy::ForUpdate | Strategy::Advisory) && is_multi_primary(values))
+        .then(|| Finding::warning(Check::LocalLocks, text, "use the strategy `table` or `version`"))
+}
+
+/// Checks a `setting` that syncs a log at each commit if it is 1.
+fn unsynced_log(values: &Values, setting: &str) -> Option<Finding> {
+    (values.number(setting)? != 1)
+        .then(|| non_durable_commits(&format!("{setting} is not 1"), "set it to 1"))
+}
+
+fn identity(values: &Values) -> Identity {
+    let cluster = if is_galera(values) {
+        values.get("wsrep_cluster_state_uuid")
+    } else {
+        values.get("group_replication_group_name").filter(|_| is_group_member(values))
+    };
+    // MariaDB has no `server_uuid`, and copies of a MySQL data directory share it.
+    let server = || {
+        let parts = ["server_uuid", "server_id", "hostname", "port"].map(|name| values.get(name));
+        parts.iter().any(Option::is_some).then(|| format!("{parts:?}"))
+    };
+    let store = cluster.map(str::to_owned);
+    // Such a server passes the write test of a new connection until the lock table exists.
+    let is_reader = values.get("innodb_read_only") == Some("ON");
+    Identity { writer: store.clone().or_else(server).filter(|_| !is_reader), store }
+}
+
+/// The number of connected binary log readers, if it is known.
+fn replicas(values: &Values) -> Option<u64> {
+    if values.get("log_bin") == Some("OFF") { Some(0) } else { values.number("slaves_connected") }
+}
+
+fn is_galera(values: &Values) -> bool {
+    values.get("wsrep_on") == Some("ON")
+}
+
+fn is_group_member(values: &Values) -> bool {
+    values.get("group_replication_group_name").is_some_and(|name| !name.is_empty())
+}
+
+fn is_multi_primary(values: &Values) -> bool {
+    let single_primary = values.get("group_replication_single_primary_mode");
+    is_galera(values) || is_group_member(values) && single_primary == Some("OFF")
+}
+
+fn replication(values: &Values) -> Finding {
+    if values.get("log_bin").is_none() {
+        return unknown_replication("`SHOW GLOBAL VARIABLES` and `SHOW GLOBAL STATUS`");
+    }
+    if values.number("slaves_running").is_some_and(|sources| sources > 0) {
+        let text = "the server is a writable replica: its clients and those of its source can hold \
+                    the same key";
+        let remedy = "connect to the source, and set `read_only` on replicas";
+        return Finding::warning(Check::Replica, text, remedy).level(Level::FailoverRisk);
+    }
+    let semi_sync = SemiSync::enabled(values);
+    if let Some(risk) = semi_sync.as_ref().and_then(SemiSync::risk) {
+        return risk;
+    }
+    let (Some(replicas), Some(_)) = (replicas(values), values.number("slaves_running")) else {
+        return unknown_replication("the PROCESS privilege");
+    };
+    if replicas > semi_sync.as_ref().map_or(0, |semi_sync| semi_sync.number("clients")) {
+        unsafe_replication(
+            "the server has an asynchronous replica",
+            "enable semi-synchronous replication on the primary and on every replica",
+        )
+    } else if semi_sync.is_some() {
+        safe_replication(
+            "a primary with semi-synchronous replication; a failover must promote the most \
+             advanced replica",
+        )
+    } else if is_galera(values) || is_group_member(values) {
+        safe_replication("a member of a cluster that certifies each commit")
+    } else {
+        safe_replication("a primary without connected replicas")
+    }
+}
+
+/// The variables of semi-synchronous replication, which exist under two sets of names.
+struct SemiSync<'a> {
+    values: &'a Values,
+    prefix: &'static str,
+    /// The setting that keeps commits waiting while no replica is connected.
+    keep_waiting: &'static str,
+}
+
+impl<'a> SemiSync<'a> {
+    fn enabled(values: &'a Values) -> Option<Self> {
+        [("rpl_semi_sync_master", "wait_no_slave"), ("rpl_semi_sync_source", "wait_no_replica")]
+            .into_iter()
+            .map(|(prefix, keep_waiting)| Self { values, prefix, keep_waiting })
+            .find(|semi_sync| semi_sync.get("enabled") == Some("ON"))
+            .filter(|_| values.get("log_bin") == Some("ON"))
+    }
+
+    fn get(&self, name: &str) -> Option<&str> {
+        self.values.get(&format!("{}_{name}", self.prefix))
+    }
+
+    fn number(&self, name: &str) -> u64 {
+        self.get(name).and_then(|value| value.parse().ok()).unwrap_or(0)
+    }
+
+    fn risk(&self) -> Option<Finding> {
+        let Self { prefix, keep_waiting, .. } = self;
+        let (cause, remedy) = if self.number("timeout") < MIN_FALLBACK_MILLIS {
+            let remedy = format!("set `{prefix}_timeout` to at least {MIN_FALLBACK_MILLIS}");
+            ("becomes asynchronous after a timeout", remedy)
+        } else if self.get(keep_waiting) == Some("OFF") {
+            let remedy = format!("enable `{prefix}_{keep_waiting}`");
+            ("becomes asynchronous when the replicas disconnect", remedy)
+        } else if self.get("wait_point") == Some("AFTER_COMMIT") {
+            // A client that retries can read back its own grant before any replica has it.
+            let remedy = format!("set `{prefix}_wait_point` to `AFTER_SYNC`");
+            ("makes a grant visible before a replica has it", remedy)
+        } else if self.get("status") != Some("ON") {
+            ("has become asynchronous", "reconnect a semi-synchronous replica".to_owned())
+        } else {
+            return None;
+        };
+        Some(unsafe_replication(&format!("semi-synchronous replication {cause}"), &remedy))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_condition_of_semi_synchronous_replication_is_checked() {
+        let safe = "log_bin=ON slaves_connected=1 ~enabled=ON ~status=ON ~clients=1 \
+                    ~timeout=4294967295 ~wait_no_replica=ON ~wait_point=AFTER_SYNC slaves_running=0";
+        for (change, expected) in [
+            ("", "Passed"),
+            ("~enabled=OFF", "an asynchronous replica"),
+            ("slaves_connected=2", "an asynchronous replica"),
+            ("~timeout=10000", "rpl_semi_sync_source_timeout"),
+            ("~wait_no_replica=OFF", "rpl_semi_sync_source_wait_no_replica"),
+            ("~wait_point=AFTER_COMMIT", "AFTER_SYNC"),
+            ("~status=OFF", "has become asynchronous"),
+            ("slaves_running=1", "writable replica"),
+            ("slaves_connected=", "PROCESS"),
+            ("log_bin=OFF slaves_running=", "PROCESS"),
+        ] {
+            let text = format!("{change} {safe}").replace('~', "rpl_semi_sync_source_");
+            let found = format!("{:?}", replication(&Values::parse(&text)));
+            assert!(found.contains(expected), "{change}: {found}");
+        }
+    }
+
+    #[test]
+    fn clusters_are_synchronous_but_their_replicas_are_not() {
+        for (cluster, multi_primary) in [
+            ("wsrep_on=ON", true),
+            ("group_replication_group_name=g group_replication_single_primary_mode=OFF", true),
+            ("group_replication_group_name=g group_replication_single_primary_mode=ON", false),
+        ] {
+            let with = |n| {
+                Values::parse(&format!(
+                    "{cluster} log_bin=ON slaves_running=0 slaves_connected={n}"
+                ))
+            };
+            assert_eq!(is_multi_primary(&with(0)), multi_primary, "{cluster}");
+            assert_eq!(replication(&with(0)).level, Level::Note, "{cluster}");
+            assert_eq!(replication(&with(1)).level, Level::FailoverRisk, "{cluster}");
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Opens and configures connections to MySQL and MariaDB.
+
+use std::time::SystemTime;
+
+use sqlx::ConnectOptions;
+use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
+
+use super::confirmation::{MARIADB_STATUS, ReplicaWait};
+use super::connection::{DriverConnection, ServerProperties};
+use super::probe::Values;
+use super::refusal;
+use super::tls::handshake;
+use crate::common::table::TableName;
+use crate::server::config::ConnectSettings;
+use crate::server::config::endpoints::Endpoint;
+use crate::server::config::tls::Tls;
+use crate::server::error::{SqlError, classify, read_only};
+use crate::server::format::dialect::IS_PRIMARY;
+
+/// Builds the driver's connect options, without the URL's credentials.
+pub(crate) fn options(connect: &ConnectSettings, endpoint: &Endpoint) -> MySqlConnectOptions {
+    let tls = &connect.tls;
+    let mut options = MySqlConnectOptions::new().enable_cleartext_plugin(tls.cleartext_password);
+    options = match endpoint {
+        Endpoint::Tcp(address, _) => options.host(&address.host).port(address.port),
+        Endpoint::Socket(path, _) => options.socket(path),
+    };
+    if let Some(database) = &connect.database {
+        options = options.database(database);
+    }
+    if let Some(ca) = &tls.files.ca {
+        options = options.ssl_ca(ca);
+    }
+    if let Some((cert, key)) = &tls.files.client {
+        options = options.ssl_client_cert(cert).ssl_client_key(key);
+    }
+    if let Some(name) = &tls.server_name {
+        options = options.tls_sni_servername(name);
+    }
+    options.ssl_mode(match tls.mode {
+        Tls::Disable => MySqlSslMode::Disabled,
+        Tls::Prefer => MySqlSslMode::Preferred,
+        Tls::Require => MySqlSslMode::Required,
+        Tls::VerifyCa => MySqlSslMode::VerifyCa,
+        Tls::VerifyFull => MySqlSslMode::VerifyIdentity,
+    })
+}
+
+/// Connects, configures the session and rejects a server that refuses writes to `table`.
+pub(crate) async fn open(
+    address: &str,
+    options: &MySqlConnectOptions,
+    table: &TableName,
+) -> Result<(DriverConnection, ServerProperties), SqlError> {
+    // Calling a TLS setter makes the driver reread the files, which picks up rotated certificates.
+    let options = options.clone().ssl_mode(options.get_ssl_mode()).disable_statement_logging();
+    let inner = handshake::mysql(options).await.map_err(|error| classify_login(address, error))?;
+    let mut driver = DriverConnection::MySql(inner);
+    // lockkit's statements are short, so row lock waits can be too. The server's `sql_mode`
+    // could include MariaDB's `SIMULTANEOUS_ASSIGNMENT`, which would break the upserts.
+    let settings = "SET SESSION autocommit = 1, innodb_lock_wait_timeout = 1, \
+                    sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION'";
+    driver.run_text(settings.to_owned()).await.map_err(|error| classify(address, error))?;
+    refusal::probe(&mut driver, address, table).await?;
+    let configure = async {
+        // `SHOW` returns no row, rather than an error, if the server lacks the variable.
+        let query = format!(
+            "SELECT CAST({IS_PRIMARY} AS SIGNED), \
+             CAST(@@global.version LIKE '%MariaDB%' AS SIGNED), \
+             TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)); \
+             SHOW SESSION VARIABLES WHERE variable_name IN ('binlog_format', 'wsrep_on', \
+             'group_replication_single_primary_mode', 'group_replication_consistency'); \
+             {MARIADB_STATUS}"
+        );
+        let sent = SystemTime::now();
+        let result = driver.run_text(query).await?;
+        let clock = result.rows.first().and_then(|row| row.clock(2, sent));
+        let variables = Values::from_rows(result.rows.get(1..).unwrap_or_default())?;
+        if let Some(setting) = wait_for_cluster(&variables) {
+            driver.run_text(format!("SET SESSION {setting}")).await?;
+        }
+        let Some(row) = result.rows.first() else { return Ok((1, 0, variables, clock)) };
+        Ok::<_, sqlx::Error>((row.int(0)?, row.int(1)?, variables, clock))
+    };
+    let (primary, mariadb, variables, clock) =
+        configure.await.map_err(|error| classify(address, error))?;
+    if primary == 0 {
+        return Err(read_only(address));
+    }
+    let is_mariadb = mariadb != 0;
+    let properties = ServerProperties {
+        pooled: false,
+        statement_replication: variables.get("binlog_format") == Some("STATEMENT"),
+        is_mariadb,
+        clock,
+        replica_wait: if is_mariadb {
+            ReplicaWait::mariadb(&variables)
+        } else {
+            ReplicaWait::MySql
+        },
+    };
+    Ok((driver, properties))
+}
+
+/// The setting that makes a node of a multi-primary cluster apply the commits of the other nodes
+/// before each statement. A statement that changes no row is not certified, so without it a lagging
+/// node would miss a job's record, find a released key busy, or find a held lock gone.
+fn wait_for_cluster(variables: &Values) -> Option<&'static str> {
+    if variables.get("wsrep_on") == Some("ON") {
+        // The bits stand for reads, updates and inserts.
+        return Some("wsrep_sync_wait = @@session.wsrep_sync_wait | 7");
+    }
+    let is_multi_primary = variables.get("group_replication_single_primary_mode") == Some("OFF");
+    let consistency = variables.get("group_replication_consistency");
+    (is_multi_primary && matches!(consistency, Some("EVENTUAL" | "BEFORE_ON_PRIMARY_FAILOVER")))
+        .then_some("group_replication_consistency = 'BEFORE'")
+}
+
+/// Like [`classify`], but explains a request for the cleartext plugin, which the driver reports as
+/// a protocol error.
+fn classify_login(address: &str, error: sqlx::Error) -> SqlError {
+    if matches!(&error, sqlx::Error::Protocol(text) if text.contains("mysql_cleartext_plugin")) {
+        return SqlError::configuration(format!(
+            "{address} requests the password itself, as IAM, LDAP and PAM authentication do; to \
+             allow that, set `cleartext_password=true` and `sslmode=verify-full`"
+        ));
+    }
+    classify(address, error)
+}
