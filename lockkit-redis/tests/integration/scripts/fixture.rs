@@ -18,12 +18,12 @@ macro_rules! with_common {
 }
 
 pub(crate) const SCRIPTS: [(&str, &str); 9] = [
-    ("acquire", with_common!("acquire")),
+    ("acquire", with_common!("request_notification", "acquire")),
     ("renew", with_common!("renew")),
     ("release_plain", include_str!("../../../src/format/scripts/release_plain.lua")),
     ("release", with_common!("redisson", "release")),
-    ("linger", with_common!("redisson", "linger")),
-    ("resume", with_common!("resume")),
+    ("linger", with_common!("redisson", "earlier_expiry", "linger")),
+    ("resume", with_common!("earlier_expiry", "resume")),
     ("inspect", with_common!("inspect")),
     ("force_release", with_common!("redisson", "force_release")),
     ("record_fence", include_str!("../../../src/format/scripts/record_fence.lua")),
@@ -166,7 +166,8 @@ impl Fixture {
     pub(crate) fn resume(&self, from: usize, to: &Attempt) -> Option<i64> {
         let (from, ttl) = (token(from), to.ttl.to_string());
         let [from, token, mode, ttl] = [&from, &to.token, &to.mode, &ttl].map(String::as_bytes);
-        match AcquireReply::read(&self.run("resume", &[from, token, mode, ttl, &to.label])) {
+        match AcquireReply::read(&self.run("resume", &[from, token, mode, ttl, &to.label, CHANNEL]))
+        {
             AcquireReply::Granted(fence) => Some(fence),
             AcquireReply::Busy(-1, None) => None,
             other => panic!("resume returned {other:?}"),
