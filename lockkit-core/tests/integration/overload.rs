@@ -78,6 +78,21 @@ async fn the_waiters_of_a_key_keep_their_order() {
     assert_eq!(Vec::from_iter(grants.into_iter().map(|(_, n)| n)), [0, 1, 2, 3, 4]);
 }
 
+/// An SQL pool works like this: it lends its next connection to the newest request.
+#[tokio::test(start_paused = true)]
+async fn a_backlog_in_the_backend_does_not_block_a_request_that_can_overtake_it() {
+    let fixture = fixture();
+    let client = &fixture.faulty;
+    let mut callers = JoinSet::new();
+    for n in 1..=200 {
+        client.next(FIRST, Fault::Delay(MS(n * 39)));
+        let request = Request::new(n.to_string()).op_timeout(MS(8000));
+        callers.spawn(client.acquire(request));
+    }
+    sleep(MS(3000)).await;
+    client.acquire(Request::new("new").timeout(MS(2000))).await.expect("the backlog blocked it");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_moderate_load_is_never_queued() {
     let fixture = fixture();

@@ -108,10 +108,13 @@ impl Connector {
             self.record_responses(started, ttl).await;
             std::future::pending().await
         };
-        tokio::select! {
-            opened = opening => opened,
+        let opened = tokio::select! {
+            opened = opening => opened?,
             never = observe => never,
-        }
+        };
+        // A local session opens at once, so its first write may be the only slow step.
+        self.core.record_step();
+        Ok(opened)
     }
 
     /// Records each server that responds. The driver does not show the steps of its handshake.

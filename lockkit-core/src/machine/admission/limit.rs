@@ -15,6 +15,9 @@ use crate::types::BootInstant;
 /// So few requests are no load, and they keep the estimate up to date.
 const MIN: usize = 8;
 
+/// The most requests that count as a light load: the minimum, and a few probes beyond it.
+const LIGHT: usize = MIN + 4;
+
 /// The limit while there has been no sign of overload.
 pub(super) const INITIAL: usize = 256;
 
@@ -130,7 +133,7 @@ impl Limit {
     /// Records a request that is one of the `requests` of its priority in flight, among a `total`.
     pub(super) fn on_sent(&mut self, priority: Priority, requests: usize, total: usize) -> Load {
         self.sent = self.sent.wrapping_add(1);
-        let is_light = total <= MIN && self.abandoned_at.is_none();
+        let is_light = total <= LIGHT && self.abandoned_at.is_none();
         Load { priority, requests, is_light, sent: self.sent }
     }
 

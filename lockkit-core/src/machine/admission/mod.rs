@@ -202,7 +202,8 @@ impl<T> Policy<T> {
         let ample = now + self.limit.latency().max(self.limit.target()) * 4;
         self.queue.skip_oldest_while(|(demand, _)| demand.finish_by < ample);
         let mut next = self.queue.peek()?;
-        if !self.has_room(now, next.1) && !self.queue.is_oldest_due() {
+        let is_probe = !self.has_room(now, next.1) && !self.queue.is_oldest_due();
+        if is_probe {
             if now < self.probe_at() {
                 return None;
             }
@@ -210,7 +211,9 @@ impl<T> Policy<T> {
             next = self.queue.peek_newest()?;
         }
         let (number, _, (demand, _)) = next;
-        if !self.can_finish(now, demand) {
+        // A probe may overtake the requests whose latency is known.
+        let may_overtake = is_probe && now + self.limit.target() * 2 < demand.finish_by;
+        if !may_overtake && !self.can_finish(now, demand) {
             return self.queue.remove(number).map(|(_, waiter)| (waiter, Decision::Discard));
         }
         let (demand, waiter) = self.queue.take(number)?;
@@ -277,10 +280,12 @@ impl<T> Policy<T> {
         now + self.limit.latency() * 2 < demand.finish_by
     }
 
-    /// When a request is sent beyond the limit, unless the store shows by then that it is only behind.
+    /// When a request is sent beyond the limit. That is later if the store shows that it is only behind.
+    /// Even then, a backend that serves the newest request first may answer it promptly.
     fn probe_at(&self) -> BootInstant {
         let interval = (self.limit.target() / 4).max(MIN_PROBE_INTERVAL);
-        self.sent_at.max(self.limit.late_response_at()) + interval
+        let unless_behind = self.sent_at.max(self.limit.late_response_at()) + interval;
+        unless_behind.min(self.sent_at + interval * 4)
     }
 
     fn record_sent(&mut self, now: BootInstant, number: u64, demand: Demand) {

@@ -138,3 +138,13 @@ async fn a_connection_stays_in_use_while_only_writes_are_slow() {
     }
     assert_eq!(resumed.count(), 0);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_first_ping_waits_for_a_slow_ensemble_that_opens_its_session_at_once() {
+    let proxy = Proxy::start_framed(server().address(), Framing::Raw).unwrap();
+    let delay = Action::Delay(Duration::from_millis(600));
+    // The request for a session contains no path.
+    let requests = proxy.rule(Rule::requests("/").act(delay));
+    client(&[proxy.address()], "ttl=20s&op_timeout=300ms").ping().await.unwrap();
+    assert!(requests.count() > 0, "no request was delayed");
+}
