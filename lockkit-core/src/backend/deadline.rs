@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout_at};
 use super::Claim;
 use crate::machine::admission::{Priority, Rank};
 use crate::machine::timing;
-use crate::util::fnv1a;
+use crate::util::fast_hash;
 
 /// Longer than any operation, and within the range of every platform's `Instant`.
 const MAX_TIMEOUT: Duration = Duration::from_secs(400 * 24 * 3600);
@@ -40,7 +40,7 @@ impl Deadline {
     /// For a call of a [`Contender`](super::Contender) method.
     pub fn for_claim(claim: &Claim, timeout: Duration) -> Self {
         let mut deadline = Self::new(timeout, claim.op_timeout);
-        deadline.rank.key = Some(fnv1a(claim.key.as_str()));
+        deadline.rank.key = Some(fast_hash(claim.key.as_str()));
         deadline
     }
 

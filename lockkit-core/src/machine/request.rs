@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::admission::{Demand, Priority, Rank, not_sent};
 use super::{Effect, Machine, NEVER, Operation, Phase, timing};
 use crate::types::{BootInstant, Error, EventKind, Stage, Wait};
-use crate::util::fnv1a;
+use crate::util::fast_hash;
 
 /// The request whose result the machine is waiting for.
 #[derive(Debug, Clone, Copy)]
@@ -53,7 +53,7 @@ impl Machine {
             Phase::Sweeping(_) => (Priority::Poll, false, NEVER),
             Phase::New | Phase::Granted { .. } | Phase::Finished => return None,
         };
-        let rank = Rank { priority, key: Some(fnv1a(self.options.key.as_str())) };
+        let rank = Rank { priority, key: Some(fast_hash(self.options.key.as_str())) };
         // A try that has failed reports that error rather than wait for its retry.
         let can_wait = priority != Priority::Acquire || !self.options.is_try();
         Some(Demand { rank, is_retry, can_wait, finish_by, tolerance: timing::tolerance(timeout) })

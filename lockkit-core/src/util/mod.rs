@@ -11,7 +11,7 @@ pub(crate) mod waker;
 pub use self::backoff::{Backoff, jitter};
 pub use self::duration::rounded;
 pub use self::file::{MAX_FILE_MIB, check_file_size, read_file};
-pub(crate) use self::hash::BoundedMap;
 pub use self::hash::fnv1a;
+pub(crate) use self::hash::{BoundedMap, fast_hash};
 pub use self::mutex::Mutex;
 pub use self::redact::shown;

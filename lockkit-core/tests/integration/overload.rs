@@ -90,7 +90,8 @@ async fn a_backlog_in_the_backend_does_not_block_a_request_that_can_overtake_it(
         callers.spawn(client.acquire(request));
     }
     sleep(MS(3000)).await;
-    client.acquire(Request::new("new").timeout(MS(2000))).await.expect("the backlog blocked it");
+    let result = client.acquire(Request::new("new").timeout(MS(2000))).await;
+    assert!(result.is_ok(), "the backlog blocked it: {result:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -14,6 +14,9 @@ const SHARE: f64 = 0.2;
 const PERIOD: Duration = Duration::from_secs(10);
 const RESERVE: f64 = 100.0;
 
+/// Computing the decay for every request would cost a busy client noticeable time.
+const MIN_STEP: Duration = Duration::from_millis(20);
+
 #[derive(Debug)]
 pub(super) struct RetryBudget {
     balance: f64,
@@ -48,8 +51,11 @@ impl RetryBudget {
     }
 
     fn update(&mut self, now: BootInstant) {
-        let decay = (-now.since(self.updated).div_duration_f64(PERIOD)).exp();
-        self.balance = RESERVE + (self.balance - RESERVE) * decay;
-        self.updated = self.updated.max(now);
+        let elapsed = now.since(self.updated);
+        if elapsed >= MIN_STEP {
+            let decay = (-elapsed.div_duration_f64(PERIOD)).exp();
+            self.balance = RESERVE + (self.balance - RESERVE) * decay;
+            self.updated = now;
+        }
     }
 }

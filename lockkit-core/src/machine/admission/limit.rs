@@ -28,7 +28,7 @@ const MAX: usize = 8192;
 
 /// The factor by which the limit can exceed the load that the store has been seen to serve. The second
 /// applies after a late response or a timeout, when one prompt response may only have found a gap in the queue.
-const MAX_GROWTH: f64 = 4.0;
+const MAX_GROWTH: u8 = 4;
 const MAX_GROWTH_WHEN_BEHIND: f64 = 1.2;
 
 /// A shorter wait would mistake a busy processor for an overloaded store.
@@ -103,9 +103,13 @@ impl Limit {
 
     /// The limit of `priority`, given when its oldest request in flight was sent.
     pub(super) fn get(&self, now: BootInstant, priority: Priority, oldest: BootInstant) -> usize {
-        let limit = self.requests[priority as usize];
         let is_silent = now.since(oldest.max(self.response_at)) > self.target() / 2;
-        if is_silent { limit.min(WHILE_SILENT) } else { limit }
+        if is_silent { self.at_least(priority) } else { self.requests[priority as usize] }
+    }
+
+    /// The limit of `priority` even if the store is silent.
+    pub(super) fn at_least(&self, priority: Priority) -> usize {
+        self.requests[priority as usize].min(WHILE_SILENT)
     }
 
     /// A response that takes longer is *late*.
@@ -166,16 +170,20 @@ impl Limit {
         if is_late {
             self.late_response_at = now;
         }
-        let estimate = self.estimate(now, load, latency);
         // Only a response that has waited behind others shows what the store cannot do.
         let has_waited = is_late || latency > self.distance() + self.tolerance.0 / 4;
-        let limit = &mut self.requests[load.priority as usize];
+        let index = load.priority as usize;
         if has_waited && !load.is_light {
-            *limit = estimate;
+            self.requests[index] = self.estimate(now, load, latency);
             self.on_pressure(now);
-        } else {
-            *limit = estimate.max(*limit);
+        } else if load.requests * usize::from(MAX_GROWTH) > self.requests[index] {
+            self.requests[index] = self.estimate(now, load, latency).max(self.requests[index]);
         }
+    }
+
+    /// Handles a response that has overtaken earlier requests. New ones will not wait for those either.
+    pub(super) fn on_overtaking(&mut self, latency: Duration) {
+        self.recent = self.recent.min(latency);
     }
 
     /// Handles a request that failed after `waited`. Its response would have taken even longer.
@@ -199,7 +207,7 @@ impl Limit {
     fn estimate(&self, now: BootInstant, load: Load, latency: Duration) -> usize {
         let is_behind =
             self.cautious_until.is_some() || now.since(self.late_response_at) < self.max_target;
-        let max_growth = if is_behind { MAX_GROWTH_WHEN_BEHIND } else { MAX_GROWTH };
+        let max_growth = if is_behind { MAX_GROWTH_WHEN_BEHIND } else { MAX_GROWTH.into() };
         let factor = self.target().div_duration_f64(latency).min(max_growth);
         ((load.requests as f64 * factor) as usize).clamp(MIN, MAX)
     }

@@ -79,9 +79,11 @@ pub(crate) fn not_sent() -> Error {
 /// its owner of the decision.
 #[derive(Debug)]
 pub(crate) struct Policy<T> {
-    next_number: u64,
-    /// For each priority, the requests in flight that have not been overtaken, in the order of sending.
+    last_number: u64,
+    /// For each priority, the requests in flight that have not been overtaken.
     in_flight: [InFlight; 4],
+    /// A request that has waited gets a new number when it is sent.
+    renumbered: BTreeMap<u64, u64>,
     queue: RequestQueue<(Demand, T)>,
     /// The retries that wait for the budget, before they join the queue.
     retries: BTreeMap<(Priority, u64), (Demand, T)>,
@@ -93,50 +95,16 @@ pub(crate) struct Policy<T> {
     sent_at: BootInstant,
 }
 
-/// The requests of one priority that count against the limit.
-#[derive(Debug, Default)]
-struct InFlight {
-    by_time: BTreeMap<(BootInstant, u64), Load>,
-    sent_at: BTreeMap<u64, BootInstant>,
-}
-
-impl InFlight {
-    fn insert(&mut self, number: u64, sent: BootInstant, load: Load) {
-        self.by_time.insert((sent, number), load);
-        self.sent_at.insert(number, sent);
-    }
-
-    fn remove(&mut self, number: u64) -> Option<(BootInstant, Load)> {
-        let sent = self.sent_at.remove(&number)?;
-        Some((sent, self.by_time.remove(&(sent, number))?))
-    }
-
-    fn len(&self) -> usize {
-        self.sent_at.len()
-    }
-
-    fn oldest(&self) -> Option<BootInstant> {
-        self.by_time.keys().next().map(|(sent, _)| *sent)
-    }
-
-    fn sent_before(&self, time: BootInstant) -> impl Iterator<Item = u64> {
-        self.by_time.keys().take_while(move |(sent, _)| *sent < time).map(|(_, number)| *number)
-    }
-
-    fn forget_before(&mut self, time: BootInstant) {
-        loop {
-            let Some(number) = self.sent_before(time).next() else { return };
-            self.remove(number);
-        }
-    }
-}
+/// The requests of one priority that count against the limit, by numbers in the order of sending.
+type InFlight = BTreeMap<u64, (BootInstant, Load)>;
 
 impl<T> Policy<T> {
     /// `max_latency` is the most that the client's load may make of the store's latency.
     pub(crate) fn new(max_latency: Duration) -> Self {
         Self {
-            next_number: 0,
+            last_number: 0,
             in_flight: Default::default(),
+            renumbered: BTreeMap::new(),
             queue: RequestQueue::default(),
             retries: BTreeMap::new(),
             discarded: None,
@@ -154,8 +122,7 @@ impl<T> Policy<T> {
         demand: Demand,
         waiter: impl FnOnce() -> T,
     ) -> RequestId {
-        let number = self.next_number;
-        self.next_number += 1;
+        let number = self.take_number();
         let priority = demand.rank.priority;
         let is_retry = demand.is_retry && priority != Priority::Renewal;
         self.limit.on_demand(now, demand.tolerance);
@@ -217,7 +184,9 @@ impl<T> Policy<T> {
             return self.queue.remove(number).map(|(_, waiter)| (waiter, Decision::Discard));
         }
         let (demand, waiter) = self.queue.take(number)?;
-        self.record_sent(now, number, demand);
+        let new_number = self.take_number();
+        self.renumbered.insert(number, new_number);
+        self.record_sent(now, new_number, demand);
         Some((waiter, Decision::Send))
     }
 
@@ -234,7 +203,8 @@ impl<T> Policy<T> {
         if id.is_retry && matches!(ending, Ending::Answered | Ending::Local) {
             self.budget.on_answered_retry(now);
         }
-        let Some((sent, load)) = self.in_flight[id.priority as usize].remove(id.number) else {
+        let number = self.renumbered.remove(&id.number).unwrap_or(id.number);
+        let Some((sent, load)) = self.in_flight[id.priority as usize].remove(&number) else {
             self.queue.remove(id.number);
             self.retries.remove(&(id.priority, id.number));
             return;
@@ -245,10 +215,13 @@ impl<T> Policy<T> {
             Ending::Failed => return self.limit.on_failure(now, latency, load),
             Ending::Local | Ending::Cancelled => return,
         }
-        let target = self.limit.target();
+        let overtaken_before = sent - self.limit.target();
         // A backend may serve urgent requests first, so less urgent ones have not been overtaken.
         for requests in &mut self.in_flight[..=id.priority as usize] {
-            requests.forget_before(sent - target);
+            while requests.first_key_value().is_some_and(|(_, (at, _))| *at < overtaken_before) {
+                requests.pop_first();
+                self.limit.on_overtaking(latency);
+            }
         }
     }
 
@@ -257,6 +230,11 @@ impl<T> Policy<T> {
     pub(crate) fn allows_repeat(&mut self, now: BootInstant, priority: Priority) -> bool {
         let is_behind = now < self.limit.late_response_at() + self.limit.target();
         priority == Priority::Renewal || (!is_behind && self.budget.withdraw(now))
+    }
+
+    fn take_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
     }
 
     /// Whether no request waits that is at least as urgent as `priority`.
@@ -269,10 +247,16 @@ impl<T> Policy<T> {
             return true;
         }
         let own = &self.in_flight[priority as usize];
-        let limit = self.limit.get(now, priority, own.oldest().unwrap_or(now));
         let renewals = &self.in_flight[Priority::Renewal as usize];
-        let late_renewals = renewals.sent_before(now - self.limit.target()).take(limit).count();
-        own.len() + late_renewals < limit
+        // This is the common case, and much cheaper to check.
+        if own.len() + renewals.len() < self.limit.at_least(priority) {
+            return true;
+        }
+        let oldest = own.values().next().map_or(now, |(sent, _)| *sent);
+        let limit = self.limit.get(now, priority, oldest);
+        let late_before = now - self.limit.target();
+        let late_renewals = renewals.values().take_while(|(sent, _)| *sent < late_before);
+        own.len() + late_renewals.take(limit).count() < limit
     }
 
     /// Allows for a response that takes twice as long as the recent ones.
@@ -293,7 +277,7 @@ impl<T> Policy<T> {
         let total: usize = self.in_flight.iter().map(InFlight::len).sum();
         let load =
             self.limit.on_sent(priority, self.in_flight[priority as usize].len() + 1, total + 1);
-        self.in_flight[priority as usize].insert(number, now, load);
+        self.in_flight[priority as usize].insert(number, (now, load));
         if !demand.is_retry {
             self.budget.on_request(now);
         }
