@@ -53,7 +53,11 @@ struct Limited {
 impl Limited {
     async fn connect(t: &Test, ttl: Duration, label_length: usize) -> Arc<Self> {
         let millis = ttl.as_millis();
-        let parameters = format!("ttl={millis}ms&op_timeout={}ms", millis / 15);
+        let mut parameters = format!("ttl={millis}ms&op_timeout={}ms", millis / 15);
+        if matches!(t.capabilities().name, "postgres" | "mysql") {
+            // This is the default, which some configurations raise for the sake of other cases.
+            parameters.push_str("&pool=8");
+        }
         let (client, network) = t.proxied_client_with(&parameters).await;
         let mut held = Vec::new();
         for label in ["a", "b"] {
@@ -208,12 +212,13 @@ async fn check_excess_acquires(t: &Test, ttl: Duration) {
     let is_idle = || core.cleaning_up() == 0 && core.waiting() == 0;
     eventually(ttl / 2, "the backlog ends", is_idle).await;
     loop {
+        let is_last_chance = ended.elapsed() >= ttl;
         let (rate, failures) = store.moderate_load().await;
         if failures == 0 && rate >= peak * 0.8 {
             break;
         }
         let afterwards = format!("{failures} failures and {rate:.0} grants per second afterwards");
-        assert!(ended.elapsed() < ttl, "{afterwards}, and a peak of {peak:.0} before");
+        assert!(!is_last_chance, "{afterwards}, and a peak of {peak:.0} before");
     }
     store.assert_keeps_its_locks();
     store.finish().await;

@@ -29,7 +29,7 @@ const MAX: usize = 8192;
 /// The factor by which the limit can exceed the load that the store has been seen to serve. The second
 /// applies after a late response or a timeout, when one prompt response may only have found a gap in the queue.
 const MAX_GROWTH: u8 = 4;
-const MAX_GROWTH_WHEN_BEHIND: f64 = 1.2;
+const MAX_GROWTH_WHEN_BEHIND: f64 = 1.5;
 
 /// A shorter wait would mistake a busy processor for an overloaded store.
 const MIN_TOLERANCE: Duration = Duration::from_millis(25);
