@@ -246,14 +246,14 @@ impl Machine {
     /// If this was a retry, the error of the store is more specific than that of the queue.
     pub(super) fn on_attempt_not_sent(&mut self, now: BootInstant) {
         let Phase::Acquiring(acquiring) = &mut self.phase else { return };
-        self.history.queued_since = None;
         if self.options.is_try() {
             let error = acquiring.try_error.take().unwrap_or_else(not_sent);
             return self.reject(now, error);
         }
         // A retry would have even less time, so only a notification leads to another attempt.
         acquiring.fallback_poll_at = NEVER;
-        self.history.last_error.get_or_insert_with(|| Arc::new(not_sent()));
+        // The timeout reports this, unless the key was found busy only shortly before.
+        self.history.queued_since.get_or_insert(now);
         self.retry(now, NEVER);
     }
 

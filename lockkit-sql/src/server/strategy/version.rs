@@ -286,7 +286,11 @@ impl Contender for VersionContender {
         let release = &self.strategy.statements.release;
         let unused = (0, Duration::ZERO);
         let send = |via, deadline| self.send(via, release, unused, deadline);
-        self.strategy.client.release_claim(is_confirmed, deadline, send).await
+        let released = self.strategy.client.release_claim(is_confirmed, deadline, send).await?;
+        if released == Released::Freed {
+            self.outcome.on_freed();
+        }
+        Ok(released)
     }
 
     async fn linger(&mut self, rest: Duration, timeout: Duration) -> Result<Option<Released>> {

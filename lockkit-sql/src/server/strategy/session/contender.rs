@@ -35,6 +35,8 @@ pub(super) struct SessionContender {
     /// Whether the claim has closed or lost a session that may have held the lock. Until the server
     /// ends that session, the key is busy because of the claim itself.
     abandoned_session: bool,
+    /// Whether the first try has yet to get a response, so that the key is not known to be busy.
+    is_untried: bool,
 }
 
 #[derive(Debug)]
@@ -69,6 +71,7 @@ impl SessionContender {
             checking: false,
             owner: LockOwner::default(),
             abandoned_session: false,
+            is_untried: false,
         }
     }
 
@@ -291,8 +294,13 @@ impl Contender for SessionContender {
         // A permit always tries without waiting first. That checks all slots, and detects an
         // incompatible mode.
         let permit = matches!(self.claim.mode, Mode::Permit { .. });
-        if stage != Stage::Wait || permit {
-            if let Some(acquired) = self.try_acquire(POOL_WAIT, deadline).await? {
+        self.is_untried |= stage != Stage::Wait;
+        if self.is_untried || permit {
+            // Under overload, a short wait would only turn every first try into many retries.
+            let pool_wait = if self.is_untried { deadline.op_timeout() / 2 } else { POOL_WAIT };
+            let acquired = self.try_acquire(pool_wait, deadline).await?;
+            self.is_untried = false;
+            if let Some(acquired) = acquired {
                 return self.granted(acquired, deadline).await;
             }
             if stage != Stage::Wait {
