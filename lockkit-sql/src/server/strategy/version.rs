@@ -191,8 +191,10 @@ impl VersionContender {
         let grant = match Decision::new(row, self.claim.token) {
             Decision::Insert => match self.try_grant(&statements.insert, 0, deadline).await? {
                 Some(inserted) => {
-                    // The first version comes from the server's clock, so it must be read back.
-                    let row = strategy.read(&self.claim.key, deadline).await?;
+                    // The first version comes from the server's clock, so it must be read back. The
+                    // claim now holds the key, so newer attempts must not overtake this request.
+                    let for_holder = deadline.with_priority(Priority::Release);
+                    let row = strategy.read(&self.claim.key, for_holder).await?;
                     row.filter(|row| row.token == Some(self.claim.token))
                         .map(|row| (row.version, Lease::new(inserted.sent, ttl)))
                 }
