@@ -296,8 +296,10 @@ impl Contender for SessionContender {
         let permit = matches!(self.claim.mode, Mode::Permit { .. });
         self.is_untried |= stage != Stage::Wait;
         if self.is_untried || permit {
-            // Under overload, a short wait would only turn every first try into many retries.
-            let pool_wait = if self.is_untried { deadline.op_timeout() / 2 } else { POOL_WAIT };
+            // The first wait is short, so that a caller that times out knows the cause. Under
+            // overload, further short waits would only cause more retries.
+            let is_retry = self.is_untried && stage == Stage::Wait;
+            let pool_wait = if is_retry { deadline.op_timeout() / 2 } else { POOL_WAIT };
             let acquired = self.try_acquire(pool_wait, deadline).await?;
             self.is_untried = false;
             if let Some(acquired) = acquired {
