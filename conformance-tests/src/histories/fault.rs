@@ -52,8 +52,8 @@ impl<'a> Fault<'a> {
         self.recorded_in(|log| &mut log.split_brains)
     }
 
-    /// Declares that clients may stay connected to a server that lacks newer claims. A renewal that
-    /// reaches that server may report a loss if its retry on a new connection times out.
+    /// Declares that clients may stay connected to a server that lacks newer claims. A renewal or
+    /// a release that reaches that server may report a loss if its retry on a new connection times out.
     #[must_use]
     pub fn leaving_a_stale_server(self) -> Self {
         self.recorded_in(|log| &mut log.stale_servers)

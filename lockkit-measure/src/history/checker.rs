@@ -304,10 +304,12 @@ impl RunContext {
         }
     }
 
-    /// Whether a stale server may have reported the loss, and the retry then timed out. A renewal is
-    /// due after a third of the TTL, so a loss that the retry confirmed is reported before half.
+    /// Whether a stale server may have reported the loss, and the retry then timed out. That takes more
+    /// than a sixth of the TTL. It counts from the release, or from the renewal that is due after a third.
     fn may_be_from_stale_server(&self, hold: &Hold, reported_at: BootInstant) -> bool {
-        reported_at + self.ttl / 2 >= hold.deadline
+        let renewed_at = hold.deadline - self.ttl * 2 / 3;
+        let asked_at = hold.believed.map_or(renewed_at, |(_, until)| until.min(renewed_at));
+        reported_at.since(asked_at) >= self.ttl / 6
             && self.stale_servers.iter().any(|(since, end)| (since..=end).contains(&&reported_at))
     }
 

@@ -94,13 +94,17 @@ fn accepts_sequential_holders() {
 }
 
 #[test]
-fn a_stale_server_explains_only_the_loss_of_a_slow_renewal() {
+fn a_stale_server_explains_only_a_loss_that_took_long_to_confirm() {
     let stale = RunContext { stale_servers: vec![(at(15), at(25))], ..context() };
-    // The lease starts at `until`, and its renewal is due one second later.
+    // The lease starts at `until`, when the lock is released.
     let gone = |until, reported_at| lost(writer(1, 10, until), "gone", reported_at);
-    assert_eq!(violations(&[gone(20, 22)], &stale), [""; 0]);
-    assert_eq!(violations(&[gone(20, 21)], &stale), ["vanished"]);
+    assert_eq!(violations(&[gone(20, 21)], &stale), [""; 0]);
+    assert_eq!(violations(&[gone(20, 20)], &stale), ["vanished"]);
     assert_eq!(violations(&[gone(30, 32)], &stale), ["vanished"]);
+    // This lease starts at 20, and its renewal is due one second later.
+    let renewed = |until| edit_hold(gone(until, until), |hold| hold.deadline = at(23));
+    assert_eq!(violations(&[renewed(22)], &stale), [""; 0]);
+    assert_eq!(violations(&[renewed(21)], &stale), ["vanished"]);
     assert_eq!(violations(&[gone(20, 22), writer(2, 19, 30)], &stale), ["overlap"]);
 }
 

@@ -238,9 +238,10 @@ impl Client {
             return Ok(Some(first));
         }
         // The retry must finish before the caller times out, or the first result would be lost.
-        let deadline = deadline.one_request().with_reserve();
+        let deadline = deadline.one_request();
         let missed = BootInstant::now();
-        let second = Box::pin(deadline.limit(send(Via::NewConnection, deadline))).await;
+        let retry = send(Via::NewConnection, deadline);
+        let second = Box::pin(deadline.with_reserve().limit(retry)).await;
         let found = second.ok().and_then(Result::ok).filter(|second| second.result.affected > 0);
         if found.is_some() {
             self.pool.invalidate(missed);

@@ -73,6 +73,10 @@ impl PooledConnection {
             query.future.as_mut().poll(cx)
         });
         let response = pool.connector.unless_dead(&query.sent, query.deadline, response).await;
+        if response.is_err() {
+            // A new connection works, and the older ones may lead to a former primary.
+            pool.update(|inner| inner.state.invalidate(query.sent.at));
+        }
         let (conn, mut result) = response.unwrap_or_else(|dead| (None, Err(dead)));
         if let Err(error) = &mut result
             && error.is_in_doubt()

@@ -79,18 +79,13 @@ impl Drop for Waiting<'_> {
 
 impl Pool {
     pub(crate) fn new(connector: Arc<Connector>, limits: Limits) -> Self {
-        let inner = Inner {
+        let inner = Mutex::new(Inner {
             state: State::new(limits),
             newest: BootInstant::from_nanos(0),
             refusal: None,
             round_trip: Duration::ZERO,
-        };
-        Self(Arc::new(Shared {
-            connector,
-            limits,
-            inner: Mutex::new(inner),
-            changed: Notify::new(),
-        }))
+        });
+        Self(Arc::new(Shared { connector, limits, inner, changed: Notify::new() }))
     }
 
     /// Returns a connection for an operation with this `deadline` and its priority.

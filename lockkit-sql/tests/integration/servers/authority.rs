@@ -220,6 +220,49 @@ async fn a_binary_log_alone_does_not_make_renewals_write() {
     assert_eq!(checksum(), before, "a renewal wrote to the table");
 }
 
+/// Makes `server` stall the writes to the watermarks of `table` until the table `go` has a row.
+fn stall_watermarks(server: &Postgres, table: &str) {
+    let tables = format!("SELECT tablename FROM pg_tables WHERE tablename LIKE '{table}%marks'");
+    let table = server.sql(&tables).unwrap().concat();
+    let stall = format!(
+        "DROP TABLE IF EXISTS go; CREATE TABLE go (); CREATE OR REPLACE FUNCTION stall() RETURNS \
+         trigger LANGUAGE plpgsql AS $$BEGIN WHILE NOT EXISTS (SELECT FROM go) LOOP PERFORM \
+         pg_sleep(0.01); END LOOP; RETURN NEW; END$$; \
+         CREATE TRIGGER stall BEFORE INSERT ON {table} FOR EACH ROW EXECUTE FUNCTION stall()"
+    );
+    server.sql(&stall).unwrap();
+}
+
+async fn until_a_write_stalls(server: &Postgres) {
+    let stalled = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    eventually(WAIT_TIMEOUT, "the write stalls", || server.sql(stalled).unwrap() == ["1"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_request_closes_the_other_connections_to_the_old_primary() {
+    let old = Postgres::start().unwrap();
+    let new = Postgres::start().unwrap();
+    let proxy = Proxy::start_framed(old.address(), Framing::Raw).unwrap();
+    let lock =
+        client(&format!("postgres://postgres@{}/postgres?table=t&op_timeout=8s", proxy.address()));
+    let name = Key::new("slow").unwrap();
+    grant(&lock, KEY).await.release().await.unwrap();
+    lock.raise_watermark(&name, 1).await.unwrap();
+    let sessions = "SELECT count(*) >= 2 FROM pg_stat_activity WHERE state = 'idle'";
+    eventually(WAIT_TIMEOUT, "two connections", || old.sql(sessions).unwrap() == ["t"]).await;
+    stall_watermarks(&old, "t");
+
+    let fail_over = async {
+        until_a_write_stalls(&old).await;
+        proxy.set_server(new.address());
+    };
+    let _ = tokio::join!(lock.raise_watermark(&name, 2), fail_over);
+
+    let guard = grant(&lock, KEY).await;
+    let holder = client(&format!("{}?table=t", new.url())).inspect(guard.key()).await.unwrap();
+    assert!(holder.is_some(), "the old primary has granted the lock");
+}
+
 /// Acquires `count` locks on a new primary, and leaves the client with an idle connection to the old
 /// one. A request on it ends after the grants, so the next request gets that connection.
 ///
@@ -236,20 +279,10 @@ async fn hold_after_a_failover(
     proxy.set_server(old.address());
     grant(&lock, KEY).await.release().await.unwrap();
     lock.raise_watermark(&name, 1).await.unwrap();
-    let tables =
-        format!("SELECT tablename FROM pg_tables WHERE tablename LIKE 't{strategy}{count}%marks'");
-    let table = old.sql(&tables).unwrap().concat();
-    old.sql(&format!(
-        "DROP TABLE IF EXISTS go; CREATE TABLE go (); CREATE OR REPLACE FUNCTION stall() RETURNS \
-         trigger LANGUAGE plpgsql AS $$BEGIN WHILE NOT EXISTS (SELECT FROM go) LOOP PERFORM \
-         pg_sleep(0.01); END LOOP; RETURN NEW; END$$; \
-         CREATE TRIGGER stall BEFORE INSERT ON {table} FOR EACH ROW EXECUTE FUNCTION stall()"
-    ))
-    .unwrap();
+    stall_watermarks(old, &format!("t{strategy}{count}"));
 
     let fail_over = async {
-        let stalled = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-        eventually(WAIT_TIMEOUT, "the write stalls", || old.sql(stalled).unwrap() == ["1"]).await;
+        until_a_write_stalls(old).await;
         proxy.set_server(new.address());
         old.kill_connections("state = 'idle'").unwrap();
         let observer = client(&format!("{}?{params}", new.url()));
