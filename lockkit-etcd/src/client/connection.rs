@@ -53,6 +53,15 @@ pub(crate) struct Connected {
     liveness: Option<Arc<Liveness>>,
 }
 
+impl Connected {
+    /// Records a response, which spares the requests behind it a probe.
+    pub(super) fn confirm(&self) {
+        if let Some(liveness) = &self.liveness {
+            liveness.confirm();
+        }
+    }
+}
+
 /// For how long after a response a connection is assumed to be alive.
 const ASSUME_ALIVE_FOR: Duration = Duration::from_secs(1);
 

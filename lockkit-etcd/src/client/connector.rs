@@ -69,7 +69,7 @@ impl Connector {
 
     /// Whether the server responds on a temporary connection. It does not log in, which is expensive.
     pub(super) async fn responds_on_new_connection(&self, address: &Address) -> bool {
-        match self.connect_as(address, &Credentials::default()).await {
+        match self.connect_once(address, &Credentials::default()).await {
             Ok(client) => responds(&client).await,
             Err(_) => false,
         }
@@ -110,25 +110,30 @@ impl Connector {
         address: &Address,
         credentials: &Credentials,
     ) -> Result<Client, BackendError> {
+        let attempt = |_| self.connect_once(address, credentials);
+        if self.config.connect_timeout.is_some() {
+            return attempt(0).await;
+        }
+        race(self.timeout, self.timeout, attempt).await
+    }
+
+    async fn connect_once(
+        &self,
+        address: &Address,
+        credentials: &Credentials,
+    ) -> Result<Client, BackendError> {
         let options = self.options(credentials)?;
         let tls = match &self.tls {
             Some(tls) => Some(tls.get(self.timeout).await?),
             None => None,
         };
-        let limit = self.config.connect_timeout;
-        let attempt = |_| async {
-            let open = self.open(address, options.clone(), tls.clone());
-            match self.core.handshake(limit, self.step_limit(), open).await {
-                Ok(Ok(client)) => Ok(client),
-                Ok(Err(error)) if self.uses_tls() => Err(from_new_tls_connection(address, error)),
-                Ok(Err(error)) => Err(from_driver(address, error)),
-                Err(limit) => Err(connect_timeout(address, limit)),
-            }
-        };
-        if limit.is_some() {
-            return attempt(0).await;
+        let open = self.open(address, options, tls);
+        match self.core.handshake(self.config.connect_timeout, self.step_limit(), open).await {
+            Ok(Ok(client)) => Ok(client),
+            Ok(Err(error)) if self.uses_tls() => Err(from_new_tls_connection(address, error)),
+            Ok(Err(error)) => Err(from_driver(address, error)),
+            Err(limit) => Err(connect_timeout(address, limit)),
         }
-        race(self.timeout, self.timeout, attempt).await
     }
 
     /// Each client gets a single endpoint, because the driver's load balancer keeps sending

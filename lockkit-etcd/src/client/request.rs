@@ -71,6 +71,7 @@ impl<'a, T> PendingRequest<'a, T> {
                 let error = match result {
                     Err(dead) => dead,
                     Ok(Ok(response)) => {
+                        connected.confirm();
                         let verified = identity.verify(name, response.cluster_id());
                         return (Some(client), verified.map(|()| response));
                     }
