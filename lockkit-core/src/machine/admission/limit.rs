@@ -1,6 +1,6 @@
 //! Estimates how many requests the store can serve promptly.
 //!
-//! A response shows that the store served the requests ahead of it within its latency. By Little's
+//! A response shows that the store served some number of requests within its latency. By Little's
 //! law, the store can then serve `requests * target / latency` within the *target* latency. The
 //! target allows for the store's distance, which the responses to a nearly idle client show.
 //!
@@ -48,16 +48,18 @@ pub(super) struct Load {
     requests: usize,
     /// Whether the client had too few requests in the store to delay this one.
     is_light: bool,
-    /// How many requests had been sent.
+    /// How many requests had been sent, and how many of that priority had been answered.
     sent: usize,
+    answered: usize,
 }
 
 #[derive(Debug)]
 pub(super) struct Limit {
     /// For each priority.
     requests: [usize; 4],
-    /// How many requests have been sent.
+    /// How many requests have been sent, and how many of each priority have been answered.
     sent: usize,
+    answered: [usize; 4],
     /// The average latency under a light load, and that of all recent responses.
     unloaded: Option<Duration>,
     recent: Duration,
@@ -89,6 +91,7 @@ impl Limit {
         Self {
             requests: [INITIAL; 4],
             sent: 0,
+            answered: [0; 4],
             unloaded: None,
             recent: Duration::ZERO,
             tolerance: (MIN_TOLERANCE, start),
@@ -138,7 +141,8 @@ impl Limit {
     pub(super) fn on_sent(&mut self, priority: Priority, requests: usize, total: usize) -> Load {
         self.sent = self.sent.wrapping_add(1);
         let is_light = total <= LIGHT && self.abandoned_at.is_none();
-        Load { priority, requests, is_light, sent: self.sent }
+        let answered = self.answered[priority as usize];
+        Load { priority, requests, is_light, sent: self.sent, answered }
     }
 
     /// Takes account of a new request, and forgets an overload that has ended.
@@ -173,11 +177,15 @@ impl Limit {
         // Only a response that has waited behind others shows what the store cannot do.
         let has_waited = is_late || latency > self.distance() + self.tolerance.0 / 4;
         let index = load.priority as usize;
+        let limit = self.requests[index];
+        self.answered[index] = self.answered[index].wrapping_add(1);
+        // The request may have overtaken others, so only those that were answered can raise the limit.
+        let served = self.answered[index].wrapping_sub(load.answered).min(load.requests);
+        if served * usize::from(MAX_GROWTH) > limit {
+            self.requests[index] = self.estimate(now, served, latency).max(limit);
+        }
         if has_waited && !load.is_light {
-            self.requests[index] = self.estimate(now, load, latency);
-            self.on_pressure(now);
-        } else if load.requests * usize::from(MAX_GROWTH) > self.requests[index] {
-            self.requests[index] = self.estimate(now, load, latency).max(self.requests[index]);
+            self.lower(now, load, latency);
         }
     }
 
@@ -190,12 +198,17 @@ impl Limit {
     pub(super) fn on_failure(&mut self, now: BootInstant, waited: Duration, load: Load) {
         if waited > self.target().min(self.max_target / 2) && !load.is_light {
             self.cautious_until = Some(now + self.max_target * CAUTION_LIFETIME);
-            let estimate = self.estimate(now, load, waited);
-            let limit = &mut self.requests[load.priority as usize];
-            *limit = estimate.min(*limit);
             self.abandoned_at = Some(now);
-            self.on_pressure(now);
+            self.lower(now, load, waited);
         }
+    }
+
+    /// Lowers the limit to what the store can serve if the requests of `load` took `latency`.
+    fn lower(&mut self, now: BootInstant, load: Load, latency: Duration) {
+        let estimate = self.estimate(now, load.requests, latency);
+        let limit = &mut self.requests[load.priority as usize];
+        *limit = estimate.min(*limit);
+        self.on_pressure(now);
     }
 
     #[expect(
@@ -204,11 +217,11 @@ impl Limit {
         clippy::cast_sign_loss,
         reason = "the numbers are small and positive"
     )]
-    fn estimate(&self, now: BootInstant, load: Load, latency: Duration) -> usize {
+    fn estimate(&self, now: BootInstant, requests: usize, latency: Duration) -> usize {
         let is_behind =
             self.cautious_until.is_some() || now.since(self.late_response_at) < self.max_target;
         let max_growth = if is_behind { MAX_GROWTH_WHEN_BEHIND } else { MAX_GROWTH.into() };
         let factor = self.target().div_duration_f64(latency).min(max_growth);
-        ((load.requests as f64 * factor) as usize).clamp(MIN, MAX)
+        ((requests as f64 * factor) as usize).clamp(MIN, MAX)
     }
 }

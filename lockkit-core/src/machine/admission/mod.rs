@@ -16,7 +16,7 @@ mod queue;
 #[cfg(test)]
 mod simulation;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use self::budget::RetryBudget;
@@ -82,6 +82,8 @@ pub(crate) struct Policy<T> {
     last_number: u64,
     /// For each priority, the requests in flight that have not been overtaken.
     in_flight: [InFlight; 4],
+    /// The others. They do not count against the limit, but they may still be delaying new requests.
+    overtaken: BTreeSet<u64>,
     /// A request that has waited gets a new number when it is sent.
     renumbered: BTreeMap<u64, u64>,
     queue: RequestQueue<(Demand, T)>,
@@ -104,6 +106,7 @@ impl<T> Policy<T> {
         Self {
             last_number: 0,
             in_flight: Default::default(),
+            overtaken: BTreeSet::new(),
             renumbered: BTreeMap::new(),
             queue: RequestQueue::default(),
             retries: BTreeMap::new(),
@@ -205,6 +208,7 @@ impl<T> Policy<T> {
         }
         let number = self.renumbered.remove(&id.number).unwrap_or(id.number);
         let Some((sent, load)) = self.in_flight[id.priority as usize].remove(&number) else {
+            self.overtaken.remove(&number);
             self.queue.remove(id.number);
             self.retries.remove(&(id.priority, id.number));
             return;
@@ -219,7 +223,7 @@ impl<T> Policy<T> {
         // A backend may serve urgent requests first, so less urgent ones have not been overtaken.
         for requests in &mut self.in_flight[..=id.priority as usize] {
             while requests.first_key_value().is_some_and(|(_, (at, _))| *at < overtaken_before) {
-                requests.pop_first();
+                self.overtaken.extend(requests.pop_first().map(|(number, _)| number));
                 self.limit.on_overtaking(latency);
             }
         }
@@ -274,7 +278,7 @@ impl<T> Policy<T> {
 
     fn record_sent(&mut self, now: BootInstant, number: u64, demand: Demand) {
         let priority = demand.rank.priority;
-        let total: usize = self.in_flight.iter().map(InFlight::len).sum();
+        let total = self.in_flight.iter().map(InFlight::len).sum::<usize>() + self.overtaken.len();
         let load =
             self.limit.on_sent(priority, self.in_flight[priority as usize].len() + 1, total + 1);
         self.in_flight[priority as usize].insert(number, (now, load));

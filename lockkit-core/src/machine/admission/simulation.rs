@@ -343,3 +343,44 @@ fn retries_add_a_fifth_to_the_load_and_resume_when_the_store_does() {
     world.run_until(11);
     assert_eq!(world.successes.len(), 2000, "retries still wait after the outage");
 }
+
+fn acquire() -> Demand {
+    Demand {
+        rank: Rank { priority: Priority::Acquire, key: None },
+        is_retry: false,
+        can_wait: true,
+        finish_by: START + TTL,
+        tolerance: MS(500),
+    }
+}
+
+#[test]
+fn the_wait_behind_overtaken_requests_is_not_taken_for_distance() {
+    let mut policy = Policy::new(TTL / 6);
+    let call = |policy: &mut Policy<()>, sent: BootInstant, latency: Duration| {
+        let id = policy.offer(sent, acquire(), || panic!("the request had to wait"));
+        policy.end(sent + latency, id, Ending::Answered);
+    };
+    call(&mut policy, START, MS(10));
+    for _ in 0..50 {
+        policy.offer(START + SECOND, acquire(), || ());
+    }
+    // The backend serves the newest request first, and is still busy with the others.
+    for second in 2..10 {
+        call(&mut policy, START + SECOND * second, MS(400));
+    }
+    assert_eq!(policy.limit.target(), MS(520), "the store seems to be more distant");
+}
+
+#[test]
+fn a_response_that_overtakes_others_does_not_raise_the_limit() {
+    let mut policy = Policy::new(TTL / 6);
+    let mut offer = || policy.offer(START, acquire(), || panic!("the request had to wait"));
+    for _ in 0..200 {
+        offer();
+    }
+    let newest = offer();
+    policy.end(START + MS(10), newest, Ending::Answered);
+    let limit = policy.limit.get(START + MS(10), Priority::Acquire, START);
+    assert_eq!(limit, limit::INITIAL, "one response has raised the limit");
+}

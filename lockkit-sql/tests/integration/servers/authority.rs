@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use conformance_tests::eventually;
-use conformance_tests::servers::{Framing, MariaDb, PgBouncer, Postgres, Proxy};
+use conformance_tests::servers::{Framing, MariaDb, PgBouncer, Postgres, Proxy, Toward};
 use futures_util::future::join_all;
 use lockkit_core::{DistributedLock, Error, Guard, Key, LockExt, Request};
 use lockkit_sql::SqlLock;
@@ -248,8 +248,12 @@ async fn a_lost_request_closes_the_other_connections_to_the_old_primary() {
     let name = Key::new("slow").unwrap();
     grant(&lock, KEY).await.release().await.unwrap();
     lock.raise_watermark(&name, 1).await.unwrap();
-    let sessions = "SELECT count(*) >= 2 FROM pg_stat_activity WHERE state = 'idle'";
-    eventually(WAIT_TIMEOUT, "two connections", || old.sql(sessions).unwrap() == ["t"]).await;
+    // The latency makes the requests overlap, so that each opens a connection.
+    proxy.delay(Toward::Client, Duration::from_millis(50));
+    join_all((0..8).map(|_| lock.ping())).await;
+    proxy.delay(Toward::Client, Duration::ZERO);
+    let sessions = "SELECT count(*) >= 4 FROM pg_stat_activity WHERE state = 'idle'";
+    eventually(WAIT_TIMEOUT, "several connections", || old.sql(sessions).unwrap() == ["t"]).await;
     stall_watermarks(&old, "t");
 
     let fail_over = async {
