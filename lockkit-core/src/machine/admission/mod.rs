@@ -16,7 +16,7 @@ mod queue;
 #[cfg(test)]
 mod simulation;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use self::budget::RetryBudget;
@@ -80,8 +80,8 @@ pub(crate) fn not_sent() -> Error {
 #[derive(Debug)]
 pub(crate) struct Policy<T> {
     last_number: u64,
-    /// For each priority, the requests in flight that have not been overtaken.
-    in_flight: [InFlight; 4],
+    /// For each priority, the requests in flight that have not been overtaken, in the order of sending.
+    in_flight: [VecDeque<InFlight>; 4],
     /// The others. They do not count against the limit, but they may still be delaying new requests.
     overtaken: BTreeSet<u64>,
     /// A request that has waited gets a new number when it is sent.
@@ -97,8 +97,12 @@ pub(crate) struct Policy<T> {
     sent_at: BootInstant,
 }
 
-/// The requests of one priority that count against the limit, by numbers in the order of sending.
-type InFlight = BTreeMap<u64, (BootInstant, Load)>;
+#[derive(Debug, Clone, Copy)]
+struct InFlight {
+    number: u64,
+    sent: BootInstant,
+    load: Load,
+}
 
 impl<T> Policy<T> {
     /// `max_latency` is the most that the client's load may make of the store's latency.
@@ -207,7 +211,10 @@ impl<T> Policy<T> {
             self.budget.on_answered_retry(now);
         }
         let number = self.renumbered.remove(&id.number).unwrap_or(id.number);
-        let Some((sent, load)) = self.in_flight[id.priority as usize].remove(&number) else {
+        let requests = &mut self.in_flight[id.priority as usize];
+        let index = requests.binary_search_by_key(&number, |request| request.number);
+        let Some(InFlight { sent, load, .. }) = index.ok().and_then(|index| requests.remove(index))
+        else {
             self.overtaken.remove(&number);
             self.queue.remove(id.number);
             self.retries.remove(&(id.priority, id.number));
@@ -222,8 +229,8 @@ impl<T> Policy<T> {
         let overtaken_before = sent - self.limit.target();
         // A backend may serve urgent requests first, so less urgent ones have not been overtaken.
         for requests in &mut self.in_flight[..=id.priority as usize] {
-            while requests.first_key_value().is_some_and(|(_, (at, _))| *at < overtaken_before) {
-                self.overtaken.extend(requests.pop_first().map(|(number, _)| number));
+            while requests.front().is_some_and(|request| request.sent < overtaken_before) {
+                self.overtaken.extend(requests.pop_front().map(|request| request.number));
                 self.limit.on_overtaking(latency);
             }
         }
@@ -256,10 +263,10 @@ impl<T> Policy<T> {
         if own.len() + renewals.len() < self.limit.at_least(priority) {
             return true;
         }
-        let oldest = own.values().next().map_or(now, |(sent, _)| *sent);
+        let oldest = own.front().map_or(now, |request| request.sent);
         let limit = self.limit.get(now, priority, oldest);
         let late_before = now - self.limit.target();
-        let late_renewals = renewals.values().take_while(|(sent, _)| *sent < late_before);
+        let late_renewals = renewals.iter().take_while(|request| request.sent < late_before);
         own.len() + late_renewals.take(limit).count() < limit
     }
 
@@ -278,10 +285,10 @@ impl<T> Policy<T> {
 
     fn record_sent(&mut self, now: BootInstant, number: u64, demand: Demand) {
         let priority = demand.rank.priority;
-        let total = self.in_flight.iter().map(InFlight::len).sum::<usize>() + self.overtaken.len();
+        let total = self.in_flight.iter().map(VecDeque::len).sum::<usize>() + self.overtaken.len();
         let load =
             self.limit.on_sent(priority, self.in_flight[priority as usize].len() + 1, total + 1);
-        self.in_flight[priority as usize].insert(number, (now, load));
+        self.in_flight[priority as usize].push_back(InFlight { number, sent: now, load });
         if !demand.is_retry {
             self.budget.on_request(now);
         }
