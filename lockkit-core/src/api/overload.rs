@@ -9,7 +9,7 @@ impl Core {
     /// `false` if the copy must not be sent.
     #[doc(hidden)]
     pub fn allows_copy(&self, deadline: Deadline) -> bool {
-        self.outermost().client().allows_repeat(deadline.rank().priority)
+        self.outermost().client().allows_copy(deadline.rank().priority)
     }
 
     /// Counts a request that waits in a queue of the backend.

@@ -24,6 +24,8 @@ pub(super) struct Admission {
     timer: TimerSlot,
     queued: AtomicUsize,
     not_sent: AtomicU64,
+    /// When a copy was last allowed, as [`BootInstant::as_nanos`].
+    last_copy: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -144,6 +146,7 @@ impl Admission {
             timer: TimerSlot::new(),
             queued: AtomicUsize::new(0),
             not_sent: AtomicU64::new(0),
+            last_copy: AtomicU64::new(0),
         }
     }
 }
@@ -180,6 +183,20 @@ impl Client {
     /// See [`Policy::allows_repeat`].
     pub(crate) fn allows_repeat(&self, priority: Priority) -> bool {
         self.admission.policy.lock().allows_repeat(self.scheduler.now(), priority)
+    }
+
+    /// Like [`allows_repeat`](Self::allows_repeat), for a copy that races its original.
+    pub(crate) fn allows_copy(&self, priority: Priority) -> bool {
+        let is_allowed = self.allows_repeat(priority);
+        // The copy of a renewal cannot store a claim.
+        if is_allowed && priority != Priority::Renewal {
+            self.admission.last_copy.fetch_max(self.scheduler.now().as_nanos(), Ordering::AcqRel);
+        }
+        is_allowed
+    }
+
+    pub(super) fn last_copy(&self) -> BootInstant {
+        BootInstant::from_nanos(self.admission.last_copy.load(Ordering::Acquire))
     }
 
     /// Applies `change`, and delivers the decisions that follow. This only wakes background tasks, so

@@ -83,6 +83,7 @@ impl LiveClaim {
                 }
             };
             state.handoff_at = None;
+            state.machine.record_last_copy(self.client.last_copy());
             state.machine.handle(now, input);
             then(state, now)
         })

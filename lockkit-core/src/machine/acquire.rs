@@ -274,7 +274,7 @@ impl Machine {
     }
 
     pub(super) fn on_attempt_result(&mut self, now: BootInstant, result: Result<AttemptOutcome>) {
-        let Some(Finished { operation: Operation::Attempt(stage), sent, may_have_copy }) =
+        let Some(Finished { operation: Operation::Attempt(stage), sent, may_have_copy, .. }) =
             self.finish_request(now)
         else {
             return;

@@ -142,10 +142,11 @@ impl Machine {
     }
 
     pub(super) fn on_release_result(&mut self, now: BootInstant, result: Result<Option<Released>>) {
-        let Some(Finished { operation, sent, may_have_copy }) = self.finish_request(now) else {
+        let Some(Finished { operation, sent, may_be_repeated, .. }) = self.finish_request(now)
+        else {
             return;
         };
-        if may_have_copy
+        if may_be_repeated
             && let Phase::Releasing(Releasing { held: Some(held), .. }) = &mut self.phase
         {
             held.may_be_absent = true;

@@ -20,13 +20,17 @@ pub(super) struct InFlight {
     timeout: Duration,
     /// When it is next reported as overdue.
     pub(super) overdue_at: BootInstant,
+    /// Whether the client has sent a copy of any request since this one.
+    precedes_copy: bool,
 }
 
 /// A request whose result has arrived.
 pub(super) struct Finished {
     pub(super) operation: Operation,
     pub(super) sent: BootInstant,
-    /// Whether it took long enough for the backend to have sent a second copy.
+    /// Whether it took long enough for the backend to have repeated it on another connection.
+    pub(super) may_be_repeated: bool,
+    /// Whether, moreover, a copy of it may still reach the store.
     pub(super) may_have_copy: bool,
 }
 
@@ -75,8 +79,16 @@ impl Machine {
         let op_timeout = self.options.op_timeout;
         let is_reported = self.options.is_hedged && timeout > op_timeout;
         let overdue_at = if is_reported { now + op_timeout } else { NEVER };
-        self.in_flight = Some(InFlight { operation, sent: now, timeout, overdue_at });
+        self.in_flight =
+            Some(InFlight { operation, sent: now, timeout, overdue_at, precedes_copy: false });
         timeout
+    }
+
+    /// Takes account of when the client last sent a copy of a request, for whichever claim.
+    pub(crate) fn record_last_copy(&mut self, at: BootInstant) {
+        if let Some(request) = &mut self.in_flight {
+            request.precedes_copy = request.sent <= at;
+        }
     }
 
     fn request_timeout(&self, now: BootInstant, operation: Operation) -> Duration {
@@ -105,10 +117,12 @@ impl Machine {
 
     /// Takes the request in flight, whose result has arrived.
     pub(super) fn finish_request(&mut self, now: BootInstant) -> Option<Finished> {
-        let InFlight { operation, sent, timeout, .. } = self.in_flight.take()?;
+        let InFlight { operation, sent, timeout, precedes_copy, .. } = self.in_flight.take()?;
         let is_slow = now.since(sent) >= timing::hedge_delay(self.options.op_timeout, timeout);
         self.has_timed_out |= is_slow;
-        Some(Finished { operation, sent, may_have_copy: is_slow && self.options.is_hedged })
+        let may_be_repeated = is_slow && self.options.is_hedged;
+        let may_have_copy = may_be_repeated && precedes_copy;
+        Some(Finished { operation, sent, may_be_repeated, may_have_copy })
     }
 
     /// Reports the request in flight after each `op_timeout`, so that an operator hears of an

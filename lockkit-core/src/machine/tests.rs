@@ -1,9 +1,9 @@
-//! Tests of the delays that make waiting fair and quiet, in simulated time.
+//! Tests of the delays that make a claim fair and quiet, in simulated time.
 
 use std::time::Duration;
 
-use super::{AttemptOutcome, Busy, Input, Machine, Options};
-use crate::types::{BootInstant, Error, Holder, Key, Mode, Token, Wait};
+use super::{AttemptOutcome, Busy, Grant, Input, LeaseTimes, Machine, Options, Status};
+use crate::types::{BootInstant, Error, Holder, Key, Mode, Released, Token, Wait};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 const START: BootInstant = BootInstant::from_nanos(1);
@@ -26,7 +26,7 @@ fn started(timeout: Duration, poll: Duration, seed: u64) -> Machine {
         reentrant_in_store: false,
         resumes: false,
         is_campaign: false,
-        late_effects: Duration::ZERO,
+        late_effects: MS(30_000),
     };
     let mut machine = Machine::new(options, seed);
     machine.handle(START, Input::Start { behind_waiters: false });
@@ -134,4 +134,23 @@ fn a_quiet_waiter_polls_at_the_expiry_and_before_its_timeout() {
     assert!(times.windows(2).all(|pair| pair[1] - pair[0] < MS(7010)), "{times:?}");
     let times = attempts(started(MS(10_000), MS(500), 0), true, None);
     assert!(times.last() >= Some(&MS(9500)), "{times:?}");
+}
+
+/// Sweeps after every slow grant would keep an overloaded store busy long after the load has ended.
+#[test]
+fn a_slow_grant_is_swept_only_if_a_copy_was_sent() {
+    let sent = START + MS(10);
+    for (last_copy, expected) in [(START, Status::Finished), (sent + MS(2000), Status::Sweeping)] {
+        let mut machine = started(MS(5000), MS(100), 0);
+        machine.take_request(sent).expect("no attempt is due");
+        let now = sent + MS(3000);
+        let lease = LeaseTimes { sent, ttl: MS(30_000), validity: MS(29_000) };
+        let granted = AttemptOutcome::Granted(Grant { fence: None, lease });
+        machine.record_last_copy(last_copy);
+        machine.handle(now, Input::Attempted(Ok(granted)));
+        machine.handle(now, Input::Cancel);
+        machine.take_request(now).expect("no release is due");
+        machine.handle(now, Input::Released(Ok(Some(Released::Freed))));
+        assert_eq!(machine.status(), expected);
+    }
 }

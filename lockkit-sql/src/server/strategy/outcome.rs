@@ -25,11 +25,6 @@ impl OutcomeTracker {
         self.may_be_held || self.in_doubt
     }
 
-    /// Records that a release has removed the claim. Only a request that is in doubt can restore it.
-    pub(crate) fn on_freed(&mut self) {
-        self.may_be_held = false;
-    }
-
     /// Call before a request that may grant the claim. The outcome counts as unknown until
     /// [`finish`](Self::finish), which covers cancellation. Returns the previous state.
     pub(crate) fn begin(&mut self) -> Self {
@@ -65,11 +60,6 @@ mod tests {
         let before = claim.begin();
         claim.finish(before, Err(&SqlError::rejected("busy").with_code(Code::PoolBusy)));
         assert!(!claim.needs_release(), "a request without a connection leaves nothing to release");
-
-        let before = claim.begin();
-        claim.finish(before, Ok(true));
-        claim.on_freed();
-        assert!(!claim.needs_release(), "a slow grant needs only one release");
 
         let mut terminated = claim;
         let before = terminated.begin();

@@ -288,11 +288,7 @@ impl Contender for VersionContender {
         let release = &self.strategy.statements.release;
         let unused = (0, Duration::ZERO);
         let send = |via, deadline| self.send(via, release, unused, deadline);
-        let released = self.strategy.client.release_claim(is_confirmed, deadline, send).await?;
-        if released == Released::Freed {
-            self.outcome.on_freed();
-        }
-        Ok(released)
+        self.strategy.client.release_claim(is_confirmed, deadline, send).await
     }
 
     async fn linger(&mut self, rest: Duration, timeout: Duration) -> Result<Option<Released>> {
