@@ -5,7 +5,8 @@
 //! target allows for the store's distance, which the responses to a nearly idle client show.
 //!
 //! Each priority has its own limit, because its requests have their own cost: an acquire may take
-//! several round trips, and one batch serves dozens of releases.
+//! several round trips, and one batch serves dozens of releases. They share one store, though, so
+//! a request that has had to wait there lowers all the limits.
 
 use std::time::Duration;
 
@@ -44,8 +45,9 @@ const CAUTION_LIFETIME: u32 = 12;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Load {
     priority: Priority,
-    /// The requests of that priority, including itself.
+    /// The requests of that priority, and those of all priorities. Both include itself.
     requests: usize,
+    total: usize,
     /// Whether the client had too few requests in the store to delay this one.
     is_light: bool,
     /// How many requests had been sent, and how many of that priority had been answered.
@@ -142,7 +144,7 @@ impl Limit {
         self.sent = self.sent.wrapping_add(1);
         let is_light = total <= LIGHT && self.abandoned_at.is_none();
         let answered = self.answered[priority as usize];
-        Load { priority, requests, is_light, sent: self.sent, answered }
+        Load { priority, requests, total, is_light, sent: self.sent, answered }
     }
 
     /// Takes account of a new request, and forgets an overload that has ended.
@@ -203,8 +205,10 @@ impl Limit {
         }
     }
 
-    /// Lowers the limit to what the store can serve if the requests of `load` took `latency`.
+    /// Lowers the limits to what the store can serve if the requests of `load` took `latency`.
     fn lower(&mut self, now: BootInstant, load: Load, latency: Duration) {
+        let of_total = self.estimate(now, load.total, latency);
+        self.requests = self.requests.map(|limit| limit.min(of_total));
         let estimate = self.estimate(now, load.requests, latency);
         let limit = &mut self.requests[load.priority as usize];
         *limit = estimate.min(*limit);

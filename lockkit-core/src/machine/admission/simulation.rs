@@ -49,6 +49,11 @@ impl Request {
     }
 }
 
+fn demand(priority: Priority, finish_by: BootInstant) -> Demand {
+    let rank = Rank { priority, key: None };
+    Demand { rank, is_retry: false, can_wait: true, finish_by, tolerance: MS(500) }
+}
+
 enum Event {
     Offer(Request),
     /// The request reaches its host, and needs this many more round trips.
@@ -112,13 +117,7 @@ impl World {
         for _ in 0..count {
             let micros = self.rng.u64(seconds.start * 1_000_000..=seconds.end * 1_000_000);
             let offered = START + Duration::from_micros(micros);
-            let demand = Demand {
-                rank: Rank { priority, key: None },
-                is_retry: false,
-                can_wait: true,
-                finish_by: offered + timeout,
-                tolerance: MS(500),
-            };
+            let demand = demand(priority, offered + timeout);
             let client = self.rng.usize(..self.clients.len());
             self.schedule(offered, Event::Offer(Request { client, host, demand, offered }));
         }
@@ -286,6 +285,21 @@ fn ten_times_the_capacity_costs_only_the_excess() {
 }
 
 #[test]
+fn an_overload_by_one_priority_also_limits_the_others() {
+    let pairs = [(Priority::Acquire, Priority::Poll), (Priority::Poll, Priority::Acquire)];
+    for (first, second) in pairs {
+        for seed in SEEDS {
+            let mut world = World::new(seed, 1, vec![Host::new(MS(1), 50)]);
+            world.load(first, 0, 1000, 0..10);
+            world.load(second, 0, 300, 9..9);
+            world.load(Priority::Renewal, 0, 20, 9..20);
+            world.run_until(40);
+            world.assert_served(Priority::Renewal, 9..20, 20, SECOND * 2);
+        }
+    }
+}
+
+#[test]
 fn a_healthy_store_is_not_slowed_down_whatever_its_distance() {
     for round_trip in [1, 80, 300, 1000, 3000].map(MS) {
         let mut world = World::new(0, 1, vec![Host::new(round_trip, 1_000_000)]);
@@ -345,13 +359,7 @@ fn retries_add_a_fifth_to_the_load_and_resume_when_the_store_does() {
 }
 
 fn acquire() -> Demand {
-    Demand {
-        rank: Rank { priority: Priority::Acquire, key: None },
-        is_retry: false,
-        can_wait: true,
-        finish_by: START + TTL,
-        tolerance: MS(500),
-    }
+    demand(Priority::Acquire, START + TTL)
 }
 
 #[test]
