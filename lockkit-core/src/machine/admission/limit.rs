@@ -77,6 +77,8 @@ pub(super) struct Limit {
     /// When the store last responded, and when it last responded late.
     response_at: BootInstant,
     late_response_at: BootInstant,
+    /// Until when it counts as overloaded, because it has responded late under the client's load.
+    overloaded_until: BootInstant,
     /// When a request last timed out, until one that was sent after that has been answered. The store
     /// may still be working on it.
     abandoned_at: Option<BootInstant>,
@@ -102,6 +104,7 @@ impl Limit {
             pressure_at: start,
             response_at: start,
             late_response_at: start,
+            overloaded_until: start,
             abandoned_at: None,
         }
     }
@@ -139,6 +142,12 @@ impl Limit {
         self.late_response_at
     }
 
+    /// Whether a recent response has shown that the store works through a queue. One that is
+    /// overloaded may not respond for a while, for example during a large batch.
+    pub(super) fn has_queue(&self, now: BootInstant) -> bool {
+        now < self.overloaded_until.max(self.late_response_at + self.target())
+    }
+
     /// Records a request that is one of the `requests` of its priority in flight, among a `total`.
     pub(super) fn on_sent(&mut self, priority: Priority, requests: usize, total: usize) -> Load {
         self.sent = self.sent.wrapping_add(1);
@@ -167,14 +176,17 @@ impl Limit {
         self.recent = smooth(self.recent, latency);
         self.response_at = now;
         self.abandoned_at.take_if(|at| now - latency >= *at);
-        // Later requests can delay it too, by joining its batch.
-        let had_few_followers = self.sent.wrapping_sub(load.sent) <= MIN * 2;
-        if load.is_light && (had_few_followers || self.unloaded.is_none()) {
+        // Later requests can delay it too, by joining its batch or by preceding its next round trip.
+        let stayed_light = load.is_light && self.sent.wrapping_sub(load.sent) <= MIN * 2;
+        if stayed_light || (load.is_light && self.unloaded.is_none()) {
             self.unloaded = Some(smooth(self.unloaded.unwrap_or(latency), latency));
         }
         let is_late = latency > self.target();
         if is_late {
             self.late_response_at = now;
+            if !stayed_light {
+                self.overloaded_until = now + self.max_target;
+            }
         }
         // Only a response that has waited behind others shows what the store cannot do.
         let has_waited = is_late || latency > self.distance() + self.tolerance.0 / 4;
@@ -186,7 +198,7 @@ impl Limit {
         if served * usize::from(MAX_GROWTH) > limit {
             self.requests[index] = self.estimate(now, served, latency).max(limit);
         }
-        if has_waited && !load.is_light {
+        if has_waited && !stayed_light {
             self.lower(now, load, latency);
         }
     }

@@ -239,8 +239,7 @@ impl<T> Policy<T> {
     /// Draws a copy of a request, or a retry that cannot wait, from the budget. Returns `false` if
     /// it must not be sent. A repeat would only add to the queue of a store that is behind.
     pub(crate) fn allows_repeat(&mut self, now: BootInstant, priority: Priority) -> bool {
-        let is_behind = now < self.limit.late_response_at() + self.limit.target();
-        priority == Priority::Renewal || (!is_behind && self.budget.withdraw(now))
+        priority == Priority::Renewal || (!self.limit.has_queue(now) && self.budget.withdraw(now))
     }
 
     fn take_number(&mut self) -> u64 {

@@ -284,6 +284,19 @@ fn ten_times_the_capacity_costs_only_the_excess() {
     }
 }
 
+/// Each further round trip of the first acquires waits behind the later ones.
+#[test]
+fn the_start_of_an_overload_is_noticed_from_the_first_responses() {
+    for seed in SEEDS {
+        let mut world = World::new(seed, 1, vec![Host::new(MS(1), 40 * 5)]);
+        world.acquire_trips = Some(4);
+        world.load(Priority::Acquire, 0, 100, 0..5);
+        world.load(Priority::Acquire, 0, 2000, 5..10);
+        world.run_until(20);
+        assert!(world.most_in_flight < limit::INITIAL, "{} in flight", world.most_in_flight);
+    }
+}
+
 #[test]
 fn an_overload_by_one_priority_also_limits_the_others() {
     let pairs = [(Priority::Acquire, Priority::Poll), (Priority::Poll, Priority::Acquire)];
@@ -391,4 +404,23 @@ fn a_response_that_overtakes_others_does_not_raise_the_limit() {
     policy.end(START + MS(10), newest, Ending::Answered);
     let limit = policy.limit.get(START + MS(10), Priority::Acquire, START);
     assert_eq!(limit, limit::INITIAL, "one response has raised the limit");
+}
+
+#[test]
+fn only_an_overload_prevents_copies_for_long() {
+    for (requests, is_overload) in [(1, false), (50, true)] {
+        let mut policy = Policy::new(TTL / 6);
+        let first = policy.offer(START, acquire(), || ());
+        policy.end(START + MS(10), first, Ending::Answered);
+        let offer = |_| policy.offer(START + SECOND, acquire(), || ());
+        let ids: Vec<_> = (0..requests).map(offer).collect();
+        let answered = START + SECOND * 3;
+        for id in ids {
+            policy.end(answered, id, Ending::Answered);
+        }
+        let is_allowed = policy.allows_repeat(answered + SECOND * 2, Priority::Acquire);
+        assert_eq!(is_allowed, !is_overload, "a copy after {requests} late responses");
+        assert!(policy.allows_repeat(answered + SECOND * 2, Priority::Renewal));
+        assert!(policy.allows_repeat(answered + TTL / 6, Priority::Acquire));
+    }
 }
