@@ -3,6 +3,7 @@
 //! The store's capacity is that of its proxies, which forward a fixed number of bytes per second.
 //! The times keep the proportions of the defaults.
 
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -17,6 +18,7 @@ use crate::fixture::context::{Client, Test, close};
 use crate::fixture::eventually::eventually;
 use crate::fixture::network::Network;
 use crate::servers::Toward;
+use crate::util::latency::is_timing_run;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "overload";
@@ -37,6 +39,47 @@ const EXCESS: u32 = 10;
 
 /// Enough callers to use the whole capacity, and too few to overload the store.
 const MODERATE_CALLERS: u32 = 4;
+
+/// The counters of a client at one moment.
+#[derive(Clone, Copy)]
+struct Sample {
+    at: Instant,
+    grants: u32,
+    request_bytes: u64,
+}
+
+/// How well a client used the store between two samples.
+#[derive(Clone, Copy)]
+struct Throughput {
+    grants_per_second: f64,
+    bytes_per_grant: f64,
+}
+
+impl Throughput {
+    #[expect(clippy::cast_precision_loss, reason = "the numbers are small")]
+    fn between(start: Sample, end: Sample) -> Self {
+        let grants = f64::from(end.grants - start.grants);
+        Self {
+            grants_per_second: grants / (end.at - start.at).as_secs_f64(),
+            bytes_per_grant: (end.request_bytes - start.request_bytes) as f64 / grants,
+        }
+    }
+
+    /// The capacity is a number of bytes, so the bytes per grant show how much of it is wasted, on any
+    /// machine. The rate also depends on the processor, so only a timing run demands all of it.
+    fn reaches(self, share: f64, peak: Self) -> bool {
+        let share_of_rate = if is_timing_run() { share } else { share / 4.0 };
+        self.bytes_per_grant * share <= peak.bytes_per_grant
+            && self.grants_per_second >= peak.grants_per_second * share_of_rate
+    }
+}
+
+impl fmt::Display for Throughput {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { grants_per_second, bytes_per_grant } = self;
+        write!(f, "{grants_per_second:.0} grants per second of {bytes_per_grant:.0} bytes each")
+    }
+}
 
 /// A client that holds some locks, in a store of limited capacity.
 struct Limited {
@@ -107,23 +150,27 @@ impl Limited {
         }
     }
 
-    /// Returns the grants per second of a few callers, and how many of their calls failed.
-    async fn moderate_load(self: &Arc<Self>) -> (f64, u32) {
-        let started = Instant::now();
-        let grants_before = self.grants();
+    /// Returns the throughput of a few callers, and how many of their calls failed.
+    async fn moderate_load(self: &Arc<Self>) -> (Throughput, u32) {
+        let start = self.sample();
         let mut callers = JoinSet::new();
         for _ in 0..MODERATE_CALLERS {
             let this = Arc::clone(self);
             callers.spawn(async move {
                 let mut failures = 0;
-                while started.elapsed() < this.ttl / 5 {
+                while start.at.elapsed() < this.ttl / 5 {
                     failures += u32::from(!this.call().await);
                 }
                 failures
             });
         }
         let failures = callers.join_all().await.into_iter().sum();
-        (f64::from(self.grants() - grants_before) / started.elapsed().as_secs_f64(), failures)
+        (Throughput::between(start, self.sample()), failures)
+    }
+
+    fn sample(&self) -> Sample {
+        let request_bytes = self.network.total_request_bytes();
+        Sample { at: Instant::now(), grants: self.grants(), request_bytes }
     }
 
     fn grants(&self) -> u32 {
@@ -179,7 +226,7 @@ async fn check_excess_acquires(t: &Test, ttl: Duration) {
     let interval = Duration::from_secs(1) / (CAPACITY * EXCESS);
     let mut callers = JoinSet::new();
     let mut arrival = started;
-    let mut at_settled = None;
+    let mut settled = None;
     let mut most_connections = 0;
     let mut most_cleanups = 0;
     while arrival < started + ttl * 3 / 2 {
@@ -191,19 +238,18 @@ async fn check_excess_acquires(t: &Test, ttl: Duration) {
         }
         // The first callers reach the store before the client knows its capacity.
         if arrival >= started + ttl / 2 {
-            at_settled.get_or_insert((Instant::now(), store.grants()));
+            settled.get_or_insert_with(|| store.sample());
             most_cleanups = most_cleanups.max(store.client.core().cleaning_up());
         }
         most_connections = most_connections.max(store.network.most_connections());
     }
-    let (settled, earlier_grants) = at_settled.expect("the load outlasts its start");
-    let rate = f64::from(store.grants() - earlier_grants) / settled.elapsed().as_secs_f64();
-    let ended = Instant::now();
+    let ended = store.sample();
+    let overloaded = Throughput::between(settled.expect("the load outlasts its start"), ended);
 
     store.assert_keeps_its_locks();
     // A migration gives up an attempt that blocks the old store for long, which wastes capacity.
-    let share = if t.capabilities().name == "migration" { 0.05 } else { 0.8 };
-    assert!(rate >= peak * share, "{rate:.0} grants per second, after a peak of {peak:.0}");
+    let share = if t.capabilities().name == "migration" { 0.25 } else { 0.8 };
+    assert!(overloaded.reaches(share, peak), "{overloaded}, after a peak of {peak}");
     let limit = documented_connections(t).unwrap_or(usize::MAX);
     assert!(most_connections <= limit, "{most_connections} connections to one server");
     // A claim that outlives its call is the only memory that could grow.
@@ -216,13 +262,12 @@ async fn check_excess_acquires(t: &Test, ttl: Duration) {
     let is_idle = || core.cleaning_up() == 0 && core.waiting() == 0;
     eventually(ttl / 2, "the backlog ends", is_idle).await;
     loop {
-        let is_last_chance = ended.elapsed() >= ttl;
-        let (rate, failures) = store.moderate_load().await;
-        if failures == 0 && rate >= peak * 0.8 {
+        let is_last_chance = ended.at.elapsed() >= ttl;
+        let (now, failures) = store.moderate_load().await;
+        if failures == 0 && now.reaches(0.8, peak) {
             break;
         }
-        let afterwards = format!("{failures} failures and {rate:.0} grants per second afterwards");
-        assert!(!is_last_chance, "{afterwards}, and a peak of {peak:.0} before");
+        assert!(!is_last_chance, "{failures} failures and {now} afterwards, and {peak} before");
     }
     store.assert_keeps_its_locks();
     store.finish().await;
