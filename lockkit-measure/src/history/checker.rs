@@ -139,7 +139,10 @@ pub fn check(passes: &[Pass], context: &RunContext) -> Vec<Broken> {
                 Revocation::Never => violations.push(Broken::Vanished(pass.clone())),
             }
         }
-        if until < from || context.revoked_in_flight(pass, hold) {
+        if let Some(since) = context.revoked_after_last_request(pass, hold) {
+            until = until.min(since);
+        }
+        if until < from {
             // The claim may have been revoked before the acquire returned.
             continue;
         }
@@ -313,14 +316,14 @@ impl RunContext {
             && self.stale_servers.iter().any(|(since, end)| (since..=end).contains(&&reported_at))
     }
 
-    /// Whether claims were revoked between the successful request and its response. The holder may
+    /// When claims were first revoked after the holder's last acknowledged acquire or renewal. It may
     /// never detect such a loss, because a retried release treats a missing claim as released.
-    fn revoked_in_flight(&self, pass: &Pass, hold: &Hold) -> bool {
+    fn revoked_after_last_request(&self, pass: &Pass, hold: &Hold) -> Option<BootInstant> {
         // The deadline counts from the time when the request was sent.
         let sent = hold.deadline - self.ttl;
         let ended = if self.is_volatile(pass) { &self.volatile_losses[..] } else { &[] };
-        let mut all = self.revocations.iter().chain(ended);
-        all.any(|(since, end)| sent <= *end && *since < pass.ended)
+        let all = self.revocations.iter().chain(ended);
+        all.filter(|(_, end)| sent <= *end).map(|(since, _)| *since).min()
     }
 
     /// Whether both claims of a violation were active during the same split brain. Each side may

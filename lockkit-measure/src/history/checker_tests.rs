@@ -364,3 +364,15 @@ fn ignores_a_grant_that_was_revoked_in_flight() {
     assert_eq!(violations(&passes, &deleted(14)), ["fence"], "revoked before the request");
     assert_eq!(violations(&passes, &deleted(17)), ["fence"], "revoked after the response");
 }
+
+/// The server was down from the revocation until the release, which had to be retried.
+#[test]
+fn allows_an_unnoticed_revocation_unless_a_later_renewal_found_the_claim() {
+    // The TTL is 3 s, so this deadline means that the last renewal was sent at 15.
+    let unaware = edit_hold(writer(1, 10, 18), |hold| hold.deadline = at(18));
+    let passes = [unaware, edit_hold(writer(2, 16, 20), |hold| hold.deadline = at(22))];
+    let deleted = |second| RunContext { revocations: vec![(at(second), at(second))], ..context() };
+    assert_eq!(violations(&passes, &deleted(15)), [""; 0]);
+    assert_eq!(violations(&passes, &deleted(14)), ["overlap"], "renewed after the revocation");
+    assert_eq!(violations(&passes, &deleted(17)), ["overlap"], "revoked after the overlap began");
+}
