@@ -424,3 +424,17 @@ fn only_an_overload_prevents_copies_for_long() {
         assert!(policy.allows_repeat(answered + TTL / 6, Priority::Acquire));
     }
 }
+
+#[test]
+fn a_busy_client_may_send_copies_to_a_healthy_store_whatever_its_distance() {
+    for round_trip in [1, 80, 300, 1000, 3000].map(MS) {
+        let mut world = World::new(0, 1, vec![Host::new(round_trip, 1_000_000)]);
+        world.load(Priority::Release, 0, 30_000, 0..30);
+        // The client needs some responses to learn the distance.
+        for second in 10..30 {
+            world.run_until(second);
+            let is_allowed = world.clients[0].allows_repeat(world.now, Priority::Acquire);
+            assert!(is_allowed, "no copy after {second} s with a round trip of {round_trip:?}");
+        }
+    }
+}
