@@ -18,7 +18,7 @@ use crate::fixture::context::{Client, Test, close};
 use crate::fixture::eventually::eventually;
 use crate::fixture::network::Network;
 use crate::servers::Toward;
-use crate::util::latency::is_timing_run;
+use crate::util::latency::{is_timing_run, with_grace};
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "overload";
@@ -134,8 +134,12 @@ impl Limited {
 
     /// Acquires and releases a new key. Returns whether it was granted.
     async fn call(&self) -> bool {
+        self.call_within(self.ttl / 6).await
+    }
+
+    async fn call_within(&self, timeout: Duration) -> bool {
         let key = format!("{}{:05}", self.prefix, self.calls.fetch_add(1, Ordering::Relaxed));
-        let request = Request::new(key).label(&self.label).timeout(self.ttl / 6);
+        let request = Request::new(key).label(&self.label).timeout(timeout);
         match self.client.acquire(request).await {
             Ok(guard) => {
                 self.grants.fetch_add(1, Ordering::Relaxed);
@@ -313,15 +317,16 @@ async fn excess_waiters_cost_nothing_else(t: Test) {
     store.finish().await;
 }
 
-/// A long round trip is no sign of overload.
+/// A long round trip is no sign of overload. With the lowest limit, the burst would take 30 s.
 async fn burst_on_a_distant_store_is_not_refused(t: Test) {
     const CALLERS: u32 = 600;
     let store = Limited::connect(&t, DEFAULT_TTL, 0).await;
     store.network.each(|proxy| proxy.delay(Toward::Client, Duration::from_millis(200)));
+    let timeout = with_grace(Duration::from_secs(5));
     let mut callers = JoinSet::new();
     for _ in 0..CALLERS {
         let store = Arc::clone(&store);
-        callers.spawn(async move { store.call().await });
+        callers.spawn(async move { store.call_within(timeout).await });
     }
     callers.join_all().await;
     assert_eq!(store.grants(), CALLERS, "a healthy store did not serve every caller");

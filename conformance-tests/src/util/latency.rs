@@ -15,6 +15,11 @@ pub(crate) fn is_timing_run() -> bool {
     std::env::var_os(TIMING_VARIABLE).is_some()
 }
 
+/// Returns the bound that this run enforces in place of `limit`.
+pub(crate) fn with_grace(limit: Duration) -> Duration {
+    if is_timing_run() { limit } else { limit + GRACE }
+}
+
 /// Returns whether an operation that has just finished after `took` met the latency bound `limit`.
 ///
 /// The bound applies only if the environment variable `LOCKKIT_TIMING` is set. Other runs allow
@@ -23,6 +28,5 @@ pub(crate) fn is_timing_run() -> bool {
 ///
 /// Do not use this for a safety property, such as a lower bound or the order of two events.
 pub fn is_on_time(took: Duration, limit: Duration) -> bool {
-    let grace = if is_timing_run() { Duration::ZERO } else { GRACE };
-    took <= limit + grace + stood_still(took)
+    took <= with_grace(limit) + stood_still(took)
 }

@@ -112,12 +112,22 @@ impl Limit {
     /// The limit of `priority`, given when its oldest request in flight was sent.
     pub(super) fn get(&self, now: BootInstant, priority: Priority, oldest: BootInstant) -> usize {
         let is_silent = now.since(oldest.max(self.response_at)) > self.target() / 2;
-        if is_silent { self.at_least(priority) } else { self.requests[priority as usize] }
+        if is_silent { self.at_least(priority) } else { self.while_responsive(priority) }
     }
 
     /// The limit of `priority` even if the store is silent.
     pub(super) fn at_least(&self, priority: Priority) -> usize {
-        self.requests[priority as usize].min(WHILE_SILENT)
+        self.while_responsive(priority).min(WHILE_SILENT)
+    }
+
+    /// A release costs no more than an acquire, and no acquire is sent while a release waits. So
+    /// when the limit of acquires recovers, that of releases recovers with it.
+    fn while_responsive(&self, priority: Priority) -> usize {
+        let limit = self.requests[priority as usize];
+        if priority != Priority::Release {
+            return limit;
+        }
+        limit.max(self.requests[Priority::Acquire as usize].min(INITIAL))
     }
 
     /// A response that takes longer is *late*.

@@ -333,6 +333,26 @@ fn a_burst_on_a_distant_store_takes_few_round_trips() {
     world.assert_served(Priority::Acquire, 0..0, 5000, MS(400));
 }
 
+/// The first responses are late, as if the client had to open its connections, which lowers the limits.
+#[test]
+fn releases_do_not_hold_up_a_burst_after_a_slow_start() {
+    let mut slowest = Vec::new();
+    for seed in SEEDS {
+        let mut world = World::new(seed, 1, vec![Host::new(MS(200), 1_000_000)]);
+        world.acquire_trips = Some(1);
+        world.load(Priority::Acquire, 0, 2, 0..0);
+        world.load(Priority::Acquire, 0, 600, 2..2);
+        world.run_until(1);
+        world.hosts[0].busy_until = START + SECOND * 3;
+        world.run_until(20);
+        world.assert_served(Priority::Acquire, 2..2, 600, WAIT);
+        slowest.extend(world.latencies(Priority::Acquire, 2..2).into_iter().max());
+    }
+    slowest.sort();
+    let median = slowest[slowest.len() / 2];
+    assert!(median < SECOND * 2, "the burst usually took {median:?}");
+}
+
 #[test]
 fn a_store_that_becomes_distant_is_soon_used_in_full_again() {
     let mut world = World::new(0, 1, vec![Host::new(MS(1), 1_000_000)]);
