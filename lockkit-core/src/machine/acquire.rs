@@ -320,11 +320,20 @@ impl Machine {
                 self.history.refusal_took = now.since(sent);
                 self.on_other_limit(now, failure);
             }
+            Err(Error::Unavailable(_)) if self.was_cut_short(now, sent) => self.time_out(now),
             Err(error) => self.on_error(now, error),
         }
         if left_nothing {
             self.phase = Phase::Finished;
         }
+    }
+
+    /// Whether the attempt of a waiter has failed only because the caller's time has ended. The
+    /// backend's timer can fire before that of the acquire, and both must report the key as busy.
+    fn was_cut_short(&self, now: BootInstant, sent: BootInstant) -> bool {
+        now >= self.acquire_deadline
+            && self.history.seen_busy
+            && !self.history.is_overdue(now, sent, &self.options)
     }
 
     /// A claim that can block others is notified directly, and polls out of turn in case that

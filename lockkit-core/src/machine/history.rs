@@ -80,6 +80,16 @@ impl AttemptHistory {
         )));
     }
 
+    /// Whether an attempt that has been pending `since` that time takes longer than a slow store explains.
+    pub(super) fn is_overdue(
+        &self,
+        now: BootInstant,
+        since: BootInstant,
+        options: &Options,
+    ) -> bool {
+        now.since(since) >= timing::overdue_after(options.op_timeout, self.refusal_took)
+    }
+
     /// The error for an expired timeout. `attempt_sent` is the send time of an attempt still in flight.
     pub(super) fn timeout_error(
         &mut self,
@@ -88,17 +98,16 @@ impl AttemptHistory {
         options: &Options,
     ) -> Error {
         // A key that was busy is reported as busy unless the pending response is overdue.
-        let usual = timing::overdue_after(options.op_timeout, self.refusal_took);
-        let is_overdue = |since, was_busy: bool| !was_busy || now.since(since) >= usual;
+        let is_failure = |since, was_busy: bool| !was_busy || self.is_overdue(now, since, options);
         let error = match (attempt_sent, self.queued_since) {
-            (Some(sent), _) if is_overdue(sent, self.seen_busy) => {
+            (Some(sent), _) if is_failure(sent, self.seen_busy) => {
                 Some(Error::unavailable(format!(
                     "the store has not responded for {pending:?}",
                     pending = rounded(now.since(sent))
                 )))
             }
             // The waiter ahead of this one may not have been admitted either.
-            (_, Some(queued)) if is_overdue(queued, self.refused_at.is_some()) => Some(not_sent()),
+            (_, Some(queued)) if is_failure(queued, self.refused_at.is_some()) => Some(not_sent()),
             _ => None,
         };
         if let Some(error) = error {

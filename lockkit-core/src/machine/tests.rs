@@ -100,6 +100,28 @@ fn a_failed_attempt_is_retried_before_the_next_poll() {
     assert!(delay < MS(1000), "the retry waited for a poll: {delay:?}");
 }
 
+#[test]
+fn a_timeout_has_the_same_cause_whichever_timer_fires_first() {
+    let deadline = START + MS(5000);
+    let is_busy = |pending, backend_is_first| {
+        let mut machine = started(MS(5000), MS(100), 0);
+        machine.take_request(START).expect("no attempt is due");
+        machine
+            .handle(START + MS(500), Input::Attempted(Ok(AttemptOutcome::Busy(Busy::default()))));
+        machine.handle(START + MS(500), Input::Turn(true));
+        machine.take_request(deadline - pending).expect("no attempt is due");
+        if backend_is_first {
+            machine.handle(deadline, Input::Attempted(Err(Error::unavailable("timed out"))));
+        }
+        machine.handle(deadline, Input::Timeout);
+        machine.collect(deadline).unwrap().unwrap_err().is_busy()
+    };
+    for backend_is_first in [false, true] {
+        assert!(is_busy(MS(2500), backend_is_first), "a slow store was reported as unavailable");
+        assert!(!is_busy(MS(4000), backend_is_first), "a silent store was not reported");
+    }
+}
+
 /// Returns the times of a waiter's attempts in its first two minutes behind one holder.
 fn attempts(mut machine: Machine, notifies: bool, free_in: Option<Duration>) -> Vec<Duration> {
     let holder = Holder { token: Some(Token::new()), ..Holder::new(Mode::Exclusive) };
