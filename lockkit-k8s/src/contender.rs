@@ -135,7 +135,9 @@ impl K8sContender {
                     return Ok(Attempt::Busy { wake, holder: Some(holder), free_in });
                 }
             }
-            if conflicts >= MAX_CONFLICTS && !is_own {
+            // Another round might outlast the caller's timeout, and then look like an outage.
+            let is_late = conflicts > 0 && stage != Stage::Try && budget.is_half_used();
+            if (conflicts >= MAX_CONFLICTS || is_late) && !is_own {
                 return Ok(Attempt::Busy { wake, holder: None, free_in: Some(Duration::ZERO) });
             }
             let new_record = || self.shared.locks.new_record(&self.claim.key, &self.name);

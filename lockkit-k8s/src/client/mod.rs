@@ -52,6 +52,10 @@ impl Budget {
         self.deadline.rank().priority < Priority::Acquire
     }
 
+    pub(crate) fn is_half_used(self) -> bool {
+        self.deadline.remaining() < self.deadline.timeout() / 2
+    }
+
     /// For an operation that would take a conflict with its own copy for a missing Lease.
     pub(crate) fn without_copies(self) -> Self {
         Self { allows_copies: false, ..self }
