@@ -114,7 +114,10 @@ impl Pool {
         });
         // Setting a timer wakes the thread that drives timers, so try without one first.
         if let Ok(slot) = lent.try_recv() {
-            return Ok(PooledConnection::new(slot?, deadline));
+            let mut slot = slot?;
+            // The connection was idle, so the server may have closed it, even before its first use.
+            slot.conn.iter_mut().for_each(|conn| conn.is_reused = true);
+            return Ok(PooledConnection::new(slot, deadline));
         }
         let _waiting = Waiting(shared, id);
         let is_behind_others = || shared.inner.lock().state.is_behind_others(id);
