@@ -317,7 +317,7 @@ async fn excess_waiters_cost_nothing_else(t: Test) {
     store.finish().await;
 }
 
-/// A long round trip is no sign of overload. With the lowest limit, the burst would take 30 s.
+/// A long round trip is no sign of overload. Eight acquires at a time would take about 15 s.
 async fn burst_on_a_distant_store_is_not_refused(t: Test) {
     const CALLERS: u32 = 600;
     let store = Limited::connect(&t, DEFAULT_TTL, 0).await;
