@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use lockkit::testing::TestLock;
 use lockkit::{
-    DistributedLock, Error, EventKind, JobOutcome, JobState, LockExt, Request, Schedule,
+    DistributedLock, Error, EventKind, JobOutcome, JobState, JobStatus, LockExt, Request, Schedule,
     ScheduleOutcome,
 };
 use tokio::task::JoinSet;
@@ -16,6 +16,9 @@ use tokio::time::{Instant, sleep};
 const KEY: &str = "job";
 const MINUTE: i64 = 60_000;
 const TTL: i64 = 30_000;
+
+/// The grace periods of the monitors.
+const GRACES: [i64; 3] = [10_000, 2 * MINUTE, 15 * MINUTE];
 
 /// A midnight in UTC.
 const START: Duration = Duration::from_secs(20_820 * 86_400);
@@ -41,6 +44,7 @@ struct Run {
     start: i64,
     end: i64,
     fate: Fate,
+    is_retry: bool,
 }
 
 impl Run {
@@ -60,6 +64,8 @@ struct Truth {
     /// The timetable of the call that last started a run or returned without one.
     latest: Option<Timetable>,
     reported: BTreeSet<i64>,
+    /// For each grace period whose check has failed, the timetable and the number of successes then.
+    alerts: BTreeMap<i64, (Timetable, usize)>,
     /// The kinds of outcomes and states that were checked.
     seen: BTreeSet<String>,
 }
@@ -77,6 +83,32 @@ impl Truth {
 
     fn last_success(&self, now: i64) -> Option<&Run> {
         self.runs.iter().rfind(|run| run.fate == Fate::Succeeds && run.end <= now)
+    }
+
+    /// The first slot of `timetable` that the job must run. A new schedule runs the latest occurrence
+    /// if that is recent.
+    fn first_slot(&self, timetable: Timetable) -> i64 {
+        let Timetable::Schedule(interval) = timetable else { return self.runs[0].slot };
+        let first_call = self.first_calls[&timetable];
+        let latest = self.slot(timetable, first_call);
+        if latest + 5 * MINUTE >= first_call { latest } else { latest + interval }
+    }
+
+    /// Whether a slot has had no success for longer than `grace`. The only exception is a first
+    /// attempt that started in time and is `running`.
+    fn is_overdue(&self, timetable: Timetable, running: Option<Run>, grace: i64, now: i64) -> bool {
+        let (Timetable::Schedule(interval) | Timetable::Period(interval)) = timetable;
+        let has_succeeded = |slot| self.last_success(now).is_some_and(|run| run.slot >= slot);
+        let is_excused = |slot| {
+            running.is_some_and(|run| {
+                self.slot(timetable, run.start) == slot
+                    && !run.is_retry
+                    && run.start <= slot + grace
+            })
+        };
+        let mut slots =
+            (self.first_slot(timetable)..now - grace).step_by(interval.try_into().unwrap());
+        slots.any(|slot| !has_succeeded(slot) && !is_excused(slot))
     }
 
     fn has_plain_holder(&self, now: i64, only_exclusive: bool) -> bool {
@@ -127,7 +159,10 @@ impl Fleet {
             context()
         );
         assert!(truth.runs.iter().all(|run| run.end <= now), "two runs at once; {}", context());
-        truth.runs.push(Run { slot, start: now, end: now + length, fate });
+        let is_retry = truth.runs.last().is_some_and(|run| {
+            run.fate != Fate::Succeeds && truth.slot(timetable, run.start) == slot
+        });
+        truth.runs.push(Run { slot, start: now, end: now + length, fate, is_retry });
         truth.latest = Some(timetable);
     }
 
@@ -238,7 +273,7 @@ impl Fleet {
         }
         for slot in (0..i64::from(count)).map(|index| first + index * interval) {
             let has_run = truth.runs.iter().any(|run| run.slot == slot);
-            let is_new = truth.reported.insert(slot);
+            let is_new = truth.reported.insert(slot) && slot >= truth.first_slot(timetable);
             assert!(is_new && !has_run, "seed {}: {slot} was reported: {truth:?}", self.seed);
         }
     }
@@ -270,39 +305,66 @@ impl Fleet {
         }
 
         let success = truth.last_success(now);
-        let (interval, first, recorded) = match timetable {
-            Timetable::Schedule(interval) => {
-                let origin = truth.first_calls[&timetable] - 5 * MINUTE;
-                let settled = success.map_or(origin - 1, |run| run.slot.max(origin - 1));
-                (interval, truth.slot(timetable, settled) + interval, success.map(|run| run.slot))
-            }
-            Timetable::Period(period) => {
-                let first = success.map_or(truth.runs[0].slot, |run| run.slot + period);
-                (period, first, success.map(|run| run.start))
-            }
+        let (interval, recorded) = match timetable {
+            Timetable::Schedule(interval) => (interval, success.map(|run| run.slot)),
+            Timetable::Period(period) => (period, success.map(|run| run.start)),
         };
         assert_eq!(job.last_success.map(relative), recorded, "{}", context());
+        let after_success = success.map_or(0, |run| truth.slot(timetable, run.slot) + interval);
+        let first = truth.first_slot(timetable).max(after_success);
         let running = last.filter(|_| expected == JobState::Running);
-        let is_running = running.is_some_and(|run| truth.slot(timetable, run.start) == first);
+        let is_running =
+            running.is_some_and(|run| !run.is_retry && truth.slot(timetable, run.start) == first);
         // A schedule whose first call is still waiting has no text yet.
         if job.next_due.is_some() || truth.first_calls.len() == 1 {
             let due = if is_running { first + interval } else { first };
             assert_eq!(job.next_due.map(relative), Some(due), "{}", context());
+            self.check_monitors(&mut truth, timetable, job, running);
         }
         truth.seen.insert(format!("{expected:?}"));
+    }
+
+    /// Applies the rule of `lockkit jobs --check` with each grace period.
+    fn check_monitors(
+        &self,
+        truth: &mut Truth,
+        timetable: Timetable,
+        job: &JobStatus,
+        running: Option<Run>,
+    ) {
+        let now = self.now();
+        let has_succeeded = |run: &&Run| run.fate == Fate::Succeeds && run.end <= now;
+        let history = (timetable, truth.runs.iter().filter(has_succeeded).count());
+        for grace in GRACES {
+            let context =
+                || format!("seed {}, grace {grace} at {now}: {job:?} for {truth:?}", self.seed);
+            let fails = now - relative(job.next_due_with_grace(duration(grace)).unwrap()) > grace;
+            assert_eq!(fails, truth.is_overdue(timetable, running, grace, now), "{}", context());
+            let has_failed_before = truth.alerts.get(&grace) == Some(&history);
+            assert!(fails || !has_failed_before, "an alert ended by itself; {}", context());
+            if fails {
+                truth.alerts.insert(grace, history);
+            }
+            let Some(run) = running.filter(|run| now - run.slot > grace) else { continue };
+            let is_only_debt =
+                job.next_due_with_grace(duration(grace)).map(relative) >= Some(run.slot);
+            let attempt = if run.is_retry { "retry" } else { "first attempt" };
+            let result = if fails { "fails" } else { "passes" };
+            truth.seen.extend(is_only_debt.then(|| format!("a check {result} during a {attempt}")));
+        }
     }
 
     /// Without an edit, every occurrence before the last run has run or was reported.
     fn check_complete(&self) {
         let truth = self.truth.lock().unwrap();
         let calls: Vec<_> = truth.first_calls.iter().collect();
-        let ([(Timetable::Schedule(interval), first_call)], Some(last)) =
+        let ([(timetable @ Timetable::Schedule(interval), _)], Some(last)) =
             (&calls[..], truth.runs.last())
         else {
             return;
         };
-        let slots = (0..last.slot).step_by((*interval).try_into().unwrap());
-        for slot in slots.filter(|slot| slot + 5 * MINUTE >= **first_call) {
+        let slots = truth.first_slot(**timetable)..last.slot;
+        for slot in slots.step_by((*interval).try_into().unwrap()) {
             let is_known =
                 truth.reported.contains(&slot) || truth.runs.iter().any(|r| r.slot == slot);
             assert!(is_known, "seed {}: {slot} was skipped silently: {truth:?}", self.seed);
@@ -357,7 +419,13 @@ async fn every_outcome_and_listing_is_true() {
         seen.extend(simulate(seed).await);
     }
     let outcomes = ["Ran(())", "AlreadyDone", "RunningElsewhere", "FirstSeen", "timeout", "lost"];
-    for kind in outcomes.into_iter().chain(["New", "Running", "Succeeded", "Failed", "Crashed"]) {
+    let states = ["New", "Running", "Succeeded", "Failed", "Crashed"];
+    let checks = [
+        "a check passes during a first attempt",
+        "a check fails during a first attempt",
+        "a check fails during a retry",
+    ];
+    for kind in [&outcomes[..], &states, &checks].concat() {
         assert!(seen.contains(kind), "no seed produced `{kind}`");
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use lockkit::ScheduleOutcome::{AlreadyDone, FirstSeen, Ran, RunningElsewhere, TooLate};
 use lockkit::testing::TestLock;
 use lockkit::{
-    DistributedLock, Error, JobOutcome, Key, LockExt, Request, Schedule, ScheduleOutcome,
+    DistributedLock, Error, EventKind, JobOutcome, Key, LockExt, Request, Schedule, ScheduleOutcome,
 };
 use lockkit_core::Stage;
 use lockkit_core::testing::{Fault, Faulty, Op};
@@ -72,6 +72,22 @@ async fn deploying_or_editing_starts_no_run() {
 
     assert!(lock.forget_job(&Key::new("job").unwrap()).await.unwrap());
     assert_eq!(lock.list_watermarks("").await.unwrap(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_job_has_missed_nothing() {
+    let lock = TestLock::starting_at(at("01-04T10:00:30")).unwrap();
+    let mut events = lock.core().events();
+    let fail = |_, _| async { Err::<(), _>(Error::permission("deliberate failure")) };
+    lock.on_schedule("job", &utc("* * * * *"), fail).await.unwrap_err();
+    assert_eq!(lock.jobs("").await.unwrap()[0].next_due, Some(at("01-04T10:00:00")));
+    sleep(3 * MINUTE).await;
+    assert_eq!(call(&lock, &utc("* * * * *")).await, Ran(at("01-04T10:03:00")));
+    let skipped = std::iter::from_fn(|| events.try_recv()).filter_map(|event| match event.kind {
+        EventKind::OccurrencesSkipped { first, count, .. } => Some((first, count)),
+        _ => None,
+    });
+    assert_eq!(skipped.collect::<Vec<_>>(), [(at("01-04T10:01:00"), 2)]);
 }
 
 #[tokio::test(start_paused = true)]

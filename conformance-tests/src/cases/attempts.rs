@@ -101,7 +101,8 @@ async fn list_shows_how_each_job_has_ended(t: Test) {
     assert_eq!((done.state, done.started_at), (JobState::Succeeded, running.started_at));
     assert!(done.last_success >= failed.started_at, "{done:?}");
     let next = failed.next_due.map(|due| due + PERIOD);
-    assert_eq!([running.next_due, done.next_due], [next; 2]);
+    assert_eq!(running.next_due, failed.next_due, "a retry hides that the job is due");
+    assert_eq!(done.next_due, next);
 
     // The schedule of the latest call counts.
     let key = t.key("schedule");

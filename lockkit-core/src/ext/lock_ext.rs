@@ -349,8 +349,9 @@ pub trait LockExt: DistributedLock {
     /// An empty prefix lists all jobs. The store provides their periods and schedules. On Redis this
     /// scans all keys.
     ///
-    /// A job is overdue if its [`next_due`](JobStatus::next_due) is in the past. Before you alert, allow
-    /// it the time to start. A run that hangs is not overdue until the next one is due, so limit it with
+    /// To monitor a job, allow it a grace period in which to start, and alert if
+    /// [`next_due_with_grace`](JobStatus::next_due_with_grace) is further in the past than that. A
+    /// first attempt that hangs is not overdue until the next one is due, so limit it with
     /// [`Request::max_hold`]. Also alert if a job is not listed, as happens with the URL of another store.
     ///
     /// ```
@@ -381,7 +382,8 @@ pub trait LockExt: DistributedLock {
     }
 
     /// Deletes the record of a [job](Self::once_per), and returns whether there was one. The next call
-    /// runs the job, and its periods are counted from then. A schedule counts as new again.
+    /// of `once_per` runs the job, and its periods are counted from then. A schedule counts as new
+    /// again, so it skips an occurrence that is more than five minutes old.
     ///
     /// # Errors
     /// Same as [`remove_watermark`](DistributedLock::remove_watermark).

@@ -57,6 +57,10 @@ impl Attempt {
         Self { start: now.max(earliest).min(MAX_START), progress: Progress::Started(token.into()) }
     }
 
+    pub(super) fn has_succeeded(self) -> bool {
+        matches!(self.progress, Progress::Ended(Ending::Succeeded, _))
+    }
+
     pub(super) fn encode(self) -> u64 {
         let progress = match self.progress {
             Progress::Started(Fingerprint(bits)) => bits,

@@ -18,7 +18,7 @@ use crate::types::{BootInstant, Error, Key, Request, Result, Wait};
 use crate::util::Backoff;
 
 /// How long the holder of the key may take to record its attempt. After that, the key is merely busy.
-const START_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The minimum number of checks within that time, which gives the holder longer on a slow store.
 const MIN_CHECKS: u32 = 3;
@@ -214,6 +214,11 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
             self.raise(held, &self.names.success, 0).await?;
         }
         let attempt = Attempt::after(self.record.attempt, decision.now.max(slot.at), guard.token());
+        let has_failed = |last: Attempt| last.start >= slot.opens && !last.has_succeeded();
+        if self.record.attempt.is_some_and(has_failed) {
+            // The run does not need this watermark, so a full store must not prevent the retry.
+            let _ = self.raise(Retry::Never, &self.names.retry, attempt.start).await;
+        }
         self.raise(held, &self.names.attempt, attempt.encode()).await?;
         self.select(held).await?;
         self.mark_handled(held, slot.at, false).await?;

@@ -93,6 +93,7 @@ where
         status.schedule = None;
         status.period = None;
         status.next_due = None;
+        status.in_progress = None;
     }
     Ok(status)
 }

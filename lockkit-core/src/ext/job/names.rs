@@ -24,6 +24,8 @@ pub(super) struct RecordNames {
     pub(super) success: Key,
     pub(super) attempt: Key,
     pub(super) selection: Key,
+    /// The start of the latest attempt that repeated a failed one. Only a listing reads it.
+    pub(super) retry: Key,
     /// Set only where it is needed, because each watermark costs a request.
     pub(super) started: Option<Key>,
     /// As `started`.
@@ -57,6 +59,7 @@ impl RecordNames {
             success: Key::new([SUCCESS_PREFIX, key.as_str()].concat())?,
             attempt: detail(key, "attempt")?,
             selection: detail(key, "current")?,
+            retry: detail(key, "retry")?,
             started: None,
             handled: None,
         })
@@ -124,6 +127,7 @@ mod tests {
         assert_eq!(names.started.unwrap().as_str(), "job+a@");
         assert_eq!(names.attempt.as_str(), "job+af63dc4c8601ec8c(attempt)");
         assert_eq!(names.selection.as_str(), "job+af63dc4c8601ec8c(current)");
+        assert_eq!(names.retry.as_str(), "job+af63dc4c8601ec8c(retry)");
         assert_eq!(names.handled.unwrap().as_str(), "job+af63dc4c8601ec8c(occurrence)");
     }
 

@@ -12,7 +12,8 @@ use crate::types::{Key, Result};
 /// Occurrences are at least this far apart.
 const MINUTE: u64 = 60_000;
 
-/// A new schedule covers the occurrences from this long before its first call.
+/// A new schedule runs the latest occurrence if that was at most this long before its first call.
+/// Its origin is this long before that call.
 const NEW_SCHEDULE_GRACE: u64 = 5 * MINUTE;
 
 /// The most by which two versions of the time zone data are assumed to differ.
@@ -65,8 +66,7 @@ impl Timetable for Schedule {
         if self.started_here(record) != record.started {
             settled = self.nearest(settled);
         }
-        // Without an origin, the next call registers the schedule as new.
-        let first = self.next_after(settled.max(record.origin.checked_sub(1)?)).ok()?;
+        let first = self.next_after(settled.max(self.exists_from(record)? - 1)).ok()?;
         let second = self.next_after(first).ok()?;
         Some(if covers(record.success, first, second) { second } else { first })
     }
@@ -82,6 +82,16 @@ impl Timetable for Schedule {
 }
 
 impl Schedule {
+    /// The time from which the job is responsible for its occurrences. Of those before its first
+    /// call, that includes at most the latest. `None` if the next call registers the schedule as new.
+    fn exists_from(&self, record: &Record) -> Option<u64> {
+        if record.origin == 0 {
+            return None;
+        }
+        let first_call = record.origin.saturating_add(NEW_SCHEDULE_GRACE);
+        Some(self.latest(first_call).unwrap_or(0).max(record.origin))
+    }
+
     /// Returns this host's time for the latest occurrence whose run has started.
     ///
     /// That differs from the record if a run of this very schedule started at a time that is not an

@@ -134,6 +134,7 @@ pub(crate) async fn forget<L: DistributedLock + ?Sized>(lock: &L, key: &Key) -> 
         existed = lock.remove_watermark(started).await?;
     }
     // Earlier releases leave these behind, so they do not prove that the job exists.
+    lock.remove_watermark(&names.retry).await?;
     lock.remove_watermark(&names.attempt).await?;
     lock.remove_watermark(&names.selection).await?;
     existed |= lock.remove_watermark(&names.success).await?;

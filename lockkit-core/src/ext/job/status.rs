@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use super::attempt::{Attempt, Ending, Progress};
+use super::call::START_TIMEOUT;
 use super::decision::Timetable;
 use super::holder::{self, Observed};
 use super::names::RecordNames;
@@ -37,9 +38,25 @@ pub struct JobStatus {
     pub exit_code: Option<u8>,
     /// The [label](crate::Request::label) of its lock, while it is running.
     pub label: Option<String>,
-    /// The oldest occurrence or period that has not succeeded and is not running. The job is overdue
-    /// if this is in the past. `None` if the period or schedule is unknown.
+    /// The oldest occurrence or period that has not succeeded, unless its first attempt is running.
+    /// The job is overdue if this is in the past. `None` if the period or schedule is unknown.
     pub next_due: Option<SystemTime>,
+    /// The occurrence or period that `next_due` omits because its first attempt is running.
+    pub(super) in_progress: Option<SystemTime>,
+}
+
+impl JobStatus {
+    /// Like [`next_due`](Self::next_due), for a monitor that tolerates a delay of `grace`.
+    ///
+    /// It also counts an occurrence whose first attempt started more than `grace` late (at least
+    /// five seconds). A job that the monitor has found overdue thus stays so until it succeeds.
+    pub fn next_due_with_grace(&self, grace: Duration) -> Option<SystemTime> {
+        let (Some(due), Some(start)) = (self.in_progress, self.started_at) else {
+            return self.next_due;
+        };
+        let delay = start.duration_since(due).unwrap_or_default();
+        if delay > grace.max(START_TIMEOUT) { Some(due) } else { self.next_due }
+    }
 }
 
 /// How the last attempt of a [job](JobStatus) has ended.
@@ -75,12 +92,14 @@ pub(super) async fn read<L: DistributedLock + ?Sized>(
             }
             _ => None,
         };
+        let last_retry = if holder.is_some() { lock.watermark(&names.retry).await? } else { 0 };
         // A run that has ended in the meantime would appear to have crashed.
         let is_current = record.attempt == Attempt::decode(lock.watermark(&names.attempt).await?)
             && record.success == lock.watermark(&names.success).await?;
         reads += 1;
         if is_current || reads == MAX_READS {
-            let status = describe(&names.key, &record, holder, schedule, now(lock.core()));
+            let now = now(lock.core());
+            let status = describe(&names.key, &record, holder, last_retry, schedule, now);
             report::check_record_time(lock.core(), &names.key, &record);
             return Ok((status, record));
         }
@@ -91,6 +110,7 @@ fn describe(
     key: &Key,
     record: &Record,
     holder: Option<Observed>,
+    last_retry: u64,
     schedule: Option<&dyn Timetable>,
     now: u64,
 ) -> JobStatus {
@@ -106,8 +126,9 @@ fn describe(
         exit_code: None,
         label: None,
         next_due: None,
+        in_progress: None,
     };
-    let mut running_since = None;
+    let mut first_attempt = None;
     if let Some(attempt) = record.attempt.filter(|attempt| is_last(*attempt, record)) {
         let holder = holder.filter(|holder| holder.occupant.runs(attempt));
         status.started_at = Some(to_time(attempt.start));
@@ -119,7 +140,7 @@ fn describe(
             (Progress::Started(_), Some(holder)) => {
                 status.state = JobState::Running;
                 status.label = holder.label;
-                running_since = Some(attempt.start);
+                first_attempt = (attempt.start != last_retry).then_some(attempt.start);
             }
             // Its success was recorded, but not its end. Or an earlier release has retried it.
             _ if is_settled(attempt, record, period.is_some()) => {
@@ -136,15 +157,24 @@ fn describe(
     }
     let period = period.and_then(|period| Period::new(period).ok());
     let timetable = schedule.or(period.as_ref().map(|period| period as &dyn Timetable));
-    let due = timetable.and_then(|timetable| next_due(timetable, record, running_since, now));
-    status.next_due = due.map(to_time);
+    let Some(timetable) = timetable else { return status };
+    let Some(due) = oldest_due(timetable, record, now) else { return status };
+    status.next_due = Some(to_time(due));
+    // Earlier slots stay due during a run, or a job that keeps crashing would never be overdue.
+    if let Some(start) = first_attempt
+        && let Ok(running) = timetable.slot(record, start, start)
+        && running.implausible.is_none()
+        && due >= running.opens
+    {
+        status.in_progress = status.next_due;
+        status.next_due = Some(to_time(running.next.max(due)));
+    }
     status
 }
 
 /// Whether no earlier release of lockkit has run or forgotten the job since `attempt`.
 fn is_last(attempt: Attempt, record: &Record) -> bool {
-    let has_succeeded = matches!(attempt.progress, Progress::Ended(Ending::Succeeded, _));
-    attempt.start == record.newest() && !(has_succeeded && record.success == 0)
+    attempt.start == record.newest() && !(attempt.has_succeeded() && record.success == 0)
 }
 
 /// Whether the period or occurrence of `attempt` has a success.
@@ -165,21 +195,13 @@ fn state_without_attempt(record: &Record, has_period: bool) -> JobState {
     }
 }
 
-fn next_due(
-    timetable: &dyn Timetable,
-    record: &Record,
-    running_since: Option<u64>,
-    now: u64,
-) -> Option<u64> {
+/// The oldest occurrence or period that has not succeeded.
+fn oldest_due(timetable: &dyn Timetable, record: &Record, now: u64) -> Option<u64> {
     if timetable.slot(record, now, now).ok()?.implausible.is_some() {
         // Every call refuses this record, so its success must not hide that the job is overdue.
         return timetable.first_due(&Record { success: 0, ..*record }).filter(|due| *due < now);
     }
-    let due = timetable.first_due(record)?;
-    let Some(start) = running_since else { return Some(due) };
-    let running = timetable.slot(record, start, start).ok()?;
-    // Earlier slots stay due during a run, or a job that keeps crashing would never be overdue.
-    Some(if due < running.opens { due } else { running.next.max(due) })
+    timetable.first_due(record)
 }
 
 /// Returns the status of one job without its schedule, which only a listing of the store can find.
