@@ -1,4 +1,5 @@
-# Fails while a job in this namespace is overdue, even if its CronJob is suspended or deleted.
+# Fails while a job in this namespace is overdue, even if its CronJob is suspended or deleted, and
+# while there is no job at all.
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -15,7 +16,7 @@ spec:
           containers:
             - name: check
               image: your-image:1
-              command: [lockkit, jobs, "--url=k8s:", --check]
+              command: [lockkit, jobs, "--url=k8s:", --check, --strict]
               securityContext:
                 allowPrivilegeEscalation: false
                 capabilities: { drop: [ALL] }

@@ -9,9 +9,12 @@
 //!    a stamp. Without one, it only predicts the expiry.
 //!
 //! A takeover is conditional on the version that the rules were applied to.
+//!
+//! A user who may only read cannot make the dry run, and takes over nothing. Its reports apply the
+//! second rule if the local clock confirms `Date`.
 
 use std::collections::HashMap;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use lockkit_core::support::Mutex;
 use lockkit_core::{BootInstant, Holder};
@@ -39,9 +42,17 @@ struct Expiry {
 pub(crate) struct Observed {
     pub(crate) record: Record,
     expires: BootInstant,
+    /// By the second rule, if the user may not make its dry run.
+    expires_for_reader: Option<BootInstant>,
 }
 
 impl Observed {
+    /// Returns the observation for a report. No takeover may depend on it.
+    pub(crate) fn for_report(self) -> Self {
+        let expires = self.expires_for_reader.map_or(self.expires, |at| at.min(self.expires));
+        Self { expires, ..self }
+    }
+
     pub(crate) fn expires_in(&self) -> Duration {
         self.expires.since(BootInstant::now())
     }
@@ -113,7 +124,22 @@ impl Expiries {
         let expires = record.duration().map_or(BootInstant::FAR_FUTURE, |duration| {
             time.received + duration.saturating_sub(age)
         });
-        Observed { record, expires }
+        Observed { record, expires, expires_for_reader: None }
+    }
+
+    /// Applies the second rule for a user who may only read, with the earlier of `Date` and `now`.
+    pub(crate) fn as_reader(
+        &self,
+        mut observed: Observed,
+        time: ResponseTime,
+        now: SystemTime,
+    ) -> Observed {
+        let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+        let lead = time.date.map_or(0, |date| date.saturating_sub_unsigned(now).max(0));
+        let age = self.age(&observed.record, time, lead);
+        let remaining = observed.record.duration().map(|duration| duration.saturating_sub(age));
+        observed.expires_for_reader = remaining.map(|remaining| time.received + remaining);
+        observed
     }
 
     /// Like [`evaluate`](Self::evaluate), but also uses earlier reads of the same version.
@@ -185,6 +211,25 @@ mod tests {
         assert!(!has_expired(true));
         expiries.compare_date(70, at(70), Duration::ZERO);
         assert!(has_expired(true));
+    }
+
+    #[test]
+    fn a_reader_reports_an_expiry_only_if_both_clocks_show_it() {
+        let fields = json!([{ "time": "1970-01-01T00:00:10Z" }]);
+        let record = Record::parse(json!({
+            "metadata": { "name": "a", "uid": "u", "resourceVersion": "1", "managedFields": fields },
+            "spec": { "holderIdentity": "h", "leaseDurationSeconds": 30 },
+        }));
+        let record = record.unwrap();
+        let expiries = Expiries::new(Duration::from_secs(2));
+        for (date, local, is_held) in [(70, 70, false), (70, 20, true), (20, 70, true)] {
+            let time = ResponseTime { received: BootInstant::now(), date: Some(date) };
+            let now = SystemTime::UNIX_EPOCH + Duration::from_secs(local);
+            let observed = expiries.observe(record.clone(), time, false);
+            let observed = expiries.as_reader(observed, time, now);
+            assert!(observed.is_held(), "it may be taken over");
+            assert_eq!(observed.for_report().is_held(), is_held, "{date}, {local}");
+        }
     }
 
     proptest! {

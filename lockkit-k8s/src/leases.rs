@@ -104,15 +104,25 @@ impl Leases {
         budget: Budget,
     ) -> Vec<Observed> {
         let mut is_compared = false;
+        let mut is_reader = false;
         if let Some(record) = records.iter().find(|each| self.expiries.needs_comparison(each, time))
         {
             let path = format!("{}/{}?dryRun=All", self.path, record.name());
             let freed = record.without_holder();
             let sent = SystemTime::now();
             let response = self.client.call(Method::PUT, &path, Some(freed.json()), budget).await;
-            is_compared = response.is_ok_and(|(body, time)| self.compare_date(&body, time, sent));
+            match response {
+                Ok((body, time)) => is_compared = self.compare_date(&body, time, sent),
+                Err(error) => is_reader = error.code == Some(Code::Forbidden),
+            }
         }
-        records.into_iter().map(|record| self.expiries.observe(record, time, is_compared)).collect()
+        let all = records.into_iter().map(|each| self.expiries.observe(each, time, is_compared));
+        if is_reader {
+            return all
+                .map(|each| self.expiries.as_reader(each, time, SystemTime::now()))
+                .collect();
+        }
+        all.collect()
     }
 
     /// Deletes exactly this version. Returns `false` on a conflict.

@@ -75,7 +75,10 @@ pub(crate) fn parse() -> Result<Command, Exit> {
             error.remove(ContextKind::Suggested);
             let text = redact(&error.render().to_string(), lossy_args());
             let mut text = text.trim_end().trim_start_matches("error: ").to_owned();
-            if lacks_separator(lossy_args().skip(1)) {
+            let hint = negative_key_hint(lossy_args().skip(1));
+            if let Some(hint) = hint.filter(|_| error.kind() == ErrorKind::UnknownArgument) {
+                text.push_str(&format!("\n\n{hint}"));
+            } else if lacks_separator(lossy_args().skip(1)) {
                 text.push_str("\n\nWrite `--` between the key and the command.");
             }
             stderr::print_lines(&text);
@@ -107,6 +110,17 @@ fn lossy_args() -> impl Iterator<Item = String> {
 fn lacks_separator(args: impl Iterator<Item = String>) -> bool {
     let args: Vec<_> = args.collect();
     args.len() > 2 && args[0] == "run" && !args.iter().any(|arg| arg == "--")
+}
+
+/// Explains how to write a negative number among the arguments, such as an advisory lock's ID.
+fn negative_key_hint(mut args: impl Iterator<Item = String>) -> Option<String> {
+    let command = args.next()?;
+    let mut own = args.take_while(|arg| arg != "--");
+    let number = own.find(|arg| arg.starts_with('-') && arg.parse::<i64>().is_ok())?;
+    Some(match &*command {
+        "run" => format!("If {number} is a key, write `--key={number}` or `--any={number}`."),
+        _ => format!("If {number} is a key, write `-- {number}` after the flags."),
+    })
 }
 
 /// Redacts misplaced URLs and `NAME=value` arguments in an error, as they may contain passwords.

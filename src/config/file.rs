@@ -7,6 +7,8 @@ use lockkit_core::{Capability, Error, Require, Result};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::text_file::describe_false_space;
+
 /// A `[lock.NAME]` table, before environment overrides.
 #[derive(Debug, Clone)]
 pub(super) struct Entry {
@@ -23,9 +25,12 @@ struct Source<'a>(&'a str);
 impl Source<'_> {
     /// Creates an error that names the line containing `offset`.
     fn error_at(self, offset: usize, message: impl AsRef<str>) -> Error {
+        Error::configuration(format!("line {}: {}", self.line_at(offset), message.as_ref()))
+    }
+
+    fn line_at(self, offset: usize) -> usize {
         let before = self.0.as_bytes().iter().take(offset);
-        let line = 1 + before.filter(|byte| **byte == b'\n').count();
-        Error::configuration(format!("line {line}: {}", message.as_ref()))
+        1 + before.filter(|byte| **byte == b'\n').count()
     }
 }
 
@@ -35,7 +40,12 @@ pub(super) fn read(text: &str) -> Result<Vec<Entry>> {
     let document = DeTable::parse(text).map_err(|error| {
         // Use only `message()`: the error's `Display` output quotes the source line.
         let offset = error.span().map_or(text.len(), |span| span.start);
-        source.error_at(offset, format!("invalid TOML: {}", error.message()))
+        let line = text.lines().nth(source.line_at(offset) - 1).unwrap_or_default();
+        let message = match describe_false_space(line) {
+            Some(cause) => format!("invalid TOML: {cause} ({})", error.message()),
+            None => format!("invalid TOML: {}", error.message()),
+        };
+        source.error_at(offset, message)
     })?;
     let mut entries = Vec::new();
     for (key, value) in document.get_ref() {

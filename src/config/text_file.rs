@@ -41,6 +41,17 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String> {
     text.filter(|_| odd_byte.is_empty()).ok_or_else(|| invalid("the file is not UTF-8 or UTF-16"))
 }
 
+/// Names a character in an invalid `line` that looks like a space, as in text from a web page.
+pub(crate) fn describe_false_space(line: &str) -> Option<String> {
+    let found = line.chars().find(|c| !c.is_ascii() && (c.is_whitespace() || *c == '\u{200b}'))?;
+    let is_no_break = matches!(found, '\u{a0}' | '\u{2007}' | '\u{202f}');
+    let name = if is_no_break { "a no-break space" } else { "a Unicode space" };
+    Some(format!(
+        "it contains {name} (U+{:04X}); replace that with a plain space",
+        u32::from(found)
+    ))
+}
+
 fn invalid(problem: &str) -> Error {
     Error::new(ErrorKind::InvalidData, format!("{problem}; save the file as UTF-8"))
 }

@@ -81,6 +81,12 @@ pub(crate) fn find(url: &ConnectUrl) -> Result<Descriptor> {
     })
 }
 
+/// Whether `scheme` belongs to a built-in backend that is not compiled in.
+#[cfg(all(feature = "cli", unix))]
+pub(crate) fn is_disabled(scheme: &str) -> bool {
+    built_in::missing_feature(scheme).is_some()
+}
+
 /// Parses `url` and finds its backend. Returns `None` for a URL that cannot be opened anyway.
 #[cfg(all(feature = "cli", unix))]
 pub(crate) fn parse(url: &str) -> Option<(ConnectUrl, Descriptor)> {

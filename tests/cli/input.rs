@@ -174,3 +174,20 @@ fn a_file_is_read_up_to_its_size_limit() {
         assert!(output.code == Some(64) && output.stderr.contains("limit of 4 MiB"), "{output:?}");
     }
 }
+
+#[test]
+fn a_no_break_space_is_named_only_where_it_is_an_error() {
+    let sandbox = Sandbox::new();
+    let named = ["--config", "file", "--lock", "a"];
+    for (text, flags, code) in [
+        ("[lock.a]\nurl\u{a0}= \"sqlite:locks.db\"\n", &named[..], 64),
+        ("[lock.a]\n\u{a0}\u{a0}url = \"sqlite:locks.db\"\n", &named, 64),
+        ("export\u{a0}LOCKKIT_URL=sqlite:locks.db\n", &["--env-file", "file"], 64),
+        ("[lock.a] # one\u{a0}lock\nurl = \"sqlite:locks.db\"\n", &named, 0),
+    ] {
+        sandbox.write("file", text);
+        let output = lockkit(&sandbox, &[&["run"], flags, &["key", "--", "true"]].concat());
+        let found = (output.code, output.stderr.contains("no-break space (U+00A0)"));
+        assert_eq!(found, (Some(code), code == 64), "{text:?}: {output:?}");
+    }
+}

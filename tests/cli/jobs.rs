@@ -88,6 +88,11 @@ fn a_job_of_an_earlier_release_is_not_reported_as_checked() {
     let job = json(&sandbox, "");
     assert!(job["state"] == "unknown" && job["overdue"].is_null(), "{job}");
     assert_eq!(lockkit(&sandbox, &["jobs", "--check"]).warnings_with("not checked"), 1);
+    let strict = lockkit(&sandbox, &["jobs", "--check", "--strict"]);
+    assert!(
+        strict.code == Some(1) && strict.stderr.contains("state is unknown: `key`"),
+        "{strict:?}"
+    );
 }
 
 #[test]
@@ -102,4 +107,48 @@ fn inspect_shows_a_failure_and_calls_an_occurrence_by_its_name() {
     let output = lockkit(&sandbox, &["inspect", "key"]);
     let expected = format!("last success for the occurrence at {}", at.trim_end_matches('Z'));
     assert!(output.stdout.contains(&expected), "{output:?}");
+}
+
+#[test]
+fn a_strict_check_needs_a_job() {
+    let sandbox = Sandbox::new();
+    let strict = |prefix| lockkit(&sandbox, &["jobs", "--check", "--strict", prefix]);
+    assert_eq!(strict("").code, Some(1));
+    assert_eq!(sandbox.run(&["--once-per", "1d"], "true").wait().code, Some(0));
+    let output = strict("k");
+    assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));
+    assert_eq!(strict("other").code, Some(1));
+}
+
+#[test]
+fn a_running_retry_is_overdue_but_a_running_first_attempt_is_not() {
+    let sandbox = Sandbox::new();
+    let script = "touch held; until [ -e fail ]; do sleep 0.01; done; rm held fail; exit 3";
+    for expected in [0, 1] {
+        let attempt = sandbox.run(&["--once-per", "1d"], script);
+        sandbox.wait_for("held");
+        let output = lockkit(&sandbox, &["jobs", "--strict", "--grace", "0s"]);
+        assert!(output.code == Some(expected) && output.stdout.contains("running"), "{output:?}");
+        sandbox.write("fail", "");
+        assert_eq!(attempt.wait().code, Some(3));
+    }
+}
+
+#[test]
+fn a_command_that_cannot_start_is_a_failed_attempt() {
+    let sandbox = Sandbox::new();
+    let missing = ["run", "--once-per", "1d", "key", "--", "./missing"];
+    let output = lockkit(&sandbox, &missing);
+    assert_eq!((output.code, output.stderr.lines().count()), (Some(127), 1), "{output:?}");
+    let job = json(&sandbox, "");
+    assert!(job["state"] == "failed" && job["last_attempt"]["exit_code"] == 127, "{job}");
+
+    // Another machine has the command. This one still reports its error, and changes nothing.
+    assert_eq!(sandbox.run(&["--once-per", "1d"], "true").wait().code, Some(0));
+    assert_eq!(lockkit(&sandbox, &missing).code, Some(127));
+    assert_eq!(json(&sandbox, "")["state"], "ok");
+
+    let no_store = [&["run", "--url", "sqlite:missing/locks.db"], &missing[1..]].concat();
+    let output = lockkit(&sandbox, &no_store);
+    assert_eq!((output.code, output.warnings_with("no attempt was recorded")), (Some(127), 1));
 }

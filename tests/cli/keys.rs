@@ -180,12 +180,13 @@ fn watch_exits_when_stdout_is_closed() {
     command.args(["-c", "\"$LOCKKIT\" watch --every 20ms key | head -1"]);
     command.env("LOCKKIT", env!("CARGO_BIN_EXE_lockkit")).env("LOCKKIT_URL", sandbox.url());
     let output = sandbox.start(command.current_dir(sandbox.path(""))).wait();
-    assert!(output.stdout.ends_with(" free\n") && output.stderr.is_empty(), "{output:?}");
+    assert!(output.stdout.ends_with(" free\n") && output.has_only_warnings(), "{output:?}");
 }
 
 #[test]
 fn keys_are_listed_with_their_holders() {
     let sandbox = Sandbox::new();
+    assert_eq!(sandbox.run(&[], "true").wait().code, Some(0));
     let output = lockkit(&sandbox, "list", &[]);
     assert_eq!((output.code, output.stdout.as_str(), output.stderr.as_str()), (Some(0), "", ""));
     let hold = |key: &str, file: &str| {

@@ -144,6 +144,7 @@ fn a_command_that_exits_within_the_grace_period_is_not_killed() {
     assert_eq!(output.code, Some(76));
     assert!(sandbox.exists("tidied"));
     assert!(output.stderr.contains("exited with 7"), "{}", output.stderr);
+    assert!(output.stderr.contains("renewal failed with"), "{}", output.stderr);
 }
 
 #[test]

@@ -123,6 +123,46 @@ fn sigterm_reaches_the_command_of_a_nested_lock_once() {
     assert_eq!((job.wait().code, sandbox.read("got").as_str()), (Some(3), "term\n"));
 }
 
+/// Starts a command that counts SIGTERM in the file `got`. It exits shortly after SIGHUP.
+#[cfg(target_os = "linux")]
+fn count_sigterm(sandbox: &Sandbox) -> Job {
+    let script = "trap 'echo >> got' TERM; trap 'quit=1' HUP; echo $$ > pid; \
+                  until [ $quit ]; do sleep 0.01; done; sleep 0.1";
+    let job = sandbox.run(&[], script);
+    sandbox.read_pid("pid");
+    job
+}
+
+/// systemd stops a service like this. lockkit is suspended, so that the test's delays do not matter.
+#[cfg(target_os = "linux")]
+#[test]
+fn sigterm_to_every_process_reaches_the_command_once() {
+    let sandbox = Sandbox::new();
+    let job = count_sigterm(&sandbox);
+    let others = [crate::sandbox::supervisor_of(&job), sandbox.read_pid("pid")];
+    job.signal(Signal::STOP);
+    job.signal(Signal::TERM);
+    others.iter().for_each(|pid| rustix::process::kill_process(*pid, Signal::TERM).unwrap());
+    wait_until("the command has the signal", || sandbox.exists("got"));
+    job.signal(Signal::CONT);
+    job.signal(Signal::HUP);
+    assert_eq!((job.wait().code, sandbox.read("got").as_str()), (Some(0), "\n"));
+}
+
+/// `kill $(pidof lockkit)` misses the command.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_signal_to_the_supervisor_hides_no_repeated_one() {
+    let sandbox = Sandbox::new();
+    let job = count_sigterm(&sandbox);
+    let supervisor = crate::sandbox::supervisor_of(&job);
+    wait_until("the command has the signal", || {
+        job.signal(Signal::TERM);
+        rustix::process::kill_process(supervisor, Signal::TERM).unwrap();
+        sandbox.exists("got")
+    });
+}
+
 #[test]
 fn ignored_signals_stay_ignored() {
     let sandbox = Sandbox::new();

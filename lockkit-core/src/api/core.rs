@@ -49,6 +49,7 @@ pub(super) struct Inner {
     pub(super) slow: SlowStore,
     batched: BatchCounter,
     pub(super) store_clock: Mutex<Option<Reading>>,
+    is_read_only: AtomicBool,
     requires_failover_safety: AtomicBool,
     /// The first failover risk that the backend reported.
     failover_risk: OnceLock<Box<str>>,
@@ -94,6 +95,7 @@ impl Core {
             slow: SlowStore::default(),
             batched: BatchCounter::default(),
             store_clock: Mutex::default(),
+            is_read_only: AtomicBool::new(false),
             requires_failover_safety: AtomicBool::new(false),
             failover_risk: OnceLock::new(),
             connect_timeout: OnceLock::new(),
@@ -269,6 +271,22 @@ impl Core {
                  this warning"
             ));
         }
+    }
+
+    /// Declares that this client only reports on the store. Call it before the first request.
+    ///
+    /// The backend then creates nothing, not even to test its access, and reads a missing file or
+    /// table as empty.
+    #[doc(hidden)]
+    pub fn set_read_only(&self) {
+        self.0.is_read_only.store(true, Ordering::Release);
+        self.parts().iter().for_each(Self::set_read_only);
+    }
+
+    /// See [`set_read_only`](Self::set_read_only).
+    #[doc(hidden)]
+    pub fn is_read_only(&self) -> bool {
+        self.0.is_read_only.load(Ordering::Acquire)
     }
 
     /// Whether [`Require::failover_safe`](crate::Require::failover_safe) is enforced on this

@@ -9,7 +9,7 @@ use crate::util::Mutex;
 
 #[derive(Debug, Default)]
 pub(super) struct Findings {
-    /// Those that are warnings, whether acknowledged or not.
+    /// Those that caused a refusal, or are warnings, whether acknowledged or not.
     reported: Mutex<Vec<Finding>>,
     /// One [bit](Check::bit) per check, in addition to those in the settings.
     acknowledged: AtomicU64,
@@ -29,7 +29,7 @@ impl Core {
     pub fn report(&self, finding: &Finding) -> Result<()> {
         let is_unverified = finding.level == Level::Unverified && self.requires_failover_safety();
         if finding.level == Level::FailoverRisk || is_unverified {
-            self.check_failover_risk(&finding.to_string())?;
+            self.check_failover_risk(&finding.to_string()).inspect_err(|_| self.keep(finding))?;
         }
         if finding.level >= Level::Warning {
             self.warn_about(finding);
@@ -40,13 +40,16 @@ impl Core {
     /// Like [`report`](Self::report), for a warning that refuses nothing.
     #[doc(hidden)]
     pub fn warn_about(&self, finding: &Finding) {
+        self.keep(finding);
+        if !self.is_acknowledged(finding.check) {
+            self.warn(warning(finding));
+        }
+    }
+
+    fn keep(&self, finding: &Finding) {
         let mut reported = self.0.findings.reported.lock();
         if !reported.contains(finding) {
             reported.push(finding.clone());
-        }
-        drop(reported);
-        if !self.is_acknowledged(finding.check) {
-            self.warn(warning(finding));
         }
     }
 
@@ -63,7 +66,7 @@ impl Core {
         (added | self.settings().acknowledged) & check.bit() != 0
     }
 
-    /// Returns the findings behind all warnings so far, including the acknowledged ones.
+    /// Returns the findings behind all warnings and refusals so far, including the acknowledged ones.
     #[doc(hidden)]
     pub fn findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();

@@ -86,6 +86,12 @@ impl Guard {
         self.0.live.loss()
     }
 
+    /// Returns the error of the last renewal, if the lock is still held although that one failed.
+    #[doc(hidden)]
+    pub fn renewal_error(&self) -> Option<Arc<Error>> {
+        self.0.live.renewal_error()
+    }
+
     /// Resolves when the lock is lost: at its deadline at the latest, even if the store is
     /// unreachable. Stays pending after a release.
     ///

@@ -124,8 +124,8 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
         page.await
     }
 
-    /// Returns diagnostics from each server. If there are several, unresponsive ones are omitted.
-    /// The list is empty for backends without a server.
+    /// Returns diagnostics from each server. If there are several, an unresponsive one is only
+    /// named in the warnings of the first. The list is empty for backends without a server.
     ///
     /// # Errors
     /// [`Error::Unsupported`] if the backend does not collect diagnostics, or any error of

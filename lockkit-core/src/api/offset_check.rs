@@ -80,6 +80,9 @@ impl Core {
 
 async fn compare_offset(lock: &dyn DistributedLock) -> Result<()> {
     let offset = lock.core().settings().fence_offset;
+    if offset != FenceOffset::ZERO && lock.core().is_read_only() {
+        return Ok(());
+    }
     if offset != FenceOffset::ZERO {
         return record_fence_offset(lock, offset).await;
     }

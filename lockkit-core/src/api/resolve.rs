@@ -53,7 +53,7 @@ pub(crate) fn resolve(
         return Err(Error::configuration("`max_hold` must be longer than `min_hold`"));
     }
     if request.min_hold > MAX_LEASE {
-        return Err(Error::configuration("`min_hold` must not exceed 366 days"));
+        return Err(Error::configuration("the minimum hold time must not exceed 366 days"));
     }
     let mut claim = Claim::new(key, request.mode, ttl);
     claim.label = Some(request.label.unwrap_or_else(default_label)).filter(|l| !l.is_empty());
@@ -105,6 +105,6 @@ mod tests {
         assert!(error_for(request().ttl(Duration::MAX)).contains("TTL"));
         assert!(error_for(request().op_timeout(zero)).contains("op_timeout"));
         assert!(error_for(request().max_hold(zero)).contains("max_hold"));
-        assert!(error_for(request().min_hold(Duration::MAX)).contains("min_hold"));
+        assert!(error_for(request().min_hold(Duration::MAX)).contains("minimum hold time"));
     }
 }

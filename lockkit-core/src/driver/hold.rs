@@ -38,6 +38,10 @@ impl LiveClaim {
         result.await.unwrap_or_else(|| Err(self.state.lock().machine.extension_pending_error()))
     }
 
+    pub(crate) fn renewal_error(&self) -> Option<Arc<Error>> {
+        self.state.lock().machine.renewal_error()
+    }
+
     fn check_detachable(&self) -> Result<()> {
         if !self.client.can_detach {
             return Err(Error::unsupported(self.client.backend, NO_DETACH));

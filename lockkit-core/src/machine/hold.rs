@@ -93,12 +93,16 @@ impl Machine {
             self.options.key,
             rounded(self.options.op_timeout)
         ));
-        match &self.phase {
-            Phase::Held(Held { last_error: Some(cause), .. }) => {
-                error.with_source(Arc::clone(cause))
-            }
-            _ => error,
+        match self.renewal_error() {
+            Some(cause) => error.with_source(cause),
+            None => error,
         }
+    }
+
+    /// The error of the latest renewal that has ended, if the claim is held and that one failed.
+    pub(crate) fn renewal_error(&self) -> Option<Arc<Error>> {
+        let Phase::Held(held) = &self.phase else { return None };
+        held.last_error.clone()
     }
 
     pub(super) fn on_renewal_result(

@@ -16,7 +16,7 @@ const RENEWAL_SLOTS: u32 = 32;
 
 /// How long before the end of a lease its holder considers it lost: 1 % of the TTL for clock drift,
 /// plus 2 ms for clock resolution.
-pub(super) fn margin(ttl: Duration) -> Duration {
+pub(crate) fn margin(ttl: Duration) -> Duration {
     ttl / 100 + Duration::from_millis(2)
 }
 

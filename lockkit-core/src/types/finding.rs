@@ -76,7 +76,9 @@ checks! {
     TableEngine = "table-engine", "engine", TwoHolders;
     /// There is only one lock table.
     DuplicateTable = "duplicate-table", "schema", TwoHolders;
-    /// The server's settings can be read.
+    /// The clocks that decide when locks expire agree with each other.
+    ClockSkew = "clock-skew", "clock", TwoHolders;
+    /// Every server responds, and its settings can be read.
     Settings = "settings", "rights", TwoHolders;
     /// The source of fencing tokens only increases.
     TokenSequence = "token-sequence", "fencing", TokensOutOfOrder;

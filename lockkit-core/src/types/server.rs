@@ -1,8 +1,9 @@
 //! Server diagnostics and cluster membership.
 
+use std::fmt;
 use std::time::{Duration, SystemTime};
 
-use super::{Check, Finding, Status};
+use super::{Check, Finding, Level, Status};
 
 /// Diagnostics that a server reports. They are intended for operators, not for locking decisions.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -35,9 +36,24 @@ impl Server {
     /// Adds `finding`, and the entry of `facts` or `dangers` that describes it.
     #[doc(hidden)]
     pub fn add(&mut self, finding: Finding) {
+        self.add_general(finding.on(&self.name));
+    }
+
+    /// Records that another `host` of the deployment did not respond, so that no check covers it.
+    #[doc(hidden)]
+    pub fn add_unchecked_host(&mut self, host: impl fmt::Display) {
+        let cause = format!("{host} could not be checked, because it did not respond or refused");
+        let finding = Finding::new(Check::Settings, Status::NotChecked, cause);
+        let finding = finding.remedy("make it available, or remove it from the URL");
+        self.add_general(finding.topic("server").level(Level::Danger));
+    }
+
+    /// Like [`add`](Self::add), for a finding that is not about this server in particular.
+    #[doc(hidden)]
+    pub fn add_general(&mut self, finding: Finding) {
         let entries = if finding.is_warning() { &mut self.dangers } else { &mut self.facts };
         entries.push((finding.topic, finding.text()));
-        self.findings.push(finding.on(&self.name));
+        self.findings.push(finding);
     }
 
     /// Returns a finding for each entry of `facts` and `dangers`.

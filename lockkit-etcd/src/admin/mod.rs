@@ -2,6 +2,7 @@
 //! baseline.
 
 pub(crate) mod baseline;
+mod fsync;
 mod inspect;
 mod list;
 mod servers;

@@ -10,30 +10,34 @@ use lockkit_core::{Member, Result, Server, Work};
 
 use crate::config::DEFAULT_PORT;
 use crate::deployment::HostStatus;
-use crate::error::Code;
+use crate::error::{BackendError, Code};
 use crate::format::probe_key;
 use crate::shared::Shared;
 
 impl Shared {
-    /// Checks that a majority responds and that the user can read and write under the prefix. etcd
-    /// authorizes both branches of a transaction, so the write never has to run. The permission to
-    /// write also covers deletes. The first ping also runs the deployment checks.
-    pub(super) async fn probe(&self, timeout: Duration) -> Result<()> {
+    /// Commits a log entry that changes nothing. It needs the permission to read and write under the
+    /// prefix, which also covers deletes, because etcd authorizes both branches of a transaction.
+    pub(super) async fn write_nothing(&self, timeout: Duration) -> Result<(), BackendError> {
         let key = probe_key(&self.prefix);
         let never = Compare::version(key.clone(), CompareOp::Less, 0);
         let txn = Txn::new()
             .when([never])
             .and_then([TxnOp::put(key.clone(), Vec::new(), None)])
             .or_else([TxnOp::get(key, Some(GetOptions::new().with_keys_only()))]);
-        let response = self.endpoints.txn(txn, self.core.deadline(timeout));
+        let response = self.endpoints.txn(txn, self.core.deadline(timeout)).await;
+        response.map(drop).map_err(|failed| failed.error)
+    }
+
+    /// Checks that a majority responds and that the user can lock. The first ping also runs the
+    /// deployment checks.
+    pub(super) async fn probe(&self, timeout: Duration) -> Result<()> {
+        let response = self.write_nothing(timeout);
         let (response, ()) = tokio::join!(response, self.deployment.ensure_checked());
         self.deployment.admit()?;
         match response {
             // Held locks can still be renewed, inspected and released.
-            Err(failed) if failed.error.code == Some(Code::OutOfSpace) => {
-                self.core.warn(failed.error.message());
-            }
-            response => drop(response?),
+            Err(error) if error.code == Some(Code::OutOfSpace) => self.core.warn(error.message()),
+            response => response?,
         }
         // The check may have timed out while the connection was still opening.
         self.deployment.ensure_checked().await;
@@ -42,25 +46,38 @@ impl Shared {
 
     /// Returns the status of every endpoint that responds. Fails only if none does.
     pub(super) async fn read_statuses(&self) -> Result<Vec<Server>> {
-        let (mut statuses, mut last_error) = (Vec::new(), None);
+        let mut members = Vec::new();
+        let mut statuses = Vec::new();
+        let mut failures = Vec::new();
         for endpoint in self.endpoints.all() {
             match self.deployment.read_status(endpoint).await {
-                Ok(status) => statuses.push(status),
+                Ok(status) => {
+                    members.push(endpoint);
+                    statuses.push(status);
+                }
                 Err(error) => {
                     if error.is_in_doubt() {
                         endpoint.connection.discard_current();
                     }
-                    last_error = Some(error);
+                    failures.push((endpoint.name(), error));
                 }
             }
         }
-        if let Some(error) = last_error.filter(|_| statuses.is_empty()) {
-            return Err(error.into());
+        let mut servers = Vec::new();
+        for (member, status) in members.into_iter().zip(&statuses) {
+            let mut server = describe_server(status, self.deployment.findings(status, &statuses));
+            // A gRPC proxy may serve the metrics of another member each time.
+            if !status.is_proxy {
+                server.add(self.check_fsync(member, self.core.op_timeout()).await);
+            }
+            servers.push(server);
         }
-        let describe = |host| describe_server(host, self.deployment.findings(host, &statuses));
-        let mut servers: Vec<_> = statuses.iter().map(describe).collect();
+        let Some((first, others)) = servers.split_first_mut() else {
+            return failures.pop().map_or(Ok(Vec::new()), |(_, error)| Err(error.into()));
+        };
         // All members apply the same Raft log, so count it only once.
-        servers.iter_mut().skip(1).for_each(|server| server.work = None);
+        others.iter_mut().for_each(|server| server.work = None);
+        failures.iter().for_each(|(host, _)| first.add_unchecked_host(host));
         Ok(servers)
     }
 

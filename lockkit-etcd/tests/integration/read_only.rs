@@ -18,6 +18,8 @@ async fn assert_no_writes() {
     let mut holders = hold(&lock, 8, TTL).await;
     // A key without a lease is not a claim, and must not be listed.
     server.put(format!("{PREFIX}data/1"), "", 0).unwrap();
+    // Only the first call writes, to see whether the server syncs its log.
+    lock.servers().await.unwrap();
     tokio::time::sleep(KEEP_ALIVE_AGE).await;
     let entries = || server.metric("etcd_server_proposals_committed_total", &[]).unwrap();
     let before = entries();

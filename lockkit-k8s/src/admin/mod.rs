@@ -27,7 +27,7 @@ impl Admin for Shared {
 
     async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
         let lease = self.leases.get(&self.locks.name(key)?, self.budget(timeout)).await?;
-        Ok(lease.and_then(|lease| lease.holder()))
+        Ok(lease.and_then(|lease| lease.for_report().holder()))
     }
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>, timeout: Duration) -> Result<Page> {
@@ -119,7 +119,8 @@ impl Shared {
         let selector = if scope.is_raw() { String::new() } else { scope.selector() };
         let from = String::from_utf8_lossy(from.map_or(&[], Cursor::as_bytes));
         let (leases, next) = self.leases.list(&selector, &from, self.budget(timeout)).await?;
-        let keys = leases.iter().filter(|l| is_listed(l)).filter_map(|l| scope.key(&l.record));
+        let listed = leases.into_iter().map(Observed::for_report).filter(is_listed);
+        let keys = listed.filter_map(|lease| scope.key(&lease.record));
         let keys = keys.filter(|key| key.as_str().starts_with(prefix));
         Ok(Page::new(keys.collect(), next.map(Cursor::new)))
     }

@@ -3,7 +3,7 @@
 //! kube would run it inside a request, without a time limit, and fail that request if the plugin
 //! fails while the current token is still valid.
 
-use std::io::Read;
+use std::io::{IsTerminal, Read};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant, SystemTime};
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 /// The same limit as that of a credentials provider.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-const MAX_OUTPUT_BYTES: u64 = 1 << 20;
+const MAX_OUTPUT_MIB: u64 = 1;
 const EXIT_POLL: Duration = Duration::from_millis(2);
 
 pub(super) struct Issued {
@@ -37,9 +37,19 @@ fn run_within(config: &ExecConfig, limit: Duration) -> Result<Issued> {
     let started = command(config).and_then(|mut command| command.spawn());
     let mut child =
         started.map_err(|error| failed(format!("cannot start the credential plugin: {error}")))?;
-    let Some((status, output)) = wait(&mut child, Instant::now() + limit) else {
+    let deadline = Instant::now() + limit;
+    let output = read_output(&mut child, deadline);
+    let is_too_long =
+        output.as_ref().is_some_and(|bytes| bytes.len() as u64 > MAX_OUTPUT_MIB << 20);
+    let status = if is_too_long { None } else { wait(&mut child, deadline) };
+    let (Some(output), Some(status)) = (output, status) else {
         let _ = child.kill();
         let _ = child.wait();
+        if is_too_long {
+            let reason =
+                format!("the output of the credential plugin exceeds {MAX_OUTPUT_MIB} MiB");
+            return Err(failed(reason));
+        }
         return Err(Error::unavailable(format!(
             "cannot get credentials: the credential plugin did not finish within {:?}",
             rounded(limit)
@@ -62,9 +72,14 @@ fn command(config: &ExecConfig) -> std::io::Result<Command> {
     for name in config.drop_env.iter().flatten() {
         command.env_remove(name);
     }
-    let is_interactive = config.interactive_mode != Some(ExecInteractiveMode::Never);
+    let may_prompt = config.interactive_mode != Some(ExecInteractiveMode::Never);
+    if !may_prompt {
+        command.stderr(Stdio::null());
+    }
+    // Any other input is meant for the application.
+    let is_interactive = may_prompt && std::io::stdin().is_terminal();
     if !is_interactive {
-        command.stdin(Stdio::null()).stderr(Stdio::null());
+        command.stdin(Stdio::null());
     }
     let mut spec = json!({ "interactive": is_interactive });
     if config.provide_cluster_info {
@@ -75,9 +90,9 @@ fn command(config: &ExecConfig) -> std::io::Result<Command> {
     Ok(command)
 }
 
-/// Returns the exit status and the output, or `None` at `deadline`.
-fn wait(child: &mut Child, deadline: Instant) -> Option<(ExitStatus, Vec<u8>)> {
-    let mut stdout = child.stdout.take()?.take(MAX_OUTPUT_BYTES);
+/// Returns the output up to one byte beyond its limit, or `None` at `deadline`.
+fn read_output(child: &mut Child, deadline: Instant) -> Option<Vec<u8>> {
+    let mut stdout = child.stdout.take()?.take((MAX_OUTPUT_MIB << 20) + 1);
     let (sender, receiver) = sync_channel(1);
     let read = move || {
         let mut output = Vec::new();
@@ -86,10 +101,14 @@ fn wait(child: &mut Child, deadline: Instant) -> Option<(ExitStatus, Vec<u8>)> {
         let _ = sender.send(output);
     };
     std::thread::Builder::new().name("lockkit-login".to_owned()).spawn(read).ok()?;
-    let output = receiver.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok()?;
+    receiver.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok()
+}
+
+/// Returns the exit status, or `None` at `deadline`.
+fn wait(child: &mut Child, deadline: Instant) -> Option<ExitStatus> {
     while Instant::now() < deadline {
         if let Some(status) = child.try_wait().ok()? {
-            return Some((status, output));
+            return Some(status);
         }
         std::thread::sleep(EXIT_POLL);
     }
@@ -125,6 +144,12 @@ mod tests {
     fn a_plugin_that_hangs_is_killed() {
         let error = run_script("exec sleep 600", Duration::from_millis(50)).err().unwrap();
         assert!(error.is_retryable() && error.to_string().contains("did not finish"), "{error}");
+    }
+
+    #[test]
+    fn a_plugin_with_endless_output_is_killed() {
+        let error = run_script("trap '' PIPE; yes; exec sleep 600", TIMEOUT).err().unwrap();
+        assert!(error.to_string().contains("exceeds 1 MiB"), "{error}");
     }
 
     #[test]

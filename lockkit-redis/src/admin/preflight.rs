@@ -40,6 +40,9 @@ impl SinglePrimaryBackend {
                 self.core.report(&finding.on(node.address()))?;
             }
         }
+        if self.core.is_read_only() {
+            return self.check_is_primary().await;
+        }
         Ok(tolerate_full_server(&self.core, self.check_permissions(timeout).await)?)
     }
 
@@ -76,8 +79,10 @@ impl RedlockBackend {
             let (core, prefix) = (self.core.clone(), self.namespace.prefix.clone());
             async move {
                 let info = instance.verify(timeout).await?;
-                let checked = check_instance_permissions(&instance, &prefix, timeout).await;
-                tolerate_full_server(&core, checked)?;
+                if !core.is_read_only() {
+                    let checked = check_instance_permissions(&instance, &prefix, timeout).await;
+                    tolerate_full_server(&core, checked)?;
+                }
                 Ok(info)
             }
         });

@@ -2,7 +2,10 @@
 
 use std::time::{Duration, SystemTime};
 
+use futures_util::future::join_all;
+use lockkit_core::url::Address;
 use lockkit_core::{Reading, Result, Server, Work};
+use redis::Value;
 
 use super::deployment::{self, Usage};
 use crate::client::info::Info;
@@ -21,8 +24,7 @@ async fn query_server(
     let sent = SystemTime::now();
     let commands = vec![command(&[b"TIME"]), command(&[b"INFO"])];
     let replies = node.query(commands, timeout).await?;
-    let time = replies.first().and_then(|time| reply::time(time).ok());
-    let clock = time.and_then(|micros| Reading::of_micros(micros, sent));
+    let clock = parse_clock(replies.first(), sent);
     let info = Info::from_reply(replies.get(1));
     let mut server = describe(&node.address().to_string(), &info);
     server.clock = clock;
@@ -33,6 +35,10 @@ async fn query_server(
         server.add(deployment::fsync(read_fsync_policy(node, timeout).await.as_deref()));
     }
     Ok(server)
+}
+
+fn parse_clock(time: Option<&Value>, sent: SystemTime) -> Option<Reading> {
+    Reading::of_micros(reply::time(time?).ok()?, sent)
 }
 
 async fn read_fsync_policy(node: &Node, timeout: Duration) -> Option<String> {
@@ -71,15 +77,23 @@ fn describe(name: &str, info: &Info) -> Server {
 impl SinglePrimaryBackend {
     pub(crate) async fn servers(&self) -> Result<Vec<Server>> {
         let mut servers = Vec::new();
-        let (mut last_error, nodes) = (None, self.client.topology.primaries().await?);
-        for node in nodes {
-            match query_server(&node, self.usage(), self.core.op_timeout()).await {
+        let mut failed = Vec::new();
+        let primaries = self.client.topology.primaries().await?;
+        for node in &primaries {
+            match query_server(node, self.usage(), self.core.op_timeout()).await {
                 Ok(server) => servers.push(server),
-                Err(error) => last_error = Some(error),
+                Err(error) => failed.push((node.address(), error)),
             }
         }
-        if let Some(error) = last_error.filter(|_| servers.is_empty()) {
-            return Err(error.into());
+        let with_clock = |server: &Server| Some((server.name.clone(), server.clock?));
+        let mut clocks: Vec<_> = servers.iter().filter_map(with_clock).collect();
+        let (Some(first), Some(primary)) = (servers.first_mut(), primaries.first()) else {
+            return failed.pop().map_or(Ok(Vec::new()), |(_, error)| Err(error.into()));
+        };
+        failed.iter().for_each(|(host, _)| first.add_unchecked_host(host));
+        clocks.extend(self.replica_clocks(primary).await);
+        if let Some(finding) = self.core.compare_clocks(&clocks) {
+            first.add_general(finding);
         }
         if let Some((host, finding)) = self.check_hosts().await {
             let name = host.to_string();
@@ -91,6 +105,22 @@ impl SinglePrimaryBackend {
             }
         }
         Ok(servers)
+    }
+
+    /// Reads the clocks of the replicas that respond, with the settings of `primary`. A primary
+    /// replicates absolute expiries, so these clocks decide after a failover.
+    async fn replica_clocks(&self, primary: &Node) -> Vec<(String, Reading)> {
+        let members = self.client.topology.members().await.unwrap_or_default();
+        let replicas = members.iter().filter(|member| member.what == "replica");
+        let read = async |name: &String| {
+            let node = primary.sibling(Address::parse(name, 0)?);
+            let sent = SystemTime::now();
+            let replies = node.query(vec![command(&[b"TIME"])], self.core.op_timeout()).await;
+            node.disconnect();
+            Some((name.clone(), parse_clock(replies.ok()?.first(), sent)?))
+        };
+        let clocks = join_all(replicas.filter_map(|member| member.addresses.first()).map(read));
+        clocks.await.into_iter().flatten().collect()
     }
 }
 
@@ -104,11 +134,13 @@ impl RedlockBackend {
                 Err(error) => failed.push((index, error)),
             }
         }
-        if servers.is_empty() {
-            Err(self.quorum_error(&failed, self.majority()))
-        } else {
-            Ok(servers)
+        let Some(first) = servers.first_mut() else {
+            return Err(self.quorum_error(&failed, self.majority()));
+        };
+        for (index, _) in failed {
+            first.add_unchecked_host(self.instances[index].node.address());
         }
+        Ok(servers)
     }
 }
 

@@ -28,13 +28,7 @@ const MAX_MINORITY_WAIT: Duration = Duration::from_millis(500);
 impl SinglePrimaryBackend {
     pub(crate) async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
         let read = |script| self.run_on_watermark(script, name, None, timeout);
-        let reply = match read(&scripts::READ_WATERMARK).await {
-            Err(denied @ Error::Permission(_)) => {
-                read(&scripts::PEEK_WATERMARK).await.map_err(|_| denied)?
-            }
-            result => result?,
-        };
-        parse(name, &reply)
+        parse(name, &read_or_peek(read).await?)
     }
 
     pub(crate) async fn raise_watermark(
@@ -68,9 +62,13 @@ impl SinglePrimaryBackend {
         )
     }
 
+    /// A replica, which may be stale, accepts other reads but rejects this one.
+    pub(super) async fn check_is_primary(&self) -> Result<()> {
+        self.watermark(&Key::new("preflight")?, self.core.op_timeout()).await.map(drop)
+    }
+
     pub(crate) async fn list_watermarks(&self, name_prefix: &str) -> Result<Vec<Key>> {
-        // A replica, which may be stale, accepts `SCAN` but rejects this read.
-        self.watermark(&Key::new("preflight")?, self.core.op_timeout()).await?;
+        self.check_is_primary().await?;
         let pattern = self.namespace.watermark_pattern(name_prefix);
         let stored = scan_all(&self.client.topology, &pattern, self.core.op_timeout()).await?;
         Ok(names(&self.namespace, name_prefix, &stored))
@@ -94,10 +92,10 @@ impl SinglePrimaryBackend {
 /// can also lose their data, so operations include every instance that responds in time.
 impl RedlockBackend {
     pub(crate) async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
-        let results = self.run_on_watermark(&scripts::READ_WATERMARK, name, None, timeout, parse);
-        let values = self.gather(results).await?;
+        let read = |script| self.gather(self.run_on_watermark(script, name, None, timeout, parse));
+        let values = read_or_peek(read).await?;
         let highest = values.iter().copied().max().unwrap_or(0);
-        if values.iter().any(|value| *value < highest) {
+        if values.iter().any(|value| *value < highest) && !self.core.is_read_only() {
             // The value is valid even if this repair fails. The next read repeats it.
             let _ = self.raise_on_instances(name, highest, timeout).await;
         }
@@ -202,6 +200,19 @@ impl RedlockBackend {
             }
         }
         Ok(values)
+    }
+}
+
+/// Calls `read` with the script that reads a watermark, or with the one for a user who may not write.
+async fn read_or_peek<T, F>(read: impl Fn(&'static Script) -> F) -> Result<T>
+where
+    F: Future<Output = Result<T>>,
+{
+    match read(&scripts::READ_WATERMARK).await {
+        Err(denied @ Error::Permission(_)) => {
+            read(&scripts::PEEK_WATERMARK).await.map_err(|_| denied)
+        }
+        result => result,
     }
 }
 

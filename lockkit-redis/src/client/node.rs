@@ -76,6 +76,11 @@ impl Node {
         })
     }
 
+    /// Returns a node for another server, with the same credentials and TLS settings.
+    pub(crate) fn sibling(&self, address: Address) -> Arc<Self> {
+        Self::new(address, Arc::clone(&self.connector))
+    }
+
     pub(super) fn core(&self) -> &Core {
         &self.connector.core
     }

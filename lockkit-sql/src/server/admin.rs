@@ -16,11 +16,12 @@ use crate::server::client::Client;
 use crate::server::config::options::SqlOptions;
 use crate::server::deployment::privileges::Privilege;
 use crate::server::diagnostics;
-use crate::server::driver::connection::Row;
+use crate::server::driver::connection::{Request, Row};
 use crate::server::error::{malformed, response_timeout};
 use crate::server::format::dialect::Dialect;
 use crate::server::format::hex::decode_hex;
 use crate::server::format::statement::{Statement, Value};
+use crate::server::peers;
 use crate::server::strategy::LockStrategy;
 use crate::server::watermark::Watermarks;
 
@@ -68,7 +69,12 @@ impl SqlAdmin {
 #[async_trait]
 impl Admin for SqlAdmin {
     async fn ping(&self, timeout: Duration) -> Result<()> {
-        match self.strategy.ping(self.core.deadline(timeout)).await {
+        let deadline = self.core.deadline(timeout);
+        if self.core.is_read_only() {
+            self.client.execute_on_other_table(Request::Text("SELECT 1"), deadline).await?;
+            return Ok(());
+        }
+        match self.strategy.ping(deadline).await {
             Err(denied @ Error::Permission(_)) => {
                 Err(diagnostics::explain_denial(&self.client, denied, timeout).await)
             }
@@ -95,7 +101,8 @@ impl Admin for SqlAdmin {
 
     async fn servers(&self, _: Duration) -> Result<Vec<Server>> {
         let Self { core, client, watermarks, privileges, .. } = self;
-        Ok(vec![diagnostics::describe(core, client, watermarks, privileges).await?])
+        let current = diagnostics::describe(core, client, watermarks, privileges).await?;
+        Ok(peers::describe_all(&client.connector, current).await)
     }
 
     async fn force_release(&self, key: &Key, which: Which, timeout: Duration) -> Result<bool> {

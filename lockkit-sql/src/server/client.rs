@@ -196,7 +196,12 @@ impl Client {
             match (error.outcome, error.code) {
                 (_, Some(Code::MissingTable)) if uses_lock_table && !created => {
                     created = true;
-                    let Some(schema) = &self.schema else { return Err(not_migrated(error)) };
+                    let Some(schema) = &self.schema else {
+                        return Err(not_migrated(self.dialect, error));
+                    };
+                    if self.connector.core.is_read_only() {
+                        return Ok(Response { result: QueryResult::default(), sent });
+                    }
                     Box::pin(create_table(&mut conn, schema)).await?;
                     if self.dialect == Dialect::Postgres {
                         // Another client may have created the table in a different PostgreSQL
@@ -308,11 +313,12 @@ async fn create_table(conn: &mut PooledConnection, schema: &[String]) -> Result<
     Ok(())
 }
 
-fn not_migrated(cause: SqlError) -> SqlError {
-    let error = SqlError::configuration(
+fn not_migrated(dialect: Dialect, cause: SqlError) -> SqlError {
+    let error = SqlError::configuration(format!(
         "the lock table does not exist, and `migrate=false` forbids creating it; create it with \
-         the SQL from `lockkit_sql::postgres_schema` or `lockkit_sql::mysql_schema`",
-    );
+         the SQL that `lockkit schema {}` prints",
+        dialect.name()
+    ));
     match cause.into() {
         Error::Configuration(failure) => error.with_source(failure),
         _ => error,

@@ -12,7 +12,6 @@ use crate::server::driver::connection::Request;
 use crate::server::error::{Code, malformed, response_timeout};
 use crate::server::format::dialect::Dialect;
 use crate::server::format::statement::Statement;
-use crate::server::hosts::survey;
 use crate::server::transactions;
 use crate::server::watermark::Watermarks;
 
@@ -37,9 +36,6 @@ pub(crate) async fn describe(
 ) -> Result<Server> {
     let timeout = core.op_timeout();
     let mut server = bounded(client, timeout, read_server(client, privileges, timeout)).await?;
-    if let Some(finding) = survey::run(&client.connector, timeout).await {
-        server.add(finding);
-    }
     let jobs = core.run_with_retry(|| {
         let (client, watermarks) = (Arc::clone(client), Arc::clone(watermarks));
         async move { bounded(&client, timeout, watermarks.diagnose(client.deadline(timeout))).await }
@@ -114,7 +110,7 @@ async fn diagnose_fences(client: &Client, timeout: Duration) -> Result<Option<St
         }
     }
     Ok(Some(format!(
-        "`begin_fenced`, `check_fence` and `lock_in_transaction` will not work in this \
+        "the library's fenced transactions and transaction locks will not work in this \
          database; to use them, run `{create}` and `GRANT SELECT, INSERT, UPDATE ON \
          lockkit_fences TO user_name` as an administrator"
     )))

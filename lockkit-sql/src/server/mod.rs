@@ -6,7 +6,7 @@
 //! | --- | --- |
 //! | `lock` | the public client |
 //! | `admin`, `baseline`, `capabilities` | operations outside claims; benchmarks; guarantees |
-//! | `diagnostics` | server information |
+//! | `diagnostics`, `peers` | information about the current server; about the other hosts |
 //! | `watermark` | watermarks and their table |
 //! | `transactions` | locks and fencing checks in the application's transactions |
 //! | `strategy` | acquire, renew and release, for each strategy |
@@ -33,6 +33,7 @@ mod hosts;
 mod lock;
 mod long_poll;
 mod notify;
+mod peers;
 mod pool;
 mod strategy;
 pub mod transactions;

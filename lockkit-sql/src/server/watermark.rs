@@ -88,7 +88,7 @@ impl Watermarks {
     ) -> Result<QueryResult> {
         let mut expected = self.last_found.lock().clone().unwrap_or_default();
         loop {
-            let mut text = sql::locate(&self.lock_table);
+            let mut text = sql::locate(&self.lock_table, self.core.is_read_only());
             if expected.has_table {
                 text = format!("{text}; {}", query(&self.table(&expected)));
             }
@@ -239,7 +239,8 @@ impl Watermarks {
         if self.client.dialect == Dialect::MySql {
             return Ok(Place { schema: String::new(), has_table: true });
         }
-        self.decode_place(&self.send(&sql::locate(&self.lock_table), deadline).await?)
+        let locate = sql::locate(&self.lock_table, self.core.is_read_only());
+        self.decode_place(&self.send(&locate, deadline).await?)
     }
 
     /// Decodes the result of [`sql::locate`], and rejects that of a standby, which may be stale.

@@ -1,5 +1,6 @@
 //! Operations that are not part of a claim.
 
+use std::path::Path;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -22,9 +23,12 @@ const PAGE_SIZE: usize = 500;
 
 #[async_trait]
 impl Admin for Client {
-    /// Checks that this client can write to the table.
+    /// Checks that this client can write to the table, unless it is read-only.
     async fn ping(&self, timeout: Duration) -> Result<()> {
         let db = &self.db;
+        if db.core.is_read_only() {
+            return self.check_existence(timeout).await;
+        }
         let probe = if db.uses_versions() { &db.versions.probe } else { &db.statements.probe };
         self.write(timeout, |_| sqlx::query(probe.sql())).await.map(drop)
     }
@@ -128,6 +132,18 @@ impl Admin for Client {
 }
 
 impl Client {
+    /// Opens the file. If only the file itself is missing, it may not have been used yet.
+    async fn check_existence(&self, timeout: Duration) -> Result<()> {
+        let db = &self.db;
+        let has_directory = |path: &Path| path.parent().is_some_and(Path::is_dir);
+        if db.is_left_missing().await? && db.blocking.run(has_directory).await? {
+            let file = db.path.display();
+            db.core.warn(format!("`{file}` does not exist, so it has no locks or jobs"));
+            return Ok(());
+        }
+        self.reader.acquire(db, timeout).await.map(drop)
+    }
+
     /// Limits `request` to `timeout` even if the disk hangs.
     async fn bounded<T>(
         &self,

@@ -95,7 +95,7 @@ fn read_driver_parameters(params: &mut Params) -> Result<bool> {
         return refuse(
             &format!("a `vfs` other than `{default_vfs}`"),
             "SQLite's other VFSes do not share file locks with the default one; for a custom VFS \
-             that does, use `SqliteLock::from_pool`",
+             that does, create the client from the application's pool",
         );
     }
     match params.text("mode")?.as_deref() {

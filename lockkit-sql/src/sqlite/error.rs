@@ -47,10 +47,14 @@ pub(super) fn classify(error: &sqlx::Error) -> FailureKind {
     match full & 0xff {
         code::BUSY | code::LOCKED => FailureKind::Busy,
         code::SCHEMA => FailureKind::Moved,
-        code::ERROR if db.message().starts_with("no such table") => FailureKind::Moved,
+        code::ERROR if is_missing_table(error) => FailureKind::Moved,
         code::READONLY if full == code::READONLY_DBMOVED => FailureKind::Moved,
         primary => FailureKind::Other(Some(primary)),
     }
+}
+
+pub(super) fn is_missing_table(error: &sqlx::Error) -> bool {
+    error.as_database_error().is_some_and(|db| db.message().starts_with("no such table"))
 }
 
 /// Converts an error on the file at `path`. The message contains no other part of the URL.

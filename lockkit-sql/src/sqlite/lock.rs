@@ -60,9 +60,10 @@ impl SqliteLock {
     /// [`Error::Configuration`] for an invalid path or parameter.
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
         let config = config::parse_url(url)?;
-        let mut db = Database::new(config.path, None, config.options)?;
+        let core = new_core(&config.options, config.settings)?;
+        let mut db = Database::new(config.path, None, config.options, core)?;
         db.connect = db.connect.create_if_missing(config.create);
-        Self::new(db, config.settings)
+        Ok(Self::new(db))
     }
 
     /// Creates a client for the file at `path`, with default options. The file is opened on first
@@ -83,7 +84,8 @@ impl SqliteLock {
         settings: Settings,
         options: SqliteOptions,
     ) -> Result<Self> {
-        Self::new(Database::new(config::absolute(path.as_ref())?, None, options)?, settings)
+        let core = new_core(&options, settings)?;
+        Ok(Self::new(Database::new(config::absolute(path.as_ref())?, None, options, core)?))
     }
 
     /// Creates a client for the file of `pool`, which is opened on first use.
@@ -104,29 +106,34 @@ impl SqliteLock {
         let connect = pool.connect_options();
         refuse_unusable(&connect)?;
         let path = config::absolute(connect.get_filename())?;
-        Self::new(Database::new(path, Some((*connect).clone()), options)?, settings)
+        let core = new_core(&options, settings)?;
+        Ok(Self::new(Database::new(path, Some((*connect).clone()), options, core)?))
     }
 
-    fn new(db: Database, settings: Settings) -> Result<Self> {
-        let strategy = db.options.strategy;
-        let reason = match strategy {
-            Strategy::Table | Strategy::Version => None,
-            Strategy::ForUpdate => Some(
-                "SQLite has no row locks, so one holder would lock the whole file; use `table` or \
-                 `version`",
-            ),
-            Strategy::Advisory => Some("SQLite has no named locks; use `table` or `version`"),
-        };
-        if let Some(reason) = reason {
-            return Err(unsupported_strategy(strategy, reason));
-        }
-        let core = Core::new(capabilities(strategy), settings);
-        let baseline = Baseline::new(strategy, &db.table);
+    fn new(db: Database) -> Self {
+        let core = db.core.clone();
+        let baseline = Baseline::new(db.options.strategy, &db.table);
         let client = Arc::new(Client::new(db));
         let notifier = Arc::new(Notifier::new(Arc::clone(&client)));
         let renewals = BatchRenewer::batcher(Arc::clone(&client));
-        Ok(Self { core, client, notifier, renewals, baseline })
+        Self { core, client, notifier, renewals, baseline }
     }
+}
+
+fn new_core(options: &SqliteOptions, settings: Settings) -> Result<Core> {
+    let strategy = options.strategy;
+    let reason = match strategy {
+        Strategy::Table | Strategy::Version => None,
+        Strategy::ForUpdate => Some(
+            "SQLite has no row locks, so one holder would lock the whole file; use `table` or \
+                 `version`",
+        ),
+        Strategy::Advisory => Some("SQLite has no named locks; use `table` or `version`"),
+    };
+    if let Some(reason) = reason {
+        return Err(unsupported_strategy(strategy, reason));
+    }
+    Ok(Core::new(capabilities(strategy), settings))
 }
 
 fn capabilities(strategy: Strategy) -> Capabilities {

@@ -53,6 +53,9 @@ impl Client {
         query: impl Fn() -> BoundQuery,
         timeout: Duration,
     ) -> Result<Vec<SqliteRow>> {
+        if self.db.is_left_missing().await? {
+            return Ok(Vec::new());
+        }
         let mut conn = self.reader.acquire(&self.db, timeout).await?;
         loop {
             let rows = match self.has_watermark_table(&mut conn).await {

@@ -3,22 +3,34 @@
 use std::time::Duration;
 
 use lockkit_core::Result;
-use lockkit_core::support::{Check, Finding, Level};
+use lockkit_core::support::{Check, Finding, Level, Status};
 
 use super::preflight::Access;
-use crate::store::Store;
+use crate::store::{Comparison, Store};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Thoroughness {
+    /// A slow host must not delay `connect`.
+    Brief,
+    /// Hosts that the brief comparison has missed get more time.
+    Complete,
+}
 
 impl Store {
     /// Checks that the ensemble accepts writes and that the user has the permissions that locks
     /// need, and reports the findings.
     pub(super) async fn report_deployment(&self, timeout: Duration) -> Result<()> {
-        for finding in self.check_deployment(timeout).await? {
+        for finding in self.check_deployment(timeout, Thoroughness::Brief).await? {
             self.core.report(&finding)?;
         }
         Ok(())
     }
 
-    pub(super) async fn check_deployment(&self, timeout: Duration) -> Result<Vec<Finding>> {
+    pub(super) async fn check_deployment(
+        &self,
+        timeout: Duration,
+        thoroughness: Thoroughness,
+    ) -> Result<Vec<Finding>> {
         let (parent, access) = self.with_retries(timeout, || self.probe()).await?;
         let node = if parent.is_empty() { "/" } else { parent };
         let limitation = match access {
@@ -41,7 +53,25 @@ impl Store {
             )),
         };
         // A client compares the hosts once, because that opens a session on each of them.
-        let separate = self.separate_hosts.get_or_init(|| self.find_separate_hosts(parent)).await;
+        let compare = || self.compare_hosts(parent, self.core.op_timeout() / 2);
+        let mut comparison = self.comparison.get_or_init(compare).await.clone();
+        if thoroughness == Thoroughness::Complete && !comparison.unknown.is_empty() {
+            let again = self.compare_hosts(parent, timeout * 2).await;
+            let was_unknown = |host: &String| comparison.unknown.contains(host);
+            comparison.separate.extend(again.separate.into_iter().filter(was_unknown));
+            comparison.unknown.retain(|host| again.unknown.contains(host));
+        }
+        let Comparison { separate, unknown } = comparison;
+        let omission = (!unknown.is_empty()).then(|| {
+            let cause = format!(
+                "cannot determine whether the hosts of the URL are one ensemble: a test node could \
+                 not be looked up on {}",
+                unknown.join(", ")
+            );
+            Finding::new(Check::SeparateStores, Status::NotChecked, cause)
+                .remedy("make every host available, or remove it from the URL")
+                .level(Level::Danger)
+        });
         let separation = (!separate.is_empty()).then(|| {
             let cause = format!(
                 "the hosts of the URL are not one ensemble: a node that this client created does \
@@ -52,7 +82,7 @@ impl Store {
                 "list only the members of one ensemble, and check their `server.N` settings";
             Finding::warning(Check::SeparateStores, cause, remedy).level(Level::FailoverRisk)
         });
-        let findings = separation.into_iter().chain(limitation);
+        let findings = [separation, omission, limitation].into_iter().flatten();
         Ok(findings.map(|finding| finding.topic("backend")).collect())
     }
 }

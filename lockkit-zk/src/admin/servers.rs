@@ -1,10 +1,12 @@
-//! Reads each server's version, role and request count.
+//! Reads each server's version, role, request count and durability.
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use lockkit_core::support::{Check, Finding, Status};
 use lockkit_core::{Error, Result, Server, Work};
 
+use super::deployment::Thoroughness;
 use crate::client::{SessionSource, status};
 use crate::store::Store;
 
@@ -14,24 +16,63 @@ impl Store {
             let name = self.core.capabilities().name;
             return Err(Error::unsupported(name, "server information with `ZkLock::from_client`"));
         };
-        // The status command is only sent over plain TCP.
-        if connector.uses_tls() {
-            return Ok(Vec::new());
-        }
-        let mut servers = Vec::new();
-        for address in connector.servers.split(',') {
-            // Skip unresponsive servers. Availability is checked by `ping`.
-            if let Some(response) = status::fetch(address, timeout).await {
-                servers.push(parse_status(address, &response));
+        let addresses: Vec<_> = connector.servers.split(',').collect();
+        let read = |address| read_status(address, connector.uses_tls(), timeout);
+        let statuses = join_all(addresses.iter().copied().map(read)).await;
+        let mut servers: Vec<_> = statuses.iter().flatten().cloned().collect();
+        // These findings apply to the whole URL.
+        let findings = match self.check_deployment(timeout, Thoroughness::Complete).await {
+            Ok(findings) => findings,
+            Err(error) if servers.is_empty() => return Err(error),
+            Err(error) => {
+                let cause = format!("the ensemble could not be checked ({})", error.reason());
+                vec![Finding::new(Check::Settings, Status::NotChecked, cause)]
             }
+        };
+        if servers.is_empty() {
+            servers.extend(addresses.first().copied().map(Server::new));
         }
-        // The findings apply to the whole URL. `ping` reports the errors.
         if let Some(first) = servers.first_mut() {
-            for finding in self.check_deployment(timeout).await.unwrap_or_default() {
-                first.add(finding);
-            }
+            findings.into_iter().for_each(|finding| first.add(finding));
         }
         Ok(servers)
+    }
+}
+
+/// Returns `None` if the server does not respond, which the comparison of the hosts reports.
+async fn read_status(address: &str, uses_tls: bool, timeout: Duration) -> Option<Server> {
+    // The commands are only sent over plain TCP.
+    if uses_tls {
+        let mut server = Server::new(address);
+        server.add(check_sync(""));
+        return Some(server);
+    }
+    let summary = status::fetch(address, status::SUMMARY, timeout).await?;
+    let metrics = status::fetch(address, status::METRICS, timeout).await;
+    let mut server = parse_status(address, &summary);
+    server.add(check_sync(&metrics.unwrap_or_default()));
+    Some(server)
+}
+
+/// Detects `forceSync=no`, with which a server flushes its log but never syncs it. Most servers do
+/// not reveal their `metrics`, so an unknown setting is only a note.
+fn check_sync(metrics: &str) -> Finding {
+    let count = |name: &str| {
+        metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok())
+    };
+    match (count("zk_cnt_sync_processor_queue_flush_time_ms"), count("zk_cnt_fsynctime")) {
+        (Some(1..), Some(0)) => Finding::warning(
+            Check::NoFsync,
+            "the server does not sync its log (`forceSync=no`): after a power failure, two clients \
+             can hold the same lock",
+            "remove that setting",
+        ),
+        (_, Some(1..)) => Finding::new(Check::NoFsync, Status::Passed, "the log is synced to disk"),
+        _ => {
+            let cause = "a client sees `forceSync=no` only in `mntr`, from 3.6 and without TLS";
+            let finding = Finding::new(Check::Other, Status::NotChecked, cause).topic("disk");
+            finding.remedy("check that it is not set")
+        }
     }
 }
 
@@ -72,6 +113,22 @@ mod tests {
         assert_eq!(server.work, Some(Work { done: 17, what: "requests" }));
         assert_eq!(server.facts, [("role", "follower".to_owned())]);
         assert_eq!(server.dangers, []);
+    }
+
+    #[test]
+    fn only_a_log_that_was_flushed_but_never_synced_fails() {
+        let status = |flushes, syncs| {
+            let metrics = format!(
+                "zk_cnt_fsynctime\t{syncs}\nzk_cnt_sync_processor_queue_flush_time_ms\t{flushes}\n"
+            );
+            check_sync(&metrics).status
+        };
+        assert_eq!(status(8, 0), Status::Failed);
+        assert_eq!(status(8, 8), Status::Passed);
+        assert_eq!(status(0, 0), Status::NotChecked);
+        assert!(
+            !check_sync("mntr is not executed because it is not in the whitelist.").is_warning()
+        );
     }
 
     #[test]

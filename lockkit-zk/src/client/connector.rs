@@ -123,7 +123,8 @@ impl Connector {
             return;
         }
         let record = async |host| {
-            if status::fetch(host, limit).await.is_some_and(|status| status.contains("Mode:")) {
+            let summary = status::fetch(host, status::SUMMARY, limit).await;
+            if summary.is_some_and(|summary| summary.contains("Mode:")) {
                 self.core.record_handshake_step(started);
             }
         };

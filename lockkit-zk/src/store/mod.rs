@@ -30,11 +30,19 @@ pub(crate) struct Store {
     /// A separate session for the benchmark baseline, opened on first use.
     pub(crate) baseline_session: tokio::sync::Mutex<Option<zookeeper_client::Client>>,
     pub(crate) containers: Containers,
-    /// The hosts of the URL that do not share this client's data, once they have been compared.
-    pub(crate) separate_hosts: tokio::sync::OnceCell<Vec<String>>,
+    /// The result of the first comparison of the URL's hosts.
+    pub(crate) comparison: tokio::sync::OnceCell<Comparison>,
     /// Whether this client has begun to extend the ACLs of all watermarks.
     acls_extended: AtomicBool,
     options: ZkOptions,
+}
+
+/// The hosts of the URL that are not known to share this client's data.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Comparison {
+    pub(crate) separate: Vec<String>,
+    /// Those that could not be compared.
+    pub(crate) unknown: Vec<String>,
 }
 
 impl Store {
@@ -45,14 +53,14 @@ impl Store {
         options: ZkOptions,
     ) -> Result<Self> {
         let namespace = Namespace::new(root, &Prefix::new(&options.prefix)?, options.layout)?;
-        let (baseline_session, containers, separate_hosts, acls_extended) = Default::default();
+        let (baseline_session, containers, comparison, acls_extended) = Default::default();
         Ok(Self {
             core,
             sessions,
             namespace,
             baseline_session,
             containers,
-            separate_hosts,
+            comparison,
             acls_extended,
             options,
         })

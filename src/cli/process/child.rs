@@ -116,6 +116,11 @@ impl Child {
         self.resume_supervisor();
     }
 
+    /// Whether `signal` was ever sent to the supervisor, which blocks it. Needs `/proc`.
+    pub(crate) fn supervisor_has_received(&self, signal: Signal) -> bool {
+        self.supervised && signals::is_pending(Pid::from_child(&self.supervisor), signal)
+    }
+
     /// Replaces [`Launch::deadline`].
     pub(crate) fn set_deadline(&mut self, deadline: BootInstant) {
         if self.last_deadline != deadline && channel::send_deadline(&self.socket, deadline) {

@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group};
 use super::procfs::{self, Process};
 use super::signals::TERMINATION;
 
-/// The process name of a supervisor. It differs from lockkit's, so `killall lockkit` spares it.
+/// The process name of a supervisor. It does not contain lockkit's, so `pkill -f lockkit` spares it.
 pub(super) const SUPERVISOR_NAME: &CStr = c"lk-warden";
 
 /// How often to repeat SIGKILL while descendants remain.

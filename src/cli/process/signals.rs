@@ -5,12 +5,13 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::sys::signal::{SigSet, SigmaskHow, Signal as NixSignal};
-use rustix::process::{Signal, getpid};
+use rustix::process::{Pid, Signal, getpid};
 use signal_hook::iterator::backend::SignalDelivery;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use tokio::net::UnixStream;
 use tokio::signal::unix::{self, SignalKind};
 
+use super::procfs;
 use crate::cli::output::exit::{self, Exit};
 
 const FORWARDED: [Signal; 6] =
@@ -156,11 +157,20 @@ fn cannot_handle(signal: Signal, error: &io::Error) -> Exit {
 /// Returns the mask of ignored signals, or 0 without `/proc`.
 fn ignored() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    parse_ignored_mask(&status)
+    parse_mask(&status, "SigIgn:")
 }
 
-fn parse_ignored_mask(status: &str) -> u64 {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+/// Whether `process` has received `signal`, but blocks it. Returns `false` without `/proc`.
+pub(super) fn is_pending(process: Pid, signal: Signal) -> bool {
+    if !procfs::is_available() {
+        return false;
+    }
+    let status = std::fs::read_to_string(format!("/proc/{}/status", process.as_raw_nonzero()));
+    parse_mask(&status.unwrap_or_default(), "ShdPnd:") & bit(signal) != 0
+}
+
+fn parse_mask(status: &str, field: &str) -> u64 {
+    let mask = status.lines().find_map(|line| line.strip_prefix(field));
     mask.and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok()).unwrap_or(0)
 }
 
@@ -174,11 +184,13 @@ mod tests {
 
     #[test]
     fn the_mask_of_ignored_signals_is_read() {
-        let mask =
-            parse_ignored_mask("Name:\tx\nSigBlk:\tffffffffffffffff\nSigIgn:\t0000000000001007\n");
+        let mask = parse_mask(
+            "Name:\tx\nSigBlk:\tffffffffffffffff\nSigIgn:\t0000000000001007\n",
+            "SigIgn:",
+        );
         assert_eq!(mask & bit(Signal::HUP), 1);
         assert_ne!(mask & bit(Signal::QUIT), 0);
         assert_eq!(mask & bit(Signal::TERM), 0);
-        assert_eq!(parse_ignored_mask(""), 0);
+        assert_eq!(parse_mask("", "SigIgn:"), 0);
     }
 }

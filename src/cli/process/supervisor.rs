@@ -20,7 +20,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpid, setsid, waitid};
 
 use super::channel::{self, Message, Report};
-use super::descendants::{Descendants, KILL_INTERVAL, KILL_TIMEOUT};
+use super::descendants::{Descendants, KILL_INTERVAL, KILL_TIMEOUT, SUPERVISOR_NAME};
 use super::{exec_shim, orphans, procfs};
 
 /// The internal subcommand that runs [`main`]. Like the [`channel`], it must remain stable.
@@ -44,7 +44,7 @@ pub(super) fn command(share_group: bool) -> Command {
     builder.arg(SUBCOMMAND);
     // Otherwise the supervisor finds the executable by this name.
     if std::env::current_exe().is_ok() {
-        builder.arg0("lockkit-warden");
+        builder.arg0(&*SUPERVISOR_NAME.to_string_lossy());
     }
     if share_group {
         builder.arg(SHARED_GROUP);
@@ -58,7 +58,7 @@ pub(super) fn command(share_group: bool) -> Command {
 /// The entry point of the supervisor process. lockkit starts it with the usual signals blocked.
 pub(crate) fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     #[cfg(target_os = "linux")]
-    let _ = rustix::thread::set_name(super::descendants::SUPERVISOR_NAME);
+    let _ = rustix::thread::set_name(SUPERVISOR_NAME);
     let Ok(socket) = io::stdin().as_fd().try_clone_to_owned() else { return ExitCode::FAILURE };
     let socket = File::from(socket);
     let result = match args.next() {

@@ -9,17 +9,24 @@ use crate::backend::encoding;
 
 use crate::cli::output::exit::{self, Exit};
 
-/// Returns the URL of the default file, and creates its directory.
-pub(crate) fn url() -> Result<String, Exit> {
-    let directory = directory(std::env::var_os("XDG_STATE_HOME"), std::env::var_os("HOME"))?;
+/// Returns the URL of the default file.
+pub(super) fn url() -> Result<String, Exit> {
+    sqlite_url(&own_directory()?.join("locks.db"))
+}
+
+pub(super) fn create_directory() -> Result<(), Exit> {
+    let directory = own_directory()?;
     DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(|error| {
         let code = match error.kind() {
             std::io::ErrorKind::PermissionDenied => exit::PERMISSION,
             _ => exit::UNAVAILABLE,
         };
         Exit::new(code, format!("cannot create the directory {}: {error}", directory.display()))
-    })?;
-    sqlite_url(&directory.join("locks.db"))
+    })
+}
+
+fn own_directory() -> Result<PathBuf, Exit> {
+    directory(std::env::var_os("XDG_STATE_HOME"), std::env::var_os("HOME"))
 }
 
 fn directory(state: Option<OsString>, home: Option<OsString>) -> Result<PathBuf, Exit> {

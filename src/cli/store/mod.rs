@@ -7,6 +7,7 @@ pub(crate) mod job_state;
 pub(crate) mod key_state;
 pub(crate) mod key_template;
 pub(crate) mod location;
+pub(crate) mod misplaced;
 pub(crate) mod selection;
 pub(crate) mod text_file;
 
@@ -81,11 +82,14 @@ pub(crate) async fn connect_once(store: &StoreArgs) -> Result<LockClient, Exit> 
 /// Like [`connect_once`], for a command that only reads. The store may deny the writes that a ping
 /// checks. If it also denies reads, the command's own request reports that.
 pub(crate) async fn connect_to_read(selection: &SelectedStore) -> Result<LockClient, Exit> {
-    let lock = open(selection, None).await?;
+    let lock = selection.open_read_only()?;
     warnings::register(lock.core());
-    match lock.ping().await {
-        Ok(()) | Err(Error::Permission(_)) => {}
-        Err(error) => return Err(error.into()),
+    // A ping would report that the default file has not been created yet.
+    if !selection.is_default() {
+        match lock.ping().await {
+            Ok(()) | Err(Error::Permission(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
     }
     warnings::print_new();
     stderr::flush();

@@ -15,6 +15,7 @@ use super::default_path;
 use super::env_file::{Variable, Variables};
 use super::text_file;
 use crate::cli::output::exit::Exit;
+use crate::cli::output::stderr;
 
 const URL: &str = "LOCKKIT_URL";
 const URL_FILE: &str = "LOCKKIT_URL_FILE";
@@ -34,6 +35,8 @@ pub(crate) struct SelectedStore {
 #[derive(Clone)]
 enum Source {
     Url(String),
+    /// The URL of the per-user SQLite file.
+    Default(String),
     Named(NamedLock),
 }
 
@@ -67,7 +70,9 @@ impl SelectedStore {
         let (old, old_warning) = old_url(store, &variables)?;
         let source = match (source, old) {
             (source, None) => source,
-            (Source::Url(new), Some(old)) => Source::Url(migration::url::join(&old, &new)),
+            (Source::Url(new) | Source::Default(new), Some(old)) => {
+                Source::Url(migration::url::join(&old, &new))
+            }
             (Source::Named(lock), Some(old)) => Source::Named(lock.migrating_from(&old)),
         };
         let warnings = warning.into_iter().chain(old_warning).collect();
@@ -95,13 +100,42 @@ impl SelectedStore {
     /// The URL, which may contain a password.
     pub(crate) fn url(&self) -> &str {
         match (&self.adapted_url, &self.source) {
-            (Some(url), _) | (None, Source::Url(url)) => url,
+            (Some(url), _) | (None, Source::Url(url) | Source::Default(url)) => url,
             (None, Source::Named(lock)) => lock.url(),
+        }
+    }
+
+    /// Whether nothing has selected a store.
+    pub(crate) fn is_default(&self) -> bool {
+        matches!(self.source, Source::Default(_))
+    }
+
+    /// Names the default store on stderr, for a report that does not show its store.
+    pub(crate) fn announce_default(&self) {
+        if self.is_default() {
+            stderr::print(format_args!(
+                "neither --url nor {URL} is set, so the store is {}",
+                self.url()
+            ));
         }
     }
 
     /// Creates a client that enforces the requirements. Does not connect.
     pub(crate) fn open(&self) -> Result<LockClient, Exit> {
+        if self.is_default() {
+            default_path::create_directory()?;
+        }
+        self.new_client()
+    }
+
+    /// Like [`open`](Self::open), for a command that only reports. It creates nothing.
+    pub(crate) fn open_read_only(&self) -> Result<LockClient, Exit> {
+        let lock = self.new_client()?;
+        lock.core().set_read_only();
+        Ok(lock)
+    }
+
+    fn new_client(&self) -> Result<LockClient, Exit> {
         let lock = match &self.source {
             Source::Named(lock) if self.adapted_url.is_none() => lock.open(),
             _ => crate::open(self.url()),
@@ -180,7 +214,7 @@ fn from_url_file(path: &Path) -> Result<Resolved, Exit> {
 /// different store than on machines that have the secret.
 fn from_variables(variables: &Variables) -> Result<Resolved, Exit> {
     let Some(variable) = variables.first([URL_FILE, URL]) else {
-        return Ok((Source::Url(default_path::url()?), fallback_warning(variables)));
+        return Ok((Source::Default(default_path::url()?), fallback_warning(variables)));
     };
     // Deployment templates often define both variables and fill in one.
     if variable.is_blank()

@@ -1,11 +1,12 @@
 //! Credentials, namespaces, the Role and `compare` on a Kubernetes API server.
 
+use std::fs::File;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use conformance_tests::servers::{KubeNamespace, Kubernetes};
 use rustix::process::Signal;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::Cli;
 use crate::sandbox::{Job, Output, Sandbox, wait_until};
@@ -128,6 +129,29 @@ fn doctor_names_each_missing_verb_of_the_printed_role() {
         };
         assert!(output.stdout.lines().any(names_it), "{missing}: {output:?}");
     }
+}
+
+#[test]
+fn a_credential_plugin_does_not_get_the_input_of_the_command() {
+    let user = namespace().user(&["*"]).unwrap();
+    let sandbox = Sandbox::new();
+    let plugin = r#"echo "$KUBERNETES_EXEC_INFO" > info; read -r prompt
+        echo '{"status": {"token": "'"$(cat "$0")"'"}}'"#;
+    let mut config: Value =
+        serde_json::from_slice(&std::fs::read(user.kubeconfig()).unwrap()).unwrap();
+    config["users"][0]["user"] = json!({ "exec": {
+        "apiVersion": "client.authentication.k8s.io/v1",
+        "interactiveMode": "IfAvailable",
+        "command": "sh",
+        "args": ["-c", plugin, user.token_file()],
+    } });
+    sandbox.write("config", &config.to_string());
+    sandbox.write("input", "row 1\nrow 2\n");
+    let mut command = sandbox.lockkit(&["run", "--url", "k8s:", "key", "--", "cat"]);
+    command.env("KUBECONFIG", "config").stdin(File::open(sandbox.path("input")).unwrap());
+    let output = sandbox.start(&mut command).wait();
+    assert_eq!(output.stdout, "row 1\nrow 2\n", "{output:?}");
+    assert!(sandbox.read("info").contains(r#""interactive":false"#));
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod doctor;
 mod failover;
 mod faults;
 mod full_store;
+mod hosts;
 #[cfg(feature = "k8s")]
 mod kubernetes;
 mod migration;
@@ -48,8 +49,13 @@ impl<'a> Cli<'a> {
     }
 
     fn hold_with_ttl(&self, key: &str, ttl: &str) -> (Job, u64) {
+        self.hold_with(&["--ttl", ttl, key])
+    }
+
+    /// `args` are the flags and the key.
+    fn hold_with(&self, args: &[&str]) -> (Job, u64) {
         let script = "echo ${LOCKKIT_FENCE:-0} > new; mv new held; exec sleep 600";
-        let job = self.start(&["run", "--ttl", ttl, key, "--", "sh", "-c", script]);
+        let job = self.start(&[&["run"], args, &["--", "sh", "-c", script]].concat());
         wait_until("the key is held", || self.sandbox.exists("held"));
         let fence = self.sandbox.read_number("held");
         std::fs::remove_file(self.sandbox.path("held")).unwrap();

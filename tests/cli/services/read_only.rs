@@ -1,11 +1,22 @@
-//! Commands that only read work for a user who may only read.
+//! Commands that only read work for a user who may only read, and create nothing.
 
 use conformance_tests::servers::{MariaDb, Postgres, Redis};
 
 use super::Cli;
+use crate::reports::REPORTS;
+use crate::sandbox::wait_until;
 
-fn check(writer: &str, reader: &str) {
+fn report_on_empty_store(url: &str) {
+    for (args, code) in REPORTS {
+        Cli::new(url).expect(code, args);
+    }
+}
+
+/// The reader gets the exit code `refusal` if it tries to lock.
+fn check(writer: &str, reader: &str, refusal: i32) {
     let writer = Cli::new(writer);
+    let (crashing, _) = writer.hold_with(&["--once-per", "1d", "--ttl", "4s", "backup"]);
+    drop(crashing);
     writer.expect(0, &["run", "--once-per", "1d", "report", "--", "true"]);
     let _holder = writer.hold("stock");
     let reader = Cli::new(reader);
@@ -15,23 +26,76 @@ fn check(writer: &str, reader: &str) {
         let output = reader.expect(0, args);
         assert!(output.stdout.contains(expected), "{args:?}: {output:?}");
     }
-    reader.expect(77, &["run", "--no-wait", "other", "--", "true"]);
+    wait_until("the reader sees the crash", || {
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        reader.expect(0, &["jobs", "backup"]).stdout.contains("crashed")
+    });
+    reader.expect(1, &["jobs", "--check", "--grace", "0s", "backup"]);
+    reader.expect(1, &["inspect", "backup"]);
+    let listed = reader.expect(0, &["list", "backup"]);
+    assert!(listed.stdout.is_empty() && listed.warnings_with("sequence") == 0, "{listed:?}");
+    reader.expect(refusal, &["run", "--no-wait", "other", "--", "true"]);
+}
+
+fn check_redis(scheme: &str, servers: &[Redis]) {
+    let command = "ACL SETUSER reader on >pw ~* &* +@read +@connection +eval_ro +evalsha_ro +time";
+    let hosts: Vec<_> = servers.iter().map(|server| server.address().to_string()).collect();
+    let url = format!("{scheme}://{}", hosts.join(","));
+    report_on_empty_store(&url);
+    for server in servers {
+        let persistence = server.command(&["INFO", "persistence"]).unwrap().text();
+        assert!(
+            persistence.contains(
+                "rdb_changes_since_last_save:0
+"
+            ),
+            "{persistence}"
+        );
+        server.command(&command.split(' ').collect::<Vec<_>>()).unwrap();
+    }
+    check(&url, &url.replace("://", "://reader:pw@"), 77);
 }
 
 #[test]
 fn redis() {
-    let server = Redis::start().unwrap();
-    let command = "ACL SETUSER reader on >pw ~* &* +@read +@connection +eval_ro +evalsha_ro +time";
-    server.command(&command.split(' ').collect::<Vec<_>>()).unwrap();
-    let address = server.address();
-    check(&format!("redis://{address}"), &format!("redis://reader:pw@{address}"));
+    check_redis("redis", &[Redis::start().unwrap()]);
+}
+
+#[test]
+fn redlock() {
+    check_redis("redlock", &[(); 3].map(|()| Redis::start().unwrap()));
 }
 
 #[test]
 fn postgres() {
     let server = Postgres::start().unwrap();
     server.sql("CREATE USER reader IN ROLE pg_read_all_data").unwrap();
-    check(&server.url(), &server.url().replace("postgres@", "reader@"));
+    for strategy in ["table", "version"] {
+        report_on_empty_store(&format!("{}?strategy={strategy}", server.url()));
+    }
+    for strategy in ["for-update", "advisory"] {
+        Cli::new(&format!("{}?strategy={strategy}", server.url())).expect(0, &["jobs"]);
+    }
+    assert_eq!(
+        server.sql("SELECT count(*) FROM pg_class WHERE relname ~ 'lockkit'").unwrap(),
+        ["0"]
+    );
+    check(&server.url(), &server.url().replace("postgres@", "reader@"), 77);
+}
+
+#[test]
+fn a_read_only_postgres_login_reads_only_from_the_primary() {
+    let server = Postgres::start().unwrap();
+    let login = "CREATE USER reader IN ROLE pg_read_all_data; \
+                 ALTER USER reader SET default_transaction_read_only = on";
+    server.sql(login).unwrap();
+    let as_reader = |server: &Postgres| server.url().replace("postgres@", "reader@");
+    check(&server.url(), &as_reader(&server), 69);
+
+    let standby = server.standby().unwrap();
+    Cli::new(&as_reader(&standby)).expect(69, &["jobs"]);
+    server.reconfigure("default_transaction_read_only", "on").unwrap();
+    Cli::new(&server.url()).expect(69, &["jobs"]);
 }
 
 #[test]
@@ -42,7 +106,10 @@ fn mariadb() {
         .sql("CREATE DATABASE locks; CREATE USER reader; GRANT SELECT ON locks.* TO reader")
         .unwrap();
     let address = server.address();
-    check(&format!("mysql://root@{address}/locks"), &format!("mysql://reader@{address}/locks"));
+    let url = format!("mysql://root@{address}/locks");
+    report_on_empty_store(&url);
+    assert!(server.sql("SHOW TABLES IN locks").unwrap().is_empty());
+    check(&url, &format!("mysql://reader@{address}/locks"), 77);
 }
 
 #[cfg(feature = "k8s")]
@@ -53,5 +120,7 @@ fn kubernetes() {
     let [writer, reader] = users.each_ref().map(|user| {
         format!("k8s://{}?kubeconfig={}", namespace.name(), user.kubeconfig().display())
     });
-    check(&writer, &reader);
+    report_on_empty_store(&writer);
+    assert!(namespace.leases().unwrap().is_empty());
+    check(&writer, &reader, 77);
 }

@@ -71,7 +71,7 @@ fn a_safe_mariadb_causes_no_warning() {
 
 #[test]
 fn a_safe_zookeeper_causes_no_warning() {
-    let server = Zookeeper::start().unwrap();
+    let server = Zookeeper::builder().set("forceSync", "yes").start().unwrap();
     let url = format!("zk://{}/locks?ttl=4s", server.address());
     assert_eq!(check_safe(&url, "failover-safe"), "correctness");
 }
@@ -104,6 +104,11 @@ fn an_acknowledgement_silences_a_warning_but_not_a_requirement() {
     let cli = Cli::new(&url);
     assert_eq!(cli.expect(0, &run).stderr, "");
     cli.expect(64, &["run", "--require", "failover-safe", "key", "--", "true"]);
+    let refused = cli.expect(64, &["doctor", "--require", "failover-safe"]).stdout;
+    assert!(
+        refused.contains("Verdict: efficiency only: the server has an asynchronous"),
+        "{refused}"
+    );
     let report = cli.expect(1, &["doctor"]).stdout;
     let last = report.lines().last().unwrap();
     assert!(report.contains("[replication, acknowledged]"), "{report}");

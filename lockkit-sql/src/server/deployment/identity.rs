@@ -13,12 +13,14 @@ pub(crate) struct Identity {
     pub(super) store: Option<String>,
     /// Equal for hosts that may accept writes at the same time: routes to one running server, or
     /// nodes of one cluster. Unlike `store`, it differs between a server and its promoted copy.
-    pub(super) writer: Option<String>,
+    pub(crate) writer: Option<String>,
 }
 
 /// Finds two separate servers among `hosts`, all of which accept writes.
-pub(crate) fn separate_writers(hosts: &[(Arc<str>, Identity)]) -> Option<Finding> {
-    let mut known = hosts.iter().filter_map(|(host, id)| Some((host, id.writer.as_ref()?)));
+pub(crate) fn separate_writers<'a>(
+    hosts: impl Iterator<Item = (&'a str, &'a Identity)>,
+) -> Option<Finding> {
+    let mut known = hosts.filter_map(|(host, id)| Some((host, id.writer.as_ref()?)));
     let (first, writer) = known.next()?;
     let (second, _) = known.find(|(_, other)| *other != writer)?;
     let text = format!(

@@ -69,12 +69,17 @@ fn key_type(key_type: &str) -> Finding {
 pub(crate) struct Report {
     pub(crate) findings: Vec<Finding>,
     pub(super) identity: Identity,
+    /// The number of its connected replicas, unless that is unknown or it belongs to a cluster.
+    pub(super) replicas: Option<u64>,
 }
 
 impl Report {
     /// [Reports](Core::report) every finding, and returns the first error.
     pub(super) fn publish(&self, core: &Core) -> Result<()> {
-        let results: Vec<_> = self.findings.iter().map(|finding| core.report(finding)).collect();
+        // A client that issues no fencing tokens needs no privilege on their sequence.
+        let applies = |each: &&Finding| !core.is_read_only() || each.check != Check::TokenSequence;
+        let findings = self.findings.iter().filter(applies);
+        let results: Vec<_> = findings.map(|finding| core.report(finding)).collect();
         results.into_iter().collect()
     }
 }

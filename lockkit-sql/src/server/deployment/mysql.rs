@@ -15,7 +15,8 @@ use crate::server::error::SqlError;
 /// `SHOW` needs no privilege, and omits the variables that a server does not have.
 const SETTINGS: &str = "\
 SHOW GLOBAL VARIABLES WHERE variable_name LIKE 'rpl_semi_sync%' OR variable_name IN
-  ('log_bin', 'wsrep_on', 'group_replication_group_name', 'group_replication_single_primary_mode',
+  ('log_bin', 'wsrep_on', 'wsrep_provider_options',
+  'group_replication_group_name', 'group_replication_single_primary_mode',
   'innodb_flush_log_at_trx_commit', 'sync_binlog', 'innodb_read_only',
   'server_uuid', 'server_id', 'hostname', 'port');
 SHOW GLOBAL STATUS WHERE variable_name LIKE 'Rpl_semi_sync%'
@@ -54,6 +55,7 @@ pub(super) async fn check(session: &mut impl Queryable, usage: &Usage) -> Result
     }
     let findings = [
         Some(replication(&values)),
+        ignored_quorum(&values).filter(|_| is_galera(&values)),
         values.get("key_type").map(key_type),
         engine(&values),
         local_locks(&values, usage.strategy),
@@ -61,7 +63,24 @@ pub(super) async fn check(session: &mut impl Queryable, usage: &Usage) -> Result
         // Crash recovery rolls back the transactions that the binary log lacks.
         unsynced_log(&values, "sync_binlog").filter(|_| values.get("log_bin") == Some("ON")),
     ];
-    Ok(Report { findings: findings.into_iter().flatten().collect(), identity: identity(&values) })
+    let identity = identity(&values);
+    let replicas = replicas(&values).filter(|_| identity.store.is_none());
+    Ok(Report { findings: findings.into_iter().flatten().collect(), identity, replicas })
+}
+
+/// Finds a Galera option with which a node goes on committing without a quorum.
+fn ignored_quorum(values: &Values) -> Option<Finding> {
+    let options = values.get("wsrep_provider_options")?.split(';');
+    let (name, _) = options.filter_map(|option| option.split_once('=')).find(|(name, value)| {
+        let is_off = ["false", "0", "no", "off"].contains(&&*value.trim().to_ascii_lowercase());
+        ["pc.ignore_sb", "pc.ignore_quorum"].contains(&name.trim()) && !is_off
+    })?;
+    let cause = format!(
+        "with `{}`, both sides of a partition accept writes, so two clients can hold the same key",
+        name.trim()
+    );
+    let remedy = "turn it off in `wsrep_provider_options` on every node";
+    Some(Finding::warning(Check::Replication, cause, remedy).level(Level::FailoverRisk))
 }
 
 fn engine(values: &Values) -> Option<Finding> {
@@ -142,7 +161,8 @@ fn replication(values: &Values) -> Finding {
     if replicas > semi_sync.as_ref().map_or(0, |semi_sync| semi_sync.number("clients")) {
         unsafe_replication(
             "the server has an asynchronous replica",
-            "enable semi-synchronous replication on the primary and on every replica",
+            "enable semi-synchronous replication on the primary and on every replica, with \
+             `AFTER_SYNC` and a timeout of at least a day",
         )
     } else if semi_sync.is_some() {
         safe_replication(
@@ -183,22 +203,34 @@ impl<'a> SemiSync<'a> {
 
     fn risk(&self) -> Option<Finding> {
         let Self { prefix, keep_waiting, .. } = self;
-        let (cause, remedy) = if self.number("timeout") < MIN_FALLBACK_MILLIS {
-            let remedy = format!("set `{prefix}_timeout` to at least {MIN_FALLBACK_MILLIS}");
-            ("becomes asynchronous after a timeout", remedy)
-        } else if self.get(keep_waiting) == Some("OFF") {
-            let remedy = format!("enable `{prefix}_{keep_waiting}`");
-            ("becomes asynchronous when the replicas disconnect", remedy)
-        } else if self.get("wait_point") == Some("AFTER_COMMIT") {
+        let conditions = [
+            (
+                self.number("timeout") < MIN_FALLBACK_MILLIS,
+                "becomes asynchronous after a timeout",
+                format!("set `{prefix}_timeout` to at least {MIN_FALLBACK_MILLIS}"),
+            ),
+            (
+                self.get(keep_waiting) == Some("OFF"),
+                "becomes asynchronous when the replicas disconnect",
+                format!("enable `{prefix}_{keep_waiting}`"),
+            ),
             // A client that retries can read back its own grant before any replica has it.
-            let remedy = format!("set `{prefix}_wait_point` to `AFTER_SYNC`");
-            ("makes a grant visible before a replica has it", remedy)
-        } else if self.get("status") != Some("ON") {
-            ("has become asynchronous", "reconnect a semi-synchronous replica".to_owned())
-        } else {
-            return None;
-        };
-        Some(unsafe_replication(&format!("semi-synchronous replication {cause}"), &remedy))
+            (
+                self.get("wait_point") == Some("AFTER_COMMIT"),
+                "makes a grant visible before a replica has it",
+                format!("set `{prefix}_wait_point` to `AFTER_SYNC`"),
+            ),
+            (
+                self.get("status") != Some("ON"),
+                "has become asynchronous",
+                "reconnect a semi-synchronous replica".to_owned(),
+            ),
+        ];
+        let risks = conditions.into_iter().filter(|(applies, ..)| *applies);
+        let (causes, remedies): (Vec<_>, Vec<_>) =
+            risks.map(|(_, cause, remedy)| (cause, remedy)).unzip();
+        let cause = format!("semi-synchronous replication {}", causes.first()?);
+        Some(unsafe_replication(&cause, &remedies.join(", and ")))
     }
 }
 
@@ -217,6 +249,7 @@ mod tests {
             ("~timeout=10000", "rpl_semi_sync_source_timeout"),
             ("~wait_no_replica=OFF", "rpl_semi_sync_source_wait_no_replica"),
             ("~wait_point=AFTER_COMMIT", "AFTER_SYNC"),
+            ("~timeout=10000 ~wait_point=AFTER_COMMIT", "86400000, and set"),
             ("~status=OFF", "has become asynchronous"),
             ("slaves_running=1", "writable replica"),
             ("slaves_connected=", "PROCESS"),
@@ -225,6 +258,18 @@ mod tests {
             let text = format!("{change} {safe}").replace('~', "rpl_semi_sync_source_");
             let found = format!("{:?}", replication(&Values::parse(&text)));
             assert!(found.contains(expected), "{change}: {found}");
+        }
+    }
+
+    #[test]
+    fn a_galera_node_must_respect_the_quorum() {
+        for (options, is_unsafe) in [
+            ("pc.ignore_quorum=false;pc.ignore_sb=false;pc.weight=1", false),
+            ("pc.ignore_quorum=false;pc.ignore_sb=TRUE", true),
+            ("pc.ignore_quorum=1;pc.ignore_sb=false", true),
+        ] {
+            let values = Values::parse(&format!("wsrep_provider_options={options}"));
+            assert_eq!(ignored_quorum(&values).is_some(), is_unsafe, "{options}");
         }
     }
 

@@ -86,7 +86,8 @@ pub(super) async fn check(
     ];
     let [store, writer] = ["store", "writer"].map(|name| values.get(name).map(str::to_owned));
     let identity = Identity { store, writer };
-    Ok(Report { findings: findings.into_iter().flatten().collect(), identity })
+    let replicas = values.get("standby_names").map(|_| values.all("physical").len() as u64);
+    Ok(Report { findings: findings.into_iter().flatten().collect(), identity, replicas })
 }
 
 fn fsync(values: &Values) -> Option<Finding> {

@@ -16,9 +16,21 @@ use crate::server::error::summarize;
 use crate::server::format::dialect::on_primary;
 use crate::server::format::statement::{Bindings, Statement, Value};
 
+/// What a connection is opened for, which decides whether a read-only server is rejected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Locking,
+    /// The requests of a [read-only client](Core::set_read_only), which also need the primary.
+    Reporting,
+    /// A check of any server's configuration.
+    Checking,
+}
+
 /// The server's properties, as detected when connecting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ServerProperties {
+    /// Always set, except for [`Purpose::Checking`].
+    pub(crate) is_primary: bool,
     /// The peer is a transaction pooler.
     pub(crate) pooled: bool,
     /// Replicas replay statements rather than row changes (`binlog_format=STATEMENT`).

@@ -6,7 +6,7 @@ use sqlx::ConnectOptions;
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 
 use super::confirmation::{MARIADB_STATUS, ReplicaWait};
-use super::connection::{DriverConnection, ServerProperties};
+use super::connection::{DriverConnection, Purpose, ServerProperties};
 use super::probe::Values;
 use super::refusal;
 use super::tls::handshake;
@@ -14,7 +14,7 @@ use crate::common::table::TableName;
 use crate::server::config::ConnectSettings;
 use crate::server::config::endpoints::Endpoint;
 use crate::server::config::tls::Tls;
-use crate::server::error::{SqlError, classify, read_only};
+use crate::server::error::{Code, SqlError, classify, read_only};
 use crate::server::format::dialect::IS_PRIMARY;
 
 /// Builds the driver's connect options, without the URL's credentials.
@@ -46,11 +46,12 @@ pub(crate) fn options(connect: &ConnectSettings, endpoint: &Endpoint) -> MySqlCo
     })
 }
 
-/// Connects, configures the session and rejects a server that refuses writes to `table`.
+/// Connects and configures the session. A server that refuses writes to `table` is no primary.
 pub(crate) async fn open(
     address: &str,
     options: &MySqlConnectOptions,
     table: &TableName,
+    purpose: Purpose,
 ) -> Result<(DriverConnection, ServerProperties), SqlError> {
     // Calling a TLS setter makes the driver reread the files, which picks up rotated certificates.
     let options = options.clone().ssl_mode(options.get_ssl_mode()).disable_statement_logging();
@@ -61,7 +62,13 @@ pub(crate) async fn open(
     let settings = "SET SESSION autocommit = 1, innodb_lock_wait_timeout = 1, \
                     sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION'";
     driver.run_text(settings.to_owned()).await.map_err(|error| classify(address, error))?;
-    refusal::probe(&mut driver, address, table).await?;
+    let accepts_writes = match refusal::probe(&mut driver, address, table).await {
+        Ok(()) => true,
+        Err(error) if purpose == Purpose::Checking && error.code == Some(Code::WritesRefused) => {
+            false
+        }
+        Err(error) => return Err(error),
+    };
     let configure = async {
         // `SHOW` returns no row, rather than an error, if the server lacks the variable.
         let query = format!(
@@ -84,11 +91,13 @@ pub(crate) async fn open(
     };
     let (primary, mariadb, variables, clock) =
         configure.await.map_err(|error| classify(address, error))?;
-    if primary == 0 {
+    let is_primary = accepts_writes && primary != 0;
+    if !is_primary && purpose != Purpose::Checking {
         return Err(read_only(address));
     }
     let is_mariadb = mariadb != 0;
     let properties = ServerProperties {
+        is_primary,
         pooled: false,
         statement_replication: variables.get("binlog_format") == Some("STATEMENT"),
         is_mariadb,

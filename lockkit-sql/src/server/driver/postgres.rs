@@ -9,13 +9,14 @@ use sqlx::error::DatabaseError;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
 use super::confirmation::{POSTGRES_COLUMNS, ReplicaWait};
-use super::connection::{DriverConnection, ServerProperties};
+use super::connection::{DriverConnection, Purpose, ServerProperties};
 use super::tls::handshake;
 use crate::server::config::endpoints::Endpoint;
 use crate::server::config::location::Qualifier;
 use crate::server::config::tls::Tls;
 use crate::server::config::{ConnectSettings, libpq};
 use crate::server::error::{SqlError, classify, read_only, with_driver_error};
+use crate::server::format::dialect::postgres_is_primary;
 
 /// A custom startup parameter that detects transaction poolers, which reject or discard it.
 const POOLER_PROBE: &str = "lockkit.session";
@@ -86,12 +87,13 @@ pub(crate) fn base_options(options: &PgConnectOptions) -> PgConnectOptions {
     options.clone().extra_float_digits(None).disable_statement_logging().ssl_mode(mode)
 }
 
-/// Connects, configures the session and rejects a read-only server.
+/// Connects and configures the session.
 pub(crate) async fn open(
     address: &str,
     options: &PgConnectOptions,
     relaxed: bool,
     qualifier: Option<Qualifier>,
+    purpose: Purpose,
 ) -> Result<(DriverConnection, ServerProperties), SqlError> {
     let base_options = base_options(options);
     let nonce = format!("{:016x}", fastrand::u64(..));
@@ -108,9 +110,10 @@ pub(crate) async fn open(
     };
     let inner = inner.map_err(|error| classify_startup(address, options, error))?;
     let mut driver = DriverConnection::Postgres { inner, pooled: true, qualifier };
+    let is_primary = postgres_is_primary(purpose == Purpose::Reporting);
     let query = format!(
         "SELECT coalesce(current_setting('{POOLER_PROBE}', true), ''), \
-         (pg_is_in_recovery() OR current_setting('transaction_read_only') = 'on')::int::bigint, \
+         (NOT pg_is_in_recovery() AND {is_primary})::int::bigint, \
          (current_setting('synchronous_commit') = 'off')::int::bigint, {POSTGRES_COLUMNS}, \
          (extract(epoch FROM clock_timestamp()) * 1000000)::bigint"
     );
@@ -123,10 +126,12 @@ pub(crate) async fn open(
             "{address} returned no row for the connection check"
         )));
     };
-    if row.int(1).map_err(decode_error)? != 0 {
+    let is_primary = row.int(1).map_err(decode_error)? != 0;
+    if !is_primary && purpose != Purpose::Checking {
         return Err(read_only(address));
     }
     let properties = ServerProperties {
+        is_primary,
         pooled: row.ascii(0).map_err(decode_error)? != nonce,
         statement_replication: false,
         is_mariadb: false,

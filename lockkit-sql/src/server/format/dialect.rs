@@ -9,6 +9,19 @@ pub(crate) const WRITABLE: &str =
 /// A MySQL condition: the server accepts writes. MariaDB 12 uses `OFF` for 0.
 pub(crate) const IS_PRIMARY: &str = "(CAST(@@global.read_only AS CHAR) IN ('0', 'OFF'))";
 
+/// A PostgreSQL condition: the server has the current locks. A standby or a former primary is
+/// read-only for everyone, so a client that `is_read_only` accepts a login that alone is restricted.
+pub(crate) fn postgres_is_primary(is_read_only: bool) -> &'static str {
+    if is_read_only {
+        "(current_setting('transaction_read_only') = 'off' OR NOT pg_is_in_recovery() AND EXISTS \
+         (SELECT FROM pg_settings WHERE name = 'default_transaction_read_only' \
+         AND source IN ('user', 'database user', 'client')))"
+    } else {
+        // The setting is always on in a standby.
+        "(current_setting('transaction_read_only') = 'off')"
+    }
+}
+
 /// Keeps Pgpool-II from sending a PostgreSQL request to a standby, which has none of the session's
 /// locks and may lag.
 pub(crate) fn on_primary(mut sql: String) -> String {

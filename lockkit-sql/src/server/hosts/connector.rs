@@ -17,7 +17,7 @@ use crate::server::config::DriverOptions;
 use crate::server::deployment;
 use crate::server::deployment::identity::{CurrentStore, Identity};
 use crate::server::deployment::{Report, Usage};
-use crate::server::driver::connection::{Connection, SessionSettings};
+use crate::server::driver::connection::{Connection, Purpose, SessionSettings};
 use crate::server::driver::probe::Queryable;
 use crate::server::driver::refusal::Refusals;
 use crate::server::driver::{mysql, postgres};
@@ -120,13 +120,14 @@ impl Connector {
         Ok(conn)
     }
 
-    /// Connects to `candidate` if it accepts writes, without checking it or making it current.
+    /// Connects to `candidate`, without checking it or making it current.
     pub(super) async fn open_host(
         self: &Arc<Self>,
         candidate: &Candidate,
+        purpose: Purpose,
     ) -> Result<Box<Connection>, SqlError> {
         let (address, options) = candidate.options(&self.core, self.hosts.timeout).await?;
-        Arc::clone(self).handshake(address, options).await
+        Arc::clone(self).handshake(address, options, purpose).await
     }
 
     pub(super) fn candidates(&self) -> &[Candidate] {
@@ -137,7 +138,7 @@ impl Connector {
         self.candidates().len() > 1
     }
 
-    pub(super) fn connect_timeout(&self) -> Duration {
+    pub(crate) fn connect_timeout(&self) -> Duration {
         self.hosts.timeout
     }
 
@@ -235,7 +236,9 @@ impl Connector {
 
     pub(super) async fn open_unchecked(self: &Arc<Self>) -> Result<Box<Connection>, SqlError> {
         let connector = Arc::clone(self);
-        let handshake = move |address, options| Arc::clone(&connector).handshake(address, options);
+        let purpose = if self.core.is_read_only() { Purpose::Reporting } else { Purpose::Locking };
+        let handshake =
+            move |address, options| Arc::clone(&connector).handshake(address, options, purpose);
         let connector = Arc::clone(self);
         let compare = move || survey::spawn(&connector, &connector.core, Duration::ZERO);
         self.hosts.connect(handshake, compare).await
@@ -245,15 +248,16 @@ impl Connector {
         self: Arc<Self>,
         address: Arc<str>,
         options: DriverOptions,
+        purpose: Purpose,
     ) -> Result<Box<Connection>, SqlError> {
         let Usage { location, relaxed, .. } = &self.usage;
         let open = async {
             match &options {
                 DriverOptions::Postgres(options) => {
-                    postgres::open(&address, options, *relaxed, location.qualifier()).await
+                    postgres::open(&address, options, *relaxed, location.qualifier(), purpose).await
                 }
                 DriverOptions::MySql(options) => {
-                    mysql::open(&address, options, &location.table).await
+                    mysql::open(&address, options, &location.table, purpose).await
                 }
             }
         };
@@ -266,7 +270,7 @@ impl Connector {
         match self.core.handshake(self.hosts.explicit_timeout(), step_limit, open).await {
             Ok(conn) => {
                 let (driver, properties) = conn?;
-                self.core.record_store_clock(properties.clock);
+                self.core.record_store_clock(properties.clock.filter(|_| properties.is_primary));
                 let took = BootInstant::now().as_nanos().saturating_sub(started.as_nanos());
                 self.last_handshake.store(took, Ordering::Relaxed);
                 Ok(Box::new(Connection {

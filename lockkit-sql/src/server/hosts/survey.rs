@@ -1,16 +1,18 @@
-//! Connects to every host of a URL, to find separate servers that accept writes.
+//! Connects to every host of a URL, and checks its configuration.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use lockkit_core::support::Finding;
 use lockkit_core::{Core, Result};
 use tokio::sync::OnceCell;
-use tokio::task::JoinSet;
 
 use super::connector::Connector;
+use crate::server::deployment::Report;
 use crate::server::deployment::identity::separate_writers;
+use crate::server::driver::connection::{Purpose, ServerProperties};
 
 /// The delay before an optional survey. A short-lived process would abandon its handshakes, and
 /// MySQL blocks a client host that keeps doing so.
@@ -61,27 +63,42 @@ pub(super) fn spawn(connector: &Arc<Connector>, core: &Core, delay: Duration) {
 }
 
 /// Compares the hosts that accept writes and respond within `limit`.
-pub(crate) async fn run(connector: &Arc<Connector>, limit: Duration) -> Option<Finding> {
+async fn run(connector: &Arc<Connector>, limit: Duration) -> Option<Finding> {
+    find_separate_writers(&visit(connector, Purpose::Locking, limit).await)
+}
+
+/// A host of the URL.
+pub(crate) struct Host {
+    pub(crate) name: Arc<str>,
+    /// `None` if it did not respond, or was rejected.
+    pub(crate) checked: Option<(ServerProperties, Report)>,
+}
+
+/// Checks all hosts concurrently, unless there is only one. They are returned in the order of the
+/// URL, which keeps the text of a warning stable.
+pub(crate) async fn visit(
+    connector: &Arc<Connector>,
+    purpose: Purpose,
+    limit: Duration,
+) -> Vec<Host> {
     if !connector.has_several_hosts() {
-        return None;
+        return Vec::new();
     }
-    let mut tasks = JoinSet::new();
-    for (index, candidate) in connector.candidates().iter().cloned().enumerate() {
-        let connector = Arc::clone(connector);
-        tasks.spawn(async move {
-            let mut conn = connector.open_host(&candidate).await.ok()?;
+    let visits = connector.candidates().iter().map(|candidate| async move {
+        let check = async {
+            let mut conn = connector.open_host(candidate, purpose).await.ok()?;
             let report = connector.check(&mut *conn).await.ok()?;
-            Some((index, (candidate.name, report.identity)))
-        });
-    }
-    let mut writers = Vec::new();
-    let collect = async {
-        while let Some(writer) = tasks.join_next().await {
-            writers.extend(writer.ok().flatten());
-        }
-    };
-    let _ = tokio::time::timeout(limit, collect).await;
-    // The order of the URL keeps the text of the warning stable.
-    writers.sort_by_key(|(index, _)| *index);
-    separate_writers(&writers.into_iter().map(|(_, writer)| writer).collect::<Vec<_>>())
+            Some((conn.properties, report))
+        };
+        let checked = tokio::time::timeout(limit, Box::pin(check)).await.ok().flatten();
+        Host { name: Arc::clone(&candidate.name), checked }
+    });
+    join_all(visits).await
+}
+
+pub(crate) fn find_separate_writers(hosts: &[Host]) -> Option<Finding> {
+    separate_writers(hosts.iter().filter_map(|host| {
+        let (properties, report) = host.checked.as_ref()?;
+        properties.is_primary.then_some((&*host.name, &report.identity))
+    }))
 }

@@ -18,7 +18,7 @@ use crate::common::table::TableName;
 use crate::server::driver::connection::{Connection, DriverConnection};
 use crate::server::driver::refusal;
 use crate::server::error::classify;
-use crate::server::format::dialect::IS_PRIMARY;
+use crate::server::format::dialect::{IS_PRIMARY, postgres_is_primary};
 
 /// The idle time after which a connection is checked.
 const CHECK_AFTER: Duration = Duration::from_secs(1);
@@ -93,9 +93,8 @@ async fn is_usable(conn: &mut Connection, table: &TableName) -> bool {
         return false;
     }
     let query = match conn.driver {
-        // The setting is always on in a standby.
         DriverConnection::Postgres { .. } => {
-            "SELECT (current_setting('transaction_read_only') = 'off')::int::bigint".to_owned()
+            format!("SELECT {}::int::bigint", postgres_is_primary(conn.core.is_read_only()))
         }
         DriverConnection::MySql(_) => format!("SELECT CAST({IS_PRIMARY} AS SIGNED)"),
     };

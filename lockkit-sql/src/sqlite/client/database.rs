@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use lockkit_core::Result;
+use lockkit_core::{Core, Result};
 use sqlx::ConnectOptions;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteSynchronous};
 
@@ -33,6 +33,7 @@ pub(crate) struct Database {
     pub(crate) watermarks: WatermarkStatements,
     pub(crate) options: SqliteOptions,
     pub(crate) boot: BootClock,
+    pub(crate) core: Core,
 }
 
 impl Database {
@@ -41,6 +42,7 @@ impl Database {
         path: PathBuf,
         connect: Option<SqliteConnectOptions>,
         options: SqliteOptions,
+        core: Core,
     ) -> Result<Self> {
         let table = TableName::or_default(options.table.as_deref(), options.strategy)?;
         let wal = connect.is_none();
@@ -57,18 +59,30 @@ impl Database {
             table,
             boot: BootClock::read(options.any_filesystem)?,
             options,
+            core,
         })
     }
 
     /// Opens a connection. The outer error means that the blocking pool has shut down.
     pub(crate) async fn connect(&self) -> Result<sqlx::Result<Connection>> {
-        let options = self.connect.clone();
+        let mut options = self.connect.clone();
+        if self.core.is_read_only() {
+            options = options.create_if_missing(false);
+        }
         self.connecting.run(move |_| Connection::open_blocking(&options)).await
     }
 
     /// The file that is currently at the path, if any.
     pub(crate) async fn file(&self) -> Result<Option<FileId>> {
         self.blocking.run(FileId::of).await
+    }
+
+    /// Whether the file is missing, and the client reads it as empty instead of creating it.
+    pub(crate) async fn is_left_missing(&self) -> Result<bool> {
+        let is_missing = |path: &Path| matches!(path.try_exists(), Ok(false));
+        Ok(self.core.is_read_only()
+            && self.options.migrate
+            && self.blocking.run(is_missing).await?)
     }
 
     pub(crate) fn uses_versions(&self) -> bool {

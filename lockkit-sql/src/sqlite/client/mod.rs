@@ -22,6 +22,7 @@ use self::dedicated::{BoundQuery, ConnectionGuard, DedicatedConnection};
 use self::file::FileId;
 use crate::common::snapshot::KeySnapshot;
 use crate::common::version::VersionRow;
+use crate::sqlite::error::{explain, is_missing_table};
 use crate::sqlite::format::Statement;
 use crate::sqlite::format::table::decode_claims;
 use crate::sqlite::format::version::decode_version;
@@ -60,12 +61,20 @@ impl Client {
         query: impl Fn(i64) -> BoundQuery,
         decode: fn(&[SqliteRow], i64) -> sqlx::Result<T>,
     ) -> Result<T> {
+        let nothing = || decode(&[], 0).map_err(|error| explain(&self.db.path, error));
+        if self.db.is_left_missing().await? {
+            return nothing();
+        }
         let mut conn = self.reader.acquire(&self.db, timeout).await?;
         loop {
             let now = self.db.boot.now().timestamp;
             match conn.rows(query(now)).await.and_then(|rows| decode(&rows, now)) {
                 Ok(_) if !conn.is_current().await? => conn.refresh().await?,
                 Ok(value) => return Ok(value),
+                Err(error) if self.db.core.is_read_only() && is_missing_table(&error) => {
+                    conn.refresh().await?;
+                    return nothing();
+                }
                 Err(error) => conn.prepare_retry(error).await?,
             }
         }

@@ -84,13 +84,14 @@ impl From<sqlx::Error> for OpenError {
 async fn try_open(db: &Database) -> Result<Option<OpenFile>, OpenError> {
     let before = db.file().await.map_err(OpenError::Fatal)?;
     let mut conn = db.connect().await.map_err(OpenError::Fatal)??;
-    if db.wal {
+    let may_write = !db.core.is_read_only();
+    if db.wal && may_write {
         switch_to_wal(conn.get()?).await?;
     } else {
         refuse_exclusive(db, conn.get()?).await?;
     }
     ensure_schema(db, conn.get()?).await?;
-    if db.options.strategy == Strategy::Table {
+    if db.options.strategy == Strategy::Table && may_write {
         ensure_boot_recorded(db, conn.get()?).await?;
     }
     let after = db.file().await.map_err(OpenError::Fatal)?;
@@ -135,6 +136,9 @@ async fn ensure_schema(db: &Database, conn: &mut SqliteConnection) -> Result<(),
             db.path.display(),
             db.table.as_str()
         ))));
+    }
+    if db.core.is_read_only() {
+        return Ok(());
     }
     let mut sql = String::from("BEGIN IMMEDIATE;");
     for (_, part) in schema_objects(db.options.strategy, &db.table) {

@@ -142,6 +142,16 @@ async fn a_galera_node_without_a_quorum_is_passed_over() {
         holders.push((strategy, guard));
     }
 
+    for is_ignored in [true, false] {
+        nodes[2]
+            .sql(&format!("SET GLOBAL wsrep_provider_options = 'pc.ignore_sb={is_ignored}'"))
+            .unwrap();
+        let servers = open("table").servers().await.unwrap();
+        let found =
+            servers.iter().map(|server| format!("{:?}", server.dangers).contains("pc.ignore_sb"));
+        assert_eq!(found.collect::<Vec<_>>(), [false, false, is_ignored]);
+    }
+
     nodes[0].sql("SET GLOBAL wsrep_provider_options = 'gmcast.isolate=1'").unwrap();
     wait_for_status(&nodes[0], "wsrep_ready", "OFF");
     wait_for_status(&nodes[1], "wsrep_cluster_size", "2");

@@ -13,6 +13,9 @@ pub(super) struct Trial {
     pub(super) fault: String,
     /// Whether `--fault` defined the fault.
     pub(super) custom: bool,
+    /// Whether the fault cannot happen to this service. It is then also [`Outcome::NotTested`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) not_applicable: bool,
     #[serde(flatten)]
     pub(super) outcome: Outcome,
 }

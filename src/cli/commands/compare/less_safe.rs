@@ -163,7 +163,12 @@ mod tests {
         service.deployment = Some(Deployment { servers: vec![server], ..Deployment::default() });
         for (fault, custom) in [("pause", false), ("failover", true)] {
             let outcome = Outcome::Tested(Box::default());
-            service.injected_faults.push(Trial { fault: fault.to_owned(), custom, outcome });
+            service.injected_faults.push(Trial {
+                fault: fault.to_owned(),
+                custom,
+                not_applicable: false,
+                outcome,
+            });
         }
         change(service);
         report
@@ -267,7 +272,7 @@ mod tests {
     fn every_loss_of_correctness_counts() {
         use Rating::{Correctness, EfficiencyOnly, Unknown, Unsafe};
         let set = |service: &mut Service, rating| {
-            service.verdict = Some(Verdict { rating, reason: String::new(), remedy: None });
+            service.verdict = Some(Verdict::plain(rating, ""));
         };
         let worse = [(Correctness, EfficiencyOnly), (Correctness, Unsafe), (Correctness, Unknown)];
         check_pairs(&[Correctness, EfficiencyOnly, Unsafe, Unknown], set, &worse);

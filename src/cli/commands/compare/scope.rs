@@ -60,7 +60,7 @@ fn aspects(
         let names = lasting.map(|check| check.name()).filter(|n| lacks(before, n) || lacks(now, n));
         all.extend(names.map(|name| (format!("the check {name}"), false)));
     }
-    for trial in &now.injected_faults {
+    for trial in now.injected_faults.iter().filter(|trial| !trial.not_applicable) {
         let is_conclusive = |service: &Service| {
             service.trial(&trial.fault).and_then(Trial::effect) == Some(Effect::Observed)
         };

@@ -6,8 +6,7 @@ use crate::cli::commands::doctor::{Rating, Verdict};
 
 pub(super) fn with_observations(mut verdict: Verdict, service: &Service) -> Verdict {
     if !service.is_safe() {
-        let reason = "a safety violation was observed; see the summary".to_owned();
-        return Verdict { rating: Rating::Unsafe, reason, remedy: None };
+        return Verdict::plain(Rating::Unsafe, "a safety violation was observed; see the summary");
     }
     let overlaps = service.tested_faults().filter(|(_, observed)| observed.two_holders_ms > 0);
     let overlaps = overlaps.map(|(fault, _)| fault).collect::<Vec<_>>().join(", ");
@@ -15,7 +14,7 @@ pub(super) fn with_observations(mut verdict: Verdict, service: &Service) -> Verd
         let observed = format!("two holders in {overlaps} (declared)");
         if verdict.rating == Rating::Correctness {
             // An earlier fault has changed the deployment since it was examined.
-            return Verdict { rating: Rating::EfficiencyOnly, reason: observed, remedy: None };
+            return Verdict::plain(Rating::EfficiencyOnly, observed);
         }
         verdict.rating = Rating::EfficiencyOnly;
         verdict.reason = format!("{observed}; {}", verdict.reason);

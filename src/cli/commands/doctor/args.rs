@@ -12,6 +12,7 @@ NOTE, with the severity \"ok\", because locks do not need those tables.
 
 With --json, prints one object:
   backend       the name of the backend
+  store         the URL, without credentials and tuning parameters
   severity      the worst finding: \"ok\", \"warning\" or \"error\"
   findings      objects with `check`, `severity`, `text`, and:
     name          the name for the URL parameter `acknowledge`

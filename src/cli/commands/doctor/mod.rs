@@ -19,8 +19,8 @@ use crate::cli::output::escaped;
 use crate::cli::output::exit::{Exit, WARNINGS};
 use crate::cli::output::stdout::{print, print_json};
 use crate::cli::process::signals::Signals;
-use crate::cli::store;
 use crate::cli::store::selection::SelectedStore;
+use crate::cli::store::{self, location};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -94,6 +94,7 @@ pub(super) struct Member {
 #[derive(Debug, Serialize)]
 struct Diagnosis {
     backend: &'static str,
+    store: String,
     severity: Severity,
     findings: Vec<Entry>,
     capabilities: CapabilityReport,
@@ -115,30 +116,35 @@ pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Exit> {
     // Clean up after a signal too, or a leftover lock would block the next `lockkit doctor`.
     store::close_all(clients.iter()).await;
     let core = clients[0].core();
-    let mut verdict = Verdict::new(core.capabilities(), &examination.findings);
+    let result = result?;
+    let failed_check = result.as_ref().err().map(|(check, _)| *check);
+    let verdict = Verdict::new(core.capabilities(), &examination.findings, failed_check);
     let entry = |finding: Finding| {
         let acknowledged = core.is_acknowledged(finding.check);
         Entry::new(finding, acknowledged)
     };
     let mut findings: Vec<_> = examination.findings.into_iter().map(entry).collect();
-    let code = match result? {
+    let code = match result {
         Ok(()) => None,
         Err((check, error)) => {
             let failure =
                 Finding::new(Check::Health, Status::Failed, error.to_string()).topic(check);
             findings.push(Entry { severity: Severity::Error, ..Entry::new(failure, false) });
-            if verdict.rating != Rating::EfficiencyOnly {
-                let reason = format!("the check `{check}` failed");
-                verdict = Verdict { rating: Rating::Unknown, reason, remedy: None };
-            }
             Some(Exit::from(error).code)
         }
     };
     let severity = findings.iter().map(|finding| finding.severity).max().unwrap_or(Severity::Ok);
     let capabilities = core.capabilities();
     let backend = capabilities.name;
-    let diagnosis =
-        Diagnosis { backend, severity, findings, capabilities: capabilities.into(), verdict };
+    let store = location::describe(selection.url());
+    let diagnosis = Diagnosis {
+        backend,
+        store,
+        severity,
+        findings,
+        capabilities: capabilities.into(),
+        verdict,
+    };
     if args.json { print_json(&diagnosis) } else { print(&diagnosis) }?;
     let by_severity = if severity == Severity::Ok { 0 } else { WARNINGS };
     Ok(Exit::silent(code.unwrap_or(by_severity)))
@@ -167,6 +173,7 @@ impl fmt::Display for Diagnosis {
             writeln!(f, "  {name:<26} {value}")?;
         }
         writeln!(f, "  {}", self.capabilities.two_holders)?;
-        write!(f, "\nVerdict: {}: {}", self.verdict.rating, escaped(&self.verdict.explanation()))
+        writeln!(f, "\nStore: {}", escaped(&self.store))?;
+        write!(f, "Verdict: {}: {}", self.verdict.rating, escaped(&self.verdict.explanation()))
     }
 }

@@ -1,5 +1,6 @@
 //! What a lock service can be relied on for, from its capabilities and findings.
 
+use std::cmp::Reverse;
 use std::fmt;
 
 use crate::{Capabilities, Capability, Failover, LeaseKind};
@@ -26,10 +27,22 @@ pub(crate) struct Verdict {
     pub(crate) rating: Rating,
     pub(crate) reason: String,
     pub(crate) remedy: Option<String>,
+    /// What else keeps the rating from being "correctness", with the remedies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) obstacles: Vec<String>,
 }
 
 impl Verdict {
-    pub(crate) fn new(capabilities: &Capabilities, findings: &[Finding]) -> Self {
+    pub(crate) fn plain(rating: Rating, reason: impl Into<String>) -> Self {
+        Self { rating, reason: reason.into(), remedy: None, obstacles: Vec::new() }
+    }
+
+    /// `failed_check` is the check that has ended the examination early, if any.
+    pub(crate) fn new(
+        capabilities: &Capabilities,
+        findings: &[Finding],
+        failed_check: Option<&str>,
+    ) -> Self {
         let about_safety = |status| {
             findings.iter().filter(move |finding| {
                 let consequence = finding.check.consequence();
@@ -40,27 +53,28 @@ impl Verdict {
                     )
             })
         };
-        // Of several failures, the first among the most prominent ones.
-        if let Some(failure) = about_safety(Status::Failed).rev().max_by_key(|each| each.level) {
-            return Self::because(Rating::EfficiencyOnly, failure);
-        }
-        if let Some(limit) = Self::by_design(capabilities) {
-            return limit;
-        }
-        if let Some(unknown) = about_safety(Status::NotChecked).next() {
-            return Self::because(Rating::Unknown, unknown);
+        let mut failures: Vec<_> = about_safety(Status::Failed).collect();
+        failures.sort_by_key(|failure| Reverse(failure.level));
+        let because = |rating| move |finding| Self::because(rating, finding);
+        let mut limits: Vec<_> =
+            failures.into_iter().map(because(Rating::EfficiencyOnly)).collect();
+        limits.extend(Self::by_design(capabilities));
+        let unfinished = failed_check.map(|check| format!("the check `{check}` failed"));
+        limits.extend(unfinished.map(|reason| Self::plain(Rating::Unknown, reason)));
+        limits.extend(about_safety(Status::NotChecked).map(because(Rating::Unknown)));
+        if let Some((main, others)) = limits.split_first() {
+            return main.clone().with_obstacles(others);
         }
         let replication =
             about_safety(Status::Passed).find(|each| each.check == Check::Replication);
         match replication {
             Some(replication) => Self::because(Rating::Correctness, replication),
             None if capabilities.failover == Failover::IfSynchronous => {
-                Self::plain(Rating::Unknown, "the replication settings were not read", None)
+                Self::plain(Rating::Unknown, "the replication settings were not read")
             }
             None => Self::plain(
                 Rating::Correctness,
                 "the backend favours mutual exclusion (CP), and no check found a risk to it",
-                None,
             ),
         }
     }
@@ -68,9 +82,10 @@ impl Verdict {
     /// Returns the verdict on a backend that admits two holders however it is deployed.
     fn by_design(capabilities: &Capabilities) -> Option<Self> {
         let (reason, remedy) = if !capabilities.has(Capability::Cp) {
+            let is_optional = capabilities.name == "postgres";
             (
                 "the backend favours availability (AP), so a server fault can admit two holders",
-                "use a CP backend",
+                if is_optional { "use `durability=full`" } else { "use a CP backend" },
             )
         } else if capabilities.lease == LeaseKind::Connection {
             (
@@ -82,23 +97,38 @@ impl Verdict {
         } else {
             return None;
         };
-        Some(Self::plain(Rating::EfficiencyOnly, reason, Some(remedy)))
+        Some(Self {
+            remedy: Some(remedy.to_owned()),
+            ..Self::plain(Rating::EfficiencyOnly, reason)
+        })
     }
 
     fn because(rating: Rating, finding: &Finding) -> Self {
-        Self::plain(rating, &finding.cause, finding.remedy.as_deref())
+        Self { remedy: finding.remedy.clone(), ..Self::plain(rating, &finding.cause) }
     }
 
-    fn plain(rating: Rating, reason: &str, remedy: Option<&str>) -> Self {
-        Self { rating, reason: reason.to_owned(), remedy: remedy.map(str::to_owned) }
-    }
-
-    /// The reason, followed by the remedy.
-    pub(crate) fn explanation(&self) -> String {
-        match &self.remedy {
-            Some(remedy) => format!("{}; {remedy}", self.reason),
-            None => self.reason.clone(),
+    /// Adds each distinct one of `others`. Several servers often have the same finding.
+    fn with_obstacles(mut self, others: &[Self]) -> Self {
+        for other in others.iter().filter(|other| other.reason != self.reason) {
+            let obstacle = other.explanation();
+            if !self.obstacles.contains(&obstacle) {
+                self.obstacles.push(obstacle);
+            }
         }
+        self
+    }
+
+    /// The reason, followed by the remedy and the other obstacles.
+    pub(crate) fn explanation(&self) -> String {
+        let mut text = self.reason.clone();
+        if let Some(remedy) = &self.remedy {
+            text = format!("{text}; {remedy}");
+        }
+        if !self.obstacles.is_empty() {
+            let obstacles = self.obstacles.join(". Also, ");
+            text = format!("{text}. That is not enough for \"correctness\": {obstacles}");
+        }
+        text
     }
 }
 
@@ -123,7 +153,24 @@ mod tests {
         capabilities.failover = failover;
         let findings: Vec<_> =
             findings.iter().map(|(check, status)| Finding::new(*check, *status, "")).collect();
-        Verdict::new(&capabilities, &findings).rating
+        Verdict::new(&capabilities, &findings, None).rating
+    }
+
+    #[test]
+    fn a_remedy_that_is_not_enough_comes_with_the_other_obstacles() {
+        let disk = Finding::warning(Check::Persistence, "no log", "enable it");
+        let explain = |consistency, findings: &[Finding]| {
+            let mut capabilities = Capabilities::new("store", consistency, LeaseKind::Expires);
+            capabilities.failover = Failover::Safe;
+            Verdict::new(&capabilities, findings, None).explanation()
+        };
+        assert_eq!(
+            explain(Consistency::Cp(""), &[disk.clone(), disk.clone()]),
+            "no log; enable it"
+        );
+        let text = explain(Consistency::Ap(""), &[disk]);
+        assert!(text.starts_with("no log; enable it. That is not enough"), "{text}");
+        assert!(text.ends_with("use a CP backend"), "{text}");
     }
 
     #[test]

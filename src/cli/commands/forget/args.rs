@@ -7,8 +7,10 @@ use crate::cli::store::args::StoreArgs;
 
 /// Delete the record of a job that uses `lockkit run --once-per` or `--schedule`.
 ///
-/// The job is then due, and its periods start again at its next attempt. Use this for a retired
-/// job, to force another run, or if a machine with a wrong clock wrote the record.
+/// Use this for a retired job, or if a machine with a wrong clock wrote the record. The job's next
+/// call treats it as new. With --once-per, that call runs it, and its periods start again. With
+/// --schedule, it waits for the next occurrence, unless the last one is at most 5 minutes old. To
+/// run a scheduled job again now, call `lockkit run` with its key, but without --schedule and --tz.
 ///
 /// This does not affect the lock. A run that is in progress still records its success.
 #[derive(Debug, Args)]

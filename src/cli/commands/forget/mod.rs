@@ -2,15 +2,15 @@
 
 pub(crate) mod args;
 
-use crate::{Key, LockExt};
+use crate::LockExt;
 
 use self::args::ForgetArgs;
 use crate::cli::output::exit::{Exit, NO_RECORD};
 use crate::cli::output::stdout::print;
-use crate::cli::store;
+use crate::cli::store::{self, misplaced};
 
 pub(crate) async fn forget(args: ForgetArgs) -> Result<Exit, Exit> {
-    let key = Key::new(args.key.as_str())?;
+    let key = misplaced::key(&args.key)?;
     let lock = store::connect_once(&args.store).await?;
     if !lock.forget_job(&key).await? {
         return Err(Exit::new(NO_RECORD, format!("`{key}` has no job record")));

@@ -5,7 +5,7 @@ pub(crate) mod args;
 use std::fmt;
 use std::time::SystemTime;
 
-use crate::{Error, JobStatus, Key, ScheduleOutcome};
+use crate::{Error, JobStatus, ScheduleOutcome};
 use lockkit_core::support::{job_status, latest_occurrence};
 use serde::Serialize;
 
@@ -16,7 +16,7 @@ use crate::cli::output::{escaped, time};
 use crate::cli::store::job_state::{AttemptJson, describe_attempt, state_name};
 use crate::cli::store::key_state::{KeyState, write_field};
 use crate::cli::store::selection::SelectedStore;
-use crate::cli::store::{self, location};
+use crate::cli::store::{self, location, misplaced};
 
 /// The output. Its JSON field names are stable.
 #[derive(Debug, Serialize)]
@@ -36,7 +36,7 @@ struct Report {
 }
 
 pub(crate) async fn inspect(args: InspectArgs) -> Result<Exit, Exit> {
-    let key = Key::new(args.key.as_str())?;
+    let key = misplaced::key(&args.key)?;
     let schedule = args.calendar.parse()?;
     let selection = SelectedStore::resolve(&args.store)?;
     let lock = store::connect_to_read(&selection).await?;

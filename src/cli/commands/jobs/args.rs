@@ -26,8 +26,9 @@ With --json, prints one line per job. Unavailable values are null.
     duration_ms     how long it took, to within 1 % and a second
     exit_code       its exit code, if it failed under `lockkit run`
     label           the description of its holder, while it is running
-  next_due      the oldest occurrence or period that has not succeeded and is
-                not running; null if only lockkit 0.1.2 or earlier has used it
+  next_due      the oldest occurrence or period that has not succeeded, unless
+                its first attempt started within --grace and is still running;
+                null if only lockkit 0.1.2 or earlier has used the job
   overdue       whether `next_due` is more than --grace in the past";
 
 /// List jobs, how their last attempts ended, and when they are due.
@@ -37,7 +38,7 @@ With --json, prints one line per job. Unavailable values are null.
 /// a retired job.
 #[derive(Debug, Args)]
 #[command(after_help = format!(
-    "{DETAILS}\n\nExit codes:\n    0  success\n    1  with --check: a job is overdue\n{COMMON_EXIT_CODES}"
+    "{DETAILS}\n\nExit codes:\n    0  success\n    1  with --check: a job is overdue\n       with --strict, also: there is no job, or one cannot be checked\n{COMMON_EXIT_CODES}"
 ))]
 pub(crate) struct JobsArgs {
     #[command(flatten)]
@@ -53,7 +54,14 @@ pub(crate) struct JobsArgs {
     #[arg(long)]
     pub(crate) check: bool,
 
-    /// How long after it is due a job may still lack a success or a running attempt.
+    /// Like --check, but also exit with 1 if there is no job, or one whose state or schedule is
+    /// unknown.
+    #[arg(long)]
+    pub(crate) strict: bool,
+
+    /// How long after it is due a job may still lack a success.
+    ///
+    /// A first attempt that starts within this time may run until the job is next due.
     #[arg(long, value_name = "DURATION", value_parser = parsers::duration, default_value = "1h")]
     pub(crate) grace: Duration,
 

@@ -4,17 +4,17 @@ pub(crate) mod args;
 
 use std::time::Duration;
 
-use crate::{JobStatus, LockExt};
+use crate::{JobState, JobStatus, LockExt};
 use serde::Serialize;
 
 use self::args::JobsArgs;
 use crate::cli::output::exit::{Exit, OVERDUE};
 use crate::cli::output::stdout::{print, print_json};
 use crate::cli::output::{escaped, time, warnings};
-use crate::cli::store;
 use crate::cli::store::job_state::{AttemptJson, describe_attempt, state_name};
 use crate::cli::store::key_state::millis;
 use crate::cli::store::selection::SelectedStore;
+use crate::cli::store::{self, misplaced};
 
 const HEADER: [&str; 5] = ["JOB", "STATE", "LAST SUCCESS", "LAST ATTEMPT", "NEXT DUE"];
 
@@ -35,40 +35,51 @@ struct JobJson<'a> {
 }
 
 pub(crate) async fn jobs(args: JobsArgs) -> Result<Exit, Exit> {
-    let lock = store::connect_to_read(&SelectedStore::resolve(&args.store)?).await?;
+    let selection = SelectedStore::resolve(&args.store)?;
+    selection.announce_default();
+    let lock = store::connect_to_read(&selection).await?;
     let jobs = lock.jobs(&args.prefix).await?;
+    let checks = args.check || args.strict;
+    if let Some(mistake) = misplaced::describe_url(&args.prefix, "prefix") {
+        // A check that passes would speak for a store that it has not read.
+        if checks && jobs.is_empty() {
+            return Err(Exit::usage(mistake));
+        }
+        warnings::print_once(mistake.into());
+    }
     if args.json {
         jobs.iter().try_for_each(|job| print_json(&to_json(job, args.grace)))?;
     } else if !jobs.is_empty() {
-        print(table(&jobs))?;
+        print(table(&jobs, args.grace))?;
     }
-    Ok(if args.check { check(&jobs, args.grace) } else { Exit::silent(0) })
+    Ok(if checks { check(&jobs, &args) } else { Exit::silent(0) })
 }
 
-fn check(jobs: &[JobStatus], grace: Duration) -> Exit {
-    let keys = |result: Option<bool>| {
-        let selected = jobs.iter().filter(|job| is_overdue(job, grace) == result);
-        selected.map(|job| format!("`{}`", job.key)).collect::<Vec<_>>().join(", ")
+fn check(jobs: &[JobStatus], args: &JobsArgs) -> Exit {
+    let describe = |problem: &str, select: &dyn Fn(&JobStatus) -> bool| {
+        let selected = jobs.iter().filter(|job| select(job));
+        let keys: Vec<_> = selected.map(|job| format!("`{}`", job.key)).collect();
+        (!keys.is_empty()).then(|| format!("{problem}: {}", keys.join(", ")))
     };
-    if jobs.is_empty() {
-        warnings::print_once("there is no job to check; check the store and the prefix".into());
+    let overdue = format!("overdue by more than {}", humantime::format_duration(args.grace));
+    let overdue = describe(&overdue, &|job| is_overdue(job, args.grace) == Some(true));
+    let mut failures = Vec::from_iter(overdue);
+    let gaps = [
+        jobs.is_empty().then(|| "there is no job to check; check the store and the prefix".into()),
+        describe("not checked, because the schedule is unknown", &|job| job.next_due.is_none()),
+    ];
+    if args.strict {
+        failures.extend(gaps.into_iter().flatten());
+        failures.extend(describe("the state is unknown", &|job| job.state == JobState::Unknown));
+    } else {
+        gaps.into_iter().flatten().for_each(|gap| warnings::print_once(gap.into()));
     }
-    let unknown = keys(None);
-    if !unknown.is_empty() {
-        let warning = format!("not checked, because the schedule is unknown: {unknown}");
-        warnings::print_once(warning.into());
-    }
-    let overdue = keys(Some(true));
-    if overdue.is_empty() {
-        return Exit::silent(0);
-    }
-    let grace = humantime::format_duration(grace);
-    Exit::new(OVERDUE, format!("overdue by more than {grace}: {overdue}"))
+    if failures.is_empty() { Exit::silent(0) } else { Exit::new(OVERDUE, failures.join("; ")) }
 }
 
 /// `None` if the time at which the job is due is unknown.
 fn is_overdue(job: &JobStatus, grace: Duration) -> Option<bool> {
-    job.next_due.map(|due| due.elapsed().is_ok_and(|delay| delay > grace))
+    job.next_due_with_grace(grace).map(|due| due.elapsed().is_ok_and(|delay| delay > grace))
 }
 
 fn to_json(job: &JobStatus, grace: Duration) -> JobJson<'_> {
@@ -79,14 +90,14 @@ fn to_json(job: &JobStatus, grace: Duration) -> JobJson<'_> {
         period_ms: job.period.map(millis),
         last_success: job.last_success.map(time::timestamp),
         last_attempt: AttemptJson::of(job),
-        next_due: job.next_due.map(time::timestamp),
+        next_due: job.next_due_with_grace(grace).map(time::timestamp),
         overdue: is_overdue(job, grace),
     }
 }
 
-fn table(jobs: &[JobStatus]) -> String {
+fn table(jobs: &[JobStatus], grace: Duration) -> String {
     let mut rows = vec![HEADER.map(str::to_owned)];
-    rows.extend(jobs.iter().map(row));
+    rows.extend(jobs.iter().map(|job| row(job, grace)));
     let widths: [usize; 5] = std::array::from_fn(|column| {
         let widest = rows.iter().map(|row| row[column].chars().count()).max();
         widest.unwrap_or(0).min(MAX_COLUMN_WIDTH)
@@ -98,8 +109,8 @@ fn table(jobs: &[JobStatus]) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-fn row(job: &JobStatus) -> [String; 5] {
-    let next_due = job.next_due.map(|due| match due.elapsed() {
+fn row(job: &JobStatus, grace: Duration) -> [String; 5] {
+    let next_due = job.next_due_with_grace(grace).map(|due| match due.elapsed() {
         Ok(delay) => format!("overdue by {}", time::approximate(delay)),
         Err(_) => time::minute(due),
     });

@@ -11,8 +11,8 @@ use self::args::ReleaseArgs;
 use crate::cli::output::exit::{Exit, NOT_HELD};
 use crate::cli::output::stderr;
 use crate::cli::output::stdout::{print, print_json};
-use crate::cli::store;
 use crate::cli::store::key_state::KeyState;
+use crate::cli::store::{self, misplaced};
 
 /// The JSON output. Its field names are stable.
 #[derive(Debug, Serialize)]
@@ -23,7 +23,7 @@ struct Outcome<'a> {
 }
 
 pub(crate) async fn release(args: ReleaseArgs) -> Result<Exit, Exit> {
-    let key = Key::new(args.key.as_str())?;
+    let key = misplaced::key(&args.key)?;
     let lock = store::connect_once(&args.store).await?;
     let before = KeyState::fetch(&lock, &key).await?;
     let mut selector = args.selector();

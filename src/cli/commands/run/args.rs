@@ -16,6 +16,7 @@ use crate::cli::output::exit::{self, Exit};
 use crate::cli::output::stderr;
 use crate::cli::store::args::StoreArgs;
 use crate::cli::store::key_template::{self, TemplateContext};
+use crate::cli::store::misplaced;
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -63,6 +64,7 @@ Scheduled jobs:
   is more than 5 minutes old. Flags apply as they do with --once-per. A job
   succeeds if it exits with 0 while the lock is held, unless lockkit received
   SIGHUP, SIGINT, SIGQUIT or SIGTERM. Otherwise the next attempt runs it.
+  A command that cannot start is a failed attempt.
   If the success cannot be recorded, lockkit exits with an error.
   `lockkit jobs` shows the last attempt, and `lockkit forget` deletes the record.
 
@@ -225,7 +227,7 @@ impl RunArgs {
             }
             (None, name) => name.as_ref().or(self.any.first()).cloned().unwrap_or_default(),
         };
-        Key::new(name).map_err(Exit::from)
+        misplaced::key(&name)
     }
 
     /// Whether a success is recorded.

@@ -7,15 +7,16 @@ use crate::{BootInstant, Guard};
 use rustix::process::Signal;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
+use super::forward::Forwarder;
 use crate::cli::output::warnings;
 use crate::cli::process::child::{Child, StateChange};
 use crate::cli::process::descendants::{KILL_TIMEOUT, Scope};
-use crate::cli::process::signals::{JOB_CONTROL, Received, Signals, TERMINATION};
+use crate::cli::process::signals::{Signals, TERMINATION};
 use crate::cli::process::terminal::Terminal;
 use crate::cli::process::timing::ShutdownTiming;
 
 /// The reason why the command exited.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ExitCause {
     /// The command exited without being asked to.
     Finished,
@@ -23,8 +24,8 @@ pub(crate) enum ExitCause {
     Interrupted(Signal),
     /// lockkit terminated the command because it had run for this `--max-hold`.
     MaxHold(Duration),
-    /// lockkit terminated the command because the lock was lost or about to expire.
-    LockLost,
+    /// lockkit terminated the command because the lock was lost or about to expire, for this reason.
+    LockLost(String),
 }
 
 /// Waits for the command to exit, and terminates it if the lease is about to expire or `max_hold`
@@ -48,35 +49,41 @@ pub(crate) async fn monitor(
         sleep(limit).await;
         limit
     });
-    let mut interruption = Interruption::default();
-    // The terminal could not send these to the command, because it did not exist yet.
+    let mut forwarder = Forwarder::default();
     while let Some(received) = signals.try_receive() {
-        interruption.forward(Received { from_keyboard: false, ..received }, child, terminal);
+        forwarder.on_early_signal(received.signal, child, terminal);
     }
     let cause = loop {
         tokio::select! {
             biased;
             // Check signals first: the command may have received the same signal and already
             // exited.
-            received = signals.receive() => interruption.forward(received, child, terminal),
+            received = signals.receive() => forwarder.on_signal(received, child, terminal),
+            () = forwarder.delay_elapsed() => forwarder.forward_oldest(child),
             state_change = child.wait_for_state_change() => match state_change {
                 StateChange::Exited(status) => {
-                    if interruption.signal.is_some() || status.code().is_none() {
-                        request_exit(guard, child, interruption.unsignalled());
+                    let interruption = forwarder.interruption();
+                    if interruption.is_some() || status.code().is_none() {
+                        if let Some(scope) = forwarder.finish(child) {
+                            request_exit(guard, child, scope);
+                        }
                         // A further signal skips the rest of the grace period.
                         let interrupt = async {
                             while !TERMINATION.contains(&signals.next().await) {}
                         };
                         drain(guard, timing, child, interrupt).await;
                     }
-                    return interruption.signal.map_or(ExitCause::Finished, ExitCause::Interrupted);
+                    return interruption.map_or(ExitCause::Finished, ExitCause::Interrupted);
                 }
                 StateChange::Stopped(signal) => terminal.on_stopped(signal, child),
             },
-            () = &mut expiring => break ExitCause::LockLost,
+            () = &mut expiring => break ExitCause::LockLost(describe_loss(guard)),
             limit = &mut max_hold_reached => break ExitCause::MaxHold(limit),
             () = terminal.resume_due() => terminal.resume(child),
-            _ = tick.tick() => send_deadline(guard, timing, child),
+            _ = tick.tick() => {
+                send_deadline(guard, timing, child);
+                forwarder.discard_old_evidence(child);
+            }
         }
     };
     request_exit(guard, child, Scope::All);
@@ -84,30 +91,16 @@ pub(crate) async fn monitor(
     cause
 }
 
-/// The latest termination signal that lockkit has received.
-#[derive(Debug, Default)]
-struct Interruption {
-    signal: Option<Signal>,
-}
-
-impl Interruption {
-    fn forward(&mut self, received: Received, child: &Child, terminal: &mut Terminal) {
-        let Received { signal, from_keyboard } = received;
-        if JOB_CONTROL.contains(&signal) {
-            return terminal.on_signal(signal, child);
-        }
-        // The command decides when its tasks in other groups end, for as long as it runs.
-        let scope = if from_keyboard { Scope::SeparateGroup } else { Scope::Group };
-        child.signal(signal, scope);
-        if TERMINATION.contains(&signal) {
-            self.signal = Some(signal);
-        }
+/// Describes why the lock is lost or about to expire.
+fn describe_loss(guard: &Guard) -> String {
+    if let Some(lost) = guard.loss() {
+        return lost.to_string();
     }
-
-    /// The descendants that have not been asked to exit.
-    fn unsignalled(&self) -> Scope {
-        if self.signal.is_some() { Scope::OtherGroups } else { Scope::All }
-    }
+    let cause = match guard.renewal_error() {
+        Some(error) => format!("its last renewal failed with: {error}"),
+        None => "the store did not respond to its renewal in time".to_owned(),
+    };
+    format!("`{}` was about to be lost: {cause}", guard.key())
 }
 
 /// Sends SIGTERM, unless the lock is lost, which leaves no time to handle it.

@@ -2,6 +2,7 @@
 
 mod acquire;
 pub(crate) mod args;
+mod forward;
 mod hold;
 mod job;
 mod outcome;
@@ -9,7 +10,7 @@ mod request;
 
 use std::time::Duration;
 
-use crate::LockExt;
+use crate::{Key, LockExt};
 use humantime::format_duration;
 use lockkit_core::support::Check;
 use rustix::process::Signal;
@@ -26,31 +27,49 @@ use crate::cli::process::terminal::{self, Terminal};
 use crate::cli::process::timing::ShutdownTiming;
 use crate::cli::process::{exec_shim, procfs};
 use crate::cli::store::selection::SelectedStore;
-use crate::cli::store::{LockClient, location};
+use crate::cli::store::{LockClient, location, misplaced};
 
 /// How long to wait before exiting if the store has not acknowledged the release.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the command under the lock.
-pub(crate) async fn run(args: RunArgs) -> Result<Exit, Exit> {
+pub(crate) async fn run(mut args: RunArgs) -> Result<Exit, Exit> {
     let key = args.key()?;
     validate(&args)?;
+    let Err(failure) = check_command(&args) else { return run_locked(&args, &key, None).await };
+    // Only a job records the failure. Otherwise a machine that lacks the command would keep the lock
+    // for `--min-hold`, and block the machines that can run it.
+    if args.is_job() {
+        args.wait = Some(Duration::ZERO);
+        let (Ok(exit) | Err(exit)) = run_locked(&args, &key, Some(failure.clone())).await;
+        if let Some(reason) = exit.reason.filter(|_| ![0, failure.code].contains(&exit.code)) {
+            warnings::print_once(format!("no attempt was recorded: {reason}").into());
+        }
+    }
+    Err(failure)
+}
+
+/// Holds the lock while the command runs, or while the `failure` to start it is recorded.
+async fn run_locked(args: &RunArgs, key: &Key, failure: Option<Exit>) -> Result<Exit, Exit> {
     let mut signals = Signals::register()?;
     let reaper = OrphanReaper::start()?;
     let selection = SelectedStore::resolve(&args.store)?;
-    let lock = acquire::connect(&args, &selection, &mut signals).await?;
+    let lock = acquire::connect(args, &selection, &mut signals).await?;
     args.log(format_args!("connected to {}", location::describe(selection.url())));
     // This process stays for `--min-hold` if the lock depends on it.
     lock.core().acknowledge(Check::MinHold);
     warnings::follow(lock.core());
     let timing = ShutdownTiming::new(args.ttl.unwrap_or(lock.core().settings().ttl), args.grace)?;
-    let target = request::build(&lock, &args, &key, selection.url());
-    let acquired = acquire::acquire(&lock, &args, &key, target, &mut signals).await?;
+    let target = request::build(&lock, args, key, selection.url());
+    let acquired = acquire::acquire(&lock, args, key, target, &mut signals).await?;
     let guard = acquired.guard();
     let timing = timing.fit_to_lease(guard.remaining());
-    let ending = run_command(&acquired, &lock, &args, timing, &reaper, &mut signals).await;
+    let ending = match failure {
+        Some(failure) => Err(failure),
+        None => run_command(&acquired, &lock, args, timing, &reaper, &mut signals).await,
+    };
     let ending = ending.unwrap_or_else(Ending::NotStarted);
-    Ok(finish(&acquired, &lock, &args, &ending, &mut signals).await)
+    Ok(finish(&acquired, &lock, args, &ending, &mut signals).await)
 }
 
 /// Checks what can be checked without connecting.
@@ -62,14 +81,16 @@ fn validate(args: &RunArgs) -> Result<(), Exit> {
     if args.max_hold.is_some() && args.max_hold <= args.min_hold {
         return Err(Exit::usage("--max-hold must be longer than --min-hold"));
     }
-    if let Some(command) = args.command.first() {
-        // Check that the command exists before acquiring. Otherwise a machine that lacks it would
-        // keep the lock for `--min-hold` and block the machines that can run it.
-        exec_shim::check_executable(command).map_err(|error| {
-            Exit::new(exec_shim::error_code(&error), exec_shim::error_message(command, &error))
-        })?;
-    }
+    misplaced::warn_about_lists(&args.any);
+    args.any.iter().for_each(|key| misplaced::warn_about_url(key, "key"));
     Ok(())
+}
+
+fn check_command(args: &RunArgs) -> Result<(), Exit> {
+    let Some(command) = args.command.first() else { return Ok(()) };
+    exec_shim::check_executable(command).map_err(|error| {
+        Exit::new(exec_shim::error_code(&error), exec_shim::error_message(command, &error))
+    })
 }
 
 /// Runs the command while the lock is held. Fails if it cannot be started.

@@ -29,22 +29,22 @@ impl Ending {
     /// The exit status, unless recording the success or releasing the lock fails.
     pub(super) fn exit(&self, args: &RunArgs) -> Exit {
         let (cause, status) = match self {
-            Self::Ran(cause, status) => (*cause, *status),
+            Self::Ran(cause, status) => (cause, *status),
             Self::NotStarted(exit) => return exit.clone(),
         };
         let code = status.map_or(exit::INTERNAL, child::exit_code);
         let description = child::describe(status);
         match cause {
-            ExitCause::LockLost => {
-                Exit::new(exit::LOST, format!("the lock was about to be lost; {description}"))
+            ExitCause::LockLost(reason) => {
+                Exit::new(exit::LOST, format!("{reason}; {description}"))
             }
             ExitCause::MaxHold(limit) => {
-                let limit = format_duration(limit);
+                let limit = format_duration(*limit);
                 Exit::new(exit::LOST, format!("--max-hold {limit} was reached; {description}"))
             }
             // A scheduler retries the job only after a non-zero exit code.
             ExitCause::Interrupted(signal) if code == 0 && args.is_job() => {
-                Exit::signal(signal, "running the job, so no success was recorded")
+                Exit::signal(*signal, "running the job, so no success was recorded")
             }
             ExitCause::Interrupted(_) | ExitCause::Finished => Exit::silent(code),
         }
@@ -61,15 +61,14 @@ impl Outcome {
     /// Combines `exit` with the result of the release. A lost lock takes precedence.
     pub(super) fn new(ending: &Ending, exit: Exit, release: Result<(), Error>) -> Self {
         match (ending, release) {
+            (Ending::Ran(ExitCause::LockLost(_), _), _) => Self { exit, lost: true },
             (Ending::Ran(_, status), Err(Error::Lost(lost))) => {
                 let reason = format!("{lost}; {}", child::describe(*status));
                 // If the success could not be recorded, keep the message that reports this.
                 let reason = exit.reason.filter(|_| ending.is_success()).unwrap_or(reason);
                 Self { exit: Exit::new(exit::LOST, reason), lost: true }
             }
-            (Ending::Ran(ExitCause::LockLost, _), _) | (_, Err(Error::Lost(_))) => {
-                Self { exit, lost: true }
-            }
+            (_, Err(Error::Lost(_))) => Self { exit, lost: true },
             (_, Err(error)) => {
                 stderr::print(format_args!(
                     "the release was not acknowledged, so the key may stay locked for up to its \

@@ -4,19 +4,21 @@ pub(crate) mod args;
 
 use std::convert::Infallible;
 
-use crate::{Error, Key};
+use crate::Error;
 use tokio::time::{MissedTickBehavior, interval};
 
 use self::args::WatchArgs;
 use crate::cli::output::exit::Exit;
 use crate::cli::output::stdout::{check_reader, print, print_json};
-use crate::cli::store;
 use crate::cli::store::key_state::KeyState;
 use crate::cli::store::selection::SelectedStore;
+use crate::cli::store::{self, misplaced};
 
 pub(crate) async fn watch(args: WatchArgs) -> Result<Infallible, Exit> {
-    let key = Key::new(args.key.as_str())?;
-    let lock = store::connect_to_read(&SelectedStore::resolve(&args.store)?).await?;
+    let key = misplaced::key(&args.key)?;
+    let selection = SelectedStore::resolve(&args.store)?;
+    selection.announce_default();
+    let lock = store::connect_to_read(&selection).await?;
     let mut ticks = interval(args.every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut previous: Option<KeyState> = None;

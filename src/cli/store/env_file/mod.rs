@@ -13,6 +13,7 @@ use self::parser::Value;
 use super::text_file;
 use crate::cli::output::exit::Exit;
 use crate::cli::output::warnings;
+use crate::config::text_file::describe_false_space;
 
 /// The variables whose value is the path of a file.
 const PATH_VARIABLES: [&str; 2] = ["LOCKKIT_URL_FILE", "LOCKKIT_CONFIG"];
@@ -56,7 +57,11 @@ impl Variables {
                 warnings::print_once(format!("{}: {error}", path.display()).into());
                 parser::parse_line_by_line(&text)
             }
-            Err(error) => return Err(Exit::usage(format!("{}: {error}", path.display()))),
+            Err(error @ parser::Error::NotAnAssignment { line }) => {
+                let cause = text.lines().nth(line - 1).and_then(describe_false_space);
+                let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
+                return Err(Exit::usage(format!("{}: {error}{cause}", path.display())));
+            }
         };
         for (name, _) in values.iter().filter(|(name, value)| value.has_bare_variable(name)) {
             let warning = format!(

@@ -15,7 +15,12 @@ fn listed(store: &Fixture, key: &str) -> Value {
     });
     // The current version may have more fields.
     for (field, value) in released.as_object().unwrap() {
-        assert_eq!(&current[field], value, "`{field}` differs: {released} and {current}");
+        // In the release, a running retry hides that the job is due.
+        let is_corrected = field == "next_due" && current["state"] == "running";
+        assert!(
+            &current[field] == value || is_corrected,
+            "`{field}` differs: {released} and {current}"
+        );
     }
     current
 }

@@ -44,7 +44,7 @@ fn redis_survives_client_side_faults() {
     assert!(Some(notified) == acquired || reported == (Some(notified) < acquired), "{partition}");
     assert!(partition["errors"]["lost: expired"].as_u64() >= Some(1), "{partition}");
 
-    assert!(run.output.stderr.contains("fault 6 of 6"), "{}", run.output.stderr);
+    assert!(run.output.stderr.contains("fault 5 of 5"), "{}", run.output.stderr);
     run.assert_never_shows(PASSWORD);
     redis.assert_unchanged();
 }

@@ -12,7 +12,7 @@ fn is_stopped(pid: Pid) -> bool {
 
 fn start_until_paused(sandbox: &Sandbox, redis: &SharedRedis) -> Job {
     let job = start(sandbox, TTL, &["--faults", &redis.url]);
-    wait_until("the second fault starts", || job.stderr().contains("fault 2 of 6"));
+    wait_until("the second fault starts", || job.stderr().contains("fault 2 of "));
     wait_until("a holder is paused", || {
         // Scanning all processes is expensive, and the pause lasts for seconds.
         std::thread::sleep(std::time::Duration::from_millis(50));
@@ -29,7 +29,7 @@ fn ctrl_c_while_a_holder_is_paused() {
     let run = Run::finish(130, &sandbox, job);
     redis.assert_unchanged();
     run.survived("kill");
-    for fault in ["pause", "partition", "reset", "slow", "host"] {
+    for fault in ["pause", "partition", "reset", "slow"] {
         run.assert_not_tested(0, fault, "interrupted");
     }
     run.assert_never_shows(PASSWORD);

@@ -12,9 +12,12 @@ const TTL: &str = "1s";
 
 fn assert_no_network_faults(url: &str, reason: &str) {
     let run = Run::expect(0, TTL, &["--faults", url]);
-    for fault in ["partition", "reset", "slow", "host"] {
+    let is_file = url.starts_with("sqlite:");
+    for fault in ["partition", "reset", "slow"] {
         run.assert_not_tested(0, fault, reason);
+        assert_eq!(run.trial(0, fault)["not_applicable"] == true, is_file, "{fault}");
     }
+    assert_eq!(run.trial(0, "host")["result"], "not_tested");
     // The faults that need no proxy still run. A stall of the machine can spoil one of them.
     let tested = ["kill", "pause"].iter().any(|fault| run.trial(0, fault)["result"] == "tested");
     assert!(tested, "{}", run.output.stdout);
@@ -22,7 +25,7 @@ fn assert_no_network_faults(url: &str, reason: &str) {
 
 #[test]
 fn sqlite_has_no_network() {
-    assert_no_network_faults("sqlite:locks.db", "no TCP hosts");
+    assert_no_network_faults("sqlite:locks.db", "a local file");
 }
 
 #[test]

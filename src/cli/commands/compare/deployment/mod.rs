@@ -115,14 +115,16 @@ pub(super) async fn inspect_all(candidates: &[Candidate]) -> Vec<Inspection> {
 async fn inspect(candidate: &Candidate) -> Inspection {
     let Candidate { url, clients, .. } = candidate;
     let mut examination = Examination::default();
+    let mut failed_check = None;
     if let Some(clients) = clients.first_chunk()
         && let Err((check, _)) = doctor::run_all(url, clients, &mut examination).await
     {
         // The error is omitted, because it may describe another holder of the test key.
         let text = format!("the check `{check}` failed; run `lockkit doctor` for the cause");
         examination.findings.push(Finding::new(Check::Health, Status::Failed, text).topic(check));
+        failed_check = Some(check);
     }
-    let verdict = Verdict::new(candidate.capabilities(), &examination.findings);
+    let verdict = Verdict::new(candidate.capabilities(), &examination.findings, failed_check);
     Inspection::new(url, &examination, verdict)
 }
 
@@ -163,8 +165,10 @@ impl Inspection {
         let warnings = warnings(examination, &redactor);
         let checks = Some(checks_made(examination));
         let failures = failures(&examination.findings, &redactor);
-        verdict.reason = redactor.apply(&verdict.reason);
-        verdict.remedy = verdict.remedy.map(|remedy| redactor.apply(&remedy));
+        let Verdict { reason, remedy, obstacles, .. } = &mut verdict;
+        for text in std::iter::once(reason).chain(remedy).chain(obstacles) {
+            *text = redactor.apply(text);
+        }
         Self { deployment: Deployment { servers, warnings, checks, failures }, verdict, redactor }
     }
 
@@ -258,11 +262,12 @@ mod tests {
         let unreachable = "gamma:1 (member `gamma`) is unreachable";
         examination.findings.push(warning(Check::Health, unreachable));
 
-        let reason = "alpha:1 is down".to_owned();
-        let verdict = Verdict { rating: Rating::Unknown, reason, remedy: None };
+        let mut verdict = Verdict::plain(Rating::Unknown, "alpha:1 is down");
+        verdict.obstacles.push("beta:1 is down".to_owned());
         let Inspection { deployment, verdict, .. } =
             Inspection::new("etcd://alpha:1", &examination, verdict);
         assert_eq!(verdict.reason, "server 1 is down");
+        assert_eq!(verdict.obstacles, ["server 2 is down"]);
         let settings = serde_json::json!([{"check": "role", "text": "a follower of server 1"}]);
         let expected = serde_json::json!({
             "servers": [

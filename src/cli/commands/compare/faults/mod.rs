@@ -29,14 +29,24 @@ const DEFAULT_TTL: Duration = Duration::from_secs(3);
 /// On a busy machine, a fault can miss the hold that it was aimed at.
 const BUILT_IN_RETRIES: u32 = 1;
 
+/// Each fault, with each service that it can happen to.
+fn trials<'a>(
+    faults: &'a [Fault],
+    candidates: &'a [Candidate],
+) -> impl Iterator<Item = (&'a Fault, &'a Candidate)> {
+    let all = faults.iter().flat_map(|fault| candidates.iter().map(move |each| (fault, each)));
+    all.filter(|(fault, candidate)| network::exemption(fault, &candidate.url).is_none())
+}
+
 /// Prints how long the trials will take.
 pub(super) fn announce(args: &CompareArgs, faults: &[Fault], candidates: &[Candidate]) {
     if faults.is_empty() {
         return;
     }
-    let ttls =
-        |fault| candidates.iter().map(|candidate| ttl(args, fault, candidate)).sum::<Duration>();
-    let total: Duration = faults.iter().map(|f| ttls(f) * if f.is_command() { 2 } else { 3 }).sum();
+    let duration = |(fault, candidate): (&Fault, &Candidate)| {
+        ttl(args, fault, candidate) * if fault.is_command() { 2 } else { 3 }
+    };
+    let total: Duration = trials(faults, candidates).map(duration).sum();
     let total = humantime::format_duration(Duration::from_secs(total.as_secs().max(1)));
     let commands = match faults.iter().any(Fault::is_command) {
         true => ", plus the run time of the commands",
@@ -58,7 +68,8 @@ pub(super) async fn run(
         return None;
     }
     let mut subjects: Vec<_> = candidates.iter().map(Subject::new).collect();
-    let (mut number, total) = (0, faults.len() * candidates.len());
+    let mut number = 0;
+    let total = trials(faults, candidates).count();
     let progress = progress_bar(total as u64);
     let mut interruption = None;
     // Services may share servers, so no command runs before the last built-in fault.
@@ -68,11 +79,14 @@ pub(super) async fn run(
             progress.finish_and_clear();
         }
         for (subject, service) in subjects.iter_mut().zip(&mut report.services) {
-            number += 1;
             subject.ttl = ttl(args, fault, subject.candidate);
-            let outcome = if interruption.is_some() {
+            let exemption = network::exemption(fault, &subject.candidate.url);
+            let outcome = if let Some(reason) = exemption {
+                Outcome::NotTested { reason: reason.to_owned() }
+            } else if interruption.is_some() {
                 Outcome::NotTested { reason: INTERRUPTED.to_owned() }
             } else {
+                number += 1;
                 let label = format!("{}: {}", service.name, fault.name());
                 if progress.is_hidden() || progress.is_finished() {
                     stderr::print(format!("fault {number} of {total}: {label}"));
@@ -92,9 +106,13 @@ pub(super) async fn run(
                     }
                 }
             };
-            let (fault, custom) = (fault.name().to_owned(), fault.is_command());
-            service.injected_faults.push(Trial { fault, custom, outcome });
-            progress.inc(1);
+            service.injected_faults.push(Trial {
+                fault: fault.name().to_owned(),
+                custom: fault.is_command(),
+                not_applicable: exemption.is_some(),
+                outcome,
+            });
+            progress.set_position(number);
         }
     }
     // A signal may have arrived during the last clean-up.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use lockkit_measure::proxy::{Policy, Proxy, Toward};
 
+use super::fault::Fault;
 use crate::backend::url::{Address, Authority};
 use crate::cli::output::stderr;
 use crate::connect::registry;
@@ -64,6 +65,16 @@ impl UrlTemplate {
     }
 }
 
+/// Returns the reason if `fault` cannot happen to the store at `url`.
+pub(super) fn exemption(fault: &Fault, url: &str) -> Option<&'static str> {
+    let is_file = registry::parse(url).is_some_and(|(_, backend)| backend.has_path);
+    if fault.is_network() && is_file {
+        return Some("the store is a local file");
+    }
+    let has_one_host = UrlTemplate::parse(url).is_ok_and(|url| url.hosts.len() == 1);
+    (*fault == Fault::Host && has_one_host).then_some("the URL has only one host")
+}
+
 /// The servers of a store whose traffic passes through proxies.
 pub(super) struct Network {
     template: UrlTemplate,
@@ -118,10 +129,6 @@ impl Network {
             }
             false => Ok(network),
         }
-    }
-
-    pub(super) fn hosts(&self) -> usize {
-        self.servers.len()
     }
 
     pub(super) fn route(&self) -> io::Result<Route> {

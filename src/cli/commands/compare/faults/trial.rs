@@ -125,9 +125,6 @@ impl Trial<'_, '_> {
                 None => network.insert(Network::probe(&candidate.url, key, *ttl).await),
             };
             let network = network.as_ref().map_err(String::clone)?;
-            if *self.fault == Fault::Host && network.hosts() < 2 {
-                return Err("the URL has only one host".to_owned());
-            }
             for _ in 0..HOLDERS {
                 self.routes.push(network.route().map_err(proxy_failed)?);
             }

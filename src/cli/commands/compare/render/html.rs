@@ -11,6 +11,16 @@ use crate::cli::output::escaped;
 const STYLE: &str = include_str!("page.css");
 
 pub(in crate::cli::commands::compare) fn page(report: &Report, sections: &[Section]) -> String {
+    let is_chart = |content: &Section| matches!(content.figure, Some(Figure::Charts(_)));
+    let main_chart = sections.iter().position(is_chart);
+    let mut ordered: Vec<_> =
+        sections.iter().map(|content| (content, content.is_headline)).collect();
+    if let Some(index) = main_chart {
+        // It follows the sections that open the page.
+        let opening = sections.iter().take_while(|content| content.is_headline).count();
+        let (chart, _) = ordered.remove(index);
+        ordered.insert(opening.min(index), (chart, true));
+    }
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -22,18 +32,18 @@ pub(in crate::cli::commands::compare) fn page(report: &Report, sections: &[Secti
             }
             body {
                 h1 { (TITLE) }
-                @for content in sections { (section(report, content)) }
+                @for (content, is_unfolded) in ordered { (section(report, content, is_unfolded)) }
             }
         }
     };
     page.into_string()
 }
 
-fn section(report: &Report, content: &Section) -> Markup {
+fn section(report: &Report, content: &Section, is_unfolded: bool) -> Markup {
     let body = section_body(report, content);
     html! {
         section {
-            @if content.is_headline {
+            @if is_unfolded {
                 h2 { (content.title) }
                 (body)
             } @else {

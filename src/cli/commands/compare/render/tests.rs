@@ -190,7 +190,12 @@ fn tested(fault: &str, change: impl FnOnce(&mut Observed)) -> Trial {
     let mut observed =
         Observed { ttl_ms: 3000, longest_gap_ms: 3100, recovery_ms: Some(7), ..<_>::default() };
     change(&mut observed);
-    Trial { fault: fault.to_owned(), custom: false, outcome: Outcome::Tested(Box::new(observed)) }
+    Trial {
+        fault: fault.to_owned(),
+        custom: false,
+        not_applicable: false,
+        outcome: Outcome::Tested(Box::new(observed)),
+    }
 }
 
 fn not_tested(fault: &str, reason: &str) -> Trial {
@@ -228,6 +233,21 @@ fn the_summary_names_the_fault_behind_each_result() {
         "| - | **not tested** | - | - | - | - | - |",
     ];
     assert_eq!(rows[..4], expected);
+}
+
+#[test]
+fn the_main_chart_is_not_folded() {
+    let [.., html] = pages(&golden(), &[]);
+    let (unfolded, folded) = html.split_once("<details>").unwrap();
+    assert!(unfolded.contains("Cycles per second") && !folded.contains("Uncontended:"), "{html}");
+}
+
+#[test]
+fn a_fault_that_cannot_happen_is_not_a_gap() {
+    let host = Trial { not_applicable: true, ..not_tested("host", "one host") };
+    let rows = rows(vec![tested("pause", |_| {}), host]).join("\n");
+    assert!(rows.contains("| 1 tested |") && rows.contains("| does not apply |"), "{rows}");
+    assert!(!rows.contains("not tested"), "{rows}");
 }
 
 #[test]

@@ -53,7 +53,8 @@ pub(super) fn sections(report: &Report) -> Vec<Section> {
 fn section(report: &Report, fault: &str) -> Option<Section> {
     let columns = COLUMNS.map(|(name, _)| name);
     let section = table(&format!("Fault: {fault}"), &columns, &[], report, |service| {
-        Some(service.trial(fault)?.observed().map_or_else(not_tested, |seen| cells(service, seen)))
+        let trial = service.trial(fault)?;
+        Some(trial.observed().map_or_else(|| without_results(trial), |seen| cells(service, seen)))
     })?;
     let mut remarks: Vec<(String, String)> = Vec::new();
     for service in &report.services {
@@ -84,8 +85,9 @@ fn description(fault: &str) -> &'static str {
     }
 }
 
-fn not_tested() -> Vec<Text> {
+fn without_results(trial: &Trial) -> Vec<Text> {
     let cell = |(name, _)| match name {
+        "two holders" if trial.not_applicable => "does not apply".into(),
         "two holders" => Text::caution("not tested"),
         _ => or_dash(None),
     };
@@ -132,6 +134,9 @@ pub(super) fn stale_writes(service: &Service, observed: &Observed) -> Text {
 fn remark(trial: &Trial) -> Option<String> {
     let observed = match &trial.outcome {
         Outcome::Tested(observed) => observed,
+        Outcome::NotTested { reason } if trial.not_applicable => {
+            return Some(format!("does not apply: {reason}"));
+        }
         Outcome::NotTested { reason } => return Some(format!("not tested: {reason}")),
     };
     let mut parts = Vec::new();

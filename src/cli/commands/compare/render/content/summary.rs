@@ -200,7 +200,7 @@ fn all_stale_writes(service: &Service) -> Option<Text> {
 }
 
 fn coverage(service: &Service) -> Text {
-    let total = service.injected_faults.len();
+    let total = service.injected_faults.iter().filter(|trial| !trial.not_applicable).count();
     let shortfalls = [
         (total - service.tested_faults().count(), "not tested"),
         (count(service, Effect::Invisible), "had no visible effect"),

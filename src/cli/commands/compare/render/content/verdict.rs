@@ -13,7 +13,7 @@ pub(super) fn section(report: &Report) -> Option<Section> {
              With \"efficiency only\", a fault can admit two, so the lock can only avoid duplicate \
              work. \"unknown\" means that a check could not be made",
         ),
-        ("reason", "the main cause, and its remedy"),
+        ("reason", "the main cause and its remedy, followed by any other obstacles"),
         ("speed", "uncontended cycles per second"),
     ];
     let section = table("Verdict", &notes.map(|(name, _)| name), &notes, report, |service| {

@@ -1,0 +1,86 @@
+//! Detects `--unsafe-no-fsync`, with which a member commits entries without syncing its log.
+//!
+//! The API does not reveal the flag, but the member's metrics count both. They are read from the
+//! client port, and only without TLS.
+
+use std::time::Duration;
+
+use lockkit_core::support::{Check, Finding, Status};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::client::Endpoint;
+use crate::shared::Shared;
+
+const MAX_RESPONSE_LEN: u64 = 1 << 20;
+
+/// A member may count a commit just before its sync, but no further one until that has finished.
+const WRITES: usize = 3;
+
+#[derive(Debug, Clone, Copy)]
+struct Counters {
+    commits: u64,
+    syncs: u64,
+}
+
+impl Shared {
+    /// Few clients can read the metrics, so an unknown setting is only a note.
+    pub(super) async fn check_fsync(&self, member: &Endpoint, timeout: Duration) -> Finding {
+        let syncs = || self.syncs_its_log(member, timeout);
+        match *member.syncs_its_log.get_or_init(syncs).await {
+            Some(true) => Finding::new(Check::NoFsync, Status::Passed, "the log is synced to disk"),
+            Some(false) => Finding::warning(
+                Check::NoFsync,
+                "the server does not sync its log (`--unsafe-no-fsync`): after a power failure, two \
+                 clients can hold the same lock",
+                "remove that flag",
+            ),
+            None => {
+                let cause = "a client sees `--unsafe-no-fsync` only in `/metrics`, without TLS";
+                let finding = Finding::new(Check::Other, Status::NotChecked, cause).topic("disk");
+                finding.remedy("check that it is not set")
+            }
+        }
+    }
+
+    async fn syncs_its_log(&self, member: &Endpoint, timeout: Duration) -> Option<bool> {
+        let address = member.plain_address.as_deref()?;
+        let mut before = read_counters(address, timeout).await?;
+        let mut unsynced = 0;
+        // A follower may learn of a commit only with the next write.
+        for _ in 0..WRITES * 2 {
+            self.write_nothing(timeout).await.ok()?;
+            let after = read_counters(address, timeout).await?;
+            if after.syncs != before.syncs {
+                return Some(true);
+            }
+            unsynced += usize::from(after.commits > before.commits);
+            if unsynced == WRITES {
+                return Some(false);
+            }
+            before = after;
+        }
+        None
+    }
+}
+
+async fn read_counters(address: &str, timeout: Duration) -> Option<Counters> {
+    let request = async {
+        let mut stream = TcpStream::connect(address).await?;
+        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
+        let mut response = Vec::new();
+        stream.take(MAX_RESPONSE_LEN).read_to_end(&mut response).await?;
+        std::io::Result::Ok(response)
+    };
+    let response = tokio::time::timeout(timeout, request).await.ok()?.ok()?;
+    let metrics = String::from_utf8_lossy(&response);
+    // Large values have an exponent.
+    let count = |name: &str| {
+        let parse = |line: &str| line.strip_prefix(name)?.trim().parse::<f64>().ok();
+        metrics.lines().find_map(parse).map(|count| count as u64)
+    };
+    Some(Counters {
+        commits: count("etcd_server_proposals_committed_total")?,
+        syncs: count("etcd_disk_wal_fsync_duration_seconds_count")?,
+    })
+}

@@ -1,0 +1,79 @@
+//! Recognizes a key or prefix that was probably meant as something else.
+//!
+//! Any text is a valid key, so these mistakes only cause warnings.
+
+use lockkit_core::url::{ConnectUrl, shown};
+
+use crate::Key;
+use crate::cli::output::exit::Exit;
+use crate::cli::output::warnings;
+use crate::connect::registry;
+
+/// Converts an argument to a key, and warns if it looks like the URL of a store.
+pub(crate) fn key(text: &str) -> Result<Key, Exit> {
+    warn_about_url(text, "key");
+    Ok(Key::new(text)?)
+}
+
+/// `role` is what the argument is used as.
+pub(crate) fn warn_about_url(text: &str, role: &str) {
+    if let Some(description) = describe_url(text, role) {
+        warnings::print_once(description.into());
+    }
+}
+
+/// Describes the mistake if `text` looks like the URL of a store.
+pub(crate) fn describe_url(text: &str, role: &str) -> Option<String> {
+    is_store_url(text).then(|| {
+        format!(
+            "`{}` looks like the URL of a store, but is used as the {role}; to select a store, \
+             write `--url` before it",
+            shown(text)
+        )
+    })
+}
+
+/// A key such as `redis:lock:7` or `https://example.org/` is not.
+fn is_store_url(text: &str) -> bool {
+    let text = text.strip_prefix("migrate:").unwrap_or(text);
+    let Some((scheme, rest)) = text.split_once(':') else { return false };
+    let Ok(url) = ConnectUrl::parse(&format!("{scheme}:")) else { return false };
+    let is_file = rest.contains('/') || [".db", ".sqlite"].iter().any(|end| rest.contains(end));
+    match registry::find(&url) {
+        Ok(backend) if backend.has_path => is_file,
+        Ok(_) => rest.starts_with("//"),
+        Err(_) => rest.starts_with("//") && registry::is_disabled(url.scheme()),
+    }
+}
+
+/// Warns if one of the keys of `--any` looks like a list of keys.
+pub(crate) fn warn_about_lists(keys: &[String]) {
+    let is_list = |key: &&String| {
+        key.contains([',', '\n']) || (keys.len() == 1 && key.contains(char::is_whitespace))
+    };
+    if let Some(key) = keys.iter().find(is_list) {
+        let warning = format!(
+            "`{}` is used as one key; give --any each key as an argument of its own, as in \
+             `--any gpu:0 gpu:1`",
+            shown(key)
+        );
+        warnings::print_once(warning.into());
+    }
+}
+
+#[cfg(test)]
+#[cfg(feature = "redis")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_urls_of_stores_are_recognized() {
+        for url in ["redis://h", "zk://h/x", "sqlite:locks.db", "sqlite:/a", "migrate:redis://a|b"]
+        {
+            assert!(is_store_url(url), "{url}");
+        }
+        for key in ["", "a", "redis:lock:7", "redis:", "sqlite:vacuum", "https://example.org/a"] {
+            assert!(!is_store_url(key), "{key}");
+        }
+    }
+}
