@@ -75,7 +75,7 @@ pub(crate) fn parse() -> Result<Command, Exit> {
             error.remove(ContextKind::Suggested);
             let text = redact(&error.render().to_string(), lossy_args());
             let mut text = text.trim_end().trim_start_matches("error: ").to_owned();
-            let hint = negative_key_hint(lossy_args().skip(1));
+            let hint = negative_key_hint(&definition, lossy_args().skip(1));
             if let Some(hint) = hint.filter(|_| error.kind() == ErrorKind::UnknownArgument) {
                 text.push_str(&format!("\n\n{hint}"));
             } else if lacks_separator(lossy_args().skip(1)) {
@@ -113,11 +113,26 @@ fn lacks_separator(args: impl Iterator<Item = String>) -> bool {
 }
 
 /// Explains how to write a negative number among the arguments, such as an advisory lock's ID.
-fn negative_key_hint(mut args: impl Iterator<Item = String>) -> Option<String> {
-    let command = args.next()?;
-    let mut own = args.take_while(|arg| arg != "--");
-    let number = own.find(|arg| arg.starts_with('-') && arg.parse::<i64>().is_ok())?;
-    Some(match &*command {
+fn negative_key_hint(
+    definition: &clap::Command,
+    args: impl Iterator<Item = String>,
+) -> Option<String> {
+    let own: Vec<_> = args.take_while(|arg| arg != "--").collect();
+    let command = definition.find_subcommand(own.first()?)?;
+    let is_negative = |arg: &String| arg.starts_with('-') && arg.parse::<i64>().is_ok();
+    let [previous, number] = own.windows(2).find(|pair| is_negative(&pair[1]))? else {
+        return None;
+    };
+    let takes_number = |flag: &clap::Arg| {
+        let long = flag.get_long().map(|long| format!("--{long}"));
+        let short = flag.get_short().map(|short| format!("-{short}"));
+        let is_previous = [long, short].contains(&Some(previous.clone()));
+        is_previous && flag.get_action().takes_values()
+    };
+    if !["--key", "--any"].contains(&&**previous) && command.get_arguments().any(takes_number) {
+        return None;
+    }
+    Some(match command.get_name() {
         "run" => format!("If {number} is a key, write `--key={number}` or `--any={number}`."),
         _ => format!("If {number} is a key, write `-- {number}` after the flags."),
     })

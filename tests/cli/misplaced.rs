@@ -71,6 +71,9 @@ fn the_hint_for_a_negative_key_works() {
         assert!(output.code == Some(64) && output.stderr.contains(hint), "{output:?}");
         assert_eq!(lockkit(&sandbox, right).code, Some(code));
     }
-    let other_mistake = lockkit(&sandbox, &["run", "--nosuch", "key", "--", "head", "-1"]);
-    assert!(!other_mistake.stderr.contains("--key=-1"), "{other_mistake:?}");
+    for flag in ["--nosuch=1", "--ttl=1s --wait -1"] {
+        let args = format!("run {flag} key -- head -1");
+        let output = lockkit(&sandbox, &args.split(' ').collect::<Vec<_>>());
+        assert!(output.code == Some(64) && !output.stderr.contains("is a key"), "{output:?}");
+    }
 }

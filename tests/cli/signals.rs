@@ -126,10 +126,13 @@ fn sigterm_reaches_the_command_of_a_nested_lock_once() {
 /// Starts a command that counts SIGTERM in the file `got`. It exits shortly after SIGHUP.
 #[cfg(target_os = "linux")]
 fn count_sigterm(sandbox: &Sandbox) -> Job {
-    let script = "trap 'echo >> got' TERM; trap 'quit=1' HUP; echo $$ > pid; \
-                  until [ $quit ]; do sleep 0.01; done; sleep 0.1";
+    let script = "trap 'echo >> got' TERM; trap 'quit=1' HUP; trap 'touch ready' USR1; \
+                  echo $$ > pid; until [ $quit ]; do sleep 0.01; done; sleep 0.1";
     let job = sandbox.run(&[], script);
     sandbox.read_pid("pid");
+    // This shows that lockkit has noticed the start of the command.
+    job.signal(Signal::USR1);
+    sandbox.wait_for("ready");
     job
 }
 
@@ -149,7 +152,7 @@ fn sigterm_to_every_process_reaches_the_command_once() {
     assert_eq!((job.wait().code, sandbox.read("got").as_str()), (Some(0), "\n"));
 }
 
-/// `kill $(pidof lockkit)` misses the command.
+/// Signalling every process of lockkit's executable misses the command.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_signal_to_the_supervisor_hides_no_repeated_one() {

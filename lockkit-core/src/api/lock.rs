@@ -127,6 +127,8 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// Returns diagnostics from each server. If there are several, an unresponsive one is only
     /// named in the warnings of the first. The list is empty for backends without a server.
     ///
+    /// Like [`ping`](Self::ping), a check may send writes that leave no data.
+    ///
     /// # Errors
     /// [`Error::Unsupported`] if the backend does not collect diagnostics, or any error of
     /// [`ping`](Self::ping).

@@ -43,8 +43,8 @@ impl Core {
         }
         let cause = format!(
             "the clock of {ahead} is at least {:?} ahead of that of {behind}, which exceeds the \
-             margin of {margin:?}: when it takes over, locks expire early and two clients can hold \
-             the same key",
+             margin of {margin:?}: a lock that moves to that server expires early, so two clients \
+             can hold the same key",
             rounded(lead)
         );
         Some(Finding::warning(Check::ClockSkew, cause, "synchronize the servers' clocks"))

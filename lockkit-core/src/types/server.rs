@@ -42,9 +42,11 @@ impl Server {
     /// Records that another `host` of the deployment did not respond, so that no check covers it.
     #[doc(hidden)]
     pub fn add_unchecked_host(&mut self, host: impl fmt::Display) {
-        let cause = format!("{host} could not be checked, because it did not respond or refused");
+        let cause =
+            format!("{host} could not be checked: it did not respond, or refused this client");
         let finding = Finding::new(Check::Settings, Status::NotChecked, cause);
-        let finding = finding.remedy("make it available, or remove it from the URL");
+        let finding =
+            finding.remedy("run `lockkit doctor` on that host alone for the cause, or remove it");
         self.add_general(finding.topic("server").level(Level::Danger));
     }
 

@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use crate::client::Endpoint;
 use crate::shared::Shared;
 
+const REQUEST: &[u8] = b"GET /metrics HTTP/1.0\r\n\r\n";
 const MAX_RESPONSE_LEN: u64 = 1 << 20;
 
 /// A member may count a commit just before its sync, but no further one until that has finished.
@@ -23,56 +24,69 @@ struct Counters {
     syncs: u64,
 }
 
+/// A request has failed or timed out, so another check may have a result.
+struct Inconclusive;
+
 impl Shared {
-    /// Few clients can read the metrics, so an unknown setting is only a note.
     pub(super) async fn check_fsync(&self, member: &Endpoint, timeout: Duration) -> Finding {
         let syncs = || self.syncs_its_log(member, timeout);
-        match *member.syncs_its_log.get_or_init(syncs).await {
-            Some(true) => Finding::new(Check::NoFsync, Status::Passed, "the log is synced to disk"),
-            Some(false) => Finding::warning(
+        match member.syncs_its_log.get_or_try_init(syncs).await {
+            Ok(Some(true)) => {
+                Finding::new(Check::NoFsync, Status::Passed, "the log is synced to disk")
+            }
+            Ok(Some(false)) => Finding::warning(
                 Check::NoFsync,
                 "the server does not sync its log (`--unsafe-no-fsync`): after a power failure, two \
                  clients can hold the same lock",
                 "remove that flag",
             ),
-            None => {
+            // Few clients can read the metrics, so this is only a note.
+            Ok(None) => {
                 let cause = "a client sees `--unsafe-no-fsync` only in `/metrics`, without TLS";
                 let finding = Finding::new(Check::Other, Status::NotChecked, cause).topic("disk");
                 finding.remedy("check that it is not set")
             }
+            Err(Inconclusive) => {
+                let cause = "the check of whether the server syncs its log did not complete";
+                Finding::new(Check::NoFsync, Status::NotChecked, cause)
+            }
         }
     }
 
-    async fn syncs_its_log(&self, member: &Endpoint, timeout: Duration) -> Option<bool> {
-        let address = member.plain_address.as_deref()?;
-        let mut before = read_counters(address, timeout).await?;
+    /// Returns `None` if the member does not serve its metrics to this client.
+    async fn syncs_its_log(
+        &self,
+        member: &Endpoint,
+        timeout: Duration,
+    ) -> Result<Option<bool>, Inconclusive> {
+        let Some(address) = &member.plain_address else { return Ok(None) };
+        let read = async || {
+            tokio::time::timeout(timeout, read_counters(address)).await.map_err(|_| Inconclusive)
+        };
+        let Some(mut before) = read().await? else { return Ok(None) };
         let mut unsynced = 0;
         // A follower may learn of a commit only with the next write.
         for _ in 0..WRITES * 2 {
-            self.write_nothing(timeout).await.ok()?;
-            let after = read_counters(address, timeout).await?;
+            self.write_nothing(timeout).await.map_err(|_| Inconclusive)?;
+            let after = read().await?.ok_or(Inconclusive)?;
             if after.syncs != before.syncs {
-                return Some(true);
+                return Ok(Some(true));
             }
             unsynced += usize::from(after.commits > before.commits);
             if unsynced == WRITES {
-                return Some(false);
+                return Ok(Some(false));
             }
             before = after;
         }
-        None
+        Err(Inconclusive)
     }
 }
 
-async fn read_counters(address: &str, timeout: Duration) -> Option<Counters> {
-    let request = async {
-        let mut stream = TcpStream::connect(address).await?;
-        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
-        let mut response = Vec::new();
-        stream.take(MAX_RESPONSE_LEN).read_to_end(&mut response).await?;
-        std::io::Result::Ok(response)
-    };
-    let response = tokio::time::timeout(timeout, request).await.ok()?.ok()?;
+async fn read_counters(address: &str) -> Option<Counters> {
+    let mut stream = TcpStream::connect(address).await.ok()?;
+    stream.write_all(REQUEST).await.ok()?;
+    let mut response = Vec::new();
+    stream.take(MAX_RESPONSE_LEN).read_to_end(&mut response).await.ok()?;
     let metrics = String::from_utf8_lossy(&response);
     // Large values have an exponent.
     let count = |name: &str| {

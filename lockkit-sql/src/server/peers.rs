@@ -57,13 +57,15 @@ fn unknown_standby(hosts: &[Host]) -> Option<Finding> {
     let checked = hosts.iter().filter_map(|host| host.checked.as_ref());
     let (_, primary) = checked.clone().find(|(properties, _)| properties.is_primary)?;
     let standbys = checked.filter(|(properties, _)| !properties.is_primary);
+    let standbys = standbys.map(|(_, report)| &report.identity);
+    let is_related = standbys.clone().all(|standby| standby.store == primary.identity.store);
     // Several hosts can lead to one server.
-    let standbys: HashSet<_> = standbys.map(|(_, report)| &report.identity.writer).collect();
-    if standbys.len() as u64 <= primary.replicas? {
+    let servers: HashSet<_> = standbys.map(|standby| &standby.writer).collect();
+    if is_related && primary.replicas.is_none_or(|replicas| servers.len() as u64 <= replicas) {
         return None;
     }
-    let cause = "the URL has more read-only servers than the primary has replicas, so one that \
-                 lacks a grant may take over";
+    let cause = "a read-only server in the URL does not replicate from the primary, so it may take \
+                 over without a grant";
     let finding = Finding::new(Check::Replication, Status::NotChecked, cause);
     Some(finding.remedy("list only the primary and its synchronous replicas"))
 }

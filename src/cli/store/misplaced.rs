@@ -39,17 +39,19 @@ fn is_store_url(text: &str) -> bool {
     let Some((scheme, rest)) = text.split_once(':') else { return false };
     let Ok(url) = ConnectUrl::parse(&format!("{scheme}:")) else { return false };
     let is_file = rest.contains('/') || [".db", ".sqlite"].iter().any(|end| rest.contains(end));
+    // Kubernetes needs nothing after its scheme.
+    let is_address = rest.starts_with(['/', '?']) || text == "k8s:";
     match registry::find(&url) {
         Ok(backend) if backend.has_path => is_file,
-        Ok(_) => rest.starts_with("//"),
-        Err(_) => rest.starts_with("//") && registry::is_disabled(url.scheme()),
+        Ok(_) => is_address,
+        Err(_) => is_address && registry::is_disabled(url.scheme()),
     }
 }
 
 /// Warns if one of the keys of `--any` looks like a list of keys.
 pub(crate) fn warn_about_lists(keys: &[String]) {
     let is_list = |key: &&String| {
-        key.contains([',', '\n']) || (keys.len() == 1 && key.contains(char::is_whitespace))
+        key.contains([',', ';', '\n']) || (keys.len() == 1 && key.contains(char::is_whitespace))
     };
     if let Some(key) = keys.iter().find(is_list) {
         let warning = format!(
@@ -68,8 +70,15 @@ mod tests {
 
     #[test]
     fn only_the_urls_of_stores_are_recognized() {
-        for url in ["redis://h", "zk://h/x", "sqlite:locks.db", "sqlite:/a", "migrate:redis://a|b"]
-        {
+        for url in [
+            "redis://h",
+            "zk://h/x",
+            "k8s:",
+            "redis+unix:/a",
+            "sqlite:locks.db",
+            "sqlite:/a",
+            "migrate:redis://a|b",
+        ] {
             assert!(is_store_url(url), "{url}");
         }
         for key in ["", "a", "redis:lock:7", "redis:", "sqlite:vacuum", "https://example.org/a"] {

@@ -66,11 +66,23 @@ fn a_postgres_standby_is_checked_like_its_primary() {
 fn a_postgres_host_that_is_unresponsive_or_no_replica_makes_the_verdict_unknown() {
     let builder = Postgres::builder().set("fsync", "on");
     let primary = builder.start().unwrap();
+    let url = |other: &Postgres| {
+        format!(
+            "postgres://postgres@{},{}/postgres?op_timeout=5s",
+            primary.address(),
+            other.address()
+        )
+    };
+    let standby = builder.start_standby_of(&primary).unwrap();
+    primary.make_synchronous(&standby).unwrap();
+    let cascaded = builder.start_standby_of(&standby).unwrap();
+    let both = url(&standby).replace("/postgres?", &format!(",{}/postgres?", cascaded.address()));
+    assert_verdict(&both, "unknown", "does not replicate");
+
     let other = builder.set("default_transaction_read_only", "on").start_unrelated().unwrap();
-    let url = format!("postgres://postgres@{},{}/postgres", primary.address(), other.address());
-    assert_verdict(&url, "unknown", "more read-only servers");
+    assert_verdict(&url(&other), "unknown", "does not replicate");
     other.process().stop().unwrap();
-    assert_verdict(&url, "unknown", &format!("{} could not be checked", other.address()));
+    assert_verdict(&url(&other), "unknown", &format!("{} could not be checked", other.address()));
 }
 
 #[test]

@@ -44,13 +44,8 @@ fn check_redis(scheme: &str, servers: &[Redis]) {
     report_on_empty_store(&url);
     for server in servers {
         let persistence = server.command(&["INFO", "persistence"]).unwrap().text();
-        assert!(
-            persistence.contains(
-                "rdb_changes_since_last_save:0
-"
-            ),
-            "{persistence}"
-        );
+        let is_unchanged = persistence.lines().any(|line| line == "rdb_changes_since_last_save:0");
+        assert!(is_unchanged, "{persistence}");
         server.command(&command.split(' ').collect::<Vec<_>>()).unwrap();
     }
     check(&url, &url.replace("://", "://reader:pw@"), 77);

@@ -10,7 +10,7 @@ use lockkit_core::support::{Check, Finding, Level, Mutex};
 pub(crate) struct Identity {
     /// Survives a failover: PostgreSQL's system identifier, or the ID of a MySQL cluster. A MySQL
     /// primary has none in common with its replicas.
-    pub(super) store: Option<String>,
+    pub(crate) store: Option<String>,
     /// Equal for hosts that may accept writes at the same time: routes to one running server, or
     /// nodes of one cluster. Unlike `store`, it differs between a server and its promoted copy.
     pub(crate) writer: Option<String>,

@@ -80,7 +80,7 @@ fn ignored_quorum(values: &Values) -> Option<Finding> {
         name.trim()
     );
     let remedy = "turn it off in `wsrep_provider_options` on every node";
-    Some(Finding::warning(Check::Replication, cause, remedy).level(Level::FailoverRisk))
+    Some(Finding::warning(Check::SeparateStores, cause, remedy).level(Level::FailoverRisk))
 }
 
 fn engine(values: &Values) -> Option<Finding> {

@@ -86,7 +86,8 @@ pub(super) async fn check(
     ];
     let [store, writer] = ["store", "writer"].map(|name| values.get(name).map(str::to_owned));
     let identity = Identity { store, writer };
-    let replicas = values.get("standby_names").map(|_| values.all("physical").len() as u64);
+    let standbys = values.all("physical").into_iter().filter(|name| !ARCHIVERS.contains(name));
+    let replicas = values.get("standby_names").map(|_| standbys.count() as u64);
     Ok(Report { findings: findings.into_iter().flatten().collect(), identity, replicas })
 }
 

@@ -36,7 +36,7 @@ impl Forwarder {
         self.interruption
     }
 
-    /// Handles a signal from before the start of the command, which cannot have received it.
+    /// Handles a signal that may predate the command, and is therefore forwarded in any case.
     pub(super) fn on_early_signal(
         &mut self,
         signal: Signal,

@@ -82,6 +82,10 @@ pub(crate) async fn monitor(
             () = terminal.resume_due() => terminal.resume(child),
             _ = tick.tick() => {
                 send_deadline(guard, timing, child);
+                // After a pause, the timer can fire before a signal is noticed.
+                while let Some(received) = signals.try_receive() {
+                    forwarder.on_signal(received, child, terminal);
+                }
                 forwarder.discard_old_evidence(child);
             }
         }
