@@ -121,7 +121,7 @@ fn a_paused_zookeeper_member_makes_the_verdict_unknown() {
 #[test]
 fn a_paused_etcd_member_is_not_checked() {
     let cluster = EtcdCluster::start().unwrap();
-    let url = format!("etcd://{}", cluster.hosts());
+    let url = format!("etcd://{}?op_timeout=4s", cluster.hosts());
     let report = doctor(&url);
     assert!(findings(&report, "settings", "not_checked").is_empty(), "{report:#}");
     assert!(findings(&report, "no-fsync", "failed").is_empty(), "{report:#}");
@@ -161,9 +161,10 @@ fn a_log_that_is_never_synced_admits_two_holders() {
         let zookeeper = Zookeeper::builder().set("forceSync", force_sync).start().unwrap();
         let etcd =
             Etcd::builder().arg(format!("--unsafe-no-fsync={}", !is_synced)).start().unwrap();
-        for url in
-            [format!("zk://{}?ttl=4s", zookeeper.address()), format!("etcd://{}", etcd.address())]
-        {
+        for url in [
+            format!("zk://{}?ttl=5s&op_timeout=5s", zookeeper.address()),
+            format!("etcd://{}?op_timeout=5s", etcd.address()),
+        ] {
             let report = doctor(&url);
             assert_eq!(findings(&report, "no-fsync", status).len(), 1, "{report:#}");
             assert!(is_synced || report["verdict"]["rating"] == "efficiency_only", "{report:#}");
