@@ -190,15 +190,20 @@ mod tests {
 
     use super::*;
 
-    /// The proxy's clock has stepped ahead since the client's last write.
-    #[test]
-    fn an_earlier_comparison_does_not_prove_an_expiry() {
+    /// A Lease of 30 s that was written at second 10.
+    fn held_lease() -> Record {
         let fields = json!([{ "time": "1970-01-01T00:00:10Z" }]);
         let record = Record::parse(json!({
             "metadata": { "name": "a", "uid": "u", "resourceVersion": "1", "managedFields": fields },
             "spec": { "holderIdentity": "h", "leaseDurationSeconds": 30 },
         }));
-        let record = record.unwrap();
+        record.unwrap()
+    }
+
+    /// The proxy's clock has stepped ahead since the client's last write.
+    #[test]
+    fn an_earlier_comparison_does_not_prove_an_expiry() {
+        let record = held_lease();
         let at = |date| ResponseTime { received: BootInstant::now(), date: Some(date) };
         let expiries = Expiries::new(Duration::from_secs(2));
         let has_expired = |is_compared| {
@@ -215,12 +220,7 @@ mod tests {
 
     #[test]
     fn a_reader_reports_an_expiry_only_if_both_clocks_show_it() {
-        let fields = json!([{ "time": "1970-01-01T00:00:10Z" }]);
-        let record = Record::parse(json!({
-            "metadata": { "name": "a", "uid": "u", "resourceVersion": "1", "managedFields": fields },
-            "spec": { "holderIdentity": "h", "leaseDurationSeconds": 30 },
-        }));
-        let record = record.unwrap();
+        let record = held_lease();
         let expiries = Expiries::new(Duration::from_secs(2));
         for (date, local, is_held) in [(70, 70, false), (70, 20, true), (20, 70, true)] {
             let time = ResponseTime { received: BootInstant::now(), date: Some(date) };

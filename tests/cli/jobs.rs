@@ -3,15 +3,11 @@
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::sandbox::{Output, Sandbox, wait_until};
+use crate::sandbox::{Sandbox, wait_until};
 use crate::schedule::daily;
 
-fn lockkit(sandbox: &Sandbox, args: &[&str]) -> Output {
-    sandbox.start(sandbox.lockkit(args).env("LOCKKIT_URL", sandbox.url())).wait()
-}
-
 fn json(sandbox: &Sandbox, prefix: &str) -> Value {
-    serde_json::from_str(&lockkit(sandbox, &["jobs", "--json", prefix]).stdout).unwrap()
+    serde_json::from_str(&sandbox.call(&["jobs", "--json", prefix]).stdout).unwrap()
 }
 
 #[test]
@@ -19,14 +15,14 @@ fn the_list_shows_how_each_job_has_ended() {
     let sandbox = Sandbox::new();
     let (schedule, at) = daily(2);
     let billing = ["run", "--schedule", &schedule, "--tz", "utc", "billing", "--", "sh", "-c"];
-    assert_eq!(lockkit(&sandbox, &[&billing[..], &["exit 3"]].concat()).code, Some(3));
+    assert_eq!(sandbox.call(&[&billing[..], &["exit 3"]].concat()).code, Some(3));
     let report = ["run", "--once-per", "1d", "report\u{1b}[2J\n", "--", "true"];
-    assert_eq!(lockkit(&sandbox, &report).code, Some(0));
+    assert_eq!(sandbox.call(&report).code, Some(0));
     let flags = ["--once-per", "1d", "--ttl", "3s", "--label", "web-2"];
     let running = sandbox.run(&flags, "touch held; exec sleep 600");
     sandbox.wait_for("held");
 
-    let output = lockkit(&sandbox, &["jobs"]);
+    let output = sandbox.call(&["jobs"]);
     let lines: Vec<_> = output.stdout.lines().collect();
     assert!(lines.len() == 4 && lines[0].ends_with("NEXT DUE"), "{output:?}");
     for (line, parts) in lines[1..].iter().zip([
@@ -49,7 +45,7 @@ fn the_list_shows_how_each_job_has_ended() {
 #[test]
 fn the_check_fails_only_after_the_grace_period() {
     let sandbox = Sandbox::new();
-    let check = |grace| lockkit(&sandbox, &["jobs", "--check", "--grace", grace]);
+    let check = |grace| sandbox.call(&["jobs", "--check", "--grace", grace]);
     let output = check("1m");
     assert_eq!((output.code, output.warnings_with("no job to check")), (Some(0), 1));
 
@@ -62,7 +58,7 @@ fn the_check_fails_only_after_the_grace_period() {
     assert!(output.code == Some(1) && output.stderr.contains("1m: `key`"), "{output:?}");
     let output = check("1h");
     assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));
-    assert_eq!(lockkit(&sandbox, &["jobs", "--grace", "1m"]).code, Some(0));
+    assert_eq!(sandbox.call(&["jobs", "--grace", "1m"]).code, Some(0));
 
     let (edited, _) = daily(60);
     assert_eq!(sandbox.run(&["--schedule", &edited, "--tz", "UTC"], "false").wait().code, Some(0));
@@ -73,9 +69,9 @@ fn the_check_fails_only_after_the_grace_period() {
 fn the_check_catches_a_job_that_is_no_longer_called() {
     let sandbox = Sandbox::new();
     assert_eq!(sandbox.run(&["--once-per", "100ms"], "true").wait().code, Some(0));
-    let check = || lockkit(&sandbox, &["jobs", "--check", "--grace", "0s"]).code;
+    let check = || sandbox.call(&["jobs", "--check", "--grace", "0s"]).code;
     wait_until("the job is overdue", || check() == Some(1));
-    assert_eq!(lockkit(&sandbox, &["forget", "key"]).code, Some(0));
+    assert_eq!(sandbox.call(&["forget", "key"]).code, Some(0));
     assert_eq!(check(), Some(0));
 }
 
@@ -87,8 +83,8 @@ fn a_job_of_an_earlier_release_is_not_reported_as_checked() {
     sandbox.create("locks.db", forget_details.to_owned());
     let job = json(&sandbox, "");
     assert!(job["state"] == "unknown" && job["overdue"].is_null(), "{job}");
-    assert_eq!(lockkit(&sandbox, &["jobs", "--check"]).warnings_with("not checked"), 1);
-    let strict = lockkit(&sandbox, &["jobs", "--check", "--strict"]);
+    assert_eq!(sandbox.call(&["jobs", "--check"]).warnings_with("not checked"), 1);
+    let strict = sandbox.call(&["jobs", "--check", "--strict"]);
     assert!(
         strict.code == Some(1) && strict.stderr.contains("state is unknown: `key`"),
         "{strict:?}"
@@ -101,10 +97,10 @@ fn inspect_shows_a_failure_and_calls_an_occurrence_by_its_name() {
     let (schedule, at) = daily(2);
     let flags = ["--schedule", &schedule, "--tz", "UTC"];
     assert_eq!(sandbox.run(&flags, "exit 3").wait().code, Some(3));
-    let output = lockkit(&sandbox, &["inspect", "key"]);
+    let output = sandbox.call(&["inspect", "key"]);
     assert!(output.stdout.contains("exit 3 after"), "{output:?}");
     assert_eq!(sandbox.run(&flags, "true").wait().code, Some(0));
-    let output = lockkit(&sandbox, &["inspect", "key"]);
+    let output = sandbox.call(&["inspect", "key"]);
     let expected = format!("last success for the occurrence at {}", at.trim_end_matches('Z'));
     assert!(output.stdout.contains(&expected), "{output:?}");
 }
@@ -112,7 +108,7 @@ fn inspect_shows_a_failure_and_calls_an_occurrence_by_its_name() {
 #[test]
 fn a_strict_check_needs_a_job() {
     let sandbox = Sandbox::new();
-    let strict = |prefix| lockkit(&sandbox, &["jobs", "--check", "--strict", prefix]);
+    let strict = |prefix| sandbox.call(&["jobs", "--check", "--strict", prefix]);
     assert_eq!(strict("").code, Some(1));
     assert_eq!(sandbox.run(&["--once-per", "1d"], "true").wait().code, Some(0));
     let output = strict("k");
@@ -127,7 +123,7 @@ fn a_running_retry_is_overdue_but_a_running_first_attempt_is_not() {
     for expected in [0, 1] {
         let attempt = sandbox.run(&["--once-per", "1d"], script);
         sandbox.wait_for("held");
-        let output = lockkit(&sandbox, &["jobs", "--strict", "--grace", "0s"]);
+        let output = sandbox.call(&["jobs", "--strict", "--grace", "0s"]);
         assert!(output.code == Some(expected) && output.stdout.contains("running"), "{output:?}");
         sandbox.write("fail", "");
         assert_eq!(attempt.wait().code, Some(3));
@@ -138,17 +134,17 @@ fn a_running_retry_is_overdue_but_a_running_first_attempt_is_not() {
 fn a_command_that_cannot_start_is_a_failed_attempt() {
     let sandbox = Sandbox::new();
     let missing = ["run", "--once-per", "1d", "key", "--", "./missing"];
-    let output = lockkit(&sandbox, &missing);
+    let output = sandbox.call(&missing);
     assert_eq!((output.code, output.stderr.lines().count()), (Some(127), 1), "{output:?}");
     let job = json(&sandbox, "");
     assert!(job["state"] == "failed" && job["last_attempt"]["exit_code"] == 127, "{job}");
 
     // Another machine has the command. This one still reports its error, and changes nothing.
     assert_eq!(sandbox.run(&["--once-per", "1d"], "true").wait().code, Some(0));
-    assert_eq!(lockkit(&sandbox, &missing).code, Some(127));
+    assert_eq!(sandbox.call(&missing).code, Some(127));
     assert_eq!(json(&sandbox, "")["state"], "ok");
 
     let no_store = [&["run", "--url", "sqlite:missing/locks.db"], &missing[1..]].concat();
-    let output = lockkit(&sandbox, &no_store);
+    let output = sandbox.call(&no_store);
     assert_eq!((output.code, output.warnings_with("no attempt was recorded")), (Some(127), 1));
 }

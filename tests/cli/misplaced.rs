@@ -1,10 +1,6 @@
 //! Arguments of the wrong kind.
 
-use crate::sandbox::{Output, Sandbox};
-
-fn lockkit(sandbox: &Sandbox, args: &[&str]) -> Output {
-    sandbox.start(sandbox.lockkit(args).env("LOCKKIT_URL", sandbox.url())).wait()
-}
+use crate::sandbox::Sandbox;
 
 #[test]
 fn a_url_as_a_key_or_prefix_causes_a_warning() {
@@ -21,7 +17,7 @@ fn a_url_as_a_key_or_prefix_causes_a_warning() {
             &["forget", key],
             &["release", "--force", "--yes", key],
         ] {
-            let output = lockkit(&sandbox, args);
+            let output = sandbox.call(args);
             assert!(matches!(output.code, Some(0 | 1)), "{args:?}: {output:?}");
             let found = (output.warnings_with("`--url`"), output.warnings_with("s3cret"));
             assert_eq!(found, (warnings, 0), "{args:?}: {output:?}");
@@ -33,9 +29,9 @@ fn a_url_as_a_key_or_prefix_causes_a_warning() {
 fn a_check_refuses_a_url_unless_it_is_the_key_of_a_job() {
     let sandbox = Sandbox::new();
     let url = "sqlite:/var/lib/shop.db";
-    assert_eq!(lockkit(&sandbox, &["jobs", "--check", url]).code, Some(64));
-    assert_eq!(lockkit(&sandbox, &["run", "--once-per", "1d", url, "--", "true"]).code, Some(0));
-    assert_eq!(lockkit(&sandbox, &["jobs", "--check", url]).code, Some(0));
+    assert_eq!(sandbox.call(&["jobs", "--check", url]).code, Some(64));
+    assert_eq!(sandbox.call(&["run", "--once-per", "1d", url, "--", "true"]).code, Some(0));
+    assert_eq!(sandbox.call(&["jobs", "--check", url]).code, Some(0));
 }
 
 #[test]
@@ -49,7 +45,7 @@ fn a_list_as_one_key_of_a_pool_causes_a_warning() {
         (&["gpu:0"], 0),
         (&["room 1", "room 2"], 0),
     ] {
-        let output = lockkit(&sandbox, &[&["run", "--any"], keys, &["--", "true"]].concat());
+        let output = sandbox.call(&[&["run", "--any"], keys, &["--", "true"]].concat());
         let found = (output.code, output.warnings_with("is used as one key"));
         assert_eq!(found, (Some(0), warnings), "{keys:?}: {output:?}");
     }
@@ -67,13 +63,13 @@ fn the_hint_for_a_negative_key_works() {
         ),
         (&["inspect", "-42"], "`-- -42`", &["inspect", "--", "-42"], 1),
     ] {
-        let output = lockkit(&sandbox, wrong);
+        let output = sandbox.call(wrong);
         assert!(output.code == Some(64) && output.stderr.contains(hint), "{output:?}");
-        assert_eq!(lockkit(&sandbox, right).code, Some(code));
+        assert_eq!(sandbox.call(right).code, Some(code));
     }
     for flag in ["--nosuch=1", "--ttl=1s --wait -1"] {
         let args = format!("run {flag} key -- head -1");
-        let output = lockkit(&sandbox, &args.split(' ').collect::<Vec<_>>());
+        let output = sandbox.call(&args.split(' ').collect::<Vec<_>>());
         assert!(output.code == Some(64) && !output.stderr.contains("is a key"), "{output:?}");
     }
 }

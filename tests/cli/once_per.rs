@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::sandbox::{Job, Output, Sandbox, wait_until};
+use crate::sandbox::{Job, Sandbox, wait_until};
 
 const DAILY: [&str; 2] = ["--once-per", "1d"];
 
@@ -30,12 +30,8 @@ fn runs(sandbox: &Sandbox, flags: &[&str]) -> bool {
     output.stdout == "ran\n"
 }
 
-fn lockkit(sandbox: &Sandbox, args: &[&str]) -> Output {
-    sandbox.start(sandbox.lockkit(args).env("LOCKKIT_URL", sandbox.url())).wait()
-}
-
 fn inspect_json(sandbox: &Sandbox) -> Value {
-    serde_json::from_str(&lockkit(sandbox, &["inspect", "--json", "key"]).stdout).unwrap()
+    serde_json::from_str(&sandbox.call(&["inspect", "--json", "key"]).stdout).unwrap()
 }
 
 #[test]
@@ -153,7 +149,7 @@ fn a_waiter_takes_over_only_if_the_other_run_fails() {
 fn a_job_that_lost_its_lock_is_not_recorded() {
     let sandbox = Sandbox::new();
     let job = running(&sandbox, &["--ttl", "10m"], "");
-    assert_eq!(lockkit(&sandbox, &["release", "--force", "--yes", "key"]).code, Some(0));
+    assert_eq!(sandbox.call(&["release", "--force", "--yes", "key"]).code, Some(0));
     sandbox.write("go", "0");
     let output = job.wait();
     assert_eq!(output.code, Some(76), "{output:?}");
@@ -179,8 +175,7 @@ fn a_success_that_cannot_be_recorded_is_an_error() {
 fn a_key_that_depends_on_the_time_is_refused() {
     let sandbox = Sandbox::new();
     for (template, code) in [("a:{date}", 64), ("{hour}", 64), ("{{date}}:{host}", 0)] {
-        let output =
-            lockkit(&sandbox, &["run", "--once-per", "1d", "--key", template, "--", "true"]);
+        let output = sandbox.call(&["run", "--once-per", "1d", "--key", template, "--", "true"]);
         assert_eq!(output.code, Some(code), "{output:?}");
         assert_eq!(output.stderr.contains("--once-per"), code == 64, "{output:?}");
     }
@@ -189,18 +184,18 @@ fn a_key_that_depends_on_the_time_is_refused() {
 #[test]
 fn inspect_shows_the_last_success_until_it_is_forgotten() {
     let sandbox = Sandbox::new();
-    let output = lockkit(&sandbox, &["forget", "key"]);
+    let output = sandbox.call(&["forget", "key"]);
     assert_eq!((output.code, &*output.stderr), (Some(1), "lockkit: `key` has no job record\n"));
     let before = SystemTime::now() - Duration::from_millis(1);
     assert!(runs(&sandbox, &[]));
     let report = inspect_json(&sandbox);
     let time = report["last_success"].as_str().unwrap();
     assert!((before..SystemTime::now()).contains(&humantime::parse_rfc3339(time).unwrap()));
-    let output = lockkit(&sandbox, &["inspect", "key"]);
+    let output = sandbox.call(&["inspect", "key"]);
     let expected = format!("`key` is free\n  job       last success started at {time}, ");
     assert!(output.code == Some(1) && output.stdout.starts_with(&expected), "{output:?}");
 
-    assert_eq!(lockkit(&sandbox, &["forget", "key"]).code, Some(0));
+    assert_eq!(sandbox.call(&["forget", "key"]).code, Some(0));
     assert_eq!(sandbox.query("SELECT count(*) FROM lockkit_claims_watermarks"), 0);
     assert_eq!(inspect_json(&sandbox)["last_success"], Value::Null);
     assert!(runs(&sandbox, &[]));
@@ -215,9 +210,9 @@ fn a_record_from_a_wrong_clock_is_reported_and_can_be_forgotten() {
     let output = start(&sandbox, &[], "echo ran").wait();
     assert_eq!((output.code, output.stdout.as_str()), (Some(64), ""), "{output:?}");
     assert!(output.stderr.contains("lockkit forget"), "{output:?}");
-    assert!(lockkit(&sandbox, &["inspect", "key"]).stdout.contains(" in the future\n"));
-    assert_eq!(lockkit(&sandbox, &["jobs", "--check"]).warnings_with("not checked"), 1);
-    assert_eq!(lockkit(&sandbox, &["forget", "key"]).code, Some(0));
+    assert!(sandbox.call(&["inspect", "key"]).stdout.contains(" in the future\n"));
+    assert_eq!(sandbox.call(&["jobs", "--check"]).warnings_with("not checked"), 1);
+    assert_eq!(sandbox.call(&["forget", "key"]).code, Some(0));
     assert!(runs(&sandbox, &[]));
 }
 
@@ -228,7 +223,7 @@ fn an_unreadable_record_does_not_make_inspect_fail() {
     let replace = "DROP TABLE lockkit_claims_watermarks; \
                    CREATE TABLE lockkit_claims_watermarks (other)";
     sandbox.create("locks.db", replace.to_owned());
-    let output = lockkit(&sandbox, &["inspect", "key"]);
+    let output = sandbox.call(&["inspect", "key"]);
     assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));
     assert!(output.stdout.contains("last success unknown: "), "{output:?}");
     let report = inspect_json(&sandbox);

@@ -114,6 +114,11 @@ impl Sandbox {
         command
     }
 
+    /// Runs `lockkit ARGS` to its end, on the sandbox's store.
+    pub(crate) fn call(&self, args: &[&str]) -> Output {
+        self.start(self.lockkit(args).env("LOCKKIT_URL", self.url())).wait()
+    }
+
     /// Starts `lockkit run FLAGS... key -- sh -c SCRIPT` on the sandbox's store.
     pub(crate) fn run(&self, flags: &[&str], script: &str) -> Job {
         let url = self.url();

@@ -80,10 +80,10 @@ impl Core {
 
 async fn compare_offset(lock: &dyn DistributedLock) -> Result<()> {
     let offset = lock.core().settings().fence_offset;
-    if offset != FenceOffset::ZERO && lock.core().is_read_only() {
-        return Ok(());
-    }
     if offset != FenceOffset::ZERO {
+        if lock.core().is_read_only() {
+            return Ok(());
+        }
         return record_fence_offset(lock, offset).await;
     }
     let recorded = lock.watermark(&Key::new(NAME)?).await?;

@@ -178,6 +178,26 @@ impl Finding {
         Self::new(check, Status::Failed, cause).remedy(remedy).level(Level::Warning)
     }
 
+    /// Describes whether a server syncs its log, which `setting` turns off. Few clients can read the
+    /// `evidence`, so an unknown result is only a note.
+    pub fn log_sync(is_synced: Option<bool>, setting: &str, evidence: &str) -> Self {
+        match is_synced {
+            Some(true) => Self::new(Check::NoFsync, Status::Passed, "the log is synced to disk"),
+            Some(false) => {
+                let cause = format!(
+                    "the server does not sync its log (`{setting}`): after a power failure, two \
+                     clients can hold the same lock"
+                );
+                Self::warning(Check::NoFsync, cause, "remove that setting")
+            }
+            None => {
+                let cause = format!("a client sees `{setting}` only in {evidence}");
+                let finding = Self::new(Check::Other, Status::NotChecked, cause).topic("disk");
+                finding.remedy("check that it is not set")
+            }
+        }
+    }
+
     /// Sets the remedy.
     pub fn remedy(self, remedy: impl Into<String>) -> Self {
         Self { remedy: Some(remedy.into()), ..self }

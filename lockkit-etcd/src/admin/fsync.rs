@@ -28,23 +28,13 @@ struct Counters {
 struct Inconclusive;
 
 impl Shared {
-    pub(super) async fn check_fsync(&self, member: &Endpoint, timeout: Duration) -> Finding {
+    pub(super) async fn check_fsync(&self, member: &Endpoint) -> Finding {
+        // The metrics are large, and take several round trips on a new connection.
+        let timeout = self.core.op_timeout().max(self.core.silence_limit());
         let syncs = || self.syncs_its_log(member, timeout);
         match member.syncs_its_log.get_or_try_init(syncs).await {
-            Ok(Some(true)) => {
-                Finding::new(Check::NoFsync, Status::Passed, "the log is synced to disk")
-            }
-            Ok(Some(false)) => Finding::warning(
-                Check::NoFsync,
-                "the server does not sync its log (`--unsafe-no-fsync`): after a power failure, two \
-                 clients can hold the same lock",
-                "remove that flag",
-            ),
-            // Few clients can read the metrics, so this is only a note.
-            Ok(None) => {
-                let cause = "a client sees `--unsafe-no-fsync` only in `/metrics`, without TLS";
-                let finding = Finding::new(Check::Other, Status::NotChecked, cause).topic("disk");
-                finding.remedy("check that it is not set")
+            Ok(is_synced) => {
+                Finding::log_sync(*is_synced, "--unsafe-no-fsync", "`/metrics`, without TLS")
             }
             Err(Inconclusive) => {
                 let cause = "the check of whether the server syncs its log did not complete";

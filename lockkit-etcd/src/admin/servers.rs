@@ -68,7 +68,7 @@ impl Shared {
             let mut server = describe_server(status, self.deployment.findings(status, &statuses));
             // A gRPC proxy may serve the metrics of another member each time.
             if !status.is_proxy {
-                server.add(self.check_fsync(member, self.core.op_timeout()).await);
+                server.add(self.check_fsync(member).await);
             }
             servers.push(server);
         }

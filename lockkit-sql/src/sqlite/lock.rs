@@ -1,7 +1,7 @@
 //! The public client for SQLite.
 
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,8 +60,7 @@ impl SqliteLock {
     /// [`Error::Configuration`] for an invalid path or parameter.
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
         let config = config::parse_url(url)?;
-        let core = new_core(&config.options, config.settings)?;
-        let mut db = Database::new(config.path, None, config.options, core)?;
+        let mut db = database(config.path, None, config.options, config.settings)?;
         db.connect = db.connect.create_if_missing(config.create);
         Ok(Self::new(db))
     }
@@ -84,8 +83,7 @@ impl SqliteLock {
         settings: Settings,
         options: SqliteOptions,
     ) -> Result<Self> {
-        let core = new_core(&options, settings)?;
-        Ok(Self::new(Database::new(config::absolute(path.as_ref())?, None, options, core)?))
+        database(config::absolute(path.as_ref())?, None, options, settings).map(Self::new)
     }
 
     /// Creates a client for the file of `pool`, which is opened on first use.
@@ -106,8 +104,7 @@ impl SqliteLock {
         let connect = pool.connect_options();
         refuse_unusable(&connect)?;
         let path = config::absolute(connect.get_filename())?;
-        let core = new_core(&options, settings)?;
-        Ok(Self::new(Database::new(path, Some((*connect).clone()), options, core)?))
+        database(path, Some((*connect).clone()), options, settings).map(Self::new)
     }
 
     fn new(db: Database) -> Self {
@@ -120,20 +117,26 @@ impl SqliteLock {
     }
 }
 
-fn new_core(options: &SqliteOptions, settings: Settings) -> Result<Core> {
+/// Rejects a strategy that SQLite does not support.
+fn database(
+    path: PathBuf,
+    connect: Option<SqliteConnectOptions>,
+    options: SqliteOptions,
+    settings: Settings,
+) -> Result<Database> {
     let strategy = options.strategy;
     let reason = match strategy {
         Strategy::Table | Strategy::Version => None,
         Strategy::ForUpdate => Some(
             "SQLite has no row locks, so one holder would lock the whole file; use `table` or \
-                 `version`",
+             `version`",
         ),
         Strategy::Advisory => Some("SQLite has no named locks; use `table` or `version`"),
     };
     if let Some(reason) = reason {
         return Err(unsupported_strategy(strategy, reason));
     }
-    Ok(Core::new(capabilities(strategy), settings))
+    Database::new(path, connect, options, Core::new(capabilities(strategy), settings))
 }
 
 fn capabilities(strategy: Strategy) -> Capabilities {

@@ -54,26 +54,18 @@ async fn read_status(address: &str, uses_tls: bool, timeout: Duration) -> Option
     Some(server)
 }
 
-/// Detects `forceSync=no`, with which a server flushes its log but never syncs it. Most servers do
-/// not reveal their `metrics`, so an unknown setting is only a note.
+/// Detects `forceSync=no`, with which a server flushes its log but never syncs it.
 fn check_sync(metrics: &str) -> Finding {
     let count = |name: &str| {
         metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok())
     };
-    match (count("zk_cnt_sync_processor_queue_flush_time_ms"), count("zk_cnt_fsynctime")) {
-        (Some(1..), Some(0)) => Finding::warning(
-            Check::NoFsync,
-            "the server does not sync its log (`forceSync=no`): after a power failure, two clients \
-             can hold the same lock",
-            "remove that setting",
-        ),
-        (_, Some(1..)) => Finding::new(Check::NoFsync, Status::Passed, "the log is synced to disk"),
-        _ => {
-            let cause = "a client sees `forceSync=no` only in `mntr`, from 3.6 and without TLS";
-            let finding = Finding::new(Check::Other, Status::NotChecked, cause).topic("disk");
-            finding.remedy("check that it is not set")
-        }
-    }
+    let flushes = count("zk_cnt_sync_processor_queue_flush_time_ms");
+    let is_synced = match (flushes, count("zk_cnt_fsynctime")) {
+        (Some(1..), Some(0)) => Some(false),
+        (_, Some(1..)) => Some(true),
+        _ => None,
+    };
+    Finding::log_sync(is_synced, "forceSync=no", "`mntr`, from 3.6 and without TLS")
 }
 
 fn parse_status(address: &str, response: &str) -> Server {

@@ -116,9 +116,12 @@ impl Child {
         self.resume_supervisor();
     }
 
-    /// Whether `signal` was ever sent to the supervisor, which blocks it. Needs `/proc`.
-    pub(crate) fn supervisor_has_received(&self, signal: Signal) -> bool {
-        self.supervised && signals::is_pending(Pid::from_child(&self.supervisor), signal)
+    /// The termination signals that were ever sent to the supervisor, which blocks them.
+    pub(crate) fn supervisor_signals(&self) -> Vec<Signal> {
+        if !self.supervised {
+            return Vec::new();
+        }
+        signals::pending(Pid::from_child(&self.supervisor))
     }
 
     /// Replaces [`Launch::deadline`].

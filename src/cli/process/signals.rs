@@ -160,13 +160,14 @@ fn ignored() -> u64 {
     parse_mask(&status, "SigIgn:")
 }
 
-/// Whether `process` has received `signal`, but blocks it. Returns `false` without `/proc`.
-pub(super) fn is_pending(process: Pid, signal: Signal) -> bool {
+/// The termination signals that `process` has received, but blocks. Empty without `/proc`.
+pub(super) fn pending(process: Pid) -> Vec<Signal> {
     if !procfs::is_available() {
-        return false;
+        return Vec::new();
     }
     let status = std::fs::read_to_string(format!("/proc/{}/status", process.as_raw_nonzero()));
-    parse_mask(&status.unwrap_or_default(), "ShdPnd:") & bit(signal) != 0
+    let mask = parse_mask(&status.unwrap_or_default(), "ShdPnd:");
+    TERMINATION.into_iter().filter(|signal| mask & bit(*signal) != 0).collect()
 }
 
 fn parse_mask(status: &str, field: &str) -> u64 {

@@ -97,6 +97,17 @@ pub(crate) async fn connect_to_read(selection: &SelectedStore) -> Result<LockCli
     Ok(lock)
 }
 
+/// Like [`connect_to_read`], for output that has no place for its store. Names the default store on
+/// stderr.
+pub(crate) async fn connect_to_list(store: &StoreArgs) -> Result<LockClient, Exit> {
+    let selection = SelectedStore::resolve(store)?;
+    if selection.is_default() {
+        let url = selection.url();
+        stderr::print(format_args!("neither --url nor LOCKKIT_URL is set, so the store is {url}"));
+    }
+    connect_to_read(&selection).await
+}
+
 /// The timeout for each of the two waits in [`close_all`].
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 

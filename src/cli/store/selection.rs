@@ -15,7 +15,6 @@ use super::default_path;
 use super::env_file::{Variable, Variables};
 use super::text_file;
 use crate::cli::output::exit::Exit;
-use crate::cli::output::stderr;
 
 const URL: &str = "LOCKKIT_URL";
 const URL_FILE: &str = "LOCKKIT_URL_FILE";
@@ -108,16 +107,6 @@ impl SelectedStore {
     /// Whether nothing has selected a store.
     pub(crate) fn is_default(&self) -> bool {
         matches!(self.source, Source::Default(_))
-    }
-
-    /// Names the default store on stderr, for a report that does not show its store.
-    pub(crate) fn announce_default(&self) {
-        if self.is_default() {
-            stderr::print(format_args!(
-                "neither --url nor {URL} is set, so the store is {}",
-                self.url()
-            ));
-        }
     }
 
     /// Creates a client that enforces the requirements. Does not connect.

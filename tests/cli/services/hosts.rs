@@ -8,10 +8,6 @@ use serde_json::Value;
 
 use super::Cli;
 
-fn doctor(url: &str) -> Value {
-    serde_json::from_str(&Cli::new(url).start(&["doctor", "--json"]).wait().stdout).unwrap()
-}
-
 /// Returns the findings with this `name` and `status`.
 fn findings<'a>(report: &'a Value, name: &str, status: &str) -> Vec<&'a Value> {
     let all = report["findings"].as_array().unwrap().iter();
@@ -21,7 +17,7 @@ fn findings<'a>(report: &'a Value, name: &str, status: &str) -> Vec<&'a Value> {
 /// Asserts that the verdict has this `rating`, and mentions `cause`.
 #[track_caller]
 fn assert_verdict(url: &str, rating: &str, cause: &str) {
-    let report = doctor(url);
+    let report = Cli::new(url).doctor();
     let verdict = &report["verdict"];
     assert!(verdict["rating"] == rating && verdict.to_string().contains(cause), "{report:#}");
 }
@@ -109,7 +105,7 @@ fn a_paused_zookeeper_member_makes_the_verdict_unknown() {
     assert_verdict(&url, "correctness", "");
     let follower = &ensemble.members()[(leader + 1) % 3];
     follower.process().stop().unwrap();
-    let report = doctor(&url);
+    let report = Cli::new(&url).doctor();
     let unknown = findings(&report, "separate-stores", "not_checked");
     // A connection to the paused member can also fail the first check.
     let is_named =
@@ -122,12 +118,12 @@ fn a_paused_zookeeper_member_makes_the_verdict_unknown() {
 fn a_paused_etcd_member_is_not_checked() {
     let cluster = EtcdCluster::start().unwrap();
     let url = format!("etcd://{}?op_timeout=4s", cluster.hosts());
-    let report = doctor(&url);
+    let report = Cli::new(&url).doctor();
     assert!(findings(&report, "settings", "not_checked").is_empty(), "{report:#}");
     assert!(findings(&report, "no-fsync", "failed").is_empty(), "{report:#}");
     let follower = &cluster.members()[(cluster.leader().unwrap() + 1) % 3];
     follower.process().stop().unwrap();
-    let report = doctor(&url);
+    let report = Cli::new(&url).doctor();
     // The installed version may be one that revokes live leases, which decides the rating.
     let cause = format!("{} could not be checked", follower.address());
     let verdict = &report["verdict"];
@@ -142,7 +138,7 @@ fn a_redlock_instance_that_is_down_is_not_checked() {
     let servers = [(); 3].map(|()| Redis::start().unwrap());
     let hosts = servers.each_ref().map(|server| server.address().to_string());
     let url = format!("redlock://{}", hosts.join(","));
-    assert!(findings(&doctor(&url), "settings", "not_checked").is_empty());
+    assert!(findings(&Cli::new(&url).doctor(), "settings", "not_checked").is_empty());
     servers[1].process().kill().unwrap();
     assert_verdict(&url, "efficiency_only", &format!("{} could not be checked", hosts[1]));
 }
@@ -150,7 +146,7 @@ fn a_redlock_instance_that_is_down_is_not_checked() {
 #[test]
 fn the_clocks_of_redis_replicas_are_compared() {
     let group = Sentinels::builder().start().unwrap();
-    let report = doctor(&format!("redis+sentinel://{}/{}", group.hosts(), group.name()));
+    let report = Cli::new(&format!("redis+sentinel://{}/{}", group.hosts(), group.name())).doctor();
     assert_eq!(findings(&report, "clock-skew", "passed").len(), 1, "{report:#}");
 }
 
@@ -165,7 +161,7 @@ fn a_log_that_is_never_synced_admits_two_holders() {
             format!("zk://{}?ttl=5s&op_timeout=5s", zookeeper.address()),
             format!("etcd://{}?op_timeout=5s", etcd.address()),
         ] {
-            let report = doctor(&url);
+            let report = Cli::new(&url).doctor();
             assert_eq!(findings(&report, "no-fsync", status).len(), 1, "{report:#}");
             assert!(is_synced || report["verdict"]["rating"] == "efficiency_only", "{report:#}");
         }

@@ -43,6 +43,11 @@ impl<'a> Cli<'a> {
         output
     }
 
+    /// Returns the JSON report of `doctor`, whatever its exit code.
+    fn doctor(&self) -> serde_json::Value {
+        serde_json::from_str(&self.start(&["doctor", "--json"]).wait().stdout).unwrap()
+    }
+
     /// Starts a process that holds `key`. Also returns its fencing token, or 0 if it has none.
     fn hold(&self, key: &str) -> (Job, u64) {
         self.hold_with_ttl(key, "30s")

@@ -6,10 +6,6 @@ use serde_json::Value;
 use super::Cli;
 use crate::sandbox::Output;
 
-fn doctor(cli: &Cli) -> Value {
-    serde_json::from_str(&cli.start(&["doctor", "--json"]).wait().stdout).unwrap()
-}
-
 /// Uses a deployment that follows its page, beside other traffic. It must raise no warning, apart
 /// from acknowledged ones. Returns the verdict.
 #[track_caller]
@@ -19,7 +15,7 @@ fn check_safe(url: &str, requirement: &str) -> Value {
     let _waiter = cli.start(&["run", "other", "--", "true"]);
     let job = ["run", "--require", requirement, "--once-per", "1d", "job", "--", "true"];
     assert_eq!(cli.expect(0, &job).stderr, "");
-    let mut report = doctor(&cli);
+    let mut report = cli.doctor();
     for finding in report["findings"].as_array().unwrap() {
         // On a busy machine, a hand-over can be too slow to show its notification.
         let is_excused = finding["acknowledged"] == true || finding["name"] == "notifications";
@@ -88,7 +84,7 @@ fn an_acknowledged_finding_still_decides_the_verdict() {
     let server = Etcd::start().unwrap();
     let url = format!("etcd://{}?acknowledge=lease-revocation", server.address());
     let rating = check_safe(&url, "failover-safe");
-    let is_old = doctor(&Cli::new(&url))["severity"] == "warning";
+    let is_old = Cli::new(&url).doctor()["severity"] == "warning";
     assert_eq!(rating, if is_old { "efficiency_only" } else { "correctness" });
 }
 

@@ -13,7 +13,6 @@ use crate::cli::output::stdout::{print, print_json};
 use crate::cli::output::{escaped, time, warnings};
 use crate::cli::store::job_state::{AttemptJson, describe_attempt, state_name};
 use crate::cli::store::key_state::millis;
-use crate::cli::store::selection::SelectedStore;
 use crate::cli::store::{self, misplaced};
 
 const HEADER: [&str; 5] = ["JOB", "STATE", "LAST SUCCESS", "LAST ATTEMPT", "NEXT DUE"];
@@ -35,9 +34,7 @@ struct JobJson<'a> {
 }
 
 pub(crate) async fn jobs(args: JobsArgs) -> Result<Exit, Exit> {
-    let selection = SelectedStore::resolve(&args.store)?;
-    selection.announce_default();
-    let lock = store::connect_to_read(&selection).await?;
+    let lock = store::connect_to_list(&args.store).await?;
     let jobs = lock.jobs(&args.prefix).await?;
     let checks = args.check || args.strict;
     if let Some(mistake) = misplaced::describe_url(&args.prefix, "prefix") {

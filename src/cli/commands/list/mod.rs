@@ -14,7 +14,6 @@ use crate::cli::output::exit::Exit;
 use crate::cli::output::stderr;
 use crate::cli::output::stdout::{print, print_json};
 use crate::cli::store::key_state::KeyState;
-use crate::cli::store::selection::SelectedStore;
 use crate::cli::store::{self, LockClient, misplaced};
 
 /// The maximum number of concurrent `inspect` requests.
@@ -22,9 +21,7 @@ const CONCURRENCY: usize = 16;
 
 pub(crate) async fn list(args: ListArgs) -> Result<Exit, Exit> {
     misplaced::warn_about_url(&args.prefix, "prefix");
-    let selection = SelectedStore::resolve(&args.store)?;
-    selection.announce_default();
-    let lock = store::connect_to_read(&selection).await?;
+    let lock = store::connect_to_list(&args.store).await?;
     let limit = usize::try_from(args.limit.get()).unwrap_or(usize::MAX);
     let (mut held, mut cursor, mut truncated) = (BTreeMap::new(), None::<Cursor>, false);
     loop {

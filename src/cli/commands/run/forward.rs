@@ -76,7 +76,8 @@ impl Forwarder {
 
     pub(super) fn forward_oldest(&mut self, child: &Child) {
         let Some((_, signal)) = self.delayed.pop_front() else { return };
-        if self.take_evidence(signal, child) {
+        if self.new_evidence(child).contains(&signal) {
+            self.used_evidence.push(signal);
             self.has_reached_all = true;
         } else {
             child.signal(signal, Scope::Group);
@@ -86,16 +87,14 @@ impl Forwarder {
     /// Keeps a signal to the supervisor alone from hiding a later one to lockkit alone.
     pub(super) fn discard_old_evidence(&mut self, child: &Child) {
         if self.delayed.is_empty() {
-            for signal in TERMINATION {
-                self.take_evidence(signal, child);
-            }
+            self.used_evidence.extend(self.new_evidence(child));
         }
     }
 
-    fn take_evidence(&mut self, signal: Signal, child: &Child) -> bool {
-        let is_new = !self.used_evidence.contains(&signal) && child.supervisor_has_received(signal);
-        self.used_evidence.extend(is_new.then_some(signal));
-        is_new
+    fn new_evidence(&self, child: &Child) -> Vec<Signal> {
+        let mut signals = child.supervisor_signals();
+        signals.retain(|signal| !self.used_evidence.contains(signal));
+        signals
     }
 
     /// Forwards the delayed signals, and returns the descendants that have not been asked to exit.

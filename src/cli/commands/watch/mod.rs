@@ -11,14 +11,11 @@ use self::args::WatchArgs;
 use crate::cli::output::exit::Exit;
 use crate::cli::output::stdout::{check_reader, print, print_json};
 use crate::cli::store::key_state::KeyState;
-use crate::cli::store::selection::SelectedStore;
 use crate::cli::store::{self, misplaced};
 
 pub(crate) async fn watch(args: WatchArgs) -> Result<Infallible, Exit> {
     let key = misplaced::key(&args.key)?;
-    let selection = SelectedStore::resolve(&args.store)?;
-    selection.announce_default();
-    let lock = store::connect_to_read(&selection).await?;
+    let lock = store::connect_to_list(&args.store).await?;
     let mut ticks = interval(args.every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut previous: Option<KeyState> = None;
