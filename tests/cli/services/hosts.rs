@@ -1,8 +1,10 @@
 //! A verdict covers every host of the URL.
 
+use std::time::Duration;
+
 use conformance_tests::servers::{
-    Etcd, EtcdCluster, MariaDb, Postgres, PostgresBuilder, Redis, Sentinels, Zookeeper,
-    ZookeeperEnsemble,
+    Etcd, EtcdCluster, Framing, MariaDb, Postgres, PostgresBuilder, Proxy, Redis, Sentinels,
+    Toward, Zookeeper, ZookeeperEnsemble,
 };
 use serde_json::Value;
 
@@ -148,6 +150,26 @@ fn the_clocks_of_redis_replicas_are_compared() {
     let group = Sentinels::builder().start().unwrap();
     let report = Cli::new(&format!("redis+sentinel://{}/{}", group.hosts(), group.name())).doctor();
     assert_eq!(findings(&report, "clock-skew", "passed").len(), 1, "{report:#}");
+}
+
+/// One host of each URL is distant, and no user is an administrator.
+#[test]
+fn latency_leaves_no_host_unchecked() {
+    let (primary, standby, _) = postgres_pair(&Postgres::builder().set("fsync", "on"));
+    let zookeeper = Zookeeper::builder().set("forceSync", "yes").start().unwrap();
+    let etcd = Etcd::builder().user("app", "pw", "lockkit:").start().unwrap();
+    let [slow_standby, slow_zookeeper, slow_etcd] =
+        [standby.address(), zookeeper.address(), etcd.address()].map(|address| {
+            let proxy = Proxy::start_framed(address, Framing::Raw).unwrap();
+            proxy.delay(Toward::Both, Duration::from_millis(50));
+            proxy
+        });
+    let hosts = format!("{},{}", primary.address(), slow_standby.address());
+    assert_verdict(&format!("postgres://app@{hosts}/postgres?op_timeout=5s"), "correctness", "");
+    let hosts = format!("{},{}", zookeeper.address(), slow_zookeeper.address());
+    assert_verdict(&format!("zk://{hosts}?ttl=5s&op_timeout=3s"), "correctness", "");
+    let report = Cli::new(&format!("etcd://app:pw@{}?op_timeout=5s", slow_etcd.address())).doctor();
+    assert_eq!(findings(&report, "no-fsync", "passed").len(), 1, "{report:#}");
 }
 
 #[test]
