@@ -117,6 +117,12 @@ async fn a_login_that_sets_a_role_tells_a_slow_commit_from_a_dead_connection() {
         })
     };
 
+    let sessions = || {
+        let own = "SELECT pid FROM pg_stat_activity WHERE usename = 'rotated'";
+        primary.sql(own).unwrap()
+    };
+    let pooled = sessions();
+
     standby.process().stop().unwrap();
     let probes = proxy.rule(Rule::requests("pg_stat_activity"));
     guard.extend().await.unwrap_err();
@@ -125,6 +131,9 @@ async fn a_login_that_sets_a_role_tells_a_slow_commit_from_a_dead_connection() {
     eventually(TIMEOUT, "the renewal succeeds", async || guard.extend().await.is_ok()).await;
     assert!(!has_given_up(), "a slow commit was taken for a dead connection");
 
+    // A probe that loses its own connection delays the next one by a share of the long TTL.
+    let has_no_probe = || sessions().iter().all(|session| pooled.contains(session));
+    eventually(TIMEOUT, "the last probe ends", has_no_probe).await;
     proxy.forget(Stale::Discard);
     guard.extend().await.unwrap_err();
     eventually(TIMEOUT, "the dead connection is given up", has_given_up).await;
