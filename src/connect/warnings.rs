@@ -25,7 +25,7 @@ pub(super) fn for_url(text: &str) -> Vec<String> {
 fn durations_in_months(text: &str) -> Vec<String> {
     let Ok(url) = ConnectUrl::parse(text) else { return Vec::new() };
     let is_duration = |name: &str| {
-        matches!(name, "ttl" | "poll_min" | "poll_max")
+        matches!(name, "ttl" | "stop_margin" | "poll_min" | "poll_max")
             || name.to_ascii_lowercase().ends_with("timeout")
     };
     let durations = url.into_params().take_for_driver(is_duration);

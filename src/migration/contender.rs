@@ -65,6 +65,11 @@ impl MigratingContender {
                         is_repeated = true;
                         continue;
                     }
+                    let Renewal::Extended(lease) = self.fit_stop_margin(lease, deadline).await?
+                    else {
+                        self.withdraw();
+                        continue;
+                    };
                     self.granted = true;
                     return Ok(Attempt::Granted { fence, lease });
                 }
@@ -109,6 +114,17 @@ impl MigratingContender {
         }
         // An attempt has at most one TTL, so this caller can wait for another one.
         deadline.timeout() >= self.claim.ttl && spent > left * 2
+    }
+
+    /// Renews `lease` if the stop margin leaves too little of it for the holder's first renewal. A round
+    /// takes three round trips, so on a slow store even a second one does not leave enough.
+    async fn fit_stop_margin(&mut self, lease: Lease, deadline: Deadline) -> Result<Renewal> {
+        let margin = self.claim.stop_margin;
+        let left = lease.deadline().since(BootInstant::now());
+        if margin.is_zero() || left >= margin + lease.ttl / 3 {
+            return Ok(Renewal::Extended(lease));
+        }
+        self.pair.renew(remaining(deadline)?).await
     }
 
     fn describe(&self, side: Side, mut holder: Holder) -> Holder {

@@ -47,12 +47,22 @@ impl Migration {
         origin: Option<Origin>,
     ) -> Result<Self> {
         let mut settings = new.core().settings().clone();
+        // Starting a migration must not take away a margin that the application relies on.
+        let old_margin = old.core().settings().stop_margin;
+        let inherits_margin = old_margin > settings.stop_margin;
+        settings.stop_margin = settings.stop_margin.max(old_margin);
         // The cut-over record determines the offset.
         settings.fence_offset = FenceOffset::ZERO;
         let stores = Arc::new(Stores::new([old, new], id, origin)?);
         let parts = Side::BOTH.map(|side| (side.label(), stores.client(side).core()));
         let core = Core::combined(stores.capabilities.clone(), settings, &parts);
         core.check_settings()?;
+        if inherits_margin {
+            core.warn(
+                "the old store's URL has a larger `stop_margin`, which applies only until the \
+                 migration ends; set it in the new store's URL too",
+            );
+        }
         Ok(Self { core, stores })
     }
 

@@ -50,7 +50,7 @@ fn killing_both_lockkit_and_the_supervisor_kills_the_command() {
 }
 
 /// A script that writes the current time to the file `pulse` until it is killed.
-const PULSE: &str = "while :; do date +%s%N > beat; mv beat pulse; sleep 0.01; done";
+pub(crate) const PULSE: &str = "while :; do date +%s%N > beat; mv beat pulse; sleep 0.01; done";
 
 #[test]
 fn the_supervisor_kills_the_command_if_lockkit_is_suspended() {

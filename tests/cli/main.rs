@@ -35,5 +35,6 @@ mod selection;
 ))]
 mod services;
 mod signals;
+mod stop_margin;
 mod terminal;
 mod usage;

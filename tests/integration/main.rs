@@ -25,6 +25,7 @@ mod recipe_failures;
 mod registry;
 #[cfg(all(feature = "schedule", feature = "testing"))]
 mod schedule;
+mod stop_margin;
 #[cfg(feature = "testing")]
 mod test_lock;
 #[cfg(all(feature = "tracing", feature = "blocking"))]

@@ -203,8 +203,8 @@ impl Core {
     /// acquire fail.
     ///
     /// # Errors
-    /// [`Error::Configuration`] if the TTL is outside the backend's range, `op_timeout` is zero, or
-    /// `fence_offset` is set on a backend without fencing tokens.
+    /// [`Error::Configuration`] if the TTL is outside the backend's range or too short for
+    /// `stop_margin`, `op_timeout` is zero, or `fence_offset` is set on a backend without fencing tokens.
     pub fn check_settings(&self) -> Result<()> {
         let settings = &self.0.settings;
         let has_tokens = self.0.capabilities.fencing != Fencing::None;
@@ -214,7 +214,8 @@ impl Core {
                 self.0.capabilities.name
             )));
         }
-        resolve::check_times(settings.ttl, settings.op_timeout, &self.0.capabilities)
+        let Settings { ttl, op_timeout, stop_margin, .. } = *settings;
+        resolve::check_times(ttl, op_timeout, stop_margin, &self.0.capabilities)
     }
 
     /// Returns a stream of this client's future events.

@@ -61,8 +61,8 @@ impl Guard {
         self.0.is_held()
     }
 
-    /// Returns the time until which the lease is valid without another renewal, or `None` if the
-    /// lock is no longer held.
+    /// Returns the time until which the lock is held without another renewal, or `None` if it is no
+    /// longer held. A [stop margin](crate::Request::stop_margin) makes it earlier.
     pub fn deadline(&self) -> Option<BootInstant> {
         if self.is_held() { self.0.live.deadline() } else { None }
     }
@@ -71,6 +71,20 @@ impl Guard {
     /// longer held.
     pub fn remaining(&self) -> Duration {
         self.deadline().map_or(Duration::ZERO, |deadline| deadline.since(self.0.live.now()))
+    }
+
+    /// Returns the TTL that the store has granted, or `None` if the lock is no longer held.
+    #[doc(hidden)]
+    pub fn granted_ttl(&self) -> Option<Duration> {
+        self.0.live.lease_length().map(|length| length.ttl)
+    }
+
+    /// Returns the longest `lead` of [`expiring`](Self::expiring) that a slow store does not trigger,
+    /// or zero if the lock is no longer held.
+    #[doc(hidden)]
+    pub fn max_lead_time(&self) -> Duration {
+        let Some(length) = self.0.live.lease_length() else { return Duration::ZERO };
+        length.max_lead_time().saturating_sub(self.0.live.stop_margin())
     }
 
     /// Returns an error unless the lock [is held](Self::is_held).
@@ -121,9 +135,9 @@ impl Guard {
     /// Resolves when the deadline is at most `lead` away, or the lock is lost. Use it to stop work
     /// before another client can acquire the lock. Stays pending after a release.
     ///
-    /// Renewals happen every third of the TTL, so a `lead` of two thirds of the TTL or more
-    /// triggers even on a healthy lock. On ZooKeeper that threshold is one third, because a lease
-    /// is valid for only two thirds of the session timeout.
+    /// `lead` comes on top of the [stop margin](crate::Request::stop_margin), and shares its limit: keep
+    /// their sum within a third of the TTL, or a sixth on ZooKeeper. Otherwise a slow renewal can
+    /// resolve this future, and at twice the limit it resolves even on a fast store.
     ///
     /// # Cancel safety
     /// Cancel-safe.

@@ -4,11 +4,14 @@ use std::sync::Arc;
 
 use super::{Guard, Interrupted};
 use crate::driver::Losses;
+use crate::machine::Input;
 use crate::types::{Error, Lost, Result};
 
 /// The guards of several locks, returned by [`all`](crate::all).
 ///
 /// Each lock is renewed independently. Dropping this value releases all of them in the background.
+/// If one has been lost by then, the others stay locked for their
+/// [stop margin](crate::Request::stop_margin).
 #[derive(Debug, Default)]
 #[must_use = "the locks are released immediately unless the guards are bound to a named variable"]
 pub struct Guards(Vec<Guard>);
@@ -82,6 +85,7 @@ impl Guards {
     /// # Cancel safety
     /// If cancelled after the first poll, the remaining releases continue in the background.
     pub async fn release(&self) -> Result<()> {
+        self.start_stop_margins();
         let _release_remaining = ReleaseOnDrop(self);
         let mut outcome = Ok(());
         for guard in self.0.iter().rev() {
@@ -96,6 +100,13 @@ impl Guards {
         }
         // A lock that the loop did not reach may have been lost in the meantime.
         self.loss().map_or(outcome, |lost| Err(Error::Lost(lost)))
+    }
+
+    /// The loss of one lock cancels the work under all of them.
+    fn start_stop_margins(&self) {
+        if self.loss().is_some() {
+            self.iter().for_each(|guard| guard.0.live.handle(Input::Interrupted));
+        }
     }
 
     fn release_in_background(&self) {
@@ -119,6 +130,7 @@ impl Drop for ReleaseOnDrop<'_> {
 
 impl Drop for Guards {
     fn drop(&mut self) {
+        self.start_stop_margins();
         self.release_in_background();
     }
 }

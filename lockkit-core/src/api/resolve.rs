@@ -4,16 +4,18 @@ use std::time::Duration;
 
 use super::label::default_label;
 use crate::backend::{Claim, Settings};
-use crate::machine::Options;
+use crate::machine::{LeaseLength, Options};
 use crate::types::{Capabilities, Error, Key, Mode, Request, Result};
 
 /// Longer than any realistic lease, and short enough not to overflow any store's time arithmetic.
 pub(crate) const MAX_LEASE: Duration = Duration::from_secs(366 * 24 * 3600);
 
-/// Checks that `ttl` is within the backend's range and that `op_timeout` is not zero.
+/// Checks that `ttl` is within the backend's range and long enough for `stop_margin`, and that
+/// `op_timeout` is not zero.
 pub(crate) fn check_times(
     ttl: Duration,
     op_timeout: Option<Duration>,
+    stop_margin: Duration,
     capabilities: &Capabilities,
 ) -> Result<()> {
     let min_ttl = capabilities.smallest_ttl;
@@ -28,7 +30,7 @@ pub(crate) fn check_times(
     if op_timeout.is_some_and(|op_timeout| op_timeout.is_zero()) {
         return Err(Error::configuration("`op_timeout` must be greater than zero"));
     }
-    Ok(())
+    LeaseLength::expected(ttl, capabilities.lease).check_stop_margin(stop_margin, ttl)
 }
 
 /// Validates `request` against the backend's capabilities, before any I/O.
@@ -48,7 +50,8 @@ pub(crate) fn resolve(
         return Err(capabilities.unsupported(missing));
     }
     let ttl = request.ttl.unwrap_or(settings.ttl);
-    check_times(ttl, Some(op_timeout), capabilities)?;
+    let stop_margin = request.stop_margin.unwrap_or(settings.stop_margin);
+    check_times(ttl, Some(op_timeout), stop_margin, capabilities)?;
     if request.max_hold.is_some_and(|max| max <= request.min_hold) {
         return Err(Error::configuration("`max_hold` must be longer than `min_hold`"));
     }
@@ -58,6 +61,7 @@ pub(crate) fn resolve(
     let mut claim = Claim::new(key, request.mode, ttl);
     claim.label = Some(request.label.unwrap_or_else(default_label)).filter(|l| !l.is_empty());
     claim.owner = request.owner;
+    claim.stop_margin = stop_margin;
     // A response that arrives after the lease has expired is useless.
     claim.op_timeout = op_timeout.min(ttl);
     let options = Options {
@@ -72,6 +76,7 @@ pub(crate) fn resolve(
         renew: request.renew,
         min_hold: request.min_hold,
         max_hold: request.max_hold,
+        stop_margin,
         poll: settings.poll,
         store_has_queue: capabilities.fair,
         reentrant_in_store: claim.owner.is_some() && capabilities.stored_reentrancy,
@@ -104,6 +109,7 @@ mod tests {
         assert!(error_for(request().ttl(Duration::from_millis(999))).contains("TTL"));
         assert!(error_for(request().ttl(Duration::MAX)).contains("TTL"));
         assert!(error_for(request().op_timeout(zero)).contains("op_timeout"));
+        assert!(error_for(request().stop_margin(Duration::MAX)).contains("stop_margin"));
         assert!(error_for(request().max_hold(zero)).contains("max_hold"));
         assert!(error_for(request().min_hold(Duration::MAX)).contains("minimum hold time"));
     }

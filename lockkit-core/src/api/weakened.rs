@@ -12,7 +12,7 @@ use crate::types::{BootInstant, Check, Finding, LeaseKind};
 pub(super) struct Expectation {
     core: Core,
     has_min_hold: bool,
-    /// A full TTL leaves the holder at least two thirds of it, so this is half of it.
+    /// Half of what the stop margin leaves of the TTL. A full TTL gives the holder more than that.
     min_deadline: BootInstant,
 }
 
@@ -25,7 +25,7 @@ impl Expectation {
         Some(Box::new(Self {
             core: core.clone(),
             has_min_hold: !options.min_hold.is_zero(),
-            min_deadline: core.scheduler().now() + needed / 2,
+            min_deadline: core.scheduler().now() + needed.saturating_sub(options.stop_margin) / 2,
         }))
     }
 

@@ -1,5 +1,6 @@
 //! The per-claim operations that a backend implements.
 
+use std::cmp;
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::{SharedLease, Wake};
-use crate::machine::{LeaseTimes, timing};
+use crate::machine::{LeaseLength, LeaseTimes, timing};
 use crate::types::{BootInstant, Error, Holder, Key, Mode, Owner, Released, Result, Stage, Token};
 
 /// One caller's use of a lock, from its first attempt to its release. The fields never change.
@@ -27,6 +28,9 @@ pub struct Claim {
     /// The owner, for re-entrancy. The engine handles re-entry within a client, so only backends
     /// that support re-entry across processes use this field.
     pub owner: Option<Owner>,
+    /// The engine applies it, so a backend can ignore it.
+    #[doc(hidden)]
+    pub stop_margin: Duration,
     pub(crate) op_timeout: Duration,
 }
 
@@ -35,7 +39,17 @@ impl Claim {
     /// [`Contender`] directly; an acquire creates its own claim.
     pub fn new(key: Key, mode: Mode, ttl: Duration) -> Self {
         let op_timeout = timing::default_op_timeout(ttl);
-        Self { key, token: Token::new(), mode, ttl, label: None, owner: None, op_timeout }
+        let stop_margin = Duration::ZERO;
+        Self {
+            key,
+            token: Token::new(),
+            mode,
+            ttl,
+            label: None,
+            owner: None,
+            stop_margin,
+            op_timeout,
+        }
     }
 }
 
@@ -216,12 +230,15 @@ pub struct Lease {
     pub believed: Duration,
     /// The session, lease or connection that this claim shares with others, if any.
     pub shared: Option<SharedLease>,
+    /// For the result of [`intersect`](Self::intersect), the length of the part that allows the shortest
+    /// lead time. Its own `ttl` does not show that, because it also depends on when each part began.
+    shortest_part: Option<LeaseLength>,
 }
 
 impl Lease {
     /// Creates a lease that is not shared with other claims.
     pub fn new(sent: BootInstant, ttl: Duration) -> Self {
-        Self { sent, ttl, believed: ttl, shared: None }
+        Self { sent, ttl, believed: ttl, shared: None, shortest_part: None }
     }
 
     /// Limits the lease validity to `time`. Use this if the store may have started counting `ttl`
@@ -248,16 +265,25 @@ impl Lease {
         let sent = self.sent.max(other.sent);
         let ttl = (self.sent + self.ttl).min(other.sent + other.ttl).since(sent);
         let believed = self.deadline().min(other.deadline()).since(sent);
+        let shortest = cmp::min_by_key(self.length(), other.length(), |part| part.max_lead_time());
         let shared = match (self.shared, other.shared) {
             (Some(a), Some(b)) => Some(SharedLease::first_to_end([&a, &b])),
             (a, b) => a.or(b),
         };
-        Self { sent, ttl, believed, shared }
+        Self { sent, ttl, believed, shared, shortest_part: Some(shortest) }
     }
 
     /// Returns the time until which the holder may consider the lock held, which includes the safety
     /// margin for clock drift.
     pub fn deadline(&self) -> BootInstant {
-        LeaseTimes { sent: self.sent, ttl: self.ttl, validity: self.believed }.deadline()
+        self.times().deadline(Duration::ZERO)
+    }
+
+    pub(crate) fn times(&self) -> LeaseTimes {
+        LeaseTimes { sent: self.sent, ttl: self.ttl, validity: self.believed }
+    }
+
+    pub(crate) fn length(&self) -> LeaseLength {
+        self.shortest_part.unwrap_or(LeaseLength { ttl: self.ttl, validity: self.believed })
     }
 }

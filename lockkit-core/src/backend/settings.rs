@@ -25,6 +25,8 @@ pub struct Settings {
     /// A waiter that other clients overtake temporarily polls up to 20 times as often. With the default
     /// maximum, a long wait polls about twice per TTL while notifications work.
     pub poll: (Duration, Duration),
+    /// How much earlier a holder considers its lock lost. See [`Request::stop_margin`]. Default: zero.
+    pub stop_margin: Duration,
     /// A constant that is added to the store's fencing tokens. Default: zero.
     pub fence_offset: FenceOffset,
     /// One bit for each check whose warnings are suppressed.
@@ -32,11 +34,12 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The URL parameters that [`Settings::read`] accepts, apart from `fence_offset` and `acknowledge`.
+    /// The URL parameters that [`Settings::read`] accepts, apart from `stop_margin`, `fence_offset` and
+    /// `acknowledge`.
     pub const PARAMETERS: [&str; 5] = ["ttl", "timeout", "op_timeout", "poll_min", "poll_max"];
 
     /// Applies the URL parameters `ttl`, `timeout` (a duration, or `none` for no limit),
-    /// `op_timeout`, `poll_min`, `poll_max`, `fence_offset` and `acknowledge`.
+    /// `op_timeout`, `poll_min`, `poll_max`, `stop_margin`, `fence_offset` and `acknowledge`.
     ///
     /// # Errors
     /// [`Error::Configuration`] if a value is invalid, or if `poll_min` is zero or exceeds
@@ -60,6 +63,9 @@ impl Settings {
         }
         if let Some(max) = params.duration("poll_max")? {
             self.poll.1 = max;
+        }
+        if let Some(margin) = params.duration("stop_margin")? {
+            self.stop_margin = margin;
         }
         if let Some(offset) = params.number("fence_offset", 0..=FenceOffset::MAX.get())? {
             self.fence_offset = FenceOffset::new(offset)?;
@@ -106,6 +112,7 @@ impl Default for Settings {
             wait: Wait::Within(Duration::from_secs(5)),
             op_timeout: None,
             poll: (Duration::from_millis(100), DEFAULT_POLL_MAX),
+            stop_margin: Duration::ZERO,
             fence_offset: FenceOffset::ZERO,
             acknowledged: 0,
         }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Weak};
 
+use crate::types::LossReason;
 use crate::util::Mutex;
 
 /// A session, lease or connection that several claims share. When it ends, all of them are lost.
@@ -16,7 +17,7 @@ pub struct SharedLease(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    ended: Option<Arc<str>>,
+    ended: Option<LossReason>,
     members: HashMap<u64, Weak<dyn LossListener>>,
     next_id: u64,
     /// The leases whose end also ends this one.
@@ -25,7 +26,7 @@ struct State {
 
 /// A claim that is notified when its shared lease ends.
 pub(crate) trait LossListener: Send + Sync {
-    fn session_ended(self: Arc<Self>, detail: Arc<str>);
+    fn session_ended(self: Arc<Self>, reason: LossReason);
 }
 
 /// Unregisters a [`LossListener`] when dropped.
@@ -41,8 +42,8 @@ impl Drop for Membership {
 }
 
 impl LossListener for Mutex<State> {
-    fn session_ended(self: Arc<Self>, detail: Arc<str>) {
-        SharedLease(self).end(&detail);
+    fn session_ended(self: Arc<Self>, reason: LossReason) {
+        SharedLease(self).end_with(reason);
     }
 }
 
@@ -58,7 +59,7 @@ impl SharedLease {
         for source in sources {
             match source.join(Arc::<Mutex<State>>::downgrade(&lease.0)) {
                 Ok(membership) => lease.0.lock().sources.push(membership),
-                Err(detail) => lease.end(&detail),
+                Err(reason) => lease.end_with(reason),
             }
         }
         lease
@@ -67,15 +68,20 @@ impl SharedLease {
     /// Ends the lease permanently. All its claims are lost immediately, regardless of their
     /// deadlines. `detail` is a human-readable reason.
     pub fn end(&self, detail: &str) {
+        self.end_with(LossReason::SessionEnded { detail: Arc::from(detail) });
+    }
+
+    /// Like [`end`](Self::end), with another reason for the loss.
+    #[doc(hidden)]
+    pub fn end_with(&self, reason: LossReason) {
         let members = {
             let mut state = self.0.lock();
-            state.ended.get_or_insert_with(|| Arc::from(detail));
+            state.ended.get_or_insert_with(|| reason.clone());
             std::mem::take(&mut state.members)
         };
-        let detail: Arc<str> = Arc::from(detail);
         for member in members.into_values().filter_map(|member| member.upgrade()) {
             // A panic in one listener must not prevent the others from being notified.
-            let _ = catch_unwind(AssertUnwindSafe(|| member.session_ended(Arc::clone(&detail))));
+            let _ = catch_unwind(AssertUnwindSafe(|| member.session_ended(reason.clone())));
         }
     }
 
@@ -93,10 +99,10 @@ impl SharedLease {
     pub(crate) fn join(
         &self,
         listener: Weak<dyn LossListener>,
-    ) -> std::result::Result<Membership, Arc<str>> {
+    ) -> std::result::Result<Membership, LossReason> {
         let mut state = self.0.lock();
-        if let Some(detail) = &state.ended {
-            return Err(Arc::clone(detail));
+        if let Some(reason) = &state.ended {
+            return Err(reason.clone());
         }
         let id = state.next_id;
         state.next_id += 1;

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Waker;
+use std::time::Duration;
 
 use tokio::runtime::{Handle, Id};
 use tokio::sync::Notify;
@@ -15,9 +16,9 @@ use super::queue::QueueGuard;
 use super::request::PendingRequest;
 use super::{ClaimHandle, Client};
 use crate::backend::{Claim, Contender, LossListener, Membership, SharedLease, Wake};
-use crate::machine::{Input, Machine, Options, Status};
+use crate::machine::{Input, LeaseLength, Machine, Options, Status};
 use crate::runtime::{CallerSpan, PendingGuard, TimerSlot, background};
-use crate::types::{BootInstant, Error, EventKind, Lost, Subject, Token, Wait};
+use crate::types::{BootInstant, Error, EventKind, LossReason, Lost, Subject, Token, Wait};
 use crate::util::Mutex;
 
 /// A claim's state machine and the resources that it controls.
@@ -128,6 +129,14 @@ impl LiveClaim {
         self.state.lock().machine.options().wait
     }
 
+    pub(crate) fn stop_margin(&self) -> Duration {
+        self.state.lock().machine.options().stop_margin
+    }
+
+    pub(crate) fn lease_length(&self) -> Option<LeaseLength> {
+        self.state.lock().machine.lease_length()
+    }
+
     pub(crate) fn deadline(&self) -> Option<BootInstant> {
         let nanos = self.deadline.load(Ordering::Acquire);
         (nanos != 0).then_some(BootInstant::from_nanos(nanos))
@@ -198,8 +207,8 @@ impl LiveClaim {
 }
 
 impl LossListener for LiveClaim {
-    fn session_ended(self: Arc<Self>, detail: Arc<str>) {
-        self.handle(Input::SessionEnded(detail));
+    fn session_ended(self: Arc<Self>, reason: LossReason) {
+        self.handle(Input::SessionEnded(reason));
     }
 }
 

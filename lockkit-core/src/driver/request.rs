@@ -157,7 +157,8 @@ impl State {
         match response {
             Response::Attempt(Attempt::Granted { fence, lease }, tokens) => {
                 self.stored_tokens = tokens;
-                let grant = Grant { fence, lease: self.unpack_lease(lease) };
+                let length = lease.length();
+                let grant = Grant { fence, lease: self.unpack_lease(lease), length };
                 Input::Attempted(Ok(AttemptOutcome::Granted(grant)))
             }
             Response::Attempt(Attempt::Busy { wake, holder, free_in }, _) => {
@@ -175,8 +176,9 @@ impl State {
     }
 
     fn unpack_lease(&mut self, lease: Lease) -> LeaseTimes {
+        let times = lease.times();
         // A renewal can move the claim to another session.
         (self.membership, self.session) = (None, lease.shared);
-        LeaseTimes { sent: lease.sent, ttl: lease.ttl, validity: lease.believed }
+        times
     }
 }

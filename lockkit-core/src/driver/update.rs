@@ -84,7 +84,7 @@ impl LiveClaim {
         } else if let Some(session) = state.session.take() {
             match session.join(Arc::<Self>::downgrade(self)) {
                 Ok(membership) => state.membership = Some(membership),
-                Err(detail) => state.machine.handle(now, Input::SessionEnded(detail)),
+                Err(reason) => state.machine.handle(now, Input::SessionEnded(reason)),
             }
         }
     }

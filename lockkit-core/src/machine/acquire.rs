@@ -11,7 +11,8 @@ use super::history::AttemptHistory;
 use super::poll::{PollSchedule, QUIET_AFTER, STARVING_AFTER, quiet_interval};
 use super::request::{Finished, InFlight};
 use super::{
-    Acquired, AttemptOutcome, Busy, Effect, Machine, NEVER, Operation, Options, Phase, timing,
+    Acquired, AttemptOutcome, Busy, Effect, Grant, Machine, NEVER, Operation, Options, Phase,
+    timing,
 };
 use crate::types::{BootInstant, Error, EventKind, Failure, Mode, Result, Stage, Wait};
 use crate::util::Backoff;
@@ -147,7 +148,7 @@ impl Machine {
         let (after_waiting, waited) = (self.history.has_waited, self.history.elapsed(now));
         if let Phase::Granted { grant, collect_by } = self.phase {
             if now < collect_by {
-                self.hold(now, grant.lease);
+                self.hold(now, grant);
                 self.emit(EventKind::Acquired { after_waiting, waited, fence: grant.fence });
                 return Some(Ok(Acquired::Held { fence: grant.fence }));
             }
@@ -294,19 +295,7 @@ impl Machine {
         match result {
             // The caller has stopped waiting. The release that is now due undoes the attempt.
             _ if !matches!(self.phase, Phase::Acquiring(_)) => {}
-            Ok(AttemptOutcome::Granted(grant)) if now >= grant.lease.deadline() => {
-                self.on_error(
-                    now,
-                    Error::unavailable("the grant arrived after its lease had expired"),
-                );
-            }
-            Ok(AttemptOutcome::Granted(grant)) => {
-                self.history.granted = (sent, now.since(sent));
-                // If the claim never had to wait, accept the grant even after the acquire timeout.
-                let limit = if self.history.has_waited { self.acquire_deadline } else { NEVER };
-                self.phase =
-                    Phase::Granted { grant, collect_by: grant.lease.deadline().min(limit) };
-            }
+            Ok(AttemptOutcome::Granted(grant)) => self.on_grant(now, sent, grant),
             Ok(AttemptOutcome::Busy(busy)) => {
                 if busy.blocks_others {
                     self.schedule_fallback_poll(now, stage, busy.free_in);
@@ -326,6 +315,23 @@ impl Machine {
         if left_nothing {
             self.phase = Phase::Finished;
         }
+    }
+
+    fn on_grant(&mut self, now: BootInstant, sent: BootInstant, grant: Grant) {
+        let Options { stop_margin, ttl, .. } = self.options;
+        // Only a grant shows whether the store shortens the TTL.
+        if let Err(error) = grant.length.check_stop_margin(stop_margin, ttl) {
+            return self.reject(now, error);
+        }
+        let deadline = grant.lease.deadline(stop_margin);
+        if now >= deadline {
+            let error = Error::unavailable("the grant arrived after its lease had expired");
+            return self.on_error(now, error);
+        }
+        self.history.granted = (sent, now.since(sent));
+        // If the claim never had to wait, accept the grant even after the acquire timeout.
+        let limit = if self.history.has_waited { self.acquire_deadline } else { NEVER };
+        self.phase = Phase::Granted { grant, collect_by: deadline.min(limit) };
     }
 
     /// Whether the attempt of a waiter has failed only because the caller's time has ended. The

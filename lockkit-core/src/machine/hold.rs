@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::release::Failure;
 use super::request::Finished;
-use super::{Effect, LeaseTimes, Machine, NEVER, Phase, timing};
+use super::{Effect, Grant, LeaseLength, LeaseTimes, Machine, NEVER, Phase, timing};
 use crate::types::{BootInstant, Error, EventKind, LossReason, Released, Result};
 use crate::util::rounded;
 
@@ -13,10 +13,13 @@ use crate::util::rounded;
 #[derive(Debug, Clone)]
 pub(super) struct Held {
     lease: LeaseTimes,
-    /// The deadline of `lease`, which every update reads.
+    pub(super) length: LeaseLength,
+    /// The deadline of `lease`, which includes the stop margin. Every update reads it.
     lease_end: BootInstant,
     pub(super) since: BootInstant,
     pub(super) min_hold_end: BootInstant,
+    /// Until when the claim lingers after a release, whether or not `min_hold` applies.
+    pub(super) stop_margin_end: BootInstant,
     max_hold_end: BootInstant,
     pub(super) renew_at: BootInstant,
     /// When the caller last asked for a renewal that has not succeeded yet.
@@ -39,7 +42,7 @@ impl Held {
     /// Schedules the next renewal, unless the deadline comes first. The lease is renewed even if it
     /// already lasts until `max_hold` ends, because renewals also detect a forced release.
     pub(super) fn schedule_renewal(&mut self) {
-        let at = self.lease.renew_at();
+        let at = self.lease.renew_at(self.lease_end);
         self.renew_at = if at < self.deadline() { at } else { NEVER };
     }
 
@@ -49,12 +52,14 @@ impl Held {
 }
 
 impl Machine {
-    pub(super) fn hold(&mut self, now: BootInstant, lease: LeaseTimes) {
+    pub(super) fn hold(&mut self, now: BootInstant, grant: Grant) {
         let mut held = Held {
-            lease,
-            lease_end: lease.deadline(),
+            lease: grant.lease,
+            length: grant.length,
+            lease_end: grant.lease.deadline(self.options.stop_margin),
             since: now,
             min_hold_end: now + self.options.min_hold,
+            stop_margin_end: now,
             max_hold_end: self.options.max_hold.map_or(NEVER, |max_hold| now + max_hold),
             renew_at: NEVER,
             extension_due: None,
@@ -66,6 +71,15 @@ impl Machine {
             held.schedule_renewal();
         }
         self.phase = Phase::Held(held);
+    }
+
+    pub(super) fn start_stop_margin(&mut self, now: BootInstant) {
+        let margin = self.options.stop_margin;
+        if let Phase::Held(held) = &mut self.phase
+            && !margin.is_zero()
+        {
+            held.stop_margin_end = now + timing::margin(held.lease.ttl) + margin;
+        }
     }
 
     pub(super) fn extend(&mut self, now: BootInstant) {
@@ -121,7 +135,7 @@ impl Machine {
         match result {
             Ok(Some(lease)) => {
                 held.lease = lease;
-                held.lease_end = lease.deadline();
+                held.lease_end = lease.deadline(self.options.stop_margin);
                 held.last_error = None;
                 held.renewed_at = Some(sent);
                 if held.extension_due.is_some() {
@@ -180,7 +194,7 @@ impl Machine {
         // to stop its work before another client can acquire the lock.
         let release_at = match reason {
             LossReason::Gone | LossReason::SessionEnded { .. } => now,
-            LossReason::MaxHold => now + timing::margin(lease.ttl),
+            LossReason::MaxHold => now + timing::margin(lease.ttl) + self.options.stop_margin,
             _ => lease.sent + lease.ttl,
         };
         self.failure = Some(Failure::Lost(reason.clone()));

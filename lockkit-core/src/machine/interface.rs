@@ -1,12 +1,11 @@
 //! The plain data that the state machine exchanges with its driver.
 
 use std::num::NonZeroU32;
-use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Usage, timing};
+use super::{LeaseLength, Usage, timing};
 use crate::types::{
-    BootInstant, Error, EventKind, Holder, Key, Mode, Released, Result, Stage, Wait,
+    BootInstant, Error, EventKind, Holder, Key, LossReason, Mode, Released, Result, Stage, Wait,
 };
 
 /// A validated [`Request`](crate::Request), with the client's defaults and the backend's properties.
@@ -26,6 +25,7 @@ pub(crate) struct Options {
     pub(crate) renew: bool,
     pub(crate) min_hold: Duration,
     pub(crate) max_hold: Option<Duration>,
+    pub(crate) stop_margin: Duration,
     /// The shortest and longest poll interval.
     pub(crate) poll: (Duration, Duration),
     /// Whether the store orders its waiters. If not, they queue inside the client.
@@ -138,6 +138,8 @@ pub(crate) enum Input {
     Release {
         used: bool,
     },
+    /// The work has lost another of its locks, so this one must outlast the stop margin too.
+    Interrupted,
     /// The caller wants a renewal now.
     Extend,
     /// Like `Release`, but the claim stays in the store for one more TTL.
@@ -148,7 +150,7 @@ pub(crate) enum Input {
     #[cfg(feature = "testing")]
     Expire,
     /// The session, shared lease or connection of the claim ended, for the given reason.
-    SessionEnded(Arc<str>),
+    SessionEnded(LossReason),
     ClientClosed,
     /// Time has passed. May be reported at any moment.
     Timeout,
@@ -205,6 +207,7 @@ pub(crate) struct Busy {
 pub(crate) struct Grant {
     pub(crate) fence: Option<u64>,
     pub(crate) lease: LeaseTimes,
+    pub(crate) length: LeaseLength,
 }
 
 /// The times of a [`Lease`](crate::Lease).

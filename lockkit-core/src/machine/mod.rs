@@ -22,6 +22,7 @@ mod history;
 mod hold;
 mod in_doubt;
 mod interface;
+mod lead_time;
 mod poll;
 mod release;
 mod request;
@@ -41,11 +42,12 @@ use self::in_doubt::InDoubtRequests;
 pub(crate) use self::interface::{
     Acquired, AttemptOutcome, Busy, Effect, Grant, Input, LeaseTimes, Operation, Options, Status,
 };
+pub(crate) use self::lead_time::LeaseLength;
 pub(crate) use self::poll::quiet_interval;
 use self::release::{Failure, Releasing, Sweeping};
 use self::request::InFlight;
 pub(crate) use self::time_slice::{TimeSlice, Usage};
-use crate::types::{BootInstant, EventKind, LossReason, Lost};
+use crate::types::{BootInstant, EventKind, Lost};
 
 const NEVER: BootInstant = BootInstant::FAR_FUTURE;
 
@@ -116,12 +118,13 @@ impl Machine {
             Input::Reject(error) => self.reject(now, error),
             Input::Cancel => self.cancel(now),
             Input::Release { used } => self.release(now, used),
+            Input::Interrupted => self.start_stop_margin(now),
             Input::Extend => self.extend(now),
             Input::Detach => self.detach(now),
             Input::AbandonDetach => self.abandon_detach(now),
             #[cfg(feature = "testing")]
             Input::Expire => self.expire(now),
-            Input::SessionEnded(detail) => self.lose(now, LossReason::SessionEnded { detail }),
+            Input::SessionEnded(reason) => self.lose(now, reason),
             Input::ClientClosed => {
                 self.end_campaign(now);
                 self.stop_sweeping();
@@ -205,6 +208,14 @@ impl Machine {
     pub(crate) fn deadline(&self) -> Option<BootInstant> {
         match &self.phase {
             Phase::Held(held) => Some(held.deadline()),
+            _ => None,
+        }
+    }
+
+    /// The length of the lease that was granted. `None` if the lock is not held.
+    pub(crate) fn lease_length(&self) -> Option<LeaseLength> {
+        match &self.phase {
+            Phase::Held(held) => Some(held.length),
             _ => None,
         }
     }

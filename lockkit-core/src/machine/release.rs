@@ -115,6 +115,7 @@ impl Machine {
         if !used {
             held.min_hold_end = now;
         }
+        held.min_hold_end = held.min_hold_end.max(held.stop_margin_end);
         if self.options.takes_turns() {
             self.effects.push(Effect::Used(self.usage(now.since(held.since))));
         }

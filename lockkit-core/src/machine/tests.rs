@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::{AttemptOutcome, Busy, Grant, Input, LeaseTimes, Machine, Options, Status};
+use super::{
+    AttemptOutcome, Busy, Grant, Input, LeaseLength, LeaseTimes, Machine, Options, Status,
+};
 use crate::types::{BootInstant, Error, Holder, Key, Mode, Released, Token, Wait};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
@@ -21,6 +23,7 @@ fn started(timeout: Duration, poll: Duration, seed: u64) -> Machine {
         renew: true,
         min_hold: Duration::ZERO,
         max_hold: None,
+        stop_margin: Duration::ZERO,
         poll: (poll, poll),
         store_has_queue: false,
         reentrant_in_store: false,
@@ -167,7 +170,8 @@ fn a_slow_grant_is_swept_only_if_a_copy_was_sent() {
         machine.take_request(sent).expect("no attempt is due");
         let now = sent + MS(3000);
         let lease = LeaseTimes { sent, ttl: MS(30_000), validity: MS(29_000) };
-        let granted = AttemptOutcome::Granted(Grant { fence: None, lease });
+        let length = LeaseLength { ttl: lease.ttl, validity: lease.validity };
+        let granted = AttemptOutcome::Granted(Grant { fence: None, lease, length });
         machine.record_last_copy(last_copy);
         machine.handle(now, Input::Attempted(Ok(granted)));
         machine.handle(now, Input::Cancel);

@@ -23,14 +23,21 @@ pub(crate) fn margin(ttl: Duration) -> Duration {
 impl LeaseTimes {
     /// The time until which the lock is held. It counts from the send time of the request, because the
     /// store may have started the lease at that moment.
-    pub(crate) fn deadline(&self) -> BootInstant {
-        self.sent + self.ttl.saturating_sub(margin(self.ttl)).min(self.validity)
+    pub(crate) fn deadline(&self, stop_margin: Duration) -> BootInstant {
+        let validity = self.ttl.saturating_sub(margin(self.ttl)).min(self.validity);
+        self.sent + validity.saturating_sub(stop_margin)
     }
 
-    /// A third of the TTL after `sent`, rounded down to a slot. Claims that share a slot are renewed
-    /// together, which saves thread wakeups and lets the backend batch them.
-    pub(super) fn renew_at(&self) -> BootInstant {
-        let interval = self.ttl / 3;
+    /// A third of the TTL after `sent`. A renewal can need three round trips on a slow store, so it is
+    /// due earlier if a stop margin would leave it less than a third of the TTL until `deadline`.
+    ///
+    /// The time is rounded down to a slot. Claims that share a slot are renewed together, which saves
+    /// thread wakeups and lets the backend batch them.
+    pub(super) fn renew_at(&self, deadline: BootInstant) -> BootInstant {
+        let third = self.ttl / 3;
+        let validity = deadline.since(self.sent);
+        // The lower bound keeps a lease with a very short validity from being renewed continuously.
+        let interval = validity.saturating_sub(third).max(validity / 3).min(third);
         let slot = u64::try_from((interval / RENEWAL_SLOTS).as_nanos()).unwrap_or(u64::MAX).max(1);
         BootInstant::from_nanos((self.sent + interval).as_nanos() / slot * slot)
     }
@@ -85,6 +92,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::machine::LeaseLength;
+    use crate::types::LeaseKind;
 
     const MS: fn(u64) -> Duration = Duration::from_millis;
 
@@ -98,8 +107,9 @@ mod tests {
             sent in 0_u64..1 << 60, ttl in 10_u64..86_400_000,
         ) {
             let lease = lease(sent, MS(ttl));
-            prop_assert!(lease.sent < lease.renew_at() && lease.renew_at() < lease.deadline());
-            prop_assert_eq!((lease.sent + lease.ttl).since(lease.deadline()), MS(ttl) / 100 + MS(2));
+            let deadline = lease.deadline(Duration::ZERO);
+            prop_assert!(lease.sent < lease.renew_at(deadline) && lease.renew_at(deadline) < deadline);
+            prop_assert_eq!((lease.sent + lease.ttl).since(deadline), MS(ttl) / 100 + MS(2));
         }
 
         #[test]
@@ -108,21 +118,35 @@ mod tests {
         ) {
             let lease = lease(1, MS(ttl));
             let cycle = default_op_timeout(lease.ttl) + renewal_retry_delay(lease.ttl, random);
-            prop_assert!(lease.renew_at() + cycle * 2 < lease.deadline());
+            let deadline = lease.deadline(Duration::ZERO);
+            prop_assert!(lease.renew_at(deadline) + cycle * 2 < deadline);
+        }
+
+        #[test]
+        fn the_largest_stop_margin_leaves_a_renewal_three_slow_round_trips(ttl in 100_u64..86_400_000) {
+            for kind in [LeaseKind::Expires, LeaseKind::Session] {
+                let length = LeaseLength::expected(MS(ttl), kind);
+                let lease = LeaseTimes { validity: length.validity, ..lease(1, MS(ttl)) };
+                let deadline = lease.deadline(length.max_lead_time());
+                prop_assert!(lease.renew_at(deadline) + lease.ttl / 10 * 3 < deadline);
+            }
         }
     }
 
     #[test]
     fn claims_acquired_at_about_the_same_time_renew_together() {
-        let renew_at = |millis: u64| lease(millis * 1_000_000, MS(9600)).renew_at().as_nanos();
+        let renew_at = |millis: u64| {
+            lease(millis * 1_000_000, MS(9600)).renew_at(BootInstant::FAR_FUTURE).as_nanos()
+        };
         assert_eq!([1, 99, 101].map(renew_at), [3_200_000_000, 3_200_000_000, 3_300_000_000]);
     }
 
     #[test]
     fn default_ttl_gives_the_documented_times() {
         let lease = lease(0, MS(30_000));
-        assert_eq!(lease.deadline().as_nanos(), 29_698_000_000);
-        assert_eq!(lease.renew_at().as_nanos(), 10_000_000_000);
+        let deadline = lease.deadline(Duration::ZERO);
+        assert_eq!(deadline.as_nanos(), 29_698_000_000);
+        assert_eq!(lease.renew_at(deadline).as_nanos(), 10_000_000_000);
         assert_eq!(default_op_timeout(lease.ttl), MS(2000));
         assert_eq!(default_op_timeout(MS(3000)), MS(500));
     }

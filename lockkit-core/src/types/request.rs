@@ -77,6 +77,7 @@ pub struct Request {
     pub(crate) renew: bool,
     pub(crate) min_hold: Duration,
     pub(crate) max_hold: Option<Duration>,
+    pub(crate) stop_margin: Option<Duration>,
     pub(crate) awaits_sign_of_life: bool,
     pub(crate) is_campaign: bool,
 }
@@ -101,6 +102,7 @@ impl Request {
             renew: true,
             min_hold: Duration::ZERO,
             max_hold: None,
+            stop_margin: None,
             awaits_sign_of_life: false,
             is_campaign: false,
         }
@@ -204,9 +206,25 @@ impl Request {
     }
 
     /// Limits how long the lock is held. This long after the grant, it is reported as lost and
-    /// released, even if the guard still exists. Default: no limit.
+    /// released, even if the guard still exists. The release waits for the
+    /// [stop margin](Self::stop_margin). Default: no limit.
     pub fn max_hold(mut self, max_hold: Duration) -> Self {
         self.max_hold = Some(max_hold);
+        self
+    }
+
+    /// Makes the holder's [deadline](crate::Guard::deadline) this much earlier, so that requests which
+    /// cancelled work has already sent can finish before another client acquires the lock. Default: zero.
+    ///
+    /// The margin can be at most a third of the TTL, or a sixth on ZooKeeper. With a longer one, the
+    /// acquire returns [`Error::Configuration`](crate::Error::Configuration), also if the store grants
+    /// a shorter TTL than requested.
+    ///
+    /// It does not help if the process is paused, the lock is released by force, or the store loses it.
+    /// It does not delay a release that the caller asks for. A re-entry has the margin of the first
+    /// request, and a [resumed](crate::LockExt::resume) lock that of the resuming client's settings.
+    pub fn stop_margin(mut self, margin: Duration) -> Self {
+        self.stop_margin = Some(margin);
         self
     }
 

@@ -8,7 +8,7 @@ use crate::cli::output::exit::Exit;
 ///              SIGTERM                SIGKILL  supervisor's SIGKILL  deadline
 ///                 |------- grace -------|-- margin/2 --|-- margin/2 --|
 /// ```
-/// The deadline is that of the guard: the lease cannot expire before it.
+/// The deadline is that of the guard: the lease lasts at least for the stop margin after it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ShutdownTiming {
     pub(crate) ttl: Duration,
@@ -30,15 +30,10 @@ impl ShutdownTiming {
         Ok(Self { ttl, grace })
     }
 
-    /// Shortens the grace period if the lease is so short that SIGTERM would be due between two
-    /// successful renewals. `remaining` is the lease validity just after the grant.
-    pub(crate) fn fit_to_lease(self, remaining: Duration) -> Self {
-        // Compute the validity that remains just before a renewal, and reserve a quarter of it for
-        // the renewal's round trip. A lease that is shorter than the TTL is renewed earlier: on
-        // ZooKeeper, halfway through the lease.
-        let before_renewal = remaining.saturating_sub((self.ttl / 3).min(remaining / 2));
-        let lead_time = before_renewal.mul_f32(0.75);
-        Self { grace: self.grace.min(lead_time.saturating_sub(self.margin())), ..self }
+    /// Adapts the times to the lease that was granted, so that a slow renewal does not stop the command.
+    /// `max_lead_time` is what the lease has left for a grace period.
+    pub(crate) fn fit_to_lease(self, granted_ttl: Duration, max_lead_time: Duration) -> Self {
+        Self { ttl: self.ttl.min(granted_ttl), grace: self.grace.min(max_lead_time) }
     }
 
     /// The time from SIGKILL to the deadline, which allows for scheduling delays.
@@ -75,12 +70,6 @@ mod tests {
     }
 
     #[test]
-    fn a_full_lease_keeps_the_maximum_grace() {
-        let timing = ShutdownTiming::new(TTL, Some(TTL / 3)).unwrap();
-        assert_eq!(timing.fit_to_lease(TTL * 99 / 100), timing);
-    }
-
-    #[test]
     fn a_late_renewal_reaches_the_supervisor_in_time() {
         for grace in [Duration::ZERO, TTL / 100, TTL / 3] {
             let timing = ShutdownTiming::new(TTL, Some(grace)).unwrap();
@@ -92,19 +81,12 @@ mod tests {
     }
 
     #[test]
-    fn a_short_lease_shortens_the_grace() {
-        // On ZooKeeper, a guard is valid for two thirds of the session timeout.
-        let timing = ShutdownTiming::new(TTL, Some(TTL / 3)).unwrap().fit_to_lease(TTL * 2 / 3);
-        assert!(timing.lead_time() < TTL / 3, "{timing:?}");
-        assert!(timing.grace > TTL / 6, "{timing:?}");
-        // A grace period remains even if the server grants much less than the requested TTL.
-        let requested = ShutdownTiming::new(TTL * 4, Some(TTL / 3)).unwrap();
-        assert!(
-            requested.fit_to_lease(TTL * 2 / 3).grace > TTL / 6,
-            "{:?}",
-            requested.fit_to_lease(TTL * 2 / 3)
-        );
-        // An expired lease must not cause an underflow.
-        assert_eq!(timing.fit_to_lease(Duration::ZERO).grace, Duration::ZERO);
+    fn only_a_short_lease_changes_the_times() {
+        let timing = ShutdownTiming::new(TTL, Some(TTL / 3)).unwrap();
+        assert_eq!(timing.fit_to_lease(TTL, TTL / 3), timing);
+        assert_eq!(timing.fit_to_lease(TTL * 2, TTL * 2 / 3), timing);
+        // A ZooKeeper server that grants a tenth of the TTL.
+        let fitted = timing.fit_to_lease(TTL / 10, TTL / 60);
+        assert_eq!((fitted.grace, fitted.margin()), (TTL / 60, TTL / 400));
     }
 }

@@ -207,7 +207,7 @@ fn reports_session_timeout_limits() {
     for (ttl, cause) in [("30s", "its maximum"), ("1s", "its minimum")] {
         let url = format!("zk://{}?ttl={ttl}&op_timeout=2s", server.address());
         let output = Cli::new(&url).expect(1, &["doctor"]);
-        let finding = output.stdout.lines().find(|line| line.contains("the server grants about"));
+        let finding = output.stdout.lines().find(|line| line.contains("the server grants"));
         assert!(finding.is_some_and(|finding| finding.contains(cause)), "{ttl}: {}", output.stdout);
     }
 }

@@ -14,7 +14,8 @@ use crate::types::{BootInstant, EventKind, LossReason, Mode, Wait};
 #[derive(Default)]
 pub(super) struct Observed {
     pub(super) acquired_at: Option<BootInstant>,
-    /// When a forced release removed the claim. Guarantees 1 and 5 do not apply after that.
+    /// When a forced release or the end of its session removed the claim. Guarantees 1 and 5 do not
+    /// apply after that.
     pub(super) evicted_at: Option<BootInstant>,
     pub(super) released: bool,
     pub(super) faults: u32,
@@ -25,6 +26,8 @@ pub(super) struct Observed {
     pub(super) acquire_results: u32,
     hold_results: u32,
     lost: bool,
+    /// When the stop margin ends, if the claim has reached its deadline.
+    margin_end: Option<BootInstant>,
     in_flight: bool,
     deadline: Option<BootInstant>,
     last_request_at: Option<BootInstant>,
@@ -74,10 +77,11 @@ impl Client {
     }
 
     /// Guarantee 15: whether the faults so far were too short to explain a lost lock. A renewal has
-    /// two thirds of the TTL, of which a slow store needs one round trip, and one more after a timeout.
+    /// two thirds of the TTL less the stop margin, of which a slow store needs one round trip, and one
+    /// more after a timeout.
     fn has_time_to_renew(&self) -> bool {
         let needed = self.observed.fault_time + self.script.round_trip * 2 + TTL / 10;
-        self.is_healthy(u32::MAX) && needed < TTL * 2 / 3
+        self.is_healthy(u32::MAX) && needed + self.script.options.stop_margin < TTL * 2 / 3
     }
 
     /// Guarantee 15: whether the key was free, and the timeout covered the round trips.
@@ -102,6 +106,15 @@ impl Client {
             assert!(
                 self.machine.deadline() < expiry,
                 "guarantee 5: the deadline outlasts the lease"
+            );
+        }
+        if let Some(margin_end) = observed.margin_end
+            && observed.evicted_at.is_none()
+            && now < margin_end
+        {
+            assert!(
+                expiry >= Some(margin_end),
+                "guarantee 5: the key is free within the stop margin"
             );
         }
         if self.holds(now) && self.is_healthy(0) && options.renew {
@@ -185,7 +198,8 @@ impl Client {
 
     pub(super) fn check_event(&mut self, world: &mut World<'_>, event: &EventKind) {
         let (now, options) = (world.now, &self.script.options);
-        let must_survive = options.renew && self.is_healthy(u32::from(options.op_timeout < TTL));
+        let survives_a_fault = options.op_timeout < TTL && options.stop_margin.is_zero();
+        let must_survive = options.renew && self.is_healthy(u32::from(survives_a_fault));
         let must_renew = options.renew && self.has_time_to_renew();
         let must_acquire = self.must_acquire();
         let holds = self.holds(now);
@@ -216,6 +230,12 @@ impl Client {
                     _ => true,
                 };
                 assert!(is_justified, "guarantee 4: a healthy claim was lost");
+                if has_expired || matches!(reason, LossReason::MaxHold) {
+                    observed.margin_end = observed.deadline.map(|at| at + options.stop_margin);
+                    if !options.stop_margin.is_zero() {
+                        world.log.covered.insert("lost with a stop margin");
+                    }
+                }
                 observed.lost = true;
                 observed.hold_results += 1;
                 world.log.covered.insert(reason.reason());

@@ -5,7 +5,7 @@ use super::script::{Incident, Script};
 use super::store::Request;
 use super::{MS, TTL, World};
 use crate::machine::{Acquired, Effect, Input, Machine, NEVER, Operation, Status};
-use crate::types::{BootInstant, Released};
+use crate::types::{BootInstant, LossReason, Released};
 
 pub(super) struct Client {
     pub(super) id: usize,
@@ -169,7 +169,9 @@ impl Client {
             }
             Incident::SessionEnd => {
                 world.store.remove(self.id);
-                self.input(world, Input::SessionEnded("injected".into()));
+                self.observed.evicted_at = Some(world.now);
+                let reason = LossReason::SessionEnded { detail: "injected".into() };
+                self.input(world, Input::SessionEnded(reason));
             }
         }
     }

@@ -104,6 +104,7 @@ fn guarantees_hold_in_every_schedule() {
         "release abandoned",
         "re-entered",
         "acquired on a slow store",
+        "lost with a stop margin",
     ];
     for situation in losses.iter().chain(&others) {
         assert!(log.covered.contains(situation), "no schedule covers `{situation}`");

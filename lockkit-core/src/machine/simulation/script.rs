@@ -77,6 +77,7 @@ fn options(rng: &mut Rng, modes: [Mode; 2]) -> Options {
         renew: rng.u8(..8) > 0,
         min_hold,
         max_hold: rarely(rng).map(|extra| min_hold + extra),
+        stop_margin: pick(rng, [Duration::ZERO, Duration::ZERO, TTL / 10, TTL / 3]),
         poll: (MS(100), MS(500)),
         store_has_queue: rng.bool(),
         reentrant_in_store: rng.u8(..8) == 0,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use super::TTL;
-use crate::machine::{AttemptOutcome, Busy, Grant, Input, LeaseTimes, Operation};
+use crate::machine::{AttemptOutcome, Busy, Grant, Input, LeaseLength, LeaseTimes, Operation};
 use crate::types::{BootInstant, Holder, Mode, Released};
 
 pub(super) struct Store {
@@ -60,7 +60,8 @@ impl Store {
         match operation {
             Operation::Attempt(_) if exists || self.admits(mode) => {
                 self.put(request, now + self.ttl);
-                Input::Attempted(Ok(AttemptOutcome::Granted(Grant { fence: None, lease })))
+                let length = LeaseLength { ttl: TTL, validity: TTL };
+                Input::Attempted(Ok(AttemptOutcome::Granted(Grant { fence: None, lease, length })))
             }
             Operation::Attempt(_) => Input::Attempted(Ok(AttemptOutcome::Busy(Busy {
                 holder: Some(Holder::new(self.claims[0].mode)),

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::{Error, Guard, LeaseKind, LockExt, Request};
+use crate::{Error, Guard, LockExt, Request};
 use lockkit_core::support::{Check, Finding, Status};
 use tokio::time::sleep;
 
@@ -65,22 +65,18 @@ async fn run_until_failure(
 /// Checks that the server grants the requested TTL. etcd and ZooKeeper impose their own limits.
 fn check_ttl(lock: &LockClient, guard: &Guard, findings: &mut Vec<Finding>) {
     let requested = lock.core().settings().ttl;
-    let granted = match lock.core().capabilities().lease {
-        // A guard is valid for only two thirds of the session timeout.
-        LeaseKind::Session => guard.remaining() * 3 / 2,
-        _ => guard.remaining(),
-    };
-    let granted = Duration::from_millis(u64::try_from(granted.as_millis()).unwrap_or(u64::MAX));
+    // The release reports a loss.
+    let Some(granted) = guard.granted_ttl() else { return };
     let (status, text) = if granted < requested * 8 / 10 {
         let text = format!(
-            "requested a TTL of {}, but the server grants about {}, its maximum",
+            "requested a TTL of {}, but the server grants {}, its maximum",
             humantime::format_duration(requested),
             humantime::format_duration(granted),
         );
         (Status::Failed, text)
     } else if granted > requested * 12 / 10 {
         let text = format!(
-            "requested a TTL of {}, but the server grants about {}, its minimum; a crashed holder \
+            "requested a TTL of {}, but the server grants {}, its minimum; a crashed holder \
              blocks the key for that long",
             humantime::format_duration(requested),
             humantime::format_duration(granted),

@@ -10,9 +10,9 @@ mod request;
 
 use std::time::Duration;
 
-use crate::{Key, LockExt};
+use crate::{Guard, Key, LockExt, LossReason};
 use humantime::format_duration;
-use lockkit_core::support::Check;
+use lockkit_core::support::{Check, rounded};
 use rustix::process::Signal;
 
 use self::acquire::Acquired;
@@ -62,14 +62,29 @@ async fn run_locked(args: &RunArgs, key: &Key, failure: Option<Exit>) -> Result<
     let timing = ShutdownTiming::new(args.ttl.unwrap_or(lock.core().settings().ttl), args.grace)?;
     let target = request::build(&lock, args, key, selection.url());
     let acquired = acquire::acquire(&lock, args, key, target, &mut signals).await?;
-    let guard = acquired.guard();
-    let timing = timing.fit_to_lease(guard.remaining());
+    let timing = fit_to_lease(timing, acquired.guard(), &lock);
     let ending = match failure {
         Some(failure) => Err(failure),
         None => run_command(&acquired, &lock, args, timing, &reaper, &mut signals).await,
     };
     let ending = ending.unwrap_or_else(Ending::NotStarted);
     Ok(finish(&acquired, &lock, args, &ending, &mut signals).await)
+}
+
+/// Warns if the stop margin takes time from the grace period.
+fn fit_to_lease(timing: ShutdownTiming, guard: &Guard, lock: &LockClient) -> ShutdownTiming {
+    // The command does not start if the lock is already lost.
+    let Some(granted_ttl) = guard.granted_ttl() else { return timing };
+    let fitted = timing.fit_to_lease(granted_ttl, guard.max_lead_time());
+    if fitted.grace < timing.grace && !lock.core().settings().stop_margin.is_zero() {
+        let warning = format!(
+            "`stop_margin` leaves a grace period of only {:?}; lower --grace or the margin, or raise \
+             the TTL",
+            rounded(fitted.grace)
+        );
+        warnings::print_once(warning.into());
+    }
+    fitted
 }
 
 /// Checks what can be checked without connecting.
@@ -161,6 +176,9 @@ async fn finish(
             job::record_failure(lock, run, code, signals).await;
         }
     }
+    if ending.was_cancelled() {
+        wait_for_stop_margin(lock, guard, signals).await;
+    }
     let mut min_hold = args.min_hold.unwrap_or_default();
     if args.release_on_failure && !ending.is_success() {
         guard.skip_min_hold();
@@ -178,6 +196,22 @@ async fn finish(
         close(lock, min_hold, signals).await;
     }
     outcome.exit
+}
+
+/// Keeps the key locked while requests of the cancelled command may still take effect. Even after the
+/// lease has expired locally, exiting would close a connection that holds the lock. A signal ends the
+/// wait.
+async fn wait_for_stop_margin(lock: &LockClient, guard: &Guard, signals: &mut Signals) {
+    let margin = lock.core().settings().stop_margin;
+    let is_gone =
+        guard.loss().is_some_and(|lost| !matches!(lost.reason, LossReason::Expired { .. }));
+    if margin.is_zero() || is_gone {
+        return;
+    }
+    tokio::select! {
+        _ = next_interruption(signals) => {}
+        () = tokio::time::sleep(margin) => {}
+    }
 }
 
 /// Waits until the release is acknowledged and, if the lock depends on this process, until

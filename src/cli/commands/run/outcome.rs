@@ -26,6 +26,11 @@ impl Ending {
         matches!(self, Self::Ran(ExitCause::Finished, Some(status)) if status.success())
     }
 
+    /// Whether lockkit stopped the command because its time under the lock had ended.
+    pub(super) fn was_cancelled(&self) -> bool {
+        matches!(self, Self::Ran(ExitCause::LockLost(_) | ExitCause::MaxHold(_), _))
+    }
+
     /// The exit status, unless recording the success or releasing the lock fails.
     pub(super) fn exit(&self, args: &RunArgs) -> Exit {
         let (cause, status) = match self {

@@ -14,8 +14,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
 use super::holder_program::SUBCOMMAND;
-use crate::BootInstant;
 use crate::cli::process::exec_shim::current_exe;
+use crate::{BootInstant, Request};
 
 /// The first line of a holder's input. The URL may contain a password, so it is not an argument.
 #[derive(Serialize, Deserialize)]
@@ -25,6 +25,11 @@ pub(super) struct Config {
     pub(super) ttl: Duration,
     /// Whether to [keep](Holder::keep) the first lock.
     pub(super) keep: bool,
+}
+
+/// A request with the short TTL of a trial, which the URL's stop margin might not fit into.
+pub(super) fn request(key: &str, ttl: Duration) -> Request {
+    Request::new(key).ttl(ttl).stop_margin(Duration::ZERO)
 }
 
 /// A line of a holder's output.

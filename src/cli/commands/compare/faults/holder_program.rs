@@ -11,11 +11,11 @@ use lockkit_measure::history::{self, OUTCOME_UNKNOWN};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::holder::{Config, Grant, Message, now};
+use super::holder::{Config, Grant, Message, now, request};
 use crate::cli::output::exit;
 use crate::cli::output::stderr;
 use crate::cli::store::LockClient;
-use crate::{BootInstant, Error, Guard, LockExt, Request};
+use crate::{BootInstant, Error, Guard, LockExt};
 
 /// The internal subcommand that runs [`main`].
 pub(crate) const SUBCOMMAND: &str = ".holder";
@@ -76,7 +76,7 @@ async fn contend(lock: &LockClient, config: &Config, mut input: JoinHandle<()>) 
     report(&Message::Connected);
     loop {
         let requested = now();
-        let request = Request::new(config.key.as_str()).ttl(config.ttl).timeout(config.ttl);
+        let request = request(&config.key, config.ttl).timeout(config.ttl);
         let result = tokio::select! {
             biased;
             _ = &mut input => return,

@@ -7,10 +7,11 @@ use std::time::Duration;
 use lockkit_measure::proxy::{Policy, Proxy, Toward};
 
 use super::fault::Fault;
+use super::holder::request;
 use crate::backend::url::{Address, Authority};
 use crate::cli::output::stderr;
 use crate::connect::registry;
-use crate::{LockExt, Request, migration};
+use crate::{LockExt, migration};
 
 /// The URL parameters that override the hosts before the path. With them, a rewritten URL could
 /// select another server.
@@ -107,7 +108,7 @@ impl Network {
                 .to_owned()
         };
         let client = crate::open(&route.url).map_err(unusable)?;
-        let acquire = |timeout| client.acquire(Request::new(key).ttl(ttl).timeout(timeout));
+        let acquire = |timeout| client.acquire(request(key, ttl).timeout(timeout));
         let bypassed = async {
             let guard = match acquire(CONNECT_TIMEOUT).await {
                 Ok(guard) => guard,

@@ -1,0 +1,63 @@
+//! The URL parameter `stop_margin` in `lockkit run`.
+
+use std::time::Duration;
+
+use crate::loss::PULSE;
+use crate::sandbox::{Job, Sandbox};
+
+fn run(sandbox: &Sandbox, parameters: &str, flags: &[&str], script: &str) -> Job {
+    let url = format!("{}?{parameters}", sandbox.url());
+    let args = [&["run", "--url", &url], flags, &["key", "--", "sh", "-c", script]];
+    sandbox.start(&mut sandbox.lockkit(&args.concat()))
+}
+
+/// Waits for the `waiter`, and returns the time from the last pulse to the start of its command.
+fn gap(sandbox: &Sandbox, waiter: Job) -> Duration {
+    assert_eq!(waiter.wait().code, Some(0));
+    Duration::from_nanos(sandbox.read_number("begun") - sandbox.read_number("pulse"))
+}
+
+#[test]
+fn the_margin_passes_after_max_hold() {
+    let sandbox = Sandbox::new();
+    let job = run(&sandbox, "stop_margin=2s", &["--max-hold", "1s"], PULSE);
+    sandbox.wait_for("pulse");
+    let gap = gap(&sandbox, sandbox.run(&[], "date +%s%N > begun"));
+    assert!(gap >= Duration::from_secs(2), "the next command started after {gap:?}");
+    assert_eq!(job.wait().code, Some(76));
+}
+
+/// The store recovers while the lease is still valid, so an early release would succeed.
+#[test]
+fn the_margin_passes_after_an_outage_has_stopped_the_command() {
+    let sandbox = Sandbox::new();
+    let script = format!("trap 'touch stopped; exit' TERM; {PULSE}");
+    let job = run(&sandbox, "ttl=9s&stop_margin=1500ms", &[], &script);
+    sandbox.wait_for("pulse");
+    let mut waiter = sandbox.run(&[], "date +%s%N > begun");
+    sandbox.wait_until_blocked(&mut waiter);
+    sandbox.with_store_blocked(|| sandbox.wait_for("stopped"));
+    let gap = gap(&sandbox, waiter);
+    assert!(gap >= Duration::from_millis(1500), "the next command started after {gap:?}");
+    assert_eq!(job.wait().code, Some(76));
+}
+
+#[test]
+fn the_margin_shares_its_limit_with_the_grace_period() {
+    let sandbox = Sandbox::new();
+    for (parameters, flags, warnings) in [
+        ("stop_margin=5s", &[][..], 0),
+        ("stop_margin=8s", &[], 1),
+        ("stop_margin=8s", &["--grace", "2s"], 0),
+        // The sandbox's timeout shows that a command which ends by itself does not wait for the margin.
+        ("stop_margin=1h&ttl=6h", &[], 0),
+    ] {
+        let output = run(&sandbox, parameters, flags, "true").wait();
+        let actual = (output.code, output.warnings_with("grace period of only 2s"));
+        assert_eq!(actual, (Some(0), warnings), "{parameters} {flags:?}: {output:?}");
+        assert_eq!(output.stderr.lines().count(), warnings, "{output:?}");
+    }
+    let output = run(&sandbox, "stop_margin=5s", &["--ttl", "10s"], "touch ran").wait();
+    assert!(output.stderr.contains("needs a TTL of at least 15s"), "{output:?}");
+    assert!(output.code == Some(64) && !sandbox.exists("ran"), "{output:?}");
+}
