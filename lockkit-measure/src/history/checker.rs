@@ -286,7 +286,7 @@ impl RunContext {
     /// Finds the revocation that explains the loss of a claim that was considered held up to
     /// `until`.
     ///
-    /// A holder only detects a forced release or a lost connection at its next renewal. The backend
+    /// A holder may not detect a forced release or a lost connection until its next renewal. The backend
     /// capabilities allow that delay, up to one TTL.
     fn find_revocation(
         &self,

@@ -8,6 +8,7 @@ mod faults;
 mod helpers;
 mod late_grants;
 mod permits;
+mod pings;
 mod poolers;
 mod pools;
 mod row_setup;

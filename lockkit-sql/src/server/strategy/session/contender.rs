@@ -12,12 +12,13 @@ use lockkit_core::{
 };
 
 use super::connection::{Session, SessionResponse};
+use super::statements::batch::{StatementBatch, SuccessCondition};
 use super::statements::for_update::LockOwner;
 use super::statements::{LockTimeout, NOT_HELD};
 use super::wait::WaitTask;
 use super::{AcquiredLock, POOL_WAIT, SessionStrategy, authority};
 use crate::server::client::RequestOrder;
-use crate::server::error::Code;
+use crate::server::error::{Code, SqlError};
 use crate::server::format::dialect::Dialect;
 
 #[derive(Debug)]
@@ -164,10 +165,7 @@ impl SessionContender {
                      or use the strategy `table`",
                 ))
             }
-            // A check locks nothing, so a conflict means that a cluster node aborted the transaction.
-            Err(error)
-                if !(session.is_closed() || was_check && error.code == Some(Code::Conflict)) =>
-            {
+            Err(error) if !(session.is_closed() || was_check && has_aborted(&error)) => {
                 Err(error.into())
             }
             // The session has ended or no longer excludes anyone, and the lock is lost.
@@ -175,6 +173,23 @@ impl SessionContender {
                 self.disconnect();
                 Ok(None)
             }
+        }
+    }
+
+    /// Sends the cheapest request on the session, unless it is awaiting a response. Fails only if that
+    /// shows that the lock is lost.
+    pub(super) async fn ping(&mut self) -> Result<(), SqlError> {
+        let State::Held(session) = &mut self.state else { return Ok(()) };
+        if session.is_in_flight() {
+            return Ok(());
+        }
+        // Unlike the protocols' own pings, a statement is never answered by a proxy.
+        match session.send(StatementBatch::new("SELECT 1", SuccessCondition::Always)).await {
+            Err(error) if session.is_closed() || has_aborted(&error) => {
+                self.disconnect();
+                Err(error)
+            }
+            _ => Ok(()),
         }
     }
 
@@ -361,6 +376,12 @@ impl Contender for SessionContender {
         }
         Ok(Released::Freed)
     }
+}
+
+/// Whether the `error` of a statement that locks nothing means that a cluster node has aborted the
+/// transaction.
+fn has_aborted(error: &SqlError) -> bool {
+    error.code == Some(Code::Conflict)
 }
 
 fn busy(wake: Wake) -> Attempt {

@@ -1,8 +1,8 @@
 //! The `for-update` and `advisory` strategies: a native database lock, held by a dedicated session.
 //!
 //! The server frees the lock when the session ends, and ends a session that is idle for one TTL. A
-//! crashed holder therefore needs no cleanup, but a lock can be free before its holder finds out.
-//! In that case, only the fencing token protects the resource. The token is generated under the
+//! crashed holder therefore needs no cleanup, but a lock can be free for about a second before a
+//! [`ping`] finds that out. Only the fencing token protects the resource then. It is generated under the
 //! lock by a separately committed statement, because a write in the lock's transaction would be
 //! rolled back on release.
 
@@ -11,6 +11,7 @@ mod authority;
 mod connection;
 mod contender;
 mod for_update;
+mod ping;
 mod pooled;
 mod session_pooler;
 mod statements;
@@ -28,6 +29,7 @@ use lockkit_core::{BootInstant, Claim, Contender, Error, Mode, Result};
 
 use self::connection::{Session, SessionResponse};
 use self::contender::SessionContender;
+use self::ping::PingingContender;
 use self::session_pooler::SessionPooler;
 use self::statements::for_update::LockOwner;
 use self::statements::{LockStatements, LockTimeout};
@@ -258,7 +260,7 @@ impl LockStrategy for SessionStrategy {
         {
             return rejected(&error);
         }
-        Box::new(SessionContender::new(self, claim))
+        Box::new(PingingContender::new(SessionContender::new(self, claim)))
     }
 
     async fn ping(&self, deadline: Deadline) -> Result<()> {
