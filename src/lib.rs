@@ -32,6 +32,7 @@
 //! | Monitor jobs | [`LockExt::jobs`] | [`JobStatus`], [`JobState`] |
 //! | Elect a leader | [`LockExt::lead`] | [`LockExt::observe`], [`Observer`] |
 //! | Fill a cache entry | [`LockExt::single_flight`] | [`FillOptions`] |
+//! | Reject a former holder's writes | [`fencing`], with any SQL or Redis driver | [`Request::stop_margin`] for a resource that cannot check tokens |
 //! | Shut down | [`LockExt::close`] | |
 //! | Handle errors | [`Error`], [`Result`] | [`NotAcquired`], [`Lost`], [`LossReason`], [`Interrupted`], [`Failure`] |
 //! | Require guarantees | [`connect_with`], [`Require`] | [`Capabilities`], [`Capability`], [`Consistency`], [`Failover`], [`Fencing`], [`LeaseKind`] |
@@ -100,6 +101,7 @@ pub mod migration;
 mod traces;
 
 pub use connect::{connect, connect_with, connect_with_credentials, open};
+pub use lockkit_core::fencing;
 #[cfg(feature = "tower")]
 pub use lockkit_core::tower;
 pub use lockkit_core::{
@@ -178,8 +180,6 @@ mod guides {
     mod cache_fills {}
     #[doc = include_str!("../docs/guide/choosing.md")]
     mod choosing {}
-    #[doc = include_str!("../docs/guide/fencing.md")]
-    mod fencing {}
     #[doc = include_str!("../docs/guide/getting-started.md")]
     mod getting_started {}
     #[doc = include_str!("../docs/guide/jobs.md")]

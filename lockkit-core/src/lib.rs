@@ -17,6 +17,7 @@
 // Each line imports only from the lines below it:
 //
 //   blocking, tower, memory, testing   adapters, the in-memory backend, fault injection
+//   fencing   the statements with which a resource checks fencing tokens
 //   tls       certificates and the crypto provider, for the built-in backends
 //   ext       `LockExt` and its recipes
 //   api       `DistributedLock`, `Core`, futures and guards
@@ -35,6 +36,7 @@ pub mod blocking;
 mod driver;
 mod events;
 mod ext;
+pub mod fencing;
 mod machine;
 mod memory;
 mod runtime;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use lockkit_core::support::Hint;
 use lockkit_core::url::Params;
-use lockkit_core::{Descriptor, Result};
+use lockkit_core::{Descriptor, Result, fencing};
 
 use crate::common::strategy::Strategy;
 #[cfg(feature = "server")]
-use crate::server::{self, Dialect, SqlLock, transactions};
+use crate::server::{self, Dialect, SqlLock};
 #[cfg(feature = "sqlite")]
 use crate::sqlite::{SqliteLock, sqlite_schema, sqlite_watermark_schema};
 
@@ -18,7 +18,9 @@ pub const SQLITE_DESCRIPTOR: Descriptor = {
     let mut d = Descriptor::new(&["sqlite"], |url| Ok(Arc::new(SqliteLock::from_url(url)?)));
     d.has_path = true;
     d.variant_parameters = &["strategy"];
-    d.schema = Some(|params| schema(params, sqlite_schema, sqlite_watermark_schema, None));
+    d.schema = Some(|params| {
+        schema(params, sqlite_schema, sqlite_watermark_schema, fencing::SQLITE_TABLE)
+    });
     d.hints =
         &[Hint { form: "`sqlite:/PATH/TO/FILE`", schemes: &["sqlite", "sqlite3"], ports: &[] }];
     d
@@ -29,7 +31,7 @@ pub const SQLITE_DESCRIPTOR: Descriptor = {
 pub const POSTGRES_DESCRIPTOR: Descriptor = {
     let mut d = server_descriptor(&["postgres", "postgresql"]);
     d.schema = Some(|params| {
-        let fences = Some(transactions::POSTGRES_TABLE);
+        let fences = fencing::POSTGRES_TABLE;
         schema(params, server::postgres_schema, server::postgres_watermark_schema, fences)
     });
     d.default_port = |_| Some(Dialect::Postgres.default_port());
@@ -48,7 +50,7 @@ pub const POSTGRES_DESCRIPTOR: Descriptor = {
 pub const MYSQL_DESCRIPTOR: Descriptor = {
     let mut d = server_descriptor(&["mysql", "mariadb"]);
     d.schema = Some(|params| {
-        let fences = Some(transactions::MYSQL_TABLE);
+        let fences = fencing::MYSQL_TABLE;
         schema(params, server::mysql_schema, server::mysql_watermark_schema, fences)
     });
     d.default_port = |_| Some(Dialect::MySql.default_port());
@@ -80,19 +82,14 @@ fn schema(
     params: &mut Params,
     locks: Statements,
     watermarks: Statements,
-    fences: Option<&str>,
+    fences: &str,
 ) -> Result<String> {
     let (strategy, table) = (Strategy::read(params)?, params.text("table")?);
     let (locks, watermarks) =
         (locks(strategy, table.as_deref())?, watermarks(strategy, table.as_deref())?);
-    let fences = fences.map(|create| {
-        format!(
-            "\n-- For begin_fenced, check_fence and lock_in_transaction, in the database of the \
-             protected data.\n{create};\n"
-        )
-    });
     Ok(format!(
-        "{locks}\n-- For scheduled jobs, and for a migration between stores.\n{watermarks}{}",
-        fences.unwrap_or_default()
+        "{locks}\n-- For scheduled jobs, and for a migration between stores.\n{watermarks}\n\
+         -- For fencing checks and locks in your transactions, in the database of the protected data.\n\
+         {fences};\n"
     ))
 }

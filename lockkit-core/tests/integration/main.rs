@@ -14,6 +14,7 @@ mod common;
 mod credentials;
 mod events;
 mod failover;
+mod fencing;
 mod forked;
 mod handoff;
 mod hold_limits;

@@ -10,6 +10,7 @@ mod credentials;
 mod current_servers;
 mod deployment;
 mod faults;
+mod fencing_check;
 mod handover;
 mod helpers;
 mod interop;

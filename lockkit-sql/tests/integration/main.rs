@@ -12,6 +12,7 @@ mod resume;
 mod servers;
 mod sqlite_batches;
 mod sqlite_fencing;
+mod sqlite_fencing_check;
 mod sqlite_races;
 #[cfg(target_os = "linux")]
 mod sqlite_syscalls;

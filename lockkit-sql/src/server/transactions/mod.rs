@@ -13,21 +13,7 @@
 //! They need the table that [`POSTGRES_TABLE`] or [`MYSQL_TABLE`] creates. Call them before the
 //! transaction first reads the protected data, because earlier reads may be stale.
 //!
-//! Other clients can run the check as plain SQL. In PostgreSQL, roll back if no row is returned:
-//!
-//! ```sql
-//! INSERT INTO lockkit_fences AS f VALUES (convert_to('order:lock:1001', 'UTF8'), 42)
-//! ON CONFLICT (name) DO UPDATE SET fence = EXCLUDED.fence WHERE f.fence <= EXCLUDED.fence
-//! RETURNING fence;
-//! ```
-//!
-//! In MySQL and MariaDB, roll back if the result is greater than your fencing token:
-//!
-//! ```sql
-//! INSERT INTO lockkit_fences VALUES ('order:lock:1001', LAST_INSERT_ID(42))
-//! ON DUPLICATE KEY UPDATE fence = LAST_INSERT_ID(GREATEST(fence, VALUES(fence)));
-//! SELECT LAST_INSERT_ID();
-//! ```
+//! With another driver or version of sqlx, use [`fencing`], which has the same statements.
 
 mod mysql;
 mod postgres;
@@ -35,21 +21,16 @@ mod postgres;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use lockkit_core::fencing::{self, FenceCheck};
 use lockkit_core::{Error, Guard, Key, Result};
 
 use crate::server::error::{Code, classify};
 
 /// The statement that creates the table in PostgreSQL. Its definition is frozen.
-pub const POSTGRES_TABLE: &str = "CREATE TABLE IF NOT EXISTS lockkit_fences \
-                                  (name bytea PRIMARY KEY, fence bigint NOT NULL)";
+pub const POSTGRES_TABLE: &str = fencing::POSTGRES_TABLE;
 
 /// The statement that creates the table in MySQL and MariaDB. Its definition is frozen.
-pub const MYSQL_TABLE: &str = "CREATE TABLE IF NOT EXISTS lockkit_fences \
-                               (name VARBINARY(512) PRIMARY KEY, fence BIGINT NOT NULL) \
-                               ENGINE = InnoDB, ROW_FORMAT = DYNAMIC";
-
-/// The range of idle limits that all servers accept.
-const IDLE_LIMITS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(2_000_000));
+pub const MYSQL_TABLE: &str = fencing::MYSQL_TABLE;
 
 /// Locks `key` until `tx` commits, rolls back or loses its connection. Other transactions that lock
 /// the same key wait until then.
@@ -70,10 +51,9 @@ pub async fn lock_in_transaction<T: Transaction>(tx: &mut T, key: impl AsRef<str
 /// Begins a transaction on a PostgreSQL or MySQL `pool`, and runs [`check_fence`] in it with the key
 /// and the fencing token of `guard`.
 ///
-/// The server rolls the transaction back if it is idle for about the lock's TTL, so a paused or
-/// disconnected holder blocks its successors only for that long. The limit is 1.5 times
-/// [`Guard::remaining`], and at least one second. It applies between any two statements, even if
-/// the lock is still held. A stricter limit of the session stays in force.
+/// The server rolls the transaction back if it is idle for the lock's TTL, or at least one second, so a
+/// paused or disconnected holder blocks its successors only for that long. The limit applies between
+/// any two statements, even if the lock is still held. A stricter limit of the session stays in force.
 ///
 /// MySQL and MariaDB can only set that limit for a whole session. Unless the session already has a
 /// stricter one, its connection is therefore closed after the transaction, and the pool replaces it.
@@ -90,15 +70,11 @@ pub async fn begin_fenced<DB: sealed::Database>(
     pool: &sqlx::Pool<DB>,
     guard: &Guard,
 ) -> Result<sqlx::Transaction<'static, DB>> {
-    guard.ensure_held()?;
-    let fence = guard.fence().ok_or_else(|| {
-        Error::configuration("cannot begin a fenced transaction: the lock has no fencing token")
-    })?;
-    // A renewal is due when two thirds of the TTL remain.
-    let idle_limit = (guard.remaining().saturating_mul(3) / 2).clamp(IDLE_LIMITS.0, IDLE_LIMITS.1);
+    let check = FenceCheck::new(guard)?;
+    let idle_limit = fencing::idle_limit(guard);
     let tx = DB::begin_with_idle_limit(pool, idle_limit).await;
     let mut tx = tx.map_err(|error| classify(SERVER, error))?;
-    check_token(DB::as_transaction(&mut tx), guard.key().clone(), fence).await?;
+    check_token(DB::as_transaction(&mut tx), &check).await?;
     Ok(tx)
 }
 
@@ -121,16 +97,11 @@ pub async fn check_fence<T: Transaction>(
     key: impl AsRef<str>,
     fence: u64,
 ) -> Result<()> {
-    check_token(tx, Key::new(key.as_ref())?, fence).await
+    check_token(tx, &FenceCheck::from_token(Key::new(key.as_ref())?, fence)?).await
 }
 
-async fn check_token(tx: &mut dyn Transaction, key: Key, fence: u64) -> Result<()> {
-    let number = i64::try_from(fence)
-        .map_err(|_| Error::configuration("invalid fencing token: it does not fit in 63 bits"))?;
-    match tx.check(&key, number).await? {
-        Some(latest) if latest > fence => Err(Error::overtaken(key, fence, latest)),
-        _ => Ok(()),
-    }
+async fn check_token(tx: &mut dyn Transaction, check: &FenceCheck) -> Result<()> {
+    check.verify(tx.check(check).await?)
 }
 
 mod sealed {
@@ -164,12 +135,12 @@ pub trait Transaction: sealed::Sealed + Send {
     #[doc(hidden)]
     async fn lock(&mut self, key: &Key) -> Result<()>;
 
-    /// Records the fencing token, and returns the highest one recorded for `key`.
+    /// Records the fencing token, and returns the highest one recorded for its key.
     ///
     /// # Cancel safety
     /// As [`check_fence`].
     #[doc(hidden)]
-    async fn check(&mut self, key: &Key, fence: i64) -> Result<Option<u64>>;
+    async fn check(&mut self, check: &FenceCheck) -> Result<i64>;
 }
 
 /// The server's name in messages.

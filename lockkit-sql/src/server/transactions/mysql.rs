@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use lockkit_core::fencing::{FenceCheck, MYSQL_CHECK};
 use lockkit_core::{Key, Result};
 use sqlx::{AssertSqlSafe, Executor};
 
@@ -15,11 +16,6 @@ const IDLE_LIMIT: &str = "SELECT CAST(COALESCE(/*M! NULLIF(@@idle_write_transact
 
 const LOCK: &str = "INSERT INTO lockkit_fences VALUES (?, 0) ON DUPLICATE KEY UPDATE fence = fence";
 
-/// Keeps and returns the higher of the stored and the given fencing token.
-const CHECK: &str = "INSERT INTO lockkit_fences VALUES (?, LAST_INSERT_ID(?)) \
-                     ON DUPLICATE KEY UPDATE \
-                     fence = LAST_INSERT_ID(GREATEST(fence, VALUES(fence)))";
-
 type SqlxTransaction<'t> = sqlx::Transaction<'t, sqlx::MySql>;
 
 impl sealed::Sealed for SqlxTransaction<'_> {}
@@ -31,10 +27,11 @@ impl Transaction for SqlxTransaction<'_> {
         lock.map(drop).map_err(|error| convert_error(error, MYSQL_TABLE))
     }
 
-    async fn check(&mut self, key: &Key, fence: i64) -> Result<Option<u64>> {
-        let check = sqlx::query(CHECK).bind(key.as_str().as_bytes()).bind(fence);
-        let done = check.execute(&mut **self).await;
-        Ok(Some(done.map_err(|error| convert_error(error, MYSQL_TABLE))?.last_insert_id()))
+    async fn check(&mut self, check: &FenceCheck) -> Result<i64> {
+        let query = sqlx::query(MYSQL_CHECK).bind(check.name()).bind(check.token());
+        let done = query.execute(&mut **self).await;
+        let done = done.map_err(|error| convert_error(error, MYSQL_TABLE))?;
+        Ok(i64::try_from(done.last_insert_id()).unwrap_or(i64::MAX))
     }
 }
 

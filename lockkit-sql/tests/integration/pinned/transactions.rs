@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use conformance_tests::servers::{MariaDb, Postgres};
+use lockkit_core::fencing::{FenceCheck, MYSQL_CHECK, MYSQL_REPLY};
 use lockkit_core::{Error, Key, LockExt, LossReason, Memory, Request};
 use lockkit_sql::transactions::{
     MYSQL_TABLE, POSTGRES_TABLE, begin_fenced, check_fence, lock_in_transaction,
@@ -151,8 +152,8 @@ macro_rules! assert_limit_ends_with_the_transaction {
             if is_stricter {
                 assert_eq!([inside, after], [before; 2], "{configure}");
             } else {
-                assert!((900..=1500).contains(&inside.0), "{configure}: limited to {inside:?}");
-                assert!(!(900..=1500).contains(&after.0), "{configure}: the limit remains");
+                assert!(inside.0 == 1000, "{configure}: limited to {inside:?}");
+                assert!(after.0 != 1000, "{configure}: the limit remains");
             }
         }
     };
@@ -201,4 +202,22 @@ async fn keys_and_all_string_types_are_accepted() {
     check_fence(tx, &Cow::from(KEY), 5).await.unwrap();
     lock_in_transaction(tx, &key).await.unwrap();
     assert!(matches!(check_fence(tx, &key, 4).await, Err(Error::Lost(_))));
+}
+
+/// For drivers that do not return the last insert ID.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_reply_of_the_mysql_check_can_be_selected() {
+    let server = MariaDb::start().unwrap();
+    let pool = sqlx::MySqlPool::connect(&server.url()).await.unwrap();
+    sqlx::query(MYSQL_TABLE).execute(&pool).await.unwrap();
+    let large = i64::MAX - 1;
+    for (token, latest) in [(5, 5), (5, 5), (large, large), (large - 1, large)] {
+        let check = FenceCheck::from_token(Key::new(KEY).unwrap(), token.unsigned_abs()).unwrap();
+        let mut tx = pool.begin().await.unwrap();
+        let query = sqlx::query(MYSQL_CHECK).bind(check.name()).bind(check.token());
+        query.execute(&mut *tx).await.unwrap();
+        let reply: i64 = sqlx::query_scalar(MYSQL_REPLY).fetch_one(&mut *tx).await.unwrap();
+        assert_eq!(reply, latest, "{token}");
+        tx.commit().await.unwrap();
+    }
 }

@@ -1,0 +1,24 @@
+//! The statements of `lockkit_core::fencing` that protect data in SQLite.
+
+use lockkit_core::fencing::{FenceCheck, SQLITE_CHECK, SQLITE_TABLE};
+use lockkit_core::{Error, Key};
+use sqlx::{Connection, SqliteConnection};
+
+#[tokio::test]
+async fn a_stale_token_is_rejected_however_the_key_is_bound() {
+    let mut conn = SqliteConnection::connect("sqlite::memory:").await.unwrap();
+    sqlx::query(SQLITE_TABLE).execute(&mut conn).await.unwrap();
+    let key = Key::new("it's; é").unwrap();
+    let max = i64::MAX.unsigned_abs();
+    let mut highest = 0;
+    for (round, fence) in [5, 5, 10, 9, max - 1, max - 2, max, max - 1].into_iter().enumerate() {
+        highest = fence.max(highest);
+        let check = FenceCheck::from_token(key.clone(), fence).unwrap();
+        let query = sqlx::query_scalar(SQLITE_CHECK);
+        let query =
+            if round % 2 == 0 { query.bind(check.name()) } else { query.bind(key.as_str()) };
+        let latest = query.bind(check.token()).fetch_one(&mut conn).await.unwrap();
+        let is_stale = matches!(check.verify(latest), Err(Error::Lost(_)));
+        assert_eq!((latest.unsigned_abs(), is_stale), (highest, fence < highest), "{fence}");
+    }
+}
