@@ -1,6 +1,7 @@
 //! The definition of a case, and the capabilities that it requires.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use crate::fixture::context::Test;
 use crate::fixture::network;
 use crate::fixture::simulated::Simulated;
 use crate::fixture::subject::Subject;
-use crate::servers::clock;
+use crate::servers::{self, clock};
 
 pub(crate) type CaseFuture = Pin<Box<dyn Future<Output = ()>>>;
 
@@ -136,7 +137,8 @@ pub struct Case {
     needs: Vec<Need>,
     heavy: bool,
     scope: Scope,
-    needs_faketime: bool,
+    /// Finds a program or library that the case needs.
+    find_tool: Option<fn() -> servers::Result<PathBuf>>,
     run: Arc<dyn Fn(Test) -> CaseFuture + Send + Sync>,
 }
 
@@ -151,7 +153,7 @@ impl Case {
             needs: needs.to_vec(),
             heavy: false,
             scope: Scope::Store,
-            needs_faketime: false,
+            find_tool: None,
             run: Arc::new(run),
         }
     }
@@ -220,7 +222,11 @@ impl Case {
     }
 
     pub(crate) fn faketime(self) -> Self {
-        Self { needs_faketime: true, ..self }
+        Self { find_tool: Some(clock::faketime), ..self }
+    }
+
+    pub(crate) fn redis_server(self) -> Self {
+        Self { find_tool: Some(servers::Redis::find_program), ..self }
     }
 
     pub(crate) fn scope(&self) -> Scope {
@@ -229,7 +235,7 @@ impl Case {
 
     /// Returns what this machine lacks to run the case.
     pub(crate) fn missing_tool(&self) -> Option<String> {
-        self.needs_faketime.then(clock::faketime)?.err().map(|missing| missing.to_string())
+        self.find_tool?().err().map(|missing| missing.to_string())
     }
 
     /// Returns the name: `group::case`, followed by `/mode` if the case runs once per mode, and by
@@ -303,10 +309,11 @@ pub(crate) fn conflicting_mode(mode: Mode) -> Mode {
 /// - `engine`: tests backend-independent code in `lockkit-core`. Runs only on `Plan::all_cases`. It
 ///   must also pass in simulated time, so it cannot use threads, processes or the real clock.
 ///
-/// Two more tags describe what the case needs from the machine:
+/// Three more tags describe what the case needs from the machine:
 ///
 /// - `heavy`: creates high load, so it runs last and has its servers to itself.
 /// - `faketime`: needs libfaketime, and is skipped if that library is missing.
+/// - `redis_server`: starts a Redis server as its resource, and is skipped if that program is missing.
 macro_rules! case_group {
     ($group:literal; $($name:ident $(($modes:ident))? $([$($need:ident)*])? $($tag:ident)* ;)*) => {
         pub(super) fn cases() -> Vec<$crate::cases::case::Case> {

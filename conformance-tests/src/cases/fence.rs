@@ -2,7 +2,8 @@
 
 use std::num::NonZeroU32;
 
-use lockkit_core::{LockExt, Mode, Which};
+use lockkit_core::fencing::FenceCheck;
+use lockkit_core::{Capability, Error, LockExt, Mode, Which};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{assert_busy, assert_safe, must_acquire, release, sleep_until};
@@ -22,6 +23,7 @@ case_group! { "fence";
     each_reader_has_its_own_token [Fenced Shared] safety;
     each_permit_has_its_own_token [Fenced Permits] safety;
     expired_holder_has_a_lower_token [Fenced Expires];
+    check_needs_a_token safety;
 }
 
 /// The fencing tokens issued for one key, in grant order.
@@ -183,4 +185,17 @@ async fn expired_holder_has_a_lower_token(t: Test) {
     let next = must_acquire(&*b, t.short_request(&key)).await;
     assert_safe!(next.fence() > stale.fence(), "the successor's fencing token is not higher");
     release(&next).await;
+}
+
+async fn check_needs_a_token(t: Test) {
+    let client = t.client().await;
+    let guard = must_acquire(&*client, t.request(&t.key("a"))).await;
+    let check = FenceCheck::new(&guard);
+    if t.capabilities().has(Capability::Fenced) {
+        let token = check.expect("a fenced lock has no check").token();
+        assert_eq!(token.try_into().ok(), guard.fence());
+    } else {
+        assert_safe!(matches!(check, Err(Error::Configuration(_))), "no token, but {check:?}");
+    }
+    release(&guard).await;
 }

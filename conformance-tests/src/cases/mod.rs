@@ -47,6 +47,7 @@ mod runtimes;
 mod shared;
 mod single_flight;
 mod slow;
+mod stop_margin;
 mod stored_reentry;
 mod tower;
 mod unknown_outcome;
@@ -102,6 +103,7 @@ pub fn all() -> Vec<Case> {
         shared::cases(),
         single_flight::cases(),
         slow::cases(),
+        stop_margin::cases(),
         stored_reentry::cases(),
         tower::cases(),
         also_batched(unknown_outcome::cases()),

@@ -2,17 +2,19 @@
 
 use std::time::Duration;
 
+use lockkit_core::fencing::{FenceCheck, REDIS_SCRIPT};
 use lockkit_core::{Capability, Guard, LockExt};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{
-    assert_excludes, assert_safe, expect_not_acquired, must_acquire, must_try_acquire, release,
-    within,
+    assert_excludes, assert_safe, expect_lost, expect_not_acquired, must_acquire, must_try_acquire,
+    release, within,
 };
 use crate::fixture::child::{Child, ChildRequest, Instruction};
 use crate::fixture::context::{SLACK, Test, WAIT_LIMIT};
 use crate::fixture::simulated::now;
 use crate::fixture::timing::check_elapsed;
+use crate::servers::Redis;
 
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "processes";
@@ -24,6 +26,7 @@ case_group! { "processes";
     paused_holder_loses_the_key [Processes] safety;
     paused_holder_detects_loss_without_affecting_the_successor [Processes Expires];
     paused_holder_is_fenced_off [Processes Expires Fenced] safety;
+    late_write_is_rejected_by_redis [Processes Fenced] safety redis_server;
     paused_waiter_does_not_block_others [Processes];
     briefly_paused_holder_keeps_its_lock [Processes];
 }
@@ -225,6 +228,30 @@ async fn paused_holder_is_fenced_off(t: Test) {
     );
     child.resume();
     assert_safe!(!resource.write(stale), "the stale holder's write was accepted");
+    release(&guard).await;
+}
+
+/// The successor has only read when the former holder's write arrives.
+async fn late_write_is_rejected_by_redis(t: Test) {
+    let resource = Redis::start().expect("failed to start Redis");
+    let run = |check: &FenceCheck, command, args: &[&[u8]]| {
+        let call = check.redis(command, "stock", args);
+        let eval = ["EVAL", REDIS_SCRIPT, "2"].map(|word| word.as_bytes().to_vec());
+        let reply = resource.command(&[&eval[..], &call.keys, &call.args].concat());
+        let reply = reply.expect("the script failed");
+        check.verify(reply.members()[0].number().expect("the script returned no token"))
+    };
+    let (child, stale, guard) = take_over_from_paused(&t, &t.key("a")).await;
+    let stale = FenceCheck::from_token(guard.key().clone(), stale).expect("invalid token");
+    let current = FenceCheck::new(&guard).expect("the successor has no check");
+    run(&stale, "SET", &[b"before"]).expect("the first write was refused");
+    run(&current, "GET", &[]).expect("the successor's read was refused");
+    child.resume();
+    let late = run(&stale, "SET", &[b"late"]);
+    let stored = resource.command(&["GET", "stock"]).expect("GET failed").text();
+    assert_safe!(stored == "before", "the late write was applied");
+    expect_lost(late, "the late write");
+    run(&current, "SET", &[b"after"]).expect("the successor's write was refused");
     release(&guard).await;
 }
 

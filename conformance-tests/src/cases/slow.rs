@@ -20,6 +20,7 @@ use crate::servers::{Proxy, Toward};
 case_group! { "slow";
     holder_keeps_its_lock [Network] progress;
     holder_keeps_its_lock_if_new_connections_are_refused [Network] progress;
+    holder_keeps_its_lock_with_the_largest_stop_margin [Network] progress;
     waiter_gets_the_released_key [Network] progress;
     waiter_takes_over_after_a_crash [Network Processes] progress;
     leader_keeps_its_term [Network] progress;
@@ -102,6 +103,16 @@ async fn holder_keeps_its_lock_if_new_connections_are_refused(t: Test) {
     slow.slow_down();
     slow.assert_keeps(&guard).await;
     slow.network.each(|proxy| proxy.accept().expect("failed to accept connections again"));
+    slow.finish(Some(guard)).await;
+}
+
+/// The grant is slow too, so part of its lease has passed when it arrives.
+async fn holder_keeps_its_lock_with_the_largest_stop_margin(t: Test) {
+    let slow = SlowClient::scaled(&t).await;
+    slow.slow_down();
+    let request = slow.request(&t.key("a")).stop_margin(t.max_stop_margin(slow.ttl));
+    let guard = must_acquire(&*slow.client, request).await;
+    slow.assert_keeps(&guard).await;
     slow.finish(Some(guard)).await;
 }
 

@@ -205,6 +205,10 @@ impl Redis {
         RedisBuilder::default()
     }
 
+    pub(crate) fn find_program() -> Result<std::path::PathBuf> {
+        SERVER.find()
+    }
+
     /// Returns a builder for a Sentinel process.
     fn sentinel() -> RedisBuilder {
         RedisBuilder { sentinel: true, ..Self::builder() }
