@@ -36,6 +36,7 @@ jobs:
           - disk
           - portable-clock
           - external-backend
+          - other-drivers
           - planted-bugs
           - semver
           - compatibility

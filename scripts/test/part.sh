@@ -265,13 +265,18 @@ part_portable_clock() {
     RUSTFLAGS="--cfg lockkit_portable_clock" cargo test --locked -p lockkit-core --target-dir "$target/portable-clock"
 }
 
-part_external_backend() {
-    local manifest=(--manifest-path examples/lockfile/Cargo.toml)
+# test_workspace DIRECTORY: lints and tests an example that has its own workspace.
+test_workspace() {
+    local manifest=(--manifest-path "$1/Cargo.toml")
     cargo fmt "${manifest[@]}" --check
     manifest+=(--all-features)
     cargo clippy --quiet --locked "${manifest[@]}" --all-targets -- "${lints[@]}"
     cargo test --locked "${manifest[@]}"
 }
+
+part_external_backend() { test_workspace examples/lockfile; }
+
+part_other_drivers() { test_workspace examples/other-drivers; }
 
 part_planted_bugs() { python3 scripts/planted-bugs.py; }
 
