@@ -29,7 +29,7 @@ use lockkit_core::{BootInstant, Claim, Contender, Error, Mode, Result};
 
 use self::connection::{Session, SessionResponse};
 use self::contender::SessionContender;
-use self::ping::PingingContender;
+use self::ping::{PingedContender, Pinger};
 use self::session_pooler::SessionPooler;
 use self::statements::for_update::LockOwner;
 use self::statements::{LockStatements, LockTimeout};
@@ -87,6 +87,7 @@ pub(crate) struct SessionStrategy {
     /// Whether waits can catch their timeouts; see [`statements::quiet`].
     waits_quietly: OnceLock<bool>,
     pooler: SessionPooler,
+    pinger: Pinger,
 }
 
 impl SessionStrategy {
@@ -108,6 +109,7 @@ impl SessionStrategy {
             checks_arrive,
             waits_quietly,
             pooler,
+            pinger: Pinger::default(),
         }
     }
 
@@ -260,7 +262,8 @@ impl LockStrategy for SessionStrategy {
         {
             return rejected(&error);
         }
-        Box::new(PingingContender::new(SessionContender::new(self, claim)))
+        let pinger = self.pinger.clone();
+        Box::new(PingedContender::new(SessionContender::new(self, claim), pinger))
     }
 
     async fn ping(&self, deadline: Deadline) -> Result<()> {

@@ -1,104 +1,146 @@
 //! Detects that the server has closed the connection of a held lock.
 //!
 //! The key is then free at once, and the next renewal can be TTL/3 away. sqlx does not expose its
-//! socket, so a task pings the session between renewals. A statement that blocks until the connection
-//! ends would be quicker, but the server would then never find a paused holder's session idle.
+//! socket, so the session is pinged between renewals. A statement that blocks until the connection ends
+//! would be quicker, but the server would then never find a paused holder's session idle.
 //!
 //! A ping proves neither the lock nor the server's authority, so it does not extend the lease.
 
-use std::sync::Arc;
+use std::ops::Range;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use lockkit_core::support::Mutex;
 use lockkit_core::{
     Attempt, BootInstant, Contender, Lease, LossReason, Released, Renewal, Result, SharedLease,
     Stage,
 };
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 use super::contender::SessionContender;
 
-/// The time from the response to one ping until the next.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// A [`SessionContender`] whose session is pinged while it holds the lock.
+/// Starts the pings of one client's claims. It has one task for all of them, because a task for each
+/// grant would slow down short holds.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Pinger(Arc<Mutex<Vec<Weak<Pinged>>>>);
+
+impl Pinger {
+    /// The task runs for as long as the list is not empty.
+    fn add(&self, claim: &Arc<Pinged>) {
+        let mut claims = self.0.lock();
+        if claims.is_empty() {
+            // Requests are polled in the background runtime's context, so the task runs there.
+            tokio::spawn(self.clone().run());
+        }
+        claims.retain(|claim| claim.strong_count() > 0);
+        claims.push(Arc::downgrade(claim));
+    }
+
+    async fn run(self) {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let claims = self.alive();
+            if claims.is_empty() {
+                return;
+            }
+            claims.iter().for_each(|claim| claim.start_ping());
+        }
+    }
+
+    /// Returns the claims that still exist, and forgets the others.
+    fn alive(&self) -> Vec<Arc<Pinged>> {
+        let mut claims = self.0.lock();
+        let alive: Vec<_> = claims.iter().filter_map(Weak::upgrade).collect();
+        *claims = alive.iter().map(Arc::downgrade).collect();
+        alive
+    }
+}
+
 #[derive(Debug)]
-pub(super) struct PingingContender {
-    state: Arc<Mutex<State>>,
-    /// The task of the current grant, which ends when this is dropped.
-    task: JoinSet<()>,
-    /// Ends with the session of the current grant.
-    session: SharedLease,
+struct Pinged {
+    /// Locked during each request.
+    state: Arc<AsyncMutex<State>>,
+    /// The latest ping. It ends when the claim is dropped, so that the connection is closed.
+    task: Mutex<JoinSet<()>>,
+}
+
+impl Pinged {
+    fn start_ping(&self) {
+        // A request in flight finds a closed connection too.
+        let Ok(state) = Arc::clone(&self.state).try_lock_owned() else { return };
+        let mut task = JoinSet::new();
+        task.spawn(ping(state));
+        *self.task.lock() = task;
+    }
 }
 
 #[derive(Debug)]
 struct State {
     contender: SessionContender,
-    /// When the current lease began.
-    renewed: BootInstant,
+    /// Ends with the session of the current grant.
+    session: SharedLease,
+    /// A ping that starts in this period would delay the next renewal, which needs all its time on a
+    /// slow server.
+    quiet: Range<BootInstant>,
 }
 
-impl PingingContender {
-    pub(super) fn new(contender: SessionContender) -> Self {
-        let state = Arc::new(Mutex::new(State { contender, renewed: BootInstant::now() }));
-        Self { state, task: JoinSet::new(), session: SharedLease::new() }
-    }
-
-    fn attach(&self, lease: Lease) -> Lease {
+impl State {
+    /// Records a lease that has just arrived, and attaches it to the session.
+    fn accept(&mut self, lease: Lease) -> Lease {
+        let renewal_due = lease.sent + lease.ttl / 3;
+        let round_trip = BootInstant::now().since(lease.sent).min(lease.ttl / 10);
+        self.quiet = renewal_due - round_trip..renewal_due;
         lease.on(self.session.clone())
     }
 }
 
-#[async_trait]
-impl Contender for PingingContender {
-    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
-        let mut state = self.state.lock().await;
-        self.task = JoinSet::new();
-        let attempt = state.contender.attempt(stage, timeout).await?;
-        let Attempt::Granted { fence, lease } = attempt else { return Ok(attempt) };
-        state.renewed = lease.sent;
-        self.session = SharedLease::new();
-        // Requests are polled in the background runtime's context, so the task runs there.
-        self.task.spawn(ping(Arc::clone(&self.state), lease.ttl, self.session.clone()));
-        Ok(Attempt::Granted { fence, lease: self.attach(lease) })
-    }
-
-    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        let mut state = self.state.lock().await;
-        let Renewal::Extended(lease) = state.contender.renew(timeout).await? else {
-            return Ok(Renewal::Gone);
-        };
-        state.renewed = lease.sent;
-        Ok(Renewal::Extended(self.attach(lease)))
-    }
-
-    async fn release(&mut self, timeout: Duration) -> Result<Released> {
-        let mut state = self.state.lock().await;
-        self.task = JoinSet::new();
-        state.contender.release(timeout).await
+async fn ping(mut state: OwnedMutexGuard<State>) {
+    if !state.quiet.contains(&BootInstant::now()) && state.contender.ping().await.is_err() {
+        // A renewal that finds the connection closed reports the same reason.
+        state.session.end_with(LossReason::Gone);
     }
 }
 
-/// Pings the session until it is lost, and then ends `session`.
-async fn ping(state: Arc<Mutex<State>>, ttl: Duration, session: SharedLease) {
-    let mut round_trip = Duration::ZERO;
-    loop {
-        sleep(INTERVAL).await;
-        let mut state = state.lock().await;
-        let sent = BootInstant::now();
-        // A renewal would have to wait for the ping, and on a slow server it needs all its time.
-        let renewal_due = state.renewed + ttl / 3;
-        if (sent..sent + round_trip).contains(&renewal_due) {
-            continue;
-        }
-        if state.contender.ping().await.is_err() {
-            drop(state);
-            // A renewal that finds the connection closed reports the same reason.
-            return session.end_with(LossReason::Gone);
-        }
-        // The limit keeps one stalled ping from suppressing all later ones.
-        round_trip = BootInstant::now().since(sent).min(ttl / 10);
+/// A [`SessionContender`] whose session is pinged while it holds the lock.
+#[derive(Debug)]
+pub(super) struct PingedContender {
+    claim: Arc<Pinged>,
+    pinger: Pinger,
+}
+
+impl PingedContender {
+    pub(super) fn new(contender: SessionContender, pinger: Pinger) -> Self {
+        let now = BootInstant::now();
+        let state = State { contender, session: SharedLease::new(), quiet: now..now };
+        let claim = Pinged { state: Arc::new(AsyncMutex::new(state)), task: Mutex::default() };
+        Self { claim: Arc::new(claim), pinger }
+    }
+}
+
+#[async_trait]
+impl Contender for PingedContender {
+    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
+        let mut state = self.claim.state.lock().await;
+        let attempt = state.contender.attempt(stage, timeout).await?;
+        let Attempt::Granted { fence, lease } = attempt else { return Ok(attempt) };
+        state.session = SharedLease::new();
+        self.pinger.add(&self.claim);
+        Ok(Attempt::Granted { fence, lease: state.accept(lease) })
+    }
+
+    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
+        let mut state = self.claim.state.lock().await;
+        Ok(match state.contender.renew(timeout).await? {
+            Renewal::Extended(lease) => Renewal::Extended(state.accept(lease)),
+            Renewal::Gone => Renewal::Gone,
+        })
+    }
+
+    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+        self.claim.state.lock().await.contender.release(timeout).await
     }
 }
