@@ -198,8 +198,7 @@ impl Client {
 
     pub(super) fn check_event(&mut self, world: &mut World<'_>, event: &EventKind) {
         let (now, options) = (world.now, &self.script.options);
-        let survives_a_fault = options.op_timeout < TTL && options.stop_margin.is_zero();
-        let must_survive = options.renew && self.is_healthy(u32::from(survives_a_fault));
+        let must_survive = options.renew && self.is_healthy(u32::from(options.op_timeout < TTL));
         let must_renew = options.renew && self.has_time_to_renew();
         let must_acquire = self.must_acquire();
         let holds = self.holds(now);
