@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Checks the crates as packages: licenses, advisories, minimal dependency versions and a publish
-# dry run. See docs/internals/releasing.md.
+# Checks the crates as packages: licenses, advisories and a publish dry run.
+# See docs/internals/releasing.md.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/release/lib.sh
@@ -10,17 +10,6 @@ install_tool cargo-deny 0.19.0
 
 say "licenses, sources and versions of the dependencies"
 cargo-deny --locked --all-features check licenses bans sources
-
-git ls-files -z | tar --null --files-from=- --create | tar --extract --directory "$SCRATCH"
-
-say "the oldest libraries that the manifests allow"
-(
-    cd "$SCRATCH"
-    # The option is not stable; what is built is.
-    RUSTC_BOOTSTRAP=1 cargo -Z direct-minimal-versions update --quiet
-    clean_workspace_crates
-    unoptimized cargo check --locked --quiet --release --workspace --lib --bins --all-features
-)
 
 say "the packages, each built from what it would contain"
 # A new target directory: cargo would reuse an earlier build of the same package version.

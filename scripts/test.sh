@@ -9,7 +9,8 @@ cd "$(dirname "$0")/.."
 quick=(quick-build quick-suite quick-cli doctests)
 standard=(lint build docs tests conformance chaos)
 full=("${standard[@]}" slow timing examples features interop mysql current-servers deployments disk
-    portable-clock external-backend other-drivers planted-bugs semver compatibility targets install)
+    portable-clock external-backend other-drivers planted-bugs semver compatibility targets install
+    lowest-versions)
 mapfile -t stores < <(store_names)
 logs=${CARGO_TARGET_DIR:-target}/test-logs
 

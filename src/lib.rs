@@ -26,7 +26,7 @@
 //! | To | Start with | Also |
 //! | --- | --- | --- |
 //! | Connect | [`connect()`] or [`open`], which return a [`DistributedLock`] | [`connect_with_credentials`], [`Credentials`], [`CredentialsProvider`], [`CredentialsError`], [`Settings`], [`Names`], [`Memory`] |
-//! | Acquire a lock | [`LockExt::acquire`], [`LockExt::with`], [`Guard`] | [`Request`] for options such as the TTL, [`Key`], [`Mode`], [`Wait`], [`Owner`] |
+//! | Acquire a lock | [`LockExt::acquire`], [`LockExt::with`], [`Guard`] | [`prelude`], [`Request`] for options such as the TTL, [`Key`], [`Mode`], [`Wait`], [`Owner`] |
 //! | Share a pool, or lock several keys | [`LockExt::any`], [`LockExt::permit`], [`LockExt::all`] | [`all()`], [`Guards`] |
 //! | Run a job once | `LockExt::on_schedule` (feature `schedule`), [`LockExt::once_per`] | `Schedule`, `Occurrence`, `ScheduleOutcome`, [`JobOutcome`] |
 //! | Monitor jobs | [`LockExt::jobs`] | [`JobStatus`], [`JobState`] |
@@ -66,7 +66,8 @@
 //! | `schedule` | `LockExt::on_schedule`: jobs on a cron schedule |
 //! | `tower` | The `tower` module: middleware that holds a lock during each request |
 //! | `config` | `config::Config`: named locks from a TOML file and environment variables |
-//! | `metrics` | `Metrics`, a [`Subscriber`] for the `metrics` crate |
+//! | `metrics` | `Metrics`, a [`Subscriber`] for version 0.25 of the `metrics` crate |
+//! | `metrics-0-24` | The same for version 0.24, which has its own global recorder |
 //! | `tracing` | `Traces`, a [`Subscriber`] for the `tracing` crate |
 //! | `testing` | The `testing` module: a lock for your own tests, which follows tokio's paused time |
 //! | `cli` | The `lockkit` command-line tool, and the `cli` module for building it with your own backend |
@@ -84,7 +85,7 @@
 //   migration/        a client that holds each key in two stores
 //   blocking          synchronous versions of the connect functions
 //   config/           named locks
-//   metrics, traces   event subscribers
+//   metrics/, traces  event subscribers
 //   cli/              the command-line tool
 
 #[cfg(feature = "blocking")]
@@ -94,7 +95,7 @@ pub mod cli;
 #[cfg(feature = "config")]
 pub mod config;
 mod connect;
-#[cfg(feature = "metrics")]
+#[cfg(any(feature = "metrics", feature = "metrics-0-24"))]
 mod metrics;
 pub mod migration;
 #[cfg(feature = "tracing")]
@@ -138,10 +139,27 @@ pub use lockkit_sql::SqliteLock;
 #[cfg(feature = "zk")]
 pub use lockkit_zk::{self as zk, ZkLock};
 
-#[cfg(feature = "metrics")]
+#[cfg(any(feature = "metrics", feature = "metrics-0-24"))]
 pub use crate::metrics::Metrics;
 #[cfg(feature = "tracing")]
 pub use crate::traces::Traces;
+
+/// The two traits whose methods applications call.
+///
+/// ```
+/// use lockkit::prelude::*;
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> lockkit::Result<()> {
+/// let lock = lockkit::Memory::new();
+/// let _guard = lock.acquire("report").await?; // from `LockExt`
+/// assert!(lock.inspect(&"report".parse()?).await?.is_some()); // from `DistributedLock`
+/// # Ok(())
+/// # }
+/// ```
+pub mod prelude {
+    pub use lockkit_core::{DistributedLock, LockExt};
+}
 
 /// Utilities for testing code that uses locks.
 #[cfg(feature = "testing")]

@@ -42,6 +42,7 @@ jobs:
           - compatibility
           - targets
           - install
+          - lowest-versions
     steps:
       - uses: actions/checkout@v4
         with:

@@ -1,12 +1,5 @@
 # shellcheck shell=bash
-# Fetches server versions that Debian does not package. Source it after scripts/lib.sh.
-
-# conda_install DIRECTORY PACKAGE...: installs the packages from conda-forge unless DIRECTORY exists.
-conda_install() {
-    [ ! -d "$1" ] || return 0
-    command -v micromamba >/dev/null || fail "micromamba is missing; it is needed to fetch $2"
-    micromamba create --yes --quiet --prefix "$1" --channel conda-forge "${@:2}"
-}
+# Fetches server versions that Debian does not package. Source it after setup.sh.
 
 # build_etcd DIRECTORY VERSION: conda-forge's etcd is older than Debian's, so this builds it.
 build_etcd() {

@@ -26,6 +26,7 @@ if grep -E '^(sqlx|libsqlite3|redis|rustls|etcd|tonic|kube|k8s|zookeeper)' <<<"$
 fi
 
 { subsets 2 "" "${backends[@]}" && subsets 3 "" "${others[@]}" && subsets 2 "" blocking schedule testing &&
+    subsets 2 "" metrics metrics-0-24 &&
     echo cli,k8s && echo postgres,redis,ring && printf 'cli,%s-no-provider\n' etcd k8s mysql postgres redis; } |
     sort -u | while read -r features; do
     say "features: ${features:-none}"

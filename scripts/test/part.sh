@@ -281,6 +281,6 @@ part_other_drivers() { test_workspace examples/other-drivers; }
 part_planted_bugs() { python3 scripts/planted-bugs.py; }
 
 case $2 in
-    semver | compatibility | targets | install) "scripts/release/$2.sh" ;;
+    semver | compatibility | targets | install | lowest-versions) "scripts/release/$2.sh" ;;
     *) if grep --quiet -xF "$2" <<<"$(store_names)"; then test_store "$2"; else "part_${2//-/_}"; fi ;;
 esac

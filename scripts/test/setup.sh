@@ -3,6 +3,13 @@
 
 store_names() { grep -v '^#' scripts/test/stores.tsv | cut -f 1; }
 
+# conda_install DIRECTORY PACKAGE...: installs the packages from conda-forge unless DIRECTORY exists.
+conda_install() {
+    [ ! -d "$1" ] || return 0
+    command -v micromamba >/dev/null || fail "micromamba is missing; it is needed to fetch $2"
+    micromamba create --yes --quiet --prefix "$1" --channel conda-forge "${@:2}"
+}
+
 install_build_tools() {
     command -v cargo >/dev/null 2>&1 || fail "cargo is missing; install it with rustup (rustup.rs)"
     install_missing cc build-essential

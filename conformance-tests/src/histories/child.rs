@@ -176,7 +176,7 @@ impl Worker {
         while !stop.load(Ordering::Relaxed) {
             if self.workload.in_bursts {
                 let late = u128::from(BootInstant::now().as_nanos()) % BURST_INTERVAL.as_nanos();
-                sleep(BURST_INTERVAL - Duration::from_nanos_u128(late)).await;
+                sleep(BURST_INTERVAL - Duration::from_nanos(late.try_into().unwrap_or(0))).await;
             }
             if let Some(pass) = self.run_cycle(&stop).await {
                 println!("{}", pass.to_line());

@@ -55,14 +55,13 @@ mod platform {
 #[cfg(target_os = "linux")]
 mod platform {
     use std::io;
-    use std::mem::MaybeUninit;
     use std::os::fd::OwnedFd;
     use std::path::Path;
     use std::slice::Iter;
     use std::time::Duration;
 
     use lockkit_core::support::jitter;
-    use rustix::fs::inotify::{self, CreateFlags, ReadFlags, Reader, WatchFlags};
+    use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
     use rustix::io::Errno;
     use sqlx::Row;
     use tokio::net::unix::pipe::Receiver;
@@ -89,6 +88,10 @@ mod platform {
 
     /// How long a check may wait for the read connection.
     const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+
+    /// The size of a `struct inotify_event` about a watched file, which has no name. Its second 32-bit
+    /// field is the mask.
+    const EVENT_BYTES: usize = 16;
 
     /// Starts the task, and returns whether that worked. The task wakes all waiters once its watch
     /// is in place, so they miss no commit.
@@ -182,16 +185,20 @@ mod platform {
             | ReadFlags::MOVE_SELF
             | ReadFlags::IGNORED
             | ReadFlags::UNMOUNT;
-        let mut buffer = [MaybeUninit::uninit(); 2048];
-        let mut events = Reader::new(watch, &mut buffer);
+        let mut buffer = [[0; EVENT_BYTES]; 128];
         let mut found = false;
         // Reads until `WouldBlock`, because only that clears tokio's readiness flag.
-        let result = watch.try_io(|| -> io::Result<()> {
-            loop {
-                found |= events.next()?.events().intersects(gone);
+        loop {
+            let length = match watch.try_read(buffer.as_flattened_mut()) {
+                Ok(0) => return true,
+                Ok(length) => length,
+                Err(error) => return found || error.kind() != io::ErrorKind::WouldBlock,
+            };
+            for &[_, _, _, _, a, b, c, d, ..] in buffer.iter().take(length / EVENT_BYTES) {
+                let mask = u32::from_ne_bytes([a, b, c, d]);
+                found |= ReadFlags::from_bits_retain(mask).intersects(gone);
             }
-        });
-        found || result.is_err_and(|e| e.kind() != io::ErrorKind::WouldBlock)
+        }
     }
 
     /// Reads a number that changes whenever another connection commits. Returns `None` on an error

@@ -14,7 +14,11 @@ const MAX_LABEL_LEN: usize = 16 * 1024;
 /// Returns the data of a claim's node: its label, or nothing.
 pub(crate) fn encode_label(label: Option<&str>) -> &[u8] {
     let label = label.unwrap_or_default();
-    &label.as_bytes()[..label.floor_char_boundary(MAX_LABEL_LEN)]
+    let mut length = label.len().min(MAX_LABEL_LEN);
+    while !label.is_char_boundary(length) {
+        length -= 1;
+    }
+    &label.as_bytes()[..length]
 }
 
 /// Describes a claim from its node's name, data and metadata.

@@ -1,13 +1,14 @@
 //! Records lock events as metrics.
 
+mod recorder;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
-use ::metrics::{
-    Label, Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
-};
 use lockkit_core::support::Mutex;
 use lockkit_core::{BootInstant, Event, EventKind, Key, LossReason, Subscriber};
+
+use self::recorder::{Kind, Label, adjust_gauge, count, describe, observe, set_gauge};
 
 const WAIT: &str = "lockkit_wait_seconds";
 const FAILED: &str = "lockkit_acquire_failed_total";
@@ -28,6 +29,9 @@ const JOB_DUE: &str = "lockkit_job_next_due_timestamp_seconds";
 const JOB_SKIPPED: &str = "lockkit_job_skipped_occurrences_total";
 
 /// A [`Subscriber`] that records a client's lock events with the `metrics` crate.
+///
+/// Enable the feature for the version that your exporter uses: `metrics` for metrics 0.25, or
+/// `metrics-0-24` for metrics 0.24. A recorder of one version receives nothing from the other.
 ///
 /// | Metric | Description |
 /// | --- | --- |
@@ -84,7 +88,7 @@ struct Downtime {
 impl Metrics {
     /// Creates the subscriber and registers the metric descriptions with the recorder.
     pub fn new() -> Self {
-        describe();
+        describe_all();
         Self::default()
     }
 
@@ -97,11 +101,11 @@ impl Metrics {
     }
 
     fn labels(&self, event: &Event) -> Vec<Label> {
-        let mut labels = vec![Label::from_static_parts("backend", event.backend)];
+        let mut labels = vec![("backend", event.backend.into())];
         if self.by_key
             && let Some(claim) = &event.claim
         {
-            labels.push(Label::new("key", claim.key.as_str().to_owned()));
+            labels.push(("key", claim.key.as_str().to_owned().into()));
         }
         labels
     }
@@ -113,25 +117,25 @@ impl Metrics {
             return;
         }
         for name in [EXPIRED, MISMATCH] {
-            counter!(name, labels.to_vec()).increment(0);
+            count(name, labels, 0);
         }
         // These counters have only the `backend` label.
         for name in [UNAVAILABLE, NOT_SENT] {
-            counter!(name, labels[..1].to_vec()).increment(0);
+            count(name, &labels[..1], 0);
         }
         for reason in LossReason::REASONS {
             let mut labels = labels.to_vec();
-            labels.push(Label::from_static_parts("reason", reason));
-            counter!(LOST, labels).increment(0);
+            labels.push(("reason", reason.into()));
+            count(LOST, &labels, 0);
         }
     }
 
-    fn record_backlog(&self, labels: Vec<Label>, queued: usize, not_sent: u64) {
+    fn record_backlog(&self, labels: &[Label], queued: usize, not_sent: u64) {
         let (old_queued, old_not_sent) =
             std::mem::replace(&mut *self.backlog.lock(), (queued, not_sent));
         let as_f64 = |count: usize| f64::from(u32::try_from(count).unwrap_or(u32::MAX));
-        gauge!(QUEUED, labels.clone()).increment(as_f64(queued) - as_f64(old_queued));
-        counter!(NOT_SENT, labels).increment(not_sent.saturating_sub(old_not_sent));
+        adjust_gauge(QUEUED, labels, as_f64(queued) - as_f64(old_queued));
+        count(NOT_SENT, labels, not_sent.saturating_sub(old_not_sent));
     }
 
     /// Advances the downtime counter on each failed request during an outage, and on recovery.
@@ -164,51 +168,51 @@ impl Metrics {
         self.unavailable.store(downtime.since.is_some(), Ordering::Release);
         let unreported = total.as_secs().saturating_sub(downtime.reported_secs);
         downtime.reported_secs += unreported;
-        counter!(UNAVAILABLE, "backend" => event.backend).increment(unreported);
+        count(UNAVAILABLE, &[("backend", event.backend.into())], unreported);
     }
 }
 
-fn describe() {
-    describe_histogram!(
+fn describe_all() {
+    describe(
+        Kind::Histogram,
         WAIT,
-        Unit::Seconds,
-        "Duration of acquires, successful or not, excluding re-entries."
+        "Duration of acquires, successful or not, excluding re-entries.",
     );
-    describe_counter!(FAILED, "Acquires that failed.");
-    describe_histogram!(HOLD, Unit::Seconds, "How long claims were held.");
-    describe_counter!(EXPIRED, "Claims that expired instead of being released.");
-    describe_counter!(RENEWALS, "Renewals of claims.");
-    describe_counter!(MISMATCH, "Releases whose claim no longer existed in the store.");
-    describe_counter!(UNAVAILABLE, Unit::Seconds, "How long the store was unavailable.");
-    describe_gauge!(HELD, "Claims currently held.");
-    describe_gauge!(WAITING, "Acquires currently waiting.");
-    describe_counter!(LOST, "Claims that were lost while they were held.");
-    describe_gauge!(QUEUED, "Requests that wait in the client.");
-    describe_counter!(NOT_SENT, "Requests that waited in the client and were not sent.");
-    describe_counter!(DROPPED, "Events dropped because the recorder was too slow.");
-    describe_counter!(JOB_CALLS, "Calls of jobs.");
-    describe_gauge!(JOB_SUCCESS, Unit::Seconds, "When a job last succeeded.");
-    describe_gauge!(JOB_DUE, Unit::Seconds, "When a job is, or has been, due.");
-    describe_counter!(JOB_SKIPPED, "Occurrences of a schedule that will never run.");
+    describe(Kind::Counter, FAILED, "Acquires that failed.");
+    describe(Kind::Histogram, HOLD, "How long claims were held.");
+    describe(Kind::Counter, EXPIRED, "Claims that expired instead of being released.");
+    describe(Kind::Counter, RENEWALS, "Renewals of claims.");
+    describe(Kind::Counter, MISMATCH, "Releases whose claim no longer existed in the store.");
+    describe(Kind::Counter, UNAVAILABLE, "How long the store was unavailable.");
+    describe(Kind::Gauge, HELD, "Claims currently held.");
+    describe(Kind::Gauge, WAITING, "Acquires currently waiting.");
+    describe(Kind::Counter, LOST, "Claims that were lost while they were held.");
+    describe(Kind::Gauge, QUEUED, "Requests that wait in the client.");
+    describe(Kind::Counter, NOT_SENT, "Requests that waited in the client and were not sent.");
+    describe(Kind::Counter, DROPPED, "Events dropped because the recorder was too slow.");
+    describe(Kind::Counter, JOB_CALLS, "Calls of jobs.");
+    describe(Kind::Gauge, JOB_SUCCESS, "When a job last succeeded.");
+    describe(Kind::Gauge, JOB_DUE, "When a job is, or has been, due.");
+    describe(Kind::Counter, JOB_SKIPPED, "Occurrences of a schedule that will never run.");
 }
 
 /// Jobs always have a `key` label, because their times cannot be aggregated.
 fn job_labels(event: &Event, key: &Key) -> Vec<Label> {
-    let backend = Label::from_static_parts("backend", event.backend);
-    vec![backend, Label::new("key", key.as_str().to_owned())]
+    let backend = ("backend", event.backend.into());
+    vec![backend, ("key", key.as_str().to_owned().into())]
 }
 
 fn record_job_call(labels: &[Label], outcome: &'static str, times: [Option<SystemTime>; 2]) {
     // These start at zero for the same reason as the other failure counters.
-    counter!(JOB_SKIPPED, labels.to_vec()).increment(0);
-    for (outcome, count) in [("failed", 0), (outcome, 1)] {
+    count(JOB_SKIPPED, labels, 0);
+    for (outcome, calls) in [("failed", 0), (outcome, 1)] {
         let mut labels = labels.to_vec();
-        labels.push(Label::from_static_parts("outcome", outcome));
-        counter!(JOB_CALLS, labels).increment(count);
+        labels.push(("outcome", outcome.into()));
+        count(JOB_CALLS, &labels, calls);
     }
     for (name, time) in [JOB_SUCCESS, JOB_DUE].into_iter().zip(times) {
         if let Some(Ok(time)) = time.map(|time| time.duration_since(SystemTime::UNIX_EPOCH)) {
-            gauge!(name, labels.to_vec()).set(time);
+            set_gauge(name, labels, time.as_secs_f64());
         }
     }
 }
@@ -219,27 +223,27 @@ impl Subscriber for Metrics {
         let labels = self.labels(event);
         let increment = |name: &'static str, key: &'static str, value: &'static str| {
             let mut labels = labels.clone();
-            labels.push(Label::from_static_parts(key, value));
-            counter!(name, labels).increment(1);
+            labels.push((key, value.into()));
+            count(name, &labels, 1);
         };
         let record_wait = |after_waiting: bool, waited: Duration| {
-            histogram!(WAIT, labels.clone()).record(waited);
+            observe(WAIT, &labels, waited.as_secs_f64());
             if after_waiting {
-                gauge!(WAITING, labels.clone()).decrement(1.0);
+                adjust_gauge(WAITING, &labels, -1.0);
             }
         };
         let record_hold = |held: Duration| {
-            histogram!(HOLD, labels.clone()).record(held);
-            gauge!(HELD, labels.clone()).decrement(1.0);
+            observe(HOLD, &labels, held.as_secs_f64());
+            adjust_gauge(HELD, &labels, -1.0);
         };
         match &event.kind {
-            EventKind::Waiting => gauge!(WAITING, labels).increment(1.0),
+            EventKind::Waiting => adjust_gauge(WAITING, &labels, 1.0),
             EventKind::Acquired { after_waiting, waited: time, .. } => {
                 record_wait(*after_waiting, *time);
                 self.init_failure_counters(&labels);
-                gauge!(HELD, labels).increment(1.0);
+                adjust_gauge(HELD, &labels, 1.0);
             }
-            EventKind::Reentered { waiter: Some(_) } => gauge!(WAITING, labels).decrement(1.0),
+            EventKind::Reentered { waiter: Some(_) } => adjust_gauge(WAITING, &labels, -1.0),
             EventKind::AcquireFailed { after_waiting, waited: time, reason } => {
                 record_wait(*after_waiting, *time);
                 increment(FAILED, "reason", reason);
@@ -253,29 +257,29 @@ impl Subscriber for Metrics {
             EventKind::Released { held } => record_hold(*held),
             EventKind::ReleaseMismatch { held } => {
                 record_hold(*held);
-                counter!(MISMATCH, labels).increment(1);
+                count(MISMATCH, &labels, 1);
             }
             EventKind::ReleaseGivenUp { held } => {
                 record_hold(*held);
-                counter!(EXPIRED, labels).increment(1);
+                count(EXPIRED, &labels, 1);
             }
             EventKind::Lost { reason, held } => {
                 record_hold(*held);
                 increment(LOST, "reason", reason.reason());
                 if let LossReason::Expired { .. } = reason {
-                    counter!(EXPIRED, labels).increment(1);
+                    count(EXPIRED, &labels, 1);
                 }
             }
             EventKind::JobCalled { key, outcome, last_success, next_due, .. } => {
                 record_job_call(&job_labels(event, key), outcome, [*last_success, *next_due]);
             }
-            EventKind::OccurrencesSkipped { key, count, .. } => {
-                counter!(JOB_SKIPPED, job_labels(event, key)).increment((*count).into());
+            EventKind::OccurrencesSkipped { key, count: skipped, .. } => {
+                count(JOB_SKIPPED, &job_labels(event, key), (*skipped).into());
             }
             EventKind::Backlog { queued, not_sent, .. } => {
-                self.record_backlog(labels, *queued, *not_sent);
+                self.record_backlog(&labels, *queued, *not_sent);
             }
-            EventKind::EventsDropped { count } => counter!(DROPPED, labels).increment(*count),
+            EventKind::EventsDropped { count: dropped } => count(DROPPED, &labels, *dropped),
             _ => {}
         }
     }
