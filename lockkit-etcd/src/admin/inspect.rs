@@ -8,7 +8,7 @@ use etcd_client::{
 };
 use lockkit_core::{Error, Holder, Key, Result, Which};
 
-use crate::format::claim::{has_moved, holders_in, is_claim};
+use crate::format::claim::{has_moved, holders_in, is_candidate, is_contender};
 use crate::format::{Keys, holder, value};
 use crate::shared::Shared;
 
@@ -26,7 +26,7 @@ const BLOCKED_BY_UNRELATED_KEY: &str = "a lock has no holder, but is blocked by 
 
 /// Returns the claims in `queue` that hold the lock.
 fn holders<'a>(keys: &Keys, queue: &'a [KeyValue]) -> Vec<&'a KeyValue> {
-    holders_in(keys, queue).iter().filter(|kv| is_claim(keys, kv)).collect()
+    holders_in(keys, queue).iter().filter(|kv| is_contender(keys, kv)).collect()
 }
 
 /// The error for a lock that has no holder, but cannot be acquired because of `blocker`.
@@ -65,7 +65,7 @@ impl Shared {
         let Some(first) = holders.first() else {
             return queue.first().map_or(Ok(None), |blocker| Err(blocked(key, blocker)));
         };
-        let unrelated = queue.iter().filter(|kv| !is_claim(&keys, kv)).count();
+        let unrelated = queue.iter().filter(|kv| !is_contender(&keys, kv)).count();
         let mut holder = holder(&keys, first);
         holder.holders = holders.len();
         holder.waiting = Some(count.saturating_sub(holders.len() + unrelated));
@@ -105,7 +105,7 @@ impl Shared {
     ) -> Result<bool> {
         let keys = self.keys(key)?;
         let (queue, _) = self.read_queue(&keys, timeout).await?;
-        if queue.first().is_some_and(|first| !is_claim(&keys, first)) {
+        if queue.first().is_some_and(|first| !is_contender(&keys, first)) {
             self.core.warn(BLOCKED_BY_UNRELATED_KEY);
         }
         let selected = |kv: &&KeyValue| match which {
@@ -115,6 +115,12 @@ impl Shared {
         };
         let selected: Vec<&KeyValue> =
             holders(&keys, &queue).into_iter().filter(selected).collect();
+        if selected.iter().any(|kv| is_candidate(&keys, kv)) {
+            return Err(Error::configuration(format!(
+                "`{key}` is held through etcd's election API, and lockkit does not delete another \
+                 program's data; stop that leader, or revoke its lease with `etcdctl lease revoke`"
+            )));
+        }
         let mut deleted = false;
         for part in selected.chunks(DELETES_PER_TXN) {
             deleted |= self.delete_unchanged(part, which, timeout).await?;

@@ -53,7 +53,7 @@ impl Shared {
         Ok(Page::new(self.retain_held(candidates, &page).await?, next))
     }
 
-    /// Keeps the names whose oldest key is a claim. Reads that key unless `page` proves it.
+    /// Keeps the names whose oldest key is a holder. Reads that key unless `page` proves it.
     async fn retain_held(&self, mut names: Vec<Key>, page: &[KeyValue]) -> Result<Vec<Key>> {
         names.retain(|name| self.keys(name).is_ok());
         let with_keys = names.iter().filter_map(|name| Some((name.clone(), self.keys(name).ok()?)));
@@ -62,7 +62,7 @@ impl Shared {
         for part in unproven.chunks(CONCURRENT_LOOKUPS) {
             let mut lookups = JoinSet::new();
             for (name, keys) in part.iter().cloned() {
-                let is_held = self.oldest_is_claim(keys);
+                let is_held = self.oldest_is_contender(keys);
                 lookups.spawn(async move { (name, is_held.await) });
             }
             while let Some(joined) = lookups.join_next().await {
@@ -77,7 +77,7 @@ impl Shared {
         Ok(names)
     }
 
-    fn oldest_is_claim(&self, keys: Keys) -> impl Future<Output = Result<bool>> + use<> {
+    fn oldest_is_contender(&self, keys: Keys) -> impl Future<Output = Result<bool>> + use<> {
         let (endpoints, timeout) = (Arc::clone(&self.endpoints), self.core.op_timeout());
         async move {
             let send = |client: Arc<etcd_client::Client>| {
@@ -89,7 +89,7 @@ impl Shared {
                 async move { client.kv_client().get(all.start, Some(options)).await }
             };
             let response = endpoints.call(endpoints.core.deadline(timeout), send).await?.value;
-            Ok(response.kvs().first().is_some_and(|oldest| claim::is_claim(&keys, oldest)))
+            Ok(response.kvs().first().is_some_and(|oldest| claim::is_contender(&keys, oldest)))
         }
     }
 

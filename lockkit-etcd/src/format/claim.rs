@@ -18,6 +18,17 @@ pub(crate) fn is_claim(keys: &Keys, kv: &KeyValue) -> bool {
     keys.owns(kv.key()) && kv.lease() != 0 && has_claim_form
 }
 
+/// Whether `kv` is a candidate of etcd's election API, whose value is its proposal. A service registry
+/// may store the same form, so such a key is shown as a holder, but is never deleted.
+pub(crate) fn is_candidate(keys: &Keys, kv: &KeyValue) -> bool {
+    keys.owns(kv.key()) && has_lease_suffix(kv) && !is_claim(keys, kv)
+}
+
+/// Whether `kv` holds or waits for this lock.
+pub(crate) fn is_contender(keys: &Keys, kv: &KeyValue) -> bool {
+    is_claim(keys, kv) || is_candidate(keys, kv)
+}
+
 /// Whether `kv` has a lease and a suffix that lockkit generates. Does not need the value.
 pub(crate) fn has_lockkit_suffix(kv: &KeyValue) -> bool {
     let is_hex = |part: &[u8]| !part.is_empty() && part.iter().all(u8::is_ascii_hexdigit);

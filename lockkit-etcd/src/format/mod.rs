@@ -21,6 +21,8 @@ pub(crate) fn holder(keys: &Keys, kv: &KeyValue) -> Holder {
         if let Some(millis) = value.claimed_at {
             holder.claimed_at(millis);
         }
+    } else if claim::is_candidate(keys, kv) {
+        holder.label = Some(String::from_utf8_lossy(kv.value()).into_owned());
     }
     holder
 }

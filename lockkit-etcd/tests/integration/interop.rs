@@ -1,4 +1,4 @@
-//! Sharing a lock with `etcdctl lock`, which uses Go's `concurrency.Mutex`.
+//! Sharing a lock with `etcdctl lock`, which uses Go's `concurrency.Mutex`, and with `etcdctl elect`.
 
 mod go;
 
@@ -15,15 +15,19 @@ const NAME: &str = "order:lock:1001";
 const LONG_TTL: &str = "ttl=60s";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// An `etcdctl lock` process, which is killed on drop.
+/// An `etcdctl` process, which is killed on drop.
 struct Etcdctl(Child);
 
 impl Etcdctl {
     fn lock(server: &Etcd, name: &str) -> Self {
+        Self::start(server, &["lock", "--ttl", "5", name])
+    }
+
+    fn start(server: &Etcd, args: &[&str]) -> Self {
         let child = Command::new("etcdctl")
             .env("ETCDCTL_API", "3")
             .args(["--endpoints", &server.address().to_string()])
-            .args(["lock", "--ttl", "5", name])
+            .args(args)
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
@@ -130,4 +134,30 @@ async fn foreign_waiter_blocks_new_permits() {
     assert!(server.delete(&foreign_key).unwrap());
     lock.acquire(request()).await.unwrap().release().await.unwrap();
     ours.release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_elected_leader_is_shown_with_its_value_and_is_not_deleted() {
+    let server = Etcd::start().unwrap();
+    let lock = unprefixed_client(&server, LONG_TTL);
+    let key = Key::new(NAME).unwrap();
+    let first = Etcdctl::start(&server, &["elect", NAME, "node-1:3002"]);
+    wait_for_queue_len(&server, 1).await;
+    let _second = Etcdctl::start(&server, &["elect", NAME, "node-2:3002"]);
+    wait_for_queue_len(&server, 2).await;
+
+    let mut observer = lock.observe(key.clone());
+    let leader = observer.next().await.unwrap().unwrap();
+    assert_eq!(leader.label.as_deref(), Some("node-1:3002"));
+    assert_eq!((leader.token, leader.waiting), (None, Some(1)));
+    assert_eq!(lock.list("", None).await.unwrap().keys, std::slice::from_ref(&key));
+    assert!(lock.try_acquire(NAME).await.unwrap().is_none());
+    let refused = lock.force_release(&key, Which::Whoever).await.unwrap_err();
+    assert!(refused.to_string().contains("election API"), "{refused}");
+    assert_eq!(server.keys(NAME).unwrap().len(), 2);
+
+    first.release();
+    let successor = observer.next().await.unwrap().unwrap();
+    assert_eq!(successor.label.as_deref(), Some("node-2:3002"));
+    assert!(successor.fence > leader.fence);
 }

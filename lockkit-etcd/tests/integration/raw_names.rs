@@ -144,11 +144,10 @@ async fn encoding_warns_once_if_the_prefix_is_empty_and_names_is_not_set() {
 async fn application_data_is_reported_as_blocking_and_never_listed_or_deleted() {
     let server = Etcd::start().unwrap();
     let lease = server.grant(TIMEOUT * 3).unwrap();
-    let (hex, claim) = (format!("{lease:x}"), format!("{}:1:", "a".repeat(32)));
+    let claim = format!("{}:1:", "a".repeat(32));
     let data = [
         ("registry", "10.0.0.7", r#"{"port":80}"#, lease),
         ("presence", "node\u{1b}1", "", lease),
-        ("election", &hex, "leader", lease),
         ("config", "0", "", 0),
         ("copy", "0123456789abcdef-0", &claim, 0),
     ];
