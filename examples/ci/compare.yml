@@ -53,11 +53,29 @@ jobs:
       - uses: actions/checkout@v4
         with:
           submodules: true
+      # The binary is built again only when its source, its features or the runner's system changes.
+      - name: Identify the build of lockkit
+        id: build
+        run: |
+          source=$(git -C "$SOURCE" rev-parse HEAD:./)
+          echo "key=lockkit-$ImageOS-$RUNNER_ARCH-$source-${FEATURES//,/+}" >>"$GITHUB_OUTPUT"
+      - uses: actions/cache/restore@v4
+        id: binary
+        with:
+          path: ~/.cargo/bin/lockkit
+          key: ${{ steps.build.outputs.key }}
       - name: Install the build dependencies of the etcd client
-        if: contains(inputs.features, 'etcd')
+        if: steps.binary.outputs.cache-hit != 'true' && contains(inputs.features, 'etcd')
         run: sudo apt-get update && sudo apt-get install --yes protobuf-compiler libprotobuf-dev
       - name: Build lockkit
-        run: cargo install --path "$SOURCE" --features "$FEATURES"
+        if: steps.binary.outputs.cache-hit != 'true'
+        run: cargo install --locked --path "$SOURCE" --features "$FEATURES"
+      # Saved now, so that a failed comparison does not discard it.
+      - uses: actions/cache/save@v4
+        if: steps.binary.outputs.cache-hit != 'true'
+        with:
+          path: ~/.cargo/bin/lockkit
+          key: ${{ steps.build.outputs.key }}
       # Restore the latest report from the main branch.
       - uses: actions/cache/restore@v4
         with:
