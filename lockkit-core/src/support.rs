@@ -1,5 +1,6 @@
 //! Building blocks for backends and the command-line tool. Applications do not need them.
 
+pub use crate::api::read_watermarks;
 #[doc(hidden)]
 pub use crate::api::{Hint, record_fence_offset, schedule_offset_check};
 pub use crate::backend::{

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::rejected;
+use lockkit_core::support::{read_watermarks, rejected};
 use lockkit_core::url::{ConnectUrl, TlsFiles};
 use lockkit_core::{
     Admin, Bare, Capabilities, Claim, Consistency, Contender, Core, DistributedLock, Failover,
@@ -112,6 +112,10 @@ impl DistributedLock for EtcdLock {
 
     fn bare(&self, key: Key) -> Bare {
         baseline::cycle(&self.shared, &key)
+    }
+
+    async fn watermarks(&self, names: &[Key]) -> Result<Vec<u64>> {
+        read_watermarks(self, names).await
     }
 
     async fn disconnect(&self) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use lockkit_core::support::read_watermarks;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
     Admin, Bare, Claim, Contender, Core, Cursor, DistributedLock, Error, Holder, Key, Member, Page,
@@ -81,6 +82,17 @@ impl RedisLock {
 
     /// Creates a client with the address, credentials, database and TLS certificates of `client`,
     /// without connecting.
+    ///
+    /// ```
+    /// # mod lockkit { pub use {lockkit_core::Settings, lockkit_redis::{self as redis, RedisLock}}; }
+    /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let client = redis::Client::open("redis://localhost")?;
+    /// let mut options = lockkit::redis::RedisOptions::default();
+    /// options.fair = true;
+    /// let lock = lockkit::RedisLock::from_client(&client, lockkit::Settings::default(), options)?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// The lock opens its own connections, because a renewal that is queued after the application's
     /// commands could miss its deadline. A [credentials provider](Core::set_credentials_provider)
@@ -171,6 +183,10 @@ impl DistributedLock for RedisLock {
         }
     }
 
+    async fn watermarks(&self, names: &[Key]) -> Result<Vec<u64>> {
+        read_watermarks(self, names).await
+    }
+
     async fn disconnect(&self) {
         match &self.backend {
             Backend::Single(single) => single.client.close(),
@@ -209,6 +225,10 @@ impl Admin for Backend {
 
     async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
         dispatch!(self.watermark(name, timeout))
+    }
+
+    async fn watermarks(&self, names: &[Key], timeout: Duration) -> Result<Vec<u64>> {
+        dispatch!(self.watermarks(names, timeout))
     }
 
     async fn raise_watermark(&self, name: &Key, value: u64, timeout: Duration) -> Result<()> {

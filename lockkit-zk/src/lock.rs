@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::rejected;
+use lockkit_core::support::{read_watermarks, rejected};
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
     Admin, Bare, Capabilities, Claim, Consistency, Contender, Core, DistributedLock, Failover,
@@ -130,6 +130,10 @@ impl DistributedLock for ZkLock {
         let (lock, runtime) = (self.store.lock_path(&key), Handle::try_current().ok());
         let store = Arc::clone(&self.store);
         Bare::new(self.core(), async move { baseline::cycle(store, lock?, runtime).await })
+    }
+
+    async fn watermarks(&self, names: &[Key]) -> Result<Vec<u64>> {
+        read_watermarks(self, names).await
     }
 
     async fn disconnect(&self) {

@@ -123,6 +123,11 @@ impl DistributedLock for Migration {
         Ok(old.max(new))
     }
 
+    async fn watermarks(&self, names: &[Key]) -> Result<Vec<u64>> {
+        let [old, new] = self.stores.on_both(|client| client.watermarks(names)).await?;
+        Ok(old.into_iter().zip(new).map(|(old, new)| old.max(new)).collect())
+    }
+
     async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
         self.stores.on_both(|client| client.raise_watermark(name, value)).await.map(drop)
     }

@@ -25,7 +25,7 @@ pub(crate) struct PinnedBackend {
 /// MariaDB's idle session timeouts are in whole seconds.
 const GRANULARITY: Duration = Duration::from_secs(1);
 
-pub(crate) static ALL: [PinnedBackend; 4] = [
+pub(crate) static ALL: [PinnedBackend; 6] = [
     PinnedBackend {
         name: "postgres-for-update",
         start: || postgres("for-update"),
@@ -45,6 +45,16 @@ pub(crate) static ALL: [PinnedBackend; 4] = [
         name: "mariadb-advisory",
         start: || mariadb("advisory"),
         faults: faults::mariadb_locks,
+    },
+    PinnedBackend {
+        name: "postgres-advisory-no-fences",
+        start: || postgres("advisory&fences=false"),
+        faults: faults::without_table::<Postgres>,
+    },
+    PinnedBackend {
+        name: "mariadb-advisory-no-fences",
+        start: || mariadb("advisory&fences=false"),
+        faults: faults::without_table::<MariaDb>,
     },
 ];
 
@@ -117,6 +127,9 @@ impl Subject for PinnedBackend {
     }
 
     async fn leftovers_after_sweep(&self, url: &ConnectUrl) -> Vec<String> {
+        if self.name.ends_with("-no-fences") {
+            return self.leftovers(url).await;
+        }
         let age = match url.scheme() {
             "postgres" => "used = used - interval '2 days'",
             _ => "used = used - 2 * 86400",

@@ -46,10 +46,12 @@ fn backends() -> Vec<(&'static str, Capabilities)> {
         ("postgres:?strategy=version", "postgres://h?strategy=version"),
         ("postgres:?strategy=for-update", "postgres://h?strategy=for-update"),
         ("postgres:?strategy=advisory", "postgres://h?strategy=advisory"),
+        ("postgres:?strategy=advisory&fences=false", "postgres://h?strategy=advisory&fences=false"),
         ("mysql:", "mysql://h/db"),
         ("mysql:?strategy=version", "mysql://h/db?strategy=version"),
         ("mysql:?strategy=for-update", "mysql://h/db?strategy=for-update"),
         ("mysql:?strategy=advisory", "mysql://h/db?strategy=advisory"),
+        ("mysql:?strategy=advisory&fences=false", "mysql://h/db?strategy=advisory&fences=false"),
     ];
     let capabilities = |url| open(url).unwrap().core().capabilities().clone();
     all.map(|(label, url)| (label, capabilities(url))).into()

@@ -1,4 +1,4 @@
-//! Listing and removing watermarks. The group `migration` covers reading and raising them.
+//! Listing, removing and reading many watermarks. The group `migration` covers raising them.
 
 use lockkit_core::Key;
 
@@ -8,6 +8,7 @@ use crate::fixture::context::{Client, Test};
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "watermarks";
     are_listed_by_prefix_and_removed [Watermarks];
+    are_read_in_order [Watermarks];
     listing_spans_several_pages [Watermarks] heavy long;
 }
 
@@ -46,13 +47,19 @@ async fn are_listed_by_prefix_and_removed(t: Test) {
         "w@a", "w\0", "w\n", "wa", "wé", "w🔒", "xw", &longest,
     ];
     names.sort_unstable();
+    let value_of = |name: &str| (1..).zip(&names).find(|(_, n)| **n == name).map_or(0, |n| n.0);
     for name in &names {
-        raise(&writer, name, 7).await;
+        raise(&writer, name, value_of(name)).await;
     }
     for prefix in ["w", "W", "w ", "w%", "w_", "w*", "w?", "w[", "w\\", "w/", "w{", "wé", "y"] {
         let expected: Vec<_> = names.iter().copied().filter(|n| n.starts_with(prefix)).collect();
         assert_eq!(list(&reader, prefix).await, expected, "with the prefix {prefix:?}");
     }
+    // More names than one request holds, with gaps and repetitions.
+    let wanted = names.iter().copied().chain(["missing"]).cycle().take(230);
+    let expected: Vec<_> = wanted.clone().map(value_of).collect();
+    let values = reader.watermarks(&wanted.map(key).collect::<Vec<_>>()).await;
+    assert_eq!(values.expect("failed to read the watermarks"), expected);
     let elsewhere = t.in_fresh_namespace();
     let other = elsewhere.client().await;
     assert!(list(&other, "w").await.is_empty(), "another namespace has the same watermarks");
@@ -69,6 +76,29 @@ async fn are_listed_by_prefix_and_removed(t: Test) {
     assert!(list(&reader, "w").await.is_empty(), "a removed watermark is listed");
     raise(&writer, "w", 1).await;
     assert_eq!(read(&reader, "w").await, 1, "a removed watermark kept its value");
+}
+
+/// A job's record relies on this: it is read in the reverse order of its writes.
+async fn are_read_in_order(t: Test) {
+    let (writer, reader) = (t.client().await, t.client().await);
+    // The order of the names differs from that of the reads.
+    let names = ["b", "d", "a", "c"];
+    let writing = tokio::spawn(async move {
+        for value in 1..=15 {
+            for name in names.iter().rev() {
+                raise(&writer, name, value).await;
+            }
+        }
+    });
+    let mut values = vec![0];
+    while values[0] < 15 {
+        let has_ended = writing.is_finished();
+        values = reader.watermarks(&names.map(key)).await.expect("failed to read the watermarks");
+        assert!(values.is_sorted(), "a value is older than one before it: {values:?}");
+        assert!(!has_ended || values[0] == 15, "a write is missing: {values:?}");
+        tokio::task::yield_now().await;
+    }
+    writing.await.expect("task panicked");
 }
 
 async fn listing_spans_several_pages(t: Test) {

@@ -10,10 +10,40 @@ use crate::machine::admission::{Demand, Priority, Rank};
 use crate::machine::timing;
 use crate::types::{BootInstant, Error, Fencing, Key, Result, Server, Which};
 
+/// The limit that [`Admin::watermarks`] promises. By default, an etcd transaction has at most 128
+/// operations.
+const WATERMARKS_PER_REQUEST: usize = 100;
+
 type Response<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
 
 /// A method of [`Admin`], with its arguments other than the timeout in `A`.
 type Method<A, T> = for<'a> fn(&'a dyn Admin, &'a A, Duration) -> Response<'a, T>;
+
+/// Implements [`DistributedLock::watermarks`] with [`Admin::watermarks`].
+///
+/// # Errors
+/// Any error of [`DistributedLock::watermark`].
+///
+/// # Cancel safety
+/// Cancel-safe.
+pub async fn read_watermarks(lock: &dyn DistributedLock, names: &[Key]) -> Result<Vec<u64>> {
+    let adapter = AdminAdapter::of(lock, "watermarks", true)?;
+    let method: Method<Arc<[Key]>, Vec<u64>> =
+        |admin, names, timeout| admin.watermarks(names, timeout);
+    let mut values = Vec::new();
+    for batch in names.chunks(WATERMARKS_PER_REQUEST) {
+        let read = adapter.call(batch.into(), method).await?;
+        if read.len() != batch.len() {
+            return Err(Error::configuration(format!(
+                "the backend returned {} values for {} watermarks",
+                read.len(),
+                batch.len()
+            )));
+        }
+        values.extend(read);
+    }
+    Ok(values)
+}
 
 pub(super) struct AdminAdapter<'a> {
     core: &'a Core,

@@ -57,6 +57,10 @@ impl DistributedLock for Arc<dyn DistributedLock> {
         (**self).watermark(name).await
     }
 
+    async fn watermarks(&self, names: &[Key]) -> Result<Vec<u64>> {
+        (**self).watermarks(names).await
+    }
+
     async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
         (**self).raise_watermark(name, value).await
     }

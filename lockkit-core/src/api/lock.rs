@@ -201,6 +201,23 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
         adapter.call(name.clone(), |admin, name, timeout| admin.watermark(name, timeout)).await
     }
 
+    /// Returns the [watermarks](Self::watermark) `names`. Each value is at least as recent as those
+    /// before it. The default implementation reads them one by one; most backends need fewer requests.
+    ///
+    /// # Errors
+    /// Same as [`watermark`](Self::watermark).
+    ///
+    /// # Cancel safety
+    /// Cancel-safe.
+    async fn watermarks(&self, names: &[Key]) -> Result<Vec<u64>> {
+        // This does not use the `Admin`, which would bypass a wrapper that overrides `watermark`.
+        let mut values = Vec::new();
+        for name in names {
+            values.push(self.watermark(name).await?);
+        }
+        Ok(values)
+    }
+
     /// Atomically sets the [watermark](Self::watermark) `name` to `value`, unless it is already
     /// higher. Raising it to zero checks that the client may write it.
     ///

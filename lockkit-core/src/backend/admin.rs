@@ -69,6 +69,23 @@ pub trait Admin: Send + Sync + 'static {
         unsupported("watermarks")
     }
 
+    /// Returns one value for each of `names`, of which there are at most 100. The default
+    /// implementation reads them one by one.
+    ///
+    /// Implement it if the store can read them in one request, in order or from one snapshot. The
+    /// backend then also overrides [`DistributedLock::watermarks`] with a call of
+    /// [`read_watermarks`].
+    ///
+    /// [`DistributedLock::watermarks`]: crate::DistributedLock::watermarks
+    /// [`read_watermarks`]: crate::support::read_watermarks
+    async fn watermarks(&self, names: &[Key], timeout: Duration) -> Result<Vec<u64>> {
+        let mut values = Vec::new();
+        for name in names {
+            values.push(self.watermark(name, timeout).await?);
+        }
+        Ok(values)
+    }
+
     /// Atomically sets the watermark `name` to `value`, unless it is already higher. `value` is at
     /// most `i64::MAX`.
     async fn raise_watermark(&self, _name: &Key, _value: u64, _timeout: Duration) -> Result<()> {

@@ -223,6 +223,10 @@ impl DistributedLock for Faulty {
         self.inner.watermark(name).await
     }
 
+    async fn watermarks(&self, names: &[Key]) -> Result<Vec<u64>> {
+        self.inner.watermarks(names).await
+    }
+
     async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
         self.inner.raise_watermark(name, value).await
     }

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::str::FromStr;
 use std::sync::Arc;
 
 use super::{Error, Result, encoding};
@@ -55,6 +56,15 @@ impl Key {
     }
 }
 
+impl FromStr for Key {
+    type Err = Error;
+
+    /// Same as [`Key::new`].
+    fn from_str(name: &str) -> Result<Self> {
+        Self::new(name)
+    }
+}
+
 impl AsRef<str> for Key {
     fn as_ref(&self) -> &str {
         &self.0
@@ -88,6 +98,12 @@ mod tests {
         assert!(Key::new("a".repeat(513)).is_err());
         assert!(Key::new("é".repeat(256)).is_ok());
         assert!(Key::new("é".repeat(257)).is_err());
+    }
+
+    #[test]
+    fn parsing_validates_the_name() {
+        assert_eq!(" a/b".parse::<Key>().unwrap().as_str(), " a/b");
+        assert!(matches!("".parse::<Key>(), Err(Error::Configuration(_))));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::rejected;
+use lockkit_core::support::{read_watermarks, rejected};
 use lockkit_core::{
     Admin, Capabilities, Claim, Contender, Core, Cursor, DistributedLock, Error, FenceOffset,
     Fencing, Holder, Key, Memory, Mode, Page, Result, Server, Settings, Which, on_lock_thread,
@@ -64,6 +64,11 @@ impl Admin for Store {
         self.request()?;
         tokio::time::sleep(timeout * 9 / 10).await;
         Err(Error::unavailable("the file is locked"))
+    }
+
+    /// Omits the first value.
+    async fn watermarks(&self, names: &[Key], _: Duration) -> Result<Vec<u64>> {
+        Ok(vec![1; names.len() - 1])
     }
 
     async fn raise_watermark(&self, _: &Key, _: u64, _: Duration) -> Result<()> {
@@ -174,4 +179,13 @@ async fn invalid_calls_do_not_reach_the_backend() {
 async fn a_listing_of_watermarks_follows_every_cursor() {
     let client = Client::new(Store::default(), |_, _| {});
     assert_eq!(client.list_watermarks("").await.unwrap(), [key("a"), key("b")]);
+}
+
+/// A missing value would be read as zero, and a job would run again.
+#[tokio::test]
+async fn an_incomplete_read_of_watermarks_is_an_error() {
+    let client = Client::new(Store::default(), |_, _| {});
+    assert!(read_watermarks(&client, &[]).await.unwrap().is_empty());
+    let error = read_watermarks(&client, &[key("a"), key("b")]).await.unwrap_err();
+    assert!(matches!(error, Error::Configuration(_)), "{error:?}");
 }

@@ -45,6 +45,10 @@ impl Admin for Shared {
         self.read_watermark(name, timeout).await
     }
 
+    async fn watermarks(&self, names: &[Key], timeout: Duration) -> Result<Vec<u64>> {
+        self.read_watermarks(names, timeout).await
+    }
+
     async fn raise_watermark(&self, name: &Key, value: u64, timeout: Duration) -> Result<()> {
         self.write_watermark(name, value, timeout).await
     }

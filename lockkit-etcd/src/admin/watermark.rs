@@ -3,7 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::{Client, Compare, CompareOp, GetOptions, GetResponse, Txn, TxnOp, TxnOpResponse};
+use etcd_client::{
+    Client, Compare, CompareOp, GetOptions, KeyValue, PutOptions, Txn, TxnOp, TxnOpResponse,
+    TxnResponse,
+};
 use lockkit_core::listing::{behind, stored_prefix};
 use lockkit_core::{Cursor, Error, Key, Page, Result, encoding};
 
@@ -17,7 +20,26 @@ impl Shared {
     pub(super) async fn read_watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
         let key = &watermark_key(&self.prefix, name)[..];
         let get = |client: Arc<Client>| async move { client.kv_client().get(key, None).await };
-        parse(name, &self.endpoints.call(self.core.deadline(timeout), get).await?.value)
+        let response = self.endpoints.call(self.core.deadline(timeout), get).await?.value;
+        parse(name, response.kvs().first())
+    }
+
+    /// Reads all `names` at one revision.
+    pub(super) async fn read_watermarks(
+        &self,
+        names: &[Key],
+        timeout: Duration,
+    ) -> Result<Vec<u64>> {
+        let gets = names.iter().map(|name| TxnOp::get(watermark_key(&self.prefix, name), None));
+        let txn = Txn::new().and_then(gets.collect::<Vec<_>>());
+        let response = self.endpoints.txn(txn, self.core.deadline(timeout)).await?.value;
+        let mut values = Vec::new();
+        for (name, part) in names.iter().zip(response.op_responses()) {
+            if let TxnOpResponse::Get(found) = part {
+                values.push(parse(name, found.kvs().first())?);
+            }
+        }
+        Ok(values)
     }
 
     pub(super) async fn write_watermark(
@@ -26,20 +48,26 @@ impl Shared {
         value: u64,
         timeout: Duration,
     ) -> Result<()> {
-        // Fails on an invalid value, which the transaction would overwrite if it sorts lower.
-        self.read_watermark(name, timeout).await?;
-        let (key, value) = (watermark_key(&self.prefix, name), value::encode_watermark(value));
-        // A comparison with the value of a missing key is false.
-        let txn = Txn::new()
-            .when([Compare::value(key.clone(), CompareOp::Greater, value.clone())])
-            .and_then([TxnOp::get(key.clone(), None)])
-            .or_else([TxnOp::put(key, value, None)]);
-        let response = self.endpoints.txn(txn, self.core.deadline(timeout)).await?.value;
-        match &response.op_responses()[..] {
-            // Text that is not a number can compare as greater too.
-            [TxnOpResponse::Get(higher)] => parse(name, higher).map(drop),
-            _ => Ok(()),
-        }
+        let key = watermark_key(&self.prefix, name);
+        let value = value::encode_watermark(value);
+        let put = |options| TxnOp::put(key.clone(), value.clone(), options);
+        let create = Txn::new()
+            .when([Compare::version(key.clone(), CompareOp::Equal, 0)])
+            .and_then([put(None)])
+            .or_else([TxnOp::get(key.clone(), None)]);
+        // The stored value must be from zero to `value`. etcd has only strict comparisons, and they
+        // are false for a missing key.
+        let zero = value::encode_watermark(0);
+        let raise = Txn::new()
+            .when([
+                Compare::value(key.clone(), CompareOp::Greater, &zero[1..]),
+                Compare::value(key.clone(), CompareOp::Less, [&value[..], &[0]].concat()),
+            ])
+            .and_then([put(Some(PutOptions::new().with_prev_key()))])
+            .or_else([TxnOp::txn(create)]);
+        let response = self.endpoints.txn(raise, self.core.deadline(timeout)).await?.value;
+        // Text that is not a number can sort anywhere.
+        parse(name, previous_value(&response).as_ref()).map(drop)
     }
 
     pub(super) async fn delete_watermark(&self, name: &Key, timeout: Duration) -> Result<bool> {
@@ -75,8 +103,18 @@ impl Shared {
     }
 }
 
-fn parse(name: &Key, response: &GetResponse) -> Result<u64> {
-    let Some(kv) = response.kvs().first() else { return Ok(0) };
+/// The key that a raise has found, whether or not it replaced the value.
+fn previous_value(response: &TxnResponse) -> Option<KeyValue> {
+    match response.op_responses().pop()? {
+        TxnOpResponse::Put(replaced) => replaced.prev_key().cloned(),
+        TxnOpResponse::Get(kept) => kept.kvs().first().cloned(),
+        TxnOpResponse::Txn(nested) => previous_value(&nested),
+        TxnOpResponse::Delete(_) => None,
+    }
+}
+
+fn parse(name: &Key, stored: Option<&KeyValue>) -> Result<u64> {
+    let Some(kv) = stored else { return Ok(0) };
     value::decode_watermark(kv.value()).ok_or_else(|| {
         Error::configuration(format!(
             "the watermark `{name}` in etcd is not a 19-digit number; another program has changed it"

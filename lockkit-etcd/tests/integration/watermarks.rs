@@ -63,6 +63,10 @@ async fn an_invalid_value_is_reported_and_kept() {
         }
         assert_eq!(server.keys(PREFIX).unwrap()[0].value, value.as_bytes());
     }
+    // A transaction cannot tell this one from a lower number, so it is only reported.
+    server.put(STORED, "0000000000000000000?", 0).unwrap();
+    let error = lock.raise_watermark(&name(), 1).await.unwrap_err();
+    assert!(matches!(error, Error::Configuration(_)), "{error:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

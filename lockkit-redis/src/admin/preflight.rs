@@ -1,7 +1,8 @@
 //! The preflight check that `ping` runs.
 //!
 //! It warns about unsafe server settings and runs the lock operations on temporary keys. A missing
-//! ACL permission then fails at connect, instead of at the first renewal or release.
+//! ACL permission then fails at connect, instead of at the first renewal or release. The checks are
+//! sent together, because a short-lived client waits for every round trip.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,20 +34,36 @@ impl SinglePrimaryBackend {
         if let Some((host, finding)) = self.check_hosts().await {
             self.core.report(&finding.on(host))?;
         }
-        for node in primaries {
-            let info = info::fetch(&node, timeout).await?;
-            info::check_supported(&node.address().to_string(), &info)?;
-            for finding in deployment::check_server(&info, self.usage()) {
-                self.core.report(&finding.on(node.address()))?;
+        let check_servers = async {
+            for node in primaries {
+                let info = info::fetch(&node, timeout).await?;
+                info::check_supported(&node.address().to_string(), &info)?;
+                for finding in deployment::check_server(&info, self.usage()) {
+                    self.core.report(&finding.on(node.address()))?;
+                }
             }
-        }
-        if self.core.is_read_only() {
-            return self.check_is_primary().await;
-        }
-        Ok(tolerate_full_server(&self.core, self.check_permissions(timeout).await)?)
+            Ok(())
+        };
+        let check_access = async {
+            if self.core.is_read_only() {
+                return self.check_is_primary().await;
+            }
+            Ok(tolerate_full_server(&self.core, self.check_permissions(timeout).await)?)
+        };
+        // An unsuitable server explains why its commands fail, so its error comes first.
+        let (servers, access): (Result<()>, _) = tokio::join!(check_servers, check_access);
+        servers.and(access)
     }
 
     async fn check_permissions(&self, timeout: Duration) -> Result<(), BackendError> {
+        let RedisOptions { fair, layout, .. } = self.options;
+        let features = Features { fair, layout, redisson: self.redisson, owners: true };
+        let scripts = check_scripts(&self.client, &self.namespace.prefix, features, timeout);
+        let (plain, scripts) = tokio::join!(self.check_plain_claim(timeout), scripts);
+        plain.and(scripts)
+    }
+
+    async fn check_plain_claim(&self, timeout: Duration) -> Result<(), BackendError> {
         let token = Token::new();
         let keys = Keys::probe(&self.namespace.prefix, token);
         let set = Request::Set {
@@ -64,10 +81,7 @@ impl SinglePrimaryBackend {
             keys: vec![keys.base().to_vec()],
             args: vec![token.to_string().into(), keys.channel()],
         };
-        self.client.check(keys.slot(), &release, timeout).await?;
-        let RedisOptions { fair, layout, .. } = self.options;
-        let features = Features { fair, layout, redisson: self.redisson, owners: true };
-        check_scripts(&self.client, &self.namespace.prefix, features, timeout).await
+        self.client.check(keys.slot(), &release, timeout).await
     }
 }
 
@@ -176,17 +190,14 @@ async fn run_steps(
     keys: Keys,
     timeout: Duration,
 ) -> Result<(), BackendError> {
-    for step in steps {
-        if let Err(error) = client.check(keys.slot(), &step, timeout).await {
-            // Redis does not roll back a failed script, so it may have left keys without an expiry.
-            let delete = Request::Delete { keys: keys.all().into() };
-            let _ = client
-                .call(keys.slot(), ConnectionRole::Background, &delete, client.deadline(timeout))
-                .await;
-            return Err(error);
-        }
+    let checked = client.check(keys.slot(), &Request::Sequence(steps), timeout).await;
+    if checked.is_err() {
+        // Redis does not roll back a failed script, so it may have left keys without an expiry.
+        let delete = Request::Delete { keys: keys.all().into() };
+        let deadline = client.deadline(timeout);
+        let _ = client.call(keys.slot(), ConnectionRole::Background, &delete, deadline).await;
     }
-    Ok(())
+    checked
 }
 
 fn life_cycle(keys: &Keys, features: Features, mode: Mode, owner: &str) -> Vec<Request> {

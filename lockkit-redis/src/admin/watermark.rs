@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use lockkit_core::support::Outcome;
 use lockkit_core::{Error, Key, Result};
 use redis::Value;
@@ -29,6 +30,22 @@ impl SinglePrimaryBackend {
     pub(crate) async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
         let read = |script| self.run_on_watermark(script, name, None, timeout);
         parse(name, &read_or_peek(read).await?)
+    }
+
+    pub(crate) async fn watermarks(&self, names: &[Key], timeout: Duration) -> Result<Vec<u64>> {
+        if self.client.topology.is_cluster() {
+            return read_from_several_servers(names, |name| self.watermark(name, timeout)).await;
+        }
+        let read = |script| async move {
+            let steps = names.iter().map(|name| request(script, &self.namespace, name, None).1);
+            let sequence = Request::Sequence(steps.collect());
+            let deadline = self.core.deadline(timeout);
+            // Only a cluster uses the slot.
+            let result = self.client.call(0, ConnectionRole::Background, &sequence, deadline).await;
+            Ok(result.map_err(|error| error.context("watermarks".to_owned()))?.values)
+        };
+        let replies = read_or_peek(read).await?;
+        names.iter().zip(&replies).map(|(name, reply)| parse(name, reply)).collect()
     }
 
     pub(crate) async fn raise_watermark(
@@ -100,6 +117,10 @@ impl RedlockBackend {
             let _ = self.raise_on_instances(name, highest, timeout).await;
         }
         Ok(highest)
+    }
+
+    pub(crate) async fn watermarks(&self, names: &[Key], timeout: Duration) -> Result<Vec<u64>> {
+        read_from_several_servers(names, |name| self.watermark(name, timeout)).await
     }
 
     pub(crate) async fn raise_watermark(
@@ -201,6 +222,26 @@ impl RedlockBackend {
         }
         Ok(values)
     }
+}
+
+/// Reads `names` such that each value is at least as recent as those before it. Concurrent reads on
+/// several servers have no order. But watermarks only increase, so two equal rounds are a snapshot.
+async fn read_from_several_servers<'a, F>(
+    names: &'a [Key],
+    read: impl Fn(&'a Key) -> F,
+) -> Result<Vec<u64>>
+where
+    F: Future<Output = Result<u64>>,
+{
+    let first = try_join_all(names.iter().map(&read)).await?;
+    if first == try_join_all(names.iter().map(&read)).await? {
+        return Ok(first);
+    }
+    let mut values = Vec::new();
+    for name in names {
+        values.push(read(name).await?);
+    }
+    Ok(values)
 }
 
 /// Calls `read` with the script that reads a watermark, or with the one for a user who may not write.

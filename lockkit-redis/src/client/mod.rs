@@ -151,10 +151,16 @@ impl Client {
     /// Returns the error of a notification to lockkit's waiters. A denied notification to Redisson
     /// causes at most one warning, because the user may not run Redisson at all.
     fn take_publish_error(&self, response: &mut Response) -> Option<ServerError> {
-        let error = response.take_publish_error()?;
-        if error.code() != redisson::DENIED {
-            return Some(error);
+        for error in response.take_publish_errors() {
+            if error.code() != redisson::DENIED {
+                return Some(error);
+            }
+            self.warn_about_redisson(&error);
         }
+        None
+    }
+
+    fn warn_about_redisson(&self, error: &ServerError) {
         let denied = error.details().unwrap_or_default();
         let matters = self.expects_redisson || denied == redisson::DENIED_PLAIN_LOCK;
         if matters && !self.warned_of_redisson.swap(true, Ordering::Relaxed) {
@@ -166,7 +172,6 @@ impl Client {
                  ~redisson_lock_timeout:* +lrange` and, in a cluster, `+spublish`"
             ));
         }
-        None
     }
 
     /// Closes all connections. Later cleanup requests still work, but leave no connection open.

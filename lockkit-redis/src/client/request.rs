@@ -39,6 +39,9 @@ pub(crate) enum Request {
     Delete { keys: Vec<Vec<u8>> },
     /// Runs a Lua script.
     Script { script: &'static Script, keys: Vec<Vec<u8>>, args: Vec<Vec<u8>> },
+    /// Runs [`Script`](Self::Script) requests in order, on one server. It fails if any of them does,
+    /// and must be safe to repeat from its start. Its first step decides how it is sent.
+    Sequence(Vec<Request>),
 }
 
 /// The base key of a plain claim, and the value that its `SET` stores.
@@ -63,15 +66,19 @@ impl Response {
         self.values.into_iter().next().unwrap_or(Value::Nil)
     }
 
-    /// A script whose `PUBLISH` failed returns its usual reply paired with the error. Replaces such
-    /// a pair with the usual reply, and returns the error.
-    pub(crate) fn take_publish_error(&mut self) -> Option<ServerError> {
-        let first = self.values.first_mut()?;
-        let Value::Array(pair) = first else { return None };
-        let [reply, Value::ServerError(error)] = &mut pair[..] else { return None };
-        let (reply, error) = (std::mem::replace(reply, Value::Nil), error.clone());
-        *first = reply;
-        Some(error)
+    /// A script whose `PUBLISH` failed returns its usual reply paired with the error. Replaces each
+    /// such pair with the usual reply, and returns the errors.
+    pub(crate) fn take_publish_errors(&mut self) -> Vec<ServerError> {
+        let mut errors = Vec::new();
+        for value in &mut self.values {
+            if let Value::Array(pair) = value
+                && let [reply, Value::ServerError(error)] = &mut pair[..]
+            {
+                errors.push(error.clone());
+                *value = std::mem::replace(reply, Value::Nil);
+            }
+        }
+        errors
     }
 }
 
@@ -155,6 +162,7 @@ impl Request {
             Self::ReleaseBatch { .. } => Some(&scripts::RELEASE_BATCH),
             Self::ReleasePlain { .. } => Some(&scripts::RELEASE_PLAIN),
             Self::Script { script, .. } => Some(script),
+            Self::Sequence(steps) => steps.first()?.runs(),
         }
     }
 
@@ -162,11 +170,19 @@ impl Request {
         self.runs().is_some_and(|script| scripts.iter().any(|other| std::ptr::eq(script, *other)))
     }
 
-    /// The error reply that makes the whole request fail, if there is one.
-    pub(super) fn rejection<'a>(&self, response: &'a Response) -> Option<&'a ServerError> {
-        match (self, response.values.first()?) {
+    /// The error reply that makes the whole request fail, if there is one, and the script that it
+    /// comes from.
+    pub(super) fn rejection<'a>(
+        &self,
+        replies: &'a [Value],
+    ) -> Option<(&'a ServerError, Option<&'static Script>)> {
+        match (self, replies.first()?) {
             (Self::SetBatch { .. }, _) => None,
-            (_, Value::ServerError(rejection)) => Some(rejection),
+            (Self::Sequence(steps), _) => {
+                let mut steps = steps.iter().zip(replies.chunks(1));
+                steps.find_map(|(step, reply)| step.rejection(reply))
+            }
+            (_, Value::ServerError(rejection)) => Some((rejection, self.runs())),
             _ => None,
         }
     }
@@ -210,7 +226,15 @@ impl Request {
 
     pub(crate) fn commands(&self, encoding: Encoding) -> Pipeline {
         let mut commands = Pipeline::new();
-        let mut add = |parts: &[&[u8]]| encoding.push(&mut commands, command(parts));
+        self.add_commands(&mut commands, encoding);
+        if let Some(wait) = encoding.wait {
+            encoding.push(&mut commands, wait.command());
+        }
+        commands
+    }
+
+    fn add_commands(&self, commands: &mut Pipeline, encoding: Encoding) {
+        let mut add = |parts: &[&[u8]]| encoding.push(commands, command(parts));
         let mut digits = itoa::Buffer::new();
         match self {
             Self::Set { base, value, ttl, read_time, read_holder } => {
@@ -254,10 +278,11 @@ impl Request {
                 let parts: Vec<_> = [eval, script, count].into_iter().chain(arguments).collect();
                 add(&parts);
             }
+            Self::Sequence(steps) => {
+                for step in steps {
+                    step.add_commands(commands, encoding);
+                }
+            }
         }
-        if let Some(wait) = encoding.wait {
-            encoding.push(&mut commands, wait.command());
-        }
-        commands
     }
 }

@@ -114,11 +114,11 @@ impl Client {
             sent_twice |= response.sent_twice;
             suspect.armed = false;
             drop(suspect);
-            let Some(rejection) = request.rejection(&response) else {
+            let Some((rejection, script)) = request.rejection(&response.values) else {
                 return self.accept(&node, request, Response { sent_twice, ..response }, demoted);
             };
             let not_cached = rejection.kind() == Some(ServerErrorKind::NoScript);
-            if not_cached && request.runs().is_some() && !encoding.with_source {
+            if not_cached && script.is_some() && !encoding.with_source {
                 encoding.with_source = true;
                 continue;
             }
@@ -139,7 +139,7 @@ impl Client {
             }
             let redirect = Box::pin(self.topology.handle_rejection(slot, &node, rejection)).await;
             let Some(redirect) = redirect.filter(|_| redirects < MAX_REDIRECTS) else {
-                let source = request.runs().map_or("", |script| script.text);
+                let source = script.map_or("", |script| script.text);
                 return Err(script_error(node.address(), rejection, source).in_doubt_if(sent_twice));
             };
             redirects += 1;

@@ -1,9 +1,11 @@
-//! Lists watermarks page by page, in the order of their names.
+//! Converts the results of the statements that read and list watermarks.
 
 use std::ops::Range;
 
 use lockkit_core::listing::behind;
-use lockkit_core::{Cursor, Key, Page};
+use lockkit_core::{Cursor, Error, Key, Page, Result};
+
+use super::table::TableName;
 
 /// The maximum number of names that one request returns.
 pub(crate) const PAGE_SIZE: usize = 500;
@@ -20,4 +22,21 @@ pub(crate) fn page_of(names: &[Vec<u8>]) -> Page {
     // Appending a zero byte gives the smallest name after the last one.
     let last = names.last().filter(|_| names.len() >= PAGE_SIZE);
     Page::new(keys.collect(), last.map(|name| Cursor::new([name.as_slice(), &[0]].concat())))
+}
+
+/// Returns the values of `count` names. `found` has the index and the value of each one that exists.
+pub(crate) fn decode_values(
+    table: &TableName,
+    count: usize,
+    found: impl Iterator<Item = (Option<i64>, Option<i64>)>,
+) -> Result<Vec<u64>> {
+    let mut values = vec![0; count];
+    for (index, value) in found {
+        let index = index.and_then(|index| usize::try_from(index).ok());
+        let Some(slot) = index.and_then(|index| values.get_mut(index)) else {
+            return Err(Error::unavailable("the database returned a watermark that was not read"));
+        };
+        *slot = table.decode_watermark(value)?;
+    }
+    Ok(values)
 }

@@ -61,7 +61,7 @@ impl SqlAdmin {
         let list = list.replace("{t}", table.as_str()).replace("{limit}", &PAGE_SIZE.to_string());
         let list = Statement::new(dialect, &list, &["from", "until"]);
         let watermarks = Watermarks::new(Arc::clone(&client), core.clone(), options, table.clone());
-        let privileges = Privilege::all(dialect, options.strategy, table);
+        let privileges = Privilege::all(dialect, options, table);
         Self { core, client, strategy, watermarks: Arc::new(watermarks), list, privileges }
     }
 }
@@ -111,7 +111,11 @@ impl Admin for SqlAdmin {
     }
 
     async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
-        self.watermarks.read(name, self.core.deadline(timeout)).await
+        Ok(self.watermarks(std::slice::from_ref(name), timeout).await?.pop().unwrap_or(0))
+    }
+
+    async fn watermarks(&self, names: &[Key], timeout: Duration) -> Result<Vec<u64>> {
+        self.watermarks.read(names, self.core.deadline(timeout)).await
     }
 
     async fn raise_watermark(&self, name: &Key, value: u64, timeout: Duration) -> Result<()> {

@@ -50,6 +50,11 @@ impl Baseline {
         Self(texts.map(|text| Statement::new(dialect, &text, &["name"])))
     }
 
+    /// Two round trips, which are the minimum cost of a lock that writes nothing.
+    pub(crate) fn without_table(dialect: Dialect) -> Self {
+        Self(["SELECT 1", "SELECT 2"].map(|text| Statement::new(dialect, text, &[])))
+    }
+
     /// Runs both statements on a row named after a hash of `key`, so the key's lock is unaffected.
     pub(crate) async fn write(
         &self,

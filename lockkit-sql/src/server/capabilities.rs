@@ -5,9 +5,11 @@ use std::time::Duration;
 use lockkit_core::{Capabilities, Consistency, Failover, Fencing, LeaseKind};
 
 use crate::common::strategy::Strategy;
+use crate::server::config::options::SqlOptions;
 use crate::server::format::dialect::Dialect;
 
-pub(crate) fn capabilities(dialect: Dialect, strategy: Strategy, relaxed: bool) -> Capabilities {
+pub(crate) fn capabilities(dialect: Dialect, options: &SqlOptions) -> Capabilities {
+    let SqlOptions { strategy, relaxed, fences, .. } = *options;
     let consistency = if relaxed { Consistency::Ap(RELAXED) } else { Consistency::Cp(FULL) };
     let mut capabilities = Capabilities::new(dialect.name(), consistency, LeaseKind::Expires);
     capabilities.smallest_ttl = Duration::from_secs(1);
@@ -66,6 +68,10 @@ pub(crate) fn capabilities(dialect: Dialect, strategy: Strategy, relaxed: bool) 
     if relaxed && capabilities.fencing == Fencing::Strict {
         capabilities.fencing = Fencing::UnlessServerCrashes;
     }
+    if !fences {
+        capabilities.fencing = Fencing::None;
+        capabilities.consistency = Consistency::Cp(NO_FENCES);
+    }
     capabilities
 }
 
@@ -76,6 +82,10 @@ const FULL: &str = "never two holders if commits are durable, replication (if an
 const CONNECTION: &str = "one holder in the database; but a closed connection or a failover, even \
                           with synchronous replication, frees the key before the holder is \
                           notified: only the fencing token protects then";
+
+const NO_FENCES: &str = "one holder in the database; but a closed connection or a failover frees \
+                         the key before the holder is notified, a former primary keeps its locks \
+                         until it is stopped or read-only, and there is no fencing token";
 
 const RELAXED: &str = "two holders are possible after a server crash, which loses the last \
                        commits, and after a failover or a step of the server's clock; the older \

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use lockkit_core::support::read_watermarks;
 use lockkit_core::url::{ConnectUrl, TlsFiles};
 use lockkit_core::{
     Admin, Bare, Claim, Contender, Core, DistributedLock, Error, Key, Result, Settings,
@@ -76,6 +77,16 @@ impl SqlLock {
 
     /// Creates a client for the database of `pool`. It connects on first use.
     ///
+    /// ```
+    /// # mod lockkit { pub use {lockkit_core::{Result, Settings}, lockkit_sql::{self as sql, SqlLock}}; }
+    /// fn connect(pool: &sqlx::PgPool) -> lockkit::Result<lockkit::SqlLock> {
+    ///     let mut options = lockkit::sql::SqlOptions::default();
+    ///     options.schema = Some("locks".to_owned());
+    ///     lockkit::SqlLock::from_postgres_pool(pool, lockkit::Settings::default(), options)
+    /// }
+    /// # fn main() {}
+    /// ```
+    ///
     /// The client opens its own connections, so that an exhausted pool cannot delay a renewal and
     /// lose the lock. Each one uses the pool's current connect options (server, user, TLS), so a
     /// password that is rotated with [`set_connect_options`](sqlx::Pool::set_connect_options) takes
@@ -141,21 +152,32 @@ impl SqlLock {
             return Err(Error::configuration(text));
         }
         let strategy = options.strategy;
+        if !options.fences && strategy != Strategy::Advisory {
+            return Err(Error::configuration(format!(
+                "`fences=false` requires `strategy=advisory`; the strategy `{}` stores its locks in \
+                 a table, and always issues fencing tokens",
+                strategy.name()
+            )));
+        }
         let table = TableName::or_default(options.table.as_deref(), strategy)?;
         let schema = options.migrate.then(|| create_statements(dialect, strategy, &table));
         let location = Location::new(dialect, table.clone(), options.schema.as_deref())?;
-        let core = Core::new(capabilities(dialect, strategy, options.relaxed), settings);
+        let core = Core::new(capabilities(dialect, options), settings);
         core.set_connect_timeout(connect_timeout);
         core.set_hedged();
         let connector = Connector::new(
             dialect,
             candidates(&core)?,
             connect_timeout,
-            Usage { location, strategy, relaxed: options.relaxed },
+            Usage { location, strategy, relaxed: options.relaxed, has_table: options.fences },
             core.clone(),
         );
         let client = Arc::new(Client::new(connector, options.pool, schema));
-        let baseline = Arc::new(Baseline::new(dialect, strategy, &table));
+        let baseline = Arc::new(if options.fences {
+            Baseline::new(dialect, strategy, &table)
+        } else {
+            Baseline::without_table(dialect)
+        });
         let strategy: Arc<dyn LockStrategy> = match strategy {
             Strategy::Table => Arc::new(TableStrategy::new(Arc::clone(&client), &table)),
             Strategy::Version => Arc::new(VersionStrategy::new(Arc::clone(&client), &table)),
@@ -196,6 +218,10 @@ impl DistributedLock for SqlLock {
         let order = RequestOrder::new();
         let deadline = self.core.background_deadline();
         Bare::new(&self.core, async move { baseline.write(&client, &key, &order, deadline).await })
+    }
+
+    async fn watermarks(&self, names: &[Key]) -> Result<Vec<u64>> {
+        read_watermarks(self, names).await
     }
 
     async fn disconnect(&self) {

@@ -8,6 +8,7 @@ use lockkit_core::support::{Deadline, Mutex};
 use lockkit_core::{BootInstant, Core, Error, Key, Result};
 
 use crate::common::table::TableName;
+use crate::common::watermark::decode_values;
 use crate::server::client::Client;
 use crate::server::config::options::SqlOptions;
 use crate::server::deployment::privileges::probe_upsert;
@@ -40,6 +41,13 @@ struct Place {
     has_table: bool,
 }
 
+#[derive(Debug, Clone, Copy)]
+enum Access {
+    Read,
+    Raise,
+    Remove,
+}
+
 impl Watermarks {
     pub(crate) fn new(
         client: Arc<Client>,
@@ -51,11 +59,11 @@ impl Watermarks {
         Self { client, core, lock_table, schema, migrate, last_found: Mutex::default() }
     }
 
-    pub(crate) async fn read(&self, name: &Key, deadline: Deadline) -> Result<u64> {
+    pub(crate) async fn read(&self, names: &[Key], deadline: Deadline) -> Result<Vec<u64>> {
         let rows =
-            self.select(|table| sql::read(self.client.dialect, table, name), deadline).await?;
-        let Some(row) = rows.first() else { return Ok(0) };
-        self.lock_table.decode_watermark(row.int(0).ok())
+            self.select(|table| sql::read(self.client.dialect, table, names), deadline).await?;
+        let found = rows.iter().map(|row| (row.int(0).ok(), row.int(1).ok()));
+        decode_values(&self.lock_table, names.len(), found)
     }
 
     /// Returns one page of the names in `range`.
@@ -74,30 +82,37 @@ impl Watermarks {
     /// writes. A missing table has no rows.
     async fn select(&self, query: impl Fn(&str) -> String, deadline: Deadline) -> Result<Vec<Row>> {
         let result = match self.client.dialect {
-            Dialect::Postgres => self.select_postgres(query, deadline).await?,
+            Dialect::Postgres => self.locate_and_run(Access::Read, query, deadline).await?.1,
             Dialect::MySql => self.select_mysql(query, deadline).await?,
         };
         // The first row belongs to the check of the server.
         Ok(result.rows.into_iter().skip(1).collect())
     }
 
-    async fn select_postgres(
+    /// PostgreSQL: locates the table, and runs the statement that `statement` builds from its
+    /// identifier, unless it is missing. That takes one request while the table stays in its place.
+    async fn locate_and_run(
         &self,
-        query: impl Fn(&str) -> String,
+        access: Access,
+        statement: impl Fn(&str) -> String,
         deadline: Deadline,
-    ) -> Result<QueryResult> {
+    ) -> Result<(Place, QueryResult)> {
         let mut expected = self.last_found.lock().clone().unwrap_or_default();
         loop {
             let mut text = sql::locate(&self.lock_table, self.core.is_read_only());
             if expected.has_table {
-                text = format!("{text}; {}", query(&self.table(&expected)));
+                text = format!("{text}; {}", statement(&self.table(&expected)));
             }
-            let result = match self.send(&text, deadline).await {
+            let response = match access {
+                Access::Raise if expected.has_table => self.write(&text, deadline).await,
+                _ => self.send(&text, deadline).await,
+            };
+            let result = match response {
                 Ok(result) => result,
                 Err(error) => {
                     *self.last_found.lock() = None;
                     if error.code != Some(Code::MissingTable) || !expected.has_table {
-                        return Err(self.explain("read", &expected, error));
+                        return Err(self.explain(access, &expected, error));
                     }
                     expected = Place::default();
                     continue;
@@ -105,11 +120,11 @@ impl Watermarks {
             };
             let found = self.decode_place(&result)?;
             if found == expected {
-                return Ok(result);
+                return Ok((found, result));
             }
             *self.last_found.lock() = Some(found.clone());
             if !found.has_table {
-                return Ok(QueryResult::default());
+                return Ok((found, QueryResult::default()));
             }
             expected = found;
         }
@@ -127,21 +142,28 @@ impl Watermarks {
         // The guard comes first, because a former primary may also lack the table.
         match self.send(&format!("SELECT {WRITABLE}; {read}"), deadline).await {
             Err(error) if error.code == Some(Code::MissingTable) => Ok(QueryResult::default()),
-            result => result.map_err(|error| self.explain("read", &place, error)),
+            result => result.map_err(|error| self.explain(Access::Read, &place, error)),
         }
     }
 
     pub(crate) async fn raise(&self, name: &Key, value: u64, deadline: Deadline) -> Result<()> {
         let (client, dialect) = (&self.client, self.client.dialect);
-        let raise = async |place: &Place| {
-            self.write(&sql::raise(dialect, &self.table(place), name, value), deadline).await
-        };
-        let mut place = self.locate(deadline).await?;
-        if place.has_table {
-            match raise(&place).await {
-                Err(error) if error.code == Some(Code::MissingTable) => {}
-                result => return result.map(drop).map_err(|e| self.explain("raise", &place, e)),
+        let statement = |table: &str| sql::raise(dialect, table, name, value);
+        let raise =
+            async |place: &Place| self.write(&statement(&self.table(place)), deadline).await;
+        let explain = |place: &Place, error| self.explain(Access::Raise, place, error);
+        let mut place = Place::default();
+        match dialect {
+            Dialect::Postgres => {
+                place = self.locate_and_run(Access::Raise, statement, deadline).await?.0;
+                if place.has_table {
+                    return Ok(());
+                }
             }
+            Dialect::MySql => match raise(&place).await {
+                Err(error) if error.code == Some(Code::MissingTable) => {}
+                result => return result.map(drop).map_err(|error| explain(&place, error)),
+            },
         }
         if !self.migrate {
             return Err(Error::configuration(format!(
@@ -157,8 +179,8 @@ impl Watermarks {
             client.execute(&probe, &[], deadline).await?;
             place = self.locate(deadline).await?;
         }
-        self.create(&place, deadline).await.map_err(|e| self.explain("raise", &place, e))?;
-        raise(&place).await.map(drop).map_err(|e| self.explain("raise", &place, e))
+        self.create(&place, deadline).await.map_err(|error| explain(&place, error))?;
+        raise(&place).await.map(drop).map_err(|error| explain(&place, error))
     }
 
     /// Returns whether the watermark existed.
@@ -172,9 +194,9 @@ impl Watermarks {
             Ok(result) => Ok(result.affected > 0),
             // A read fails on a former primary, which may lack a table that the new one has.
             Err(error) if error.code == Some(Code::MissingTable) => {
-                self.read(name, deadline).await.map(|_| false)
+                self.read(std::slice::from_ref(name), deadline).await.map(|_| false)
             }
-            Err(error) => Err(self.explain("remove", &place, error)),
+            Err(error) => Err(self.explain(Access::Remove, &place, error)),
         }
     }
 
@@ -226,7 +248,8 @@ impl Watermarks {
                 "their table does not exist, and `migrate=false` forbids creating it",
             ));
         }
-        match self.send(&sql::may_create(dialect, &self.lock_table), deadline).await {
+        let may_create = sql::may_create(dialect, &self.lock_table, self.schema.as_deref());
+        match self.send(&may_create, deadline).await {
             Ok(result) if !result.rows.is_empty() => Ok(None),
             Err(error) if error.code != Some(Code::Denied) => Err(error.into()),
             _ => Ok(unusable("their table does not exist, and the user may not create it")),
@@ -296,7 +319,12 @@ impl Watermarks {
     }
 
     /// Replaces the messages of statement errors, which refer to the lock table.
-    fn explain(&self, operation: &str, place: &Place, error: SqlError) -> Error {
+    fn explain(&self, access: Access, place: &Place, error: SqlError) -> Error {
+        let operation = match access {
+            Access::Read => "read",
+            Access::Raise => "raise",
+            Access::Remove => "remove",
+        };
         let (class, outcome) = (error.class, error.outcome);
         let Some(cause) = cause(&error) else { return error.into() };
         let text =

@@ -104,7 +104,11 @@ impl Admin for Client {
     }
 
     async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
-        self.bounded(timeout, self.read_watermark(name, timeout)).await
+        Ok(self.watermarks(std::slice::from_ref(name), timeout).await?.pop().unwrap_or(0))
+    }
+
+    async fn watermarks(&self, names: &[Key], timeout: Duration) -> Result<Vec<u64>> {
+        self.bounded(timeout, self.read_watermarks(names, timeout)).await
     }
 
     async fn raise_watermark(&self, name: &Key, value: u64, timeout: Duration) -> Result<()> {

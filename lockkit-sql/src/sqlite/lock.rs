@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use lockkit_core::support::read_watermarks;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
     Admin, Bare, Capabilities, Claim, Consistency, Contender, Core, DistributedLock, Error,
@@ -218,6 +219,10 @@ impl DistributedLock for SqliteLock {
         let (client, timeout) = (Arc::clone(&self.client), self.core.op_timeout());
         let baseline = self.baseline.clone();
         Bare::new(&self.core, async move { baseline.write(&client, &key, timeout).await })
+    }
+
+    async fn watermarks(&self, names: &[Key]) -> Result<Vec<u64>> {
+        read_watermarks(self, names).await
     }
 
     async fn disconnect(&self) {

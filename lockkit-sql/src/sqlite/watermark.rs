@@ -7,17 +7,29 @@ use lockkit_core::{Error, Key, Result};
 use sqlx::sqlite::SqliteRow;
 use sqlx::{AssertSqlSafe, Row};
 
+use crate::common::watermark::decode_values;
 use crate::sqlite::client::Client;
 use crate::sqlite::client::dedicated::{BoundQuery, ConnectionGuard};
 use crate::sqlite::error::explain;
 
 impl Client {
-    pub(super) async fn read_watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
-        let read = || sqlx::query(self.db.watermarks.read.sql()).bind(name.as_str().as_bytes());
-        match self.select_watermarks(read, timeout).await?.first() {
-            Some(row) => self.db.table.decode_watermark(row.try_get(0).ok()),
-            None => Ok(0),
-        }
+    /// Reads all `names` from one snapshot.
+    pub(super) async fn read_watermarks(
+        &self,
+        names: &[Key],
+        timeout: Duration,
+    ) -> Result<Vec<u64>> {
+        let text = self.db.watermarks.read(names.len());
+        let read = || {
+            let mut query = sqlx::query(AssertSqlSafe(text.clone()));
+            for name in names {
+                query = query.bind(name.as_str().as_bytes());
+            }
+            query
+        };
+        let rows = self.select_watermarks(read, timeout).await?;
+        let found = rows.iter().map(|row| (row.try_get(0).ok(), row.try_get(1).ok()));
+        decode_values(&self.db.table, names.len(), found)
     }
 
     /// Returns one page of the names in `range`.

@@ -53,8 +53,11 @@ impl Admin for Store {
     }
 
     async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
-        let path = self.namespace.watermark_path(name);
-        self.with_retries(timeout, || self.read_watermark(&path)).await
+        Ok(self.watermarks(std::slice::from_ref(name), timeout).await?.pop().unwrap_or(0))
+    }
+
+    async fn watermarks(&self, names: &[Key], timeout: Duration) -> Result<Vec<u64>> {
+        self.with_retries(timeout, || self.read_watermarks(names)).await
     }
 
     async fn raise_watermark(&self, name: &Key, value: u64, timeout: Duration) -> Result<()> {

@@ -2,60 +2,103 @@
 //!
 //! A watermark is the highest number among the names of a node's children. Adding a child can never
 //! lower it, and unlike a change to the node's data, needs only the permissions that locks need.
+//!
+//! Every read follows a quorum write, because a deposed leader still responds to `sync`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
+use futures_util::future::join_all;
 use lockkit_core::{Key, Reading, Result};
 use zookeeper_client::{Client, CreateMode, Error as ZkError};
 
 use super::list::PAGE_SIZE;
+use crate::client::pipelined;
 use crate::error::{RequestResult, classify, classify_create, classify_delete};
 use crate::session::Session;
 use crate::store::{Store, nodes};
 
 impl Store {
-    pub(super) async fn read_watermark(&self, path: &str) -> RequestResult<u64> {
+    pub(super) async fn read_watermarks(&self, names: &[Key]) -> RequestResult<Vec<u64>> {
         let session = self.default_session().await?;
-        self.extend_watermark_acls(&session.zk, path).await;
-        Ok(values(&self.current_children(&session, path).await?).max().unwrap_or(0))
+        let paths: Vec<_> = names.iter().map(|name| self.namespace.watermark_path(name)).collect();
+        join_all(paths.iter().map(|path| self.extend_watermark_acls(&session.zk, path))).await;
+        let stored = self.current_values(&session, names).await?;
+        Ok(stored.into_iter().map(Option::unwrap_or_default).collect())
+    }
+
+    /// Reads `names` in order, after one quorum write. A node that has no value yields `None`. An
+    /// interrupted raise or removal leaves such a node.
+    async fn current_values(
+        &self,
+        session: &Session,
+        names: &[Key],
+    ) -> RequestResult<Vec<Option<u64>>> {
+        let paths: Vec<_> = names.iter().map(|name| self.namespace.watermark_path(name)).collect();
+        let barrier = self.quorum_write(session, Duration::ZERO);
+        // Pipeline the requests: the driver sends each one before it is awaited.
+        let requests: Vec<_> = paths.iter().map(|path| session.zk.list_children(path)).collect();
+        barrier.await.map_err(|error| classify(self.namespace.parent(), error))?;
+        let mut stored = Vec::new();
+        for (path, request) in paths.iter().zip(requests) {
+            match request.await {
+                Ok(children) => stored.push(values(&children).max()),
+                Err(ZkError::NoNode) => stored.push(None),
+                Err(error) => return Err(classify(path, error)),
+            }
+        }
+        Ok(stored)
     }
 
     async fn current_children(&self, session: &Session, path: &str) -> RequestResult<Vec<String>> {
-        // A deposed leader still responds to `sync`, so only a quorum write rules out a stale read.
         let barrier = self.quorum_write(session, Duration::ZERO);
         Ok(nodes::list_after(barrier, session, path).await?.1)
     }
 
     pub(super) async fn add_value(&self, path: &str, value: u64) -> RequestResult<()> {
         let session = self.default_session().await?;
-        self.create_value(&session.zk, path, value).await?;
+        let children = self.create_value(&session.zk, path, value).await?;
         self.extend_watermark_acls(&session.zk, path).await;
-        let children = nodes::children(&session, path).await?;
         let highest = values(&children).max();
         for lower in values(&children).filter(|value| Some(*value) < highest) {
-            // A lower value has no effect, and the next raise tries again.
-            let _ = session.zk.delete(&format!("{path}/{lower}"), None).await;
+            // The driver sends the request without being awaited. If it fails, the lower value has no
+            // effect, and the next raise tries again.
+            drop(session.zk.delete(&format!("{path}/{lower}"), None));
         }
         Ok(())
     }
 
-    async fn create_value(&self, zk: &Client, path: &str, value: u64) -> RequestResult<()> {
+    /// Returns the children of `path`, including the new one.
+    async fn create_value(
+        &self,
+        zk: &Client,
+        path: &str,
+        value: u64,
+    ) -> RequestResult<Vec<String>> {
         let options = self.create_options(CreateMode::Persistent);
+        let node = format!("{path}/{value}");
         loop {
             let sent = SystemTime::now();
-            match zk.create(&format!("{path}/{value}"), &[], &options).await {
+            let create = zk.create(&node, &[], &options);
+            let (created, children) = pipelined(create, zk.list_children(path)).await;
+            match created {
                 Ok((stat, _)) => {
                     let micros = u64::try_from(stat.ctime.saturating_mul(1000)).ok();
                     self.core
                         .record_store_clock(micros.and_then(|at| Reading::of_micros(at, sent)));
-                    return Ok(());
                 }
-                Err(ZkError::NodeExists) => return Ok(()),
-                // The server never deletes a container that has a child.
-                Err(ZkError::NoNode) => self.create_container(zk, path).await.map(drop)?,
+                Err(ZkError::NodeExists) => {}
+                Err(ZkError::NoNode) => {
+                    // The server never deletes a container that has a child.
+                    self.create_container(zk, path).await?;
+                    continue;
+                }
                 Err(error) => return Err(classify_create(path, error)),
             }
+            return match children {
+                Err(ZkError::NoNode) => Ok(Vec::new()),
+                children => children.map_err(|error| classify(path, error)),
+            };
         }
     }
 
@@ -100,24 +143,12 @@ impl Store {
         self.current_children(&session, if parent.is_empty() { "/" } else { parent }).await
     }
 
-    /// Returns the names whose node has a value. An interrupted raise or removal leaves it empty.
+    /// Returns the names whose node has a value.
     async fn filter_existing(&self, names: &[Key]) -> RequestResult<Vec<Key>> {
         let session = self.default_session().await?;
-        let paths: Vec<_> = names.iter().map(|name| self.namespace.watermark_path(name)).collect();
-        // This may be another session than the one that listed the names, on a server that lags.
-        let barrier = self.quorum_write(&session, Duration::ZERO);
-        // Pipeline the requests: the driver sends each one before it is awaited.
-        let requests: Vec<_> = paths.iter().map(|path| session.zk.list_children(path)).collect();
-        barrier.await.map_err(|error| classify(self.namespace.parent(), error))?;
-        let mut existing = Vec::new();
-        for ((name, path), request) in names.iter().zip(&paths).zip(requests) {
-            match request.await {
-                Ok(children) if values(&children).next().is_some() => existing.push(name.clone()),
-                Ok(_) | Err(ZkError::NoNode) => {}
-                Err(error) => return Err(classify(path, error)),
-            }
-        }
-        Ok(existing)
+        let stored = self.current_values(&session, names).await?;
+        let existing = names.iter().zip(stored).filter(|(_, value)| value.is_some());
+        Ok(existing.map(|(name, _)| name.clone()).collect())
     }
 }
 

@@ -52,6 +52,11 @@ pub(crate) fn mariadb_locks<'a>(started: &'a Started, table: &str) -> Vec<Fault<
     with_common_faults(servers, [delete_unlocked_rows(servers, free), failover(servers, true)])
 }
 
+/// Faults for locks that use no table. They cannot detect that a running primary has been replaced.
+pub(crate) fn without_table<'a, D: Database>(started: &'a Started, _: &str) -> Vec<Fault<'a>> {
+    with_common_faults(started.servers::<Deployment<D>>().unwrap(), [])
+}
+
 fn with_common_faults<'a, D: Database>(
     servers: &'a Deployment<D>,
     extra: impl IntoIterator<Item = Fault<'a>>,

@@ -14,6 +14,7 @@ mod kubernetes;
 mod migration;
 mod outages;
 mod read_only;
+mod round_trips;
 mod schema;
 mod verdicts;
 mod warnings;

@@ -153,7 +153,7 @@ pub async fn latest_occurrence(
     schedule: &Schedule,
 ) -> Result<Occurrence<()>> {
     let names = schedule.names(key)?;
-    let mut record = Record::read(&names, |name| lock.watermark(name)).await?;
+    let mut record = Record::read(lock, &names).await?;
     // Only a call can skip an occurrence as `FirstSeen`.
     record.origin = record.origin.max(1);
     let now = now(lock.core());

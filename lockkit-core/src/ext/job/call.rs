@@ -133,16 +133,26 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
 
     /// Like [`read`](Self::read), but a slow store gets only `op_timeout`.
     async fn read_unlocked(&mut self) -> Result<Decision> {
-        let lock = self.lock;
-        self.record = Record::read(&self.names, |name| lock.watermark(name)).await?;
+        self.record = Record::read(self.lock, &self.names).await?;
         self.decide(Retry::Never, None).await
     }
 
     async fn read(&mut self, retry: Retry<'_>, holder: Option<Occupant>) -> Result<Decision> {
-        let this = &*self;
-        let read = |name| this.retry(retry, move || this.lock.watermark(name));
-        self.record = Record::read(&this.names, read).await?;
+        self.record = match Record::read(self.lock, &self.names).await {
+            Err(error) if error.is_retryable() => self.read_with_retries(retry).await?,
+            record => record?,
+        };
         self.decide(retry, holder).await
+    }
+
+    /// Retries each watermark on its own. A backend may need a request for each, and on an unreliable
+    /// store, a read that starts over after every failure might never finish.
+    async fn read_with_retries(&self, retry: Retry<'_>) -> Result<Record> {
+        let mut values = Vec::new();
+        for name in Record::watermarks(&self.names) {
+            values.push(self.retry(retry, || self.lock.watermark(&name)).await?);
+        }
+        Ok(Record::take(&self.names, &mut values.into_iter()))
     }
 
     /// Also records the first use of a schedule, even if the job does not run. Otherwise the next

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use super::decision::Timetable;
 use super::names::{Name, RecordNames, details_prefix};
 use super::record::Record;
 #[cfg(feature = "schedule")]
@@ -15,6 +16,9 @@ use crate::util::fnv1a;
 /// The start of the names of all job records. One listing finds them, because Redis scans all keys.
 const COMMON_PREFIX: &str = "job";
 
+/// The number of jobs that are read together. Their records fit into one or two requests.
+const PAGE_SIZE: usize = 16;
+
 /// What the names of a job's watermarks reveal.
 #[derive(Debug, Default)]
 struct Listed<'a> {
@@ -22,6 +26,16 @@ struct Listed<'a> {
     origins: Vec<&'a Key>,
     /// These include the texts of its schedules.
     details: Vec<&'a str>,
+}
+
+/// The watermarks of a job that its current schedule selects.
+#[derive(Debug)]
+struct Selected<'a> {
+    names: RecordNames,
+    /// The text of the schedule, if the job has one.
+    text: Option<&'a str>,
+    /// The origins of its other schedules.
+    other_origins: Vec<Key>,
 }
 
 /// See [`LockExt::jobs`](crate::LockExt::jobs).
@@ -61,72 +75,109 @@ fn group<'a>(names: &'a [Key], prefix: &str) -> Vec<(Key, Listed<'a>)> {
     with_details.collect()
 }
 
-/// Reads every third job, starting at `first`.
+/// Reads every third page, starting at `first`.
 async fn read_all<L>(lock: &L, jobs: &[(Key, Listed<'_>)], first: usize) -> Result<Vec<JobStatus>>
 where
     L: DistributedLock + ?Sized,
 {
     let mut all = Vec::new();
-    for (key, listed) in jobs.iter().skip(first).step_by(3) {
-        all.push(read(lock, key, listed).await?);
+    for page in jobs.chunks(PAGE_SIZE).skip(first).step_by(3) {
+        all.extend(read_page(lock, page).await?);
     }
     Ok(all)
 }
 
-async fn read<L>(lock: &L, key: &Key, listed: &Listed<'_>) -> Result<JobStatus>
+async fn read_page<L>(lock: &L, jobs: &[(Key, Listed<'_>)]) -> Result<Vec<JobStatus>>
 where
     L: DistributedLock + ?Sized,
 {
-    let mut names = RecordNames::new(key)?.with_started();
-    let mut text = None;
-    if !listed.origins.is_empty() {
-        let selection = Selection::decode(lock.watermark(&names.selection).await?);
-        let selected = selection.map(|selection| selection.timetable);
-        let is_selected = |text: &&str| Some(TimetableId::of_schedule(fnv1a(text))) == selected;
-        text = listed.details.iter().copied().find(is_selected);
+    let jobs = select_schedules(lock, jobs).await?;
+    let mut names = Vec::new();
+    for job in &jobs {
+        names.extend(Record::watermarks(&job.names));
+        names.push(job.names.success.clone());
+        names.extend_from_slice(&job.other_origins);
     }
-    if let Some(text) = text {
-        names = RecordNames::for_schedule(key, fnv1a(text))?;
+    let mut values = lock.watermarks(&names).await?.into_iter();
+    let mut page = Vec::new();
+    for job in &jobs {
+        let record = Record::take(&job.names, &mut values);
+        // The success is read twice, because a run may end in between.
+        let is_idle = values.next() == Some(record.success) && !record.has_open_attempt();
+        let newest_other = values.by_ref().take(job.other_origins.len()).max().unwrap_or(0);
+        let (mut status, record) = read_status(lock, job, is_idle.then_some(record)).await?;
+        // An earlier release that introduces another schedule does not record its text.
+        if newest_other > last_used(&record) {
+            status.schedule = None;
+            status.period = None;
+            status.next_due = None;
+            status.in_progress = None;
+        }
+        page.push(status);
     }
-    let (mut status, record) = read_status(lock, &names, text).await?;
-    if is_replaced(lock, &names, &record, listed).await? {
-        status.schedule = None;
-        status.period = None;
-        status.next_due = None;
-        status.in_progress = None;
-    }
-    Ok(status)
+    Ok(page)
 }
 
-/// Reads the status of a job whose schedule has this `text`, if any.
-async fn read_status<L: DistributedLock + ?Sized>(
-    lock: &L,
-    names: &RecordNames,
-    text: Option<&str>,
-) -> Result<(JobStatus, Record)> {
-    #[cfg(feature = "schedule")]
-    if let Some(schedule) = text.and_then(Schedule::from_text) {
-        let (status, record) = status::read(lock, names, Some(&schedule)).await?;
-        return Ok((JobStatus { schedule: Some(schedule.describe()), ..status }, record));
-    }
-    let (status, record) = status::read(lock, names, None).await?;
-    Ok((JobStatus { schedule: text.map(str::to_owned), ..status }, record))
-}
-
-/// Whether an earlier release has since introduced another schedule. It does not record the text.
-async fn is_replaced<L: DistributedLock + ?Sized>(
-    lock: &L,
-    names: &RecordNames,
-    record: &Record,
-    listed: &Listed<'_>,
-) -> Result<bool> {
-    let selected = record.selection.map_or(0, Selection::since);
-    let attempted = record.attempt.map_or(0, |attempt| attempt.start);
-    let last_used = record.origin.max(selected).max(attempted);
-    for origin in &listed.origins {
-        if **origin != names.origin && lock.watermark(origin).await? > last_used {
-            return Ok(true);
+async fn select_schedules<'a, L>(lock: &L, jobs: &[(Key, Listed<'a>)]) -> Result<Vec<Selected<'a>>>
+where
+    L: DistributedLock + ?Sized,
+{
+    let mut selections = Vec::new();
+    for (key, listed) in jobs {
+        if !listed.origins.is_empty() {
+            selections.push(RecordNames::new(key)?.selection);
         }
     }
-    Ok(false)
+    let mut selections = lock.watermarks(&selections).await?.into_iter();
+    let mut all = Vec::new();
+    for (key, listed) in jobs {
+        let mut text = None;
+        if !listed.origins.is_empty() {
+            let selected = selections.next().and_then(Selection::decode).map(|each| each.timetable);
+            let is_selected = |text: &&str| Some(TimetableId::of_schedule(fnv1a(text))) == selected;
+            text = listed.details.iter().copied().find(is_selected);
+        }
+        let names = match text {
+            Some(text) => RecordNames::for_schedule(key, fnv1a(text))?,
+            None => RecordNames::new(key)?.with_started(),
+        };
+        let others = listed.origins.iter().copied().filter(|origin| **origin != names.origin);
+        let other_origins = others.cloned().collect();
+        all.push(Selected { names, text, other_origins });
+    }
+    Ok(all)
+}
+
+/// Sends no request if the record of an `idle` job is given.
+async fn read_status<L: DistributedLock + ?Sized>(
+    lock: &L,
+    job: &Selected<'_>,
+    idle: Option<Record>,
+) -> Result<(JobStatus, Record)> {
+    let (schedule, description) = parse_schedule(job.text);
+    let schedule = schedule.as_deref();
+    let (status, record) = match idle {
+        Some(record) => {
+            (status::of_idle_job(lock.core(), &job.names.key, &record, schedule), record)
+        }
+        None => status::read(lock, &job.names, schedule).await?,
+    };
+    Ok((JobStatus { schedule: description, ..status }, record))
+}
+
+/// Returns the schedule that has this `text`, if this build can evaluate it, and its description.
+fn parse_schedule(text: Option<&str>) -> (Option<Box<dyn Timetable>>, Option<String>) {
+    #[cfg(feature = "schedule")]
+    if let Some(schedule) = text.and_then(Schedule::from_text) {
+        let description = schedule.describe();
+        return (Some(Box::new(schedule)), Some(description));
+    }
+    (None, text.map(str::to_owned))
+}
+
+/// When the timetable of `record` was last known to be in use.
+fn last_used(record: &Record) -> u64 {
+    let selected = record.selection.map_or(0, Selection::since);
+    let attempted = record.attempt.map_or(0, |attempt| attempt.start);
+    record.origin.max(selected).max(attempted)
 }

@@ -26,7 +26,7 @@ pub(super) struct RecordNames {
     pub(super) selection: Key,
     /// The start of the latest attempt that repeated a failed one. Only a listing reads it.
     pub(super) retry: Key,
-    /// Set only where it is needed, because each watermark costs a request.
+    /// Set only where it is needed, because each watermark costs some backends a request.
     pub(super) started: Option<Key>,
     /// As `started`.
     pub(super) handled: Option<Key>,

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::attempt::Attempt;
+use super::attempt::{Attempt, Progress};
 use super::names::{Name, PREFIXES, RecordNames, details_prefix, schedules_prefix};
 use super::selection::{Handled, Selection};
 use crate::api::{Core, DistributedLock};
@@ -34,23 +34,43 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// Gets each watermark from `read`. They are read in turn, which needs only one connection.
-    pub(super) async fn read<'a, F: Future<Output = Result<u64>>>(
-        names: &'a RecordNames,
-        read: impl Fn(&'a Key) -> F,
-    ) -> Result<Self> {
-        // A run writes them in the reverse order, so each value implies those that are read after it.
-        let mut record = Self { success: read(&names.success).await?, ..Self::default() };
-        if let Some(name) = &names.started {
-            record.started = read(name).await?;
+    /// The names of a record's watermarks. A run writes them in the reverse order, so each value
+    /// implies those that are read after it.
+    pub(super) fn watermarks(names: &RecordNames) -> Vec<Key> {
+        let mut all = vec![names.success.clone()];
+        all.extend(names.started.clone());
+        all.extend(names.handled.clone());
+        all.extend([&names.selection, &names.attempt, &names.origin].map(Key::clone));
+        all
+    }
+
+    /// Takes the values of [`watermarks`](Self::watermarks) from the start of `values`.
+    pub(super) fn take(names: &RecordNames, values: &mut impl Iterator<Item = u64>) -> Self {
+        let mut next = || values.next().unwrap_or(0);
+        let mut record = Self { success: next(), ..Self::default() };
+        if names.started.is_some() {
+            record.started = next();
         }
-        if let Some(name) = &names.handled {
-            record.handled = Handled::decode(read(name).await?);
+        if names.handled.is_some() {
+            record.handled = Handled::decode(next());
         }
-        record.selection = Selection::decode(read(&names.selection).await?);
-        record.attempt = Attempt::decode(read(&names.attempt).await?);
-        record.origin = read(&names.origin).await?;
-        Ok(record)
+        record.selection = Selection::decode(next());
+        record.attempt = Attempt::decode(next());
+        record.origin = next();
+        record
+    }
+
+    pub(super) async fn read<L>(lock: &L, names: &RecordNames) -> Result<Self>
+    where
+        L: DistributedLock + ?Sized,
+    {
+        let values = lock.watermarks(&Self::watermarks(names)).await?;
+        Ok(Self::take(names, &mut values.into_iter()))
+    }
+
+    /// Whether the last attempt has recorded no end, so that it is running or has crashed.
+    pub(super) fn has_open_attempt(&self) -> bool {
+        matches!(self.attempt, Some(Attempt { progress: Progress::Started(_), .. }))
     }
 
     pub(super) fn last_success(&self) -> Option<SystemTime> {

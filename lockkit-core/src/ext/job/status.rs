@@ -10,7 +10,7 @@ use super::names::RecordNames;
 use super::period::Period;
 use super::record::{NONE_STARTED, Record, now, to_time};
 use super::report;
-use crate::api::DistributedLock;
+use crate::api::{Core, DistributedLock};
 use crate::types::{Key, Result};
 
 /// How often a record that keeps changing is read.
@@ -85,35 +85,42 @@ pub(super) async fn read<L: DistributedLock + ?Sized>(
 ) -> Result<(JobStatus, Record)> {
     let mut reads = 0;
     loop {
-        let record = Record::read(names, |name| lock.watermark(name)).await?;
-        let holder = match record.attempt {
-            Some(Attempt { progress: Progress::Started(_), .. }) => {
-                holder::observe(lock, &names.key).await?
-            }
-            _ => None,
-        };
-        let last_retry = if holder.is_some() { lock.watermark(&names.retry).await? } else { 0 };
+        let record = Record::read(lock, names).await?;
+        let holder =
+            if record.has_open_attempt() { holder::observe(lock, &names.key).await? } else { None };
+        let later = [&names.retry, &names.attempt, &names.success].map(Key::clone);
+        let later = lock.watermarks(&later).await?;
+        let [last_retry, attempt, success] = later.try_into().unwrap_or_default();
         // A run that has ended in the meantime would appear to have crashed.
-        let is_current = record.attempt == Attempt::decode(lock.watermark(&names.attempt).await?)
-            && record.success == lock.watermark(&names.success).await?;
+        let is_current = record.attempt == Attempt::decode(attempt) && record.success == success;
         reads += 1;
         if is_current || reads == MAX_READS {
-            let now = now(lock.core());
-            let status = describe(&names.key, &record, holder, last_retry, schedule, now);
-            report::check_record_time(lock.core(), &names.key, &record);
+            let status = describe(lock.core(), &names.key, &record, holder, last_retry, schedule);
             return Ok((status, record));
         }
     }
 }
 
+/// The status of a job whose `record` has no [open attempt](Record::has_open_attempt).
+pub(super) fn of_idle_job(
+    core: &Core,
+    key: &Key,
+    record: &Record,
+    schedule: Option<&dyn Timetable>,
+) -> JobStatus {
+    describe(core, key, record, None, 0, schedule)
+}
+
+/// Also warns about a record that is in the future.
 fn describe(
+    core: &Core,
     key: &Key,
     record: &Record,
     holder: Option<Observed>,
     last_retry: u64,
     schedule: Option<&dyn Timetable>,
-    now: u64,
 ) -> JobStatus {
+    report::check_record_time(core, key, record);
     let period = record.selection.and_then(|selection| selection.timetable.period());
     let mut status = JobStatus {
         key: key.clone(),
@@ -158,7 +165,7 @@ fn describe(
     let period = period.and_then(|period| Period::new(period).ok());
     let timetable = schedule.or(period.as_ref().map(|period| period as &dyn Timetable));
     let Some(timetable) = timetable else { return status };
-    let Some(due) = oldest_due(timetable, record, now) else { return status };
+    let Some(due) = oldest_due(timetable, record, now(core)) else { return status };
     status.next_due = Some(to_time(due));
     // Earlier slots stay due during a run, or a job that keeps crashing would never be overdue.
     if let Some(start) = first_attempt

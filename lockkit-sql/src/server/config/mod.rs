@@ -183,6 +183,7 @@ fn read_options(params: &mut Params) -> Result<SqlOptions> {
             .choice("pool_mode", &[("session", true), ("transaction", false)])?
             .unwrap_or(defaults.session_pooler),
         names: Names::read(params)?.unwrap_or(defaults.names),
+        fences: params.flag("fences")?.unwrap_or(defaults.fences),
     })
 }
 

@@ -40,6 +40,9 @@ pub struct SqlOptions {
     /// [`Names::Raw`], the key is the argument of `pg_advisory_lock` (`42` or `1,2`) or `GET_LOCK`.
     /// Clients that share locks must agree on it. Other strategies always store keys unchanged.
     pub names: Names,
+    /// Whether locks have fencing tokens (`fences=`). Only `advisory` can do without them, and its
+    /// locks then need no table. Default: `true`.
+    pub fences: bool,
 }
 
 impl Default for SqlOptions {
@@ -53,6 +56,7 @@ impl Default for SqlOptions {
             relaxed: false,
             session_pooler: false,
             names: Names::Encoded,
+            fences: true,
         }
     }
 }

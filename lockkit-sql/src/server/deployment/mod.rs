@@ -26,6 +26,8 @@ pub(crate) struct Usage {
     pub(crate) strategy: Strategy,
     /// `durability=relaxed`.
     pub(crate) relaxed: bool,
+    /// Whether locks use the table.
+    pub(crate) has_table: bool,
 }
 
 fn non_durable_commits(setting: &str, remedy: &str) -> Finding {

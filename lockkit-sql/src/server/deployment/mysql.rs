@@ -49,7 +49,9 @@ fn table_definition(location: &Location) -> String {
 
 pub(super) async fn check(session: &mut impl Queryable, usage: &Usage) -> Result<Report, SqlError> {
     let mut values = Values::default();
-    values.load(session, &[SETTINGS, &table_definition(&usage.location)]).await?;
+    let table = table_definition(&usage.location);
+    let probes: &[&str] = if usage.has_table { &[SETTINGS, &table] } else { &[SETTINGS] };
+    values.load(session, probes).await?;
     if replicas(&values).is_none() || values.get("slaves_running").is_none() {
         values.load(session, &[COUNT_REPLICAS]).await?;
     }

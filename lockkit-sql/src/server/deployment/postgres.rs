@@ -73,7 +73,13 @@ pub(super) async fn check(
     pooled: bool,
 ) -> Result<Report, SqlError> {
     let mut values = Values::default();
-    values.load(session, &[&settings(), STORE, REPLICATION, &relations(&usage.location)]).await?;
+    let settings = settings();
+    let relations = relations(&usage.location);
+    let mut probes = vec![&settings, STORE, REPLICATION];
+    if usage.has_table {
+        probes.push(&relations);
+    }
+    values.load(session, &probes).await?;
     let findings = [
         Some(replication(&values)),
         fsync(&values),

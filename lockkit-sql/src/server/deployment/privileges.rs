@@ -7,6 +7,7 @@ use lockkit_core::support::ErrorClass;
 
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
+use crate::server::config::options::SqlOptions;
 use crate::server::driver::probe::Queryable;
 use crate::server::error::SqlError;
 use crate::server::format::dialect::Dialect;
@@ -30,8 +31,9 @@ pub(crate) struct Privilege {
 }
 
 impl Privilege {
-    /// The privileges to check for `strategy`.
-    pub(crate) fn all(dialect: Dialect, strategy: Strategy, table: &TableName) -> Vec<Self> {
+    /// The privileges to check for a client with these `options`.
+    pub(crate) fn all(dialect: Dialect, options: &SqlOptions, table: &TableName) -> Vec<Self> {
+        let strategy = options.strategy;
         let new = |test, name: String, consequence| Self {
             test,
             warning: format!("the user lacks {name}, so {consequence}"),
@@ -47,10 +49,16 @@ impl Privilege {
                 format!("EXPLAIN DELETE FROM `{table}` WHERE FALSE"),
             ),
         };
-        let mut all =
-            vec![new(insert, format!("INSERT on the table `{table}`"), "it cannot lock new keys")];
+        let mut all = Vec::new();
+        if options.fences {
+            all.push(new(
+                insert,
+                format!("INSERT on the table `{table}`"),
+                "it cannot lock new keys",
+            ));
+        }
         // `version` keeps its rows, because they store the fencing tokens.
-        if strategy != Strategy::Version {
+        if options.fences && strategy != Strategy::Version {
             let consequence = "it cannot delete unused rows and the table grows with every new key";
             all.push(new(delete, format!("DELETE on the table `{table}`"), consequence));
         }

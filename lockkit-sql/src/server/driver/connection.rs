@@ -112,11 +112,9 @@ pub(crate) enum Row {
 impl DriverConnection {
     /// Binds the request's values, producing a request that owns its data.
     pub(crate) fn bind(&self, request: Request<'_>) -> BoundRequest {
+        let is_pooled = matches!(self, Self::Postgres { pooled: true, .. });
         match (self, request) {
-            (_, Request::Statement(statement, _)) if !statement.is_reusable => {
-                self.text(statement.sql().0.to_string())
-            }
-            (Self::Postgres { pooled: true, .. }, Request::Statement(statement, args)) => {
+            (_, Request::Statement(statement, args)) if is_pooled || !statement.record_use() => {
                 self.text(statement.with_literals(args).0)
             }
             (Self::Postgres { qualifier, .. }, Request::Statement(statement, args)) => {

@@ -58,10 +58,25 @@ pub(crate) async fn open(
     let inner = handshake::mysql(options).await.map_err(|error| classify_login(address, error))?;
     let mut driver = DriverConnection::MySql(inner);
     // lockkit's statements are short, so row lock waits can be too. The server's `sql_mode`
-    // could include MariaDB's `SIMULTANEOUS_ASSIGNMENT`, which would break the upserts.
-    let settings = "SET SESSION autocommit = 1, innodb_lock_wait_timeout = 1, \
-                    sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION'";
-    driver.run_text(settings.to_owned()).await.map_err(|error| classify(address, error))?;
+    // could include MariaDB's `SIMULTANEOUS_ASSIGNMENT`, which would break the upserts. `SHOW`
+    // returns no row, rather than an error, if the server lacks the variable.
+    let configure = format!(
+        "SET SESSION autocommit = 1, innodb_lock_wait_timeout = 1, \
+         sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION'; \
+         SELECT CAST({IS_PRIMARY} AS SIGNED), \
+         CAST(@@global.version LIKE '%MariaDB%' AS SIGNED), \
+         TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)); \
+         SHOW SESSION VARIABLES WHERE variable_name IN ('binlog_format', 'wsrep_on', \
+         'group_replication_single_primary_mode', 'group_replication_consistency'); \
+         {MARIADB_STATUS}"
+    );
+    let convert = |error| classify(address, error);
+    let sent = SystemTime::now();
+    let rows = driver.run_text(configure).await.map_err(convert)?.rows;
+    let (row, variables) = rows.split_first().ok_or(sqlx::Error::RowNotFound).map_err(convert)?;
+    let clock = row.clock(2, sent);
+    let variables = Values::from_rows(variables).map_err(convert)?;
+    // Its error is often harmless, but would discard the rows of any request that it joined.
     let accepts_writes = match refusal::probe(&mut driver, address, table).await {
         Ok(()) => true,
         Err(error) if purpose == Purpose::Checking && error.code == Some(Code::WritesRefused) => {
@@ -69,33 +84,14 @@ pub(crate) async fn open(
         }
         Err(error) => return Err(error),
     };
-    let configure = async {
-        // `SHOW` returns no row, rather than an error, if the server lacks the variable.
-        let query = format!(
-            "SELECT CAST({IS_PRIMARY} AS SIGNED), \
-             CAST(@@global.version LIKE '%MariaDB%' AS SIGNED), \
-             TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)); \
-             SHOW SESSION VARIABLES WHERE variable_name IN ('binlog_format', 'wsrep_on', \
-             'group_replication_single_primary_mode', 'group_replication_consistency'); \
-             {MARIADB_STATUS}"
-        );
-        let sent = SystemTime::now();
-        let result = driver.run_text(query).await?;
-        let clock = result.rows.first().and_then(|row| row.clock(2, sent));
-        let variables = Values::from_rows(result.rows.get(1..).unwrap_or_default())?;
-        if let Some(setting) = wait_for_cluster(&variables) {
-            driver.run_text(format!("SET SESSION {setting}")).await?;
-        }
-        let Some(row) = result.rows.first() else { return Ok((1, 0, variables, clock)) };
-        Ok::<_, sqlx::Error>((row.int(0)?, row.int(1)?, variables, clock))
-    };
-    let (primary, mariadb, variables, clock) =
-        configure.await.map_err(|error| classify(address, error))?;
-    let is_primary = accepts_writes && primary != 0;
+    if let Some(setting) = wait_for_cluster(&variables) {
+        driver.run_text(format!("SET SESSION {setting}")).await.map_err(convert)?;
+    }
+    let is_primary = accepts_writes && row.int(0).map_err(convert)? != 0;
     if !is_primary && purpose != Purpose::Checking {
         return Err(read_only(address));
     }
-    let is_mariadb = mariadb != 0;
+    let is_mariadb = row.int(1).map_err(convert)? != 0;
     let properties = ServerProperties {
         is_primary,
         pooled: false,

@@ -1,5 +1,7 @@
 //! Hex encoding of labels and keys, which makes them independent of character sets.
 
+use super::dialect::Dialect;
+
 /// Encodes a label. `None` is stored as an empty string, and an empty label as `0`.
 pub(crate) fn encode_label(label: Option<&str>) -> String {
     let mut text = String::new();
@@ -31,6 +33,16 @@ pub(crate) fn decode_bytes(hex: &str) -> Option<Vec<u8>> {
 pub(crate) fn push_hex(text: &mut String, bytes: &[u8]) {
     let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
     text.extend(digits.filter_map(|digit| char::from_digit(digit.into(), 16)));
+}
+
+/// Formats `bytes` as a binary string in SQL.
+pub(crate) fn literal(dialect: Dialect, bytes: &[u8]) -> String {
+    let mut hex = String::new();
+    push_hex(&mut hex, bytes);
+    match dialect {
+        Dialect::Postgres => format!("decode('{hex}', 'hex')"),
+        Dialect::MySql => format!("X'{hex}'"),
+    }
 }
 
 /// Formats `values` as a comma-separated list of MySQL's binary literals.

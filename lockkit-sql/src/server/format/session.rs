@@ -45,7 +45,7 @@ pub(crate) struct SessionStatements {
     pub(crate) find_old: Statement,
     /// Deletes one row that `find_old` returned, unless it is locked.
     pub(crate) sweep: Statement,
-    /// Checks the write privilege without changing a row.
+    /// Checks the write privilege without changing a row or, without a table, the privilege to lock.
     pub(crate) probe: Statement,
 }
 
@@ -84,7 +84,12 @@ pub(crate) fn variant(all: &[[Statement; 2]; 2], mode: Mode, id: AdvisoryId) -> 
 }
 
 impl SessionStatements {
-    pub(crate) fn new(dialect: Dialect, strategy: Strategy, table: &TableName) -> Self {
+    pub(crate) fn new(
+        dialect: Dialect,
+        strategy: Strategy,
+        table: &TableName,
+        fences: bool,
+    ) -> Self {
         let same_server =
             if strategy == Strategy::ForUpdate { "{server_id} = {server}" } else { "TRUE" };
         let next_token = next_token();
@@ -123,6 +128,15 @@ impl SessionStatements {
         let acquire = variants(POSTGRES_ACQUIRE, &mysql_fence(get_lock, "0"));
         let acquire = acquire.map(|by_id| by_id.map(Statement::confirmed));
         let release = variants(POSTGRES_RELEASE, "SELECT CAST(RELEASE_ALL_LOCKS() AS SIGNED)");
+        let probe = new(match (dialect, fences) {
+            // Refers to the sequence, so that a dropped sequence is detected and recreated.
+            (Dialect::Postgres, true) => {
+                r#"UPDATE "{t}" SET part = nextval('"{t}_fence"') WHERE name = ''"#
+            }
+            (Dialect::Postgres, false) => "SELECT pg_try_advisory_lock(0) WHERE false",
+            (Dialect::MySql, true) => "UPDATE `{t}` SET part = 0 WHERE {guard} AND name = ''",
+            (Dialect::MySql, false) => "SELECT {guard}",
+        });
         match dialect {
             Dialect::Postgres => Self {
                 create_gate: new(
@@ -153,8 +167,7 @@ ON CONFLICT (name, part) DO UPDATE SET closed = EXCLUDED.closed"#,
                 sweep: new(r#"DELETE FROM "{t}" AS t USING (SELECT name, part FROM "{t}"
   WHERE name = decode({name}, 'hex') AND part = {part} AND {is_old}
   FOR UPDATE SKIP LOCKED) AS old WHERE t.name = old.name AND t.part = old.part"#),
-                // Refers to the sequence, so that a dropped sequence is detected and recreated.
-                probe: new(r#"UPDATE "{t}" SET part = nextval('"{t}_fence"') WHERE name = ''"#),
+                probe,
             },
             Dialect::MySql => Self {
                 // MySQL's minimum lock wait is one second, so `NOWAIT` first checks the row. An
@@ -183,7 +196,7 @@ ON CONFLICT (name, part) DO UPDATE SET closed = EXCLUDED.closed"#,
                     "/*M! SET STATEMENT innodb_lock_wait_timeout = 0 FOR */ DELETE FROM `{t}` \
                      WHERE name = UNHEX({name}) AND part = {part} AND {is_old}",
                 ),
-                probe: new("UPDATE `{t}` SET part = 0 WHERE {guard} AND name = ''"),
+                probe,
             },
         }
     }

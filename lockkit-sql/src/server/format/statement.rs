@@ -2,11 +2,12 @@
 
 use std::fmt::Write as _;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use sqlx::AssertSqlSafe;
 
 use super::dialect::{Dialect, WRITABLE, on_primary};
-use super::hex::push_hex;
+use super::hex;
 
 /// A parameter value. Only integers, bytes and ASCII are used, so character sets and collations
 /// have no effect.
@@ -24,6 +25,7 @@ pub(crate) type Bindings<'a> = &'a [(&'static str, Value<'a>)];
 /// A statement and its placeholders.
 #[derive(Debug, Clone)]
 pub(crate) struct Statement {
+    dialect: Dialect,
     /// The SQL with the dialect's placeholders, `$1` or `?`.
     prepared: Arc<str>,
     /// The placeholder names, in binding order.
@@ -31,8 +33,9 @@ pub(crate) struct Statement {
     /// Each SQL fragment and the placeholder that follows it.
     parts: Vec<(String, Option<&'static str>)>,
     unguarded: Option<Box<Self>>,
-    /// Whether the server should prepare and cache the statement.
-    pub(crate) is_reusable: bool,
+    /// Whether the server may prepare and cache the statement.
+    is_reusable: bool,
+    was_used: Arc<AtomicBool>,
     /// See [`confirmed`](Self::confirmed).
     pub(crate) needs_confirmation: bool,
 }
@@ -70,11 +73,13 @@ impl Statement {
             .contains(WRITABLE)
             .then(|| Box::new(Self::new(dialect, &text.replace(WRITABLE, "1"), names)));
         Self {
+            dialect,
             prepared: prepared.into(),
             order,
             parts,
             unguarded,
             is_reusable: true,
+            was_used: Arc::default(),
             needs_confirmation: false,
         }
     }
@@ -95,6 +100,17 @@ impl Statement {
         statement
     }
 
+    /// Records a use of the statement, and returns whether that use should be prepared. The first one
+    /// is not, because preparing costs a round trip, and a short-lived client has no second use.
+    pub(crate) fn record_use(&self) -> bool {
+        // Read first, so that threads do not contend for the cache line.
+        let was_used = self.was_used.load(Ordering::Relaxed);
+        if !was_used {
+            self.was_used.store(true, Ordering::Relaxed);
+        }
+        was_used && self.is_reusable
+    }
+
     /// This statement without its [`WRITABLE`], if it has one.
     pub(crate) fn unguarded(&self) -> Option<&Self> {
         self.unguarded.as_deref()
@@ -113,14 +129,13 @@ impl Statement {
         self.order.iter().map(|name| find(args, name))
     }
 
-    /// The SQL with inlined values, for connections that cannot use prepared statements. See
-    /// [`literal`] for why it is safe from injection.
+    /// The SQL with inlined values. See [`literal`] for why it is safe from injection.
     pub(crate) fn with_literals(&self, args: Bindings<'_>) -> AssertSqlSafe<String> {
         let mut text = String::with_capacity(self.prepared.len() + 128);
         for (before, name) in &self.parts {
             text.push_str(before);
             if let Some(name) = name {
-                literal(&mut text, find(args, name));
+                text.push_str(&literal(self.dialect, find(args, name)));
             }
         }
         AssertSqlSafe(text)
@@ -141,23 +156,20 @@ fn find<'a>(args: Bindings<'a>, name: &str) -> Option<Value<'a>> {
     args.iter().find(|(known, _)| *known == name).map(|(_, value)| *value)
 }
 
-/// Appends a PostgreSQL literal. It never contains a quote or backslash from the value, so it is
-/// safe under any string-escaping setting.
-fn literal(text: &mut String, value: Option<Value<'_>>) {
-    let _ = match value {
-        None => write!(text, "NULL"),
-        Some(Value::Int(n)) => write!(text, "({n})::bigint"),
-        Some(Value::Ascii(ascii)) => {
-            text.push('\'');
-            text.extend(ascii.chars().filter(|c| c.is_ascii_alphanumeric() || " ;".contains(*c)));
-            write!(text, "'::text")
+/// A literal never contains a quote or backslash from the value, so it is safe under any
+/// string-escaping setting.
+fn literal(dialect: Dialect, value: Option<Value<'_>>) -> String {
+    match (value, dialect) {
+        (None, _) => "NULL".to_owned(),
+        (Some(Value::Bytes(bytes)), _) => hex::literal(dialect, bytes),
+        (Some(Value::Int(n)), Dialect::Postgres) => format!("({n})::bigint"),
+        (Some(Value::Int(n)), Dialect::MySql) => format!("({n})"),
+        (Some(Value::Ascii(ascii)), Dialect::Postgres) => {
+            let is_allowed = |c: &char| c.is_ascii_alphanumeric() || " ;".contains(*c);
+            format!("'{}'::text", ascii.chars().filter(is_allowed).collect::<String>())
         }
-        Some(Value::Bytes(bytes)) => {
-            text.push_str("decode('");
-            push_hex(text, bytes);
-            write!(text, "', 'hex')")
-        }
-    };
+        (Some(Value::Ascii(ascii)), Dialect::MySql) => hex::literal(dialect, ascii.as_bytes()),
+    }
 }
 
 #[cfg(test)]
@@ -186,5 +198,16 @@ mod tests {
         ];
         let AssertSqlSafe(text) = pg.with_literals(&args);
         assert_eq!(text, "decode('273b205c00ff', 'hex') 'x; DROP'::text (-7)::bigint NULL");
+        let mysql = Statement::new(Dialect::MySql, "{a} {b} {c} {d}", &["a", "b", "c", "d"]);
+        let AssertSqlSafe(text) = mysql.with_literals(&args);
+        assert_eq!(text, "X'273b205c00ff' X'7827293b2044524f502d2d' (-7) NULL");
+    }
+
+    #[test]
+    fn a_reusable_statement_is_prepared_from_its_second_use() {
+        let reusable = Statement::new(Dialect::MySql, TEXT, &["key"]);
+        assert_eq!([(); 3].map(|()| reusable.record_use()), [false, true, true]);
+        let retried = Statement::unprepared(Dialect::MySql, "DO 0; DO 1");
+        assert_eq!([(); 2].map(|()| retried.record_use()), [false, false]);
     }
 }

@@ -8,7 +8,7 @@ use std::ops::Range;
 use lockkit_core::Key;
 
 use super::dialect::{Dialect, WRITABLE, postgres_is_primary};
-use super::hex::push_hex;
+use super::hex::literal;
 use crate::common::table::TableName;
 use crate::common::watermark::PAGE_SIZE;
 
@@ -28,13 +28,17 @@ pub(crate) fn definition(dialect: Dialect) -> &'static str {
     }
 }
 
-/// Returns a row if the user may create the table. In MySQL, it fails otherwise.
-pub(crate) fn may_create(dialect: Dialect, lock_table: &TableName) -> String {
+/// Returns a row if the user may create the table. In MySQL, it fails otherwise. `schema` is the
+/// value of `schema=`.
+pub(crate) fn may_create(dialect: Dialect, lock_table: &TableName, schema: Option<&str>) -> String {
     match dialect {
+        // With `fences=false`, the lock table may be missing too.
         Dialect::Postgres => format!(
-            r#"SELECT 1 FROM pg_class WHERE oid = to_regclass('"{}"')
-  AND has_schema_privilege(relnamespace, 'CREATE')"#,
-            lock_table.as_str()
+            r#"SELECT 1 WHERE has_schema_privilege(coalesce(
+  (SELECT relnamespace FROM pg_class WHERE oid = to_regclass('"{}"')),
+  (SELECT oid FROM pg_namespace WHERE nspname = {})), 'CREATE')"#,
+            lock_table.as_str(),
+            schema.map_or_else(|| "current_schema()".to_owned(), |name| format!("'{name}'"))
         ),
         Dialect::MySql => format!(
             "PREPARE lockkit_probe FROM '{}'; DEALLOCATE PREPARE lockkit_probe; SELECT 1",
@@ -100,10 +104,16 @@ WHERE l.oid = to_regclass('"{locks}"') AND w.relname = '{watermarks}' AND w.relo
     )
 }
 
-/// Returns the watermark's value, or no row.
-pub(crate) fn read(dialect: Dialect, table: &str, name: &Key) -> String {
-    let name = literal(dialect, name.as_str().as_bytes());
-    format!("SELECT value FROM {table} WHERE name = {name}{}", committed_only(dialect))
+/// Returns the index and the value of each of `names` that exists. One statement per name reads them
+/// in order at any isolation level, and locks one row at a time in MySQL.
+pub(crate) fn read(dialect: Dialect, table: &str, names: &[Key]) -> String {
+    let integer = if dialect == Dialect::MySql { "SIGNED" } else { "bigint" };
+    let suffix = committed_only(dialect);
+    let statements = names.iter().enumerate().map(|(index, name)| {
+        let name = literal(dialect, name.as_str().as_bytes());
+        format!("SELECT CAST({index} AS {integer}), value FROM {table} WHERE name = {name}{suffix}")
+    });
+    statements.collect::<Vec<_>>().join("; ")
 }
 
 /// Returns the first [`PAGE_SIZE`] names in `range`, hex-encoded.
@@ -157,13 +167,4 @@ pub(crate) fn remove(dialect: Dialect, table: &str, name: &Key) -> String {
     };
     let name = literal(dialect, name.as_str().as_bytes());
     format!("DELETE FROM {table} WHERE {condition} AND name = {name}")
-}
-
-fn literal(dialect: Dialect, name: &[u8]) -> String {
-    let mut hex = String::new();
-    push_hex(&mut hex, name);
-    match dialect {
-        Dialect::Postgres => format!("decode('{hex}', 'hex')"),
-        Dialect::MySql => format!("X'{hex}'"),
-    }
 }

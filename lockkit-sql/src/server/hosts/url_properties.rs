@@ -13,7 +13,6 @@ use sqlx::mysql::MySqlConnectOptions;
 use sqlx::postgres::PgConnectOptions;
 
 use super::candidate::Candidate;
-use crate::common::strategy::Strategy;
 use crate::server::capabilities::capabilities;
 use crate::server::config::{self, DriverOptions};
 
@@ -27,7 +26,7 @@ fn seeds() -> std::ops::Range<u64> {
 /// Returns the options for the first server, and everything that could be logged.
 async fn resolve(url: &str) -> Result<(DriverOptions, String)> {
     let config = config::parse_url(&ConnectUrl::parse(url)?, &|_| None)?;
-    let capabilities = capabilities(config.dialect, Strategy::Table, false);
+    let capabilities = capabilities(config.dialect, &config.options);
     let core = Core::new(capabilities, Settings::default());
     let candidates = Candidate::all(&config, &core)?;
     let (_, options) = candidates[0].options(&core, Duration::from_secs(5)).await?;

@@ -11,14 +11,13 @@ pub(crate) struct WatermarkStatements {
     pub(crate) exists: Statement,
     /// The text of the statement that creates the table.
     pub(crate) create: String,
-    /// Returns the value of the watermark `?1`, or no row.
-    pub(crate) read: Statement,
     /// Raises the watermark `?1` to `?2`.
     pub(crate) raise: Statement,
     /// Deletes the watermark `?1`.
     pub(crate) remove: Statement,
     /// Returns the first [`PAGE_SIZE`] names in `?1..?2`.
     pub(crate) list: Statement,
+    table: String,
 }
 
 impl WatermarkStatements {
@@ -31,7 +30,6 @@ impl WatermarkStatements {
             create: format!(
                 "CREATE TABLE IF NOT EXISTS {table} (name BLOB PRIMARY KEY NOT NULL, value INTEGER NOT NULL)"
             ),
-            read: Statement::new(format!("SELECT value FROM {table} WHERE name = ?1")),
             raise: Statement::new(format!(
                 "INSERT INTO {table} (name, value) VALUES (?1, ?2) \
                  ON CONFLICT (name) DO UPDATE SET value = max(value, excluded.value)"
@@ -40,6 +38,16 @@ impl WatermarkStatements {
             list: Statement::new(format!(
                 "SELECT name FROM {table} WHERE name >= ?1 AND name < ?2 ORDER BY name LIMIT {PAGE_SIZE}"
             )),
+            table,
         }
+    }
+
+    /// Builds a statement with `count` names as its parameters. It returns the index and the value of
+    /// each one that exists.
+    pub(crate) fn read(&self, count: usize) -> String {
+        let names: Vec<_> = (0..count).map(|index| format!("({index}, ?)")).collect();
+        let table = &self.table;
+        let names = names.join(", ");
+        format!("SELECT column1, value FROM (VALUES {names}) CROSS JOIN {table} ON name = column2")
     }
 }

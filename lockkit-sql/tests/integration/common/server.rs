@@ -164,6 +164,13 @@ pub(crate) async fn grant(lock: &SqlLock, key: &str) -> Guard {
     lock.acquire(generous_request(key)).await.unwrap()
 }
 
+/// Opens the connections and prepares the statements of `request`, so that it then takes one exchange.
+pub(crate) async fn warm_up(lock: &SqlLock, request: Request) {
+    for _ in 0..2 {
+        lock.acquire(request.clone()).await.unwrap().release().await.unwrap();
+    }
+}
+
 /// Checks that `guard` stops being held within `ttl`, and that the loss is then reported.
 pub(crate) async fn assert_lost_within(guard: &Guard, ttl: Duration) {
     // The deadline can be only 1 % of the TTL earlier, so the report may arrive after this timeout.

@@ -8,7 +8,7 @@ use sqlx::{Connection, PgConnection};
 
 use super::helpers::{PINNED_STRATEGIES, TTL, WAIT_TIMEOUT, connect, request};
 use crate::common::claim;
-use crate::common::server::{Db, KEY, assert_lost_within};
+use crate::common::server::{Db, KEY, assert_lost_within, warm_up};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_connection_reports_a_loss_and_frees_the_key() {
@@ -50,7 +50,7 @@ async fn an_attempt_cancelled_before_its_response_is_undone() {
             let (client, rival) = (connect(&url, &parameters), server.client(&parameters));
             // Connects, and creates the key's rows.
             let long_ttl = WAIT_TIMEOUT * 6;
-            client.acquire(request().ttl(long_ttl)).await.unwrap().release().await.unwrap();
+            warm_up(&client, request().ttl(long_ttl)).await;
 
             proxy.hold(Toward::Client);
             let mut contender = client.contend(claim(KEY, Mode::Exclusive, long_ttl));

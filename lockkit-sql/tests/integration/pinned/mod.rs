@@ -7,6 +7,7 @@ mod advisory_names;
 mod faults;
 mod helpers;
 mod late_grants;
+mod no_fences;
 mod permits;
 mod pings;
 mod poolers;

@@ -49,7 +49,8 @@ async fn the_baseline_shares_no_statements_with_the_lock() {
             grant(&lock, KEY).await.release().await.unwrap();
         }
         let before = counts();
-        for _ in 0..ITERATIONS {
+        // The first use of a statement is not prepared, so it has another ID.
+        for _ in 0..=ITERATIONS {
             lock.bare(Key::new(KEY).unwrap()).await.unwrap();
         }
         let after = counts();

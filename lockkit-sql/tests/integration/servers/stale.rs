@@ -24,7 +24,7 @@ async fn a_try_whose_response_is_lost_acquires_the_key() {
         for strategy in STRATEGIES {
             let (proxy, url) = db.start_proxy();
             let lock = client(&format!("{url}?strategy={strategy}"));
-            lock.acquire(request(KEY)).await.unwrap().release().await.unwrap();
+            warm_up(&lock, request(KEY)).await;
             let lose_response = Action::CutAtAnswer(Cut::Reset);
             let hits = proxy.rule(Rule::requests("").act(lose_response).times(1));
             let guard = lock.try_acquire(request(KEY)).await.expect(strategy).expect(strategy);
@@ -41,7 +41,7 @@ async fn a_lock_held_by_the_claims_own_session_is_not_reported_as_busy() {
         for strategy in ["for-update", "advisory"] {
             let (proxy, url) = db.start_proxy();
             let lock = client(&format!("{url}?strategy={strategy}"));
-            lock.acquire(request(KEY)).await.unwrap().release().await.unwrap();
+            warm_up(&lock, request(KEY)).await;
 
             let mut contender = lock.contend(claim(KEY, Mode::Exclusive, TTL));
             proxy.hold(Toward::Client);

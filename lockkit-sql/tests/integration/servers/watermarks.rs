@@ -268,7 +268,7 @@ async fn a_holder_can_raise_while_new_connections_are_refused() {
     guard.extend().await.unwrap();
     server.sql("ALTER USER app NOLOGIN").unwrap();
     // Leaves only the connections that renew.
-    let others = "usename = 'app' AND query NOT LIKE 'UPDATE%'";
+    let others = "usename = 'app' AND query NOT LIKE '%UPDATE \"lockkit_claims\"%'";
     eventually(SHORT_TIMEOUT * 20, "the connections end", || {
         server.kill_connections(others).unwrap() == 0
     })

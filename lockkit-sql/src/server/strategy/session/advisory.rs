@@ -1,14 +1,15 @@
 //! Acquires an advisory lock.
 
-use lockkit_core::{Claim, Error, Names, Result};
+use lockkit_core::{BootInstant, Claim, Error, Names, Result};
 
-use super::connection::Session;
+use super::connection::{Session, SessionResponse};
 use super::statements::advisory::AdvisorySql;
+use super::statements::batch::StatementBatch;
 use super::statements::for_update::LockOwner;
 use super::statements::{LockTimeout, millis};
 use super::{AcquiredLock, MAX_ROUNDS, SessionStrategy, read_fence};
-use crate::server::error::{Code, SqlErrorExt};
-use crate::server::format::dialect::Dialect;
+use crate::server::error::{Code, SqlError, SqlErrorExt, read_only};
+use crate::server::format::dialect::{Dialect, postgres_is_primary};
 use crate::server::format::raw_name;
 use crate::server::format::session::variant;
 use crate::server::format::statement::Value;
@@ -28,7 +29,10 @@ impl SessionStrategy {
             }
             let response = match wait {
                 LockTimeout::Slice { length, quiet } => {
-                    session.send(sql.wait(claim, length, quiet)).await
+                    self.lock_without_token(session, sql.wait(claim, length, quiet)).await
+                }
+                LockTimeout::NoWait if !self.has_tokens => {
+                    self.lock_without_token(session, sql.try_lock(claim)).await
                 }
                 LockTimeout::NoWait if session.statement_replication() => {
                     session.send(sql.acquire(claim)).await
@@ -54,8 +58,10 @@ impl SessionStrategy {
             let table_is_missing = match response {
                 Ok(response) if !response.succeeded => return Ok(None),
                 Ok(response) => {
-                    let fence = (wait == LockTimeout::NoWait).then(|| response.result.number());
-                    let fence = fence.map(read_fence).transpose()?;
+                    let mut fence = None;
+                    if self.has_tokens && wait == LockTimeout::NoWait {
+                        fence = Some(read_fence(response.result.number())?);
+                    }
                     return Ok(Some(AcquiredLock {
                         sent: response.sent,
                         fence,
@@ -79,5 +85,24 @@ impl SessionStrategy {
             "cannot generate a fencing token: the statement keeps conflicting with other \
              transactions",
         ))
+    }
+
+    /// Sends a `batch` that only locks. PostgreSQL allows that on a read-only server. If no fencing
+    /// token follows, whose write would fail there, the request therefore also checks the server.
+    async fn lock_without_token(
+        &self,
+        session: &mut Session,
+        mut batch: StatementBatch,
+    ) -> Result<SessionResponse, SqlError> {
+        if self.has_tokens || self.client.dialect == Dialect::MySql {
+            return session.send(batch).await;
+        }
+        batch.text += &format!("; SELECT {}::int::bigint", postgres_is_primary(false));
+        let response = session.send(batch).await?;
+        if response.result.rows.last().and_then(|row| row.int(0).ok()) != Some(1) {
+            self.sessions.invalidate(BootInstant::now());
+            return Err(read_only(self.client.connector.address()));
+        }
+        Ok(response)
     }
 }

@@ -3,7 +3,7 @@
 //! A former primary keeps its sessions and their locks, and still serves reads. It is either
 //! read-only, or it cannot commit because its synchronous standby was promoted. A renewal therefore
 //! checks that the server is not read-only, and also commits a write if commits may depend on a
-//! replica.
+//! replica. With `fences=false` it has nothing to write to, which the capabilities declare.
 
 use lockkit_core::support::Deadline;
 use lockkit_core::{BootInstant, Claim, Error, Result};

@@ -100,7 +100,7 @@ impl SessionContender {
         self.strategy.sweep_if_due();
         let mut verified = true;
         self.fence = self.fence.or(acquired.fence);
-        if self.fence.is_none() {
+        if self.strategy.has_tokens && self.fence.is_none() {
             let lock = (&self.claim, &acquired);
             let Some(token) =
                 self.strategy.generate_token(session, lock, &self.order, deadline).await?
@@ -118,8 +118,7 @@ impl SessionContender {
         let lease = if verified && !late && self.strategy.checks_arrive.load(Ordering::Relaxed) {
             Lease::new(acquired.sent, self.claim.ttl)
         } else {
-            // Generating the fencing token already committed a write, which proves that the server
-            // is the primary.
+            // The acquire or its fencing token has already shown that the server is the primary.
             let Some((response, _)) = self.check(false).await? else {
                 return Ok(busy(Wake::never()));
             };
@@ -335,7 +334,10 @@ impl Contender for SessionContender {
         let Some((response, needs_commit)) = self.check(true).await? else {
             return Ok(Renewal::Gone);
         };
-        if needs_commit && let State::Held(session) = &mut self.state {
+        if needs_commit
+            && self.strategy.has_tokens
+            && let State::Held(session) = &mut self.state
+        {
             self.strategy
                 .prove_authority(session, (&self.claim, self.owner.server), &self.order, deadline)
                 .await?;

@@ -5,6 +5,8 @@
 //! [`ping`] finds that out. Only the fencing token protects the resource then. It is generated under the
 //! lock by a separately committed statement, because a write in the lock's transaction would be
 //! rolled back on release.
+//!
+//! With `fences=false`, an advisory lock has no token, and no request for it touches a table.
 
 mod advisory;
 mod authority;
@@ -79,6 +81,7 @@ pub(crate) struct SessionStrategy {
     /// The connections that hold locks, or wait for them.
     sessions: Pool,
     strategy: Strategy,
+    has_tokens: bool,
     sql: LockStatements,
     statements: SessionStatements,
     warmed_up: AtomicBool,
@@ -97,12 +100,13 @@ impl SessionStrategy {
         let limits = Limits { shared: pool_size, reserved: 0, pins: true };
         let sessions = Pool::new(Arc::clone(&client.connector), limits);
         let sql = LockStatements::new(client.dialect, options, table.clone());
-        let statements = SessionStatements::new(client.dialect, strategy, table);
+        let statements = SessionStatements::new(client.dialect, strategy, table, options.fences);
         let (warmed_up, checks_arrive, waits_quietly) = Default::default();
         Self {
             client,
             sessions,
             strategy,
+            has_tokens: options.fences,
             sql,
             statements,
             warmed_up,

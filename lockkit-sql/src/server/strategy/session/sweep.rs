@@ -36,7 +36,7 @@ impl SessionStrategy {
 
     /// Occasionally starts a sweep in the background.
     pub(super) fn sweep_if_due(self: &Arc<Self>) {
-        if fastrand::u8(..SWEEP_CHANCE) != 0 || !self.client.sweep_is_due() {
+        if !self.has_tokens || fastrand::u8(..SWEEP_CHANCE) != 0 || !self.client.sweep_is_due() {
             return;
         }
         let strategy = Arc::clone(self);

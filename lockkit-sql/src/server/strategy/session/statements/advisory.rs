@@ -1,6 +1,6 @@
 //! Builds the SQL for advisory locks: `pg_advisory_lock` and `GET_LOCK`.
 //!
-//! An acquire that does not wait also generates and commits the fencing token.
+//! An acquire that does not wait also generates and commits the fencing token, if locks have one.
 
 use std::time::Duration;
 
@@ -49,16 +49,32 @@ impl AdvisorySql {
         .confirmed()
     }
 
+    /// Acquires the lock if it is free, without a fencing token.
+    pub(crate) fn try_lock(&self, claim: &Claim) -> StatementBatch {
+        let text = match self.dialect {
+            Dialect::Postgres => format!(
+                "SELECT count(set_config('idle_session_timeout', '{}', false)) \
+                 WHERE pg_try_advisory_lock{}({})",
+                millis(claim.ttl),
+                shared(claim),
+                self.arguments(claim)
+            ),
+            Dialect::MySql => {
+                format!("SELECT {WRITABLE} * GET_LOCK({}, 0)", self.name_literal(claim))
+            }
+        };
+        StatementBatch::new(text, SuccessCondition::Positive)
+    }
+
     /// Waits at most `slice` for the lock.
     pub(crate) fn wait(&self, claim: &Claim, slice: Duration, quiet: bool) -> StatementBatch {
         let text = match self.dialect {
             Dialect::Postgres => {
-                let AdvisoryId { number, is_pair } = self.id(claim);
                 let mut lock = format!(
                     "SELECT (pg_advisory_lock{}({}) IS NOT NULL)::int::bigint, \
                      set_config('idle_session_timeout', '{}', false)",
                     shared(claim),
-                    advisory_key::arguments(&format!("({number})::bigint"), is_pair),
+                    self.arguments(claim),
                     millis(claim.ttl)
                 );
                 if quiet {
@@ -133,6 +149,12 @@ impl AdvisorySql {
         let is_raw = (self.dialect, self.names) == (Dialect::Postgres, Names::Raw);
         let raw = is_raw.then(|| raw_name::parse_postgres(&claim.key).ok()).flatten();
         raw.unwrap_or_else(|| AdvisoryId::single(advisory_key::number(&self.table, &claim.key)))
+    }
+
+    /// PostgreSQL: the arguments of the lock functions.
+    fn arguments(&self, claim: &Claim) -> String {
+        let AdvisoryId { number, is_pair } = self.id(claim);
+        advisory_key::arguments(&format!("({number})::bigint"), is_pair)
     }
 
     /// MySQL: the name of the lock.

@@ -1,0 +1,144 @@
+//! How many round trips a new process waits for. `docs/reference/performance.md` has the counts.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use conformance_tests::servers::{Etcd, MariaDb, Postgres, Redis, Zookeeper};
+use lockkit_measure::proxy::{Filter, Item, Proxy, Toward};
+
+use super::Cli;
+use crate::sandbox::wait_until;
+
+/// The delays of the responses, in milliseconds. On a busy machine, an action can be so late that it
+/// looks like a consequence of an unrelated response, so a count that is too high is repeated with the
+/// next delay. No delay can hide a round trip.
+const LATENCIES: [u64; 3] = [100, 300, 900];
+
+const JOBS: usize = 50;
+
+/// The longest chain of exchanges, on any connections, in which each follows a response of the last.
+#[derive(Debug, Default)]
+struct Chain {
+    /// When each response is delivered, and the length of the chain that it ends.
+    responses: Vec<(Instant, u32)>,
+    /// The length at the client's latest request or disconnection.
+    length: u32,
+}
+
+impl Chain {
+    fn on_client_action(&mut self) -> u32 {
+        let now = Instant::now();
+        let delivered = self.responses.iter().filter(|(at, _)| *at <= now);
+        self.length = delivered.map(|(_, length)| *length).max().unwrap_or(0);
+        self.length
+    }
+}
+
+#[derive(Debug)]
+struct Connection {
+    chain: Arc<Mutex<Chain>>,
+    /// The length of the chain before the latest request on this connection.
+    preceding: u32,
+    latency: Duration,
+}
+
+impl Filter for Connection {
+    fn receive(&mut self, toward: Toward, bytes: &[u8], is_last: bool) -> Vec<(Item, Duration)> {
+        let mut chain = self.chain.lock().unwrap();
+        let item = Item::Bytes(bytes.to_vec());
+        if toward == Toward::Server {
+            self.preceding = chain.on_client_action();
+            return vec![(item, Duration::ZERO)];
+        }
+        if !is_last {
+            chain.responses.push((Instant::now() + self.latency, self.preceding + 1));
+        }
+        vec![(item, self.latency)]
+    }
+}
+
+fn count(url: &str, server: SocketAddr, args: &[&str], latency: Duration) -> u32 {
+    let chain = Arc::new(Mutex::new(Chain::default()));
+    let shared = Arc::clone(&chain);
+    let connect = move || {
+        let preceding = shared.lock().unwrap().on_client_action();
+        Connection { chain: Arc::clone(&shared), preceding, latency }
+    };
+    let proxy = Proxy::start_filtered(0, vec![server], connect).unwrap();
+    Cli::new(&url.replace(&server.to_string(), &proxy.address().to_string())).expect(0, args);
+    wait_until("it has disconnected", || proxy.counters().unwrap().open == 0);
+    chain.lock().unwrap().length
+}
+
+fn job<'a>(period: &'a str, key: &'a str) -> [&'a str; 6] {
+    ["run", "--once-per", period, key, "--", "true"]
+}
+
+/// `plain` is the limit for a command that is not a job.
+fn check(url: &str, server: SocketAddr, plain: u32) {
+    let cli = Cli::new(url);
+    for number in 0..JOBS {
+        cli.expect(0, &job("1d", &format!("job{number}")));
+    }
+    cli.expect(0, &job("1ms", "due"));
+    assert_eq!(cli.expect(0, &["jobs", "--json", "job"]).stdout.lines().count(), JOBS);
+    for (args, limit) in [
+        (&["run", "key", "--", "true"][..], plain),
+        (&job("1ms", "due"), plain + 8),
+        (&job("1d", "job0"), plain + 2),
+        (&["jobs", "job"], plain + 30),
+    ] {
+        let mut counted = 0;
+        for latency in LATENCIES {
+            counted = count(url, server, args, Duration::from_millis(latency));
+            if counted <= limit {
+                break;
+            }
+        }
+        println!("{url}: {}: {counted} round trips", args.join(" "));
+        // Every command needs a check of the store and a request of its own.
+        assert!((2..=limit).contains(&counted), "{args:?}: {counted} round trips, not {limit}");
+    }
+}
+
+#[test]
+fn redis() {
+    let server = Redis::start().unwrap();
+    check(&format!("redis://{}", server.address()), server.address(), 6);
+}
+
+#[test]
+fn etcd() {
+    let server = Etcd::start().unwrap();
+    check(&format!("etcd://{}", server.address()), server.address(), 5);
+}
+
+#[test]
+fn zookeeper() {
+    let server = Zookeeper::start().unwrap();
+    let url = format!("zk://{}", server.address());
+    check(&url, server.address(), 6);
+
+    let last_transaction = || {
+        let status = server.word("srvr").unwrap();
+        let id = status.lines().find_map(|line| line.strip_prefix("Zxid: 0x")).unwrap();
+        usize::from_str_radix(id, 16).unwrap()
+    };
+    let before = last_transaction();
+    Cli::new(&url).expect(0, &["jobs", "job"]);
+    let logged = last_transaction() - before;
+    assert!(logged < JOBS / 2, "{logged} transactions for {JOBS} jobs");
+}
+
+#[test]
+fn postgres() {
+    let server = Postgres::start().unwrap();
+    check(&format!("{}?sslmode=disable", server.url()), server.address(), 9);
+}
+
+#[test]
+fn mariadb() {
+    let server = MariaDb::start().unwrap();
+    check(&format!("{}?sslmode=disable", server.url()), server.address(), 14);
+}
