@@ -20,7 +20,12 @@ from typing import Any
 ROOT = Path(__file__).resolve().parents[2]
 BLOCK = re.compile(r"^ *```(\w*)[^\n]*\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 # The files that compile the Rust blocks of the pages that they include.
-RUST_TESTS = ["src/lib.rs", "examples/lockfile/tests/guide.rs", "examples/other-drivers/tests/guide.rs"]
+RUST_TESTS = [
+    "src/lib.rs",
+    "examples/lockfile/tests/guide.rs",
+    "examples/other-drivers/tests/guide.rs",
+    "tests/integration/replacing/mod.rs",
+]
 
 
 def output(*command: str) -> str:

@@ -23,6 +23,8 @@ mod migration_servers;
 #[cfg(feature = "testing")]
 mod recipe_failures;
 mod registry;
+#[cfg(all(feature = "redis", feature = "postgres"))]
+mod replacing;
 #[cfg(all(feature = "schedule", feature = "testing"))]
 mod schedule;
 mod stop_margin;
