@@ -24,7 +24,7 @@ impl Shared {
         parse(name, response.kvs().first())
     }
 
-    /// Reads all `names` at one revision.
+    /// Reads all `names` at one revision, or else in order.
     pub(super) async fn read_watermarks(
         &self,
         names: &[Key],
@@ -32,8 +32,17 @@ impl Shared {
     ) -> Result<Vec<u64>> {
         let gets = names.iter().map(|name| TxnOp::get(watermark_key(&self.prefix, name), None));
         let txn = Txn::new().and_then(gets.collect::<Vec<_>>());
-        let response = self.endpoints.txn(txn, self.core.deadline(timeout)).await?.value;
         let mut values = Vec::new();
+        let response = match self.endpoints.txn(txn, self.core.deadline(timeout)).await {
+            // Old servers apply their quota to all transactions, but not to an individual read.
+            Err(error) if error.is_out_of_space() => {
+                for name in names {
+                    values.push(self.read_watermark(name, timeout).await?);
+                }
+                return Ok(values);
+            }
+            response => response?.value,
+        };
         for (name, part) in names.iter().zip(response.op_responses()) {
             if let TxnOpResponse::Get(found) = part {
                 values.push(parse(name, found.kvs().first())?);

@@ -1,5 +1,5 @@
 //! Distinguishes claims from the other keys in a lock's range. Those block the lock too, but belong
-//! to a nested name or to an application, so they are never listed or deleted.
+//! to a nested name or to an application, so they are never deleted.
 
 use etcd_client::KeyValue;
 use lockkit_core::Mode;

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use conformance_tests::servers::Etcd;
 use lockkit_core::testing::batch_every_request;
-use lockkit_core::{DistributedLock, Key, LockExt, Renewal, Request, Which};
+use lockkit_core::{
+    DistributedLock, Error, JobOutcome, JobState, Key, LockExt, Renewal, Request, Which,
+};
 
 use crate::batches::{LIMIT, hold, renew_all};
 use crate::clients::*;
@@ -53,6 +55,18 @@ async fn assert_locks_survive_a_full_database() {
 #[tokio::test]
 async fn locks_survive_a_full_database() {
     assert_locks_survive_a_full_database().await;
+}
+
+#[tokio::test]
+async fn jobs_can_be_read_in_a_full_database() {
+    let server = start_with_quota();
+    let lock = client(&[server.address()], "op_timeout=9s");
+    let day = Duration::from_secs(86_400);
+    let call = || lock.once_per("daily", day, |_| async { Ok::<_, Error>(()) });
+    assert_eq!(call().await.unwrap(), JobOutcome::Ran(()));
+    fill(&server);
+    assert!(matches!(call().await.unwrap(), JobOutcome::AlreadyDone { .. }));
+    assert_eq!(lock.jobs("").await.unwrap()[0].state, JobState::Succeeded);
 }
 
 #[tokio::test]

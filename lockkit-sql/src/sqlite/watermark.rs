@@ -19,6 +19,9 @@ impl Client {
         names: &[Key],
         timeout: Duration,
     ) -> Result<Vec<u64>> {
+        if names.is_empty() {
+            return Ok(Vec::new());
+        }
         let text = self.db.watermarks.read(names.len());
         let read = || {
             let mut query = sqlx::query(AssertSqlSafe(text.clone()));

@@ -21,20 +21,23 @@ use crate::store::{Store, nodes};
 impl Store {
     pub(super) async fn read_watermarks(&self, names: &[Key]) -> RequestResult<Vec<u64>> {
         let session = self.default_session().await?;
-        let paths: Vec<_> = names.iter().map(|name| self.namespace.watermark_path(name)).collect();
+        let paths = self.watermark_paths(names);
         join_all(paths.iter().map(|path| self.extend_watermark_acls(&session.zk, path))).await;
-        let stored = self.current_values(&session, names).await?;
+        let stored = self.current_values(&session, &paths).await?;
         Ok(stored.into_iter().map(Option::unwrap_or_default).collect())
     }
 
-    /// Reads `names` in order, after one quorum write. A node that has no value yields `None`. An
+    fn watermark_paths(&self, names: &[Key]) -> Vec<String> {
+        names.iter().map(|name| self.namespace.watermark_path(name)).collect()
+    }
+
+    /// Reads `paths` in order, after one quorum write. A node that has no value yields `None`. An
     /// interrupted raise or removal leaves such a node.
     async fn current_values(
         &self,
         session: &Session,
-        names: &[Key],
+        paths: &[String],
     ) -> RequestResult<Vec<Option<u64>>> {
-        let paths: Vec<_> = names.iter().map(|name| self.namespace.watermark_path(name)).collect();
         let barrier = self.quorum_write(session, Duration::ZERO);
         // Pipeline the requests: the driver sends each one before it is awaited.
         let requests: Vec<_> = paths.iter().map(|path| session.zk.list_children(path)).collect();
@@ -146,7 +149,7 @@ impl Store {
     /// Returns the names whose node has a value.
     async fn filter_existing(&self, names: &[Key]) -> RequestResult<Vec<Key>> {
         let session = self.default_session().await?;
-        let stored = self.current_values(&session, names).await?;
+        let stored = self.current_values(&session, &self.watermark_paths(names)).await?;
         let existing = names.iter().zip(stored).filter(|(_, value)| value.is_some());
         Ok(existing.map(|(name, _)| name.clone()).collect())
     }

@@ -6,7 +6,7 @@
 //! lock by a separately committed statement, because a write in the lock's transaction would be
 //! rolled back on release.
 //!
-//! With `fences=false`, an advisory lock has no token, and no request for it touches a table.
+//! With `fences=false`, an advisory lock has no token, and needs no table.
 
 mod advisory;
 mod authority;

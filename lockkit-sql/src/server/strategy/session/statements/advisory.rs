@@ -13,7 +13,7 @@ use crate::common::table::TableName;
 use crate::server::driver::connection::SessionSettings;
 use crate::server::format::advisory_key::{self, AdvisoryId};
 use crate::server::format::dialect::{Dialect, WRITABLE};
-use crate::server::format::hex::push_hex;
+use crate::server::format::hex::literal;
 use crate::server::format::raw_name;
 use crate::server::format::session::mysql_fence;
 
@@ -38,10 +38,9 @@ impl AdvisorySql {
     /// but would call a function themselves. Other servers use a prepared statement.
     pub(crate) fn acquire(&self, claim: &Claim) -> StatementBatch {
         let (name, table) = (self.name_literal(claim), self.table.as_str());
-        let mut hex = String::new();
-        push_hex(&mut hex, claim.key.as_str().as_bytes());
+        let key = literal(Dialect::MySql, claim.key.as_str().as_bytes());
         let fence = mysql_fence("@lockkit = 1", "0");
-        let fence = fence.replace("{t}", table).replace("{key}", &format!("X'{hex}'"));
+        let fence = fence.replace("{t}", table).replace("{key}", &key);
         StatementBatch::new(
             format!("SET @lockkit = {WRITABLE} AND GET_LOCK({name}, 0); {fence}"),
             SuccessCondition::Written,
@@ -171,9 +170,7 @@ impl AdvisorySql {
         if self.names != Names::Raw {
             return format!("'{name}'");
         }
-        let mut hex = String::new();
-        push_hex(&mut hex, name.as_bytes());
-        format!("_utf8mb4 X'{hex}'")
+        format!("_utf8mb4 {}", literal(Dialect::MySql, name.as_bytes()))
     }
 }
 
