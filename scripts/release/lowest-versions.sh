@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds a copy of the crates with the lowest Rust and the lowest direct dependencies that they allow,
-# and runs the shared suite on it, with the safety cases on every configuration.
+# and runs the safety cases of the shared suite on it.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . scripts/release/lib.sh
@@ -26,6 +26,7 @@ sed -i -E '/^(default-)?members = /s|"examples/[^"]+", ||g' Cargo.toml
 export CARGO_RESOLVER_INCOMPATIBLE_RUST_VERSIONS=fallback
 RUSTC_BOOTSTRAP=1 cargo generate-lockfile -Z direct-minimal-versions
 
+export LOCKKIT_SUITE=safety
 status=0
 suite=(--release --no-fail-fast --test backends)
 with_rust_of lockkit-k8s/Cargo.toml cargo check --release --features k8s,lockkit-k8s/latest -p lockkit

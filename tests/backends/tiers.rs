@@ -32,6 +32,8 @@ pub(crate) enum Portion {
     Quick,
     /// Exactly what `Quick` leaves out.
     Rest,
+    /// The safety cases, on every configuration.
+    Safety,
     /// The configurations that use one store, including migrations.
     Store(String),
 }
@@ -43,9 +45,11 @@ impl Portion {
             "" => Ok(Self::All),
             "quick" => Ok(Self::Quick),
             "rest" => Ok(Self::Rest),
+            "safety" => Ok(Self::Safety),
             store if STORES.contains(&store) => Ok(Self::Store(store.to_owned())),
             other => {
-                Err(format!("{VARIABLE} is `{other}`; expected quick, rest, {}", STORES.join(", ")))
+                let stores = STORES.join(", ");
+                Err(format!("{VARIABLE} is `{other}`; expected quick, rest, safety, {stores}"))
             }
         }
     }
@@ -60,6 +64,7 @@ impl Portion {
             Self::All | Self::Store(_) => true,
             Self::Quick => is_quick(subject, case),
             Self::Rest => !is_quick(subject, case),
+            Self::Safety => case.is_safety(),
         }
     }
 }
