@@ -76,6 +76,7 @@ fn job<'a>(period: &'a str, key: &'a str) -> [&'a str; 6] {
 }
 
 /// `plain` is the limit for a command that is not a job.
+#[expect(clippy::print_stdout, reason = "`--nocapture` shows the counts")]
 fn check(url: &str, server: SocketAddr, plain: u32) {
     let cli = Cli::new(url);
     for number in 0..JOBS {
