@@ -31,7 +31,7 @@ status=0
 suite=(--release --no-fail-fast --test backends)
 with_rust_of lockkit-k8s/Cargo.toml cargo check --release --features k8s,lockkit-k8s/latest -p lockkit
 with_rust_of lockkit-sql/Cargo.toml cargo test -p lockkit --features cli,k8s,mysql,postgres,metrics \
-    "${suite[@]}" -- --skip ::torture sqlite postgres mariadb kubernetes || status=$?
+    "${suite[@]}" -- --skip ::torture || status=$?
 
 # No remaining test uses sqlx, which needs a newer compiler.
 cargo remove --quiet --dev --package lockkit sqlx
