@@ -41,13 +41,14 @@ pub(crate) fn describe_count(count: i64, description: &str) -> Vec<String> {
 pub(crate) const SWEEP_KEY: &str = "sweep";
 
 /// Uses a new SQL client, which triggers a sweep, until `count` finds no rows.
-pub(crate) async fn rows_after_sweep<F>(
+pub(crate) async fn rows_after_sweep<F, E>(
     subject: &dyn Subject,
     url: &ConnectUrl,
     count: impl Fn() -> F,
 ) -> Vec<String>
 where
-    F: Future<Output = sqlx::Result<i64>>,
+    F: Future<Output = Result<i64, E>>,
+    E: Error + Send + Sync + 'static,
 {
     let client = match subject.connect(url).await {
         Ok(client) => client,

@@ -36,7 +36,7 @@ pub(crate) fn find_leftovers_on(url: &ConnectUrl, hosts: &[SocketAddr]) -> Resul
                 return Err(Fault::new("malformed `SCAN` reply"));
             };
             for key in keys.members() {
-                let kind = server.call(&[b"TYPE", key.bytes()])?.text();
+                let kind = server.call(&[&b"TYPE"[..], key.bytes()])?.text();
                 // The key may have been deleted since the scan.
                 if kind != "none" {
                     leftovers.push(format!("{kind} {key:?} on {host}"));
