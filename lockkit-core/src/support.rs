@@ -28,4 +28,4 @@ pub use crate::runtime::{CallerRuntime, can_drive_connections, unless_stalled};
 pub use crate::types::{Check, Consequence, Finding, Level, Status};
 pub use crate::util::{Backoff, Mutex, jitter};
 #[doc(hidden)]
-pub use crate::util::{MAX_FILE_MIB, check_file_size, fnv1a, read_file, rounded};
+pub use crate::util::{MAX_FILE_MIB, check_file_size, fnv1a, read_file, read_in_order, rounded};

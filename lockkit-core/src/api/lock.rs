@@ -11,6 +11,7 @@ use super::{Acquire, Bare, Core, TryAcquire};
 use crate::backend::{Admin, Claim, Contender, check_watermark};
 use crate::machine::admission::Priority;
 use crate::types::{Cursor, Holder, Key, Member, Mode, Page, Request, Result, Server, Which};
+use crate::util::read_in_order;
 #[cfg(doc)]
 use crate::{Error, Guard, LockExt};
 
@@ -211,11 +212,7 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// Cancel-safe.
     async fn watermarks(&self, names: &[Key]) -> Result<Vec<u64>> {
         // This does not use the `Admin`, which would bypass a wrapper that overrides `watermark`.
-        let mut values = Vec::new();
-        for name in names {
-            values.push(self.watermark(name).await?);
-        }
-        Ok(values)
+        read_in_order(names, |name| self.watermark(name)).await
     }
 
     /// Atomically sets the [watermark](Self::watermark) `name` to `value`, unless it is already

@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use crate::types::{Cursor, Error, Failure, Holder, Key, Member, Page, Result, Server, Which};
-use crate::util::rounded;
+use crate::util::{read_in_order, rounded};
 
 /// The operations of a backend that do not belong to a claim: inspection, forced release,
 /// watermarks and diagnostics. A backend returns it from [`DistributedLock::admin`].
@@ -79,11 +79,7 @@ pub trait Admin: Send + Sync + 'static {
     /// [`DistributedLock::watermarks`]: crate::DistributedLock::watermarks
     /// [`read_watermarks`]: crate::support::read_watermarks
     async fn watermarks(&self, names: &[Key], timeout: Duration) -> Result<Vec<u64>> {
-        let mut values = Vec::new();
-        for name in names {
-            values.push(self.watermark(name, timeout).await?);
-        }
-        Ok(values)
+        read_in_order(names, |name| self.watermark(name, timeout)).await
     }
 
     /// Atomically sets the watermark `name` to `value`, unless it is already higher. `value` is at

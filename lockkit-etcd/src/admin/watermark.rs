@@ -8,6 +8,7 @@ use etcd_client::{
     TxnResponse,
 };
 use lockkit_core::listing::{behind, stored_prefix};
+use lockkit_core::support::read_in_order;
 use lockkit_core::{Cursor, Error, Key, Page, Result, encoding};
 
 use crate::format::{value, watermark_key, watermark_prefix};
@@ -32,17 +33,15 @@ impl Shared {
     ) -> Result<Vec<u64>> {
         let gets = names.iter().map(|name| TxnOp::get(watermark_key(&self.prefix, name), None));
         let txn = Txn::new().and_then(gets.collect::<Vec<_>>());
-        let mut values = Vec::new();
         let response = match self.endpoints.txn(txn, self.core.deadline(timeout)).await {
-            // Old servers apply their quota to all transactions, but not to an individual read.
-            Err(error) if error.is_out_of_space() => {
-                for name in names {
-                    values.push(self.read_watermark(name, timeout).await?);
-                }
-                return Ok(values);
+            // A server can refuse the transaction and still serve its reads: `--max-txn-ops` may be
+            // low, and old servers apply their quota to every transaction.
+            Err(error) if error.is_invalid_request() || error.is_out_of_space() => {
+                return read_in_order(names, |name| self.read_watermark(name, timeout)).await;
             }
             response => response?.value,
         };
+        let mut values = Vec::new();
         for (name, part) in names.iter().zip(response.op_responses()) {
             if let TxnOpResponse::Get(found) = part {
                 values.push(parse(name, found.kvs().first())?);

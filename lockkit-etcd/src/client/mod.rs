@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use etcd_client::{Client, Error as EtcdError, Txn, TxnResponse};
-use lockkit_core::support::{Deadline, Outcome};
+use lockkit_core::support::{Deadline, ErrorClass, Outcome};
 use lockkit_core::{BootInstant, Core, Error, until_taken_over};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
@@ -59,6 +59,10 @@ pub(crate) struct CallError {
 impl CallError {
     pub(crate) fn is_lease_not_found(&self) -> bool {
         self.error.code == Some(Code::LeaseNotFound)
+    }
+
+    pub(crate) fn is_invalid_request(&self) -> bool {
+        self.error.class == ErrorClass::Configuration
     }
 
     /// See [`Code::OutOfSpace`]: the write may have been applied nevertheless.

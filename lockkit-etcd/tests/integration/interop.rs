@@ -161,3 +161,17 @@ async fn an_elected_leader_is_shown_with_its_value_and_is_not_deleted() {
     assert_eq!(successor.label.as_deref(), Some("node-2:3002"));
     assert!(successor.fence > leader.fence);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiting_candidate_does_not_prevent_a_forced_release() {
+    let server = Etcd::start().unwrap();
+    let lock = unprefixed_client(&server, LONG_TTL);
+    let key = Key::new(NAME).unwrap();
+    let _guard = lock.acquire(NAME).await.unwrap();
+    let _candidate = Etcdctl::start(&server, &["elect", NAME, "node-1:3002"]);
+    wait_for_queue_len(&server, 2).await;
+
+    assert!(lock.force_release(&key, Which::Whoever).await.unwrap());
+    let leader = lock.inspect(&key).await.unwrap().unwrap();
+    assert_eq!(leader.label.as_deref(), Some("node-1:3002"));
+}

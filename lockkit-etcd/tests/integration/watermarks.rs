@@ -51,6 +51,19 @@ async fn a_listing_has_several_pages() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn jobs_work_on_a_server_that_allows_only_small_transactions() {
+    let server = Etcd::builder().arg("--max-txn-ops=4").start().unwrap();
+    let lock = client(&[server.address()], "op_timeout=9s");
+    for key in ["a", "b"] {
+        let work = async { Ok::<_, Error>(()) };
+        let outcome = lock.once_per(key, Duration::from_secs(3600), |_| work).await.unwrap();
+        assert!(matches!(outcome, JobOutcome::Ran(_)), "{outcome:?}");
+    }
+    let jobs = lock.jobs("").await.unwrap();
+    assert_eq!(jobs.iter().map(|job| job.key.as_str()).collect::<Vec<_>>(), ["a", "b"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_invalid_value_is_reported_and_kept() {
     let server = Etcd::start().unwrap();
     let lock = client(&[server.address()], "op_timeout=9s");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use lockkit_core::support::Outcome;
+use lockkit_core::support::{Outcome, read_in_order};
 use lockkit_core::{Error, Key, Result};
 use redis::Value;
 use tokio::time::timeout;
@@ -237,11 +237,7 @@ where
     if first == try_join_all(names.iter().map(&read)).await? {
         return Ok(first);
     }
-    let mut values = Vec::new();
-    for name in names {
-        values.push(read(name).await?);
-    }
-    Ok(values)
+    read_in_order(names, read).await
 }
 
 /// Calls `read` with the script that reads a watermark, or with the one for a user who may not write.

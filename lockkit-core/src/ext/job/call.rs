@@ -15,7 +15,7 @@ use super::selection::{Handled, Selection};
 use crate::api::{Core, DistributedLock, Guard};
 use crate::ext::with::ReleaseOnDrop;
 use crate::types::{BootInstant, Error, Key, Request, Result, Wait};
-use crate::util::Backoff;
+use crate::util::{Backoff, read_in_order};
 
 /// How long the holder of the key may take to record its attempt. After that, the key is merely busy.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(5);
@@ -148,10 +148,9 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
     /// Retries each watermark on its own. A backend may need a request for each, and on an unreliable
     /// store, a read that starts over after every failure might never finish.
     async fn read_with_retries(&self, retry: Retry<'_>) -> Result<Record> {
-        let mut values = Vec::new();
-        for name in Record::watermarks(&self.names) {
-            values.push(self.retry(retry, || self.lock.watermark(&name)).await?);
-        }
+        let names = Record::watermarks(&self.names);
+        let read = |name| self.retry(retry, move || self.lock.watermark(name));
+        let values = read_in_order(&names, read).await?;
         Ok(Record::take(&self.names, &mut values.into_iter()))
     }
 

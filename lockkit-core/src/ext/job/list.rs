@@ -11,7 +11,7 @@ use super::selection::{Selection, TimetableId};
 use super::status::{self, JobStatus};
 use crate::api::DistributedLock;
 use crate::types::{Key, Result};
-use crate::util::fnv1a;
+use crate::util::{fnv1a, read_in_order};
 
 /// The start of the names of all job records. One listing finds them, because Redis scans all keys.
 const COMMON_PREFIX: &str = "job";
@@ -98,7 +98,7 @@ where
         names.push(job.names.success.clone());
         names.extend_from_slice(&job.other_origins);
     }
-    let mut values = lock.watermarks(&names).await?.into_iter();
+    let mut values = read_with_fallback(lock, &names).await?.into_iter();
     let mut page = Vec::new();
     for job in &jobs {
         let record = Record::take(&job.names, &mut values);
@@ -128,7 +128,7 @@ where
             selections.push(RecordNames::new(key)?.selection);
         }
     }
-    let mut selections = lock.watermarks(&selections).await?.into_iter();
+    let mut selections = read_with_fallback(lock, &selections).await?.into_iter();
     let mut all = Vec::new();
     for (key, listed) in jobs {
         let mut text = None;
@@ -146,6 +146,18 @@ where
         all.push(Selected { names, text, other_origins });
     }
     Ok(all)
+}
+
+/// Falls back to a request for each name, because a store that is slow for every name may never read a
+/// whole page within `op_timeout`.
+async fn read_with_fallback<L>(lock: &L, names: &[Key]) -> Result<Vec<u64>>
+where
+    L: DistributedLock + ?Sized,
+{
+    match lock.watermarks(names).await {
+        Err(error) if error.is_retryable() => read_in_order(names, |n| lock.watermark(n)).await,
+        values => values,
+    }
 }
 
 /// Sends no request if the record of an `idle` job is given.

@@ -1,9 +1,11 @@
 //! The table of watermarks: its creation, its privileges, and the server that is read.
 
+use std::time::Duration;
+
 use conformance_tests::eventually;
 use conformance_tests::servers::{MariaDb, PgBouncer, Postgres, on_free_port};
 use futures_util::future::try_join_all;
-use lockkit_core::{DistributedLock, Error, Key, Settings};
+use lockkit_core::{DistributedLock, Error, Key, LockExt, Settings};
 use lockkit_sql::{SqlLock, SqlOptions, Strategy, postgres_schema};
 
 use crate::common::server::*;
@@ -304,4 +306,24 @@ async fn statements_on_a_galera_node_wait_for_earlier_commits() {
     );
     let setting = db.client("op_timeout=10s").watermark(&Key::new("name").unwrap()).await.unwrap();
     assert_eq!(setting, 15, "the session does not wait for the cluster");
+}
+
+/// The view stands in for a multi-primary cluster, where each read first waits for the other nodes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn jobs_are_listed_although_a_page_of_reads_exceeds_the_timeout() {
+    let db = Db::MariaDb(MariaDb::start().unwrap());
+    let lock = db.client("op_timeout=10s");
+    let keys: Vec<_> = (10..26).map(|number| format!("job{number}")).collect();
+    for key in &keys {
+        let work = |_| async { Ok::<_, Error>(()) };
+        let _ =
+            lock.once_per(generous_request(key), Duration::from_secs(3600), work).await.unwrap();
+    }
+    db.sql(
+        "RENAME TABLE lockkit_claims_watermarks TO records; \
+         CREATE VIEW lockkit_claims_watermarks AS \
+         SELECT name, value + SLEEP(0.06) AS value FROM records",
+    );
+    let jobs = db.client("op_timeout=2s").jobs("").await.unwrap();
+    assert_eq!(jobs.iter().map(|job| job.key.as_str()).collect::<Vec<_>>(), keys);
 }
