@@ -23,39 +23,34 @@ impl Store {
         let session = self.default_session().await?;
         let paths = self.watermark_paths(names);
         join_all(paths.iter().map(|path| self.extend_watermark_acls(&session.zk, path))).await;
-        let stored = self.current_values(&session, &paths).await?;
-        Ok(stored.into_iter().map(Option::unwrap_or_default).collect())
+        let listed = self.current_children(&session, &paths).await?;
+        Ok(listed.iter().map(|children| values(children).max().unwrap_or(0)).collect())
     }
 
     fn watermark_paths(&self, names: &[Key]) -> Vec<String> {
         names.iter().map(|name| self.namespace.watermark_path(name)).collect()
     }
 
-    /// Reads `paths` in order, after one quorum write. A node that has no value yields `None`. An
-    /// interrupted raise or removal leaves such a node.
-    async fn current_values(
+    /// Lists the children of each of `paths`, in order and after one quorum write. A missing node has
+    /// no children.
+    async fn current_children(
         &self,
         session: &Session,
         paths: &[String],
-    ) -> RequestResult<Vec<Option<u64>>> {
+    ) -> RequestResult<Vec<Vec<String>>> {
         let barrier = self.quorum_write(session, Duration::ZERO);
         // Pipeline the requests: the driver sends each one before it is awaited.
         let requests: Vec<_> = paths.iter().map(|path| session.zk.list_children(path)).collect();
         barrier.await.map_err(|error| classify(self.namespace.parent(), error))?;
-        let mut stored = Vec::new();
+        let mut listed = Vec::new();
         for (path, request) in paths.iter().zip(requests) {
             match request.await {
-                Ok(children) => stored.push(values(&children).max()),
-                Err(ZkError::NoNode) => stored.push(None),
+                Ok(children) => listed.push(children),
+                Err(ZkError::NoNode) => listed.push(Vec::new()),
                 Err(error) => return Err(classify(path, error)),
             }
         }
-        Ok(stored)
-    }
-
-    async fn current_children(&self, session: &Session, path: &str) -> RequestResult<Vec<String>> {
-        let barrier = self.quorum_write(session, Duration::ZERO);
-        Ok(nodes::list_after(barrier, session, path).await?.1)
+        Ok(listed)
     }
 
     pub(super) async fn add_value(&self, path: &str, value: u64) -> RequestResult<()> {
@@ -111,7 +106,8 @@ impl Store {
         existed: &AtomicBool,
     ) -> RequestResult<()> {
         let session = self.default_session().await?;
-        let mut stored: Vec<_> = values(&self.current_children(&session, path).await?).collect();
+        let children = self.current_children(&session, &[path.to_owned()]).await?.concat();
+        let mut stored: Vec<_> = values(&children).collect();
         existed.fetch_or(!stored.is_empty(), Ordering::Relaxed);
         // The highest goes last, so that no reader sees a lower one.
         stored.sort_unstable();
@@ -142,15 +138,18 @@ impl Store {
     }
 
     async fn read_parent(&self) -> RequestResult<Vec<String>> {
-        let (session, parent) = (self.default_session().await?, self.namespace.parent());
-        self.current_children(&session, if parent.is_empty() { "/" } else { parent }).await
+        let session = self.default_session().await?;
+        let parent = self.namespace.parent();
+        let path = if parent.is_empty() { "/" } else { parent };
+        Ok(self.current_children(&session, &[path.to_owned()]).await?.concat())
     }
 
-    /// Returns the names whose node has a value.
+    /// Returns the names whose node has a value. An interrupted raise or removal leaves a node that has
+    /// none.
     async fn filter_existing(&self, names: &[Key]) -> RequestResult<Vec<Key>> {
         let session = self.default_session().await?;
-        let stored = self.current_values(&session, &self.watermark_paths(names)).await?;
-        let existing = names.iter().zip(stored).filter(|(_, value)| value.is_some());
+        let listed = self.current_children(&session, &self.watermark_paths(names)).await?;
+        let existing = names.iter().zip(listed).filter(|(_, each)| values(each).next().is_some());
         Ok(existing.map(|(name, _)| name.clone()).collect())
     }
 }
