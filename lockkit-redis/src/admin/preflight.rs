@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use lockkit_core::{Core, Mode, Prefix, Result, Token};
 
 use super::deployment::{self, Usage};
@@ -19,7 +19,7 @@ use crate::contender::redlock::RedlockBackend;
 use crate::contender::redlock::fan_out::FanOut;
 use crate::contender::redlock::instance::Instance;
 use crate::contender::single::SinglePrimaryBackend;
-use crate::error::{BackendError, BackendErrorExt, Code};
+use crate::error::{BackendError, BackendErrorExt, Code, most_actionable};
 use crate::format::keys::Keys;
 use crate::format::redisson::Redisson;
 use crate::format::scripts::{self, AcquireArgs};
@@ -34,33 +34,32 @@ impl SinglePrimaryBackend {
         if let Some((host, finding)) = self.check_hosts().await {
             self.core.report(&finding.on(host))?;
         }
-        let check_servers = async {
-            for node in primaries {
-                let info = info::fetch(&node, timeout).await?;
-                info::check_supported(&node.address().to_string(), &info)?;
-                for finding in deployment::check_server(&info, self.usage()) {
-                    self.core.report(&finding.on(node.address()))?;
-                }
-            }
-            Ok(())
-        };
-        let check_access = async {
-            if self.core.is_read_only() {
-                return self.check_is_primary().await;
-            }
-            Ok(tolerate_full_server(&self.core, self.check_permissions(timeout).await)?)
-        };
+        let deadline = self.client.deadline(timeout);
+        let fetch_all = |limit| try_join_all(primaries.iter().map(move |n| info::fetch(n, limit)));
+        let (mut infos, access) = tokio::join!(fetch_all(timeout), self.check_access(timeout));
+        // The reply to a command that the server lacks can break the connection that all checks share.
+        if infos.as_ref().is_err_and(BackendError::is_in_doubt) && !deadline.remaining().is_zero() {
+            infos = fetch_all(deadline.remaining()).await;
+        }
         // An unsuitable server explains why its commands fail, so its error comes first.
-        let (servers, access): (Result<()>, _) = tokio::join!(check_servers, check_access);
-        servers.and(access)
+        for (node, info) in primaries.iter().zip(infos?) {
+            info::check_supported(&node.address().to_string(), &info)?;
+            for finding in deployment::check_server(&info, self.usage()) {
+                self.core.report(&finding.on(node.address()))?;
+            }
+        }
+        access
     }
 
-    async fn check_permissions(&self, timeout: Duration) -> Result<(), BackendError> {
+    async fn check_access(&self, timeout: Duration) -> Result<()> {
+        if self.core.is_read_only() {
+            return self.check_is_primary().await;
+        }
         let RedisOptions { fair, layout, .. } = self.options;
         let features = Features { fair, layout, redisson: self.redisson, owners: true };
         let scripts = check_scripts(&self.client, &self.namespace.prefix, features, timeout);
         let (plain, scripts) = tokio::join!(self.check_plain_claim(timeout), scripts);
-        plain.and(scripts)
+        Ok(tolerate_full_server(&self.core, combine([plain, scripts]))?)
     }
 
     async fn check_plain_claim(&self, timeout: Duration) -> Result<(), BackendError> {
@@ -123,6 +122,12 @@ impl RedlockBackend {
     }
 }
 
+/// One check can break the connection of the others, so this prefers an error that names its cause.
+fn combine(checks: impl IntoIterator<Item = Result<(), BackendError>>) -> Result<(), BackendError> {
+    let errors = checks.into_iter().filter_map(Result::err);
+    most_actionable(errors.collect()).map_or(Ok(()), Err)
+}
+
 /// A full server rejects the temporary keys, but an operator must be able to connect to it, to
 /// inspect and release its locks.
 fn tolerate_full_server(
@@ -181,7 +186,7 @@ async fn check_scripts(
         checks.push(run_steps(client, life_cycle(&keys, features, mode, owner), keys, timeout));
     }
     // Do not cancel the other checks when one fails, because each must delete its keys.
-    join_all(checks).await.into_iter().collect()
+    combine(join_all(checks).await)
 }
 
 async fn run_steps(

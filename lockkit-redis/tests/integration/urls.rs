@@ -2,7 +2,7 @@
 
 use conformance_tests::eventually;
 use conformance_tests::servers::Redis;
-use lockkit_core::{DistributedLock, Error, Settings};
+use lockkit_core::{DistributedLock, Error, LockExt, Settings};
 use lockkit_redis::{RedisLock, RedisOptions};
 
 use crate::helpers::single_server::*;
@@ -82,4 +82,16 @@ async fn a_missing_or_misplaced_password_is_named() {
         );
     }
     assert!(run_command(&server, &["ACL", "LOG"]).members().is_empty(), "the password was logged");
+}
+
+/// The server disconnects a client that sends a long command before it has authenticated.
+#[tokio::test]
+async fn a_missing_password_is_named_whichever_request_comes_first() {
+    let server = Redis::builder().password("hunter2").start().unwrap();
+    let url = format!("redis://{}", server.address());
+    for lock in [client_at(&url), client_at(&format!("{url}?protocol=resp3")), from_client(&url)] {
+        let error = lock.try_acquire(long_lived("k").shared()).await.unwrap_err();
+        assert!(matches!(error, Error::Permission(_)), "{error}");
+        assert!(error.to_string().contains("requires a password"), "{error}");
+    }
 }

@@ -1,5 +1,6 @@
 //! Opens connections: the socket, TLS, authentication and database selection.
 
+mod greeting;
 mod refusal;
 mod socket;
 
@@ -23,6 +24,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
+use self::greeting::{Greeting, requires_password};
 use self::refusal::{Refusal, Watched};
 use self::socket::{Stream, connect_tcp, connect_unix, speaks_plain_text};
 use super::request::command;
@@ -141,7 +143,7 @@ impl Connector {
         let open = || async {
             let mut connection = self.open(address, peer, &login, self.config()).await?;
             if lacks_password(&login) {
-                self.check_default_user(address, peer, &mut connection).await?;
+                self.warn_about_default_user();
             }
             if peer == Peer::Primary {
                 check_role(address, &mut connection).await?;
@@ -167,14 +169,22 @@ impl Connector {
         login: &RedisConnectionInfo,
         config: AsyncConnectionConfig,
     ) -> Result<OpenConnection, BackendError> {
-        if let Some(client) = self.driver_client(address, login)? {
-            let open =
-                async move { client.get_multiplexed_async_connection_with_config(&config).await };
+        let (settings, greeting) = Greeting::split(login);
+        if let Some(client) = self.driver_client(address, &settings)? {
+            let open = async move {
+                let multiplexed =
+                    client.get_multiplexed_async_connection_with_config(&config).await?;
+                greeting.send(&multiplexed).await?;
+                Ok(OpenConnection { multiplexed, state: Arc::default() })
+            };
             let opened = self.without_blocking_renewals(open).await;
-            let multiplexed = opened.map_err(|error| driver_error(address, error))?;
-            return Ok(OpenConnection { multiplexed, state: Arc::default() });
+            return opened.map_err(|error| self.login_error(address, peer, login, error));
         }
-        let handshake = |stream| OpenConnection::handshake(login, stream, config);
+        let handshake = |stream| async move {
+            let connection = OpenConnection::handshake(&settings, stream, config).await?;
+            greeting.send(&connection.multiplexed).await?;
+            Ok(connection)
+        };
         self.log_in(address, peer, login, handshake).await
     }
 
@@ -335,8 +345,11 @@ impl Connector {
             credentials.map_err(|e| BackendError::from_error(&e, Outcome::NotSent))?;
         let mut login = match &options.client_info {
             Some(info) => info.redis_settings().clone(),
-            None => RedisConnectionInfo::default().set_lib_name("lockkit", VERSION),
+            None => RedisConnectionInfo::default(),
         };
+        if login.lib_name().is_none() && !login.skip_set_lib_name() {
+            login = login.set_lib_name("lockkit", env!("CARGO_PKG_VERSION"));
+        }
         if let Some(name) = credentials.username() {
             login = login.set_username(name);
         }
@@ -375,35 +388,16 @@ impl Connector {
 
     /// Like the `redis` crate, lockkit does not send a user name that has no password: in
     /// `redis://secret@host` it is the password, which the server would record in its ACL log.
-    async fn check_default_user(
-        &self,
-        address: &Address,
-        peer: Peer,
-        connection: &mut OpenConnection,
-    ) -> Result<(), BackendError> {
-        let reply = connection.multiplexed.send_packed_command(&command(&[b"PING"])).await;
-        match reply.and_then(Value::extract_error) {
-            Err(error) if requires_password(&error) => Err(missing_password(address, peer, true)),
-            Err(error) if error.is_unrecoverable_error() => Err(driver_error(address, error)),
-            _ => {
-                self.core.warn(
-                    "a user name without a password is not sent to the server, so connections use \
-                     its default user; write `user:password@host`, or `:password@host` for a \
-                     password alone",
-                );
-                Ok(())
-            }
-        }
+    fn warn_about_default_user(&self) {
+        self.core.warn(
+            "a user name without a password is not sent to the server, so connections use its \
+             default user; write `user:password@host`, or `:password@host` for a password alone",
+        );
     }
 }
 
 fn lacks_password(login: &RedisConnectionInfo) -> bool {
     login.username().is_some() && login.password().is_none()
-}
-
-/// If `SELECT` fails, the `redis` crate keeps the server's text but not its error code.
-fn requires_password(error: &RedisError) -> bool {
-    error.code() == Some("NOAUTH") || error.to_string().contains("Authentication required")
 }
 
 fn missing_password(address: &Address, peer: Peer, has_user: bool) -> BackendError {
@@ -433,5 +427,3 @@ async fn check_role(
         _ => Ok(()),
     }
 }
-
-const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,7 +1,7 @@
 //! Commands that the server lacks or denies. The errors must name them, and must not be retryable.
 
 use conformance_tests::eventually;
-use conformance_tests::servers::{Cluster, Nodes, RedisBuilder};
+use conformance_tests::servers::{Cluster, Nodes, RedisBuilder, Sentinels};
 use lockkit_core::{Key, Which};
 
 use super::*;
@@ -90,6 +90,13 @@ pub(crate) async fn check_failed_notifications() {
             reader.await.unwrap().release().await.unwrap();
         }
     }
+}
+
+#[tokio::test]
+async fn a_sentinel_in_place_of_a_server_is_named() {
+    let group = Sentinels::start().unwrap();
+    let error = client(&group.sentinels()[0], "").ping().await.unwrap_err();
+    assert_names(&error, "configuration", "is a sentinel and cannot store locks");
 }
 
 #[tokio::test]
