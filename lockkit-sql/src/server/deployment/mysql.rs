@@ -17,7 +17,7 @@ const SETTINGS: &str = "\
 SHOW GLOBAL VARIABLES WHERE variable_name LIKE 'rpl_semi_sync%' OR variable_name IN
   ('log_bin', 'wsrep_on', 'wsrep_provider_options',
   'group_replication_group_name', 'group_replication_single_primary_mode',
-  'innodb_flush_log_at_trx_commit', 'sync_binlog', 'innodb_read_only',
+  'innodb_flush_log_at_trx_commit', 'sync_binlog',
   'server_uuid', 'server_id', 'hostname', 'port');
 SHOW GLOBAL STATUS WHERE variable_name LIKE 'Rpl_semi_sync%'
   OR variable_name IN ('Slaves_connected', 'Slaves_running', 'wsrep_cluster_state_uuid')";
@@ -120,9 +120,7 @@ fn identity(values: &Values) -> Identity {
         parts.iter().any(Option::is_some).then(|| format!("{parts:?}"))
     };
     let store = cluster.map(str::to_owned);
-    // Such a server passes the write test of a new connection until the lock table exists.
-    let is_reader = values.get("innodb_read_only") == Some("ON");
-    Identity { writer: store.clone().or_else(server).filter(|_| !is_reader), store }
+    Identity { writer: store.clone().or_else(server), store }
 }
 
 /// The number of connected binary log readers, if it is known.

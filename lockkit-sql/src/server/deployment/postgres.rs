@@ -9,7 +9,6 @@ use super::{
     unsafe_replication,
 };
 use crate::common::strategy::Strategy;
-use crate::server::config::location::Location;
 use crate::server::driver::probe::{Queryable, Values};
 use crate::server::error::SqlError;
 use crate::server::format::dialect::{Dialect, server_id};
@@ -42,21 +41,30 @@ UNION ALL SELECT 'writer', ({})::text",
 }
 
 /// Finds the table and its sequence in every schema. `own` marks those that this client uses.
-fn relations(location: &Location) -> String {
+///
+/// The schema matters even if locks need no table, because jobs keep their records in it.
+fn relations(usage: &Usage) -> String {
+    let location = &usage.location;
     let table = location.table.as_str();
     let (own, default_schema) = match &location.schema {
         Some(schema) => (format!("nspname = '{schema}'"), format!("'{schema}'")),
         None => ("pg_table_is_visible(c.oid)".to_owned(), "current_schema()".to_owned()),
     };
-    let can_advance = can_advance("r.oid");
-    format!(
+    let schemas = format!(
         "WITH r AS (SELECT c.oid, relname, relkind, relpersistence, nspname::text, {own} AS own
   FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
   WHERE relname IN ('{table}', '{table}_fence') AND relkind IN ('r', 'p', 'S')
   AND relpersistence <> 't')
 SELECT 'schema', coalesce(
   (SELECT nspname FROM r WHERE own AND relname = '{table}'), {default_schema}::text, '')
-UNION ALL SELECT 'found_in', nspname FROM r
+UNION ALL SELECT 'found_in', nspname FROM r"
+    );
+    if !usage.has_table {
+        return schemas;
+    }
+    let can_advance = can_advance("r.oid");
+    format!(
+        "{schemas}
 UNION ALL SELECT 'unlogged', relname::text FROM r WHERE own AND relpersistence = 'u'
 UNION ALL SELECT 'no_clock_floor', relname::text FROM r
   WHERE CASE WHEN own AND relkind = 'S' THEN NOT {can_advance} END
@@ -74,12 +82,8 @@ pub(super) async fn check(
 ) -> Result<Report, SqlError> {
     let mut values = Values::default();
     let settings = settings();
-    let relations = relations(&usage.location);
-    let mut probes = vec![&settings, STORE, REPLICATION];
-    if usage.has_table {
-        probes.push(&relations);
-    }
-    values.load(session, &probes).await?;
+    let relations = relations(usage);
+    values.load(session, &[&settings, STORE, REPLICATION, &relations]).await?;
     let findings = [
         Some(replication(&values)),
         fsync(&values),
@@ -88,7 +92,7 @@ pub(super) async fn check(
         no_clock_floor(&values),
         cached_sequence(&values),
         values.get("key_type").map(key_type),
-        other_schemas(&values, &usage.location),
+        other_schemas(&values, usage),
     ];
     let [store, writer] = ["store", "writer"].map(|name| values.get(name).map(str::to_owned));
     let identity = Identity { store, writer };
@@ -188,20 +192,24 @@ fn replication(values: &Values) -> Finding {
     }
 }
 
-fn other_schemas(values: &Values, location: &Location) -> Option<Finding> {
+fn other_schemas(values: &Values, usage: &Usage) -> Option<Finding> {
     let own = values.get("schema").filter(|own| !own.is_empty())?;
     // One example is enough, and keeps the text stable where schemas are created often.
     let other = values.all("found_in").into_iter().filter(|schema| *schema != own).min()?;
+    let consequence = if usage.has_table {
+        "can hold the same keys and get unrelated fencing tokens"
+    } else {
+        "keep their own records of jobs, so a job can run twice"
+    };
     let text = format!(
-        "this client uses the table `{}` in the schema `{}`, but that table or its sequence also \
-         exists in the schema `{}`: clients there can hold the same keys and get unrelated fencing \
-         tokens",
-        location.table.as_str(),
+        "this client uses the schema `{}`, but the table `{}` or its sequence also exists in the \
+         schema `{}`: clients there {consequence}",
         own.escape_debug(),
+        usage.location.table.as_str(),
         other.escape_debug(),
     );
-    let remedy = "set the same `schema=` on all clients and drop the unused copy, or give \
-                  independent applications different `table=` names";
+    let remedy = "set the same `schema=` on all clients and drop any copy that is then unused, or \
+                  give independent applications different `table=` names";
     Some(Finding::warning(Check::DuplicateTable, text, remedy))
 }
 

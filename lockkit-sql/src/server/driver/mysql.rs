@@ -57,22 +57,24 @@ pub(crate) async fn open(
     let options = options.clone().ssl_mode(options.get_ssl_mode()).disable_statement_logging();
     let inner = handshake::mysql(options).await.map_err(|error| classify_login(address, error))?;
     let mut driver = DriverConnection::MySql(inner);
+    let convert = |error| classify(address, error);
     // lockkit's statements are short, so row lock waits can be too. The server's `sql_mode`
-    // could include MariaDB's `SIMULTANEOUS_ASSIGNMENT`, which would break the upserts. `SHOW`
-    // returns no row, rather than an error, if the server lacks the variable.
-    let configure = format!(
-        "SET SESSION autocommit = 1, innodb_lock_wait_timeout = 1, \
-         sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION'; \
-         SELECT CAST({IS_PRIMARY} AS SIGNED), \
+    // could include MariaDB's `SIMULTANEOUS_ASSIGNMENT`, which would break the upserts. This is a
+    // request of its own, because a proxy may parse it to keep track of the session's settings.
+    let settings = "SET SESSION autocommit = 1, innodb_lock_wait_timeout = 1, \
+                    sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION'";
+    driver.run_text(settings.to_owned()).await.map_err(convert)?;
+    // `SHOW` returns no row, rather than an error, if the server lacks the variable.
+    let describe = format!(
+        "SELECT CAST({IS_PRIMARY} AS SIGNED), \
          CAST(@@global.version LIKE '%MariaDB%' AS SIGNED), \
          TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)); \
-         SHOW SESSION VARIABLES WHERE variable_name IN ('binlog_format', 'wsrep_on', \
-         'group_replication_single_primary_mode', 'group_replication_consistency'); \
+         SHOW SESSION VARIABLES WHERE variable_name IN ('binlog_format', 'innodb_read_only', \
+         'wsrep_on', 'group_replication_single_primary_mode', 'group_replication_consistency'); \
          {MARIADB_STATUS}"
     );
-    let convert = |error| classify(address, error);
     let sent = SystemTime::now();
-    let rows = driver.run_text(configure).await.map_err(convert)?.rows;
+    let rows = driver.run_text(describe).await.map_err(convert)?.rows;
     let (row, variables) = rows.split_first().ok_or(sqlx::Error::RowNotFound).map_err(convert)?;
     let clock = row.clock(2, sent);
     let variables = Values::from_rows(variables).map_err(convert)?;
@@ -87,7 +89,9 @@ pub(crate) async fn open(
     if let Some(setting) = wait_for_cluster(&variables) {
         driver.run_text(format!("SET SESSION {setting}")).await.map_err(convert)?;
     }
-    let is_primary = accepts_writes && row.int(0).map_err(convert)? != 0;
+    // Such a server passes the probe if the lock table is missing or the user may not write to it.
+    let is_reader = variables.get("innodb_read_only") == Some("ON");
+    let is_primary = accepts_writes && !is_reader && row.int(0).map_err(convert)? != 0;
     if !is_primary && purpose != Purpose::Checking {
         return Err(read_only(address));
     }

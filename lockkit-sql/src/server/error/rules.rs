@@ -61,7 +61,7 @@ const SCHEMA_DENIED: Rule = (
     Rejected,
     Some(Code::Denied),
     "denied access: the user lacks a required privilege on the schema (USAGE, or CREATE if the \
-     lock table is missing; `strategy=advisory&fences=false` needs no table)",
+     lock table is missing)",
 );
 const TLS_REQUIRED: Rule =
     (Configuration, Rejected, None, "accepts only TLS connections; set `sslmode`");

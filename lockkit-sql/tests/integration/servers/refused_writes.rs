@@ -41,8 +41,9 @@ async fn a_host_with_a_read_only_storage_engine_is_passed_over() {
     Require::nothing().failover_safe().enforce(strict.core()).unwrap();
     strict.ping().await.unwrap();
 
-    // The last table does not exist yet.
-    for params in STRATEGIES.map(|s| format!("strategy={s}")).iter().chain([&"table=new".into()]) {
+    // One of these tables does not exist yet, and the other is never created.
+    let others = ["table=new", "table=none&strategy=advisory&fences=false"].map(String::from);
+    for params in STRATEGIES.map(|s| format!("strategy={s}")).iter().chain(&others) {
         assert_uses(&client_of(&writer, &hosts, params), &writer, params).await;
     }
 }

@@ -104,3 +104,15 @@ async fn renewals_use_the_explicit_schema() {
         eventually(Duration::from_secs(20), strategy, || guard.deadline() > first).await;
     }
 }
+
+/// Advisory locks are shared by all schemas, but the records of jobs are not.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn job_records_in_another_schema_cause_a_warning_without_fencing_tokens() {
+    let (server, by_path) = server();
+    let open = |url: &str| client(&format!("{url}?strategy=advisory&fences=false&op_timeout=10s"));
+    open(&by_path).raise_watermark(&Key::new("job").unwrap(), 1).await.unwrap();
+    let same_schema = connect_warnings(&open(&by_path)).await;
+    assert!(!same_schema.contains("also exists"), "{same_schema}");
+    let other_schema = connect_warnings(&open(&server.url())).await;
+    assert!(other_schema.contains("a job can run twice"), "{other_schema}");
+}

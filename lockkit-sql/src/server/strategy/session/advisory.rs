@@ -82,8 +82,7 @@ impl SessionStrategy {
             }
         }
         Err(Error::unavailable(
-            "cannot generate a fencing token: the statement keeps conflicting with other \
-             transactions",
+            "cannot acquire the lock: the statement keeps conflicting with other transactions",
         ))
     }
 
