@@ -38,7 +38,7 @@ impl SinglePrimaryBackend {
         let fetch_all = |limit| try_join_all(primaries.iter().map(move |n| info::fetch(n, limit)));
         let (mut infos, access) = tokio::join!(fetch_all(timeout), self.check_access(timeout));
         // The reply to a command that the server lacks can break the connection that all checks share.
-        if infos.as_ref().is_err_and(BackendError::is_in_doubt) && !deadline.remaining().is_zero() {
+        if infos.as_ref().is_err_and(BackendError::is_in_doubt) && !deadline.has_passed() {
             infos = fetch_all(deadline.remaining()).await;
         }
         // An unsuitable server explains why its commands fail, so its error comes first.
