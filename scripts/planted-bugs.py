@@ -208,10 +208,11 @@ def main():
     bugs = read_bugs()
     if wrong := check(bugs):
         sys.exit("\n".join(wrong))
+    planted = planted_files(bugs)
     if arguments.check:
         print(f"{len(bugs)} bugs have their places")
         return
-    copy_tree(planted_files(bugs))
+    copy_tree(planted)
     wanted = [bug for bug in bugs if not arguments.words or any(word in bug["name"] for word in arguments.words)]
     programs = build({target_and_filter(test)[0] for bug in bugs for test in listed(bug["test"])})
     caught = 0
