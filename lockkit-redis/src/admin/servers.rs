@@ -1,4 +1,7 @@
 //! Reports each server's version, clock, role and settings, for diagnostics.
+//!
+//! The clocks of the primaries and replicas of a cluster or Sentinel group are compared with each
+//! other.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,4 +1,6 @@
 //! Reads, raises, removes and lists watermarks, on the primary or on a Redlock quorum.
+//!
+//! A server that renews a job's lock also accepts its record, even at `maxmemory`.
 
 use std::sync::Arc;
 use std::time::Duration;

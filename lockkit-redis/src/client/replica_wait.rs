@@ -3,6 +3,9 @@
 //! `WAIT` blocks its connection, so a write reserves a connection from a small pool. Concurrent
 //! renewals instead share one `WAIT`, which covers all earlier writes on its connection. Without
 //! sharing, a client would be limited to one renewal per round trip to the replicas.
+//!
+//! If too few replicas confirm a detach or a release with `min_hold`, the primary may keep the claim
+//! for the full time, but a promoted replica keeps it only for the rest of its TTL.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

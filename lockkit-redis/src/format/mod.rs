@@ -2,6 +2,10 @@
 //!
 //! The stored format is frozen, because different lockkit versions share a server. Golden tests
 //! detect changes.
+//!
+//! Shared claims and permits are scored by expiry, so that removing the expired ones needs no scan.
+//! A sorted set whose `info` key was deleted loses its holders, and is reported as unrelated data
+//! until its last claim ends.
 
 pub(crate) mod keys;
 pub(crate) mod namespace;

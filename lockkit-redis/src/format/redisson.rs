@@ -1,4 +1,9 @@
 //! The channels on which Redisson announces releases. `scripts/redisson.lua` publishes to them.
+//!
+//! lockkit exchanges release notifications with Redisson's plain and read/write locks, and notifies
+//! up to 64 waiters of its fair lock. If the ACL denies some of these notifications, the others
+//! still work. The client then warns if it has an empty prefix or raw names, or if it cannot
+//! publish on `redisson_lock__channel:*`. Before Redis 7, each denial is added to `ACL LOG`.
 
 use super::keys::Keys;
 use super::slot;

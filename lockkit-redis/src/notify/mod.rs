@@ -2,6 +2,11 @@
 //!
 //! Pub/sub does not store messages. A waiter therefore retries after its subscription is confirmed,
 //! a late or repeated confirmation wakes all waiters, and polling remains the fallback.
+//!
+//! A manual deletion and the end of `min_hold` notify no waiter.
+//!
+//! Releases are announced on lockkit's own channel, because keyspace notifications need a server
+//! setting. The `redis` crate's automatic resubscription is not used, because it needs Redis 6.
 
 mod channels;
 mod connection;

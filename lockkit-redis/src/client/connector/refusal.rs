@@ -2,6 +2,8 @@
 //!
 //! Such a server sends one error reply and closes the connection. The handshake of the `redis` crate
 //! expects a reply to each of its commands, so it would report only the closed connection.
+//!
+//! Over TLS, the error cannot name `maxclients` as the cause.
 
 use std::io;
 use std::pin::Pin;

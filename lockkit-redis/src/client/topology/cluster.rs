@@ -2,6 +2,9 @@
 //!
 //! Nodes redirect requests for slots that they do not own, so no background polling is needed. The
 //! slot map is fetched on first use, and refreshed after a redirect or a failed request.
+//!
+//! The `redis` crate's cluster client is not used, because it could repeat a `SET NX` and report
+//! the client's own lock as busy.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};

@@ -3,6 +3,9 @@
 //! After a failover, the old primary can accept writes for about ten seconds and then discards
 //! them. Waiting for it to fail is therefore unsafe: an active client subscribes to failover events
 //! and also polls the sentinels.
+//!
+//! An active client follows a failover within a second, and an idle one before its next request.
+//! The `redis` crate's Sentinel client is not used, because it ignores epochs and later failovers.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};

@@ -1,4 +1,9 @@
 //! The operations of one Redlock claim.
+//!
+//! A split vote is retried up to `MAX_SPLIT_RETRIES` times, and then fails with `Unavailable`. One
+//! of the competing callers therefore gets the key or an error, unless a vote arrives too late to
+//! be rolled back. A crashed client's vote counts as a holder until it expires, if the failed
+//! instances could complete its majority.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -8,6 +8,13 @@
 //! This implementation also requires a quorum to renew, stops waiting once the outcome is certain,
 //! reports a busy key only on evidence of a holder, and cleans up after unacknowledged requests for
 //! one TTL.
+//!
+//! There is no fair queue and there are no fencing tokens, because the instances share no clock or
+//! counter. There are no permits, because overlapping quorums could grant almost twice the limit.
+//!
+//! An undecided attempt, `close`, detaching, a release with `min_hold` and the watermark operations
+//! wait up to about 500 ms for a slow minority. A `try_acquire` then treats those instances as
+//! down.
 
 mod cleanup;
 pub(crate) mod contender;

@@ -2,6 +2,9 @@
 //!
 //! Redis stores expiries as wall-clock times. A step makes claims expire early or late, and a
 //! backward step lowers the fencing tokens. The client cannot prevent this, but can warn about it.
+//!
+//! Only plain grants with fencing tokens on a standalone server sample the clock, so a step is
+//! detected only between two such grants.
 
 use std::time::Duration;
 

@@ -1,4 +1,13 @@
 //! The operations of one claim on a single primary.
+//!
+//! While a cluster slot migrates, only requests with a single key succeed. Exclusive claims are
+//! then still renewed and kept for `min_hold`. Plain claims are also granted and released, unless
+//! they waited or were resumed. Every other request needs several keys and is retried.
+//!
+//! While too few replicas confirm, an attempt that meets a claim younger than `op_timeout` fails
+//! with `Unavailable`, because that claim may be rolled back too. `WAIT` covers only the writes of
+//! its own connection, so this check can miss a stalled replica if the connection has written
+//! nothing since the stall.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,10 @@
 //! Locks whose claims are stored on a single primary: standalone, Sentinel and Cluster.
+//!
+//! A plain claim is acquired with `SET NX PX` and `TIME` in one round trip, because a script costs
+//! the server much more. With `fences=false`, `TIME` is omitted.
+//!
+//! The fencing token is the server's time in microseconds. A counter would go back after a lost
+//! write, and would leave a key behind for every name.
 
 mod batch;
 mod clock;
