@@ -1,4 +1,7 @@
 //! Keeps text from files, stores and servers from controlling the terminal.
+//!
+//! Control and bidirectional formatting characters are printed as escapes such as `\u{1b}`. JSON
+//! values and the output of the command of `lockkit run` are unchanged.
 
 /// Whether `c` is a control character, a line separator or a bidirectional formatting character.
 fn is_unsafe(c: char) -> bool {

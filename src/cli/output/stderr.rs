@@ -3,6 +3,9 @@
 //! Standard error may be a full pipe or a suspended terminal. A dedicated thread writes to it, so the
 //! main thread can always handle signals, stop the command and release the lock. `O_NONBLOCK` is not an
 //! option, because the command shares the file description.
+//!
+//! Messages that do not fit into the queue are dropped and counted. A command that is itself
+//! blocked on its output keeps the lock.
 
 use std::collections::VecDeque;
 use std::fmt::Display;

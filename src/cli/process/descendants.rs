@@ -1,6 +1,9 @@
 //! Finds and signals the command and its descendants.
 //!
 //! Without `/proc`, only the process group that the command leads can be reached.
+//!
+//! The remaining members of that group are then killed as soon as a stopped command exits, because
+//! lockkit cannot wait for them.
 
 use std::collections::HashMap;
 use std::ffi::CStr;

@@ -2,6 +2,8 @@
 //!
 //! A process can set its signal mask and parent-death signal only for itself, and `pre_exec` is
 //! unsafe. The supervisor therefore spawns lockkit's executable as a shim.
+//!
+//! `setpriv` could set the parent-death signal too, but it is not installed everywhere.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;

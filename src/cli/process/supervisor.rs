@@ -4,6 +4,8 @@
 //! suspended). It adopts orphans, so that they remain its descendants. Otherwise it only reports the
 //! command's state until lockkit kills it. It reaps the command only after lockkit has died, so the
 //! kernel cannot reuse the command's process and group ID while lockkit sends signals to them.
+//!
+//! If the supervisor cannot start, the command does not run and lockkit exits with 70.
 
 use std::ffi::OsString;
 use std::fs::File;

@@ -6,6 +6,13 @@
 //! Elsewhere it leads a separate group, which the kernel suspends (SIGTTIN, SIGTTOU) when it reads
 //! the terminal or changes its modes. lockkit moves that group to the foreground only then. Until
 //! that point, other members of a pipeline keep the terminal and receive Ctrl-C.
+//!
+//! The command also leads a separate group if there is no terminal, or if lockkit has inherited a
+//! child process. Nested locks pass the terminal on to the innermost command.
+//!
+//! After Ctrl-Z, lockkit resumes a running command, but a calling script stays suspended until
+//! `fg`. A command that reads the terminal from the background is suspended until `fg`, and keeps
+//! the lock.
 
 use std::fs::File;
 use std::io::{IsTerminal, stdin, stdout};

@@ -1,4 +1,7 @@
 //! The per-user SQLite file that is used if no store is configured.
+//!
+//! Commands that report on this file name it, because it is not shared with other users or
+//! machines.
 
 use std::ffi::OsString;
 use std::fs::DirBuilder;

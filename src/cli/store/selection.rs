@@ -1,4 +1,29 @@
 //! Selects the store from the command line, the environment and configuration files.
+//!
+//! Processes share locks only if they select the same store. These mistakes are therefore usage
+//! errors, here or where the URL or command is parsed:
+//!
+//! - A URL in another tool's format, or with quotes or `NAME=`.
+//! - An empty or blank URL or URL file, from any source, unless another source takes precedence.
+//!   With `--lock`, this covers `LOCKKIT_LOCK_<NAME>_URL` for every lock in the file.
+//! - `--config` without `--lock` or a URL flag.
+//! - A `LOCKKIT_MIGRATE_FROM` that is empty, that is set without a new store, or that is set while
+//!   a flag selects the store without `--migrate-from`. The value `none`, in the variable or the
+//!   flag, disables it.
+//! - `jobs --check URL` without `--url`, which would look for jobs with that prefix.
+//!
+//! These only cause a warning:
+//!
+//! - A URL contains a control character, `${NAME}`, or white space before `?` or `&`. It is used as
+//!   written.
+//! - An env file's `LOCKKIT_` value contains `$NAME` outside credentials and single quotes.
+//! - A config, env or URL file has a relative SQLite path. It is resolved against the working
+//!   directory.
+//! - `LOCKKIT_URL_FILE` is empty beside a `LOCKKIT_URL`, or `LOCKKIT_CONFIG` is empty with
+//!   `--lock`. The empty variable is ignored.
+//! - The default SQLite file is used although `--env-file`, `LOCKKIT_CONFIG`,
+//!   `LOCKKIT_LOCK_<NAME>_URL` or `./lockkit.toml` is present.
+//! - The SQLite file that a reporting command reads does not exist.
 
 use std::path::{Path, PathBuf};
 

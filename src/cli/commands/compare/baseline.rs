@@ -1,4 +1,7 @@
 //! Detects regressions against a baseline report, the JSON output of an earlier run.
+//!
+//! Only the speed of `uncontended` and `contended` is checked. The other results depend mostly on
+//! the hold time, poll intervals and TTLs.
 
 use std::fmt;
 use std::path::Path;

@@ -2,6 +2,9 @@
 //!
 //! Each rule ignores results that can differ between two runs of an unchanged deployment, so a
 //! change needs no confirmation.
+//!
+//! Gaps, recovery times, errors and the order of notifications are such results, so they are not
+//! compared.
 
 use lockkit_core::support::Check;
 

@@ -1,4 +1,8 @@
 //! `lockkit inspect`: prints the holder of a key and the state of its job.
+//!
+//! An unreadable job record is reported, but does not affect the exit code. Like `list` and
+//! `release`, this command works while the store is full. On SQLite it needs write access, because
+//! all users of a file share its log.
 
 pub(crate) mod args;
 

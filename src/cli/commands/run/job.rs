@@ -1,4 +1,10 @@
 //! `--schedule` and `--once-per`: decides whether the job is due, and records how it ends.
+//!
+//! A call that finds the job running elsewhere stays until that run renews its lock or ends, so
+//! that a scheduler's retry after a crash does not succeed silently. An etcd election extends every
+//! lease, and so looks like a renewal.
+//!
+//! Recording a success is retried for one TTL if the store fails.
 
 use std::time::{Duration, SystemTime};
 

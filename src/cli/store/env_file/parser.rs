@@ -3,6 +3,14 @@
 //! Docker reads each line literally, whereas shells and dotenv libraries support comments and
 //! values that span lines. This parser reads both dialects. It expands neither variables nor
 //! escape sequences, because passwords contain `$` and `\`.
+//!
+//! `dotenvy` is not used, because it expands `$` and quotes invalid text, which may be a secret, in
+//! its errors.
+//!
+//! A quoted value can span lines, and another program's value can continue after ` \`. If that
+//! would hide a `LOCKKIT_` line that takes effect in Docker, lockkit warns and reads the file line
+//! by line. A quote that is not closed at the end of a line or before a comment is part of the
+//! value.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,7 @@
 //! Injects faults while holder processes contend for one key, one fault and one service at a time.
+//!
+//! After a signal, the current trial still ends its holders and releases its key, and the reports
+//! are still written.
 
 mod analysis;
 mod command;

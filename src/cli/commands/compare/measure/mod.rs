@@ -1,5 +1,18 @@
 //! Runs the workloads, most of them in short rounds. The lock services take turns, so that
 //! background load affects them equally.
+//!
+//! The cost of a cycle is relative to the store's raw commands, and the report has its median over
+//! the rounds. The raw commands are:
+//!
+//! - Redis: `SET NX PX`, then a compare-and-delete script. Redlock sends them to all servers
+//!   concurrently.
+//! - etcd: a transaction that creates a key under an existing lease, then a delete.
+//! - ZooKeeper: a pipelined create and list of children, then a delete.
+//! - Kubernetes: a create of a Lease, then a conditional delete.
+//! - SQL: two writes to a row, in separate transactions, regardless of the strategy.
+//!
+//! The cost of `contended` appears only in JSON and in a comparison with a baseline. Its divisor is
+//! the raw commands of a single task, so it is not lockkit's overhead.
 
 mod cpu_time;
 mod crash;

@@ -1,4 +1,7 @@
 //! Measures the server operations per hand-over, using the servers' own counters.
+//!
+//! The counters are commands (Redis), log entries (etcd), requests (ZooKeeper), log bytes
+//! (PostgreSQL) and statements (MySQL and MariaDB).
 
 use lockkit_measure::Median;
 
