@@ -2,6 +2,9 @@
 //!
 //! Every write except a create is conditional on one version of one Lease. A delayed or repeated
 //! request therefore has no effect once any other write has succeeded.
+//!
+//! The fencing token is the `resourceVersion` of the grant. Unlike `leaseTransitions`, it keeps
+//! increasing when the Lease is deleted and created again.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

@@ -12,6 +12,10 @@
 //!
 //! A user who may only read cannot make the dry run, and takes over nothing. Its reports apply the
 //! second rule if the local clock confirms `Date`.
+//!
+//! Neither rule uses `renewTime`, which comes from the holder's clock. The second rule subtracts
+//! any lead of `Date` that the dry run shows, and the client warns if that lead exceeds
+//! `clock_skew`.
 
 use std::collections::HashMap;
 use std::time::{Duration, SystemTime};

@@ -1,5 +1,8 @@
 //! Deletes the Leases that no release deletes: those of crashed holders, and those that outlived
 //! their release because of `min_hold`.
+//!
+//! A client sweeps after a grant or a rejection by the quota, at most once a minute. `close` waits
+//! up to `op_timeout` for a running sweep.
 
 use std::sync::Arc;
 use std::time::Duration;

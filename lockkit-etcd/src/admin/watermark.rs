@@ -1,4 +1,7 @@
 //! Reads, raises, removes and lists watermarks.
+//!
+//! A raise fails if the stored value is malformed. The transaction compares bytes, so it has still
+//! overwritten a malformed value that sorts between zero and the new one.
 
 use std::sync::Arc;
 use std::time::Duration;

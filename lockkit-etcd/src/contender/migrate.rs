@@ -1,5 +1,9 @@
 //! Moves the key of a claim from a retired lease to a new lease. A lease is retired when it may
 //! carry an orphaned key, which keep-alives would otherwise preserve.
+//!
+//! That is the case after a create with an unknown outcome, or a release that has failed for a TTL.
+//! The lease's other claims, up to 1,000, are then rewritten. They are lost if that takes about a
+//! TTL.
 
 use std::sync::Arc;
 

@@ -2,6 +2,10 @@
 //!
 //! A claim is one etcd key, attached to a shared lease. The keys of a lock form a queue in order of
 //! their create revisions.
+//!
+//! An uncontended acquire is one transaction, and joining the queue is a second. Waiting and
+//! renewing write nothing. Consecutive readers hold the lock together, and neither they nor
+//! `try_acquire` overtake a waiter.
 
 mod acquire;
 mod batch;

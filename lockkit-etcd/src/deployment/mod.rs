@@ -1,6 +1,9 @@
 //! Runs the [deployment checks](checks) for a client, and keeps their verdict on new claims.
 //!
 //! A ping waits for the first check. An acquire only starts it in the background.
+//!
+//! A check compares only the hosts that respond. It is repeated if a host's cluster ID changes, and
+//! at most every 5 s while a host is missing or new claims are refused.
 
 mod checks;
 mod status;

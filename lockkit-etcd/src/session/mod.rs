@@ -1,4 +1,8 @@
 //! Resources that the claims of one client share: leases and key suffixes.
+//!
+//! Claims with the same TTL share a lease, because a lease per claim would slow every acquire. Each
+//! claim still has its own key. Go's mutex instead names its key after the lease, so two mutexes of
+//! one session can hold the same lock.
 
 mod batch;
 mod keep_alive;

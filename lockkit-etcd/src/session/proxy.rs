@@ -3,6 +3,10 @@
 //! The proxy does not forward keep-alives. While a stream is open, it extends the lease on its own
 //! schedule, and answers requests with the next response that it receives. After a timeout, it
 //! answers without any. Its response therefore proves nothing, and only a lookup of the lease does.
+//!
+//! The lookup rounds down to whole seconds, so a holder's deadline is up to 1 s earlier. An acquire
+//! waits for the proxy's delay only if the lease was last extended more than TTL/6 ago. All of the
+//! client's reads bypass the proxy's cache.
 
 use std::time::Duration;
 

@@ -1,6 +1,10 @@
 //! Keeps the connection pool of a client from a URL, and replaces its credentials.
 //!
 //! kube's own connector is not used, because it panics unless rustls has a default provider.
+//!
+//! The credentials are loaded again after a rejection or a failed connection. A request also starts
+//! a reload in the background if the token file was read a minute ago, or if a plugin's token
+//! expires within a minute (or half its lifetime, if that is shorter).
 
 use std::sync::Arc;
 use std::time::Duration;

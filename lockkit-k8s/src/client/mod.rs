@@ -1,4 +1,8 @@
 //! Sends requests to the API server, and repeats those that it has rejected only temporarily.
+//!
+//! Renewals, releases and writes of job records share 16 concurrent requests, and all other
+//! operations another 16. Each group may add 4 copies of overdue requests. While connections are
+//! slow to open, the driver may open a spare one for each request.
 
 mod connector;
 mod credentials;

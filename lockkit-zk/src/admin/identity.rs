@@ -2,6 +2,10 @@
 //!
 //! An ensemble has no id, and the configurations of its members may differ. The check therefore
 //! creates a node and looks for it on every host.
+//!
+//! A client does this once, and gives each host half of `op_timeout`, so it misses hosts that are
+//! separated later. `doctor` waits longer. The check is impossible with `ZkLock::from_client`, or
+//! if a quota leaves no room for the node.
 
 use std::time::Duration;
 

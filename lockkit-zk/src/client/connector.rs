@@ -1,4 +1,7 @@
 //! Connects to an ensemble and authenticates.
+//!
+//! The driver picks servers at random. It skips one that is read-only, has no leader or is at
+//! `maxClientCnxns`. A low `connect_timeout` makes it treat a slow server as dead.
 
 use std::sync::Arc;
 use std::time::Duration;

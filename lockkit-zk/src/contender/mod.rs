@@ -1,4 +1,10 @@
 //! The lock recipe: the operations of one claim, which is one acquisition of a key.
+//!
+//! The driver's own recipe is not used, because it does not pipeline the create and the listing,
+//! and mishandles cancellation and unknown outcomes.
+//!
+//! Adjacent readers hold the lock together, and never overtake a waiting writer. The first waiter
+//! for a permit watches every holder.
 
 mod acquire;
 mod release;

@@ -3,6 +3,8 @@
 //! Some ZooKeeper-compatible servers respond to a reconnect with a new session. The driver accepts
 //! that session, but `Client::session_id` keeps returning the first id. The owner of a new
 //! ephemeral node is the current id.
+//!
+//! The holders of the previous session lose their locks at their next renewal.
 
 use zookeeper_client::{Acl, Acls, Client, CreateMode, Error as ZkError};
 

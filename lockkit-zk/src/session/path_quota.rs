@@ -2,6 +2,8 @@
 //!
 //! ZooKeeper ends a session with one transaction that lists all its ephemeral paths. It writes that
 //! transaction at any size, but cannot read an oversized one back, and then fails to restart.
+//!
+//! With `ZkLock::from_client`, the session's other nodes are not counted.
 
 use std::sync::Arc;
 

@@ -1,4 +1,7 @@
 //! Checks the nodes of many claims of one session with a single multi-read request.
+//!
+//! A batch has up to 256 claims. The TTL is the session timeout, and its last third is a margin: a
+//! longer session would let a crashed holder outlast its TTL.
 
 use std::time::Duration;
 

@@ -4,6 +4,9 @@
 //! respond. A dead connection is detected sooner: a server commits a write on a new session while a
 //! request that was sent earlier is still unanswered. Both wait for the same writes on a slow ensemble.
 //! Opening the session would not prove that, because a local session needs no write.
+//!
+//! A rejected SASL login is retried for two thirds of the TTL. A session from `ZkLock::from_client`
+//! is never moved, and relies on its driver instead.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

@@ -7,6 +7,9 @@
 //! delivers a watch event before the response to any later request. It sends no event to a client
 //! that has lost read permission, or on an administrator's `restore`, which requires stopping all
 //! clients.
+//!
+//! Although the listing would be pipelined, skipping it saves a round trip, because the driver
+//! leaves Nagle's algorithm on.
 
 use std::collections::HashMap;
 use std::fmt;

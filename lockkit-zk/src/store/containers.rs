@@ -6,6 +6,8 @@
 //!
 //! To other clients this looks like the server's own clean-up: the delete fails while the lock has
 //! claims, and otherwise triggers the watch that guards the uncontended fast path.
+//!
+//! The ancestors of a lock node are containers too, but only the server deletes them.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
