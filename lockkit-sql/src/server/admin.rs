@@ -26,6 +26,7 @@ use crate::server::strategy::LockStrategy;
 use crate::server::watermark::Watermarks;
 
 /// The number of rows that one page scans, whether or not they are held.
+/// A page can therefore be empty. An index of held keys would slow down every claim.
 const PAGE_SIZE: usize = 500;
 
 pub(crate) struct SqlAdmin {

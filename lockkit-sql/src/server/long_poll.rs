@@ -3,6 +3,9 @@
 //! While a client has waiters, one task keeps a *long poll* running on a dedicated connection: a
 //! request that returns as soon as an awaited row differs from what its waiter last read. Holders
 //! need not cooperate, and a change cannot be missed while the task reconnects.
+//!
+//! The request needs no privilege and locks no rows. The server reads the rows every 2 ms, slowing
+//! to 16 ms with 128 keys, and to 50 ms after 13 s without a change.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

@@ -4,6 +4,10 @@
 //! report success. A former primary could then keep granting and renewing locks. PostgreSQL adds a
 //! warning to that response. Where the client cannot [receive](super::warnings) it, and on MariaDB, it
 //! reads the state of replication after the commit. MySQL's wait cannot be cancelled.
+//!
+//! A commit that is only slow is confirmed like any other. Behind a pooler, `client_min_messages`
+//! is known only from the time of connecting. A client that can see neither the warning nor the
+//! standbys' positions only requires that enough WAL senders are connected.
 
 use std::future::poll_fn;
 use std::pin::pin;

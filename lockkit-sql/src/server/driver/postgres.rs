@@ -19,6 +19,8 @@ use crate::server::error::{SqlError, classify, read_only, with_driver_error};
 use crate::server::format::dialect::postgres_is_primary;
 
 /// A custom startup parameter that detects transaction poolers, which reject or discard it.
+/// Detection is not left to an option, because forgetting it would make prepared statements
+/// collide.
 const POOLER_PROBE: &str = "lockkit.session";
 
 /// How long a statement waits for a row lock, in milliseconds. lockkit's statements are short.

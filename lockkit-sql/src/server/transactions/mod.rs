@@ -14,6 +14,8 @@
 //! transaction first reads the protected data, because earlier reads may be stale.
 //!
 //! With another driver or version of sqlx, use [`fencing`], which has the same statements.
+//!
+//! `lock_in_transaction` locks a row, because MySQL has nothing like `pg_advisory_xact_lock`.
 
 mod mysql;
 mod postgres;

@@ -6,6 +6,9 @@
 //! A power failure loses the last commits, and the clock may be wrong after it. The first grant
 //! after a reboot therefore skips 2^26 tokens. That suffices only if the counter on disk is never
 //! that far behind, so a grant that moves the counter into a new block of 2^25 waits for `fsync`.
+//!
+//! With `version`, each key has its own counter, and so its own waits. Tokens can be about a minute
+//! ahead of the clock after a reboot, or after all rows were deleted.
 
 use std::time::SystemTime;
 

@@ -197,6 +197,7 @@ impl SessionContender {
     async fn attempt_without_waiting(&mut self, deadline: Deadline) -> Result<Attempt> {
         // Other tries free their connections quickly. A third leaves time for the caller's retry to
         // end with a "pool exhausted" error rather than a response timeout.
+        // With that retry, a `try_acquire` waits for up to two thirds of `op_timeout`.
         let wait = deadline.timeout() / 3;
         let give_up_at = Instant::now() + wait;
         loop {

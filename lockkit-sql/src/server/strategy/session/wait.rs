@@ -1,5 +1,8 @@
 //! Waits in the database's lock queue, in time slices of one request each. Behind a pooler, a slice
 //! consists of polls instead.
+//!
+//! A cancelled waiter stays in the queue until its slice ends. Interrupting it with
+//! `pg_cancel_backend` could hit the session's next statement instead.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -3,6 +3,8 @@
 //! The row contains all claims of its key, so every operation in every mode is one statement on one
 //! row. A released row is kept briefly, to keep fencing tokens in order. A periodic cleanup, the
 //! *sweep*, then deletes it.
+//!
+//! No transaction stays open between statements, because a paused client would keep its row locks.
 
 mod batch;
 mod contender;
@@ -40,6 +42,7 @@ use crate::server::notify::Notifier;
 const RETENTION: Duration = Duration::from_secs(10);
 
 /// How long releases send notifications after a waiter has requested them.
+/// Other releases send none, because `NOTIFY` serializes commits.
 const WATCH_TTL: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]

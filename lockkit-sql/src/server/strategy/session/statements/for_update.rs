@@ -7,6 +7,8 @@
 //!   mode. Its `fence` column stores the key's permit limit, or 0 for readers and writers. The
 //!   limit can only change while the gate is unlocked, which keeps incompatible modes apart.
 //! - `part >= 2` are the *slots*, one per permit. Each permit holder locks one exclusively.
+//!
+//! Permits are rows rather than a counter, because a crash would leave a counter wrong.
 
 use lockkit_core::{Claim, Error, Key, Mode, Result};
 
