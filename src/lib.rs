@@ -187,6 +187,7 @@ mod readme {}
 /// so every other block in these pages needs a language tag.
 #[cfg(all(
     doctest,
+    feature = "blocking",
     feature = "metrics",
     feature = "postgres",
     feature = "schedule",
@@ -202,6 +203,8 @@ mod guides {
     mod getting_started {}
     #[doc = include_str!("../docs/guide/jobs.md")]
     mod jobs {}
+    #[doc = include_str!("../docs/guide/kinds-of-locks.md")]
+    mod kinds_of_locks {}
     #[doc = include_str!("../docs/guide/leaders.md")]
     mod leaders {}
     #[doc = include_str!("../docs/guide/operating.md")]
@@ -224,6 +227,10 @@ mod guides {
     mod sqlite {}
     #[doc = include_str!("../docs/backends/zookeeper.md")]
     mod zookeeper {}
+    #[doc = include_str!("../docs/reference/connecting.md")]
+    mod connecting {}
+    #[doc = include_str!("../docs/reference/interop.md")]
+    mod interop {}
     #[doc = include_str!("../docs/reference/recipes.md")]
     mod recipes {}
 }

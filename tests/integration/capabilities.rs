@@ -104,14 +104,36 @@ fn table(backends: &[(&str, Capabilities)]) -> String {
     out
 }
 
+const INTRODUCTION: &str = "\
+# Capabilities
+
+A *capability* is a property or feature that only some backends have. To make `connect` fail without one,
+[require it](../guide/choosing.md#enforcing-requirements). A test generates this page from the code.
+
+";
+
+const LEGEND: &str = r#"| Column | Meaning |
+| --- | --- |
+| consistency | When servers fail, a CP backend favours mutual exclusion, and an AP backend favours availability |
+| failover-safe | Held locks survive when a replica takes over. "if synchronous" refers to the database's replication |
+| lease | What frees a crashed holder's key: the end of its TTL, of its session, or of its connection. The server limits the TTL of a session. `min_hold` keeps a key locked after the process has exited only with a TTL lease |
+| fencing token | When [tokens](../guide/fencing.md) increase. Strict tokens do as long as the store keeps its committed writes |
+| fair | Waiters acquire in the order of their arrival |
+| shared, permits | [Read locks](../guide/kinds-of-locks.md#read-locks) and [semaphores](../guide/pools.md#permits) |
+| re-entry across processes | An [owner](../guide/kinds-of-locks.md#re-entrant-locks) can acquire its lock again from another process |
+| inspection, forced release | Any client can see the holder of a key, and remove it |
+| release notifications | A release wakes the waiters, so they do not depend on polling |
+| detach | A lock can be [handed to another process](recipes.md#handing-a-lock-to-another-process) |
+
+## When two holders are possible
+
+Each backend declares the faults under which two clients can hold one key, and how the earlier holder finds out.
+[Failures](../guide/choosing.md#failures) has the same in a table.
+
+"#;
+
 fn page(backends: &[(&str, Capabilities)]) -> String {
-    let mut out = format!(
-        "# Capabilities\n\nGenerated from the code and checked by \
-         `tests/integration/capabilities.rs`.\n\n{}\n\
-         `min_hold` outlives the process only with a TTL lease. The server limits the TTL of a session.\n\n\
-         ## When two holders are possible\n\n",
-        table(backends)
-    );
+    let mut out = format!("{INTRODUCTION}{}\n{LEGEND}", table(backends));
     let mut guarantees: Vec<(&str, Vec<String>)> = Vec::new();
     for (url, c) in backends {
         let (Consistency::Ap(text) | Consistency::Cp(text)) = c.consistency else {

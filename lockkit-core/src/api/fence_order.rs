@@ -1,4 +1,7 @@
 //! Detects a store whose fencing tokens have decreased.
+//!
+//! A token is compared with the earlier ones of its key, for recently used keys. On etcd, ZooKeeper
+//! and Kubernetes, whose tokens come from one sequence, it is compared with those of all keys.
 
 use super::{Core, Guard};
 use crate::types::{Check, Finding, Key, Token};

@@ -1,5 +1,8 @@
 //! Two ways to distinguish a dead connection from a slow store, without giving up a request that
 //! may still get a response: send a copy of the request, or a probe, on another connection.
+//!
+//! Elapsed time is never evidence that a request failed, and neither is a probe that could not have
+//! seen the request.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};

@@ -1,4 +1,12 @@
 //! The intervals at which a waiter polls the store.
+//!
+//! They grow from `poll_min` to `poll_max`. A waiter that other clients overtake polls faster for a
+//! while. With notifications, the default `poll_max` and unlimited attempts, one that has seen the
+//! same holder for 3 s polls about every half TTL, at intervals of up to 18 s. Every waiter also
+//! polls when the holder's lease would expire.
+//!
+//! Retries after a store error have their own backoff, from about 100 ms to `poll_max`, unless the
+//! request limits its attempts.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
 //! Transitions that remove a claim from the store.
 //!
 //! A claim that is released before `min_hold` has elapsed *lingers*: it stays in the store until
-//! then. A *sweep* repeats the release in case a timed-out request reaches the store late.
+//! then. A *sweep* repeats the release in case a timed-out request reaches the store late. It
+//! does so at increasing intervals, for as long as that request's lease could last.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,6 +5,10 @@
 //! Once the slice is used up, the client *yields*: it delays its attempts by a short *pause*, so
 //! that another client can acquire the key first. This needs no request and no stored data, so it
 //! also benefits waiters of other versions and libraries.
+//!
+//! A slice lasts about 10 ms on a contended key, and 250 ms if there is no sign of other clients.
+//! Slices and pauses grow with the network latency and the hold time, up to 250 ms and 55 ms. The
+//! client that had its turn longest ago usually goes next.
 
 use std::time::Duration;
 

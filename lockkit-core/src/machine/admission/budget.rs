@@ -1,5 +1,9 @@
 //! Limits copies and retries to a share of a client's requests.
 //!
+//! A *copy* repeats an overdue request on another connection. Copies and retries together may add a
+//! fifth of the client's requests, plus ten per second. Those that get a response, and those of
+//! renewals, do not use up the budget. While the store is behind, only renewals are copied.
+//!
 //! The idea and the figures are those of Finagle's retry budget.
 
 use std::time::Duration;
