@@ -8,6 +8,22 @@
 //!   scheme or in a parameter such as `db` share it.
 //! - `=ADDRESS` is the highest value that was written to the shared copy and to an own copy. Only a
 //!   higher value in the shared copy can be an earlier version's record of this migration.
+//!
+//! A client raises the three in the order `#LOCATION`, `=ADDRESS`, `@ADDRESS`. It warns if it
+//! adopts the shared copy. It reads the record while it holds the key in both stores, and restores
+//! a missing copy before it issues a token.
+//!
+//! Both suffixes are 64-bit FNV-1a hashes of parts of the old store's URL, in 16 lower-case
+//! hexadecimal digits. `ADDRESS` covers the servers, the path, and the parameters `prefix`,
+//! `schema`, `table` and `strategy`. `LOCATION` also covers the backend, and the parameters that
+//! select a server, such as `db`, `host` and `port`. For `rediss://u:pw@a?ttl=5s&db=1&prefix=p`,
+//! they are the hashes of `a&prefix=p` and `redis:a&prefix=p&db=1`. A client that `Migration::new`
+//! builds has no URL, and uses the name without a suffix in both stores.
+//!
+//! **The value is frozen too.** It is twice the offset, plus one if the new store issues the
+//! tokens, so 201 selects the new store and the offset 100. Records are never deleted. One whose
+//! offset does not exceed the `fence_offset` in the old store's URL belongs to an earlier
+//! migration, and is ignored.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,6 +1,9 @@
 //! Detects a client that omits the `fence_offset` of its store.
 //!
 //! **Frozen.** The watermark `migration-offset` is the highest offset that is known to be in use.
+//!
+//! A cut-over, a rollback and every client with an offset raise it. A client without an offset
+//! reads it once, and warns if it is not 0.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -16,6 +16,10 @@
 //! Encoded names contain no slash, so the keys of one lock are never under the base of another. Raw
 //! names can nest: the claims of `a/b` are under the base of `a`, where they count as exclusive
 //! claims, as they do for Go's mutex. A claim belongs to the name before its last slash.
+//!
+//! lockkit's suffix is a random ID and a hexadecimal number. A key that instead ends with the
+//! hexadecimal ID of its lease is a Go mutex if its value is empty, and otherwise an election
+//! candidate.
 
 use std::num::NonZeroU32;
 use std::ops::Range;

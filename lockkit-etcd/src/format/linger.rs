@@ -3,6 +3,10 @@
 //! **Frozen.** A claim *lingers* if its client has left it to expire, because of `min_hold` or a
 //! detach. The transaction that makes it linger also writes a record on the same lease. The record
 //! applies only while its mod revision equals that of the claim's key.
+//!
+//! A lingering claim has a lease of its own. The record's key is `prefix + 0xFF + "linger:"`,
+//! followed by the claim's key without the prefix. A resume rewrites the claim's value and lease,
+//! deletes the record, and revokes the old lease.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

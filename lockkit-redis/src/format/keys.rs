@@ -4,6 +4,16 @@
 //! prefix, the byte 0xFF, its kind, and the base key in braces. A raw name may contain `}`, which
 //! would end that hash tag early. The braces then hold a tag for the same slot, and the base key
 //! follows them. Names are UTF-8, which has no 0xFF, so a helper key never collides with a base key.
+//!
+//! That tag is the name's own hash tag, or else the smallest decimal number with the same slot.
+//! Helper keys expire with their claims or waiters.
+//!
+//! | Kind | Content |
+//! | --- | --- |
+//! | `info` | The metadata of a sorted set |
+//! | `writer` | The marker with which a waiting writer blocks new readers |
+//! | `queue`, `places` | The fair queue, and the expiries of its entries |
+//! | `wake` | The channel for release notifications |
 
 use std::sync::Arc;
 

@@ -6,6 +6,10 @@
 //! Shared claims and permits are scored by expiry, so that removing the expired ones needs no scan.
 //! A sorted set whose `info` key was deleted loses its holders, and is reported as unrelated data
 //! until its last claim ends.
+//!
+//! `scripts/common.lua` lists the fields of each type. A shared claim or permit gets a fencing
+//! token of at least the previous one plus one. A detached claim is stored like any other. A resume
+//! replaces its claim token and label, and issues a fencing token if a string has none.
 
 pub(crate) mod keys;
 pub(crate) mod namespace;

@@ -1,7 +1,15 @@
 //! A job's last attempt, packed into one watermark.
 //!
-//! **Frozen**; see `docs/reference/stored-formats.md`. The start time is in the highest bits, followed
-//! by a flag for the end. A delayed write therefore replaces neither an end nor a later attempt.
+//! **Frozen.** The start time is in the highest bits, followed by a flag for the end. A delayed
+//! write therefore replaces neither an end nor a later attempt. Bit 0 is the lowest.
+//!
+//! | Bits | Field |
+//! | --- | --- |
+//! | 62 to 21 | The start in Unix milliseconds, which is at least one more than the previous attempt's |
+//! | 20 | 1 if the attempt has ended |
+//! | 19 to 0 | If it has not ended: the first 20 bits of its claim token |
+//! | 19 to 11 | If it has ended: 0 for success, an exit code, or 256 for another failure |
+//! | 10 to 0 | If it has ended: `d`, for a duration of `(d - 128 * s) << s` seconds, where `s = max(d / 128 - 1, 0)` in integer arithmetic |
 
 use std::time::Duration;
 

@@ -3,6 +3,17 @@
 //! **Frozen**; see `docs/reference/stored-formats.md`. The last character of a name that starts with
 //! `job+` determines its form: `@`, a hexadecimal digit or `)`. The last form starts with a hash of
 //! the key, which leaves room for a schedule whatever the key's length.
+//!
+//! The watermarks of that last form describe a job without deciding whether it is due. `HASH` is
+//! the 64-bit FNV-1a hash of the key, in 16 lower-case hexadecimal digits.
+//!
+//! | Name | Since | Value |
+//! | --- | --- | --- |
+//! | `job+HASH(attempt)` | 0.1.3 | The last attempt; see `attempt.rs` |
+//! | `job+HASH(current)` | 0.1.3 | The period or schedule of the latest call; see `selection.rs` |
+//! | `job+HASH(occurrence)` | 0.1.3 | The latest occurrence that a call has started or skipped; see `selection.rs` |
+//! | `job+HASH(TEXT)` | 0.1.3 | Always 1. The name stores the text of a schedule, unless that exceeds 490 bytes |
+//! | `job+HASH(retry)` | 0.1.4 | The start of the latest attempt that repeated a failed one, as in `attempt`. Only listings read it, and a run starts even if it cannot be written |
 
 use crate::types::{Error, Key, Result};
 use crate::util::fnv1a;

@@ -1,6 +1,21 @@
 //! The two watermarks that name a timetable: that of a job's latest call, and of its latest occurrence.
 //!
-//! **Frozen**; see `docs/reference/stored-formats.md`.
+//! The first also reveals two jobs that share one key. A client warns once schedules have replaced
+//! each other on three days (UTC), with no new schedule and no pause of 35 days in between.
+//!
+//! Both formats are **frozen**. Bit 0 is the lowest.
+//!
+//! | Watermark | Bits | Field |
+//! | --- | --- | --- |
+//! | `current` | 62 to 31 | The Unix second at which the period or schedule was selected |
+//! | | 30 to 29 | The number of days, up to 3, on which a call has switched back to an earlier schedule |
+//! | | 28 | 1 for a schedule, 0 for a period |
+//! | | 27 to 0 | For a schedule: the lowest 28 bits of its `ID` |
+//! | | 27 | For a period: its unit, 0 for milliseconds and 1 for seconds |
+//! | | 26 to 0 | For a period: its length in that unit |
+//! | `occurrence` | 62 to 30 | The Unix minute of the occurrence |
+//! | | 29 | 1 if it was too late to run |
+//! | | 28 to 0 | Its schedule, as in the same bits of `current` |
 
 use std::time::Duration;
 

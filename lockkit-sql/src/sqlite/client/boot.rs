@@ -4,6 +4,9 @@
 //! therefore store that machine's boot clock, which cannot be set and includes suspend, together
 //! with the boot ID. The clock restarts at a reboot, so rows with another boot ID count as expired:
 //! their holders no longer exist.
+//!
+//! A process in a time namespace subtracts its offset. Platforms other than Linux store a constant
+//! as the boot ID, and times in Unix nanoseconds.
 
 use std::path::Path;
 use std::time::Duration;
