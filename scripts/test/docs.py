@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks the links and code blocks of every Markdown file: `docs.py PATH_OF_LOCKKIT`.
+"""Checks the links, quoted messages and code blocks of every Markdown file: `docs.py PATH_OF_LOCKKIT`.
 
 Commands are not run, because they name the reader's servers. lockkit's are checked for unknown flags
 and malformed values, but not for missing or conflicting arguments. SQL blocks are not checked.
@@ -104,6 +104,29 @@ def check_toml(text: str) -> Iterator[str]:
         yield from check_features("lockkit", tables.get(table, {}).get("lockkit", {}).get("features", []))
 
 
+def check_excerpt(text: str) -> Iterator[str]:
+    """An excerpt names its source file on its first line. rustdoc skips it, because its tag is `rs`."""
+    first_line, _, code = text.partition("\n")
+    source = ROOT / first_line.removeprefix("// From ")
+    if not source.is_file() or " ".join(code.split()) not in " ".join(source.read_text().split()):
+        yield f"this excerpt is not in its source file: {first_line}"
+
+
+@cache
+def product_source() -> str:
+    """The product's source code, with continued string literals joined."""
+    names = output("git", "ls-files", "src/*.rs", "lockkit-*/src/*.rs").splitlines()
+    source = "".join((ROOT / name).read_text() for name in names if (ROOT / name).exists())
+    return re.sub(r"\\\n\s*", "", source)
+
+
+def check_messages(page: Path) -> Iterator[str]:
+    """A heading in quotation marks is part of a message."""
+    for message in re.findall(r'^#+ "(.*)"$', page.read_text(), re.MULTILINE):
+        if message not in product_source():
+            yield f'no message contains "{message}"'
+
+
 def check_blocks(page: Path, lockkit: str) -> Iterator[str]:
     for language, text in BLOCK.findall(page.read_text()):
         match language:
@@ -111,6 +134,8 @@ def check_blocks(page: Path, lockkit: str) -> Iterator[str]:
                 include = f'../{page.relative_to(ROOT)}")'
                 if not any(include in (ROOT / test).read_text() for test in RUST_TESTS):
                     yield f"no test compiles its Rust blocks; include it in {RUST_TESTS[0]}"
+            case "rs":
+                yield from check_excerpt(text)
             case "sh":
                 yield from check_script(text, lockkit)
             case "console":
@@ -125,7 +150,11 @@ def main() -> None:
     lockkit = sys.argv[1]
     names = output("git", "ls-files", "--cached", "--others", "--exclude-standard", "*.md").splitlines()
     pages = [ROOT / name for name in names if (ROOT / name).exists()]
-    problems = [(page, text) for page in pages for text in [*check_links(page), *check_blocks(page, lockkit)]]
+    problems = [
+        (page, text)
+        for page in pages
+        for text in [*check_links(page), *check_messages(page), *check_blocks(page, lockkit)]
+    ]
     dockerfile = ROOT / "examples/deploy/Dockerfile"
     steps = re.findall(r"^RUN (.*)", dockerfile.read_text().replace("\\\n", " "), re.MULTILINE)
     problems += [(dockerfile, text) for text in check_script("\n".join(steps), lockkit)]

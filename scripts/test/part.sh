@@ -100,6 +100,7 @@ part_build() { run_tests --tests --no-run; }
 part_docs() {
     part_build
     scripts/test/docs.py "$target/debug/lockkit"
+    scripts/test/samples.py "$target/debug"
 }
 
 test_integration() { run_tests --test integration; }

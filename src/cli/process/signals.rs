@@ -1,8 +1,8 @@
 //! Handles the signals that interrupt lockkit or are forwarded to the command.
 //!
-//! If SIGINT arrives while lockkit waits for the key, or the command then ends with status 130,
-//! lockkit cleans up and terminates itself with SIGINT. As PID 1, it exits normally with 130
-//! instead.
+//! If SIGINT arrives while lockkit waits for the key, or arrives later and the command ends with
+//! status 130, lockkit cleans up and terminates itself with SIGINT. As PID 1, it exits normally
+//! with 130 instead.
 
 use std::io;
 use std::process::ExitCode;
