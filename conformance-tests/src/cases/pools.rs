@@ -176,7 +176,8 @@ async fn hand_over_costs_few_requests(t: Test) {
     let traffic = || if is_mysql { network.most_writes() } else { network.most_request_bytes() };
     let before = traffic();
     for _ in 0..HAND_OVERS {
-        t.warm_up(&client, t.long_ttl()).await;
+        let request = t.request(&t.key("first")).ttl(t.long_ttl());
+        release(&must_acquire(&*client, request).await).await;
     }
     let per_request = ((traffic() - before) / (HAND_OVERS as u64 * 2)).max(1);
 
