@@ -75,7 +75,8 @@ async fn a_demoted_primary_neither_grants_nor_renews() {
     for db in Db::start_both() {
         let [holder, idle, waiter] = [(); 3].map(|()| db.client(NO_FENCES));
         let held = grant(&holder, KEY).await;
-        idle.ping().await.unwrap();
+        // Leaves a session open. A new one would be refused during its handshake.
+        grant(&idle, "free").await.release().await.unwrap();
         let waiter = tokio::spawn(waiter.acquire(generous_request(KEY).timeout(WAIT_TIMEOUT / 5)));
         wait_for_a_waiter(&db);
         match &db {
