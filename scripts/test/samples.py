@@ -16,7 +16,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+from docs import BLOCK, ROOT
+
 CLAIM_TOKEN = r"\b[0-9a-f]{32}\b"
 DURATION = r"\d[\d.,]* ?(?:ns|µs|us|ms|s)\b"
 FIGURE = re.compile(rf"{CLAIM_TOKEN}|{DURATION}(?: {DURATION})*|\d[\d.,]*")
@@ -35,10 +36,10 @@ def paragraphs(text: str) -> list[str]:
 
 def find_sample(page: str, start: str) -> str:
     """Returns the code block that begins with `start`, without its command."""
-    block = re.search(rf"^```\w+\n({re.escape(start)}.*?)^```", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
-    if block is None:
-        sys.exit(f"{page} has no sample that begins with `{start}`")
-    return re.sub(r"\A\$ .*\n", "", block[1])
+    for _, text in BLOCK.findall((ROOT / page).read_text()):
+        if text.startswith(start):
+            return re.sub(r"\A\$ .*\n", "", text)
+    sys.exit(f"{page} has no sample that begins with `{start}`")
 
 
 def has_format(page: str, start: str, command: list[str]) -> bool:
