@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::Deadline;
+use lockkit_core::support::{Deadline, Watched};
 use lockkit_core::{
     Attempt, BootInstant, Claim, Contender, Holder, Lease, Released, Renewal, Result, Resumption,
     Stage, Token,
@@ -258,5 +258,9 @@ impl Contender for MigratingContender {
         let fence = fencing_token(&self.stores, fences, deadline).await?;
         self.granted = true;
         Ok(Resumption::Resumed { fence, lease })
+    }
+
+    async fn watch(&mut self, timeout: Duration) -> Result<Watched> {
+        self.pair.watch(Deadline::for_claim(&self.claim, timeout)).await
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::support::Deadline;
+use lockkit_core::support::{Deadline, Watched};
 use lockkit_core::{
     Attempt, Claim, Contender, Error, Holder, Lease, Released, Renewal, Result, Resumption, Stage,
     Token, Wake,
@@ -175,6 +175,20 @@ impl Pair {
         })
     }
 
+    /// Watches the key in the first store that would refuse the claim.
+    pub(super) async fn watch(&mut self, deadline: Deadline) -> Result<Watched> {
+        let in_old = self.old.watch(deadline).await?;
+        if !matches!(in_old, Watched::Free) {
+            return Ok(in_old);
+        }
+        let mut in_new = self.new.watch(deadline).await?;
+        if let Watched::Busy { holder, .. } = &mut in_new {
+            // Otherwise the same holder would look like a new one.
+            *holder = holder.map(counterpart);
+        }
+        Ok(in_new)
+    }
+
     pub(super) fn late_effects(&self) -> Duration {
         self.old.contender.late_effects().max(self.new.contender.late_effects())
     }
@@ -228,6 +242,10 @@ impl Part {
             }
             Resumption::Gone => None,
         })
+    }
+
+    async fn watch(&mut self, deadline: Deadline) -> Result<Watched> {
+        self.side.context(self.contender.watch(remaining(deadline)?).await)
     }
 
     /// Returns `None` if the claim needs no renewal.
