@@ -19,6 +19,10 @@ use super::pair::{Pair, Progress, remaining, timed_out};
 use super::stores::Stores;
 use super::tokens::Side;
 
+/// How often a claim is renewed before its grant, to make room for the stop margin. A store's first
+/// renewal can be its slowest: etcd may have to move the key to another lease.
+const MAX_RENEWALS_BEFORE_GRANT: usize = 2;
+
 #[derive(Debug)]
 pub(super) struct MigratingContender {
     stores: Arc<Stores>,
@@ -116,15 +120,21 @@ impl MigratingContender {
         deadline.timeout() >= self.claim.ttl && spent > left * 2
     }
 
-    /// Renews `lease` if the stop margin leaves too little of it for the holder's first renewal. A round
-    /// takes three round trips, so on a slow store even a second one does not leave enough.
-    async fn fit_stop_margin(&mut self, lease: Lease, deadline: Deadline) -> Result<Renewal> {
+    /// Renews `lease` while the stop margin leaves too little of it for the holder's first renewal. A
+    /// round takes three round trips, so on a slow store even a second one does not leave enough.
+    async fn fit_stop_margin(&mut self, mut lease: Lease, deadline: Deadline) -> Result<Renewal> {
         let margin = self.claim.stop_margin;
-        let left = lease.deadline().since(BootInstant::now());
-        if margin.is_zero() || left >= margin + lease.ttl / 3 {
-            return Ok(Renewal::Extended(lease));
+        for _ in 0..MAX_RENEWALS_BEFORE_GRANT {
+            let left = lease.deadline().since(BootInstant::now());
+            if margin.is_zero() || left >= margin + lease.ttl / 3 {
+                break;
+            }
+            match self.pair.renew(remaining(deadline)?).await? {
+                Renewal::Extended(renewed) => lease = renewed,
+                Renewal::Gone => return Ok(Renewal::Gone),
+            }
         }
-        self.pair.renew(remaining(deadline)?).await
+        Ok(Renewal::Extended(lease))
     }
 
     fn describe(&self, side: Side, mut holder: Holder) -> Holder {

@@ -5,6 +5,7 @@
 //! cut-over record. `LOCKKIT_SIMULATION_SEED` replays one schedule.
 
 mod instance;
+mod stop_margin;
 mod store;
 
 use std::sync::Arc;
