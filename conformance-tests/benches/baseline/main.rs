@@ -11,6 +11,7 @@
 //! | `etcd` | The backend against the baseline and against etcd's lock service |
 //! | `zookeeper` | The backend against the baseline and against the driver's lock recipe |
 //! | `postgres [STRATEGY]...`, `mysql [STRATEGY]...` | Each strategy against its own baseline |
+//! | `batches` | etcd and PostgreSQL's `table` strategy, with enough tasks to form batches |
 //! | `hot-key [BACKEND]... [STRATEGY]...` | Starvation among 8 clients that compete for one key |
 //! | `held [BACKEND]... [STRATEGY]... [--locks N]` | Losses, CPU and memory with many held locks |
 //!
@@ -73,9 +74,12 @@ const REDIS_WORKLOADS: [Workload; 3] = [
 const UNCONTENDED: [Workload; 2] =
     [Workload::Uncontended { tasks: 1 }, Workload::Uncontended { tasks: 16 }];
 
+const MANY_TASKS: [Workload; 1] = [Workload::Uncontended { tasks: 64 }];
+
 const NETWORK_BACKENDS: [&str; 5] = ["redis", "etcd", "zookeeper", "postgres", "mysql"];
 
-const BENCHMARKS: &str = "memory, sqlite, redis, etcd, zookeeper, postgres, mysql, hot-key, held";
+const BENCHMARKS: &str =
+    "memory, sqlite, redis, etcd, zookeeper, postgres, mysql, batches, hot-key, held";
 
 const EXIT_USAGE: u8 = 64;
 
@@ -232,6 +236,7 @@ async fn run(benchmark: Option<&str>, args: &[String], round_trip: Option<Durati
                     .await;
             }
         }
+        Some("batches") => measure_batches().await,
         Some(name @ ("hot-key" | "held" | held::CHILD)) => {
             match store::Options::parse(&args[1..]) {
                 Ok(options) if name == "hot-key" => hot_key::run(&options).await,
@@ -251,6 +256,16 @@ async fn run(benchmark: Option<&str>, args: &[String], round_trip: Option<Durati
         }
     }
     ExitCode::SUCCESS
+}
+
+/// The baselines send a request for each acquire and release, so the ratio shows what batches gain.
+async fn measure_batches() {
+    let etcd = etcd::Fixture::new(None);
+    measure("etcd", &MANY_TASKS, etcd.baseline().await, etcd.lock()).await;
+    drop(etcd);
+    let postgres = sql::Fixture::new("postgres", None);
+    measure("postgres: table", &MANY_TASKS, postgres.baseline("table"), postgres.lock("table"))
+        .await;
 }
 
 async fn measure(
