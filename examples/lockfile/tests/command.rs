@@ -40,7 +40,8 @@ fn a_migration_to_or_from_sqlite_keeps_token_order_and_job_records() {
 
 #[test]
 fn doctor_and_compare_accept_the_backend() {
-    let directory = tempfile::tempdir().unwrap();
+    // The short TTL below shortens the request timeout, which a write to a busy disk would exceed.
+    let directory = tempfile::tempdir_in("/dev/shm").unwrap();
     let url = format!("lockfile:{}/locks", directory.path().display());
     assert!(lockkit(&[&["doctor", "--url", &url]]).contains("lockfile"));
     // The crash workload starts the executable again, which must also know the scheme.
