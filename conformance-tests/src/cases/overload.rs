@@ -318,17 +318,28 @@ async fn excess_waiters_cost_nothing_else(t: Test) {
 }
 
 /// A long round trip is no sign of overload. Eight acquires at a time would take about 15 s.
+///
+/// The first burst gets twice the default timeout. On SQL, it has to open the pool's connections and
+/// prepare its statements on each, and those late responses lower the limit for several round trips.
 async fn burst_on_a_distant_store_is_not_refused(t: Test) {
     const CALLERS: u32 = 600;
     let store = Limited::connect(&t, DEFAULT_TTL, 0).await;
     store.network.each(|proxy| proxy.delay(Toward::Client, Duration::from_millis(200)));
-    let timeout = with_grace(Duration::from_secs(5));
-    let mut callers = JoinSet::new();
-    for _ in 0..CALLERS {
-        let store = Arc::clone(&store);
-        callers.spawn(async move { store.call_within(timeout).await });
+    let first_timeout = Duration::from_secs(10);
+    let second_timeout = with_grace(Duration::from_secs(5));
+    for (burst, timeout) in [("first", first_timeout), ("second", second_timeout)] {
+        let grants_before = store.grants();
+        let mut callers = JoinSet::new();
+        for _ in 0..CALLERS {
+            let store = Arc::clone(&store);
+            callers.spawn(async move { store.call_within(timeout).await });
+        }
+        callers.join_all().await;
+        let grants = store.grants() - grants_before;
+        assert_eq!(
+            grants, CALLERS,
+            "a healthy store did not serve every caller of the {burst} burst"
+        );
     }
-    callers.join_all().await;
-    assert_eq!(store.grants(), CALLERS, "a healthy store did not serve every caller");
     store.finish().await;
 }
