@@ -117,12 +117,7 @@ impl Limited {
     async fn limit_capacity(self: &Arc<Self>, capacity: u32) {
         const SAMPLES: u32 = 20;
         // These calls open the connections and prepare the statements.
-        let mut callers = JoinSet::new();
-        for _ in 0..SAMPLES * 2 {
-            let this = Arc::clone(self);
-            callers.spawn(async move { this.call().await });
-        }
-        callers.join_all().await;
+        self.burst(SAMPLES * 2, self.call_timeout()).await;
         let before = self.network.most_request_bytes();
         for _ in 0..SAMPLES {
             self.call().await;
@@ -132,9 +127,23 @@ impl Limited {
         self.network.each(|proxy| proxy.limit_requests(per_second));
     }
 
+    /// Makes `calls` calls at once, and returns how many were granted.
+    async fn burst(self: &Arc<Self>, calls: u32, timeout: Duration) -> u32 {
+        let mut callers = JoinSet::new();
+        for _ in 0..calls {
+            let this = Arc::clone(self);
+            callers.spawn(async move { this.call_within(timeout).await });
+        }
+        callers.join_all().await.into_iter().map(u32::from).sum()
+    }
+
+    fn call_timeout(&self) -> Duration {
+        self.ttl / 6
+    }
+
     /// Acquires and releases a new key. Returns whether it was granted.
     async fn call(&self) -> bool {
-        self.call_within(self.ttl / 6).await
+        self.call_within(self.call_timeout()).await
     }
 
     async fn call_within(&self, timeout: Duration) -> bool {
@@ -318,28 +327,18 @@ async fn excess_waiters_cost_nothing_else(t: Test) {
 }
 
 /// A long round trip is no sign of overload. Eight acquires at a time would take about 15 s.
-///
-/// The first burst gets twice the default timeout. On SQL, it has to open the pool's connections and
-/// prepare its statements on each, and those late responses lower the limit for several round trips.
 async fn burst_on_a_distant_store_is_not_refused(t: Test) {
     const CALLERS: u32 = 600;
     let store = Limited::connect(&t, DEFAULT_TTL, 0).await;
     store.network.each(|proxy| proxy.delay(Toward::Client, Duration::from_millis(200)));
-    let first_timeout = Duration::from_secs(10);
-    let second_timeout = with_grace(Duration::from_secs(5));
-    for (burst, timeout) in [("first", first_timeout), ("second", second_timeout)] {
-        let grants_before = store.grants();
-        let mut callers = JoinSet::new();
-        for _ in 0..CALLERS {
-            let store = Arc::clone(&store);
-            callers.spawn(async move { store.call_within(timeout).await });
-        }
-        callers.join_all().await;
-        let grants = store.grants() - grants_before;
-        assert_eq!(
-            grants, CALLERS,
-            "a healthy store did not serve every caller of the {burst} burst"
-        );
-    }
+    let timeout = with_grace(Duration::from_secs(5));
+    // On PostgreSQL, the first burst has to open the pool's connections and prepare its statements on
+    // each. Those late responses lower the limit for several round trips.
+    let is_postgres = t.capabilities().name == "postgres";
+    let first_timeout = if is_postgres { Duration::from_secs(10) } else { timeout };
+    let first = store.burst(CALLERS, first_timeout).await;
+    assert_eq!(first, CALLERS, "a healthy store did not serve every caller of the first burst");
+    let second = store.burst(CALLERS, timeout).await;
+    assert_eq!(second, CALLERS, "a healthy store did not serve every caller of the second burst");
     store.finish().await;
 }
