@@ -24,7 +24,7 @@ pub struct HotKey {
     pub timeout: Duration,
 }
 
-/// The results of a [`HotKey`] run.
+/// The results of a [`HotKey`] or [`FlashSale`](crate::FlashSale) run.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Contention {
@@ -34,7 +34,7 @@ pub struct Contention {
     pub timeouts: u64,
     /// The duration of the slowest acquire, including those that timed out.
     pub longest_wait: Duration,
-    /// The duration of the run.
+    /// The duration of the measurement.
     pub took: Duration,
     /// The safety violations observed.
     pub faults: Faults,
@@ -106,9 +106,7 @@ impl HotKey {
             match acquired {
                 Ok(guard) => {
                     checker.enter(guard.fence());
-                    // Tokio's timers would round the hold up to their next millisecond tick.
-                    let hold = tokio::task::spawn_blocking(move || std::thread::sleep(self.hold));
-                    hold.await.map_err(task_failed)?;
+                    hold_for(self.hold).await?;
                     checker.leave();
                     guard.release().await?;
                     results.grants += 1;
@@ -124,6 +122,11 @@ impl HotKey {
             }
         }
     }
+}
+
+/// Sleeps on a thread, because tokio's timers would round `time` up to their next millisecond tick.
+pub(crate) async fn hold_for(time: Duration) -> Result<()> {
+    tokio::task::spawn_blocking(move || std::thread::sleep(time)).await.map_err(task_failed)
 }
 
 impl Contention {
