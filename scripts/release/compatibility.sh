@@ -5,13 +5,24 @@ cd "$(dirname "$0")/../.."
 . scripts/release/lib.sh
 . scripts/test/output.sh
 
-ticket_client=$PWD/tests/cli/services/compatibility/ticket_client.rs
+client_sources=$PWD/tests/cli/services/compatibility
+
+# is_up_to_date DIRECTORY CLIENT...: whether DIRECTORY was built with the current source of each CLIENT.
+is_up_to_date() {
+    local out=$1 client
+    [ -d "$out" ] || return 1
+    for client in "${@:2}"; do
+        cmp -s "$client_sources/$client.rs" "$out/$client.rs" || return 1
+    done
+}
 
 # build_release REVISION FORMAT_VERSION DIRECTORY: puts the programs of a release in DIRECTORY,
 # unless they are up to date.
 build_release() (
-    revision=$1 format=$2 out=$3 programs=(lockkit)
-    if [ -d "$out" ] && { ((format < 2)) || cmp -s "$ticket_client" "$out/ticket_client.rs"; }; then
+    revision=$1 format=$2 out=$3 clients=()
+    ((format < 2)) || clients+=(ticket_client)
+    ((format < 5)) || clients+=(fencing_client)
+    if is_up_to_date "$out" "${clients[@]}"; then
         return 0
     fi
     say "building $revision"
@@ -19,14 +30,14 @@ build_release() (
     cd "$SCRATCH/$revision"
     rm -rf "$out" "$out.partial"
     mkdir -p "$out.partial"
-    if ((format >= 2)); then
+    for client in "${clients[@]}"; do
         # As an example, it would need the dev-dependencies and a second build of the library.
-        programs+=(ticket_client)
-        cp "$ticket_client" src/bin
-        cp "$ticket_client" "$out.partial"
-    fi
+        cp "$client_sources/$client.rs" src/bin
+        cp "$client_sources/$client.rs" "$out.partial"
+    done
     clean_workspace_crates
     unoptimized cargo build --locked --release --package lockkit --bins --all-features
+    programs=(lockkit "${clients[@]}")
     mv "${programs[@]/#/$BUILD_DIR/release/}" "$out.partial"
     mv "$out.partial" "$out"
 )

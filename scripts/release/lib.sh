@@ -5,7 +5,7 @@
 . scripts/test/setup.sh
 
 # The releases whose API and stored formats must keep working, as REVISION:FORMAT_VERSION.
-RELEASES=(0eca644:1 d09be5b:2 f961102:3 4a67d2e:4)
+RELEASES=(0eca644:1 d09be5b:2 f961102:3 4a67d2e:4 6869a4f:5)
 CHECKS_DIR=$PWD/target/release-checks
 BUILD_DIR=$CHECKS_DIR/build
 

@@ -4,6 +4,8 @@
 
 mod attempts;
 mod cut_over;
+mod fencing;
+mod fencing_client;
 mod files;
 mod fixture;
 mod jobs;
