@@ -50,6 +50,7 @@ mod slow;
 mod stop_margin;
 mod stored_reentry;
 mod tower;
+mod traffic;
 mod unknown_outcome;
 mod waiting;
 mod watermarks;
@@ -106,6 +107,7 @@ pub fn all() -> Vec<Case> {
         stop_margin::cases(),
         stored_reentry::cases(),
         tower::cases(),
+        traffic::cases(),
         also_batched(unknown_outcome::cases()),
         also_batched(waiting::cases()),
         watermarks::cases(),
