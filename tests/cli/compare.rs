@@ -42,6 +42,7 @@ fn everything_is_measured_and_reported() {
         }
         assert!(workloads["uncontended"]["cost"]["ratio"].as_f64() > Some(0.0));
         assert!(workloads["hot_key"]["count"].as_u64() > Some(0));
+        assert!(!workloads.contains_key("flash_sale"), "an optional workload ran by default");
         assert!(workloads["handover"]["count"].as_u64() > Some(5));
     }
     let (markdown, html) = (sandbox.read("r.md"), sandbox.read("r.html"));
@@ -82,6 +83,30 @@ fn the_hot_key_workload_runs_on_its_own() {
     assert!(number("per_second") <= 200.0, "the key was not held for 5 ms: {workloads}");
     assert!(number("longest_wait_us") > 0.0, "{workloads}");
     assert!((0.33..=1.0).contains(&number("fairness")), "{workloads}");
+}
+
+#[test]
+fn the_flash_sale_workload_runs_if_selected() {
+    let sandbox = Sandbox::new();
+    let line =
+        "compare --workload flash-sale --duration 1s --tasks 3 --json r.json sqlite:locks.db";
+    let args: Vec<_> = line.split(' ').collect();
+    let output = sandbox.start(&mut sandbox.lockkit(&args)).wait();
+    assert_eq!(output.code, Some(0), "{}", output.stderr);
+    let title = "Flash sale: 400 requests/s from 3 clients, 5 ms hold, 1.0 s timeout";
+    assert!(output.stdout.contains(title), "{}", output.stdout);
+
+    let workloads = &report(&sandbox, "r.json")["services"][0]["workloads"];
+    assert!(workloads["contended"].is_null(), "{workloads}");
+
+    let sale = &workloads["flash_sale"];
+    let shares: [u32; 3] = serde_json::from_value(sale["shares"].clone()).unwrap();
+    let grants: u32 = shares.iter().sum();
+    assert_eq!(sale["count"], grants);
+    assert_eq!(sale["per_second"], f64::from(grants));
+    assert!(grants <= 200, "the key was not held for 5 ms: {sale}");
+    assert!(sale["timeouts"].as_u64() > Some(0), "the key was not oversubscribed: {sale}");
+    assert_eq!(sale["faults"]["two_holders"], 0);
 }
 
 /// Copies a report, multiplying its uncontended costs by `factor`.

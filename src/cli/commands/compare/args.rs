@@ -139,6 +139,9 @@ pub(crate) enum WorkloadKind {
     Contended,
     /// Like `contended`, but each client holds the key for 5 ms. Shows whether clients starve.
     HotKey,
+    /// Requests for one key arrive faster than it can be granted, and give up after 1 s. Shows
+    /// whether grants continue. Runs only if selected.
+    FlashSale,
     /// The time from a release until a waiter acquires the lock.
     Handover,
     /// The time from killing a holder until a waiter acquires the lock.

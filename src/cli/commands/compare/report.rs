@@ -57,6 +57,9 @@ pub(super) struct Workloads {
     /// Missing if the workload was not selected, and in older reports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) hot_key: Option<HotKeyResults>,
+    /// Missing if the workload was not selected, and in older reports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) flash_sale: Option<FlashSaleResults>,
     pub(super) handover: Option<Handovers>,
     pub(super) crash: Option<Crashes>,
 }
@@ -83,6 +86,21 @@ pub(super) struct HotKeyResults {
     pub(super) longest_wait_us: u64,
     pub(super) timeouts: u64,
     pub(super) fairness: f64,
+    pub(super) faults: Violations,
+}
+
+/// The results of the `flash-sale` workload. Only `faults` includes the time in which the queue fills.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct FlashSaleResults {
+    pub(super) requests_per_second: u32,
+    pub(super) hold_ms: u64,
+    pub(super) timeout_ms: u64,
+    pub(super) count: u64,
+    pub(super) per_second: f64,
+    pub(super) timeouts: u64,
+    pub(super) fairness: f64,
+    /// The number of grants to each client.
+    pub(super) shares: Vec<u64>,
     pub(super) faults: Violations,
 }
 
@@ -180,9 +198,10 @@ impl Service {
 
     /// The measured grants that were checked for a second holder while other clients competed.
     pub(super) fn contended_grants(&self) -> u64 {
-        let Workloads { contended, hot_key, crash, .. } = &self.workloads;
+        let Workloads { contended, hot_key, flash_sale, crash, .. } = &self.workloads;
         contended.as_ref().map_or(0, |cycles| cycles.count)
             + hot_key.as_ref().map_or(0, |results| results.count)
+            + flash_sale.as_ref().map_or(0, |results| results.count)
             + crash.as_ref().map_or(0, |crashes| crashes.free_after_ms.len() as u64)
     }
 
@@ -196,12 +215,14 @@ impl Service {
 
     /// The safety violations of all workloads.
     pub(super) fn violations(&self) -> Violations {
-        let Workloads { uncontended, contended, hot_key, handover, crash } = &self.workloads;
+        let Workloads { uncontended, contended, hot_key, flash_sale, handover, crash } =
+            &self.workloads;
         let mut total = Violations::default();
         for faults in [
             uncontended.as_ref().map(|cycles| cycles.faults),
             contended.as_ref().map(|cycles| cycles.faults),
             hot_key.as_ref().map(|results| results.faults),
+            flash_sale.as_ref().map(|results| results.faults),
             handover.as_ref().map(|handovers| handovers.faults),
             crash.as_ref().map(|crashes| crashes.faults),
         ] {

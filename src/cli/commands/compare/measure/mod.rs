@@ -16,6 +16,7 @@
 
 mod cpu_time;
 mod crash;
+mod flash_sale;
 pub(crate) mod handover;
 mod hot_key;
 mod server_work;
@@ -30,7 +31,8 @@ use self::cpu_time::CpuTime;
 use super::args::{CompareArgs, WorkloadKind};
 use super::candidate::Candidate;
 use super::report::{
-    Cost, Cycles, HotKeyResults, Percentiles, Report, Service, Violations, Workloads,
+    Cost, Cycles, FlashSaleResults, HotKeyResults, Percentiles, Report, Service, Violations,
+    Workloads,
 };
 use crate::cli::output::escaped;
 use crate::cli::output::exit::Exit;
@@ -48,6 +50,7 @@ struct Measurements {
     uncontended: Series,
     contended: Series,
     hot_key: Option<HotKeyResults>,
+    flash_sale: Option<FlashSaleResults>,
     handovers: handover::Series,
 }
 
@@ -96,14 +99,14 @@ pub(super) async fn run(args: &CompareArgs, candidates: &[Candidate]) -> Result<
     let time = args.duration / rounds;
     let mut records: Vec<Measurements> =
         candidates.iter().map(|_| Measurements::default()).collect();
-    let repeated = args
-        .workload
-        .iter()
-        .any(|kind| !matches!(kind, WorkloadKind::HotKey | WorkloadKind::Crash));
+    let repeated = args.workload.iter().any(|kind| {
+        !matches!(kind, WorkloadKind::HotKey | WorkloadKind::FlashSale | WorkloadKind::Crash)
+    });
     let last_round = if repeated { rounds } else { 0 };
     // `hot-key` takes about a quarter of the time of the other workloads' rounds.
     let hot_key_steps = if selected(WorkloadKind::HotKey) { u64::from(rounds / 4) } else { 0 };
-    let steps = u64::from(last_round) + 1 + hot_key_steps;
+    let sale_steps = if selected(WorkloadKind::FlashSale) { u64::from(rounds / 2) } else { 0 };
+    let steps = u64::from(last_round) + 1 + hot_key_steps + sale_steps;
     let progress = progress_bar(steps * candidates.len() as u64);
     // Round 0 is a warm-up, which opens connections and fills caches.
     for round in 0..=last_round {
@@ -130,7 +133,19 @@ pub(super) async fn run(args: &CompareArgs, candidates: &[Candidate]) -> Result<
     progress.set_message("measuring crash recovery");
     let crashes =
         if selected(WorkloadKind::Crash) { crash::run(candidates).await? } else { Vec::new() };
+
+    // This runs last, so that the cleanup of its abandoned claims cannot slow down another workload.
+    if selected(WorkloadKind::FlashSale) {
+        for (candidate, record) in candidates.iter().zip(&mut records) {
+            progress.set_message(escaped(&candidate.name));
+            let results = flash_sale::run(&candidate.clients, args.duration).await;
+            record.flash_sale =
+                Some(results.map_err(|error| Exit::from(error).context(&candidate.name))?);
+            progress.inc(sale_steps);
+        }
+    }
     drop(progress);
+
     let mut crashes = crashes.into_iter();
     let services = candidates.iter().zip(records).map(|(candidate, record)| Service {
         name: candidate.name.clone(),
@@ -141,6 +156,7 @@ pub(super) async fn run(args: &CompareArgs, candidates: &[Candidate]) -> Result<
             uncontended: summarize(record.uncontended),
             contended: summarize(record.contended),
             hot_key: record.hot_key,
+            flash_sale: record.flash_sale,
             handover: record.handovers.report(),
             crash: crashes.next(),
         },
@@ -194,7 +210,7 @@ async fn run_round(
             WorkloadKind::Handover => {
                 record.handovers.round_with_operation_counts(clients, time).await?;
             }
-            WorkloadKind::HotKey | WorkloadKind::Crash => {}
+            WorkloadKind::HotKey | WorkloadKind::FlashSale | WorkloadKind::Crash => {}
         }
     }
     Ok(())

@@ -136,7 +136,7 @@ fn charts(report: &Report, workload: WorkloadKind) -> Markup {
             WorkloadKind::Uncontended => (results.uncontended.as_ref(), None),
             WorkloadKind::Contended => (results.contended.as_ref(), None),
             WorkloadKind::Handover => (None, results.handover.as_ref()),
-            WorkloadKind::HotKey | WorkloadKind::Crash => (None, None),
+            WorkloadKind::HotKey | WorkloadKind::FlashSale | WorkloadKind::Crash => (None, None),
         };
         rates.extend(cycles.map(|cycles| (name, cycles.per_second)));
         latencies.extend(cycles.map(|cycles| (name, &cycles.acquire_us)));

@@ -4,7 +4,9 @@ use super::{html, markdown, sections, text};
 use crate::cli::commands::compare::baseline::{Comparison, compare_reports};
 use crate::cli::commands::compare::deployment::{Deployment, Server, Setting, Warning};
 use crate::cli::commands::compare::fault_report::{Hold, Observed, Outcome, Timeline, Trial};
-use crate::cli::commands::compare::report::{GOLDEN, HotKeyResults, Report, Violations};
+use crate::cli::commands::compare::report::{
+    FlashSaleResults, GOLDEN, HotKeyResults, Report, Violations,
+};
 
 fn golden() -> Report {
     serde_json::from_str(GOLDEN).unwrap()
@@ -123,6 +125,28 @@ fn starvation_is_reported_but_is_not_a_violation() {
 fn two_holders_of_the_hot_key_are_a_violation() {
     let report = with_hot_key(Violations { two_holders: 1, fences_out_of_order: 0 });
     assert_in_order(&pages(&report, &[]), &["SAFETY VIOLATION on sqlite", "1 in 1585 grants"]);
+}
+
+#[test]
+fn a_flash_sale_is_reported_and_checked_for_two_holders() {
+    for (two_holders, summary) in [(0, "No safety violation"), (1, "SAFETY VIOLATION on sqlite")] {
+        let mut report = golden();
+        report.services[0].workloads.flash_sale = Some(FlashSaleResults {
+            requests_per_second: 400,
+            hold_ms: 5,
+            timeout_ms: 1000,
+            count: 400,
+            per_second: 133.3,
+            timeouts: 812,
+            fairness: 0.8,
+            shares: vec![300, 100],
+            faults: Violations { two_holders, fences_out_of_order: 0 },
+        });
+
+        let checked = format!("{two_holders} in 1485 grants");
+        let title = "Flash sale: 400 requests/s from 2 clients, 5 ms hold, 1.0 s timeout";
+        assert_in_order(&pages(&report, &[]), &[summary, &checked, title, "133", "812", "0.80"]);
+    }
 }
 
 #[test]

@@ -40,6 +40,7 @@ pub(in crate::cli::commands::compare) fn sections(
         workloads::uncontended(report),
         workloads::contended(report),
         workloads::hot_key(report),
+        workloads::flash_sale(report),
         workloads::handover(report),
         workloads::crash_recovery(report),
         capabilities("Capabilities: guarantees", &GUARANTEES, report),

@@ -7,6 +7,7 @@ use crate::cli::commands::compare::report::{Crashes, Cycles, Percentiles, Report
 
 const THROUGHPUT: Note = ("cycles/s", "acquire-and-release cycles per second, over all tasks");
 const PERCENTILES: Note = ("p50, p99, p99.9", "latency percentiles; a dash means too few samples");
+const TIMEOUTS: Note = ("timeouts", "acquires that did not get the key within the timeout");
 const FAIRNESS: Note =
     ("fairness", "Jain's index: 1 if n clients share the grants equally, 1/n if one gets all");
 
@@ -14,7 +15,8 @@ pub(super) fn safety(report: &Report) -> Option<Section> {
     let notes = [
         (
             "two holders",
-            "grants of a key that was still held, in the contended, hot-key and crash workloads",
+            "grants of a key that was still held, in the contended, hot-key, flash-sale and crash \
+             workloads",
         ),
         ("tokens out of order", "grants whose fencing token did not increase, in all workloads"),
     ];
@@ -84,7 +86,7 @@ pub(super) fn hot_key(report: &Report) -> Option<Section> {
     let notes = [
         THROUGHPUT,
         ("longest wait", "the duration of the slowest acquire, including those that timed out"),
-        ("timeouts", "acquires that did not get the key within the timeout"),
+        TIMEOUTS,
         FAIRNESS,
     ];
     table(&title, &notes.map(|(column, _)| column), &notes, report, |service| {
@@ -94,6 +96,34 @@ pub(super) fn hot_key(report: &Report) -> Option<Section> {
             format_micros(results.longest_wait_us as f64).into(),
             results.timeouts.to_string().into(),
             format!("{:.2}", results.fairness).into(),
+        ])
+    })
+}
+
+pub(super) fn flash_sale(report: &Report) -> Option<Section> {
+    let settings =
+        report.services.iter().find_map(|service| service.workloads.flash_sale.as_ref())?;
+    let title = format!(
+        "Flash sale: {} requests/s from {} clients, {} ms hold, {} timeout",
+        settings.requests_per_second,
+        report.tasks,
+        settings.hold_ms,
+        format_millis(settings.timeout_ms),
+    );
+    let notes = [
+        ("grants/s", "grants per second over all clients, after the queue of waiters has filled"),
+        TIMEOUTS,
+        FAIRNESS,
+    ];
+
+    table(&title, &notes.map(|(column, _)| column), &notes, report, |service| {
+        let results = service.workloads.flash_sale.as_ref()?;
+        let fairness =
+            if results.count > 0 { Some(format!("{:.2}", results.fairness)) } else { None };
+        Some(vec![
+            format!("{:.0}", results.per_second).into(),
+            results.timeouts.to_string().into(),
+            or_dash(fairness),
         ])
     })
 }
