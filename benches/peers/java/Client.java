@@ -1,3 +1,4 @@
+import java.time.Duration;
 import java.util.concurrent.TimeUnit;
 import org.apache.curator.framework.CuratorFrameworkFactory;
 import org.apache.curator.framework.recipes.locks.InterProcessMutex;
@@ -11,7 +12,11 @@ interface Client {
     int TIMEOUT_SECONDS = 20;
 
     /** Returns a guard that the same thread must close, or null after a timeout. */
-    AutoCloseable acquire(String key) throws Exception;
+    AutoCloseable acquire(String key, Duration timeout) throws Exception;
+
+    default AutoCloseable acquire(String key) throws Exception {
+        return acquire(key, Duration.ofSeconds(TIMEOUT_SECONDS));
+    }
 
     static Client connect(String kind, String address, int ttlMillis) throws InterruptedException {
         return switch (kind) {
@@ -28,9 +33,9 @@ interface Client {
         config.setNettyThreads(Runtime.getRuntime().availableProcessors());
         config.useSingleServer().setAddress(url);
         var redisson = Redisson.create(config);
-        return key -> {
+        return (key, timeout) -> {
             var lock = redisson.getLock("redisson:" + key);
-            return lock.tryLock(TIMEOUT_SECONDS, TimeUnit.SECONDS) ? lock::unlock : null;
+            return lock.tryLock(timeout.toMillis(), TimeUnit.MILLISECONDS) ? lock::unlock : null;
         };
     }
 
@@ -41,9 +46,9 @@ interface Client {
         if (!curator.blockUntilConnected(TIMEOUT_SECONDS, TimeUnit.SECONDS)) {
             throw new IllegalStateException("connection to " + address + " timed out");
         }
-        return key -> {
+        return (key, timeout) -> {
             var mutex = new InterProcessMutex(curator, "/curator-" + key);
-            return mutex.acquire(TIMEOUT_SECONDS, TimeUnit.SECONDS) ? mutex::release : null;
+            return mutex.acquire(timeout.toMillis(), TimeUnit.MILLISECONDS) ? mutex::release : null;
         };
     }
 }

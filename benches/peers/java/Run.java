@@ -104,14 +104,17 @@ final class Run {
     private void hold() {
         reportEvent();
         if (work.hold() > 0) {
-            // Thread.sleep would round the hold to whole milliseconds.
             long jitter = ThreadLocalRandom.current().nextLong(1_000_000);
-            long end = System.nanoTime() + (long) (work.hold() * 1e9) + jitter;
-            for (long left; (left = end - System.nanoTime()) > 0; ) {
-                LockSupport.parkNanos(left);
-            }
+            sleepUntil(System.nanoTime() + (long) (work.hold() * 1e9) + jitter);
         }
         reportEvent();
+    }
+
+    /** Unlike {@code Thread.sleep}, this does not round to whole milliseconds. */
+    static void sleepUntil(long nanoTime) {
+        for (long left; (left = nanoTime - System.nanoTime()) > 0; ) {
+            LockSupport.parkNanos(left);
+        }
     }
 
     private synchronized void leave(String key) {

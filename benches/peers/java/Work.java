@@ -26,7 +26,7 @@ record Work(
                 Boolean.parseBoolean(field(json, "report_events")));
     }
 
-    private static String field(String json, String name) {
+    static String field(String json, String name) {
         var matcher = Pattern.compile('"' + name + "\":\\s*([^,}\\s]+)").matcher(json);
         if (!matcher.find()) {
             throw new IllegalArgumentException("the workload has no field " + name);

@@ -25,7 +25,17 @@ final class Worker {
         // An empty line signals readiness.
         System.out.println();
         for (var lines = new Scanner(System.in); lines.hasNextLine(); ) {
-            var work = Work.parse(lines.nextLine());
+            var line = lines.nextLine();
+            if (FlashSale.isSchedule(line)) {
+                var sale = new FlashSale(line);
+                while (clients.size() < sale.clients()) {
+                    clients.add(Client.connect(kind, address, ttlMillis));
+                }
+                System.out.println(sale.execute(clients.subList(0, sale.clients()), threads));
+                continue;
+            }
+
+            var work = Work.parse(line);
             while (work.separateClients() && clients.size() < work.tasks()) {
                 clients.add(Client.connect(kind, address, ttlMillis));
             }

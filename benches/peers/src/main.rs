@@ -2,6 +2,7 @@
 
 mod chart;
 mod faults;
+mod flash_sale;
 mod peers;
 mod process;
 mod stores;
@@ -10,12 +11,14 @@ mod toolchain;
 mod work;
 mod worker;
 
+use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
 
 use faults::Trial;
+use flash_sale::Plan;
 use peers::lockkit::version;
 use process::{Peer, Process};
 use stores::STORES;
@@ -28,12 +31,16 @@ const TTL: Duration = Duration::from_secs(30);
 
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/throughput.svg");
 
+/// Limits the flash sale to one short round.
+const SHORT_FLAG: &str = "--short";
+
 const EXIT_USAGE: u8 = 64;
 
 /// The peers that use one server. The first is the baseline: a minimal lock that the other peers
 /// are compared with.
 struct Group {
     title: String,
+    address: SocketAddr,
     candidates: Vec<Candidate>,
     /// Stops the server when dropped.
     _server: Box<dyn Send>,
@@ -43,15 +50,32 @@ struct Candidate {
     peer: Peer,
     /// One record for each of the [`WORKLOADS`].
     records: [Record; WORKLOADS.len()],
+    /// One record for each of the [`flash_sale::INSTANCES`].
+    sales: [Record; flash_sale::INSTANCES.len()],
     trials: Vec<Trial>,
     /// Why the peer's worker could not be started.
     error: Option<String>,
+}
+
+impl Candidate {
+    /// Starts the worker of `peer` for this candidate, or records why that failed.
+    async fn start(&mut self, peer: &Peer) -> Option<Process> {
+        match peer.start(TTL).await {
+            Ok(process) => Some(process),
+            Err(error) => {
+                eprintln!("skipping {}: {error}; see README.md", peer.name);
+                self.error = Some(error);
+                None
+            }
+        }
+    }
 }
 
 impl Group {
     /// `url` is the server's lockkit URL. Each entry of `peers` is a name, a kind and an address.
     async fn new(
         name: &str,
+        address: SocketAddr,
         server: impl Send + 'static,
         url: &str,
         peers: &[(&'static str, &'static str, &str)],
@@ -59,11 +83,12 @@ impl Group {
         let candidates = peers.iter().map(|&(name, kind, address)| Candidate {
             peer: Peer { name, kind, address: address.to_owned() },
             records: Default::default(),
+            sales: Default::default(),
             trials: Vec::new(),
             error: None,
         });
         let title = format!("{name} {}", version(url).await);
-        Self { title, candidates: candidates.collect(), _server: Box::new(server) }
+        Self { title, address, candidates: candidates.collect(), _server: Box::new(server) }
     }
 }
 
@@ -77,26 +102,26 @@ async fn main() -> ExitCode {
         worker::serve(async || peers::open(kind, address, Duration::from_secs(ttl)).await).await;
         return ExitCode::SUCCESS;
     }
-    let known = [&STORES[..], &WORKLOAD_NAMES].concat();
+    let known = [&STORES[..], &WORKLOAD_NAMES, &[SHORT_FLAG]].concat();
     if let Some(unknown) = args.iter().find(|arg| !known.contains(arg)) {
-        eprintln!("unknown store or workload `{unknown}`; expected any of: {}", known.join(", "));
+        eprintln!("unknown argument `{unknown}`; expected any of: {}", known.join(", "));
         return ExitCode::from(EXIT_USAGE);
     }
     let mut groups = Vec::new();
     for store in select(&STORES, &args) {
         groups.push(stores::start(store).await);
     }
+
     let workloads = select(&WORKLOAD_NAMES, &args);
-    let processes = start_workers(&mut groups).await;
-    run_rounds(processes, &workloads).await;
-    print!("{}{}", table::one_client(&groups), table::separate_clients(&groups));
-    if let Some(svg) = groups.iter().find_map(chart::scaling) {
-        std::fs::write(CHART, svg).expect("failed to write the chart");
+    if workloads != [flash_sale::NAME] {
+        run_on_loopback(&mut groups, &workloads).await;
     }
-    if workloads.contains(&"faults") {
-        run_fault_trials(&mut groups).await;
+    if workloads.contains(&flash_sale::NAME) {
+        let plan = if args.contains(&SHORT_FLAG) { Plan::SHORT } else { Plan::FULL };
+        flash_sale::run(&mut groups, &plan).await;
+        print!("{}", table::flash_sale(&groups));
     }
-    print!("{}", table::faults(&groups));
+
     let mut exit = ExitCode::SUCCESS;
     for Candidate { peer, error, .. } in groups.iter().flat_map(|group| &group.candidates) {
         if let Some(error) = error {
@@ -105,6 +130,21 @@ async fn main() -> ExitCode {
         }
     }
     exit
+}
+
+/// Runs the workloads in which the peers connect directly to their servers, and prints the results.
+async fn run_on_loopback(groups: &mut [Group], workloads: &[&str]) {
+    let processes = start_workers(groups).await;
+    run_rounds(processes, workloads).await;
+    print!("{}{}", table::one_client(groups), table::separate_clients(groups));
+    if let Some(svg) = groups.iter().find_map(chart::scaling) {
+        std::fs::write(CHART, svg).expect("failed to write the chart");
+    }
+
+    if workloads.contains(&"faults") {
+        run_fault_trials(groups).await;
+    }
+    print!("{}", table::faults(groups));
 }
 
 /// Returns the `names` that occur in `args`, or all of them if none does.
@@ -117,12 +157,9 @@ fn select(names: &[&'static str], args: &[&str]) -> Vec<&'static str> {
 async fn start_workers(groups: &mut [Group]) -> Vec<(&mut Candidate, Process)> {
     let mut processes = Vec::new();
     for candidate in groups.iter_mut().flat_map(|group| &mut group.candidates) {
-        match candidate.peer.start(TTL).await {
-            Ok(process) => processes.push((candidate, process)),
-            Err(error) => {
-                eprintln!("skipping {}: {error}; see README.md", candidate.peer.name);
-                candidate.error = Some(error);
-            }
+        let peer = candidate.peer.clone();
+        if let Some(process) = candidate.start(&peer).await {
+            processes.push((candidate, process));
         }
     }
     processes

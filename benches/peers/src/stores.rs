@@ -33,7 +33,7 @@ async fn redis() -> Group {
         ("Redisson", "redisson", url),
         ("redsync", "redsync", url),
     ];
-    Group::new("Redis", server, url, &peers).await
+    Group::new("Redis", server.address(), server, url, &peers).await
 }
 
 async fn etcd() -> Group {
@@ -46,7 +46,7 @@ async fn etcd() -> Group {
         ("etcd's lock RPC", "lock-rpc", address),
         ("etcd's Go client", "etcd-go", address),
     ];
-    Group::new("etcd", server, url, &peers).await
+    Group::new("etcd", server.address(), server, url, &peers).await
 }
 
 async fn zookeeper() -> Group {
@@ -60,7 +60,7 @@ async fn zookeeper() -> Group {
         ("kazoo", "kazoo", address),
         ("Curator", "curator", address),
     ];
-    Group::new("ZooKeeper", server, url, &peers).await
+    Group::new("ZooKeeper", server.address(), server, url, &peers).await
 }
 
 async fn postgres() -> Group {
@@ -73,7 +73,7 @@ async fn postgres() -> Group {
         ("lockkit, strategy=advisory", "lockkit", advisory),
         ("sqlx's advisory lock", "sqlx", url),
     ];
-    Group::new("PostgreSQL", server, url, &peers).await
+    Group::new("PostgreSQL", server.address(), server, url, &peers).await
 }
 
 async fn kubernetes() -> Group {
@@ -85,5 +85,5 @@ async fn kubernetes() -> Group {
         ("lockkit", "lockkit", url),
         ("kube-lease-manager", "kube-lease-manager", kubeconfig),
     ];
-    Group::new("Kubernetes", server, url, &peers).await
+    Group::new("Kubernetes", server.address(), server, url, &peers).await
 }

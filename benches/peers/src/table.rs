@@ -19,6 +19,8 @@ pub struct Record {
     rates: Vec<f64>,
     /// Jain's index of each round.
     fairness: Vec<f64>,
+    /// The smallest percentage of the grants that a task or client received, in each round.
+    smallest_shares: Vec<f64>,
     /// The median wait of each round, in milliseconds.
     median_waits: Vec<f64>,
     /// The longest wait of each round, in milliseconds.
@@ -35,6 +37,7 @@ impl Default for Record {
         Self {
             rates: Vec::new(),
             fairness: Vec::new(),
+            smallest_shares: Vec::new(),
             median_waits: Vec::new(),
             longest_waits: Vec::new(),
             waits: Histogram::new_with_max(60_000_000, 3).expect("invalid histogram bounds"),
@@ -52,6 +55,11 @@ impl Record {
         if measured {
             self.rates.push(sample.cycles as f64 / sample.seconds);
             self.fairness.extend(fairness(&sample.shares));
+            if let Some(smallest) = sample.shares.iter().min()
+                && sample.cycles > 0
+            {
+                self.smallest_shares.push(100.0 * *smallest as f64 / sample.cycles as f64);
+            }
             let millis: Vec<_> = sample.waits.iter().map(|wait| *wait as f64 / 1e3).collect();
             self.median_waits.extend(median(&millis));
             self.longest_waits.extend(millis.into_iter().reduce(f64::max));
@@ -152,6 +160,27 @@ pub fn separate_clients(groups: &[Group]) -> String {
     })
 }
 
+/// Formats the table of the `flash-sale` workload.
+pub fn flash_sale(groups: &[Group]) -> String {
+    let header = [
+        "1 instance: grants/s",
+        "3 instances: grants/s",
+        "smallest share (%)",
+        "safety violations",
+    ];
+    render(groups, "Flash sale", header, |candidate, _| {
+        let [one, three] = &candidate.sales;
+        let mut faults = one.faults;
+        faults += three.faults;
+        [
+            spread(&one.rates, 1),
+            spread(&three.rates, 1),
+            spread(&three.smallest_shares, 0),
+            one.if_measured(faults.overlaps + faults.disorders),
+        ]
+    })
+}
+
 /// Formats the crash recovery and safety table.
 pub fn faults(groups: &[Group]) -> String {
     let header = [
@@ -194,7 +223,7 @@ pub fn faults(groups: &[Group]) -> String {
 }
 
 /// Formats one row per peer that ran. `row` receives the peer and the baseline of its group.
-/// Columns without any value are omitted, and so is a table without columns.
+/// Rows and columns without any value are omitted, and so is a table without columns.
 fn render<const N: usize>(
     groups: &[Group],
     title: &str,
@@ -208,6 +237,9 @@ fn render<const N: usize>(
         rows.push(line(&format!("**{}**", group.title), header.map(|_| String::new())));
         for candidate in group.candidates.iter().filter(|candidate| candidate.error.is_none()) {
             let cells = row(candidate, &group.candidates[0]);
+            if cells.iter().all(Option::is_none) {
+                continue;
+            }
             has_value.iter_mut().zip(&cells).for_each(|(any, cell)| *any |= cell.is_some());
             let cells = cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()));
             rows.push(line(candidate.peer.name, cells));

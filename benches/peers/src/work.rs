@@ -5,6 +5,8 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use crate::flash_sale;
+
 /// The number of tasks that every peer supports.
 pub const MAX_TASKS: usize = 16;
 
@@ -12,10 +14,10 @@ pub const MAX_TASKS: usize = 16;
 const SHORT_ROUND: f64 = 0.15;
 
 /// The names that select workloads on the command line.
-pub const WORKLOAD_NAMES: [&str; 6] =
-    ["uncontended", "scaling", "contended", "handover", "hot-key", "faults"];
+pub const WORKLOAD_NAMES: [&str; 7] =
+    ["uncontended", "scaling", "contended", "handover", "hot-key", "faults", flash_sale::NAME];
 
-/// The workloads without faults. Those that take long with a polling lock run in fewer rounds.
+/// The closed-loop workloads. Those that take long with a polling lock run in fewer rounds.
 pub const WORKLOADS: [Workload; 11] = [
     Workload { name: "uncontended", work: Work::uncontended(1), rounds: 7 },
     Workload { name: "uncontended", work: Work { main: true, ..Work::uncontended(1) }, rounds: 7 },
