@@ -331,7 +331,7 @@ impl Core {
 
     /// Returns the number of waiters in this client's local queues.
     pub fn waiting(&self) -> usize {
-        self.0.client.queue.len()
+        self.0.client.queues.waiting()
     }
 
     /// The counter for the client's batches of acquires and releases.
@@ -459,7 +459,7 @@ impl Core {
             Err(invalid) => return Acquire::invalid(invalid),
         };
         let mut floor = FenceFloor::new(self, &claim.key, claim.token);
-        if options.resumes || options.reentrant_in_store {
+        if options.resumes || options.stored_owner.is_some() {
             floor = floor.unchecked();
         }
         let contender = self.0.settings.fence_offset.wrap(contender);

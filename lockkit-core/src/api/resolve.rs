@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::label::default_label;
 use crate::backend::{Claim, Settings};
 use crate::machine::{LeaseLength, Options};
-use crate::types::{Capabilities, Error, Key, Mode, Request, Result};
+use crate::types::{Capabilities, Error, Key, LeaseKind, Mode, Request, Result};
 
 /// Longer than any realistic lease, and short enough not to overflow any store's time arithmetic.
 pub(crate) const MAX_LEASE: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -66,6 +66,7 @@ pub(crate) fn resolve(
     claim.op_timeout = op_timeout.min(ttl);
     let options = Options {
         key: claim.key.clone(),
+        token: claim.token,
         mode: claim.mode,
         ttl,
         wait: request.wait.unwrap_or(settings.wait),
@@ -78,8 +79,10 @@ pub(crate) fn resolve(
         max_hold: request.max_hold,
         stop_margin,
         poll: settings.poll,
+        may_go_quiet: settings.may_go_quiet(),
         store_has_queue: capabilities.fair,
-        reentrant_in_store: claim.owner.is_some() && capabilities.stored_reentrancy,
+        is_held_by_connection: capabilities.lease == LeaseKind::Connection,
+        stored_owner: if capabilities.stored_reentrancy { claim.owner.clone() } else { None },
         resumes: false,
         is_campaign: request.is_campaign,
         late_effects: ttl,
@@ -92,7 +95,7 @@ mod tests {
     use std::num::NonZeroU32;
 
     use super::*;
-    use crate::types::{Consistency, LeaseKind};
+    use crate::types::Consistency;
 
     fn error_for(request: Request) -> String {
         let backend = Capabilities::new("bare", Consistency::Ap("never"), LeaseKind::Expires);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::backend::FenceOffset;
 use crate::backend::url::Params;
-use crate::machine::timing::{DEFAULT_POLL_MAX, default_op_timeout};
+use crate::machine::timing::{DEFAULT_POLL_MAX, DEFAULT_POLL_MIN, default_op_timeout};
 use crate::types::{Check, Error, Request, Result, Wait};
 
 /// A client's defaults for the options that a [`Request`] does not set.
@@ -22,8 +22,8 @@ pub struct Settings {
     /// The minimum and maximum interval at which a waiter polls the store, in addition to any
     /// release notifications. Intervals are randomized and grow over time. Default: 100 to 500 ms.
     ///
-    /// A waiter that other clients overtake temporarily polls up to 20 times as often. With the default
-    /// maximum, a long wait polls about twice per TTL while notifications work.
+    /// A waiter that other clients overtake temporarily polls up to 20 times as often. A long wait polls
+    /// about twice per TTL while notifications work, unless you change the maximum or set it in the URL.
     pub poll: (Duration, Duration),
     /// How much earlier a holder considers its lock lost. See [`Request::stop_margin`]. Default: zero.
     pub stop_margin: Duration,
@@ -31,6 +31,8 @@ pub struct Settings {
     pub fence_offset: FenceOffset,
     /// One bit for each check whose warnings are suppressed.
     pub(crate) acknowledged: u64,
+    /// Whether the URL has `poll_max`, which may equal the default.
+    has_poll_max: bool,
 }
 
 impl Settings {
@@ -63,6 +65,7 @@ impl Settings {
         }
         if let Some(max) = params.duration("poll_max")? {
             self.poll.1 = max;
+            self.has_poll_max = true;
         }
         if let Some(margin) = params.duration("stop_margin")? {
             self.stop_margin = margin;
@@ -81,6 +84,11 @@ impl Settings {
             ));
         }
         Ok(self)
+    }
+
+    /// Whether a waiter whose notifications work may exceed the longest poll interval.
+    pub(crate) fn may_go_quiet(&self) -> bool {
+        !self.has_poll_max && self.poll.1 == DEFAULT_POLL_MAX
     }
 
     /// The `op_timeout` of a claim with this `ttl`, unless its request sets one.
@@ -111,10 +119,11 @@ impl Default for Settings {
             ttl: Duration::from_secs(30),
             wait: Wait::Within(Duration::from_secs(5)),
             op_timeout: None,
-            poll: (Duration::from_millis(100), DEFAULT_POLL_MAX),
+            poll: (DEFAULT_POLL_MIN, DEFAULT_POLL_MAX),
             stop_margin: Duration::ZERO,
             fence_offset: FenceOffset::ZERO,
             acknowledged: 0,
+            has_poll_max: false,
         }
     }
 }

@@ -5,7 +5,7 @@ use std::task::{Context, Poll, Waker, ready};
 
 use super::claim::State;
 use super::{ClaimHandle, LiveClaim};
-use crate::machine::{Acquired, Input, Options, Status};
+use crate::machine::{Acquired, Input, Status};
 use crate::runtime::background;
 use crate::types::{BootInstant, Error, EventKind, Result};
 
@@ -23,8 +23,7 @@ impl LiveClaim {
                 }
                 Ok(None) => self.update(|state, now| {
                     state.span = self.client.events.caller_span();
-                    state.machine.handle(now, self.first_input(state.machine.options()));
-                    self.yield_if_due(state, now, false);
+                    self.start_in_queue(state, now);
                     self.start_inline(state, now)
                 }),
                 Err(error) => {
@@ -47,7 +46,7 @@ impl LiveClaim {
 
     fn explain(&self, mut error: Error) -> Error {
         if let Error::NotAcquired(busy) = &mut error {
-            busy.held_by_this_client = self.client.held.contains(&self.claim.key);
+            busy.held_by_this_client = self.client.queues.is_held(&self.claim.key);
         }
         error
     }
@@ -68,23 +67,6 @@ impl LiveClaim {
             return Err(Error::closed());
         }
         background::get_or_start().map(drop)
-    }
-
-    /// Decides whether the claim makes an attempt now or queues behind this client's other waiters.
-    fn first_input(&self, options: &Options) -> Input {
-        let Some(first) = self.client.queue.first(&options.key).filter(|_| !options.resumes) else {
-            return Input::Start { behind_waiters: false };
-        };
-        let waits_for_limit = first.mode.differs_in_limit(options.mode) && !options.is_try();
-        if !first.mode.same_family(options.mode) && !waits_for_limit {
-            return Input::Reject(Error::other_family(&options.key, first.mode, options.mode));
-        }
-        // The queued waiters may be waiting for this claim's owner, so a re-entrant claim may
-        // bypass the queue. It queues if a local release has reserved the key for the first waiter.
-        // Otherwise an owner that releases and acquires in a loop would starve the waiters.
-        let may_overtake =
-            options.reentrant_in_store && (options.is_try() || !first.has_reservation());
-        Input::Start { behind_waiters: !may_overtake }
     }
 
     fn collect(

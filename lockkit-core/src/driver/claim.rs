@@ -1,8 +1,8 @@
 //! The data of one claim that its caller, the background runtime and the watchdog share.
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio::sync::futures::Notified;
 
 use super::admission::Slot;
 use super::hold::Detach;
-use super::queue::QueueGuard;
+use super::queue::QueueEntry;
 use super::request::PendingRequest;
 use super::{ClaimHandle, Client};
 use crate::backend::{Claim, Contender, LossListener, Membership, SharedLease, Wake};
@@ -59,7 +59,9 @@ pub(super) struct State {
     pub(super) span: Option<CallerSpan>,
     /// The notification receiver from the last busy response, until the background task takes it.
     pub(super) notifications: Option<Wake>,
-    pub(super) queue_entry: Option<QueueGuard>,
+    pub(super) queue_entry: Option<QueueEntry>,
+    /// The claims whose turn has changed. They are woken once the mutex is unlocked.
+    pub(super) woken: Vec<Weak<LiveClaim>>,
     /// On re-entry, a handle to the claim that the owner already holds. The next poll of the
     /// acquire future returns it.
     pub(super) reentry: Option<ClaimHandle>,
@@ -96,6 +98,7 @@ impl LiveClaim {
             span: None,
             notifications: None,
             queue_entry: None,
+            woken: Vec::new(),
             reentry: None,
             session: None,
             membership: None,

@@ -8,10 +8,8 @@ use tokio::sync::Notify;
 
 use super::admission::Admission;
 use super::flights::Flights;
-use super::held::HeldClaims;
 use super::owners::Owners;
-use super::queue::LocalQueue;
-use super::slices::TimeSlices;
+use super::queue::Queues;
 use super::watches::Watches;
 use crate::events::Emitter;
 use crate::runtime::{PendingWork, Scheduler};
@@ -26,12 +24,10 @@ pub(crate) struct Client {
     pub(crate) cleanups: PendingWork,
     /// The candidates for leadership, which `close` withdraws.
     pub(crate) campaigns: PendingWork,
-    pub(crate) queue: LocalQueue,
-    pub(crate) held: HeldClaims,
+    pub(crate) queues: Queues,
     pub(crate) flights: Flights,
     pub(crate) watches: Watches,
     pub(super) owners: Owners,
-    pub(super) slices: TimeSlices,
     pub(super) admission: Admission,
     /// Notified when the client is closed.
     pub(super) closing: Notify,
@@ -63,12 +59,10 @@ impl Client {
             events: Emitter::new(backend),
             cleanups: PendingWork::default(),
             campaigns: PendingWork::default(),
-            queue: LocalQueue::default(),
-            held: HeldClaims::default(),
+            queues: Queues::default(),
             flights: Flights::default(),
             watches: Watches::default(),
             owners: Owners::default(),
-            slices: TimeSlices::default(),
             admission: Admission::new(max_latency),
             closing: Notify::new(),
             closed: AtomicBool::new(false),

@@ -130,7 +130,8 @@ impl Drop for FlightMember {
     fn drop(&mut self) {
         let turn = self.group.turn.lock().take_if(|(id, _)| *id == self.id);
         if turn.is_some() {
-            self.group.turn_ended.notify_one();
+            // A fill serves every member, and the newest one is the least likely to time out first.
+            self.group.turn_ended.notify_last();
         }
         let mut entries = self.flights.0.lock();
         let Some(entry) = entries.get_mut(&self.key) else { return };

@@ -1,205 +1,136 @@
-//! Orders the waiters of one client if the store has no queue. Only the first waiter sends attempts,
-//! so a hand-over costs one attempt per client instead of one per waiter.
+//! Connects each claim to the [queue](crate::machine::queue) of its key.
+//!
+//! Mutexes are locked in this order: the claim's, the map's, the queue's.
 
-use std::collections::{HashMap, VecDeque};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 
-use tokio::sync::Notify;
-
-use crate::types::{Key, Mode};
+use super::LiveClaim;
+use super::claim::State;
+use crate::machine::Status;
+use crate::machine::queue::{KeyQueue, Member};
+use crate::types::{BootInstant, Key};
 use crate::util::Mutex;
 
-/// One FIFO queue per key. The modes of its waiters are compatible, or differ only in their limit.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct LocalQueue(Arc<Mutex<HashMap<Key, VecDeque<Arc<QueueEntry>>>>>);
+/// How many keys without a claim keep their time slice. Losing one only postpones the next pause.
+const IDLE_KEYS: usize = 256;
 
-/// One waiter. `turn` and `stalled` change only under the queue's mutex.
+type SharedQueue = Arc<Mutex<KeyQueue<Weak<LiveClaim>>>>;
+
+/// The queues of the keys that one client is using, or has just used.
+#[derive(Debug, Default)]
+pub(crate) struct Queues {
+    by_key: Mutex<HashMap<Key, SharedQueue>>,
+    /// How many more claims must end before the idle keys are removed.
+    until_eviction: AtomicUsize,
+}
+
+/// A claim's part in the queue of its key, from its first poll until its release has ended.
 #[derive(Debug)]
 pub(super) struct QueueEntry {
-    queue: LocalQueue,
-    key: Key,
-    pub(super) mode: Mode,
-    /// Whether the waiter may send attempts.
-    turn: AtomicBool,
-    /// Whether its requests are slow or failing, which must not block the waiters after it.
-    stalled: AtomicBool,
-    /// Whether this client has started to release the key since the waiter's last response.
-    reservation: AtomicBool,
-    pub(super) turn_granted: Notify,
-    pub(super) key_released: Notify,
+    queue: SharedQueue,
+    member: Member,
 }
 
-/// Removes its entry from the queue when dropped.
-#[derive(Debug)]
-pub(super) struct QueueGuard(Arc<QueueEntry>);
-
-impl LocalQueue {
-    pub(super) fn join(&self, key: &Key, mode: Mode) -> QueueGuard {
-        let entry = Arc::new(QueueEntry {
-            queue: self.clone(),
-            key: key.clone(),
-            mode,
-            turn: AtomicBool::new(false),
-            stalled: AtomicBool::new(false),
-            reservation: AtomicBool::new(false),
-            turn_granted: Notify::new(),
-            key_released: Notify::new(),
-        });
-        let mut queues = self.0.lock();
-        let queue = queues.entry(key.clone()).or_default();
-        queue.push_back(Arc::clone(&entry));
-        assign_turns(queue);
-        QueueGuard(entry)
-    }
-
-    pub(super) fn first(&self, key: &Key) -> Option<Arc<QueueEntry>> {
-        self.0.lock().get(key)?.front().cloned()
-    }
-
-    /// Reserves `key`, which this client is about to release, for the waiters whose turn it is.
-    pub(super) fn reserve(&self, key: &Key) {
-        self.for_each_with_turn(key, |entry| entry.reservation.store(true, Ordering::Relaxed));
-    }
-
-    /// Reserves `key`, which this client has released, and wakes the waiters whose turn it is.
-    pub(super) fn notify(&self, key: &Key) {
-        self.for_each_with_turn(key, |entry| {
-            entry.reservation.store(true, Ordering::Relaxed);
-            entry.key_released.notify_one();
-        });
-    }
-
-    fn for_each_with_turn(&self, key: &Key, action: impl FnMut(&Arc<QueueEntry>)) {
-        let queues = self.0.lock();
-        queues.get(key).into_iter().flatten().take_while(|entry| entry.has_turn()).for_each(action);
-    }
-
+impl Queues {
     /// The number of waiters for all keys.
-    pub(crate) fn len(&self) -> usize {
-        self.0.lock().values().map(VecDeque::len).sum()
+    pub(crate) fn waiting(&self) -> usize {
+        self.by_key.lock().values().map(|queue| queue.lock().waiting()).sum()
     }
-}
 
-/// Gives a turn to every waiter up to and including the first that is not stalled, and revokes the
-/// others' turns. The cost does not depend on the length of the queue.
-fn assign_turns(queue: &VecDeque<Arc<QueueEntry>>) {
-    let mut gets_turn = true;
-    for entry in queue {
-        match (entry.turn.swap(gets_turn, Ordering::AcqRel), gets_turn) {
-            (false, true) => entry.turn_granted.notify_one(),
-            // Clear `stalled` with the turn, or all waiters would retry together after an outage.
-            (true, false) => entry.stalled.store(false, Ordering::Relaxed),
-            (true, true) => {}
-            (false, false) => return,
+    pub(crate) fn is_held(&self, key: &Key) -> bool {
+        self.by_key.lock().get(key).is_some_and(|queue| queue.lock().holders().next().is_some())
+    }
+
+    /// Notifies the holders of `key` that their leases have expired.
+    #[cfg(feature = "testing")]
+    pub(crate) fn expire(&self, key: &Key) {
+        let Some(queue) = self.by_key.lock().get(key).cloned() else { return };
+        let holders: Vec<_> = queue.lock().holders().cloned().collect();
+        for live in holders.iter().filter_map(Weak::upgrade) {
+            live.handle(crate::machine::Input::Expire);
         }
-        gets_turn &= entry.stalled.load(Ordering::Relaxed);
-    }
-}
-
-impl QueueEntry {
-    pub(super) fn has_turn(&self) -> bool {
-        self.turn.load(Ordering::Acquire)
     }
 
-    pub(super) fn has_reservation(&self) -> bool {
-        self.reservation.load(Ordering::Relaxed)
-    }
-
-    /// Records how the waiter's latest attempt went, and ends its reservation.
-    pub(super) fn set_stalled(&self, stalled: bool) {
-        self.reservation.store(false, Ordering::Relaxed);
-        if self.stalled.load(Ordering::Relaxed) == stalled {
+    /// The interval grows with the number of keys, so that the cost per claim is constant.
+    fn evict_if_due(&self, now: BootInstant) {
+        if self.until_eviction.fetch_sub(1, Ordering::Relaxed) != 0 {
             return;
         }
-        let queues = self.queue.0.lock();
-        // An attempt out of turn blocks no other waiter.
-        self.stalled.store(stalled && self.has_turn(), Ordering::Relaxed);
-        if let Some(queue) = queues.get(&self.key) {
-            assign_turns(queue);
-        }
+
+        let mut by_key = self.by_key.lock();
+        let mut idle = 0;
+        by_key.retain(|_, queue| {
+            if Arc::strong_count(queue) > 1 {
+                return true;
+            }
+            let is_kept = idle < IDLE_KEYS && queue.lock().is_worth_keeping(now);
+            idle += usize::from(is_kept);
+            is_kept
+        });
+        let interval = IDLE_KEYS.max(by_key.len() / 2);
+        by_key.shrink_to(interval * 4);
+        self.until_eviction.store(interval, Ordering::Relaxed);
     }
 }
 
-impl QueueGuard {
-    pub(super) fn entry(&self) -> &Arc<QueueEntry> {
-        &self.0
+impl LiveClaim {
+    /// Starts the acquire.
+    pub(super) fn start_in_queue(self: &Arc<Self>, state: &mut State, now: BootInstant) {
+        let key = self.claim.key.clone();
+        let queue = Arc::clone(self.client.queues.by_key.lock().entry(key).or_default());
+        let member = queue.lock().start(now, &mut state.machine);
+        state.queue_entry = Some(QueueEntry { queue, member });
+        self.sync_queue(state, now);
     }
-}
 
-impl Drop for QueueGuard {
-    fn drop(&mut self) {
-        let entry = &self.0;
-        let mut queues = entry.queue.0.lock();
-        let Some(queue) = queues.get_mut(&entry.key) else { return };
-        if let Some(index) = queue.iter().position(|other| Arc::ptr_eq(other, entry)) {
-            queue.remove(index);
+    /// A waiter leaves the queue before its caller sees the result. Otherwise the caller's next
+    /// acquire could find the key busy because of it.
+    pub(super) fn sync_queue(self: &Arc<Self>, state: &mut State, now: BootInstant) {
+        let Some(QueueEntry { queue, member }) = &mut state.queue_entry else { return };
+        if member.is_in_sync(&state.machine) {
+            return;
         }
-        assign_turns(queue);
-        if queue.is_empty() {
-            queues.remove(&entry.key);
+
+        let mut queue = queue.lock();
+        queue.sync(now, member, &mut state.machine, || Arc::downgrade(self));
+        queue.take_woken(&mut state.woken);
+        drop(queue);
+
+        let status = state.machine.status();
+        if status != Status::Waiting {
+            state.notifications = None;
+        }
+        if matches!(status, Status::Sweeping | Status::Finished) {
+            self.client.queues.evict_if_due(now);
+            state.queue_entry = None;
+        }
+    }
+
+    /// Passes on a notification from the store. The claim must be updated afterwards.
+    pub(super) fn notify_queue(&self, direct: bool) {
+        if let Some(QueueEntry { queue, member }) = &self.state.lock().queue_entry {
+            queue.lock().notify(self.now(), member, direct);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use super::*;
-
-    fn queue_of<const N: usize>() -> (LocalQueue, Key, [QueueGuard; N]) {
-        let (queue, key) = (LocalQueue::default(), Key::new("k").unwrap());
-        let guards = [(); N].map(|()| queue.join(&key, Mode::Exclusive));
-        (queue, key, guards)
-    }
-
-    fn turns<const N: usize>(guards: [&QueueGuard; N]) -> [bool; N] {
-        guards.map(|guard| guard.0.has_turn())
-    }
+    use super::IDLE_KEYS;
+    use crate::{DistributedLock as _, LockExt as _};
 
     #[tokio::test]
-    async fn turns_are_granted_in_order() {
-        let (queue, key, [a, b, c]) = queue_of();
-        assert_eq!(turns([&a, &b, &c]), [true, false, false]);
-        drop(b);
-        assert_eq!(turns([&c]), [false]);
-        drop(a);
-        assert_eq!(turns([&c]), [true]);
-        tokio::time::timeout(Duration::ZERO, c.0.turn_granted.notified()).await.unwrap();
-        drop(c);
-        assert!(queue.first(&key).is_none() && queue.len() == 0);
-    }
-
-    #[test]
-    fn a_stalled_waiter_lets_the_next_one_try() {
-        let (_, _, [a, b, c, d]) = queue_of();
-        a.0.set_stalled(true);
-        assert_eq!(turns([&a, &b, &c, &d]), [true, true, false, false]);
-        b.0.set_stalled(true);
-        assert_eq!(turns([&a, &b, &c, &d]), [true, true, true, false]);
-        a.0.set_stalled(false);
-        assert_eq!(turns([&a, &b, &c, &d]), [true, false, false, false]);
-        drop(a);
-        assert_eq!(turns([&b, &c, &d]), [true, false, false], "`b` is still marked as stalled");
-        b.0.set_stalled(true);
-        drop(c);
-        assert_eq!(turns([&d]), [true]);
-    }
-
-    #[test]
-    fn a_reservation_lasts_until_the_next_response() {
-        let (queue, key, [a, b]) = queue_of();
-        assert!(!a.0.has_reservation());
-        queue.notify(&key);
-        assert!(a.0.has_reservation() && !b.0.has_reservation());
-        a.0.set_stalled(false);
-        assert!(!a.0.has_reservation());
+    async fn idle_keys_are_forgotten() {
+        let lock = crate::Memory::new();
+        let guards = lock.all((0..5_000).map(|n| n.to_string())).await.unwrap();
+        guards.release().await.unwrap();
+        assert!(lock.core().client().queues.by_key.lock().len() <= IDLE_KEYS * 2);
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_waiter_has_left_the_queue_when_its_acquire_returns() {
-        use crate::{DistributedLock as _, LockExt as _};
         let lock = crate::Memory::new();
         for _ in 0..2_000 {
             let guard = lock.acquire("k").await.unwrap();

@@ -75,9 +75,6 @@ impl LiveClaim {
                 return None;
             }
             state.machine.handle(now, Input::Release { used: self.used.load(Ordering::Acquire) });
-            if state.machine.options().reentrant_in_store {
-                self.client.queue.reserve(&self.claim.key);
-            }
             if inline { self.start_inline(state, now) } else { None }
         })
     }

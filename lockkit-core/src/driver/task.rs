@@ -7,7 +7,6 @@ use std::sync::Arc;
 use super::LiveClaim;
 use super::admission::Turn;
 use super::claim::State;
-use super::queue::QueueEntry;
 use super::request::PendingRequest;
 use crate::backend::Wake;
 use crate::machine::{Input, Status};
@@ -15,38 +14,40 @@ use crate::types::BootInstant;
 
 enum Step {
     Send(PendingRequest),
-    Listen { new_receiver: Option<Wake>, entry: Option<Arc<QueueEntry>>, turn: Option<Arc<Turn>> },
+    Listen { new_receiver: Option<Wake>, turn: Option<Arc<Turn>> },
     Exit,
 }
 
 impl State {
-    /// Whether the task keeps running between requests, to wait for a notification, for admission or
-    /// for the client to close.
+    /// Whether the task keeps running between requests, to wait for its turn, a notification or
+    /// admission, or for the client to close.
     pub(super) fn task_listens(&self) -> bool {
-        matches!(self.machine.status(), Status::Waiting | Status::Sweeping) || self.queued.is_some()
+        match self.machine.status() {
+            Status::Waiting | Status::Sweeping => true,
+            Status::Attempting => self.handoff_at.is_none(),
+            _ => self.queued.is_some(),
+        }
     }
 }
 
 pub(super) async fn run(live: Arc<LiveClaim>) {
     let mut receiver = Wake::never();
-    let mut input = None;
     loop {
         // Created before the state is read, so that no change is missed.
         let closed = live.client.closing.notified();
         let owner_acquired = live.client.owners.acquired.notified();
         live.reenter_if_owner_holds();
-        match live.update(|state, now| live.next_step(state, now, input.take())) {
+        match live.update(|state, now| live.next_step(state, now)) {
             Step::Send(PendingRequest { operation, timeout, future }) => {
                 receiver = Wake::never();
                 live.complete(operation, future.finish(timeout).await, |_, _| ());
             }
-            Step::Listen { new_receiver, entry, turn } => {
+            Step::Listen { new_receiver, turn } => {
                 receiver = new_receiver.unwrap_or(receiver);
                 let direct = receiver.is_for_one_claim();
                 tokio::select! {
                     biased;
-                    () = receiver.woken() => input = Some(Input::Notified { direct }),
-                    notification = queue_changed(entry) => input = notification,
+                    () = receiver.woken() => live.notify_queue(direct),
                     () = decided(turn) => {}
                     () = live.wake_task.notified() => {}
                     () = owner_acquired, if live.claim.owner.is_some() => {}
@@ -58,44 +59,25 @@ pub(super) async fn run(live: Arc<LiveClaim>) {
     }
 }
 
-async fn queue_changed(entry: Option<Arc<QueueEntry>>) -> Option<Input> {
-    let Some(entry) = entry else { return pending().await };
-    tokio::select! {
-        () = entry.key_released.notified() => Some(Input::Notified { direct: false }),
-        () = entry.turn_granted.notified() => None,
-    }
-}
-
 async fn decided(turn: Option<Arc<Turn>>) {
     let Some(turn) = turn else { return pending().await };
     turn.decided().await;
 }
 
 impl LiveClaim {
-    fn next_step(
-        self: &Arc<Self>,
-        state: &mut State,
-        now: BootInstant,
-        input: Option<Input>,
-    ) -> Step {
-        let entry = state.queue_entry.as_ref().map(|guard| Arc::clone(guard.entry()));
-        let turn = entry.as_ref().map(|entry| Input::Turn(entry.has_turn()));
-        let closed = self.client.is_closed().then_some(Input::ClientClosed);
-        let notified = matches!(input, Some(Input::Notified { direct: false }));
-        let is_direct = matches!(input, Some(Input::Notified { direct: true }));
-        for input in [input, turn, closed].into_iter().flatten() {
-            state.machine.handle(now, input);
+    fn next_step(self: &Arc<Self>, state: &mut State, now: BootInstant) -> Step {
+        if self.client.is_closed() {
+            state.machine.handle(now, Input::ClientClosed);
         }
-        if !is_direct {
-            self.yield_if_due(state, now, notified);
-        }
+        self.sync_queue(state, now);
+
         let handed_off = state.parked.take_if(|_| state.handoff_at.is_none());
         let new_receiver = state.notifications.take();
         if let Some(request) = handed_off.or_else(|| self.take_request(state, now)) {
             Step::Send(request)
         } else if state.task_listens() {
             let turn = state.queued.as_ref().and_then(|slot| slot.turn.clone());
-            Step::Listen { new_receiver, entry, turn }
+            Step::Listen { new_receiver, turn }
         } else {
             state.task_running = false;
             Step::Exit

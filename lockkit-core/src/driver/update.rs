@@ -1,7 +1,7 @@
 //! Applies a state change, then brings timers, queues, sessions and tasks in line with the machine.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
 use super::claim::State;
@@ -37,23 +37,24 @@ impl LiveClaim {
 
         self.sync_session(&mut state, now);
         let deadline_shrank = self.publish_deadline(&state);
-        self.sync_queue(&mut state);
+        self.sync_queue(&mut state, now);
         state.leave_outdated_slot(now);
-        let deferred = self.apply_ordered_effects(&mut state, now);
+        let deferred = self.apply_ordered_effects(&mut state);
         let needs_task = self.sync_background(&mut state, now);
 
         // The rest can run application or backend code, so it happens after unlocking.
         let State { machine, caller, reentry, cleanup, campaign, handoff_at, .. } = &mut *state;
         let status = machine.status();
-        self.client.held.update(self, old_status, status);
-        let is_acquiring = matches!(status, Status::Attempting | Status::Waiting);
-        let caller_waits = !machine.can_collect() && (is_acquiring || handoff_at.is_some());
+        let caller_waits =
+            machine.is_undecided() || (handoff_at.is_some() && !machine.can_collect());
         let caller = caller.take_if(|_| !caller_waits);
         let reentry = reentry.take_if(|_| !machine.has_reentry());
         let cleanup = cleanup.take_if(|_| !delays_close(status));
-        let is_candidate = is_acquiring || matches!(status, Status::New | Status::Granted);
+        let is_candidate =
+            matches!(status, Status::New | Status::Attempting | Status::Waiting | Status::Granted);
         let campaign = campaign.take_if(|_| !is_candidate);
         let is_watched = state.is_watched;
+        let woken = std::mem::take(&mut state.woken);
         drop(state);
 
         // Notify first, so that the steps below cannot delay a loss notification.
@@ -68,6 +69,9 @@ impl LiveClaim {
         deferred.into_iter().for_each(|effect| self.apply_deferred(effect));
         if needs_task {
             self.client.scheduler.spawn(task::run(Arc::clone(self)));
+        }
+        for other in woken.iter().filter_map(Weak::upgrade) {
+            other.wake_task.notify_one();
         }
         drop((reentry, cleanup, campaign));
         wake(caller);
@@ -95,20 +99,9 @@ impl LiveClaim {
         deadline < self.deadline.swap(deadline, Ordering::AcqRel)
     }
 
-    /// A waiter leaves the queue before its caller sees the result. Otherwise the caller's next
-    /// acquire could find the key busy because of that entry.
-    fn sync_queue(&self, state: &mut State) {
-        if state.machine.status() != Status::Waiting {
-            state.queue_entry = None;
-            state.notifications = None;
-        } else if state.queue_entry.is_none() && state.machine.options().queues_locally() {
-            state.queue_entry = Some(self.client.queue.join(&self.claim.key, self.claim.mode));
-        }
-    }
-
     /// Applies the effects that must happen under the mutex to stay in order with later updates.
     /// Returns the remaining effects.
-    fn apply_ordered_effects(&self, state: &mut State, now: BootInstant) -> Vec<Effect> {
+    fn apply_ordered_effects(&self, state: &mut State) -> Vec<Effect> {
         use EventKind::{Acquired, Waiting};
         let mut deferred = Vec::new();
         for effect in state.machine.take_effects() {
@@ -117,13 +110,7 @@ impl LiveClaim {
                     CallerSpan::attribute(state.span.clone(), || self.emit(Waiting));
                 }
                 Effect::Emit(event @ Acquired { .. }) => self.emit(event),
-                Effect::Emit(_) | Effect::NotifyQueue | Effect::Extended | Effect::Overdue => {
-                    deferred.push(effect);
-                }
-                Effect::Stalled(stalled) => {
-                    state.queue_entry.iter().for_each(|guard| guard.entry().set_stalled(stalled));
-                }
-                Effect::Used(usage) => self.client.slices.record(&self.claim.key, now, usage),
+                Effect::Emit(_) | Effect::Extended | Effect::Overdue => deferred.push(effect),
             }
         }
         deferred
@@ -137,10 +124,8 @@ impl LiveClaim {
                 }
                 self.emit(event);
             }
-            Effect::NotifyQueue => self.client.queue.notify(&self.claim.key),
             Effect::Overdue => self.client.record_unavailable(),
             Effect::Extended => notify_all(&self.changed),
-            Effect::Stalled(_) | Effect::Used(_) => {}
         }
     }
 

@@ -13,9 +13,10 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use super::Client;
-use crate::backend::{Claim, Contender, Wake, Watched};
+use crate::backend::{Claim, Contender, Settings, Wake, Watched};
 use crate::machine::admission::{Demand, Priority, Rank};
-use crate::machine::{quiet_interval, timing};
+use crate::machine::queue::quiet_interval;
+use crate::machine::timing;
 use crate::types::{BootInstant, Error, Key, Result, Token};
 use crate::util::{Backoff, Mutex, jitter};
 
@@ -102,7 +103,7 @@ impl KeyWatch {
     /// its contender.
     pub(crate) fn start(
         &self,
-        poll: (Duration, Duration),
+        settings: &Settings,
         pool_size: usize,
         contend: impl FnOnce() -> (Claim, Box<dyn Contender>),
     ) {
@@ -116,7 +117,8 @@ impl KeyWatch {
             watch: Arc::clone(&self.watch),
             claim,
             contender,
-            backoff: Backoff::between(poll.0, poll.1),
+            backoff: Backoff::between(settings.poll.0, settings.poll.1),
+            may_go_quiet: settings.may_go_quiet(),
             backup_interval: POLL_INTERVAL_PER_KEY.saturating_mul(pool_size).min(MAX_POLL_INTERVAL),
         };
         let watch = Arc::clone(&self.watch);
@@ -183,6 +185,7 @@ struct Task {
     claim: Claim,
     contender: Box<dyn Contender>,
     backoff: Backoff,
+    may_go_quiet: bool,
     /// The shortest interval of the polls that back up notifications.
     backup_interval: Duration,
 }
@@ -258,7 +261,7 @@ impl Task {
 
     fn poll_delay(&mut self, wake: &Wake, free_in: Option<Duration>) -> Duration {
         let mut delay = self.backoff.next_delay();
-        if wake.is_reliable() {
+        if wake.is_reliable() && self.may_go_quiet {
             delay = delay.max(quiet_interval(self.claim.ttl, fastrand::f64()));
         } else if wake.can_wake() {
             delay = delay.max(jitter(self.backup_interval));

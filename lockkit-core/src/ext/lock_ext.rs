@@ -47,9 +47,10 @@ pub trait LockExt: DistributedLock {
     /// been stale. The call takes at most `op_timeout`, plus `connect_timeout` if that is longer.
     /// With `min_hold`, a slow connection gets at most half of that.
     ///
-    /// Returns `None` if the key is held, or if another task of this client is waiting for it. On
+    /// Returns `None` if the key is held, or if a conflicting task of this client is waiting for it. On
     /// backends with re-entrancy across processes, a request with an owner may bypass those
-    /// waiters.
+    /// waiters. If this client is still releasing the key, the call waits for that within its time
+    /// limit, and then fails with [`Error::Unavailable`].
     ///
     /// # Errors
     /// Same as [`acquire`](Self::acquire), except that a busy key is not an error.

@@ -235,7 +235,7 @@ impl Flight {
             waited: core.scheduler().now().since(self.started),
             last_error: outage,
             at_once: self.timeout == Some(Duration::ZERO),
-            held_by_this_client: core.client().held.contains(self.member.key()),
+            held_by_this_client: core.client().queues.is_held(self.member.key()),
             ..NotAcquired::new(self.member.key().clone())
         }))
     }

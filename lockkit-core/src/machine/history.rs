@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::admission::not_sent;
+use super::queue::Overlap;
 use super::{Options, timing};
 use crate::types::{BootInstant, Error, Failure, Holder, NotAcquired};
 use crate::util::rounded;
 
 #[derive(Debug)]
 pub(super) struct AttemptHistory {
-    started: BootInstant,
+    pub(super) started: BootInstant,
     pub(super) attempts: u32,
     /// Whether the `Waiting` event was emitted.
     pub(super) has_waited: bool,
@@ -24,15 +25,13 @@ pub(super) struct AttemptHistory {
     pub(super) other_limit: Option<Failure>,
     /// The send time and the duration of the successful attempt.
     pub(super) granted: (BootInstant, Duration),
-    /// The send time of the last attempt that found the key busy.
-    pub(super) refused_at: Option<BootInstant>,
-    /// The duration of that attempt.
+    /// Whether the store has refused an attempt.
+    was_refused: bool,
+    /// The duration of the last refused attempt.
     pub(super) refusal_took: Duration,
-    /// How many notifications of a release the waiter has received.
-    pub(super) notifications: u32,
+    /// Set if the last attempt was sent during a release of the same client, and has not failed.
+    pub(super) overlap: Option<Overlap>,
     holder: Option<Holder>,
-    /// When the waiter first saw that holder.
-    pub(super) holder_since: BootInstant,
 }
 
 impl AttemptHistory {
@@ -46,11 +45,10 @@ impl AttemptHistory {
             last_error: None,
             other_limit: None,
             granted: (started, Duration::ZERO),
-            refused_at: None,
+            was_refused: false,
             refusal_took: Duration::ZERO,
-            notifications: 0,
+            overlap: None,
             holder: None,
-            holder_since: started,
         }
     }
 
@@ -58,18 +56,12 @@ impl AttemptHistory {
         now.since(self.started)
     }
 
-    /// Returns whether the waiter was *overtaken*: the holder has changed since the last attempt.
-    /// An attempt that lost a race may not know the holder, which also counts as a change.
-    pub(super) fn record_busy(&mut self, now: BootInstant, holder: Option<Holder>) -> bool {
-        let [old, new] = [&self.holder, &holder].map(|holder| holder.as_ref()?.token);
+    pub(super) fn record_busy(&mut self, holder: Option<Holder>) {
         self.holder = holder;
-        if old != new {
-            self.holder_since = now;
-        }
         self.seen_busy = true;
+        self.was_refused = true;
         self.last_error = None;
         self.other_limit = None;
-        self.attempts > 1 && old != new
     }
 
     /// Records that the caller did not poll its future in time to receive a granted lock. This
@@ -107,7 +99,10 @@ impl AttemptHistory {
                 )))
             }
             // The waiter ahead of this one may not have been admitted either.
-            (_, Some(queued)) if is_failure(queued, self.refused_at.is_some()) => Some(not_sent()),
+            (_, Some(queued)) if is_failure(queued, self.was_refused) => Some(not_sent()),
+            _ if !self.seen_busy && self.last_error.is_none() => Some(Error::unavailable(
+                "the timeout elapsed before the store could decide; this client may still be releasing the key",
+            )),
             _ => None,
         };
         if let Some(error) = error {

@@ -8,7 +8,7 @@ pub(super) struct InDoubtRequests {
     count: u32,
     last_failure: Option<BootInstant>,
     /// Whether the store acknowledged a grant.
-    granted: bool,
+    pub(super) granted: bool,
 }
 
 impl InDoubtRequests {

@@ -3,15 +3,18 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use super::{LeaseLength, Usage, timing};
+use super::queue::NextAttempt;
+use super::{LeaseLength, timing};
 use crate::types::{
-    BootInstant, Error, EventKind, Holder, Key, LossReason, Mode, Released, Result, Stage, Wait,
+    BootInstant, Error, EventKind, Holder, Key, LossReason, Mode, Owner, Released, Result, Stage,
+    Token, Wait,
 };
 
 /// A validated [`Request`](crate::Request), with the client's defaults and the backend's properties.
 #[derive(Debug, Clone)]
 pub(crate) struct Options {
     pub(crate) key: Key,
+    pub(crate) token: Token,
     pub(crate) mode: Mode,
     pub(crate) ttl: Duration,
     pub(crate) wait: Wait,
@@ -28,10 +31,14 @@ pub(crate) struct Options {
     pub(crate) stop_margin: Duration,
     /// The shortest and longest poll interval.
     pub(crate) poll: (Duration, Duration),
-    /// Whether the store orders its waiters. If not, they queue inside the client.
+    /// Whether a waiter whose notifications work may exceed the longest interval.
+    pub(crate) may_go_quiet: bool,
+    /// Whether the store orders its waiters.
     pub(crate) store_has_queue: bool,
-    /// Whether the store grants the lock if the same owner holds it through another client.
-    pub(crate) reentrant_in_store: bool,
+    /// Whether a connection holds the lock, and waits for it.
+    pub(crate) is_held_by_connection: bool,
+    /// The owner, if the store grants it a lock that it holds through another client.
+    pub(crate) stored_owner: Option<Owner>,
     /// Whether the claim takes over a detached one, which already holds the key.
     pub(crate) resumes: bool,
     /// Whether the claim is that of a candidate for leadership, whose wait ends with its client.
@@ -62,14 +69,9 @@ impl Options {
         timeout.min(self.min_hold / 2).max(self.op_timeout)
     }
 
-    /// Whether the claim is in the client's local queue while it waits.
-    pub(crate) fn queues_locally(&self) -> bool {
-        !self.store_has_queue && !self.is_try()
-    }
-
-    /// Whether the claim is subject to its client's [time slice](super::TimeSlice). Readers are
+    /// Whether the claim counts towards its client's time slice of the key. Readers do
     /// not, because a waiting writer blocks new readers.
-    pub(crate) fn takes_turns(&self) -> bool {
+    pub(crate) fn uses_time_slice(&self) -> bool {
         !self.store_has_queue && self.mode != Mode::Shared
     }
 }
@@ -79,7 +81,7 @@ impl Options {
 pub(crate) enum Status {
     /// The acquire future has not been polled.
     New,
-    /// The first attempt is in flight, or briefly delayed to yield to other clients.
+    /// The first attempt is in flight, or briefly delayed by the client's pause or pending release.
     Attempting,
     /// The key is busy, or the store is slow or failing.
     Waiting,
@@ -103,25 +105,14 @@ pub(crate) enum Status {
 pub(crate) enum Input {
     /// Before `Start`: the acquire must end by this time, even if its timeout is longer.
     LimitWait(BootInstant),
-    /// The acquire future was polled for the first time. With `behind_waiters`, the claim enters the
-    /// local queue without making an attempt.
-    Start {
-        behind_waiters: bool,
-    },
+    /// The acquire future was polled for the first time.
+    Start,
     /// A slow request moved from the caller's task to the background runtime.
     HandedOff,
-    /// Whether the local queue allows this waiter to send attempts.
-    Turn(bool),
-    /// The key may be free. A `direct` notification is addressed to this claim alone.
-    Notified {
-        direct: bool,
-    },
-    /// The client has used up its time slice of the key, so the next attempt should wait.
-    Yield {
-        until: BootInstant,
-        /// Whether it replaces a pending delay.
-        restarts: bool,
-    },
+    /// The queue of the key has scheduled the next attempt.
+    NextAttempt(NextAttempt),
+    /// The waiter would not get the key in time, and must leave the store's queue.
+    Withdraw,
     /// The request that is due has to wait for admission.
     Queued,
     /// The request that is due was not admitted, because it could no longer finish in time.
@@ -175,16 +166,10 @@ pub(crate) enum Operation {
 #[derive(Debug)]
 pub(crate) enum Effect {
     Emit(EventKind),
-    /// Whether this waiter's requests are slow or failing. If so, the next local waiter may also try.
-    Stalled(bool),
-    /// The release has ended, so the first local waiter should try now.
-    NotifyQueue,
     /// The request in flight has had no response for `op_timeout`.
     Overdue,
     /// The renewal that [`Input::Extend`] requested has succeeded.
     Extended,
-    /// The release has begun. The usage counts towards the client's time slice of the key.
-    Used(Usage),
 }
 
 /// The store's response to an acquire attempt. [`Attempt`](crate::Attempt) describes the fields.

@@ -4,7 +4,7 @@
 //! a request is due ([`Machine::demand`]), when to call again ([`Machine::next_timeout`]) and what else
 //! to do ([`Machine::take_effects`]). It takes the request ([`Machine::take_request`]) once the client's
 //! [`admission`] policy allows that. At most one request is in flight, and the driver always reports its
-//! result, even after a cancellation.
+//! result, even after a cancellation. The [`queue`] of the key decides when an attempt is due.
 //!
 //! ```text
 //! New -> Attempting -> Granted -> Held -> Releasing -> Finished
@@ -23,14 +23,13 @@ mod hold;
 mod in_doubt;
 mod interface;
 mod lead_time;
-mod poll;
+pub(crate) mod queue;
 mod release;
 mod request;
 #[cfg(test)]
 mod simulation;
 #[cfg(test)]
 mod tests;
-mod time_slice;
 pub(crate) mod timing;
 
 use std::time::Duration;
@@ -43,10 +42,9 @@ pub(crate) use self::interface::{
     Acquired, AttemptOutcome, Busy, Effect, Grant, Input, LeaseTimes, Operation, Options, Status,
 };
 pub(crate) use self::lead_time::LeaseLength;
-pub(crate) use self::poll::quiet_interval;
+use self::queue::{Report, Role};
 use self::release::{Failure, Releasing, Sweeping};
 use self::request::InFlight;
-pub(crate) use self::time_slice::{TimeSlice, Usage};
 use crate::types::{BootInstant, EventKind, Lost};
 
 const NEVER: BootInstant = BootInstant::FAR_FUTURE;
@@ -67,6 +65,9 @@ pub(crate) struct Machine {
     /// Why `release` returns an error.
     failure: Option<Failure>,
     effects: Vec<Effect>,
+    /// The latest occurrence and the duration of the latest attempt, until the queue takes them.
+    report: Option<Report>,
+    attempt_took: Option<Duration>,
     rng: fastrand::Rng,
 }
 
@@ -97,6 +98,8 @@ impl Machine {
             in_doubt: InDoubtRequests::default(),
             failure: None,
             effects: Vec::new(),
+            report: None,
+            attempt_took: None,
             rng: fastrand::Rng::with_seed(seed),
         }
     }
@@ -107,11 +110,10 @@ impl Machine {
         self.expire_if_due(now);
         match input {
             Input::LimitWait(deadline) => self.acquire_deadline = deadline,
-            Input::Start { behind_waiters } => self.start(now, behind_waiters),
-            Input::HandedOff => self.start_waiting(now),
-            Input::Turn(has_turn) => self.set_turn(has_turn),
-            Input::Notified { direct } => self.on_notification(now, direct),
-            Input::Yield { until, restarts } => self.yield_until(now, until, restarts),
+            Input::Start => self.start(now),
+            Input::HandedOff => self.start_waiting(),
+            Input::NextAttempt(next_attempt) => self.schedule_attempt(next_attempt),
+            Input::Withdraw => self.withdraw(now, Some(Uncollected::Timeout)),
             Input::Queued => self.on_queued(now),
             Input::NotSent => self.on_not_sent(now),
             Input::OwnerHolds { until } => self.reenter(now, until),
@@ -144,7 +146,7 @@ impl Machine {
     pub(crate) fn next_request_at(&self) -> BootInstant {
         match &self.phase {
             _ if self.in_flight.is_some() => NEVER,
-            Phase::Acquiring(acquiring) => acquiring.next_attempt_at(),
+            Phase::Acquiring(acquiring) => acquiring.next_attempt.at,
             Phase::Held(held) | Phase::Lingering(held) => held.renew_at,
             Phase::Releasing(releasing) => releasing.send_at,
             Phase::Sweeping(sweeping) => sweeping.send_at,
@@ -162,7 +164,7 @@ impl Machine {
         }
         let options = &self.options;
         let operation = match &mut self.phase {
-            Phase::Acquiring(acquiring) => acquiring.attempt(now, options, &mut self.history),
+            Phase::Acquiring(acquiring) => acquiring.attempt(options, &mut self.history),
             Phase::Held(_) | Phase::Lingering(_) => Operation::Renew,
             Phase::Releasing(releasing) => releasing.request(now, options),
             Phase::Sweeping(_) => Operation::Release,
@@ -174,10 +176,12 @@ impl Machine {
     /// When the machine next needs [`Input::Timeout`].
     pub(crate) fn next_timeout(&self) -> BootInstant {
         let at = match &self.phase {
-            Phase::Acquiring(acquiring) => self.acquire_deadline.min(acquiring.stalled_at),
+            Phase::Acquiring(acquiring) => {
+                self.acquire_deadline.min(acquiring.next_attempt.stalls_at)
+            }
             Phase::Held(held) => held.deadline(),
             Phase::Lingering(held) => held.min_hold_end,
-            _ => self.collect_by(),
+            _ => self.acquire_timeout(),
         };
         self.in_flight.map_or(at, |request| at.min(request.overdue_at))
     }
@@ -201,6 +205,15 @@ impl Machine {
             Phase::Lingering(_) => Status::Lingering,
             Phase::Sweeping(_) => Status::Sweeping,
             Phase::Finished => Status::Finished,
+        }
+    }
+
+    fn role(&self) -> Role {
+        match &self.phase {
+            Phase::New | Phase::Acquiring(_) => Role::Acquiring,
+            Phase::Granted { .. } | Phase::Held(_) | Phase::Lingering(_) => Role::Holding,
+            Phase::Releasing(releasing) => self.role_during(releasing),
+            Phase::Sweeping(_) | Phase::Finished => Role::Gone,
         }
     }
 

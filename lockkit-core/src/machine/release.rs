@@ -7,10 +7,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::history::AttemptHistory;
 use super::hold::Held;
+use super::queue::{Progress, Report, Role, Usage};
 use super::request::Finished;
-use super::{Effect, Machine, NEVER, Operation, Options, Phase, Usage};
+use super::{Machine, NEVER, Operation, Options, Phase};
 use crate::types::{BootInstant, Error, EventKind, LossReason, Mode, Released, Result};
 use crate::util::{Backoff, rounded};
 
@@ -105,8 +105,8 @@ impl Machine {
     }
 
     pub(super) fn abandon_detach(&mut self, now: BootInstant) {
-        if let Phase::Releasing(Releasing { held: Some(held), .. }) = &mut self.phase {
-            held.min_hold_end = now;
+        if let Phase::Releasing(Releasing { held: Some(held), send_at, .. }) = &mut self.phase {
+            held.min_hold_end = now.min(*send_at);
         }
     }
 
@@ -117,8 +117,11 @@ impl Machine {
             held.min_hold_end = now;
         }
         held.min_hold_end = held.min_hold_end.max(held.stop_margin_end);
-        if self.options.takes_turns() {
-            self.effects.push(Effect::Used(self.usage(now.since(held.since))));
+        if !used && now >= self.acquire_deadline {
+            // The caller has timed out while it was acquiring further keys.
+            self.report = Some(Report::GaveUp { was_dropped: false });
+        } else if self.options.uses_time_slice() {
+            self.report = Some(Report::Used(self.usage(now.since(held.since))));
         }
         self.start_release(now, Some(held));
     }
@@ -126,9 +129,28 @@ impl Machine {
     fn usage(&self, held: Duration) -> Usage {
         let (attempted_at, round_trip) = self.history.granted;
         let holders = if let Mode::Permit { limit } = self.options.mode { limit.get() } else { 1 };
-        let occupied = (held + round_trip) / holders;
-        let AttemptHistory { refused_at, notifications, .. } = self.history;
-        Usage { attempted_at, round_trip, occupied, refused_at, notifications }
+        // An attempt that overlapped a release has shared its round trip.
+        let hand_over = if self.history.overlap.is_some() { round_trip / 2 } else { round_trip };
+        let occupied = (held + hand_over) / holders;
+        Usage { attempted_at, round_trip, occupied }
+    }
+
+    pub(super) fn role_during(&self, releasing: &Releasing) -> Role {
+        let request = self.in_flight.map(|request| (request.operation, request.sent));
+        let lingers =
+            releasing.held.as_ref().is_some_and(|held| held.min_hold_end > releasing.send_at);
+        match request {
+            Some((Operation::Attempt(_), _)) => Role::Releasing(Progress::Unsent),
+            _ if self.failure.is_some() => Role::CleaningUp,
+            _ if !self.in_doubt.granted => match self.in_doubt.unresolved_since(false) {
+                Some(_) => Role::Releasing(Progress::InDoubt),
+                None => Role::CleaningUp,
+            },
+            _ if lingers => Role::Holding,
+            _ if releasing.has_failed() => Role::Releasing(Progress::InDoubt),
+            Some((Operation::Release, sent)) => Role::Releasing(Progress::Sent(sent)),
+            _ => Role::Releasing(Progress::Unsent),
+        }
     }
 
     pub(super) fn start_release(&mut self, send_at: BootInstant, held: Option<Held>) {
@@ -225,7 +247,6 @@ impl Machine {
             min_hold_end = held.min_hold_end;
             self.report_release(now, &held, result);
         }
-        self.effects.push(Effect::NotifyQueue);
         let until = self.in_doubt.unresolved_since(found).map(|at| at + self.options.late_effects);
         // Compare with `sent`, not `now`: the store may have executed this release long before its
         // result is handled.

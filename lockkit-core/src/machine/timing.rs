@@ -8,7 +8,8 @@ use crate::types::BootInstant;
 /// The resolution of the stores' clocks, and the shortest delay.
 pub(crate) const TICK: Duration = Duration::from_millis(1);
 
-/// The default of the longest poll interval.
+/// The defaults of the shortest and the longest poll interval.
+pub(crate) const DEFAULT_POLL_MIN: Duration = Duration::from_millis(100);
 pub(crate) const DEFAULT_POLL_MAX: Duration = Duration::from_millis(500);
 
 /// Renewals are aligned to this many points in time per renewal interval.

@@ -94,7 +94,7 @@ impl TestLock {
         let tokens = shared.store.lock().holders(&key, shared.clock.now());
         // Holders are notified first, as they are when a real lease expires.
         let clients = self.clients.lock().clone();
-        clients.iter().for_each(|core| core.client().held.expire(&key));
+        clients.iter().for_each(|core| core.client().queues.expire(&key));
         for token in &tokens {
             shared.store.lock().force_release(&key, Which::Token(*token), shared.clock.now());
         }

@@ -27,6 +27,7 @@ mod retries;
 mod sessions;
 mod stalls;
 mod suspend;
+mod traffic;
 mod unusual_backend;
 mod wakers;
 mod yielding;

@@ -71,7 +71,7 @@ impl<L: DistributedLock + ?Sized> Pool<'_, L> {
 
     fn start_watch(&self, watch: &KeyWatch) {
         let core = self.lock.core();
-        watch.start(core.settings().poll, self.requests.len(), || {
+        watch.start(core.settings(), self.requests.len(), || {
             let mut claim = Claim::new(watch.key().clone(), Mode::Exclusive, core.settings().ttl);
             claim.op_timeout = core.op_timeout();
             (claim.clone(), self.lock.contend(claim))

@@ -21,7 +21,7 @@ pub(super) struct Observed {
     pub(super) faults: u32,
     /// The time that those faults have cost, including the delays before the retries.
     fault_time: Duration,
-    /// Whether another client has had a claim, or has been ahead in the local queue.
+    /// Whether another client has had a claim.
     pub(super) met_rival: bool,
     pub(super) acquire_results: u32,
     hold_results: u32,
@@ -120,8 +120,12 @@ impl Client {
         if self.holds(now) && self.is_healthy(0) && options.renew {
             let due = observed.last_request_at.unwrap() + TTL / 3;
             assert!(now <= due, "guarantee 4: no renewal within a third of the TTL");
+            // Without hedging, a slow renewal times out once, and is retried with more time.
+            let round_trip = self.script.round_trip;
+            let may_time_out = !options.is_hedged && options.op_timeout < round_trip;
+            let retry = if may_time_out { options.op_timeout + TTL / 20 } else { Duration::ZERO };
             let noticed_by =
-                observed.evicted_at.map_or(NEVER, |at| at + TTL / 3 + self.script.round_trip);
+                observed.evicted_at.map_or(NEVER, |at| at + TTL / 3 + retry + round_trip);
             assert!(now <= noticed_by, "guarantee 4: a forced release was not detected");
         }
         if !self.script.pause.contains(&now) {

@@ -4,6 +4,7 @@ use super::checks::Observed;
 use super::script::{Incident, Script};
 use super::store::Request;
 use super::{MS, TTL, World};
+use crate::machine::queue::{KeyQueue, Member};
 use crate::machine::{Acquired, Effect, Input, Machine, NEVER, Operation, Status};
 use crate::types::{BootInstant, LossReason, Released};
 
@@ -12,6 +13,8 @@ pub(super) struct Client {
     pub(super) script: Script,
     pub(super) machine: Machine,
     pub(super) observed: Observed,
+    queue: KeyQueue<()>,
+    member: Option<Member>,
     collect_at: BootInstant,
     release_at: BootInstant,
     releases_seen: u32,
@@ -26,22 +29,18 @@ impl Client {
             script,
             machine,
             observed,
+            queue: KeyQueue::default(),
+            member: None,
             collect_at: NEVER,
             release_at: NEVER,
             releases_seen: 0,
         }
     }
 
-    pub(super) fn is_waiting(&self, now: BootInstant) -> bool {
-        self.machine.status() == Status::Waiting && !self.script.pause.contains(&now)
-    }
-
     pub(super) fn next_step_at(&self, world: &World<'_>) -> BootInstant {
         let driver = match self.machine.status() {
             Status::New => self.script.start_at,
             Status::Attempting => self.handoff_at(),
-            // Checks whether its turn has come.
-            Status::Waiting => world.now + MS(200),
             _ => NEVER,
         };
         let times = [
@@ -60,20 +59,15 @@ impl Client {
         self.script.start_at + MS(50)
     }
 
-    pub(super) fn step(&mut self, world: &mut World<'_>, first_waiter: Option<usize>) {
+    pub(super) fn step(&mut self, world: &mut World<'_>) {
         if self.script.pause.contains(&world.now) || world.now < self.script.start_at {
             return;
         }
-        self.observed.met_rival |= world.store.has_rival_of(self.id, world.now)
-            || first_waiter.is_some_and(|first| first != self.id);
+        self.observed.met_rival |= world.store.has_rival_of(self.id, world.now);
         if self.machine.status() == Status::New {
             world.log.record(world.now, self.id, &self.script);
-            let behind_waiters = first_waiter.is_some() && !self.script.options.store_has_queue;
-            self.input(world, Input::Start { behind_waiters });
+            self.member = Some(self.queue.start(world.now, &mut self.machine));
             return self.send(world);
-        }
-        if self.machine.status() == Status::Waiting && self.script.options.queues_locally() {
-            self.machine.handle(world.now, Input::Turn(first_waiter == Some(self.id)));
         }
         // In production these actions run on different threads, so after a process pause they can
         // resume in any order.
@@ -101,11 +95,18 @@ impl Client {
         // Half of the notifications are lost.
         let published =
             std::mem::replace(&mut self.releases_seen, world.store.releases) < self.releases_seen;
-        if published && world.rng.bool() {
-            let direct = world.rng.bool();
-            self.input(world, Input::Notified { direct });
+        if published
+            && world.rng.bool()
+            && let Some(member) = &self.member
+        {
+            self.queue.notify(world.now, member, world.rng.bool());
+            self.apply_effects(world);
             match world.rng.u8(..8) {
-                0 => self.input(world, Input::Yield { until: world.now + MS(3), restarts: true }),
+                0 if self.machine.status() == Status::Waiting
+                    && self.machine.acquire_deadline < NEVER =>
+                {
+                    self.input(world, Input::Withdraw);
+                }
                 1 if self.is_out_of_time(world.now) => self.input(world, Input::NotSent),
                 2 => self.input(world, Input::Queued),
                 _ => {}
@@ -201,6 +202,9 @@ impl Client {
     }
 
     fn apply_effects(&mut self, world: &mut World<'_>) {
+        if let Some(member) = &mut self.member {
+            self.queue.sync(world.now, member, &mut self.machine, || ());
+        }
         for effect in self.machine.take_effects().collect::<Vec<_>>() {
             world.log.record(world.now, self.id, &effect);
             if let Effect::Emit(event) = effect {

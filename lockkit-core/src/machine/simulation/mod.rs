@@ -71,10 +71,8 @@ fn run(seed: u64, log: &mut Log) {
             return clients.iter().for_each(Client::check_finished);
         }
         world.deliver_requests();
-        // All clients share one local queue, in the order of their ids.
-        let first_waiter = clients.iter().position(|client| client.is_waiting(world.now));
         for client in &mut clients {
-            client.step(&mut world, first_waiter);
+            client.step(&mut world);
         }
         checks::check_exclusion(&clients, world.now);
         clients.iter().for_each(|client| client.check_state(&world));

@@ -67,6 +67,7 @@ fn options(rng: &mut Rng, modes: [Mode; 2]) -> Options {
     let (timeout, min_hold) = (duration(rng), rarely(rng).unwrap_or_default());
     Options {
         key: Key::new("key").unwrap(),
+        token: format!("{:032x}", rng.u128(1..)).parse().unwrap(),
         mode: pick(rng, modes),
         ttl: TTL,
         wait: pick(rng, [Wait::Forever, Wait::Within(timeout), Wait::Within(Duration::ZERO)]),
@@ -80,7 +81,9 @@ fn options(rng: &mut Rng, modes: [Mode; 2]) -> Options {
         stop_margin: pick(rng, [Duration::ZERO, Duration::ZERO, TTL / 10, TTL / 3]),
         poll: (MS(100), MS(500)),
         store_has_queue: rng.bool(),
-        reentrant_in_store: rng.u8(..8) == 0,
+        may_go_quiet: true,
+        is_held_by_connection: false,
+        stored_owner: (rng.u8(..8) == 0).then(|| "owner".into()),
         resumes: false,
         is_campaign: false,
         late_effects: TTL,

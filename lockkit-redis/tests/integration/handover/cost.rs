@@ -89,7 +89,8 @@ async fn handover_cost_is_independent_of_the_number_of_waiters() {
         // One release, at most two attempts, and at most one deferred write of the fencing token.
         let limit = 4 * (COUNT + 1) + max_polls(took);
         assert!(sent.scripts <= limit, "{sent:?} in {took:?}, at most {limit}");
-        assert!(sent.scripts >= 2 * COUNT, "{sent:?}: too few script calls were counted");
+        // Each release is a script, but the attempt behind it is a plain `SET`.
+        assert!(sent.scripts >= COUNT, "{sent:?}: too few script calls were counted");
         assert!(sent.messages <= COUNT + 1, "{sent:?}");
     }
     // The number of repeated attempts is random. A per-waiter cost for 90 more waiters would far

@@ -1,0 +1,288 @@
+//! Decides which of a client's callers may try to acquire a key, and when.
+//!
+//! A waiter sends attempts while it has a *turn*. The queue never decides who holds the key, so it
+//! cannot break mutual exclusion. Like the claim's state machine, it is pure.
+//!
+//! | Module | Rule |
+//! | --- | --- |
+//! | [`waiters`] | Turns go to the oldest waiters that can use one, and to as many as can hold the key together |
+//! | [`overload`] | How much time a waiter needs to use a turn, and when a key is oversubscribed |
+//! | [`own`] | An attempt follows right behind the client's own release, which is no evidence of a busy key |
+//! | [`poll`] | A refused waiter tries again when it is notified, and polls in case it is not |
+//! | [`time_slice`] | A client that has used the key for a while pauses, so that others get it |
+//!
+//! The driver calls [`KeyQueue::sync`] after each change of a claim, and before it takes a request.
+//! It then wakes the claims in [`KeyQueue::take_woken`], which do the same.
+
+mod overload;
+mod own;
+mod poll;
+mod protocol;
+mod time_slice;
+mod waiter;
+mod waiters;
+
+use std::time::Duration;
+
+use self::overload::Departure;
+use self::own::OwnClaims;
+pub(crate) use self::poll::quiet_interval;
+pub(crate) use self::protocol::NextAttempt;
+pub(super) use self::protocol::{Overlap, Progress, Prospect, Report, Role};
+use self::time_slice::TimeSlice;
+pub(super) use self::time_slice::Usage;
+use self::waiter::Waiter;
+use self::waiters::{Context, Waiters};
+use super::{Input, Machine, Options, Status};
+use crate::types::{BootInstant, Error};
+
+/// Orders the claims of a key by their arrival.
+type ClaimId = u64;
+
+/// One client's claims on one key. Each has a `T`, with which the driver wakes it.
+#[derive(Debug)]
+pub(crate) struct KeyQueue<T> {
+    last_id: ClaimId,
+    own: OwnClaims<T>,
+    /// Exists only while there are waiters.
+    waiters: Option<Box<Waiters<T>>>,
+    slice: TimeSlice,
+    /// The duration of the latest attempt.
+    round_trip: Duration,
+    woken: Vec<T>,
+}
+
+/// What the queue has last seen of a claim.
+#[derive(Debug)]
+pub(crate) struct Member {
+    id: ClaimId,
+    role: Role,
+    /// Whether the queue schedules its attempts. An uncontended first attempt does not need that.
+    is_scheduled: bool,
+}
+
+impl Member {
+    /// Whether [`KeyQueue::sync`] would have no effect.
+    pub(crate) fn is_in_sync(&self, machine: &Machine) -> bool {
+        !self.is_scheduled
+            && machine.report.is_none()
+            && machine.status() != Status::Waiting
+            && self.role == machine.role()
+    }
+}
+
+impl<T> Default for KeyQueue<T> {
+    fn default() -> Self {
+        Self {
+            last_id: 0,
+            own: OwnClaims::default(),
+            waiters: None,
+            slice: TimeSlice::default(),
+            round_trip: Duration::ZERO,
+            woken: Vec::new(),
+        }
+    }
+}
+
+impl<T: Clone> KeyQueue<T> {
+    /// Starts the acquire of a new claim.
+    pub(crate) fn start(&mut self, now: BootInstant, machine: &mut Machine) -> Member {
+        machine.handle(now, Input::Start);
+        if let Some(error) = self.refusal(now, machine) {
+            machine.handle(now, Input::Reject(error));
+        }
+
+        let options = machine.options();
+        // The waiters may be waiting for this claim's owner, which holds the key through another client.
+        let may_overtake =
+            |waiters: &Waiters<T>| options.stored_owner.is_some() && waiters.allows_reentry(now);
+        let is_contended = self.waiters.as_deref().is_some_and(|waiters| !may_overtake(waiters))
+            || self.own.is_releasing_for(options.mode)
+            || self.slice.pause_end() > now;
+        self.last_id += 1;
+        Member {
+            id: self.last_id,
+            role: Role::Acquiring,
+            is_scheduled: is_contended && !options.resumes,
+        }
+    }
+
+    /// The error of a call that the client's waiters rule out. A FIFO store decides that itself.
+    fn refusal(&self, now: BootInstant, machine: &Machine) -> Option<Error> {
+        let waiters = self.waiters.as_ref()?;
+        let options = machine.options();
+        if options.store_has_queue || options.resumes {
+            return None;
+        }
+
+        let first = waiters.first_mode()?;
+        let waits_for_limit = first.differs_in_limit(options.mode) && !options.is_try();
+        if !first.same_family(options.mode) && !waits_for_limit {
+            return Some(Error::other_family(&options.key, first, options.mode));
+        }
+        if options.is_try()
+            && options.stored_owner.is_none()
+            && waiters.excludes(options.mode, &self.own)
+        {
+            return Some(machine.history.not_acquired(now, options));
+        }
+        None
+    }
+
+    /// Records what has happened to a claim, and passes its [`NextAttempt`] to its machine.
+    pub(crate) fn sync(
+        &mut self,
+        now: BootInstant,
+        member: &mut Member,
+        machine: &mut Machine,
+        handle: impl Fn() -> T,
+    ) {
+        let report = machine.report.take();
+        if let Some(took) = machine.attempt_took.take() {
+            self.round_trip = took;
+        }
+        if machine.role() != Role::Acquiring {
+            return self.sync_occupant(now, member, machine, report, handle);
+        }
+
+        let options = machine.options();
+        member.is_scheduled |= machine.status() == Status::Waiting && !options.is_try();
+        if !member.is_scheduled {
+            return;
+        }
+        let next_attempt = if options.is_try() {
+            Some(NextAttempt::at(machine.history.started))
+        } else {
+            self.sync_waiter(now, member.id, machine, report, &handle)
+        };
+        match next_attempt {
+            Some(next_attempt) => {
+                let mut next_attempt = self.own.after_releases(
+                    member.id,
+                    next_attempt,
+                    machine,
+                    self.round_trip,
+                    handle,
+                );
+                // An earlier waiter is evidence enough, and a FIFO store notifies the claim in any case.
+                if self.waiters.as_ref().is_some_and(|waiters| waiters.has_place_before(member.id))
+                {
+                    next_attempt.overlap = None;
+                }
+                machine.handle(now, Input::NextAttempt(next_attempt));
+            }
+            None => {
+                machine.handle(now, Input::Withdraw);
+                self.sync_occupant(now, member, machine, None, handle);
+            }
+        }
+    }
+
+    /// Returns `None` if the waiter must give up its place in the store's queue.
+    fn sync_waiter(
+        &mut self,
+        now: BootInstant,
+        id: ClaimId,
+        machine: &mut Machine,
+        report: Option<Report>,
+        handle: impl Fn() -> T,
+    ) -> Option<NextAttempt> {
+        self.waiters.get_or_insert_with(|| Box::new(Waiters::new(now, machine.options())));
+        let (waiters, mut cx) = self.waiters(now)?;
+        if !waiters.contains(id) {
+            waiters.join(&mut cx, id, Waiter::new(now, machine, handle()));
+        }
+
+        let options = &machine.options;
+        match report {
+            Some(Report::Refused { busy, subscribes }) => {
+                waiters.on_refusal(&mut cx, id, options, &busy, subscribes);
+            }
+            Some(Report::Failed { retry_at }) => waiters.on_failure(id, retry_at),
+            _ => {}
+        }
+        if machine.in_flight.is_some() {
+            waiters.on_pending_attempt(&cx, id, options);
+        }
+        waiters.postpone_needless_reentry(&cx, id, options);
+        waiters.next_attempt(&mut cx, id)
+    }
+
+    /// Synchronizes a claim whose acquire has ended.
+    fn sync_occupant(
+        &mut self,
+        now: BootInstant,
+        member: &mut Member,
+        machine: &Machine,
+        report: Option<Report>,
+        handle: impl Fn() -> T,
+    ) {
+        let role = machine.role();
+        let previous = std::mem::replace(&mut member.role, role);
+        member.is_scheduled = false;
+        if let Some(Report::Used(usage)) = report {
+            self.slice.record(now, usage);
+        }
+        if role == previous {
+            return;
+        }
+
+        let options = machine.options();
+        self.own.update(now, member.id, previous, role, options, handle);
+        self.own.wake_delayed(&mut self.woken);
+
+        let Some((waiters, mut cx)) = self.waiters(now) else { return };
+        let is_wasted = previous == Role::Holding || waiters.would_waste_turn(&cx, member.id);
+        waiters.leave(now, member.id);
+        if let Some(Report::GaveUp { was_dropped }) = report {
+            let departure = Departure { age: machine.history.elapsed(now), was_dropped, is_wasted };
+            waiters.on_giving_up(&mut cx, options.mode, departure);
+        }
+        match (previous, role) {
+            (_, Role::Holding) => waiters.on_grant(now, options.mode),
+            _ if !waiters.waits_for(options.mode) => {}
+            (Role::Holding, _) => waiters.on_release(&mut cx),
+            (Role::Releasing(_) | Role::CleaningUp, Role::Gone) => waiters.wake_turns(&mut cx),
+            _ => {}
+        }
+        waiters.assign_turns(&mut cx);
+        self.waiters.take_if(|waiters| waiters.first_mode().is_none());
+    }
+
+    /// Records that the store has notified a waiter. A `direct` notification is for that claim alone.
+    pub(crate) fn notify(&mut self, now: BootInstant, member: &Member, direct: bool) {
+        if let Some((waiters, mut cx)) = self.waiters(now) {
+            waiters.on_notification(&mut cx, member.id, direct);
+        }
+    }
+
+    fn waiters(&mut self, now: BootInstant) -> Option<(&mut Waiters<T>, Context<'_, T>)> {
+        let Self { waiters, own, slice, round_trip, woken, .. } = self;
+        Some((waiters.as_deref_mut()?, Context { now, own, slice, round_trip: *round_trip, woken }))
+    }
+
+    /// Moves the claims whose turn may have changed to `woken`.
+    pub(crate) fn take_woken(&mut self, woken: &mut Vec<T>) {
+        woken.append(&mut self.woken);
+    }
+
+    pub(crate) fn holders(&self) -> impl Iterator<Item = &T> {
+        self.own.holders()
+    }
+
+    /// The number of waiters, apart from those in the queue of a FIFO store.
+    pub(crate) fn waiting(&self) -> usize {
+        self.waiters.as_ref().map_or(0, |waiters| waiters.waiting())
+    }
+
+    /// Whether a queue without claims would still affect the next ones.
+    pub(crate) fn is_worth_keeping(&self, now: BootInstant) -> bool {
+        self.last_id > 1 && !self.slice.is_stale(now)
+    }
+}
+
+/// How long a request that has had no response holds up the client's other waiters. They may be able
+/// to reach the store on another connection.
+fn stall_limit(options: &Options) -> Duration {
+    (options.op_timeout / 4).max(super::timing::TICK)
+}

@@ -1,0 +1,86 @@
+//! One waiter of a key, and the time of its next attempt.
+
+use super::poll::PollSchedule;
+use crate::machine::{Machine, NEVER};
+use crate::types::{BootInstant, Mode};
+
+#[derive(Debug)]
+pub(super) struct Waiter<T> {
+    pub(super) handle: T,
+    pub(super) mode: Mode,
+    pub(super) arrived: BootInstant,
+    pub(super) deadline: BootInstant,
+    pub(super) state: WaiterState,
+    pub(super) attempt: Option<PendingAttempt>,
+    /// When its next attempt is due, if it has a turn.
+    pub(super) due: BootInstant,
+    /// When its next attempt is due in any case, because the other waiters may be waiting for it.
+    pub(super) out_of_turn_at: BootInstant,
+    /// When its next attempt is due if it has no turn. See [`PollSchedule::reentry_at`].
+    pub(super) reentry_at: BootInstant,
+    /// Whether the key has been released since its last attempt was sent.
+    pub(super) is_notified: bool,
+    pub(super) polls: PollSchedule,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum WaiterState {
+    /// It waits for a turn.
+    Queued,
+    HasTurn {
+        since: BootInstant,
+    },
+    /// Its requests are slow or failing. It retries by itself, and does not hold up the others.
+    Stalled,
+    /// It must leave the store's queue.
+    Withdrawn,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct PendingAttempt {
+    pub(super) stalls_at: BootInstant,
+    /// Whether the client's own claims left room for it when it was sent.
+    pub(super) had_room: bool,
+    pub(super) follows_notification: bool,
+}
+
+impl<T> Waiter<T> {
+    pub(super) fn new(now: BootInstant, machine: &mut Machine, handle: T) -> Self {
+        let deadline = machine.acquire_deadline;
+        let mut polls = PollSchedule::new(machine.options.poll, machine.rng.fork());
+        Self {
+            handle,
+            mode: machine.options.mode,
+            arrived: machine.history.started,
+            deadline,
+            state: WaiterState::Queued,
+            attempt: None,
+            due: NEVER,
+            // An attempt that is already waiting for admission goes ahead.
+            out_of_turn_at: machine.history.queued_since.unwrap_or(NEVER),
+            reentry_at: polls.reentry_at(now, deadline, &machine.options),
+            is_notified: false,
+            polls,
+        }
+    }
+
+    pub(super) fn notify(&mut self, now: BootInstant) {
+        self.due = self.due.min(now);
+        self.is_notified = true;
+    }
+
+    pub(super) fn has_turn(&self) -> bool {
+        matches!(self.state, WaiterState::HasTurn { .. })
+    }
+
+    /// The client's pause takes at most half of the time that the waiter has left.
+    pub(super) fn next_attempt_at(&self, pause_end: BootInstant) -> BootInstant {
+        let at = match self.state {
+            WaiterState::Queued => self.reentry_at,
+            // Readers need no pause, because a waiting writer blocks them.
+            _ if self.mode == Mode::Shared => self.due,
+            _ => pause_end.clamp(self.due, self.due + self.deadline.since(self.due) / 2),
+        };
+        at.min(self.out_of_turn_at)
+    }
+}

@@ -1,0 +1,329 @@
+//! The waiters of a key, and what happens to them. [`turns`] selects those that may send attempts.
+
+mod turns;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::overload::{Departure, Overload};
+use super::own::{OwnClaims, capacity};
+use super::poll::{HolderHistory, Refusal};
+use super::time_slice::TimeSlice;
+use super::waiter::{PendingAttempt, Waiter, WaiterState};
+use super::{ClaimId, stall_limit};
+use crate::machine::timing::DEFAULT_POLL_MIN;
+use crate::machine::{Busy, NEVER, Options};
+use crate::types::{BootInstant, Mode};
+
+/// The rest of a key's state, during one change of its waiters.
+pub(super) struct Context<'a, T> {
+    pub(super) now: BootInstant,
+    pub(super) own: &'a OwnClaims<T>,
+    pub(super) slice: &'a mut TimeSlice,
+    pub(super) round_trip: Duration,
+    pub(super) woken: &'a mut Vec<T>,
+}
+
+#[derive(Debug)]
+pub(super) struct Waiters<T> {
+    is_fifo: bool,
+    waits_in_session: bool,
+    by_id: BTreeMap<ClaimId, Waiter<T>>,
+    /// The waiters in [`WaiterState::Queued`].
+    queued: BTreeSet<ClaimId>,
+    /// The same waiters, by their deadline.
+    deadlines: BTreeSet<(BootInstant, ClaimId)>,
+    /// The waiters in [`WaiterState::HasTurn`].
+    turns: BTreeSet<ClaimId>,
+    /// Limits the turns after a refusal, until grants or releases show that there is room again.
+    max_turns: usize,
+    history: HolderHistory,
+    overload: Overload,
+}
+
+impl<T: Clone> Waiters<T> {
+    pub(super) fn new(now: BootInstant, options: &Options) -> Self {
+        Self {
+            is_fifo: options.store_has_queue,
+            waits_in_session: options.is_held_by_connection,
+            by_id: BTreeMap::new(),
+            queued: BTreeSet::new(),
+            deadlines: BTreeSet::new(),
+            turns: BTreeSet::new(),
+            max_turns: usize::MAX,
+            history: HolderHistory::new(now),
+            overload: Overload::default(),
+        }
+    }
+
+    pub(super) fn contains(&self, id: ClaimId) -> bool {
+        self.by_id.contains_key(&id)
+    }
+
+    pub(super) fn first_mode(&self) -> Option<Mode> {
+        self.by_id.values().next().map(|waiter| waiter.mode)
+    }
+
+    pub(super) fn waiting(&self) -> usize {
+        if self.is_fifo { self.queued.len() } else { self.by_id.len() }
+    }
+
+    /// Whether an earlier claim has a place in the queue of a FIFO store.
+    pub(super) fn has_place_before(&self, id: ClaimId) -> bool {
+        self.is_fifo && self.turns.first().is_some_and(|first| *first < id)
+    }
+
+    /// Whether another client has been found to hold the key since this one last had it.
+    fn has_rival(&self) -> bool {
+        self.history.rival_since.is_some()
+    }
+
+    /// Whether a new claim with an owner checks at once if that owner holds the key through another
+    /// client. An oversubscribed key has too many callers for that.
+    pub(super) fn allows_reentry(&self, now: BootInstant) -> bool {
+        self.has_rival() && !self.overload.is_oversubscribed(now)
+    }
+
+    /// A key that keeps changing hands is not being kept by an owner that waits to re-enter it.
+    pub(super) fn postpone_needless_reentry(
+        &mut self,
+        cx: &Context<'_, T>,
+        id: ClaimId,
+        options: &Options,
+    ) {
+        let is_kept = self.has_rival()
+            && cx.now.since(self.history.holder_since) >= DEFAULT_POLL_MIN + cx.round_trip * 4;
+        if !is_kept
+            && let Some(waiter) = self.by_id.get_mut(&id)
+            && waiter.reentry_at <= cx.now
+        {
+            waiter.reentry_at = waiter.polls.reentry_at(cx.now, waiter.deadline, options);
+        }
+    }
+
+    /// Whether a new claim in `mode` could only get the key by overtaking a waiter.
+    pub(super) fn excludes(&self, mode: Mode, own: &OwnClaims<T>) -> bool {
+        if mode == Mode::Shared {
+            return self.by_id.values().any(|waiter| waiter.mode != mode);
+        }
+        self.has_rival() || self.by_id.len() >= own.room(mode)
+    }
+
+    pub(super) fn join(&mut self, cx: &mut Context<'_, T>, id: ClaimId, waiter: Waiter<T>) {
+        self.by_id.insert(id, waiter);
+        self.move_to(id, WaiterState::Queued);
+        self.overload.on_arrival();
+        self.assign_turns(cx);
+    }
+
+    pub(super) fn leave(&mut self, now: BootInstant, id: ClaimId) {
+        self.queued.remove(&id);
+        self.turns.remove(&id);
+        if let Some(waiter) = self.by_id.remove(&id) {
+            self.deadlines.remove(&(waiter.deadline, id));
+            self.overload.on_end_of_turn(now, waiter.state);
+        }
+    }
+
+    fn move_to(&mut self, id: ClaimId, state: WaiterState) -> Option<&mut Waiter<T>> {
+        let waiter = self.by_id.get_mut(&id)?;
+        waiter.state = state;
+        self.queued.remove(&id);
+        self.turns.remove(&id);
+        self.deadlines.remove(&(waiter.deadline, id));
+        match state {
+            WaiterState::Queued => {
+                self.queued.insert(id);
+                self.deadlines.insert((waiter.deadline, id));
+            }
+            WaiterState::HasTurn { .. } => drop(self.turns.insert(id)),
+            WaiterState::Stalled | WaiterState::Withdrawn => {}
+        }
+        Some(waiter)
+    }
+
+    pub(super) fn on_pending_attempt(
+        &mut self,
+        cx: &Context<'_, T>,
+        id: ClaimId,
+        options: &Options,
+    ) {
+        let Some(waiter) = self.by_id.get_mut(&id) else { return };
+        match waiter.attempt {
+            None => {
+                let had_room = !cx.own.explains_refusal(waiter.mode, self.turns.len().max(1));
+                waiter.attempt = Some(PendingAttempt {
+                    stalls_at: cx.now + stall_limit(options),
+                    had_room,
+                    follows_notification: waiter.is_notified,
+                });
+                waiter.due = NEVER;
+                waiter.out_of_turn_at = NEVER;
+                waiter.is_notified = false;
+            }
+            Some(attempt) if cx.now >= attempt.stalls_at => {
+                self.move_to(id, WaiterState::Stalled);
+            }
+            Some(_) => {}
+        }
+    }
+
+    pub(super) fn on_failure(&mut self, id: ClaimId, retry_at: BootInstant) {
+        if let Some(waiter) = self.move_to(id, WaiterState::Stalled) {
+            waiter.attempt = None;
+            waiter.due = NEVER;
+            // The failed attempt may have taken the lock.
+            waiter.out_of_turn_at = retry_at;
+        }
+    }
+
+    pub(super) fn on_refusal(
+        &mut self,
+        cx: &mut Context<'_, T>,
+        id: ClaimId,
+        options: &Options,
+        busy: &Busy,
+        subscribes: bool,
+    ) {
+        let now = cx.now;
+        let is_first = self.turns.first().is_none_or(|first| id <= *first);
+        let Some(waiter) = self.by_id.get_mut(&id) else { return };
+        let attempt = waiter.attempt.take();
+        if attempt.is_none_or(|attempt| attempt.had_room)
+            && !cx.own.explains_refusal(waiter.mode, 1)
+        {
+            self.history.rival_since.get_or_insert(now);
+            cx.slice.on_rival();
+        }
+
+        let mut overtaken = if subscribes { None } else { self.history.record(now, busy) };
+        // Faster polling would use up a limited number of attempts.
+        if self.is_fifo || options.attempts.is_some() {
+            overtaken = None;
+        }
+        let refusal = Refusal {
+            busy,
+            subscribes,
+            is_first,
+            overtaken,
+            arrived: waiter.arrived,
+            deadline: waiter.deadline,
+        };
+        let mut poll_at = waiter.polls.poll_at(now, &refusal, options);
+        if let Some(at) = waiter.polls.out_of_step_at(now, &refusal, cx.round_trip) {
+            cx.slice.pause_until(at);
+            poll_at = poll_at.min(at);
+        }
+        // A release during the attempt may have come after the store's decision.
+        waiter.due = if waiter.is_notified { now } else { poll_at };
+        waiter.out_of_turn_at = refusal.out_of_turn_at(now, options);
+        waiter.reentry_at = waiter.polls.reentry_at(now, waiter.deadline, options);
+
+        let state = waiter.state;
+        if state == WaiterState::Stalled || (self.is_fifo && state == WaiterState::Queued) {
+            self.move_to(id, WaiterState::HasTurn { since: now });
+        }
+        if !self.is_fifo {
+            self.max_turns = 1;
+            while let Some(&second) = self.turns.iter().nth(1) {
+                self.move_to(second, WaiterState::Queued);
+            }
+        }
+    }
+
+    pub(super) fn on_notification(&mut self, cx: &mut Context<'_, T>, id: ClaimId, direct: bool) {
+        let Some(waiter) = self.by_id.get_mut(&id) else { return };
+        waiter.notify(cx.now);
+        self.history.is_notified = true;
+        if direct {
+            // The store may have granted the key to this claim.
+            waiter.out_of_turn_at = cx.now;
+        } else if waiter.has_turn() && self.has_rival() {
+            cx.slice.on_notification(cx.now);
+        }
+    }
+
+    pub(super) fn on_grant(&mut self, now: BootInstant, mode: Mode) {
+        self.overload.on_grant();
+        self.history = HolderHistory::new(now);
+        // Other clients may hold the remaining permits, so their turns only double per round trip.
+        self.max_turns = match mode {
+            Mode::Permit { .. } => self.max_turns.saturating_add(1),
+            Mode::Exclusive | Mode::Shared => usize::MAX,
+        };
+    }
+
+    /// Whether the waiters that are next need a claim in `mode` to end.
+    pub(super) fn waits_for(&self, mode: Mode) -> bool {
+        let next = self.turns.first().and_then(|id| self.by_id.get(id));
+        mode != Mode::Shared || next.is_none_or(|next| next.mode != mode)
+    }
+
+    /// Records that one of the client's claims no longer keeps the key.
+    pub(super) fn on_release(&mut self, cx: &mut Context<'_, T>) {
+        self.history.rival_since = None;
+        self.max_turns = self.max_turns.saturating_add(1);
+        self.wake_turns(cx);
+    }
+
+    /// Makes the attempts due for which there is room. A FIFO store notifies the next waiter itself.
+    pub(super) fn wake_turns(&mut self, cx: &mut Context<'_, T>) {
+        if self.is_fifo {
+            return;
+        }
+        // The oldest waiter may be stalled, and have no subscription.
+        let oldest = self.by_id.keys().next().copied();
+        for id in self.turns.iter().chain(&oldest) {
+            if let Some(waiter) = self.by_id.get_mut(id)
+                && !waiter.is_notified
+                && cx.own.room(waiter.mode) > 0
+            {
+                waiter.notify(cx.now);
+                cx.woken.push(waiter.handle.clone());
+            }
+        }
+    }
+
+    pub(super) fn on_giving_up(
+        &mut self,
+        cx: &mut Context<'_, T>,
+        mode: Mode,
+        departure: Departure,
+    ) {
+        self.overload.on_giving_up(cx.now, departure);
+        if self.is_fifo && departure.is_wasted && self.overload.is_oversubscribed(cx.now) {
+            self.withdraw_places(cx, cx.now + departure.age / 2, capacity(mode).saturating_mul(2));
+        }
+    }
+
+    /// Whether the key would lose a hand-over if this waiter gave up now.
+    pub(super) fn would_waste_turn(&self, cx: &Context<'_, T>, id: ClaimId) -> bool {
+        let Some(waiter) = self.by_id.get(&id) else { return false };
+        if !self.is_fifo {
+            return waiter.has_turn() || self.by_id.keys().next() == Some(&id);
+        }
+
+        // A place costs nothing unless it reaches the front of the store's queue. If places are
+        // abandoned faster than notifications travel, only the changing holders show that.
+        let was_notified = waiter.attempt.is_some_and(|attempt| attempt.follows_notification);
+        let is_moving = self.history.has_moved_since(cx.now - cx.round_trip * 2);
+        let is_front = was_notified || is_moving || self.overload.is_oversubscribed(cx.now);
+        let is_in_use = self.history.held_for() > cx.round_trip * 4;
+        self.turns.first() == Some(&id) && is_front && !is_in_use
+    }
+
+    /// Withdraws the waiters that have used half of their timeout and reach it before `limit`, except for
+    /// the `kept` newest ones. Each would reach the front of the store's queue just as it gives up.
+    fn withdraw_places(&mut self, cx: &mut Context<'_, T>, limit: BootInstant, kept: usize) {
+        let older: Vec<_> = self.turns.iter().rev().skip(kept).copied().collect();
+        let is_doomed =
+            |waiter: &Waiter<T>| waiter.deadline < limit.min(cx.now + cx.now.since(waiter.arrived));
+        for id in older {
+            if self.by_id.get(&id).is_some_and(is_doomed)
+                && let Some(waiter) = self.move_to(id, WaiterState::Withdrawn)
+            {
+                cx.woken.push(waiter.handle.clone());
+            }
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Gives turns to the waiters of a key.
+//!
+//! Turns go to the oldest waiters, except that one that [cannot use a turn](super::super::overload) is skipped
+//! while another can. A skipped waiter keeps its position. If no waiter of an oversubscribed key is
+//! likely to have enough time, the newest gets the turn. The number of turns depends on the store:
+//!
+//! - **Without a queue in the store**, as many waiters have a turn as can hold the key together. After
+//!   a refusal only one has, so a hand-over costs one attempt per client. A grant lets the others follow.
+//! - **On a FIFO store**, a turn is a place in the store's queue, and normally every waiter has one. A
+//!   place that is abandoned at the front costs the key a hand-over. On an oversubscribed key, the
+//!   client therefore only takes the places for its next few grants.
+
+use std::time::Duration;
+
+use super::{Context, Waiters};
+use crate::machine::NEVER;
+use crate::machine::queue::overload::has_time;
+use crate::machine::queue::own::capacity;
+use crate::machine::queue::waiter::{Waiter, WaiterState};
+use crate::machine::queue::{ClaimId, NextAttempt, Prospect};
+use crate::machine::timing::{DEFAULT_POLL_MIN, TICK};
+use crate::types::Mode;
+
+impl<T> Context<'_, T> {
+    /// How long it takes until an attempt that is due now has its response.
+    fn attempt_time(&self) -> Duration {
+        self.slice.pause_end().since(self.now) + self.round_trip + TICK
+    }
+}
+
+impl<T: Clone> Waiters<T> {
+    /// Returns the next attempt of a waiter, or `None` if it must leave the store's queue.
+    pub(crate) fn next_attempt(
+        &mut self,
+        cx: &mut Context<'_, T>,
+        id: ClaimId,
+    ) -> Option<NextAttempt> {
+        self.skip_if_out_of_time(cx, id);
+        self.assign_turns(cx);
+
+        let waiter = self.by_id.get(&id).filter(|waiter| waiter.state != WaiterState::Withdrawn)?;
+        let pause_end = cx.slice.pause_end();
+        let has_room = cx.own.room(waiter.mode) > 0;
+        let is_unopposed = !self.is_fifo && !self.has_rival() && pause_end <= waiter.due;
+        let prospect = if waiter.has_turn() && has_room && is_unopposed {
+            Prospect::Free
+        } else if waiter.is_notified {
+            Prospect::Race
+        } else {
+            Prospect::Poll
+        };
+        let stalls_at = match waiter.attempt {
+            Some(attempt) if waiter.state != WaiterState::Stalled => attempt.stalls_at,
+            _ => NEVER,
+        };
+        Some(NextAttempt {
+            at: waiter.next_attempt_at(pause_end),
+            prospect,
+            is_blocked: waiter.state == WaiterState::Queued || (!has_room && !self.is_fifo),
+            overlap: None,
+            stalls_at,
+        })
+    }
+
+    /// Takes the turn from a waiter whose attempt is due, if its grant would come too late. A reader
+    /// keeps it, because it takes nothing from other readers.
+    fn skip_if_out_of_time(&mut self, cx: &Context<'_, T>, id: ClaimId) {
+        let Some(waiter) = self.by_id.get(&id) else { return };
+        let is_due = waiter.has_turn() && waiter.attempt.is_none() && waiter.due <= cx.now;
+        if is_due
+            && !self.is_fifo
+            && waiter.mode != Mode::Shared
+            && !self.overload.will_stay(cx.now, waiter, cx.attempt_time())
+            && self.first_able(cx).is_some()
+        {
+            self.overload.on_end_of_turn(cx.now, waiter.state);
+            self.move_to(id, WaiterState::Queued);
+        }
+    }
+
+    pub(crate) fn assign_turns(&mut self, cx: &mut Context<'_, T>) {
+        // The client's own release wakes the next waiter, so it only polls in case the lock is lost.
+        let can_rest = cx.own.has_whole_key() && !self.is_fifo && !self.waits_in_session;
+        let has_next_places = self.has_next_places(cx);
+        while !has_next_places
+            && let Some(id) = self.next_waiter(cx)
+            && let Some(waiter) = self.move_to(id, WaiterState::HasTurn { since: cx.now })
+        {
+            waiter.due = if can_rest { cx.now + DEFAULT_POLL_MIN } else { cx.now };
+            waiter.is_notified = false;
+            cx.woken.push(waiter.handle.clone());
+        }
+
+        if let Some(first) = self.turns.first().and_then(|id| self.by_id.get_mut(id))
+            && let Some(poll_at) = first.polls.on_becoming_first(cx.now)
+        {
+            first.due = first.due.min(poll_at);
+            cx.woken.push(first.handle.clone());
+        }
+    }
+
+    /// Whether an oversubscribed key has places in a FIFO queue beyond those for its next grant. Further
+    /// ones are taken together, because their requests can delay a hand-over on the same connection.
+    fn has_next_places(&self, cx: &Context<'_, T>) -> bool {
+        self.is_fifo
+            && self.overload.is_oversubscribed(cx.now)
+            && self.last_mode().is_some_and(|mode| self.turns.len() > capacity(mode))
+    }
+
+    /// The mode of the waiters that the next one would join.
+    fn last_mode(&self) -> Option<Mode> {
+        Some(self.by_id.get(self.turns.last()?)?.mode)
+    }
+
+    /// The waiter that gets a turn now, if any.
+    fn next_waiter(&self, cx: &Context<'_, T>) -> Option<ClaimId> {
+        let oldest = self.queued().next()?;
+        let newest = self.queued().next_back()?;
+        let is_oversubscribed = self.overload.is_oversubscribed(cx.now);
+        if self.is_fifo && !is_oversubscribed {
+            return Some(oldest.0);
+        }
+
+        let group = self.last_mode();
+        if let Some(mode) = group
+            && self.turns.len() >= self.turn_limit(cx, mode)
+        {
+            return None;
+        }
+        // A reader among readers takes nothing from the others, even if it gives up.
+        if group == Some(Mode::Shared) && oldest.1.mode == Mode::Shared {
+            return Some(oldest.0);
+        }
+
+        let (id, waiter) =
+            self.first_able(cx).unwrap_or(if is_oversubscribed { newest } else { oldest });
+        if self.is_fifo || group.is_none_or(|mode| mode == waiter.mode) { Some(id) } else { None }
+    }
+
+    /// How many waiters may have a turn, if the last of them wants `mode`.
+    fn turn_limit(&self, cx: &Context<'_, T>, mode: Mode) -> usize {
+        if !self.is_fifo {
+            return cx.own.room(mode).min(self.max_turns);
+        }
+        self.overload.places().saturating_mul(capacity(mode))
+    }
+
+    /// The oldest queued waiter that can use a turn.
+    fn first_able(&self, cx: &Context<'_, T>) -> Option<(ClaimId, &Waiter<T>)> {
+        let time = self.overload.turn_time(cx.now, cx.attempt_time());
+        // When a burst of waiters times out, a search for each of them would take quadratic time.
+        let (latest, _) = self.deadlines.last()?;
+        if !has_time(cx.now, *latest, time) {
+            return None;
+        }
+        self.queued().find(|(_, waiter)| self.overload.will_stay(cx.now, waiter, time))
+    }
+
+    fn queued(&self) -> impl DoubleEndedIterator<Item = (ClaimId, &Waiter<T>)> {
+        self.queued.iter().filter_map(|id| Some((*id, self.by_id.get(id)?)))
+    }
+}

@@ -1,0 +1,145 @@
+//! Who goes next, and when the order must not change.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lockkit_core::{DistributedLock, LockExt, Mode, Request, Settings};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use super::store::{Kind, Store};
+use crate::common::MS;
+
+/// Starts a caller that holds the key for 100 ms, and returns the time of its grant.
+async fn call(client: &Arc<dyn DistributedLock>, request: Request) -> JoinHandle<Option<Instant>> {
+    let acquire = client.acquire(request);
+    let caller = tokio::spawn(async {
+        let _guard = acquire.await.ok()?;
+        let granted = Instant::now();
+        sleep(MS(100)).await;
+        Some(granted)
+    });
+    sleep(MS(50)).await;
+    caller
+}
+
+async fn grants(callers: Vec<JoinHandle<Option<Instant>>>) -> Vec<Instant> {
+    let mut times = Vec::new();
+    for caller in callers {
+        times.push(caller.await.unwrap().expect("a caller was not served"));
+    }
+    times
+}
+
+fn unlimited() -> Request {
+    Request::new("k").wait_forever()
+}
+
+#[tokio::test(start_paused = true)]
+async fn readers_go_together_up_to_the_next_writer() {
+    let client = Store::new(Kind::Unordered, MS(20)).client(Settings::default());
+    let guard = client.acquire("k").await.unwrap();
+    let mut callers = Vec::new();
+    for mode in [Mode::Shared; 5].into_iter().chain([Mode::Exclusive, Mode::Shared]) {
+        callers.push(call(&client, unlimited().mode(mode)).await);
+    }
+    drop(guard);
+
+    let times = grants(callers).await;
+    assert!(times.is_sorted(), "{times:?}");
+    assert!(times[4] - times[0] <= MS(20), "the readers went one after another");
+    assert!(times[6] - times[5] >= MS(100));
+}
+
+#[tokio::test(start_paused = true)]
+async fn permit_waiters_go_together_as_far_as_there_is_room() {
+    let store = Store::new(Kind::Unordered, MS(20));
+    let client = store.client(Settings::default());
+    let request = || unlimited().permit(NonZeroU32::new(8).unwrap());
+    let mut guards = Vec::new();
+    let mut callers = Vec::new();
+    for _ in 0..8 {
+        guards.push(client.acquire(request()).await.unwrap());
+    }
+    for _ in 0..12 {
+        callers.push(call(&client, request()).await);
+    }
+    drop(guards);
+
+    let mut times = grants(callers).await;
+    times.sort();
+    assert!(times[7] - times[0] <= MS(20), "the waiters went one after another");
+    assert!(times[8] - times[0] >= MS(100));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_waiter_that_is_out_of_time_is_skipped() {
+    for (left, is_served) in [(MS(15), false), (MS(100), true)] {
+        let store = Store::new(Kind::Unordered, MS(20));
+        let client = store.client(Settings::default());
+        let guard = store.client(Settings::default()).acquire("k").await.unwrap();
+        let first = call(&client, Request::new("k").timeout(MS(120) + left)).await;
+        let second = call(&client, unlimited()).await;
+        guard.release().await.unwrap();
+        let freed = Instant::now();
+
+        assert_eq!(first.await.unwrap().is_some(), is_served);
+        let waited = second.await.unwrap().unwrap() - freed;
+        assert_eq!(waited > MS(20), is_served, "{waited:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancellations_do_not_reorder_the_other_waiters() {
+    for kind in [Kind::Unordered, Kind::Fifo] {
+        let client = Store::new(kind, MS(20)).client(Settings::default());
+        let guard = client.acquire("k").await.unwrap();
+        let mut callers = Vec::new();
+        for _ in 0..12 {
+            callers.push(call(&client, unlimited()).await);
+        }
+        for caller in callers.drain(..6) {
+            caller.abort();
+            sleep(MS(50)).await;
+        }
+        drop(guard);
+        assert!(grants(callers).await.is_sorted(), "{kind:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fifo_store_keeps_its_order_if_callers_time_out_behind_a_long_holder() {
+    let store = Store::new(Kind::Fifo, MS(20));
+    let clients = [(); 2].map(|()| store.client(Settings::default()));
+    let guard = clients[1].acquire("k").await.unwrap();
+    for _ in 0..100 {
+        tokio::spawn(clients[0].acquire(Request::new("k").timeout(MS(1025))));
+        call(&clients[0], Request::new("k").timeout(Duration::from_secs(1))).await;
+        assert_eq!(clients[0].core().waiting(), 0, "a waiter was held back");
+    }
+
+    let mut callers = Vec::new();
+    for index in [0, 0, 0, 1, 0, 1] {
+        callers.push(call(&clients[index], unlimited()).await);
+    }
+    sleep(MS(1000)).await;
+    drop(guard);
+    assert!(grants(callers).await.is_sorted());
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_are_held_back_from_a_fifo_store_only_during_the_overload() {
+    let client = Store::new(Kind::Fifo, MS(20)).client(Settings::default());
+    for _ in 0..1000 {
+        let acquire = client.acquire(Request::new("k").timeout(Duration::from_secs(1)));
+        tokio::spawn(async { drop(acquire.await) });
+        sleep(MS(10)).await;
+    }
+    assert!(client.core().waiting() > 0);
+
+    for _ in 0..80 {
+        call(&client, unlimited()).await;
+    }
+    assert_eq!(client.core().waiting(), 0);
+}

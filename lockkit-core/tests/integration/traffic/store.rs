@@ -1,0 +1,291 @@
+//! A model store behind a network, on the paused clock of the test's runtime.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use lockkit_core::support::Watched;
+use lockkit_core::testing::{TestLock, core_on_clock_of, now};
+use lockkit_core::{
+    Attempt, Bell, Capabilities, Claim, Contender, Core, DistributedLock, Holder, Key, Lease, Mode,
+    Released, Renewal, Result, Settings, Stage, Token, Wake,
+};
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep, sleep_until};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// Like Redis: the first attempt after a release wins.
+    Unordered,
+    /// Like SQL: a waiter also reads before it writes.
+    ReadsFirst,
+    /// Like etcd: waiters queue in the store.
+    Fifo,
+}
+
+#[derive(Debug)]
+pub(super) struct Store {
+    kind: Kind,
+    clock: TestLock,
+    runtime: Handle,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+pub(super) struct State {
+    pub(super) round_trip: Duration,
+    pub(super) stalled_until: Instant,
+    /// When each request was sent.
+    pub(super) requests: Vec<Instant>,
+    /// When each place in a FIFO queue was abandoned.
+    pub(super) abandoned: Vec<Instant>,
+    keys: HashMap<Key, Entry>,
+}
+
+#[derive(Debug, Default)]
+struct Entry {
+    holders: Vec<Claim>,
+    waiters: VecDeque<(Claim, Arc<Bell>)>,
+    watchers: Arc<Bell>,
+}
+
+/// Whether claims in the `others` modes leave no room for one in `mode`.
+pub(super) fn excludes(mut others: impl Iterator<Item = Mode>, mode: Mode) -> bool {
+    match mode {
+        Mode::Shared => others.any(|other| other != Mode::Shared),
+        Mode::Permit { limit } => others.nth(limit.get() as usize - 1).is_some(),
+        _ => others.next().is_some(),
+    }
+}
+
+impl Entry {
+    fn admits(&self, kind: Kind, claim: &Claim) -> bool {
+        let holders = self.holders.iter().map(|holder| holder.mode);
+        let waiters = self.waiters.iter().map(|(waiter, _)| waiter);
+        let ahead = waiters.take_while(|waiter| waiter.token != claim.token);
+        // Even without a queue, a waiting writer blocks new readers.
+        if kind == Kind::Fifo || claim.mode == Mode::Shared {
+            return !excludes(holders.chain(ahead.map(|waiter| waiter.mode)), claim.mode);
+        }
+        !excludes(holders, claim.mode)
+    }
+
+    /// The waiters whose attempt would succeed.
+    fn admitted(&self, kind: Kind) -> impl Iterator<Item = &(Claim, Arc<Bell>)> {
+        let is_admitted = move |(waiter, _): &&(Claim, Arc<Bell>)| self.admits(kind, waiter);
+        let front =
+            self.waiters.iter().take_while(move |entry| kind != Kind::Fifo || is_admitted(entry));
+        front.filter(is_admitted)
+    }
+
+    fn is_held_by(&self, token: Token) -> bool {
+        self.holders.iter().any(|holder| holder.token == token)
+    }
+
+    fn holder(&self) -> Option<Holder> {
+        let claim = self.holders.first()?;
+        let mut holder = Holder::new(claim.mode);
+        holder.token = Some(claim.token);
+        Some(holder)
+    }
+
+    fn remove(&mut self, token: Token) {
+        self.holders.retain(|holder| holder.token != token);
+        if let Some(index) = self.waiters.iter().position(|(waiter, _)| waiter.token == token) {
+            self.waiters.remove(index);
+        }
+    }
+}
+
+impl Store {
+    pub(super) fn new(kind: Kind, round_trip: Duration) -> Arc<Self> {
+        let state = Mutex::new(State {
+            round_trip,
+            stalled_until: Instant::now(),
+            requests: Vec::new(),
+            abandoned: Vec::new(),
+            keys: HashMap::new(),
+        });
+        Arc::new(Self { kind, clock: TestLock::new(), runtime: Handle::current(), state })
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap()
+    }
+
+    pub(super) fn client(self: &Arc<Self>, settings: Settings) -> Arc<dyn DistributedLock> {
+        self.client_with(settings, |_| ())
+    }
+
+    pub(super) fn client_with(
+        self: &Arc<Self>,
+        settings: Settings,
+        adjust: fn(&mut Capabilities),
+    ) -> Arc<dyn DistributedLock> {
+        let mut capabilities = self.clock.core().capabilities().clone();
+        // Redis has this with and without a queue, and SQL does not.
+        capabilities.stored_reentrancy = self.kind != Kind::ReadsFirst;
+        adjust(&mut capabilities);
+        capabilities.fair = self.kind == Kind::Fifo;
+        let core = core_on_clock_of(self.clock.core(), capabilities, settings);
+        Arc::new(Client { core, store: Arc::clone(self) })
+    }
+
+    /// The number of holders and waiters.
+    pub(super) fn entries(&self) -> usize {
+        self.state().keys.values().map(|entry| entry.holders.len() + entry.waiters.len()).sum()
+    }
+
+    fn now(&self) -> Instant {
+        let _context = self.runtime.enter();
+        Instant::now()
+    }
+
+    async fn travel(&self) {
+        let one_way = self.state().round_trip / 2;
+        sleep(one_way).await;
+        let stalled_until = self.state().stalled_until;
+        sleep_until(stalled_until).await;
+    }
+
+    fn notify(self: &Arc<Self>, bell: &Arc<Bell>) {
+        let store = Arc::clone(self);
+        let bell = Arc::clone(bell);
+        self.runtime.spawn(async move {
+            store.travel().await;
+            bell.ring();
+        });
+    }
+}
+
+#[derive(Debug)]
+struct Client {
+    core: Core,
+    store: Arc<Store>,
+}
+
+impl DistributedLock for Client {
+    fn core(&self) -> &Core {
+        &self.core
+    }
+
+    fn contend(&self, claim: Claim) -> Box<dyn Contender> {
+        Box::new(ModelContender { store: Arc::clone(&self.store), claim, bell: Arc::default() })
+    }
+}
+
+#[derive(Debug, Clone)]
+struct ModelContender {
+    store: Arc<Store>,
+    claim: Claim,
+    bell: Arc<Bell>,
+}
+
+impl ModelContender {
+    /// The request runs in a task, because a backend's own timers do not use the paused clock.
+    async fn request<T: Send + 'static>(
+        &self,
+        execute: impl FnOnce(&Self, &mut Entry) -> T + Send + 'static,
+    ) -> T {
+        let this = self.clone();
+        let request = self.store.runtime.spawn(async move {
+            let key = this.claim.key.clone();
+            this.store.state().requests.push(Instant::now());
+            this.store.travel().await;
+            let response = execute(&this, this.store.state().keys.entry(key).or_default());
+            this.store.travel().await;
+            response
+        });
+        request.await.unwrap()
+    }
+
+    fn lease(&self) -> Lease {
+        Lease::new(now(self.store.clock.core()), self.claim.ttl)
+    }
+
+    /// Returns the refusal, if the key is busy.
+    fn check(&self, entry: &mut Entry, stage: Stage) -> Option<Attempt> {
+        let token = self.claim.token;
+        if entry.is_held_by(token) || entry.admits(self.store.kind, &self.claim) {
+            return None;
+        }
+
+        let waits =
+            stage == Stage::Wait || (stage == Stage::First && self.store.kind == Kind::Fifo);
+        if waits && entry.waiters.iter().rev().all(|(waiter, _)| waiter.token != token) {
+            entry.waiters.push_back((self.claim.clone(), Arc::clone(&self.bell)));
+        }
+        let wake = if stage == Stage::Wait { self.bell.listen() } else { Wake::never() };
+        Some(Attempt::Busy { wake: wake.reliable_if(true), holder: entry.holder(), free_in: None })
+    }
+}
+
+#[async_trait]
+impl Contender for ModelContender {
+    async fn attempt(&mut self, stage: Stage, _: Duration) -> Result<Attempt> {
+        if self.store.kind == Kind::ReadsFirst
+            && stage == Stage::Wait
+            && let Some(busy) = self.request(move |this, entry| this.check(entry, stage)).await
+        {
+            return Ok(busy);
+        }
+
+        let lease = self.lease();
+        let write = move |this: &Self, entry: &mut Entry| {
+            this.check(entry, stage).unwrap_or_else(|| {
+                entry.remove(this.claim.token);
+                entry.holders.push(this.claim.clone());
+                Attempt::Granted { fence: None, lease }
+            })
+        };
+        Ok(self.request(write).await)
+    }
+
+    async fn renew(&mut self, _: Duration) -> Result<Renewal> {
+        let lease = self.lease();
+        Ok(self.request(|_, _| Renewal::Extended(lease)).await)
+    }
+
+    async fn release(&mut self, _: Duration) -> Result<Released> {
+        let release = |this: &Self, entry: &mut Entry| {
+            let kind = this.store.kind;
+            let was_held = entry.is_held_by(this.claim.token);
+            let before: HashSet<_> = entry.admitted(kind).map(|(waiter, _)| waiter.token).collect();
+            // As on etcd, a waiter watches the one before it.
+            let mut behind =
+                entry.waiters.iter().skip_while(|(waiter, _)| waiter.token != this.claim.token);
+            if kind == Kind::Fifo
+                && !was_held
+                && let Some((_, bell)) = behind.nth(1)
+            {
+                this.store.notify(bell);
+            }
+            entry.remove(this.claim.token);
+            for (_, bell) in
+                entry.admitted(kind).filter(|(waiter, _)| !before.contains(&waiter.token))
+            {
+                this.store.notify(bell);
+            }
+            if entry.holders.is_empty() && entry.watchers.listeners() > 0 {
+                this.store.notify(&entry.watchers);
+            }
+            was_held
+        };
+        if self.request(release).await {
+            return Ok(Released::Freed);
+        }
+        if self.store.kind == Kind::Fifo {
+            self.store.state().abandoned.push(self.store.now());
+        }
+        Ok(Released::NotFound)
+    }
+
+    async fn watch(&mut self, _: Duration) -> Result<Watched> {
+        Ok(self.request(|_, entry| Watched::of(entry.holder(), entry.watchers.listen())).await)
+    }
+
+    fn late_effects(&self) -> Duration {
+        Duration::ZERO
+    }
+}
