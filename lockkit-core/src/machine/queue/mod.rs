@@ -155,27 +155,18 @@ impl<T: Clone> KeyQueue<T> {
         } else {
             self.sync_waiter(now, member.id, machine, report, &handle)
         };
-        match next_attempt {
-            Some(next_attempt) => {
-                let mut next_attempt = self.own.after_releases(
-                    member.id,
-                    next_attempt,
-                    machine,
-                    self.round_trip,
-                    handle,
-                );
-                // An earlier waiter is evidence enough, and a FIFO store notifies the claim in any case.
-                if self.waiters.as_ref().is_some_and(|waiters| waiters.has_place_before(member.id))
-                {
-                    next_attempt.overlap = None;
-                }
-                machine.handle(now, Input::NextAttempt(next_attempt));
-            }
-            None => {
-                machine.handle(now, Input::Withdraw);
-                self.sync_occupant(now, member, machine, None, handle);
-            }
+        let Some(next_attempt) = next_attempt else {
+            machine.handle(now, Input::Withdraw);
+            return self.sync_occupant(now, member, machine, None, handle);
+        };
+
+        let mut next_attempt =
+            self.own.after_releases(member.id, next_attempt, machine, self.round_trip, handle);
+        // An earlier waiter is evidence enough, and a FIFO store notifies the claim in any case.
+        if self.waiters.as_ref().is_some_and(|waiters| waiters.has_place_before(member.id)) {
+            next_attempt.overlap = None;
         }
+        machine.handle(now, Input::NextAttempt(next_attempt));
     }
 
     /// Returns `None` if the waiter must give up its place in the store's queue.
@@ -235,8 +226,9 @@ impl<T: Clone> KeyQueue<T> {
         let is_wasted = previous == Role::Holding || waiters.would_waste_turn(&cx, member.id);
         waiters.leave(now, member.id);
         if let Some(Report::GaveUp { was_dropped }) = report {
-            let departure = Departure { age: machine.history.elapsed(now), was_dropped, is_wasted };
-            waiters.on_giving_up(&mut cx, options.mode, departure);
+            let age = machine.history.elapsed(now);
+            let departure = Departure { mode: options.mode, age, was_dropped, is_wasted };
+            waiters.on_giving_up(&mut cx, departure);
         }
         match (previous, role) {
             (_, Role::Holding) => waiters.on_grant(now, options.mode),

@@ -11,13 +11,13 @@
 use std::time::Duration;
 
 use super::waiter::{Waiter, WaiterState};
-use crate::types::BootInstant;
+use crate::types::{BootInstant, Mode};
 
 /// A key is oversubscribed after this many wasted turns, so a single cancellation changes nothing.
 const WASTE_LIMIT: u32 = 2;
 
 /// The most grants for which the client takes places in the FIFO queue of an oversubscribed key.
-const MAX_PLACES: usize = 8;
+const MAX_GRANTS_AHEAD: usize = 8;
 
 /// A waiter that gives up is remembered for twice as long as it had waited, up to this limit. By then,
 /// the waiters that arrive next have either been served or given up too.
@@ -33,6 +33,7 @@ pub(super) fn has_time(now: BootInstant, deadline: BootInstant, time: Duration) 
 /// A waiter that has given up.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Departure {
+    pub(super) mode: Mode,
     pub(super) age: Duration,
     pub(super) was_dropped: bool,
     /// Whether it was at the front, so that it has wasted a turn.
@@ -47,7 +48,7 @@ pub(super) struct Overload {
     /// Whether a waiter has arrived since the last wasted turn.
     has_arrival: bool,
     /// It grows while turns are short, and shrinks as they approach `gave_up_at_age`.
-    extra_places: usize,
+    extra_grants: usize,
     gave_up_at_age: Duration,
     /// It rises at once, and falls by up to half with each turn.
     turn_length: Duration,
@@ -66,15 +67,15 @@ impl Overload {
     }
 
     pub(super) fn on_grant(&mut self) {
-        self.extra_places = if self.turn_length * SAFETY_FACTOR < self.gave_up_at_age {
-            self.places().min(MAX_PLACES - 1)
+        self.extra_grants = if self.turn_length * SAFETY_FACTOR < self.gave_up_at_age {
+            self.grants_ahead().min(MAX_GRANTS_AHEAD - 1)
         } else {
-            self.extra_places.saturating_sub(1)
+            self.extra_grants.saturating_sub(1)
         };
     }
 
     pub(super) fn on_giving_up(&mut self, now: BootInstant, departure: Departure) {
-        let Departure { age, was_dropped, is_wasted } = departure;
+        let Departure { age, was_dropped, is_wasted, .. } = departure;
         if self.forget_at < Some(now) {
             self.wasted_turns = 0;
             self.dropped_at_age = None;
@@ -84,7 +85,7 @@ impl Overload {
             return;
         }
 
-        self.extra_places = 0;
+        self.extra_grants = 0;
         self.gave_up_at_age = age;
         if std::mem::take(&mut self.has_arrival) {
             self.wasted_turns = self.wasted_turns.saturating_add(1);
@@ -99,8 +100,8 @@ impl Overload {
     }
 
     /// For how many grants the client may take places in a FIFO queue.
-    pub(super) fn places(&self) -> usize {
-        self.extra_places + 1
+    pub(super) fn grants_ahead(&self) -> usize {
+        self.extra_grants + 1
     }
 
     /// How long a turn that starts now may last, if its attempt takes `attempt_time`.

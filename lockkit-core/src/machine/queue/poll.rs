@@ -202,8 +202,7 @@ impl PollSchedule {
         std::mem::take(&mut self.is_following).then(|| now + DEFAULT_POLL_MAX)
     }
 
-    /// When a waiter without a turn checks whether its owner holds the key through another client. The
-    /// waiters ahead would then be waiting for that owner, which is a deadlock.
+    /// When a waiter without a turn checks whether its owner holds the key through another client.
     pub(super) fn reentry_at(
         &mut self,
         now: BootInstant,

@@ -1,19 +1,24 @@
-//! The waiters of a key, and what happens to them. [`turns`] selects those that may send attempts.
+//! The waiters of a key, and what happens to them. [`turns`] selects those that may send attempts,
+//! and [`places`] has the rules for a FIFO store.
 
+mod places;
+mod reentry;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::overload::{Departure, Overload};
-use super::own::{OwnClaims, capacity};
+use super::own::OwnClaims;
 use super::poll::{HolderHistory, Refusal};
 use super::time_slice::TimeSlice;
 use super::waiter::{PendingAttempt, Waiter, WaiterState};
 use super::{ClaimId, stall_limit};
-use crate::machine::timing::DEFAULT_POLL_MIN;
 use crate::machine::{Busy, NEVER, Options};
 use crate::types::{BootInstant, Mode};
+
+/// A hand-over through the store takes this many round trips: the release, and the next attempt.
+const HAND_OVER_ROUND_TRIPS: u32 = 2;
 
 /// The rest of a key's state, during one change of its waiters.
 pub(super) struct Context<'a, T> {
@@ -22,6 +27,18 @@ pub(super) struct Context<'a, T> {
     pub(super) slice: &'a mut TimeSlice,
     pub(super) round_trip: Duration,
     pub(super) woken: &'a mut Vec<T>,
+}
+
+impl<T> Context<'_, T> {
+    fn hand_over_time(&self) -> Duration {
+        self.round_trip * HAND_OVER_ROUND_TRIPS
+    }
+
+    /// A claim that heads the key for longer than this is using it. One that has given up, or that
+    /// releases at once, is gone after the hand-overs to it and from it.
+    fn passage_time(&self) -> Duration {
+        self.hand_over_time() * 2
+    }
 }
 
 #[derive(Debug)]
@@ -68,37 +85,9 @@ impl<T: Clone> Waiters<T> {
         if self.is_fifo { self.queued.len() } else { self.by_id.len() }
     }
 
-    /// Whether an earlier claim has a place in the queue of a FIFO store.
-    pub(super) fn has_place_before(&self, id: ClaimId) -> bool {
-        self.is_fifo && self.turns.first().is_some_and(|first| *first < id)
-    }
-
     /// Whether another client has been found to hold the key since this one last had it.
     fn has_rival(&self) -> bool {
         self.history.rival_since.is_some()
-    }
-
-    /// Whether a new claim with an owner checks at once if that owner holds the key through another
-    /// client. An oversubscribed key has too many callers for that.
-    pub(super) fn allows_reentry(&self, now: BootInstant) -> bool {
-        self.has_rival() && !self.overload.is_oversubscribed(now)
-    }
-
-    /// A key that keeps changing hands is not being kept by an owner that waits to re-enter it.
-    pub(super) fn postpone_needless_reentry(
-        &mut self,
-        cx: &Context<'_, T>,
-        id: ClaimId,
-        options: &Options,
-    ) {
-        let is_kept = self.has_rival()
-            && cx.now.since(self.history.holder_since) >= DEFAULT_POLL_MIN + cx.round_trip * 4;
-        if !is_kept
-            && let Some(waiter) = self.by_id.get_mut(&id)
-            && waiter.reentry_at <= cx.now
-        {
-            waiter.reentry_at = waiter.polls.reentry_at(cx.now, waiter.deadline, options);
-        }
     }
 
     /// Whether a new claim in `mode` could only get the key by overtaking a waiter.
@@ -117,12 +106,11 @@ impl<T: Clone> Waiters<T> {
     }
 
     pub(super) fn leave(&mut self, now: BootInstant, id: ClaimId) {
-        self.queued.remove(&id);
-        self.turns.remove(&id);
-        if let Some(waiter) = self.by_id.remove(&id) {
-            self.deadlines.remove(&(waiter.deadline, id));
+        if let Some(waiter) = self.by_id.get(&id) {
             self.overload.on_end_of_turn(now, waiter.state);
         }
+        self.move_to(id, WaiterState::Withdrawn);
+        self.by_id.remove(&id);
     }
 
     fn move_to(&mut self, id: ClaimId, state: WaiterState) -> Option<&mut Waiter<T>> {
@@ -284,46 +272,19 @@ impl<T: Clone> Waiters<T> {
         }
     }
 
-    pub(super) fn on_giving_up(
-        &mut self,
-        cx: &mut Context<'_, T>,
-        mode: Mode,
-        departure: Departure,
-    ) {
+    pub(super) fn on_giving_up(&mut self, cx: &mut Context<'_, T>, departure: Departure) {
         self.overload.on_giving_up(cx.now, departure);
         if self.is_fifo && departure.is_wasted && self.overload.is_oversubscribed(cx.now) {
-            self.withdraw_places(cx, cx.now + departure.age / 2, capacity(mode).saturating_mul(2));
+            self.withdraw_places(cx, departure);
         }
     }
 
     /// Whether the key would lose a hand-over if this waiter gave up now.
     pub(super) fn would_waste_turn(&self, cx: &Context<'_, T>, id: ClaimId) -> bool {
         let Some(waiter) = self.by_id.get(&id) else { return false };
-        if !self.is_fifo {
-            return waiter.has_turn() || self.by_id.keys().next() == Some(&id);
+        if self.is_fifo {
+            return self.turns.first() == Some(&id) && self.is_at_front(cx, waiter);
         }
-
-        // A place costs nothing unless it reaches the front of the store's queue. If places are
-        // abandoned faster than notifications travel, only the changing holders show that.
-        let was_notified = waiter.attempt.is_some_and(|attempt| attempt.follows_notification);
-        let is_moving = self.history.has_moved_since(cx.now - cx.round_trip * 2);
-        let is_front = was_notified || is_moving || self.overload.is_oversubscribed(cx.now);
-        let is_in_use = self.history.held_for() > cx.round_trip * 4;
-        self.turns.first() == Some(&id) && is_front && !is_in_use
-    }
-
-    /// Withdraws the waiters that have used half of their timeout and reach it before `limit`, except for
-    /// the `kept` newest ones. Each would reach the front of the store's queue just as it gives up.
-    fn withdraw_places(&mut self, cx: &mut Context<'_, T>, limit: BootInstant, kept: usize) {
-        let older: Vec<_> = self.turns.iter().rev().skip(kept).copied().collect();
-        let is_doomed =
-            |waiter: &Waiter<T>| waiter.deadline < limit.min(cx.now + cx.now.since(waiter.arrived));
-        for id in older {
-            if self.by_id.get(&id).is_some_and(is_doomed)
-                && let Some(waiter) = self.move_to(id, WaiterState::Withdrawn)
-            {
-                cx.woken.push(waiter.handle.clone());
-            }
-        }
+        waiter.has_turn() || self.by_id.keys().next() == Some(&id)
     }
 }

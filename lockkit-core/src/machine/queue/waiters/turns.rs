@@ -2,24 +2,21 @@
 //!
 //! Turns go to the oldest waiters, except that one that [cannot use a turn](super::super::overload) is skipped
 //! while another can. A skipped waiter keeps its position. If no waiter of an oversubscribed key is
-//! likely to have enough time, the newest gets the turn. The number of turns depends on the store:
+//! likely to have enough time, the newest gets the turn.
 //!
-//! - **Without a queue in the store**, as many waiters have a turn as can hold the key together. After
-//!   a refusal only one has, so a hand-over costs one attempt per client. A grant lets the others follow.
-//! - **On a FIFO store**, a turn is a place in the store's queue, and normally every waiter has one. A
-//!   place that is abandoned at the front costs the key a hand-over. On an oversubscribed key, the
-//!   client therefore only takes the places for its next few grants.
+//! As many waiters have a turn as can hold the key together. After a refusal only one has, so a
+//! hand-over costs one attempt per client. A grant lets the others follow. On a FIFO store, the number
+//! of turns is that of the [places](super::places) instead.
 
 use std::time::Duration;
 
 use super::{Context, Waiters};
 use crate::machine::NEVER;
 use crate::machine::queue::overload::has_time;
-use crate::machine::queue::own::capacity;
 use crate::machine::queue::waiter::{Waiter, WaiterState};
 use crate::machine::queue::{ClaimId, NextAttempt, Prospect};
 use crate::machine::timing::{DEFAULT_POLL_MIN, TICK};
-use crate::types::Mode;
+use crate::types::{BootInstant, Mode};
 
 impl<T> Context<'_, T> {
     /// How long it takes until an attempt that is due now has its response.
@@ -79,16 +76,15 @@ impl<T: Clone> Waiters<T> {
     }
 
     pub(crate) fn assign_turns(&mut self, cx: &mut Context<'_, T>) {
-        // The client's own release wakes the next waiter, so it only polls in case the lock is lost.
-        let can_rest = cx.own.has_whole_key() && !self.is_fifo && !self.waits_in_session;
-        let has_next_places = self.has_next_places(cx);
-        while !has_next_places
-            && let Some(id) = self.next_waiter(cx)
-            && let Some(waiter) = self.move_to(id, WaiterState::HasTurn { since: cx.now })
-        {
-            waiter.due = if can_rest { cx.now + DEFAULT_POLL_MIN } else { cx.now };
-            waiter.is_notified = false;
-            cx.woken.push(waiter.handle.clone());
+        if self.is_fifo {
+            self.take_places(cx);
+        } else {
+            // The client's own release wakes the next waiter, so it only polls in case the lock is lost.
+            let can_rest = cx.own.has_whole_key() && !self.waits_in_session;
+            let due = if can_rest { cx.now + DEFAULT_POLL_MIN } else { cx.now };
+            while let Some(id) = self.next_compatible(cx) {
+                self.give_turn(cx, id, due);
+            }
         }
 
         if let Some(first) = self.turns.first().and_then(|id| self.by_id.get_mut(id))
@@ -99,50 +95,44 @@ impl<T: Clone> Waiters<T> {
         }
     }
 
-    /// Whether an oversubscribed key has places in a FIFO queue beyond those for its next grant. Further
-    /// ones are taken together, because their requests can delay a hand-over on the same connection.
-    fn has_next_places(&self, cx: &Context<'_, T>) -> bool {
-        self.is_fifo
-            && self.overload.is_oversubscribed(cx.now)
-            && self.last_mode().is_some_and(|mode| self.turns.len() > capacity(mode))
+    pub(super) fn give_turn(&mut self, cx: &mut Context<'_, T>, id: ClaimId, due: BootInstant) {
+        if let Some(waiter) = self.move_to(id, WaiterState::HasTurn { since: cx.now }) {
+            waiter.due = due;
+            waiter.is_notified = false;
+            cx.woken.push(waiter.handle.clone());
+        }
     }
 
     /// The mode of the waiters that the next one would join.
-    fn last_mode(&self) -> Option<Mode> {
+    pub(super) fn last_mode(&self) -> Option<Mode> {
         Some(self.by_id.get(self.turns.last()?)?.mode)
     }
 
-    /// The waiter that gets a turn now, if any.
-    fn next_waiter(&self, cx: &Context<'_, T>) -> Option<ClaimId> {
-        let oldest = self.queued().next()?;
-        let newest = self.queued().next_back()?;
-        let is_oversubscribed = self.overload.is_oversubscribed(cx.now);
-        if self.is_fifo && !is_oversubscribed {
-            return Some(oldest.0);
-        }
-
+    /// The next waiter, if it can hold the key together with those that have a turn.
+    fn next_compatible(&self, cx: &Context<'_, T>) -> Option<ClaimId> {
         let group = self.last_mode();
-        if let Some(mode) = group
-            && self.turns.len() >= self.turn_limit(cx, mode)
-        {
+        if group.is_some_and(|mode| self.turns.len() >= cx.own.room(mode).min(self.max_turns)) {
             return None;
         }
-        // A reader among readers takes nothing from the others, even if it gives up.
-        if group == Some(Mode::Shared) && oldest.1.mode == Mode::Shared {
-            return Some(oldest.0);
-        }
-
-        let (id, waiter) =
-            self.first_able(cx).unwrap_or(if is_oversubscribed { newest } else { oldest });
-        if self.is_fifo || group.is_none_or(|mode| mode == waiter.mode) { Some(id) } else { None }
+        let (id, waiter) = self.next_waiter(cx)?;
+        if group.is_none_or(|mode| mode == waiter.mode) { Some(id) } else { None }
     }
 
-    /// How many waiters may have a turn, if the last of them wants `mode`.
-    fn turn_limit(&self, cx: &Context<'_, T>, mode: Mode) -> usize {
-        if !self.is_fifo {
-            return cx.own.room(mode).min(self.max_turns);
+    /// The queued waiter that gets the next turn.
+    pub(super) fn next_waiter(&self, cx: &Context<'_, T>) -> Option<(ClaimId, &Waiter<T>)> {
+        let oldest = self.queued().next()?;
+        // A reader among readers takes nothing from the others, even if it gives up.
+        if self.last_mode() == Some(Mode::Shared) && oldest.1.mode == Mode::Shared {
+            return Some(oldest);
         }
-        self.overload.places().saturating_mul(capacity(mode))
+        if let Some(able) = self.first_able(cx) {
+            return Some(able);
+        }
+        if self.overload.is_oversubscribed(cx.now) {
+            self.queued().next_back()
+        } else {
+            Some(oldest)
+        }
     }
 
     /// The oldest queued waiter that can use a turn.
