@@ -20,6 +20,7 @@ const MAX_PENDING: usize = 10_000;
 /// queue stays short. Here it grows until its oldest waiters are about to time out.
 #[doc(alias = "OpenLoop")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct FlashSale {
     /// The mean number of requests per second, over all clients.
     pub rate: u32,

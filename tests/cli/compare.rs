@@ -104,6 +104,7 @@ fn the_flash_sale_workload_runs_if_selected() {
     let grants: u32 = shares.iter().sum();
     assert_eq!(sale["count"], grants);
     assert_eq!(sale["per_second"], f64::from(grants));
+    assert!(grants > 0, "the oversubscribed key was not granted: {sale}");
     assert!(grants <= 200, "the key was not held for 5 ms: {sale}");
     assert!(sale["timeouts"].as_u64() > Some(0), "the key was not oversubscribed: {sale}");
     assert_eq!(sale["faults"]["two_holders"], 0);

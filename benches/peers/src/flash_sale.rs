@@ -71,7 +71,8 @@ pub async fn run(groups: &mut [Group], plan: &Plan) {
 
     for round in 1..=plan.rounds {
         eprint!("\r{NAME}: round {round} of {}", plan.rounds);
-        let sale = FlashSale { seed: round, ..FlashSale::default() };
+        let mut sale = FlashSale::default();
+        sale.seed = round;
         fastrand::shuffle(&mut participants);
         for participant in &mut participants {
             for (index, clients) in INSTANCES.into_iter().enumerate() {

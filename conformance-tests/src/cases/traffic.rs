@@ -97,8 +97,12 @@ async fn check_oversubscribed(t: &Test, mode: Mode, holders: u32) {
     let reference = Distant::connect(t, mode, callers).await;
     let timeout = stretched(Duration::from_secs(1));
     let time = stretched(MEASURED);
-    let seed = t.random(0..u64::MAX);
-    let sale = FlashSale { rate: 100, hold: HOLD, timeout, warm_up: timeout * 2, seed };
+    let mut sale = FlashSale::default();
+    sale.rate = 100;
+    sale.hold = HOLD;
+    sale.timeout = timeout;
+    sale.warm_up = timeout * 2;
+    sale.seed = t.random(0..u64::MAX);
 
     let request = t.request_with_mode(&t.key("long-queue"), mode);
     let long_queue = sale.run(std::slice::from_ref(&crowded.client), request, time);
@@ -137,8 +141,9 @@ async fn readers_recover_after_a_write(t: Test) {
     let writer = t.warm_client(t.normal_ttl()).await;
     let distant = Distant::connect(&t, Mode::Shared, 8).await;
     let request = t.request(&key).shared().timeout(with_grace(stretched(WRITE + RECOVERY)));
-    let seed = t.random(0..u64::MAX);
-    let traffic = FlashSale { rate: READERS_PER_SECOND, seed, ..FlashSale::default() };
+    let mut traffic = FlashSale::default();
+    traffic.rate = READERS_PER_SECOND;
+    traffic.seed = t.random(0..u64::MAX);
 
     // The number of consecutive readers that waited much less than the write takes.
     let prompt_readers = Cell::new(0);
@@ -171,7 +176,7 @@ async fn readers_recover_after_a_write(t: Test) {
     };
 
     tokio::select! {
-        () = read => panic!("the readers stopped arriving"),
+        () = read => unreachable!("the arrivals are endless"),
         () = write => {}
     }
     readers.join_all().await;

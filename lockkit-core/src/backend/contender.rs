@@ -142,6 +142,11 @@ pub trait Contender: Debug + Send + 'static {
         let _ = timeout;
         Ok(Watched::Unknown)
     }
+
+    /// Announces that the next attempt of a waiter should find the key free, usually because this
+    /// client is releasing it. A backend whose waiters read before they write can skip that read.
+    #[doc(hidden)]
+    fn expect_grant(&mut self) {}
 }
 
 /// The result of [`Contender::watch`].

@@ -114,6 +114,10 @@ impl Contender for WithOffset {
         self.0.release(timeout).await
     }
 
+    fn expect_grant(&mut self) {
+        self.0.expect_grant();
+    }
+
     fn late_effects(&self) -> Duration {
         self.0.late_effects()
     }

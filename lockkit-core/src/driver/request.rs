@@ -11,7 +11,7 @@ use crate::backend::{Attempt, Contender, Lease, Renewal};
 use crate::machine::admission::Decision;
 use crate::machine::{AttemptOutcome, Busy, Grant, Input, LeaseTimes, Operation, Status};
 use crate::runtime::InFlight;
-use crate::types::{BootInstant, Error, Released, Result, Token};
+use crate::types::{BootInstant, Error, Released, Result, Stage, Token};
 
 /// An operation whose result the machine is waiting for.
 pub(super) struct PendingRequest {
@@ -36,6 +36,12 @@ impl LiveClaim {
     ) -> Option<PendingRequest> {
         let slot = self.admit(state, now)?;
         let (operation, timeout) = state.machine.take_request(now)?;
+        if operation == Operation::Attempt(Stage::Wait)
+            && state.machine.expects_grant()
+            && let Some(contender) = self.contender.lock().as_mut()
+        {
+            contender.expect_grant();
+        }
         let live = Arc::clone(self);
         let future = InFlight::new(async move {
             let contender = live.contender.lock().take();

@@ -95,6 +95,12 @@ impl Machine {
             || matches!(self.uncollected, Some(Uncollected::Timeout))
     }
 
+    /// Whether the attempt that is due should find the key free.
+    pub(crate) fn expects_grant(&self) -> bool {
+        let Phase::Acquiring(acquiring) = &self.phase else { return false };
+        acquiring.next_attempt.prospect == Prospect::Free
+    }
+
     /// Whether [`collect`](Self::collect) would return a result.
     pub(crate) fn can_collect(&self) -> bool {
         matches!(self.phase, Phase::Granted { .. })

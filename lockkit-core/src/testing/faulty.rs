@@ -363,6 +363,10 @@ impl Contender for FaultyContender {
         self.injector.script.late.lock().unwrap_or_else(|| self.inner.late_effects())
     }
 
+    fn expect_grant(&mut self) {
+        self.inner.expect_grant();
+    }
+
     async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
         let granted = |response: &Attempt| matches!(response, Attempt::Granted { .. });
         self.injector

@@ -140,6 +140,7 @@ impl<T: Clone> KeyQueue<T> {
         let report = machine.report.take();
         if let Some(took) = machine.attempt_took.take() {
             self.round_trip = took;
+            self.own.on_attempt(took);
         }
         if machine.role() != Role::Acquiring {
             return self.sync_occupant(now, member, machine, report, handle);
@@ -160,8 +161,7 @@ impl<T: Clone> KeyQueue<T> {
             return self.sync_occupant(now, member, machine, None, handle);
         };
 
-        let mut next_attempt =
-            self.own.after_releases(member.id, next_attempt, machine, self.round_trip, handle);
+        let mut next_attempt = self.own.after_releases(member.id, next_attempt, machine, handle);
         // An earlier waiter is evidence enough, and a FIFO store notifies the claim in any case.
         if self.waiters.as_ref().is_some_and(|waiters| waiters.has_place_before(member.id)) {
             next_attempt.overlap = None;

@@ -18,8 +18,12 @@ use crate::types::{BootInstant, Mode, Owner, Token};
 /// head start.
 const HEAD_START_DIVISOR: u32 = 20;
 
+/// The head start that a slow attempt has caused shrinks by this fraction with each later one.
+const HEAD_START_DECAY: u32 = 32;
+
 #[derive(Debug)]
 pub(super) struct OwnClaims<T> {
+    head_start: Duration,
     holders: Vec<Holder<T>>,
     releases: Vec<Release>,
     /// The claims whose attempts depend on `releases`.
@@ -54,7 +58,12 @@ pub(super) fn capacity(mode: Mode) -> usize {
 
 impl<T> Default for OwnClaims<T> {
     fn default() -> Self {
-        Self { holders: Vec::new(), releases: Vec::new(), delayed: BTreeMap::new() }
+        Self {
+            head_start: Duration::ZERO,
+            holders: Vec::new(),
+            releases: Vec::new(),
+            delayed: BTreeMap::new(),
+        }
     }
 }
 
@@ -90,6 +99,14 @@ impl<T> OwnClaims<T> {
             }
             Role::Acquiring | Role::CleaningUp | Role::Gone => {}
         }
+    }
+
+    /// An attempt that has overtaken a release is slow, because an SQL backend repeats it. The head start
+    /// therefore follows the slowest recent attempt, up to three times its usual length.
+    pub(super) fn on_attempt(&mut self, took: Duration) {
+        let usual = took / HEAD_START_DIVISOR;
+        self.head_start =
+            (self.head_start - self.head_start / HEAD_START_DECAY).clamp(usual, usual * 3);
     }
 
     pub(super) fn wake_delayed(&mut self, woken: &mut Vec<T>) {
@@ -136,7 +153,6 @@ impl<T> OwnClaims<T> {
         id: ClaimId,
         mut next_attempt: NextAttempt,
         machine: &Machine,
-        round_trip: Duration,
         handle: impl Fn() -> T,
     ) -> NextAttempt {
         let options = machine.options();
@@ -156,7 +172,7 @@ impl<T> OwnClaims<T> {
                 next_attempt.at = NEVER;
             } else if is_needed {
                 next_attempt.at =
-                    next_attempt.at.max(release.delays_until(due, machine, round_trip));
+                    next_attempt.at.max(release.delays_until(due, machine, self.head_start));
             }
         }
         if next_attempt.at > due {
@@ -172,7 +188,7 @@ impl Release {
         &self,
         due: BootInstant,
         machine: &Machine,
-        round_trip: Duration,
+        head_start: Duration,
     ) -> BootInstant {
         let options = machine.options();
         // The store would let the owner re-enter, with the old fencing token.
@@ -194,7 +210,7 @@ impl Release {
             Progress::Unsent => self.began + stall_limit(options),
             // A new caller sends its attempt from its own task, which saves two thread switches.
             Progress::Sent(sent) if may_overlap && sent <= machine.history.started => due,
-            Progress::Sent(sent) if may_overlap => sent + round_trip / HEAD_START_DIVISOR,
+            Progress::Sent(sent) if may_overlap => sent + head_start,
             Progress::Sent(_) => due + options.op_timeout,
             Progress::InDoubt => due,
         }

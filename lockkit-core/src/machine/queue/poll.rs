@@ -115,8 +115,8 @@ pub(super) struct Refusal<'a> {
 }
 
 impl Refusal<'_> {
-    /// The time of the next attempt, even if the waiter has no turn.
-    pub(super) fn out_of_turn_at(&self, now: BootInstant, options: &Options) -> BootInstant {
+    /// The time of the next attempt if the waiter has no turn, but may be blocking those that have.
+    pub(super) fn blocker_poll_at(&self, now: BootInstant, options: &Options) -> BootInstant {
         if !self.busy.blocks_others {
             return NEVER;
         }

@@ -18,6 +18,8 @@ pub(super) struct Waiter<T> {
     pub(super) out_of_turn_at: BootInstant,
     /// When its next attempt is due if it has no turn. See [`PollSchedule::reentry_at`].
     pub(super) reentry_at: BootInstant,
+    /// The same, for a waiter that may be blocking those with a turn.
+    pub(super) blocker_poll_at: BootInstant,
     /// Whether the key has been released since its last attempt was sent.
     pub(super) is_notified: bool,
     pub(super) polls: PollSchedule,
@@ -59,6 +61,7 @@ impl<T> Waiter<T> {
             // An attempt that is already waiting for admission goes ahead.
             out_of_turn_at: machine.history.queued_since.unwrap_or(NEVER),
             reentry_at: polls.reentry_at(now, deadline, &machine.options),
+            blocker_poll_at: NEVER,
             is_notified: false,
             polls,
         }
@@ -76,7 +79,7 @@ impl<T> Waiter<T> {
     /// The client's pause takes at most half of the time that the waiter has left.
     pub(super) fn next_attempt_at(&self, pause_end: BootInstant) -> BootInstant {
         let at = match self.state {
-            WaiterState::Queued => self.reentry_at,
+            WaiterState::Queued => self.reentry_at.min(self.blocker_poll_at),
             // Readers need no pause, because a waiting writer blocks them.
             _ if self.mode == Mode::Shared => self.due,
             _ => pause_end.clamp(self.due, self.due + self.deadline.since(self.due) / 2),

@@ -191,6 +191,11 @@ fn readers_are_served_together() {
 }
 
 #[test]
+fn a_key_is_used_by_readers_and_writers() {
+    check(Api::ReadersAndWriters);
+}
+
+#[test]
 fn permits_are_used() {
     check(Api::Acquire(Mode::Permit { limit: NonZeroU32::new(3).unwrap() }));
 }

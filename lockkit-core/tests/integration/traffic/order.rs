@@ -46,7 +46,9 @@ async fn readers_go_together_up_to_the_next_writer() {
     }
     drop(guard);
 
-    let times = grants(callers).await;
+    let mut times = grants(callers).await;
+    // The readers send their attempts together, so any of them can be first.
+    times[..5].sort();
     assert!(times.is_sorted(), "{times:?}");
     assert!(times[4] - times[0] <= MS(20), "the readers went one after another");
     assert!(times[6] - times[5] >= MS(100));
@@ -129,17 +131,62 @@ async fn a_fifo_store_keeps_its_order_if_callers_time_out_behind_a_long_holder()
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiters_are_held_back_from_a_fifo_store_only_during_the_overload() {
-    let client = Store::new(Kind::Fifo, MS(20)).client(Settings::default());
+async fn timeouts_behind_a_long_holder_do_not_reorder_the_other_waiters() {
+    for kind in [Kind::Unordered, Kind::ReadsFirst, Kind::Fifo] {
+        let store = Store::new(kind, MS(20));
+        let client = store.client(Settings::default());
+        let guard = store.client(Settings::default()).acquire("k").await.unwrap();
+        let mut callers = Vec::new();
+        for _ in 0..7 {
+            sleep(MS(500)).await;
+            callers.push(call(&client, Request::new("k").timeout(MS(5000))).await);
+            sleep(MS(450)).await;
+        }
+        drop(guard);
+        assert!(grants(callers.split_off(2)).await.is_sorted(), "{kind:?}");
+    }
+}
+
+/// Sends 100 requests per second for 10 s, which is more than the key can serve.
+async fn oversubscribe(client: &Arc<dyn DistributedLock>) {
     for _ in 0..1000 {
         let acquire = client.acquire(Request::new("k").timeout(Duration::from_secs(1)));
         tokio::spawn(async { drop(acquire.await) });
         sleep(MS(10)).await;
     }
     assert!(client.core().waiting() > 0);
+}
 
+#[tokio::test(start_paused = true)]
+async fn waiters_are_held_back_from_a_fifo_store_only_during_the_overload() {
+    let client = Store::new(Kind::Fifo, MS(20)).client(Settings::default());
+    oversubscribe(&client).await;
     for _ in 0..80 {
         call(&client, unlimited()).await;
     }
     assert_eq!(client.core().waiting(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn timeouts_behind_a_long_holder_do_not_prolong_an_overload() {
+    let store = Store::new(Kind::Fifo, MS(20));
+    let client = store.client(Settings::default());
+    oversubscribe(&client).await;
+    let _guard = store.client(Settings::default()).acquire("k").await.unwrap();
+    for _ in 0..80 {
+        call(&client, Request::new("k").timeout(Duration::from_secs(1))).await;
+    }
+    assert_eq!(client.core().waiting(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_owner_with_a_short_timeout_reenters_past_a_waiter() {
+    let store = Store::new(Kind::Unordered, MS(2));
+    let client = store.client(Settings::default());
+    let request = || Request::new("k").owner("a").timeout(MS(80));
+    let _guard = store.client(Settings::default()).acquire(request()).await.unwrap();
+    call(&client, unlimited()).await;
+    for _ in 0..5 {
+        client.acquire(request()).await.unwrap().release().await.unwrap();
+    }
 }

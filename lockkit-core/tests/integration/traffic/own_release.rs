@@ -66,6 +66,18 @@ async fn a_release_that_does_not_complete_makes_the_key_unavailable() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn readers_behind_a_pending_release_do_not_make_the_key_busy() {
+    let client = slow_to_release(&Store::new(Kind::Unordered, MS(20)), MS(0));
+    client.every(Op::Release, Fault::Hang);
+    drop(client.acquire("k").await.unwrap());
+    let read = |timeout| client.shared(Request::new("k").timeout(timeout));
+    let (first, second) = tokio::join!(read(MS(3000)), read(MS(2000)));
+    for error in [first.unwrap_err(), second.unwrap_err()] {
+        assert!(error.is_retryable() && !error.is_busy(), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_rival_is_reported_while_the_own_release_is_in_doubt() {
     let store = Store::new(Kind::Unordered, MS(20));
     let client = slow_to_release(&store, MS(0));
@@ -95,14 +107,17 @@ async fn a_key_that_the_client_keeps_is_busy_at_once() {
     }
 }
 
-/// Returns the time from a release to the grant of the client's next waiter, which has sent nothing yet.
-async fn hand_over(client: &dyn DistributedLock) -> Duration {
+/// Returns the time from a release to the grant of the client's next waiter. That waiter has sent
+/// nothing yet, unless `hold` is long enough for a poll.
+async fn hand_over(client: &dyn DistributedLock, hold: Duration) -> Duration {
     let first = client.acquire("k").await.unwrap();
     let holder = tokio::spawn(client.acquire("k"));
     sleep(MS(50)).await;
     let waiter = tokio::spawn(client.acquire("k"));
     drop(first);
-    drop(holder.await.unwrap().unwrap());
+    let second = holder.await.unwrap().unwrap();
+    sleep(hold).await;
+    drop(second);
 
     let released = Instant::now();
     drop(waiter.await.unwrap().unwrap());
@@ -112,16 +127,18 @@ async fn hand_over(client: &dyn DistributedLock) -> Duration {
 #[tokio::test(start_paused = true)]
 async fn a_hand_over_within_a_client_takes_one_round_trip() {
     for kind in [Kind::Unordered, Kind::ReadsFirst] {
-        let client = Store::new(kind, MS(20)).client(Settings::default());
-        let took = hand_over(&*client).await;
-        assert!(took <= MS(22), "{kind:?}: the hand-over took {took:?}");
+        for hold in [MS(0), MS(130)] {
+            let client = Store::new(kind, MS(20)).client(Settings::default());
+            let took = hand_over(&*client, hold).await;
+            assert!(took <= MS(22), "{kind:?}: the hand-over after {hold:?} took {took:?}");
+        }
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_attempt_that_overtakes_the_release_is_repeated_at_once() {
     let client = slow_to_release(&Store::new(Kind::Unordered, MS(20)), MS(5));
-    let took = hand_over(&*client).await;
+    let took = hand_over(&*client, MS(0)).await;
     assert!((MS(40)..MS(50)).contains(&took), "{took:?}");
 }
 

@@ -39,3 +39,14 @@ async fn an_explicit_poll_max_is_honoured_even_if_it_equals_the_default() {
         assert!(expected.contains(&requests), "{url}: {requests} requests in a minute");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_that_blocks_others_is_quiet_while_it_has_its_turn() {
+    let store = Store::new(Kind::Fifo, MS(2));
+    store.state().waiters_block_others = true;
+    let _guard = store.client(Settings::default()).acquire("k").await.unwrap();
+    let request = Request::new("k").timeout(MS(60_000));
+    store.client(Settings::default()).acquire(request).await.unwrap_err();
+    let requests = store.state().requests.len();
+    assert!(requests < 40, "{requests} requests in a minute");
+}

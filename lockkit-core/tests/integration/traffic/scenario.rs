@@ -33,6 +33,8 @@ pub(super) const END: u32 = 1000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Api {
     Acquire(Mode),
+    /// Each call reads or writes, at random.
+    ReadersAndWriters,
     /// Each call has its own owner.
     WithOwner,
     Any,
@@ -125,8 +127,13 @@ impl Scenario {
         self.span(DISTURBED_AT..DISTURBED_AT + self.disturbed_for)
     }
 
+    /// The mode of the next call.
     fn mode(&self) -> Mode {
-        if let Api::Acquire(mode) = self.api { mode } else { Mode::Exclusive }
+        match self.api {
+            Api::Acquire(mode) => mode,
+            Api::ReadersAndWriters if fastrand::bool() => Mode::Shared,
+            _ => Mode::Exclusive,
+        }
     }
 
     /// How many callers can be served at once.
@@ -243,22 +250,25 @@ impl Scenario {
 
     async fn call(self, lock: Client, client: usize, patience: Patience, start: Instant) -> Call {
         let arrived = start.elapsed();
+        let mode = self.mode();
         let limit = self.round_trip * TIMEOUT;
         let result = match patience {
-            Patience::Timeout => Some(self.work(lock, limit).await),
+            Patience::Timeout => Some(self.work(lock, mode, limit).await),
             Patience::MixedTimeouts => {
-                Some(self.work(lock, limit.mul_f64(1.0 + fastrand::f64())).await)
+                Some(self.work(lock, mode, limit.mul_f64(1.0 + fastrand::f64())).await)
             }
-            Patience::Dropped => timeout(limit, self.work(lock, Duration::MAX)).await.ok(),
-            Patience::Unlimited => Some(self.work(lock, Duration::MAX).await),
+            Patience::Dropped => timeout(limit, self.work(lock, mode, Duration::MAX)).await.ok(),
+            Patience::Unlimited => Some(self.work(lock, mode, Duration::MAX).await),
         };
-        Call { client, mode: self.mode(), patience, time: arrived..start.elapsed(), result }
+        Call { client, mode, patience, time: arrived..start.elapsed(), result }
     }
 
-    async fn work(self, lock: Client, timeout: Duration) -> Result<()> {
+    async fn work(self, lock: Client, mode: Mode, timeout: Duration) -> Result<()> {
         let request = move |key: &str| Request::new(key).timeout(timeout);
         match self.api {
-            Api::Acquire(mode) => self.hold(lock.acquire(request("a").mode(mode)).await?).await,
+            Api::Acquire(_) | Api::ReadersAndWriters => {
+                self.hold(lock.acquire(request("a").mode(mode)).await?).await
+            }
             Api::WithOwner => {
                 let owner = fastrand::u64(..).to_string();
                 self.hold(lock.acquire(request("a").owner(owner.as_str())).await?).await

@@ -36,6 +36,8 @@ pub(super) struct Store {
 pub(super) struct State {
     pub(super) round_trip: Duration,
     pub(super) stalled_until: Instant,
+    /// As in a migration.
+    pub(super) waiters_block_others: bool,
     /// When each request was sent.
     pub(super) requests: Vec<Instant>,
     /// When each place in a FIFO queue was abandoned.
@@ -61,6 +63,9 @@ pub(super) fn excludes(mut others: impl Iterator<Item = Mode>, mode: Mode) -> bo
 
 impl Entry {
     fn admits(&self, kind: Kind, claim: &Claim) -> bool {
+        if claim.owner.is_some() && self.holders.iter().any(|holder| holder.owner == claim.owner) {
+            return true;
+        }
         let holders = self.holders.iter().map(|holder| holder.mode);
         let waiters = self.waiters.iter().map(|(waiter, _)| waiter);
         let ahead = waiters.take_while(|waiter| waiter.token != claim.token);
@@ -103,6 +108,7 @@ impl Store {
         let state = Mutex::new(State {
             round_trip,
             stalled_until: Instant::now(),
+            waiters_block_others: false,
             requests: Vec::new(),
             abandoned: Vec::new(),
             keys: HashMap::new(),
@@ -171,7 +177,12 @@ impl DistributedLock for Client {
     }
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
-        Box::new(ModelContender { store: Arc::clone(&self.store), claim, bell: Arc::default() })
+        Box::new(ModelContender {
+            store: Arc::clone(&self.store),
+            claim,
+            bell: Arc::default(),
+            expects_grant: false,
+        })
     }
 }
 
@@ -180,6 +191,7 @@ struct ModelContender {
     store: Arc<Store>,
     claim: Claim,
     bell: Arc<Bell>,
+    expects_grant: bool,
 }
 
 impl ModelContender {
@@ -224,7 +236,9 @@ impl ModelContender {
 #[async_trait]
 impl Contender for ModelContender {
     async fn attempt(&mut self, stage: Stage, _: Duration) -> Result<Attempt> {
+        let expects_grant = std::mem::take(&mut self.expects_grant);
         if self.store.kind == Kind::ReadsFirst
+            && !expects_grant
             && stage == Stage::Wait
             && let Some(busy) = self.request(move |this, entry| this.check(entry, stage)).await
         {
@@ -239,7 +253,16 @@ impl Contender for ModelContender {
                 Attempt::Granted { fence: None, lease }
             })
         };
-        Ok(self.request(write).await)
+        Ok(match self.request(write).await {
+            Attempt::Busy { wake, holder, free_in } if self.store.state().waiters_block_others => {
+                Attempt::Busy { wake: wake.blocking_others(), holder, free_in }
+            }
+            attempt => attempt,
+        })
+    }
+
+    fn expect_grant(&mut self) {
+        self.expects_grant = true;
     }
 
     async fn renew(&mut self, _: Duration) -> Result<Renewal> {

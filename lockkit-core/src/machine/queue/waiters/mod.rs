@@ -204,14 +204,16 @@ impl<T: Clone> Waiters<T> {
         }
         // A release during the attempt may have come after the store's decision.
         waiter.due = if waiter.is_notified { now } else { poll_at };
-        waiter.out_of_turn_at = refusal.out_of_turn_at(now, options);
+        waiter.out_of_turn_at = NEVER;
+        waiter.blocker_poll_at = refusal.blocker_poll_at(now, options);
         waiter.reentry_at = waiter.polls.reentry_at(now, waiter.deadline, options);
 
+        let was_early = self.history.rival_since.is_none() && cx.own.is_releasing_for(waiter.mode);
         let state = waiter.state;
         if state == WaiterState::Stalled || (self.is_fifo && state == WaiterState::Queued) {
             self.move_to(id, WaiterState::HasTurn { since: now });
         }
-        if !self.is_fifo {
+        if !self.is_fifo && !was_early {
             self.max_turns = 1;
             while let Some(&second) = self.turns.iter().nth(1) {
                 self.move_to(second, WaiterState::Queued);
@@ -273,6 +275,9 @@ impl<T: Clone> Waiters<T> {
     }
 
     pub(super) fn on_giving_up(&mut self, cx: &mut Context<'_, T>, departure: Departure) {
+        if !departure.is_wasted && self.has_long_holder(cx.now, departure.age) {
+            return;
+        }
         self.overload.on_giving_up(cx.now, departure);
         if self.is_fifo && departure.is_wasted && self.overload.is_oversubscribed(cx.now) {
             self.withdraw_places(cx, departure);
@@ -285,6 +290,15 @@ impl<T: Clone> Waiters<T> {
         if self.is_fifo {
             return self.turns.first() == Some(&id) && self.is_at_front(cx, waiter);
         }
+        if waiter.attempt.is_none() && self.has_long_holder(cx.now, cx.now.since(waiter.arrived)) {
+            return false;
+        }
         waiter.has_turn() || self.by_id.keys().next() == Some(&id)
+    }
+
+    /// Whether a waiter of this `age` has spent most of its wait behind the current holder. If it gives
+    /// up, the length of the queue is not the cause.
+    fn has_long_holder(&self, now: BootInstant, age: Duration) -> bool {
+        now.since(self.history.holder_since) > age / 2
     }
 }

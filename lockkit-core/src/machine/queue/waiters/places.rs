@@ -27,20 +27,21 @@ impl<T: Clone> Waiters<T> {
             return;
         }
 
-        // Places are taken together, because their requests can delay a hand-over on the same connection.
-        if self.turns.len() > self.places_for(1) {
+        // Places are taken together, and only when the earlier ones no longer fill the key. Their requests
+        // would otherwise delay a hand-over on the same connection.
+        let Some(mode) = self.last_mode().or(self.first_mode()) else { return };
+        if self.turns.len() >= cx.own.room(mode) {
             return;
         }
-        while self.turns.len() < self.places_for(self.overload.grants_ahead())
+        while self.turns.len() < self.max_places()
             && let Some((id, _)) = self.next_waiter(cx)
         {
             self.give_turn(cx, id, cx.now);
         }
     }
 
-    /// How many places it takes to fill the key `grants` times.
-    fn places_for(&self, grants: usize) -> usize {
-        self.last_mode().map_or(1, capacity).saturating_mul(grants)
+    fn max_places(&self) -> usize {
+        self.last_mode().map_or(1, capacity).saturating_mul(self.overload.grants_ahead())
     }
 
     /// Whether the client's first place has reached the front of the store's queue. If places are

@@ -16,18 +16,21 @@ impl<T: Clone> Waiters<T> {
     }
 
     /// A key that keeps changing hands is not being kept by an owner that waits to re-enter it.
+    /// Only a waiter whose timeout is too short to observe that checks in any case.
     pub(crate) fn postpone_needless_reentry(
         &mut self,
         cx: &Context<'_, T>,
         id: ClaimId,
         options: &Options,
     ) {
-        let is_kept = self.has_rival()
-            && cx.now.since(self.history.holder_since) >= DEFAULT_POLL_MIN + cx.passage_time();
-        if !is_kept
-            && let Some(waiter) = self.by_id.get_mut(&id)
-            && waiter.reentry_at <= cx.now
-        {
+        let observation = DEFAULT_POLL_MIN + cx.passage_time();
+        if self.has_rival() && cx.now.since(self.history.holder_since) >= observation {
+            return;
+        }
+
+        let Some(waiter) = self.by_id.get_mut(&id) else { return };
+        let can_observe = waiter.deadline.since(waiter.arrived) > observation * 2;
+        if waiter.reentry_at <= cx.now && (can_observe || self.overload.is_oversubscribed(cx.now)) {
             waiter.reentry_at = waiter.polls.reentry_at(cx.now, waiter.deadline, options);
         }
     }

@@ -45,6 +45,8 @@ pub(super) struct TableContender {
     outcome: OutcomeTracker,
     /// Whether the row may contain this claim's intent marker.
     may_have_intent: bool,
+    /// Whether the next attempt should find the key free.
+    expects_grant: bool,
     order: RequestOrder,
 }
 
@@ -59,6 +61,7 @@ impl TableContender {
             resumed_from: String::new(),
             outcome: OutcomeTracker::default(),
             may_have_intent: false,
+            expects_grant: false,
             order: RequestOrder::new(),
         }
     }
@@ -268,14 +271,19 @@ impl Contender for TableContender {
         {
             return Ok(granted);
         }
+        let expects_grant = std::mem::take(&mut self.expects_grant);
         // A waiter reads first, to avoid writes while the key is busy. The read does not recognize
         // this claim's own record, so a claim that may already be held skips the read.
-        let read_first = stage == Stage::Wait && !self.outcome.may_be_held();
+        let read_first = stage == Stage::Wait && !expects_grant && !self.outcome.may_be_held();
         if !read_first && let Some(granted) = self.try_grant(true, deadline).await? {
             return Ok(granted);
         }
         // Boxed to keep the future small in the uncontended case.
         Box::pin(self.read_and_retry(stage, deadline)).await
+    }
+
+    fn expect_grant(&mut self) {
+        self.expects_grant = true;
     }
 
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {

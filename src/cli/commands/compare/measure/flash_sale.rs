@@ -18,7 +18,11 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) async fn run(clients: &[LockClient], time: Duration) -> crate::Result<FlashSaleResults> {
     // With the same hold time, `hot-key` shows what the key serves when its queue is short.
     let hold = HotKey::default().hold;
-    let workload = FlashSale { rate: RATE, hold, timeout: TIMEOUT, warm_up: TIMEOUT * 2, seed: 0 };
+    let mut workload = FlashSale::default();
+    workload.rate = RATE;
+    workload.hold = hold;
+    workload.timeout = TIMEOUT;
+    workload.warm_up = TIMEOUT * 2;
     let results = workload.run(clients, Request::new(KEY), time).await?;
 
     Ok(FlashSaleResults {
