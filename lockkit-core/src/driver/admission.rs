@@ -174,6 +174,7 @@ impl Client {
         let slot = self.offer(self.scheduler.now(), demand);
         let Some(turn) = &slot.turn else { return Ok(slot) };
         let decision = tokio::select! {
+            biased;
             decision = turn.decided() => decision,
             () = self.scheduler.sleep_until(demand.finish_by) => Decision::Discard,
         };

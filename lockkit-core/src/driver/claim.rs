@@ -188,6 +188,7 @@ impl LiveClaim {
                 return Some(result);
             }
             tokio::select! {
+                biased;
                 () = changed => {}
                 () = self.client.scheduler.sleep_until(deadline) => {
                     return read(&self.state.lock().machine);

@@ -124,6 +124,7 @@ impl KeyWatch {
         let watch = Arc::clone(&self.watch);
         self.client.scheduler.spawn(async move {
             tokio::select! {
+                biased;
                 () = watch.unused.notified() => {}
                 () = task.run() => {}
             }
@@ -209,6 +210,7 @@ impl Task {
                     self.watch.state.lock().is_offered = false;
                     let delay = self.poll_delay(&wake, free_in);
                     tokio::select! {
+                        biased;
                         () = wake.woken() => priority = Priority::Acquire,
                         () = self.sleep(delay) => {}
                     }
@@ -254,6 +256,7 @@ impl Task {
         watch.state.lock().is_offered = true;
         self.client.watches.offered.notify_waiters();
         tokio::select! {
+            biased;
             () = tried => {}
             () = self.sleep(self.claim.op_timeout) => {}
         }

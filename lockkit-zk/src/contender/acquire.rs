@@ -21,8 +21,8 @@ const INCOMPATIBLE_GRACE: Duration = Duration::from_millis(50);
 
 /// A lease starts at a quorum write, which proves that the session is alive. A claim that had to
 /// wait reuses a write younger than the session timeout divided by this value. That usually saves a
-/// write when a hot key passes to the next waiter, and shortens the first lease only slightly.
-const GRANT_REUSE_DIVISOR: u32 = 32;
+/// write when a hot key passes to the next waiter, at the cost of an earlier first renewal.
+const GRANT_REUSE_DIVISOR: u32 = 8;
 
 /// The queue, and the send time of the quorum write that preceded reading it, if any.
 type Snapshot = (Option<BootInstant>, WaitQueue);

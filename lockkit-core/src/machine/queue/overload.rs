@@ -17,7 +17,7 @@ use crate::types::{BootInstant, Mode};
 const WASTE_LIMIT: u32 = 2;
 
 /// The most grants for which the client takes places in the FIFO queue of an oversubscribed key.
-const MAX_GRANTS_AHEAD: usize = 8;
+const MAX_GRANTS_AHEAD: u32 = 8;
 
 /// A waiter that gives up is remembered for twice as long as it had waited, up to this limit. By then,
 /// the waiters that arrive next have either been served or given up too.
@@ -47,8 +47,6 @@ pub(super) struct Overload {
     forget_at: Option<BootInstant>,
     /// Whether a waiter has arrived since the last wasted turn.
     has_arrival: bool,
-    /// It grows while turns are short, and shrinks as they approach `gave_up_at_age`.
-    extra_grants: usize,
     gave_up_at_age: Duration,
     /// It rises at once, and falls by up to half with each turn.
     turn_length: Duration,
@@ -66,14 +64,6 @@ impl Overload {
         }
     }
 
-    pub(super) fn on_grant(&mut self) {
-        self.extra_grants = if self.turn_length * SAFETY_FACTOR < self.gave_up_at_age {
-            self.grants_ahead().min(MAX_GRANTS_AHEAD - 1)
-        } else {
-            self.extra_grants.saturating_sub(1)
-        };
-    }
-
     pub(super) fn on_giving_up(&mut self, now: BootInstant, departure: Departure) {
         let Departure { age, was_dropped, is_wasted, .. } = departure;
         if self.forget_at < Some(now) {
@@ -85,7 +75,6 @@ impl Overload {
             return;
         }
 
-        self.extra_grants = 0;
         self.gave_up_at_age = age;
         if std::mem::take(&mut self.has_arrival) {
             self.wasted_turns = self.wasted_turns.saturating_add(1);
@@ -99,9 +88,12 @@ impl Overload {
         self.wasted_turns >= WASTE_LIMIT && Some(now) <= self.forget_at
     }
 
-    /// For how many grants the client may take places in a FIFO queue.
+    /// For how many grants the client may take places in a FIFO queue. The number falls as turns approach
+    /// the time for which callers wait. All clients see one queue, so their numbers are similar.
     pub(super) fn grants_ahead(&self) -> usize {
-        self.extra_grants + 1
+        let spare = self.gave_up_at_age.saturating_sub(self.turn_length);
+        let step = self.gave_up_at_age / MAX_GRANTS_AHEAD;
+        1 + (1..MAX_GRANTS_AHEAD).take_while(|grants| step * *grants < spare).count()
     }
 
     /// How long a turn that starts now may last, if its attempt takes `attempt_time`.

@@ -137,7 +137,7 @@ pub(super) struct PollSchedule {
     fast: Duration,
     /// Whether the waiter is quiet because an earlier one polls.
     is_following: bool,
-    rng: fastrand::Rng,
+    pub(super) rng: fastrand::Rng,
 }
 
 impl PollSchedule {

@@ -108,12 +108,15 @@ impl TimeSlice {
     }
 
     /// Records another client's release. If all waiters yield, the one that has waited longest has the
-    /// shortest pause.
-    pub(super) fn on_notification(&mut self, now: BootInstant) {
+    /// shortest pause. `random` is in `0.0..1.0`.
+    pub(super) fn on_notification(&mut self, now: BootInstant, random: f64) {
         self.rival_releases = self.rival_releases.map(|count| count.saturating_add(1));
         if self.used_up_at.is_some() && now >= self.only_waiter_until && now > self.pause_end {
             let remaining = self.stale_at.since(now).div_duration_f64(self.yield_period);
-            self.pause_end = now + self.pause.mul_f64(remaining);
+            // A series of equal pauses could end just as the holder's slice does, every time.
+            let is_series = now.since(self.pause_end) < self.pause + self.round_trip;
+            let jitter = if is_series { 0.5 + random } else { 1.0 };
+            self.pause_end = now + self.pause.mul_f64(remaining * jitter);
         }
     }
 
@@ -244,7 +247,7 @@ mod tests {
         client.use_slice();
         let [early, later, last] = [10, 150, 300].map(|waited| {
             let now = client.now + MS(waited);
-            client.slice.on_notification(now);
+            client.slice.on_notification(now, 0.5);
             client.slice.pause_end().since(now)
         });
         assert!(early > later && later > last && last.is_zero());
@@ -255,7 +258,7 @@ mod tests {
         let mut client = Client::new();
         client.use_slice();
         let until = client.slice.pause_end();
-        client.slice.on_notification(until - MS(1));
+        client.slice.on_notification(until - MS(1), 0.5);
         assert_eq!(client.slice.pause_end(), until);
     }
 
@@ -266,7 +269,7 @@ mod tests {
             let mut wait_and_hold = || {
                 client.wait_for_rival();
                 for _ in 0..notifications {
-                    client.slice.on_notification(client.now);
+                    client.slice.on_notification(client.now, 0.5);
                 }
                 let has_paused = client.is_paused();
                 client.hold(MS(20));

@@ -1,7 +1,8 @@
 //! Runs the real driver under *open-loop* traffic: calls arrive at random times, and do not wait for
 //! earlier ones. The *capacity* of a key is the rate at which it serves a short queue.
 //!
-//! `LOCKKIT_TRAFFIC_ROUNDS` repeats each scenario with further seeds.
+//! `LOCKKIT_TRAFFIC_ROUNDS` repeats each scenario with further seeds. A few of those miss a limit, mostly
+//! on a FIFO store, where clients that hold waiters back get less than those that do not.
 
 mod order;
 mod own_release;
@@ -57,8 +58,13 @@ fn scenarios(api: Api) -> Vec<Scenario> {
 }
 
 fn check(api: Api) {
+    check_scenarios(scenarios(api));
+}
+
+fn check_scenarios(scenarios: Vec<Scenario>) {
     let mut failures = Vec::new();
-    for scenario in scenarios(api) {
+    for scenario in scenarios {
+        let api = scenario.api;
         // These calls are served together, so no load is too high for the key.
         let is_unlimited = matches!(api, Api::Acquire(Mode::Shared) | Api::SingleFlight);
         let api = if is_unlimited { Api::Acquire(Mode::Exclusive) } else { api };
@@ -178,6 +184,22 @@ fn check_cost(scenario: &Scenario, history: &History, reference: &History) -> Ve
 #[test]
 fn an_exclusive_key_is_used() {
     check(Api::Acquire(Mode::Exclusive));
+}
+
+/// With these times, equal pauses would let two clients take the key from each other for seconds.
+#[test]
+fn two_clients_do_not_shut_out_a_third() {
+    check_scenarios(vec![Scenario {
+        kind: Kind::ReadsFirst,
+        api: Api::Acquire(Mode::Exclusive),
+        patience: Patience::Timeout,
+        clients: 3,
+        round_trip: MS(20),
+        hold: MS(2),
+        disturbance: Disturbance::Writer,
+        disturbed_for: 150,
+        seed: 79,
+    }]);
 }
 
 #[test]

@@ -228,13 +228,12 @@ impl<T: Clone> Waiters<T> {
         if direct {
             // The store may have granted the key to this claim.
             waiter.out_of_turn_at = cx.now;
-        } else if waiter.has_turn() && self.has_rival() {
-            cx.slice.on_notification(cx.now);
+        } else if waiter.has_turn() && self.history.rival_since.is_some() {
+            cx.slice.on_notification(cx.now, waiter.polls.rng.f64());
         }
     }
 
     pub(super) fn on_grant(&mut self, now: BootInstant, mode: Mode) {
-        self.overload.on_grant();
         self.history = HolderHistory::new(now);
         // Other clients may hold the remaining permits, so their turns only double per round trip.
         self.max_turns = match mode {

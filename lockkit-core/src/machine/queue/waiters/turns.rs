@@ -59,20 +59,25 @@ impl<T: Clone> Waiters<T> {
         })
     }
 
-    /// Takes the turn from a waiter whose attempt is due, if its grant would come too late. A reader
-    /// keeps it, because it takes nothing from other readers.
+    /// Takes the turn from a waiter whose attempt is due, if its grant would come too late.
     fn skip_if_out_of_time(&mut self, cx: &Context<'_, T>, id: ClaimId) {
         let Some(waiter) = self.by_id.get(&id) else { return };
         let is_due = waiter.has_turn() && waiter.attempt.is_none() && waiter.due <= cx.now;
         if is_due
             && !self.is_fifo
-            && waiter.mode != Mode::Shared
+            && !self.is_harmless(cx, waiter)
             && !self.overload.will_stay(cx.now, waiter, cx.attempt_time())
             && self.first_able(cx).is_some()
         {
             self.overload.on_end_of_turn(cx.now, waiter.state);
             self.move_to(id, WaiterState::Queued);
         }
+    }
+
+    /// Whether a waiter may have a turn that it cannot use. A reader takes nothing from other readers,
+    /// but it does delay the writers of an oversubscribed key.
+    fn is_harmless(&self, cx: &Context<'_, T>, waiter: &Waiter<T>) -> bool {
+        waiter.mode == Mode::Shared && !self.overload.is_oversubscribed(cx.now)
     }
 
     pub(crate) fn assign_turns(&mut self, cx: &mut Context<'_, T>) {
@@ -121,8 +126,7 @@ impl<T: Clone> Waiters<T> {
     /// The queued waiter that gets the next turn.
     pub(super) fn next_waiter(&self, cx: &Context<'_, T>) -> Option<(ClaimId, &Waiter<T>)> {
         let oldest = self.queued().next()?;
-        // A reader among readers takes nothing from the others, even if it gives up.
-        if self.last_mode() == Some(Mode::Shared) && oldest.1.mode == Mode::Shared {
+        if self.last_mode() == Some(Mode::Shared) && self.is_harmless(cx, oldest.1) {
             return Some(oldest);
         }
         if let Some(able) = self.first_able(cx) {
