@@ -36,7 +36,7 @@ const JOB_SKIPPED: &str = "lockkit_job_skipped_occurrences_total";
 /// | Metric | Description |
 /// | --- | --- |
 /// | `lockkit_wait_seconds` (histogram) | Duration of acquires, successful or not |
-/// | `lockkit_acquire_failed_total{reason}` | Failed acquires: `timeout` if the key was busy, `cancelled` if the caller cancelled, otherwise the error's [`reason`](crate::Error::reason) |
+/// | `lockkit_acquire_failed_total{reason}` | Failed acquires: `timeout` if the key was busy, `cancelled` if the claim [was cancelled](crate::EventKind::AcquireCancelled), otherwise the error's [`reason`](crate::Error::reason) |
 /// | `lockkit_hold_seconds` (histogram) | How long claims were held |
 /// | `lockkit_expired_total` | Claims that expired instead of being released |
 /// | `lockkit_renewals_total{outcome}` | Renewals: `ok` or `failed` |

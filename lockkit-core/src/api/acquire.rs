@@ -8,8 +8,8 @@ use std::time::Duration;
 use super::Guard;
 use super::fence_order::FenceFloor;
 use super::weakened::Expectation;
-use crate::driver::LiveClaim;
-use crate::machine::{Input, Status};
+use crate::driver::{Collected, LiveClaim};
+use crate::machine::{Input, Status, UnfinishedWait};
 use crate::runtime::Scheduler;
 use crate::types::{Error, Key, Result, Wait};
 
@@ -18,7 +18,14 @@ use crate::types::{Error, Key, Result, Wait};
 /// The timeout starts with the first poll. After it has completed, further polls return `Pending`.
 #[derive(Debug)]
 #[must_use = "futures do nothing unless polled"]
-pub struct Acquire(Option<Result<Arc<LiveClaim>>>, Option<FenceFloor>, Option<Box<Expectation>>);
+pub struct Acquire {
+    /// `None` once the future has completed.
+    claim: Option<Result<Arc<LiveClaim>>>,
+    floor: Option<FenceFloor>,
+    expectation: Option<Box<Expectation>>,
+    /// The same request with another claim token. It starts only if `claim` is withdrawn.
+    spare: Option<Box<Self>>,
+}
 
 impl Acquire {
     pub(super) fn new(
@@ -26,21 +33,41 @@ impl Acquire {
         floor: FenceFloor,
         expectation: Option<Box<Expectation>>,
     ) -> Self {
-        Self(Some(Ok(claim)), Some(floor), expectation)
+        Self { claim: Some(Ok(claim)), floor: Some(floor), expectation, spare: None }
     }
 
     /// An acquire that fails because its request is invalid.
     pub(super) fn invalid(error: Error) -> Self {
-        Self(Some(Err(error)), None, None)
+        Self { claim: Some(Err(error)), floor: None, expectation: None, spare: None }
+    }
+
+    /// Adds the spare that `create` returns, if the claim could need one.
+    pub(super) fn with_spare(mut self, create: impl FnOnce() -> Self) -> Self {
+        if let Some(live) = self.live()
+            && live.needs_spare()
+        {
+            live.handle(Input::HasSpare);
+            self.spare = Some(Box::new(create()));
+        }
+        self
+    }
+
+    fn switch_to_spare(&mut self, wait: Box<UnfinishedWait>) {
+        if let Some(spare) = self.spare.take() {
+            *self = *spare;
+        }
+        if let Some(live) = self.live() {
+            live.handle(Input::Continue(wait));
+        }
     }
 
     fn live(&self) -> Option<&Arc<LiveClaim>> {
-        self.0.as_ref()?.as_ref().ok()
+        self.claim.as_ref()?.as_ref().ok()
     }
 
     /// Returns an error if the request is invalid or the future has already been polled.
     pub(crate) fn ensure_unstarted(&mut self) -> Result<()> {
-        self.0.take_if(|claim| claim.is_err()).transpose()?;
+        self.claim.take_if(|claim| claim.is_err()).transpose()?;
         match self.live() {
             Some(live) if live.status() == Status::New => Ok(()),
             _ => Err(Error::configuration(
@@ -76,19 +103,27 @@ impl Future for Acquire {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let Some(live) = self.live() else {
-            return match self.0.take() {
+            return match self.claim.take() {
                 Some(Err(invalid)) => Poll::Ready(Err(invalid)),
                 _ => Poll::Pending,
             };
         };
-        let result = ready!(live.poll_acquire(cx)).map(Guard);
-        if let (Some(expectation), Ok(guard)) = (&self.2, &result)
+        let result = match ready!(live.poll_acquire(cx)) {
+            Ok(Collected::Held(handle)) => Ok(Guard(handle)),
+            Ok(Collected::Withdrawn(wait)) => {
+                self.switch_to_spare(wait);
+                return self.poll(cx);
+            }
+            Err(error) => Err(error),
+        };
+        if let (Some(expectation), Ok(guard)) = (&self.expectation, &result)
             && guard.token() == live.claim.token
         {
             expectation.check(guard);
         }
-        self.0 = None;
-        if let (Some(floor), Ok(guard)) = (self.1.take(), &result) {
+        self.claim = None;
+        self.spare = None;
+        if let (Some(floor), Ok(guard)) = (self.floor.take(), &result) {
             floor.check(guard);
         }
         Poll::Ready(result)

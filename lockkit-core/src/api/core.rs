@@ -442,6 +442,20 @@ impl Core {
         }))
     }
 
+    /// Like [`acquire`](Self::acquire), but a waiter that may have to leave a FIFO store's queue gets a
+    /// spare claim. It is created now, because the future does not borrow the backend.
+    pub(super) fn acquire_with_spare(
+        &self,
+        request: Request,
+        contend: impl Fn(Claim) -> Box<dyn Contender>,
+    ) -> Acquire {
+        if !self.0.capabilities.fair {
+            return self.acquire(request, contend);
+        }
+        let acquire = self.acquire(request.clone(), &contend);
+        acquire.with_spare(|| self.acquire(request, contend))
+    }
+
     pub(super) fn resolve(&self, request: Request) -> Result<(Claim, Options)> {
         let (claim, mut options) =
             resolve::resolve(request, &self.0.settings, &self.0.capabilities)?;

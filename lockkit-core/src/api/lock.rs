@@ -47,13 +47,13 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     fn core(&self) -> &Core;
 
     /// For backends: creates the [`Contender`] that acquires, renews and releases `claim`. Performs no
-    /// I/O.
+    /// I/O. The contender may be dropped without being used.
     fn contend(&self, claim: Claim) -> Box<dyn Contender>;
 
     /// Acquires a lock. This is the non-generic form of [`LockExt::acquire`], which describes its errors
     /// and cancel safety.
     fn acquire_with(&self, request: Request) -> Acquire {
-        self.core().acquire(request, |claim| self.contend(claim))
+        self.core().acquire_with_spare(request, |claim| self.contend(claim))
     }
 
     /// Tries to acquire a lock without waiting. This is the non-generic form of

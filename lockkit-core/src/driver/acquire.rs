@@ -5,21 +5,33 @@ use std::task::{Context, Poll, Waker, ready};
 
 use super::claim::State;
 use super::{ClaimHandle, LiveClaim};
-use crate::machine::{Acquired, Input, Status};
+use crate::machine::{Acquired, Input, Status, UnfinishedWait};
 use crate::runtime::background;
 use crate::types::{BootInstant, Error, EventKind, Result};
 
+/// How a claim's part in an acquire has ended, if not with an error.
+pub(crate) enum Collected {
+    Held(ClaimHandle),
+    /// The caller must pass the wait to its spare claim.
+    Withdrawn(Box<UnfinishedWait>),
+}
+
 impl LiveClaim {
+    /// Whether the claim would wait behind others of its client. A candidate for leadership gets no
+    /// spare, because `close` would wait for it.
+    pub(crate) fn needs_spare(&self) -> bool {
+        let state = self.state.lock();
+        let options = state.machine.options();
+        !options.is_try() && !options.is_campaign && self.client.queues.has_waiters(&options.key)
+    }
+
     /// Polls the acquire. Must not be called again after it has returned a result.
-    pub(crate) fn poll_acquire(
-        self: &Arc<Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<ClaimHandle>> {
+    pub(crate) fn poll_acquire(self: &Arc<Self>, cx: &mut Context<'_>) -> Poll<Result<Collected>> {
         let request = if self.status() == Status::New {
             match self.check_client().and_then(|()| self.client.owners.reenter(self)) {
                 Ok(Some(handle)) => {
                     handle.live.emit(EventKind::Reentered { waiter: None });
-                    return Poll::Ready(Ok(handle));
+                    return Poll::Ready(Ok(Collected::Held(handle)));
                 }
                 Ok(None) => self.update(|state, now| {
                     state.span = self.client.events.caller_span();
@@ -41,7 +53,11 @@ impl LiveClaim {
             None => self.update(collect),
         });
         self.drop_span();
-        Poll::Ready(result.map(|handle| self.register_owner(handle)).map_err(|e| self.explain(e)))
+        Poll::Ready(match result {
+            Ok(Collected::Held(handle)) => Ok(Collected::Held(self.register_owner(handle))),
+            Ok(withdrawn) => Ok(withdrawn),
+            Err(error) => Err(self.explain(error)),
+        })
     }
 
     fn explain(&self, mut error: Error) -> Error {
@@ -63,7 +79,8 @@ impl LiveClaim {
     }
 
     fn check_client(&self) -> Result<()> {
-        if self.client.is_closed() {
+        // An acquire that has started before `close` keeps waiting, also with its spare claim.
+        if self.client.is_closed() && !self.state.lock().machine.has_started() {
             return Err(Error::closed());
         }
         background::get_or_start().map(drop)
@@ -74,17 +91,18 @@ impl LiveClaim {
         state: &mut State,
         now: BootInstant,
         waker: &Waker,
-    ) -> Poll<Result<ClaimHandle>> {
+    ) -> Poll<Result<Collected>> {
         if self.client.is_closed() {
             state.machine.handle(now, Input::ClientClosed);
         }
         let handle = match state.machine.collect(now).transpose()? {
             Some(Acquired::Held { fence }) => Some(ClaimHandle::new(Arc::clone(self), fence)),
             Some(Acquired::Reentered) => state.reentry.take(),
+            Some(Acquired::Withdrawn(wait)) => return Poll::Ready(Ok(Collected::Withdrawn(wait))),
             None => None,
         };
         state.caller = handle.is_none().then(|| waker.clone());
-        handle.map_or(Poll::Pending, |handle| Poll::Ready(Ok(handle)))
+        handle.map_or(Poll::Pending, |handle| Poll::Ready(Ok(Collected::Held(handle))))
     }
 
     /// Returns the handle for the caller. Concurrent acquires of one owner can all be granted: they

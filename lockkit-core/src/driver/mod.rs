@@ -23,6 +23,7 @@ mod task;
 mod update;
 mod watches;
 
+pub(crate) use self::acquire::Collected;
 pub use admission::QueuedRequest;
 pub(crate) use claim::LiveClaim;
 pub(crate) use client::Client;

@@ -22,8 +22,8 @@ const FIRST_RETRY: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(super) struct Acquiring {
     pub(super) next_attempt: NextAttempt,
-    /// Whether the next attempt repeats the last one, which came too early or did not subscribe to
-    /// notifications. It does not count towards the attempt limit.
+    /// Whether the next attempt repeats the last one, which came too early, did not subscribe to
+    /// notifications or was withdrawn. It does not count towards the attempt limit.
     is_repeat: bool,
     /// Whether the last attempt that was sent has failed.
     pub(super) has_failed: bool,
@@ -32,20 +32,25 @@ pub(super) struct Acquiring {
     error_backoff: Backoff,
 }
 
-/// An error or re-entry that the caller has not collected yet. The claim is removed from the store
-/// without waiting for the caller.
+/// A result other than a grant that the caller has not collected yet. The claim is removed from the
+/// store without waiting for the caller.
 #[derive(Debug)]
 pub(super) enum Uncollected {
     Error(Error),
-    Reentry {
-        collect_by: BootInstant,
-    },
-    /// The caller gets its error when its timeout has elapsed.
-    Timeout,
+    Reentry { collect_by: BootInstant },
+    Withdrawn,
+}
+
+/// What a withdrawn claim passes to the caller's spare claim. The withdrawn one cannot rejoin the store's
+/// queue itself, because a delayed copy of its release could remove a later grant.
+#[derive(Debug)]
+pub(crate) struct UnfinishedWait {
+    deadline: BootInstant,
+    history: AttemptHistory,
 }
 
 impl Acquiring {
-    fn new(now: BootInstant, options: &Options) -> Self {
+    fn new(now: BootInstant, options: &Options, history: &AttemptHistory) -> Self {
         let (min, max) = options.poll;
         // No notification signals that the store has recovered, so start with a short delay. If
         // attempts are limited, use the poll interval instead, so that a short outage does not use
@@ -53,7 +58,7 @@ impl Acquiring {
         let first_retry = if options.attempts.is_some() { min } else { min.min(FIRST_RETRY) };
         Self {
             next_attempt: NextAttempt::at(now),
-            is_repeat: false,
+            is_repeat: history.attempts > 0,
             has_failed: false,
             try_error: None,
             error_backoff: Backoff::between(first_retry, max),
@@ -73,12 +78,13 @@ impl Acquiring {
         let expects_grant = !history.seen_busy || self.next_attempt.prospect == Prospect::Free;
         let stage = if options.is_try() {
             Stage::Try
-        } else if history.attempts == 0 && expects_grant {
+        } else if !history.has_attempted && expects_grant {
             Stage::First
         } else {
             Stage::Wait
         };
 
+        history.has_attempted = true;
         history.queued_since = None;
         history.overlap = self.next_attempt.overlap;
         if !std::mem::take(&mut self.is_repeat) {
@@ -89,10 +95,14 @@ impl Acquiring {
 }
 
 impl Machine {
+    /// Whether the acquire has started, with this claim or with one that was withdrawn.
+    pub(crate) fn has_started(&self) -> bool {
+        self.history.started < NEVER
+    }
+
     /// Whether the acquire has started, and has no result yet.
     pub(crate) fn is_undecided(&self) -> bool {
         matches!(self.phase, Phase::Acquiring(_))
-            || matches!(self.uncollected, Some(Uncollected::Timeout))
     }
 
     /// Whether the attempt that is due should find the key free.
@@ -103,8 +113,7 @@ impl Machine {
 
     /// Whether [`collect`](Self::collect) would return a result.
     pub(crate) fn can_collect(&self) -> bool {
-        matches!(self.phase, Phase::Granted { .. })
-            || (self.uncollected.is_some() && !self.is_undecided())
+        matches!(self.phase, Phase::Granted { .. }) || self.uncollected.is_some()
     }
 
     /// Whether [`collect`](Self::collect) would return [`Acquired::Reentered`].
@@ -124,9 +133,11 @@ impl Machine {
             self.time_out(now);
         }
         Some(match self.uncollected.take()? {
-            Uncollected::Timeout => {
-                self.uncollected = Some(Uncollected::Timeout);
-                return None;
+            Uncollected::Withdrawn => {
+                self.emit(EventKind::AcquireCancelled { after_waiting, waited });
+                let history = self.history.for_spare();
+                let wait = UnfinishedWait { deadline: self.acquire_deadline, history };
+                Ok(Acquired::Withdrawn(Box::new(wait)))
             }
             Uncollected::Reentry { .. } => Ok(Acquired::Reentered),
             Uncollected::Error(error) => {
@@ -145,9 +156,14 @@ impl Machine {
         match (&self.phase, &self.uncollected) {
             (Phase::Granted { collect_by, .. }, _)
             | (_, Some(Uncollected::Reentry { collect_by })) => *collect_by,
-            _ if self.is_undecided() => self.acquire_deadline,
+            (Phase::Acquiring(_), _) | (_, Some(Uncollected::Withdrawn)) => self.acquire_deadline,
             _ => NEVER,
         }
+    }
+
+    pub(super) fn continue_wait(&mut self, wait: UnfinishedWait) {
+        self.acquire_deadline = wait.deadline;
+        self.history = wait.history;
     }
 
     pub(super) fn start(&mut self, now: BootInstant) {
@@ -157,8 +173,8 @@ impl Machine {
             Wait::Within(Duration::ZERO) => now + self.options.try_timeout(),
             Wait::Within(timeout) => now + timeout,
         });
-        self.history = AttemptHistory::new(now);
-        self.phase = Phase::Acquiring(Acquiring::new(now, &self.options));
+        self.history.started = self.history.started.min(now);
+        self.phase = Phase::Acquiring(Acquiring::new(now, &self.options, &self.history));
     }
 
     pub(super) fn start_waiting(&mut self) {
@@ -389,7 +405,7 @@ impl Machine {
     /// Ends the acquire without holding this claim, and removes whatever its attempts have stored.
     pub(super) fn withdraw(&mut self, now: BootInstant, result: Option<Uncollected>) {
         self.uncollected = result;
-        if self.history.attempts == 0 {
+        if !self.history.has_attempted {
             self.phase = Phase::Finished;
         } else if let Phase::Acquiring(_) | Phase::Granted { .. } = self.phase {
             self.start_release(now, None);

@@ -9,10 +9,13 @@ use super::{Options, timing};
 use crate::types::{BootInstant, Error, Failure, Holder, NotAcquired};
 use crate::util::rounded;
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct AttemptHistory {
     pub(super) started: BootInstant,
+    /// Includes the attempts of the claim that this one has replaced.
     pub(super) attempts: u32,
+    /// Whether this claim has sent an attempt, so that it may be in the store.
+    pub(super) has_attempted: bool,
     /// Whether the `Waiting` event was emitted.
     pub(super) has_waited: bool,
     /// Whether the key was ever found held or awaited by another claim.
@@ -39,6 +42,7 @@ impl AttemptHistory {
         Self {
             started,
             attempts: 0,
+            has_attempted: false,
             has_waited: false,
             seen_busy: false,
             queued_since: None,
@@ -49,6 +53,17 @@ impl AttemptHistory {
             refusal_took: Duration::ZERO,
             overlap: None,
             holder: None,
+        }
+    }
+
+    /// The part of the history that concerns the caller rather than this claim.
+    pub(super) fn for_spare(&self) -> Self {
+        Self {
+            has_attempted: false,
+            has_waited: false,
+            queued_since: None,
+            overlap: None,
+            ..self.clone()
         }
     }
 

@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use super::queue::NextAttempt;
-use super::{LeaseLength, timing};
+use super::{LeaseLength, UnfinishedWait, timing};
 use crate::types::{
     BootInstant, Error, EventKind, Holder, Key, LossReason, Mode, Owner, Released, Result, Stage,
     Token, Wait,
@@ -105,6 +105,10 @@ pub(crate) enum Status {
 pub(crate) enum Input {
     /// Before `Start`: the acquire must end by this time, even if its timeout is longer.
     LimitWait(BootInstant),
+    /// Before `Start`: the caller has a spare claim, so this one may be withdrawn.
+    HasSpare,
+    /// Before `Start`: this claim is the spare of one that was withdrawn.
+    Continue(Box<UnfinishedWait>),
     /// The acquire future was polled for the first time.
     Start,
     /// A slow request moved from the caller's task to the background runtime.
@@ -205,11 +209,13 @@ pub(crate) struct LeaseTimes {
     pub(crate) validity: Duration,
 }
 
-/// The result of a successful acquire.
-#[derive(Debug, Clone, Copy)]
+/// The result of an acquire that has not failed.
+#[derive(Debug)]
 pub(crate) enum Acquired {
     /// This claim is now held.
     Held { fence: Option<u64> },
     /// The caller shares the claim that was reported with [`Input::OwnerHolds`].
     Reentered,
+    /// The caller's spare claim must go on with [`Input::Continue`].
+    Withdrawn(Box<UnfinishedWait>),
 }

@@ -34,6 +34,7 @@ pub(crate) mod timing;
 
 use std::time::Duration;
 
+pub(crate) use self::acquire::UnfinishedWait;
 use self::acquire::{Acquiring, Uncollected};
 use self::history::AttemptHistory;
 use self::hold::Held;
@@ -59,6 +60,7 @@ pub(crate) struct Machine {
     has_timed_out: bool,
     /// When the caller stops waiting for the lock.
     acquire_deadline: BootInstant,
+    has_spare: bool,
     history: AttemptHistory,
     uncollected: Option<Uncollected>,
     in_doubt: InDoubtRequests,
@@ -93,6 +95,7 @@ impl Machine {
             in_flight: None,
             has_timed_out: false,
             acquire_deadline: NEVER,
+            has_spare: false,
             history: AttemptHistory::new(NEVER),
             uncollected: None,
             in_doubt: InDoubtRequests::default(),
@@ -110,10 +113,12 @@ impl Machine {
         self.expire_if_due(now);
         match input {
             Input::LimitWait(deadline) => self.acquire_deadline = deadline,
+            Input::HasSpare => self.has_spare = true,
+            Input::Continue(wait) => self.continue_wait(*wait),
             Input::Start => self.start(now),
             Input::HandedOff => self.start_waiting(),
             Input::NextAttempt(next_attempt) => self.schedule_attempt(next_attempt),
-            Input::Withdraw => self.withdraw(now, Some(Uncollected::Timeout)),
+            Input::Withdraw => self.withdraw(now, Some(Uncollected::Withdrawn)),
             Input::Queued => self.on_queued(now),
             Input::NotSent => self.on_not_sent(now),
             Input::OwnerHolds { until } => self.reenter(now, until),

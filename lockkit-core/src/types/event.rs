@@ -74,6 +74,9 @@ pub enum EventKind {
         reason: &'static str,
     },
     /// The acquire was dropped before it had a result.
+    ///
+    /// This event also ends a claim that its client has withdrawn from the FIFO queue of an
+    /// oversubscribed key. That acquire continues with a new claim token.
     AcquireCancelled {
         /// Whether a `Waiting` event preceded this one.
         after_waiting: bool,

@@ -36,13 +36,17 @@ use self::waiters::{Context, Waiters};
 use super::{Input, Machine, Options, Status};
 use crate::types::{BootInstant, Error};
 
-/// Orders the claims of a key by their arrival.
-type ClaimId = u64;
+/// Orders the claims of a key by the arrival of their callers, so a spare keeps its caller's position.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ClaimId {
+    arrived: BootInstant,
+    number: u64,
+}
 
 /// One client's claims on one key. Each has a `T`, with which the driver wakes it.
 #[derive(Debug)]
 pub(crate) struct KeyQueue<T> {
-    last_id: ClaimId,
+    claims_started: u64,
     own: OwnClaims<T>,
     /// Exists only while there are waiters.
     waiters: Option<Box<Waiters<T>>>,
@@ -74,7 +78,7 @@ impl Member {
 impl<T> Default for KeyQueue<T> {
     fn default() -> Self {
         Self {
-            last_id: 0,
+            claims_started: 0,
             own: OwnClaims::default(),
             waiters: None,
             slice: TimeSlice::default(),
@@ -99,9 +103,9 @@ impl<T: Clone> KeyQueue<T> {
         let is_contended = self.waiters.as_deref().is_some_and(|waiters| !may_overtake(waiters))
             || self.own.is_releasing_for(options.mode)
             || self.slice.pause_end() > now;
-        self.last_id += 1;
+        self.claims_started += 1;
         Member {
-            id: self.last_id,
+            id: ClaimId { arrived: machine.history.started, number: self.claims_started },
             role: Role::Acquiring,
             is_scheduled: is_contended && !options.resumes,
         }
@@ -225,13 +229,13 @@ impl<T: Clone> KeyQueue<T> {
         let Some((waiters, mut cx)) = self.waiters(now) else { return };
         let is_wasted = previous == Role::Holding || waiters.would_waste_turn(&cx, member.id);
         waiters.leave(now, member.id);
+        let age = machine.history.elapsed(now);
         if let Some(Report::GaveUp { was_dropped }) = report {
-            let age = machine.history.elapsed(now);
             let departure = Departure { mode: options.mode, age, was_dropped, is_wasted };
             waiters.on_giving_up(&mut cx, departure);
         }
         match (previous, role) {
-            (_, Role::Holding) => waiters.on_grant(now, options.mode),
+            (_, Role::Holding) => waiters.on_grant(now, options.mode, age),
             _ if !waiters.waits_for(options.mode) => {}
             (Role::Holding, _) => waiters.on_release(&mut cx),
             (Role::Releasing(_) | Role::CleaningUp, Role::Gone) => waiters.wake_turns(&mut cx),
@@ -262,6 +266,10 @@ impl<T: Clone> KeyQueue<T> {
         self.own.holders()
     }
 
+    pub(crate) fn has_waiters(&self) -> bool {
+        self.waiters.is_some()
+    }
+
     /// The number of waiters, apart from those in the queue of a FIFO store.
     pub(crate) fn waiting(&self) -> usize {
         self.waiters.as_ref().map_or(0, |waiters| waiters.waiting())
@@ -269,7 +277,7 @@ impl<T: Clone> KeyQueue<T> {
 
     /// Whether a queue without claims would still affect the next ones.
     pub(crate) fn is_worth_keeping(&self, now: BootInstant) -> bool {
-        self.last_id > 1 && !self.slice.is_stale(now)
+        self.claims_started > 1 && !self.slice.is_stale(now)
     }
 }
 

@@ -91,9 +91,9 @@ impl Overload {
     /// For how many grants the client may take places in a FIFO queue. The number falls as turns approach
     /// the time for which callers wait. All clients see one queue, so their numbers are similar.
     pub(super) fn grants_ahead(&self) -> usize {
-        let spare = self.gave_up_at_age.saturating_sub(self.turn_length);
+        let slack = self.gave_up_at_age.saturating_sub(self.turn_length);
         let step = self.gave_up_at_age / MAX_GRANTS_AHEAD;
-        1 + (1..MAX_GRANTS_AHEAD).take_while(|grants| step * *grants < spare).count()
+        1 + (1..MAX_GRANTS_AHEAD).take_while(|grants| step * *grants < slack).count()
     }
 
     /// How long a turn that starts now may last, if its attempt takes `attempt_time`.

@@ -10,6 +10,8 @@ pub(super) struct Waiter<T> {
     pub(super) mode: Mode,
     pub(super) arrived: BootInstant,
     pub(super) deadline: BootInstant,
+    /// Whether its caller can go on waiting if it is withdrawn.
+    pub(super) has_spare: bool,
     pub(super) state: WaiterState,
     pub(super) attempt: Option<PendingAttempt>,
     /// When its next attempt is due, if it has a turn.
@@ -55,6 +57,7 @@ impl<T> Waiter<T> {
             mode: machine.options.mode,
             arrived: machine.history.started,
             deadline,
+            has_spare: machine.has_spare,
             state: WaiterState::Queued,
             attempt: None,
             due: NEVER,

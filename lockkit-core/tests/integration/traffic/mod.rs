@@ -8,6 +8,7 @@ mod order;
 mod own_release;
 mod polls;
 mod scenario;
+mod spares;
 mod store;
 
 use std::num::NonZeroU32;
@@ -76,7 +77,7 @@ fn check_scenarios(scenarios: Vec<Scenario>) {
             if load < 1.0 || is_unlimited {
                 verdicts.push(check_all_are_served(&scenario, &history));
             } else {
-                verdicts.push(check_rate(&scenario, &history, capacity));
+                verdicts.push(check_rate(&scenario, &history, &reference));
                 verdicts.push(check_starvation(&scenario, &history));
                 verdicts.push(check_cost(&scenario, &history, &reference));
             }
@@ -129,12 +130,30 @@ fn outage(scenario: &Scenario, history: &History) -> Range<Duration> {
     }
 }
 
-fn check_rate(scenario: &Scenario, history: &History, capacity: f64) -> Verdict {
+/// Callers must get the key at 80 % of its capacity, and in time to finish their work.
+fn check_rate(scenario: &Scenario, history: &History, reference: &History) -> Verdict {
+    let time = scenario.span(0..END);
+    let capacity = reference.rate(&time);
     let outage = outage(scenario, history);
-    // A claim that leaves a FIFO store cannot return, so one without a deadline must keep its place.
-    // The places that were taken before the first callers were dropped cost up to one timeout.
-    let keeps_places = scenario.kind == Kind::Fifo && scenario.patience == Patience::Dropped;
-    let length = if keeps_places { END - WINDOW } else { WINDOW };
+    let served = history.calls.iter().filter(|call| call.is_served());
+    let finished: Vec<_> = served.map(|call| call.time.end).collect();
+    // A holder that is dropped looks like one that has finished. A FIFO store must keep its order until
+    // waiters are dropped too, so the first of these callers get their grants, but cannot finish.
+    if scenario.kind == Kind::Fifo && scenario.patience == Patience::Dropped {
+        check_windows(scenario, &outage, &history.grants, reference.grant_rate(&time), WINDOW)?;
+        return check_windows(scenario, &outage, &finished, capacity, END - WINDOW);
+    }
+    check_windows(scenario, &outage, &finished, capacity, WINDOW)
+}
+
+/// Every window of `length` round trips must contain enough of the `times`.
+fn check_windows(
+    scenario: &Scenario,
+    outage: &Range<Duration>,
+    times: &[Duration],
+    capacity: f64,
+    length: u32,
+) -> Verdict {
     for start in (0..=END - length).step_by(10) {
         let mut window = scenario.span(start..start + length);
         let possible = capacity * (window.end - window.start).as_secs_f64();
@@ -145,7 +164,7 @@ fn check_rate(scenario: &Scenario, history: &History, capacity: f64) -> Verdict 
         if window.end > scenario.round_trip * END {
             break;
         }
-        let served = history.served(&window).count();
+        let served = times.iter().filter(|time| window.contains(time)).count();
         if (served as f64) < possible * 0.8 {
             return Err(format!(
                 "the key was granted {served} of {possible:.0} times in {window:?}"

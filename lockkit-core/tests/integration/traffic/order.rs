@@ -131,6 +131,23 @@ async fn a_fifo_store_keeps_its_order_if_callers_time_out_behind_a_long_holder()
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_fifo_store_keeps_its_order_if_callers_time_out_between_hand_overs() {
+    let client = Store::new(Kind::Fifo, MS(2)).client(Settings::default());
+    let mut callers = Vec::new();
+    // Each hold and its hand-over last for two arrivals, so every other caller times out.
+    for _ in 0..200 {
+        callers.push(call(&client, Request::new("k").timeout(MS(1015))).await);
+        sleep(MS(2)).await;
+        assert_eq!(client.core().waiting(), 0, "a waiter was held back");
+    }
+    let mut timeouts = 0;
+    for caller in callers {
+        timeouts += usize::from(caller.await.unwrap().is_none());
+    }
+    assert!(timeouts > 50, "{timeouts}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn timeouts_behind_a_long_holder_do_not_reorder_the_other_waiters() {
     for kind in [Kind::Unordered, Kind::ReadsFirst, Kind::Fifo] {
         let store = Store::new(kind, MS(20));

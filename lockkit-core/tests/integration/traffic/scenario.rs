@@ -1,6 +1,6 @@
 //! Sends the traffic of one scenario, and records what each caller gets.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use std::future::Future;
 use std::ops::Range;
@@ -23,6 +23,7 @@ type Client = Arc<dyn DistributedLock>;
 thread_local! {
     /// The cache entry of the scenario that is running on this thread.
     static CACHED_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
+    static GRANTS: RefCell<Vec<Instant>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Times are in round trips, so that a scenario has about as many calls at any latency.
@@ -96,6 +97,9 @@ impl Call {
 pub(super) struct History {
     /// In the order in which they ended.
     pub(super) calls: Vec<Call>,
+    /// When each caller received its guard. It may have been dropped afterwards. The readers between two
+    /// writers count once, because their number is random.
+    pub(super) grants: Vec<Duration>,
     requests: Vec<Duration>,
     abandoned: Vec<Duration>,
 }
@@ -108,6 +112,11 @@ impl History {
     /// Calls served per second.
     pub(super) fn rate(&self, time: &Range<Duration>) -> f64 {
         self.served(time).count() as f64 / (time.end - time.start).as_secs_f64()
+    }
+
+    pub(super) fn grant_rate(&self, time: &Range<Duration>) -> f64 {
+        let grants = self.grants.iter().filter(|at| time.contains(at));
+        grants.count() as f64 / (time.end - time.start).as_secs_f64()
     }
 
     /// Leaves out the four requests of an abandoned place: to join, subscribe and leave, and the successor's.
@@ -206,10 +215,15 @@ impl Scenario {
                 assert_eq!(client.core().waiting(), 0, "{self:?}");
             }
             assert_eq!(store.entries(), 0, "{self:?}: a claim remains in the store");
+            let mut grants = GRANTS.take();
+            if self.api == Api::ReadersAndWriters {
+                grants.dedup_by(|next, first| *next - *first < self.round_trip);
+            }
             let state = store.state();
             let since_start = |times: &[Instant]| times.iter().map(|at| *at - start).collect();
             History {
                 calls,
+                grants: since_start(&grants),
                 requests: since_start(&state.requests),
                 abandoned: since_start(&state.abandoned),
             }
@@ -293,6 +307,7 @@ impl Scenario {
     }
 
     async fn hold<G>(self, _guard: G) -> Result<()> {
+        GRANTS.with_borrow_mut(|grants| grants.push(Instant::now()));
         sleep(self.hold).await;
         Ok(())
     }

@@ -55,6 +55,8 @@ pub(super) struct Waiters<T> {
     /// Limits the turns after a refusal, until grants or releases show that there is room again.
     max_turns: usize,
     history: HolderHistory,
+    /// How long the client's latest holder had waited.
+    served_at_age: Option<Duration>,
     overload: Overload,
 }
 
@@ -69,6 +71,7 @@ impl<T: Clone> Waiters<T> {
             turns: BTreeSet::new(),
             max_turns: usize::MAX,
             history: HolderHistory::new(now),
+            served_at_age: None,
             overload: Overload::default(),
         }
     }
@@ -233,7 +236,8 @@ impl<T: Clone> Waiters<T> {
         }
     }
 
-    pub(super) fn on_grant(&mut self, now: BootInstant, mode: Mode) {
+    pub(super) fn on_grant(&mut self, now: BootInstant, mode: Mode, age: Duration) {
+        self.served_at_age = Some(age);
         self.history = HolderHistory::new(now);
         // Other clients may hold the remaining permits, so their turns only double per round trip.
         self.max_turns = match mode {

@@ -2,7 +2,7 @@
 //!
 //! A place that is abandoned at the front costs the key a hand-over. On an oversubscribed key, the
 //! client therefore only takes the places for its next few grants, and gives up those that would reach
-//! the front too late.
+//! the front too late. Their callers go on waiting in the client, with their spare claims.
 
 use super::{Context, Waiters};
 use crate::machine::queue::ClaimId;
@@ -45,22 +45,31 @@ impl<T: Clone> Waiters<T> {
     }
 
     /// Whether the client's first place has reached the front of the store's queue. If places are
-    /// abandoned faster than notifications travel, only the changing holders show that.
+    /// abandoned faster than notifications travel, only its age or the changing holders show that.
     pub(super) fn is_at_front(&self, cx: &Context<'_, T>, first: &Waiter<T>) -> bool {
         if self.history.held_for() > cx.passage_time() {
             return false;
         }
+        let age = cx.now.since(first.arrived);
         first.attempt.is_some_and(|attempt| attempt.follows_notification)
+            || self.served_at_age.is_some_and(|served| served.abs_diff(age) < cx.passage_time())
             || self.history.has_moved_since(cx.now - cx.hand_over_time())
             || self.overload.is_oversubscribed(cx.now)
     }
 
     /// Withdraws the waiters that would reach the front just as they give up, like the one that has
     /// departed. They have used half of their timeout, and have less than half of its wait left.
+    /// If it was dropped, they are expected to be dropped at the same age.
     pub(super) fn withdraw_places(&mut self, cx: &mut Context<'_, T>, departure: Departure) {
         let now = cx.now;
         let is_too_late = |waiter: &Waiter<T>| {
-            waiter.deadline < now + now.since(waiter.arrived).min(departure.age / 2)
+            let age = now.since(waiter.arrived);
+            let gives_up_at = if departure.was_dropped && age <= departure.age {
+                waiter.deadline.min(waiter.arrived + departure.age)
+            } else {
+                waiter.deadline
+            };
+            waiter.has_spare && gives_up_at < now + age.min(departure.age / 2)
         };
         let kept = capacity(departure.mode).saturating_mul(KEPT_GRANTS);
         let older: Vec<_> = self.turns.iter().rev().skip(kept).copied().collect();
