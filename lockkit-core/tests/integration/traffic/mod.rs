@@ -1,8 +1,9 @@
 //! Runs the real driver under *open-loop* traffic: calls arrive at random times, and do not wait for
 //! earlier ones. The *capacity* of a key is the rate at which it serves a short queue.
 //!
-//! `LOCKKIT_TRAFFIC_ROUNDS` repeats each scenario with further seeds. A few of those miss a limit, mostly
-//! on a FIFO store, where clients that hold waiters back get less than those that do not.
+//! `LOCKKIT_TRAFFIC_ROUNDS` repeats each scenario with further seeds. A few of those miss a limit: if the
+//! groups of readers happen to be small, if the admission policy discards requests after a long stall, or
+//! if only some clients hold waiters back from a FIFO store.
 
 mod order;
 mod own_release;
