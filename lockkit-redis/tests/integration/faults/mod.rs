@@ -21,6 +21,7 @@ mod stale;
 
 use std::time::{Duration, Instant};
 
+use crate::helpers::digest;
 use crate::helpers::single_server::*;
 use conformance_tests::eventually;
 use conformance_tests::servers::{Proxy, Redis, Reply, Toward};
@@ -191,13 +192,6 @@ async fn wait_for_subscription(server: &Redis, key: &str) {
     let suffix = format!("{{lockkit:{key}}}");
     let subscribed = || channels(server).iter().any(|c| c.bytes().ends_with(suffix.as_bytes()));
     eventually(TEST_TIMEOUT, "a subscription for the key", subscribed).await;
-}
-
-/// Returns the SHA-1 digest that identifies a script in `EVALSHA`.
-fn digest(name: &str) -> &'static str {
-    let lines = include_str!("../../../src/format/scripts/digests.txt").lines();
-    let mut digests = lines.filter_map(|line| line.split_once(' '));
-    digests.find(|(script, _)| *script == name).unwrap().1
 }
 
 fn is_unavailable(error: &Error) -> bool {

@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 
 use super::children::{KEY, Waiters};
 use super::counters::{self, CommandCounts};
+use super::monitor::Monitor;
 use crate::helpers::single_server::*;
 
 /// Returns the commands and time that `count` handovers take among waiters of one client. Each
@@ -239,6 +240,7 @@ async fn two_hundred_waiters_cause_no_thundering_herd() {
         }
         // Let the poll interval back off first.
         tokio::time::sleep(Duration::from_millis(600)).await;
+        let monitor = Monitor::start(&server);
         counters::reset(&server);
         let start = Instant::now();
         guard.release().await.unwrap();
@@ -251,7 +253,11 @@ async fn two_hundred_waiters_cause_no_thundering_herd() {
         let (each, pollers) = if params.is_empty() { (2 * (1 + 4 + 2), 4) } else { (2 * 2, 200) };
         let limit = each * (COUNT + 1) + pollers * max_polls(took);
         assert!(sent.scripts <= limit, "{params} {sent:?} in {took:?}, at most {limit}");
-        assert_eq!(sent.messages, COUNT + 1, "{params} one message for each release");
+        // The other clients have been notified of the previous release, but on a busy machine, a
+        // claim can be released before any of their attempts arrives.
+        let uncontended = monitor.count_uncontended_releases(KEY);
+        let expected = COUNT + 1 - uncontended;
+        assert_eq!(sent.messages, expected, "{params} one message for each contended release");
         tasks.shutdown().await;
         drop(last);
     }

@@ -4,3 +4,4 @@ mod children;
 mod cost;
 mod counters;
 mod fairness;
+mod monitor;

@@ -4,8 +4,8 @@ use conformance_tests::eventually;
 use conformance_tests::servers::{Action, Rule, Toward};
 use lockkit_core::{Claim, Error, Key, Mode, Resumption, Token};
 
-use super::latency::digest;
 use super::*;
+use crate::helpers::digest;
 
 /// Acquires `k` on every instance and detaches it. Returns the ticket and the claim token.
 async fn detach(nodes: &Nodes) -> (String, Token) {

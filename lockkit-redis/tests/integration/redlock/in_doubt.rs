@@ -3,8 +3,8 @@
 use conformance_tests::eventually;
 use conformance_tests::servers::{Action, Cut, Rule, Toward};
 
-use super::latency::digest;
 use super::*;
+use crate::helpers::digest;
 
 fn reset_stats(node: &Redis) {
     node.command(&["CONFIG", "RESETSTAT"]).unwrap();

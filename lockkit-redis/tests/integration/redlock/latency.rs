@@ -7,13 +7,7 @@ use conformance_tests::servers::{Action, Cut, Hits, Rule, Toward};
 use lockkit_core::{Error, LossReason};
 
 use super::*;
-
-/// Returns the SHA-1 digest that identifies a script in `EVALSHA`.
-pub(crate) fn digest(script: &str) -> &'static str {
-    let digests = include_str!("../../../src/format/scripts/digests.txt").lines();
-    let mut digests = digests.filter_map(|line| line.split_once(' '));
-    digests.find(|(name, _)| *name == script).unwrap().1
-}
+use crate::helpers::digest;
 
 /// A poll interval short enough to add no noticeable delay.
 const FAST_POLLS: &str = "poll_min=5ms&poll_max=50ms";

@@ -4,8 +4,8 @@ use conformance_tests::eventually;
 use conformance_tests::servers::{Action, Data, Rule};
 use lockkit_core::{Error, LossReason};
 
-use super::latency::digest;
 use super::*;
+use crate::helpers::digest;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_majority_acquire_fails_and_the_lease_expires_on_time() {

@@ -6,8 +6,8 @@ use conformance_tests::eventually;
 use conformance_tests::servers::{Rule, Toward};
 use lockkit_core::Token;
 
-use super::latency::digest;
 use super::*;
+use crate::helpers::digest;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn simultaneous_clients_acquire_one_at_a_time() {
