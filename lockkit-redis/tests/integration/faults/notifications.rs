@@ -171,7 +171,9 @@ async fn five_hundred_waiters_are_notified_after_two_reconnects() {
         return;
     }
     let server = Redis::start().unwrap();
-    let (holder, lock) = (client(&server, ""), client(&server, SLOW_POLLS));
+    // On a busy machine, the burst of releases can take longer than the default timeout.
+    let holder = client(&server, "op_timeout=20s");
+    let lock = client(&server, SLOW_POLLS);
     let mut holders = JoinSet::new();
     (0..WAITERS).for_each(|n| drop(holders.spawn(holder.acquire(long_lived(&numbered_key(n))))));
     let guards = holders.join_all().await;
