@@ -56,6 +56,16 @@ fn without_proc_the_group_is_killed_with_lockkit() {
     wait_until("the command's child exits", || !is_running(inner));
 }
 
+/// There is no witness then.
+#[test]
+fn without_cat_a_signal_to_lockkit_and_its_supervisor_is_forwarded() {
+    let sandbox = Sandbox::new();
+    let script = r#"for cat in $(type -ap cat); do mount --bind /dev/null $cat || exit; done
+                    exec "$LOCKKIT" run key -- sh -c 'kill $PPID 1; exec sleep 60'"#;
+    let output = unshare(&sandbox, &PID_1, script).wait();
+    assert_eq!((output.code, output.stderr.as_str()), (Some(143), ""));
+}
+
 /// Its process IDs would refer to other processes.
 #[test]
 fn the_proc_of_another_pid_namespace_is_not_used() {

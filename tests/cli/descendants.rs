@@ -186,9 +186,12 @@ fn the_supervisor_is_reaped() {
     sandbox.wait_for("held");
     let supervisor = supervisor_of(&job);
     assert!(is_running(supervisor));
+    let children = crate::sandbox::children_of(supervisor);
     sandbox.write("go", "");
     assert_eq!(job.wait().code, Some(0));
-    assert!(!std::fs::exists(format!("/proc/{}", supervisor.as_raw_nonzero())).unwrap());
+    for pid in children.into_iter().chain([supervisor]) {
+        assert!(!std::fs::exists(format!("/proc/{}", pid.as_raw_nonzero())).unwrap());
+    }
 }
 
 /// The supervisor adopts and reaps them.

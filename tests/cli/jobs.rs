@@ -148,3 +148,41 @@ fn a_command_that_cannot_start_is_a_failed_attempt() {
     let output = sandbox.call(&no_store);
     assert_eq!((output.code, output.warnings_with("no attempt was recorded")), (Some(127), 1));
 }
+
+/// A reader would keep an exclusive claim from recording the failure.
+#[test]
+fn a_missing_command_is_recorded_without_an_exclusive_lock() {
+    let sandbox = Sandbox::new();
+    let _reader = sandbox.run(&["--shared"], "touch held; exec sleep 600");
+    sandbox.wait_for("held");
+    let output = sandbox.call(&["run", "--once-per", "1d", "key", "--", "./missing"]);
+    assert_eq!((output.code, output.stderr.lines().count()), (Some(127), 1), "{output:?}");
+    assert_eq!(json(&sandbox, "")["last_attempt"]["exit_code"], 127);
+}
+
+#[test]
+fn a_missing_command_does_not_make_another_machine_skip_the_job() {
+    let sandbox = Sandbox::new();
+    assert_eq!(sandbox.run(&[], "true").wait().code, Some(0));
+    let url = sandbox.url();
+    for (round, flag) in ["--no-wait", "--wait=0"].repeat(4).into_iter().enumerate() {
+        let key = format!("job{round}");
+        let calls = ["./missing", "true"].map(|command| {
+            let args = ["run", "--url", &url, flag, "--once-per", "1d", &key, "--", command];
+            sandbox.start(&mut sandbox.lockkit(&args))
+        });
+        assert_eq!(calls.map(|call| call.wait().code), [Some(127), Some(0)], "{flag}");
+        assert_eq!(json(&sandbox, &key)["state"], "ok", "{flag}");
+    }
+}
+
+#[test]
+fn without_shared_locks_a_missing_command_is_recorded_after_a_head_start() {
+    let sandbox = Sandbox::new();
+    let url = format!("{}?strategy=version", sandbox.url());
+    let start = std::time::Instant::now();
+    let output = sandbox.call(&["run", "--url", &url, "--once-per", "1d", "k", "--", "./missing"]);
+    assert!(output.code == Some(127) && start.elapsed().as_secs() >= 2, "{output:?}");
+    let list = sandbox.call(&["jobs", "--url", &url]);
+    assert!(list.stdout.contains("failed"), "{list:?}");
+}

@@ -338,3 +338,11 @@ pub(crate) fn supervisor_of(job: &Job) -> Pid {
     });
     found.unwrap()
 }
+
+/// Lists the children of a process that has one thread.
+#[cfg(target_os = "linux")]
+pub(crate) fn children_of(parent: Pid) -> Vec<Pid> {
+    let path = format!("/proc/{0}/task/{0}/children", parent.as_raw_nonzero());
+    let pids = std::fs::read_to_string(path).unwrap();
+    pids.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().unwrap())).collect()
+}

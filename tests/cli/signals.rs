@@ -136,32 +136,85 @@ fn count_sigterm(sandbox: &Sandbox) -> Job {
     job
 }
 
+#[cfg(target_os = "linux")]
+fn terminate(processes: &[rustix::process::Pid]) {
+    for pid in processes {
+        rustix::process::kill_process(*pid, Signal::TERM).unwrap();
+    }
+}
+
 /// systemd stops a service like this. lockkit is suspended, so that the test's delays do not matter.
 #[cfg(target_os = "linux")]
 #[test]
 fn sigterm_to_every_process_reaches_the_command_once() {
     let sandbox = Sandbox::new();
     let job = count_sigterm(&sandbox);
-    let others = [crate::sandbox::supervisor_of(&job), sandbox.read_pid("pid")];
+    let supervisor = crate::sandbox::supervisor_of(&job);
+    let others = [vec![supervisor], crate::sandbox::children_of(supervisor)].concat();
     job.signal(Signal::STOP);
     job.signal(Signal::TERM);
-    others.iter().for_each(|pid| rustix::process::kill_process(*pid, Signal::TERM).unwrap());
+    terminate(&others);
     wait_until("the command has the signal", || sandbox.exists("got"));
     job.signal(Signal::CONT);
     job.signal(Signal::HUP);
     assert_eq!((job.wait().code, sandbox.read("got").as_str()), (Some(0), "\n"));
 }
 
-/// Signalling every process of lockkit's executable misses the command.
+/// The command is a shell that exits at once, so the witness has ended when lockkit examines it.
 #[cfg(target_os = "linux")]
 #[test]
-fn a_signal_to_the_supervisor_hides_no_repeated_one() {
+fn sigterm_to_every_process_reaches_a_surviving_descendant_once() {
+    let sandbox = Sandbox::new();
+    let step = "trap 'echo >> got' TERM; trap 'touch ready' USR1; echo $$ > pid; \
+                while :; do sleep 0.01; done";
+    sandbox.write("step", step);
+    let job = sandbox.run(&["--grace", "300ms"], "trap : USR1; sh step; true");
+    let descendant = sandbox.read_pid("pid");
+    job.signal(Signal::USR1);
+    sandbox.wait_for("ready");
+    let supervisor = crate::sandbox::supervisor_of(&job);
+    let children = crate::sandbox::children_of(supervisor);
+
+    job.signal(Signal::STOP);
+    terminate(&[job.pid(), supervisor, descendant]);
+    terminate(&children);
+    sandbox.wait_for("got");
+    wait_until("the command and the witness exit", || !children.iter().copied().any(is_running));
+    job.signal(Signal::CONT);
+    assert_eq!((job.wait().code, sandbox.read("got").as_str()), (Some(143), "\n"));
+}
+
+/// `start-stop-daemon --stop --exec` selects processes like this, and misses the command.
+#[cfg(target_os = "linux")]
+#[test]
+fn sigterm_to_every_process_of_the_executable_is_forwarded() {
+    let sandbox = Sandbox::new();
+    let job = count_sigterm(&sandbox);
+    let executable = |pid: rustix::process::Pid| {
+        std::fs::read_link(format!("/proc/{}/exe", pid.as_raw_nonzero())).unwrap()
+    };
+    let supervisor = crate::sandbox::supervisor_of(&job);
+    let mut targets = crate::sandbox::children_of(supervisor);
+    targets.extend([supervisor, job.pid()]);
+    targets.retain(|pid| executable(*pid) == executable(job.pid()));
+
+    terminate(&targets);
+    sandbox.wait_for("got");
+    job.signal(Signal::HUP);
+    assert_eq!((job.wait().code, sandbox.read("got").as_str()), (Some(0), "\n"));
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_signal_to_all_but_the_command_hides_no_repeated_one() {
     let sandbox = Sandbox::new();
     let job = count_sigterm(&sandbox);
     let supervisor = crate::sandbox::supervisor_of(&job);
+    let mut targets = crate::sandbox::children_of(supervisor);
+    targets.retain(|pid| *pid != sandbox.read_pid("pid"));
+    targets.extend([supervisor, job.pid()]);
     wait_until("the command has the signal", || {
-        job.signal(Signal::TERM);
-        rustix::process::kill_process(supervisor, Signal::TERM).unwrap();
+        terminate(&targets);
         sandbox.exists("got")
     });
 }

@@ -61,3 +61,15 @@ fn the_margin_shares_its_limit_with_the_grace_period() {
     assert!(output.stderr.contains("needs a TTL of at least 15s"), "{output:?}");
     assert!(output.code == Some(64) && !sandbox.exists("ran"), "{output:?}");
 }
+
+/// An expiring lease would leave no grace period at all. The step gets SIGTERM when the command dies.
+#[test]
+fn the_grace_period_is_not_shortened_while_the_lock_is_renewed() {
+    let sandbox = Sandbox::new();
+    let step = "trap 'sleep 0.3; touch cleaned; exit' TERM; kill -KILL $PPID; \
+                while :; do sleep 0.01; done";
+    sandbox.write("step", step);
+    let output = run(&sandbox, "ttl=3m&stop_margin=1m", &[], "sh step; true").wait();
+    assert!(sandbox.exists("cleaned"), "{output:?}");
+    assert_eq!(output.warnings_with("if the lock cannot be renewed"), 1, "{output:?}");
+}

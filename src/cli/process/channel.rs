@@ -35,6 +35,8 @@ pub(super) enum Report {
     Exited(i32),
     /// Its descendants have exited too, as far as the system can track them.
     AllExited,
+    /// Its witness has this process ID. This precedes `Started`, if lockkit has requested a witness.
+    Witness(i32),
 }
 
 impl Report {
@@ -47,6 +49,7 @@ impl Report {
             Self::Stopped(signal) => (3, signal),
             Self::Exited(status) => (4, status),
             Self::AllExited => (5, 0),
+            Self::Witness(pid) => (6, pid),
         };
         let [a, b, c, d] = value.to_ne_bytes();
         send(socket, [kind, 0, 0, 0, a, b, c, d])
@@ -61,6 +64,7 @@ impl Report {
             3 => Self::Stopped(value),
             4 => Self::Exited(value),
             5 => Self::AllExited,
+            6 => Self::Witness(value),
             _ => return None,
         })
     }

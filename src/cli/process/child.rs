@@ -37,6 +37,7 @@ pub(crate) struct Child {
     supervisor: std::process::Child,
     socket: UnixStream,
     descendants: Descendants,
+    witness: Option<Pid>,
     /// Whether all of lockkit's descendants stem from the supervisor.
     only_child: bool,
     last_deadline: BootInstant,
@@ -60,7 +61,12 @@ impl Child {
         reaper.exclude(Pid::from_child(&child.supervisor));
         // If this fails, the supervisor has exited, and its last report gives the cause.
         let _ = child.socket.write_all(&channel::encode_command(launch.command)).await;
-        match child.receive().await {
+        let mut report = child.receive().await;
+        if let Some(Report::Witness(pid)) = report {
+            child.witness = Pid::from_raw(pid);
+            report = child.receive().await;
+        }
+        match report {
             Some(Report::Started(pid)) => child.descendants.command = Pid::from_raw(pid),
             Some(Report::Failed(errno)) => {
                 return Err(not_started(&io::Error::from_raw_os_error(errno)));
@@ -98,6 +104,7 @@ impl Child {
             supervisor,
             socket,
             descendants,
+            witness: None,
             only_child,
             last_deadline,
             status: None,
@@ -116,12 +123,9 @@ impl Child {
         self.resume_supervisor();
     }
 
-    /// The termination signals that were ever sent to the supervisor, which blocks them.
-    pub(crate) fn supervisor_signals(&self) -> Vec<Signal> {
-        if !self.supervised {
-            return Vec::new();
-        }
-        signals::pending(Pid::from_child(&self.supervisor))
+    /// The termination signals that were ever sent to the [witness](super::witness), if there is one.
+    pub(crate) fn witnessed_signals(&self) -> Vec<Signal> {
+        self.witness.map(signals::pending).unwrap_or_default()
     }
 
     /// Replaces [`Launch::deadline`].
@@ -195,6 +199,7 @@ impl Child {
         // Its children are handed over only after it has closed the socket.
         self.end_supervisor();
         self.supervised = false;
+        self.witness = None;
         self.descendants.root = self.only_child.then(getpid);
         self.descendants.kill();
         if !procfs::is_available() {

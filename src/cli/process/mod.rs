@@ -1,7 +1,8 @@
 //! Starts, signals and terminates the command of `lockkit run` and its descendants.
 //!
 //! ```text
-//! lockkit ── supervisor ── exec shim, which becomes the command ── descendants
+//! lockkit ── supervisor ─┬─ exec shim, which becomes the command ── descendants
+//!                        └─ witness
 //! ```
 
 mod channel;
@@ -14,3 +15,4 @@ pub(crate) mod signals;
 pub(crate) mod supervisor;
 pub(crate) mod terminal;
 pub(crate) mod timing;
+mod witness;

@@ -15,7 +15,6 @@ use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use tokio::net::UnixStream;
 use tokio::signal::unix::{self, SignalKind};
 
-use super::procfs;
 use crate::cli::output::exit::{self, Exit};
 
 const FORWARDED: [Signal; 6] =
@@ -164,11 +163,8 @@ fn ignored() -> u64 {
     parse_mask(&status, "SigIgn:")
 }
 
-/// The termination signals that `process` has received, but blocks. Empty without `/proc`.
+/// The termination signals that `process` has received, but blocks.
 pub(super) fn pending(process: Pid) -> Vec<Signal> {
-    if !procfs::is_available() {
-        return Vec::new();
-    }
     let status = std::fs::read_to_string(format!("/proc/{}/status", process.as_raw_nonzero()));
     let mask = parse_mask(&status.unwrap_or_default(), "ShdPnd:");
     TERMINATION.into_iter().filter(|signal| mask & bit(*signal) != 0).collect()

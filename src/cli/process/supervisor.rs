@@ -23,6 +23,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpid, setsid, waitid
 
 use super::channel::{self, Message, Report};
 use super::descendants::{Descendants, KILL_INTERVAL, KILL_TIMEOUT, SUPERVISOR_NAME};
+use super::witness::Witness;
 use super::{exec_shim, orphans, procfs};
 
 /// The internal subcommand that runs [`main`]. Like the [`channel`], it must remain stable.
@@ -34,6 +35,9 @@ const SEPARATE_GROUP: &str = "separate-group";
 /// The argument that announces the command line on the socket. As arguments, its words would make
 /// `pkill -f COMMAND` kill the supervisor too.
 const COMMAND_ON_SOCKET: &str = "command-on-socket";
+
+/// The argument that requests a [`Witness`]. Earlier versions cannot decode its report.
+const WITH_WITNESS: &str = "with-witness";
 
 /// The variable in which version 0.1.2 passes a word of the command line.
 fn word_variable(index: usize) -> String {
@@ -53,7 +57,7 @@ pub(super) fn command(share_group: bool) -> Command {
     } else {
         builder.arg(SEPARATE_GROUP).process_group(0);
     }
-    builder.arg(COMMAND_ON_SOCKET);
+    builder.args([COMMAND_ON_SOCKET, WITH_WITNESS]);
     builder
 }
 
@@ -64,7 +68,7 @@ pub(crate) fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     let Ok(socket) = io::stdin().as_fd().try_clone_to_owned() else { return ExitCode::FAILURE };
     let socket = File::from(socket);
     let result = match args.next() {
-        Some(mode) => run(&socket, mode == SHARED_GROUP, args.any(|arg| arg == COMMAND_ON_SOCKET)),
+        Some(mode) => run(&socket, mode == SHARED_GROUP, &args.collect::<Vec<_>>()),
         None => run_for_earlier_version(&socket),
     };
     if let Err(error) = result {
@@ -74,9 +78,10 @@ pub(crate) fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
 }
 
 /// Fails only if the command has not been spawned.
-fn run(socket: &File, share_group: bool, has_command: bool) -> io::Result<()> {
+fn run(socket: &File, share_group: bool, options: &[OsString]) -> io::Result<()> {
+    let has_option = |name: &str| options.iter().any(|option| option == name);
     let (mut deadline, stdin) = channel::receive_first(socket)?;
-    let shim = if has_command {
+    let shim = if has_option(COMMAND_ON_SOCKET) {
         exec_shim::command(&channel::receive_command(socket)?)
     } else {
         shim_from_environment()
@@ -87,11 +92,19 @@ fn run(socket: &File, share_group: bool, has_command: bool) -> io::Result<()> {
     signal_hook::low_level::pipe::register(Signal::CHILD.as_raw(), handler)?;
     // Without `/proc`, orphans could be neither found nor reaped.
     orphans::set_adopting(procfs::is_available());
+    // A sender that signals the oldest process first must reach the witness before the command exits.
+    let mut witness = if has_option(WITH_WITNESS) { Witness::start() } else { None };
+    let mut unreaped = Vec::new();
+    if let Some(witness) = &witness {
+        Report::Witness(witness.pid().as_raw_nonzero().get()).send(socket);
+        unreaped.push(witness.pid());
+    }
     if deadline <= BootInstant::now() {
         Report::Expired.send(socket);
         return Ok(());
     }
     let command = spawn(shim, stdin, share_group)?;
+    unreaped.push(command);
     Report::Started(command.as_raw_nonzero().get()).send(socket);
     let _ = std::env::set_current_dir("/");
 
@@ -110,13 +123,18 @@ fn run(socket: &File, share_group: bool, has_command: bool) -> io::Result<()> {
             let _ = (&sigchld).read(&mut [0; 256]);
         }
         if !exit_reported && let Some(report) = poll_state(command) {
-            exit_reported = report.send(socket) && matches!(report, Report::Exited(_));
+            let has_exited = matches!(report, Report::Exited(_));
+            if has_exited {
+                // It would count as a running descendant.
+                drop(witness.take());
+            }
+            exit_reported = report.send(socket) && has_exited;
         }
         if exit_reported && !all_reported && !orphans::has_running_children() {
             all_reported = Report::AllExited.send(socket);
         }
         if ready[1] {
-            orphans::reap_all_except(&[command]);
+            orphans::reap_all_except(&unreaped);
         }
     }
     kill(descendants);

@@ -6,13 +6,16 @@ use crate::cli::output::exit::Exit;
 
 /// ```text
 ///              SIGTERM                SIGKILL  supervisor's SIGKILL  deadline
-///                 |------- grace -------|-- margin/2 --|-- margin/2 --|
+///                 |--- expiry_grace ----|-- margin/2 --|-- margin/2 --|
 /// ```
 /// The deadline is that of the guard: the lease lasts at least for the stop margin after it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ShutdownTiming {
     pub(crate) ttl: Duration,
+    /// The time from SIGTERM to SIGKILL while the lease is renewed.
     pub(crate) grace: Duration,
+    /// The part of `grace` that fits into a lease that is running out.
+    pub(crate) expiry_grace: Duration,
 }
 
 impl ShutdownTiming {
@@ -27,13 +30,13 @@ impl ShutdownTiming {
                 humantime::format_duration(ttl),
             )));
         }
-        Ok(Self { ttl, grace })
+        Ok(Self { ttl, grace, expiry_grace: grace })
     }
 
     /// Adapts the times to the lease that was granted, so that a slow renewal does not stop the command.
     /// `max_lead_time` is what the lease has left for a grace period.
     pub(crate) fn fit_to_lease(self, granted_ttl: Duration, max_lead_time: Duration) -> Self {
-        Self { ttl: self.ttl.min(granted_ttl), grace: self.grace.min(max_lead_time) }
+        Self { ttl: self.ttl.min(granted_ttl), expiry_grace: self.grace.min(max_lead_time), ..self }
     }
 
     /// The time from SIGKILL to the deadline, which allows for scheduling delays.
@@ -43,13 +46,13 @@ impl ShutdownTiming {
 
     /// The time from SIGTERM to the deadline.
     pub(crate) fn lead_time(self) -> Duration {
-        self.grace + self.margin()
+        self.expiry_grace + self.margin()
     }
 
     /// How often to send the deadline to the supervisor. Even if a renewal succeeds just before
     /// SIGTERM is due, the new deadline must arrive before the supervisor kills the command.
     pub(crate) fn update_interval(self) -> Duration {
-        let until_kill = self.grace + self.margin() / 2;
+        let until_kill = self.expiry_grace + self.margin() / 2;
         (self.ttl / 12).min(until_kill / 2).clamp(Duration::from_millis(5), Duration::from_secs(1))
     }
 }
@@ -87,6 +90,7 @@ mod tests {
         assert_eq!(timing.fit_to_lease(TTL * 2, TTL * 2 / 3), timing);
         // A ZooKeeper server that grants a tenth of the TTL.
         let fitted = timing.fit_to_lease(TTL / 10, TTL / 60);
-        assert_eq!((fitted.grace, fitted.margin()), (TTL / 60, TTL / 400));
+        assert_eq!((fitted.expiry_grace, fitted.margin()), (TTL / 60, TTL / 400));
+        assert_eq!((fitted.grace, fitted.lead_time()), (TTL / 3, TTL / 60 + TTL / 400));
     }
 }

@@ -179,7 +179,8 @@ pub(crate) struct RunArgs {
     /// The time between SIGTERM and SIGKILL when the lease is about to expire, --max-hold is
     /// reached or descendants outlive an interrupted command [default: TTL/6, at most TTL/3].
     ///
-    /// It is shortened if it does not fit into that limit together with the URL's `stop_margin`.
+    /// If the lease is about to expire, it is shortened to fit into TTL/3 (TTL/6 on ZooKeeper)
+    /// together with the URL's `stop_margin`.
     #[arg(long, value_name = "DURATION", value_parser = parsers::duration)]
     pub(crate) grace: Option<Duration>,
 

@@ -1,8 +1,9 @@
 //! Forwards signals to the command, unless it has received them too.
 //!
 //! By default, systemd stops a service by signalling each of its processes, and many programs abandon
-//! a clean shutdown at a second signal. The evidence of that case is that the supervisor has also
+//! a clean shutdown at a second signal. The evidence of that case is that the witness has also
 //! received the signal. It can mislead, so it counts only once: a repeated signal is always forwarded.
+//! Without a witness, every signal is forwarded.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -16,7 +17,7 @@ use crate::cli::process::descendants::Scope;
 use crate::cli::process::signals::{JOB_CONTROL, Received, TERMINATION};
 use crate::cli::process::terminal::Terminal;
 
-/// How long the sender of a termination signal has to signal the supervisor too.
+/// How long the sender of a termination signal has to signal the witness too.
 const DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
@@ -25,8 +26,10 @@ pub(super) struct Forwarder {
     interruption: Option<Signal>,
     /// The termination signals that wait for their [`DELAY`] to end.
     delayed: VecDeque<(Instant, Signal)>,
-    /// The supervisor's signals that are no longer evidence.
+    /// The witness's signals that are no longer evidence.
     used_evidence: Vec<Signal>,
+    /// The evidence that the next [`discard_old_evidence`](Self::discard_old_evidence) discards.
+    old_evidence: Vec<Signal>,
     /// Whether a termination signal was sent to every process.
     has_reached_all: bool,
 }
@@ -84,15 +87,17 @@ impl Forwarder {
         }
     }
 
-    /// Keeps a signal to the supervisor alone from hiding a later one to lockkit alone.
+    /// Keeps a signal to the witness alone from hiding a later one to lockkit alone. Evidence
+    /// survives one call, because lockkit may be about to notice its own copy of the signal.
     pub(super) fn discard_old_evidence(&mut self, child: &Child) {
         if self.delayed.is_empty() {
-            self.used_evidence.extend(self.new_evidence(child));
+            self.used_evidence.append(&mut self.old_evidence);
+            self.old_evidence = self.new_evidence(child);
         }
     }
 
     fn new_evidence(&self, child: &Child) -> Vec<Signal> {
-        let mut signals = child.supervisor_signals();
+        let mut signals = child.witnessed_signals();
         signals.retain(|signal| !self.used_evidence.contains(signal));
         signals
     }
@@ -102,9 +107,12 @@ impl Forwarder {
         while !self.delayed.is_empty() {
             self.forward_oldest(child);
         }
+        // The command can exit before lockkit has noticed its own copy of the signal.
+        if self.has_reached_all || !self.new_evidence(child).is_empty() {
+            return None;
+        }
         match self.interruption {
             None => Some(Scope::All),
-            Some(_) if self.has_reached_all => None,
             Some(_) => Some(Scope::OtherGroups),
         }
     }

@@ -50,7 +50,9 @@ pub(crate) async fn monitor(
         limit
     });
     let mut forwarder = Forwarder::default();
-    while let Some(received) = signals.try_receive() {
+    // A signal that arrives while these are forwarded does not predate the command.
+    let early: Vec<_> = std::iter::from_fn(|| signals.try_receive()).collect();
+    for received in early {
         forwarder.on_early_signal(received.signal, child, terminal);
     }
     let cause = loop {
@@ -82,10 +84,6 @@ pub(crate) async fn monitor(
             () = terminal.resume_due() => terminal.resume(child),
             _ = tick.tick() => {
                 send_deadline(guard, timing, child);
-                // After a pause, the timer can fire before a signal is noticed.
-                while let Some(received) = signals.try_receive() {
-                    forwarder.on_signal(received, child, terminal);
-                }
                 forwarder.discard_old_evidence(child);
             }
         }
@@ -125,10 +123,17 @@ async fn drain(
     child: &mut Child,
     interrupt: impl Future<Output = ()>,
 ) {
-    // The supervisor must not cut the grace period short because of an outdated deadline.
-    send_deadline(guard, timing, child);
+    let all_exited = async {
+        loop {
+            // The supervisor must not cut the grace period short because of an outdated deadline.
+            send_deadline(guard, timing, child);
+            if timeout(timing.update_interval(), child.wait_for_all()).await.is_ok() {
+                break;
+            }
+        }
+    };
     tokio::select! {
-        () = child.wait_for_all() => {}
+        () = all_exited => {}
         () = sleep(timing.grace) => {}
         () = guard.expiring(timing.margin()) => {}
         () = interrupt => {}

@@ -3,6 +3,7 @@
 mod acquire;
 pub(crate) mod args;
 mod forward;
+mod give_way;
 mod hold;
 mod job;
 mod outcome;
@@ -54,15 +55,18 @@ async fn run_locked(args: &RunArgs, key: &Key, failure: Option<Exit>) -> Result<
     let mut signals = Signals::register()?;
     let reaper = OrphanReaper::start()?;
     let selection = SelectedStore::resolve(&args.store)?;
-    let lock = acquire::connect(args, &selection, &mut signals).await?;
+    let mut lock = acquire::connect(args, &selection, &mut signals).await?;
     args.log(format_args!("connected to {}", location::describe(selection.url())));
     // This process stays for `--min-hold` if the lock depends on it.
     lock.core().acknowledge(Check::MinHold);
     warnings::follow(lock.core());
     let timing = ShutdownTiming::new(args.ttl.unwrap_or(lock.core().settings().ttl), args.grace)?;
+    if failure.is_some() {
+        lock = give_way::client(lock, &mut signals).await?;
+    }
     let target = request::build(&lock, args, key, selection.url());
     let acquired = acquire::acquire(&lock, args, key, target, &mut signals).await?;
-    let timing = fit_to_lease(timing, acquired.guard(), &lock);
+    let timing = fit_to_lease(timing, acquired.guard(), &lock, args);
     let ending = match failure {
         Some(failure) => Err(failure),
         None => run_command(&acquired, &lock, args, timing, &reaper, &mut signals).await,
@@ -71,16 +75,24 @@ async fn run_locked(args: &RunArgs, key: &Key, failure: Option<Exit>) -> Result<
     Ok(finish(&acquired, &lock, args, &ending, &mut signals).await)
 }
 
-/// Warns if the stop margin takes time from the grace period.
-fn fit_to_lease(timing: ShutdownTiming, guard: &Guard, lock: &LockClient) -> ShutdownTiming {
+/// Warns if `--grace` or the stop margin needs more time than an expiring lease has.
+fn fit_to_lease(
+    timing: ShutdownTiming,
+    guard: &Guard,
+    lock: &LockClient,
+    args: &RunArgs,
+) -> ShutdownTiming {
     // The command does not start if the lock is already lost.
     let Some(granted_ttl) = guard.granted_ttl() else { return timing };
     let fitted = timing.fit_to_lease(granted_ttl, guard.max_lead_time());
-    if fitted.grace < timing.grace && !lock.core().settings().stop_margin.is_zero() {
+    let has_margin = !lock.core().settings().stop_margin.is_zero();
+    if fitted.expiry_grace < fitted.grace && (has_margin || args.grace.is_some()) {
+        let settings = if has_margin { "--grace or `stop_margin`" } else { "--grace" };
         let warning = format!(
-            "`stop_margin` leaves a grace period of only {:?}; lower --grace or the margin, or raise \
-             the TTL",
-            rounded(fitted.grace)
+            "if the lock cannot be renewed, the granted TTL of {:?} leaves a grace period of only \
+             {:?}; lower {settings}, or raise the TTL",
+            rounded(granted_ttl),
+            rounded(fitted.expiry_grace)
         );
         warnings::print_once(warning.into());
     }
