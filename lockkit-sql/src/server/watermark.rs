@@ -13,7 +13,7 @@ use crate::server::client::Client;
 use crate::server::config::options::SqlOptions;
 use crate::server::deployment::privileges::probe_upsert;
 use crate::server::driver::connection::{QueryResult, Request, Row};
-use crate::server::error::{Code, SqlError, malformed, read_only};
+use crate::server::error::{Code, SqlError, malformed, missing_schema, read_only};
 use crate::server::format::dialect::{Dialect, WRITABLE};
 use crate::server::format::hex::decode_bytes;
 use crate::server::format::statement::Statement;
@@ -99,7 +99,7 @@ impl Watermarks {
     ) -> Result<(Place, QueryResult)> {
         let mut expected = self.last_found.lock().clone().unwrap_or_default();
         loop {
-            let mut text = sql::locate(&self.lock_table, self.core.is_read_only());
+            let mut text = self.locate_query();
             if expected.has_table {
                 text = format!("{text}; {}", statement(&self.table(&expected)));
             }
@@ -262,11 +262,15 @@ impl Watermarks {
         if self.client.dialect == Dialect::MySql {
             return Ok(Place { schema: String::new(), has_table: true });
         }
-        let locate = sql::locate(&self.lock_table, self.core.is_read_only());
-        self.decode_place(&self.send(&locate, deadline).await?)
+        self.decode_place(&self.send(&self.locate_query(), deadline).await?)
     }
 
-    /// Decodes the result of [`sql::locate`], and rejects that of a standby, which may be stale.
+    fn locate_query(&self) -> String {
+        sql::locate(&self.lock_table, self.schema.as_deref(), self.core.is_read_only())
+    }
+
+    /// Decodes the result of [`sql::locate`]. Fails on a standby, which may be stale, and if the
+    /// schema is missing.
     fn decode_place(&self, result: &QueryResult) -> Result<Place> {
         let row = result.rows.first().ok_or_else(|| malformed(sqlx::Error::RowNotFound))?;
         let decode = || Ok((row.ascii(0)?, row.int(1)? != 0, row.int(2)? != 0));
@@ -274,6 +278,9 @@ impl Watermarks {
         if !is_writable {
             self.client.pool.invalidate(BootInstant::now());
             return Err(read_only(self.client.connector.address()).into());
+        }
+        if row.int(3).map_err(malformed)? == 0 {
+            return Err(missing_schema(self.client.connector.address()).into());
         }
         Ok(Place { schema, has_table })
     }

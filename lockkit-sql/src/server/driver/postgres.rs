@@ -12,11 +12,11 @@ use super::confirmation::{POSTGRES_COLUMNS, ReplicaWait};
 use super::connection::{DriverConnection, Purpose, ServerProperties};
 use super::tls::handshake;
 use crate::server::config::endpoints::Endpoint;
-use crate::server::config::location::Qualifier;
+use crate::server::config::location::Location;
 use crate::server::config::tls::Tls;
 use crate::server::config::{ConnectSettings, libpq};
-use crate::server::error::{SqlError, classify, read_only, with_driver_error};
-use crate::server::format::dialect::postgres_is_primary;
+use crate::server::error::{SqlError, classify, missing_schema, read_only, with_driver_error};
+use crate::server::format::dialect::{postgres_has_schema, postgres_is_primary};
 
 /// A custom startup parameter that detects transaction poolers, which reject or discard it.
 /// Detection is not left to an option, because forgetting it would make prepared statements
@@ -94,7 +94,7 @@ pub(crate) async fn open(
     address: &str,
     options: &PgConnectOptions,
     relaxed: bool,
-    qualifier: Option<Qualifier>,
+    location: &Location,
     purpose: Purpose,
 ) -> Result<(DriverConnection, ServerProperties), SqlError> {
     let base_options = base_options(options);
@@ -111,13 +111,15 @@ pub(crate) async fn open(
         other => other,
     };
     let inner = inner.map_err(|error| classify_startup(address, options, error))?;
+    let qualifier = location.qualifier();
     let mut driver = DriverConnection::Postgres { inner, pooled: true, qualifier };
     let is_primary = postgres_is_primary(purpose == Purpose::Reporting);
+    let has_schema = postgres_has_schema(location.schema.as_deref());
     let query = format!(
         "SELECT coalesce(current_setting('{POOLER_PROBE}', true), ''), \
          (NOT pg_is_in_recovery() AND {is_primary})::int::bigint, \
          (current_setting('synchronous_commit') = 'off')::int::bigint, {POSTGRES_COLUMNS}, \
-         (extract(epoch FROM clock_timestamp()) * 1000000)::bigint"
+         (extract(epoch FROM clock_timestamp()) * 1000000)::bigint, {has_schema}::int::bigint"
     );
     let sent = SystemTime::now();
     let result = driver.run_text(query).await;
@@ -131,6 +133,10 @@ pub(crate) async fn open(
     let is_primary = row.int(1).map_err(decode_error)? != 0;
     if !is_primary && purpose != Purpose::Checking {
         return Err(read_only(address));
+    }
+    // Other clients find out when they create a table, and some advisory locks need none.
+    if purpose == Purpose::Reporting && row.int(7).map_err(decode_error)? == 0 {
+        return Err(missing_schema(address));
     }
     let properties = ServerProperties {
         is_primary,

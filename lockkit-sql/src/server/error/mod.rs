@@ -76,6 +76,10 @@ pub(crate) fn read_only(address: &str) -> SqlError {
     apply(rules::READ_ONLY, address)
 }
 
+pub(crate) fn missing_schema(address: &str) -> SqlError {
+    apply(rules::MISSING_SCHEMA, address)
+}
+
 pub(crate) fn response_timeout(address: &str, timeout: Duration) -> SqlError {
     SqlError::unknown(format!("{address} did not respond within {timeout:.1?}"))
 }

@@ -79,6 +79,12 @@ const MISSING_FEATURE: Rule = (
     "does not support a statement or setting that this strategy uses; check the server's version",
 );
 const MISSING_DATABASE: Rule = (Configuration, Rejected, None, "has no such database");
+pub(super) const MISSING_SCHEMA: Rule = (
+    Configuration,
+    Rejected,
+    None,
+    "has no such schema; check `schema`, or that `search_path` names a schema that the user may use",
+);
 const DISK_FULL: Rule = (Unavailable, Rejected, None, "has no disk space left");
 const WRONG_TABLE: Rule = (
     Configuration,
@@ -200,7 +206,7 @@ fn postgres_rule(code: &str) -> Rule {
         "28P01" | "28000" => LOGIN_FAILED,
         "42501" => ACCESS_DENIED,
         "3D000" => MISSING_DATABASE,
-        "3F000" => (Configuration, Rejected, None, "has no such schema (see `schema`)"),
+        "3F000" => MISSING_SCHEMA,
         "53100" => DISK_FULL,
         "42883" => MISSING_FUNCTION,
         // A syntax error, an unknown setting, an unsupported feature.

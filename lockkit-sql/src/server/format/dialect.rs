@@ -22,6 +22,17 @@ pub(crate) fn postgres_is_primary(is_read_only: bool) -> &'static str {
     }
 }
 
+/// A PostgreSQL condition: the client's schema exists. `schema` is the validated value of `schema=`.
+///
+/// A missing table may be read as empty only if this is true, because lockkit never creates a schema.
+/// The server reports the same error for a query whether its table or its schema is missing.
+pub(crate) fn postgres_has_schema(schema: Option<&str>) -> String {
+    match schema {
+        Some(name) => format!("(to_regnamespace(quote_ident('{name}')) IS NOT NULL)"),
+        None => "(current_schema() IS NOT NULL)".to_owned(),
+    }
+}
+
 /// Keeps Pgpool-II from sending a PostgreSQL request to a standby, which has none of the session's
 /// locks and may lag.
 pub(crate) fn on_primary(mut sql: String) -> String {

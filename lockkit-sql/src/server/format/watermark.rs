@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use lockkit_core::Key;
 
-use super::dialect::{Dialect, WRITABLE, postgres_is_primary};
+use super::dialect::{Dialect, WRITABLE, postgres_has_schema, postgres_is_primary};
 use super::hex::literal;
 use crate::common::table::TableName;
 use crate::common::watermark::PAGE_SIZE;
@@ -48,18 +48,20 @@ pub(crate) fn may_create(dialect: Dialect, lock_table: &TableName, schema: Optio
 }
 
 /// PostgreSQL: returns the quoted name of the lock table's schema (empty if neither table exists),
-/// whether that schema has the watermark table, and whether the server is the primary.
+/// whether that schema has the watermark table, whether the server is the primary, and whether the
+/// client's schema exists. `schema` is the value of `schema=`.
 ///
 /// The search path alone would not do: a user with another default schema would create a table that
 /// the other clients of the lock table never read.
-pub(crate) fn locate(lock_table: &TableName, is_read_only: bool) -> String {
+pub(crate) fn locate(lock_table: &TableName, schema: Option<&str>, is_read_only: bool) -> String {
     let locks = lock_table.as_str();
     let watermarks = lock_table.watermarks();
     let is_primary = postgres_is_primary(is_read_only);
+    let has_schema = postgres_has_schema(schema);
     format!(
         r#"SELECT coalesce(s.id::regnamespace::text, ''),
   (SELECT count(*) FROM pg_class WHERE relname = '{watermarks}' AND relnamespace = s.id),
-  {is_primary}::int::bigint
+  {is_primary}::int::bigint, {has_schema}::int::bigint
 FROM (SELECT (SELECT relnamespace FROM pg_class
   WHERE oid = coalesce(to_regclass('"{locks}"'), to_regclass('"{watermarks}"'))::oid) AS id) AS s"#
     )

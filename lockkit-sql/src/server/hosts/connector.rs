@@ -254,7 +254,7 @@ impl Connector {
         let open = async {
             match &options {
                 DriverOptions::Postgres(options) => {
-                    postgres::open(&address, options, *relaxed, location.qualifier(), purpose).await
+                    postgres::open(&address, options, *relaxed, location, purpose).await
                 }
                 DriverOptions::MySql(options) => {
                     mysql::open(&address, options, &location.table, purpose).await

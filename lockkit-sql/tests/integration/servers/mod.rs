@@ -18,6 +18,7 @@ mod identity;
 mod jobs;
 mod labels;
 mod long_polls;
+mod missing_schemas;
 mod pgpool;
 mod privileges;
 mod races;
