@@ -4,6 +4,11 @@
 //! socket, so the session is pinged between renewals. A statement that blocks until the connection ends
 //! would be quicker, but the server would then never find a paused holder's session idle.
 //!
+//! A lost ping starts TCP's exponential backoff, and the next renewal waits behind it. A holder is
+//! therefore sure to survive packet loss for only half of its remaining lease. Without pings, the worst
+//! case would be the same, but only for an outage that begins just before a renewal. Pinging from
+//! another session would avoid that, at the cost of a connection that a full pooler cannot provide.
+//!
 //! A ping proves neither the lock nor the server's authority, so it does not extend the lease.
 
 use std::ops::Range;
