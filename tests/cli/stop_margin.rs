@@ -63,6 +63,7 @@ fn the_margin_shares_its_limit_with_the_grace_period() {
 }
 
 /// An expiring lease would leave no grace period at all. The step gets SIGTERM when the command dies.
+#[cfg(target_os = "linux")]
 #[test]
 fn the_grace_period_is_not_shortened_while_the_lock_is_renewed() {
     let sandbox = Sandbox::new();

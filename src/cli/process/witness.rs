@@ -19,7 +19,7 @@ const PROGRAMS: [&str; 2] = ["/bin/cat", "cat"];
 pub(super) struct Witness {
     process: Process,
     /// Keeps its standard input open, so that it exits if the supervisor is killed.
-    _child: Child,
+    child: Child,
 }
 
 impl Witness {
@@ -33,7 +33,7 @@ impl Witness {
             builder.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
             builder.current_dir("/").process_group(0).spawn().ok()
         })?;
-        Some(Self { process: Process::read(Pid::from_child(&child))?, _child: child })
+        Some(Self { process: Process::read(Pid::from_child(&child))?, child })
     }
 
     pub(super) fn pid(&self) -> Pid {
@@ -44,6 +44,7 @@ impl Witness {
 /// Ends the witness without reaping it, so that lockkit can still read its signals.
 impl Drop for Witness {
     fn drop(&mut self) {
+        drop(self.child.stdin.take());
         self.process.signal(Signal::KILL);
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
         let _ = retry_on_intr(|| waitid(WaitId::Pid(self.pid()), options));

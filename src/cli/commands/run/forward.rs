@@ -10,11 +10,11 @@ use std::future::pending;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::cli::process::child::Child;
 use crate::cli::process::descendants::Scope;
-use crate::cli::process::signals::{JOB_CONTROL, Received, TERMINATION};
+use crate::cli::process::signals::{JOB_CONTROL, Received, Signals, TERMINATION};
 use crate::cli::process::terminal::Terminal;
 
 /// How long the sender of a termination signal has to signal the witness too.
@@ -69,6 +69,21 @@ impl Forwarder {
         }
     }
 
+    /// Waits for lockkit's own copy of a signal that the witness has received. The command can exit first.
+    pub(super) async fn catch_up(
+        &mut self,
+        signals: &mut Signals,
+        child: &Child,
+        terminal: &mut Terminal,
+    ) {
+        if self.interruption.is_none()
+            && !self.new_evidence(child).is_empty()
+            && let Ok(received) = timeout(DELAY, signals.receive()).await
+        {
+            self.on_signal(received, child, terminal);
+        }
+    }
+
     /// Completes when [`forward_oldest`](Self::forward_oldest) is due. Cancel-safe.
     pub(super) async fn delay_elapsed(&self) {
         match self.delayed.front() {
@@ -107,7 +122,7 @@ impl Forwarder {
         while !self.delayed.is_empty() {
             self.forward_oldest(child);
         }
-        // The command can exit before lockkit has noticed its own copy of the signal.
+        // On a busy machine, lockkit may still not have noticed its own copy of the signal.
         if self.has_reached_all || !self.new_evidence(child).is_empty() {
             return None;
         }

@@ -64,6 +64,7 @@ pub(crate) async fn monitor(
             () = forwarder.delay_elapsed() => forwarder.forward_oldest(child),
             state_change = child.wait_for_state_change() => match state_change {
                 StateChange::Exited(status) => {
+                    forwarder.catch_up(signals, child, terminal).await;
                     let interruption = forwarder.interruption();
                     if interruption.is_some() || status.code().is_none() {
                         if let Some(scope) = forwarder.finish(child) {
