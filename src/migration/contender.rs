@@ -10,8 +10,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use lockkit_core::support::{Deadline, Watched};
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Holder, Lease, Released, Renewal, Result, Resumption,
-    Stage, Token,
+    Attempt, BootInstant, Claim, Contender, Error, Holder, Lease, Released, Renewal, Result,
+    Resumption, Stage, Token,
 };
 use tokio::time::Instant;
 
@@ -81,6 +81,12 @@ impl MigratingContender {
                     let blocker = holder.as_ref().and_then(|holder| holder.token);
                     if side == Side::New && blocker == Some(self.claim.token) {
                         return Err(self.stores.blocked_by_own_claim());
+                    }
+                    if blocker.is_some_and(|token| self.has_withdrawn(token)) {
+                        // The key is not busy: the next attempt starts by releasing that pair.
+                        return Err(Error::unavailable(
+                            "an earlier attempt reached the store after it had timed out",
+                        ));
                     }
                     if side == Side::New && stage == Stage::Try {
                         self.withdraw();
@@ -170,6 +176,10 @@ impl MigratingContender {
         self.withdrawn.push(Withdrawn { pair, in_doubt_until });
         self.failed = None;
         self.granted = false;
+    }
+
+    fn has_withdrawn(&self, token: Token) -> bool {
+        self.withdrawn.iter().any(|withdrawn| withdrawn.pair.stored_tokens().contains(&token))
     }
 
     /// Releases the withdrawn pairs, and forgets those that no failed request can re-create.

@@ -9,7 +9,7 @@ use lockkit::{
     Request, Which,
 };
 use lockkit_core::testing::{Fault, Faulty, Op, TestLock, core_on_clock_of};
-use lockkit_core::{Acquire, Core, Settings, Stage};
+use lockkit_core::{Acquire, Attempt, Core, Settings, Stage};
 
 /// The TTL in tests on simulated time.
 const TTL: Duration = Duration::from_secs(3);
@@ -425,4 +425,34 @@ async fn all_orders_a_migration_like_its_old_store() {
     assert_eq!(both.iter().next().unwrap().mode(), lockkit::Mode::Exclusive);
     a.core().set_name("orders");
     assert_eq!([a.core().name(), b.core().name()], ["orders", "b"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_attempt_of_a_withdrawn_claim_does_not_make_the_key_busy() {
+    let simulated = Simulated::new(Settings::default());
+    let [old, new] = &simulated.parts;
+    let mut claims = Vec::new();
+    drop(simulated.core.acquire(request(), |claim| {
+        claims.push(claim.clone());
+        simulated.migration.contend(claim)
+    }));
+    let claim = claims.remove(0);
+    let mut contender = simulated.migration.contend(claim.clone());
+    new.set_late_effects(LIMIT);
+    for stage in [Stage::First, Stage::Wait] {
+        new.next(Op::Attempt(stage), Fault::Refuse);
+        contender.attempt(stage, LIMIT).await.unwrap_err();
+    }
+
+    // The next attempt withdraws the claim, and a copy of the first one then stores it again.
+    old.next(Op::Attempt(Stage::Wait), Fault::Delay(TTL));
+    let late_copy = async {
+        tokio::time::sleep(TTL / 2).await;
+        simulated.assert_free().await;
+        simulated.old.contend(claim).attempt(Stage::First, LIMIT).await.unwrap();
+    };
+    let (result, ()) = tokio::join!(contender.attempt(Stage::Wait, LIMIT), late_copy);
+    assert!(result.expect_err("the claim took itself for another holder").is_retryable());
+    let retry = contender.attempt(Stage::Wait, LIMIT).await;
+    assert!(matches!(retry, Ok(Attempt::Granted { .. })), "{retry:?}");
 }
