@@ -7,7 +7,6 @@ use std::time::Duration;
 use super::{Core, DistributedLock};
 use crate::backend::{Admin, Deadline};
 use crate::machine::admission::{Demand, Priority, Rank};
-use crate::machine::timing;
 use crate::types::{BootInstant, Error, Fencing, Key, Result, Server, Which};
 
 /// The limit that [`Admin::watermarks`] promises. By default, an etcd transaction has at most 128
@@ -145,7 +144,7 @@ impl<'a> AdminAdapter<'a> {
             is_retry: false,
             can_wait: true,
             finish_by: started + timeout,
-            tolerance: timing::tolerance(self.core.op_timeout()),
+            ttl: self.core.settings().ttl.min(super::resolve::MAX_LEASE),
         };
         Box::pin(async move {
             let slot = client.admit(demand).await?;

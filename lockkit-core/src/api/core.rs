@@ -81,10 +81,8 @@ impl Core {
         let (min, max) = settings.poll;
         let min = min.clamp(Duration::from_millis(1), MAX_POLL_INTERVAL);
         settings.poll = (min, max.clamp(min, MAX_POLL_INTERVAL));
-        let ttl = settings.ttl.min(resolve::MAX_LEASE);
-        let max_latency = timing::silence_limit(ttl, settings.op_timeout_for(ttl).min(ttl));
         Self(Arc::new(Inner {
-            client: Arc::new(Client::new(&capabilities, scheduler, max_latency)),
+            client: Arc::new(Client::new(&capabilities, scheduler)),
             capabilities,
             settings,
             warnings: Mutex::default(),

@@ -140,9 +140,9 @@ impl Drop for QueuedRequest {
 }
 
 impl Admission {
-    pub(super) fn new(max_latency: Duration) -> Self {
+    pub(super) fn new() -> Self {
         Self {
-            policy: Mutex::new(Policy::new(max_latency)),
+            policy: Mutex::new(Policy::new()),
             timer: TimerSlot::new(),
             queued: AtomicUsize::new(0),
             not_sent: AtomicU64::new(0),
@@ -166,7 +166,7 @@ impl Client {
     /// Waits until a request that does not belong to a claim may be sent.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] if it can no longer finish in time.
+    /// [`Error::Unavailable`] if its time ends first.
     ///
     /// # Cancel safety
     /// Cancel-safe.

@@ -2,7 +2,6 @@
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use tokio::sync::Notify;
 
@@ -47,12 +46,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// `max_latency` is the most that the client's load may make of the store's latency.
-    pub(crate) fn new(
-        capabilities: &Capabilities,
-        scheduler: Scheduler,
-        max_latency: Duration,
-    ) -> Self {
+    pub(crate) fn new(capabilities: &Capabilities, scheduler: Scheduler) -> Self {
         let backend = capabilities.name;
         Self {
             scheduler,
@@ -63,7 +57,7 @@ impl Client {
             flights: Flights::default(),
             watches: Watches::default(),
             owners: Owners::default(),
-            admission: Admission::new(max_latency),
+            admission: Admission::new(),
             closing: Notify::new(),
             closed: AtomicBool::new(false),
             backend,

@@ -242,7 +242,7 @@ impl Task {
             is_retry: matches!(self.watch.state.lock().evidence, Some(Err(_))),
             can_wait: true,
             finish_by: BootInstant::FAR_FUTURE,
-            tolerance: timing::tolerance(self.claim.op_timeout),
+            ttl: self.claim.ttl,
         };
         let slot = self.client.admit(demand).await?;
         let result = tokio::time::timeout(timeout, slot.run(self.contender.watch(timeout))).await;

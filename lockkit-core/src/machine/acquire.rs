@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::admission::{Priority, not_sent};
+use super::admission::Priority;
 use super::history::AttemptHistory;
 use super::queue::{NextAttempt, Prospect, Report};
 use super::request::{Finished, InFlight};
@@ -200,19 +200,6 @@ impl Machine {
             self.history.queued_since.get_or_insert(now);
             self.start_waiting();
         }
-    }
-
-    /// If this was a retry, the error of the store is more specific than that of the queue.
-    pub(super) fn on_attempt_not_sent(&mut self, now: BootInstant) {
-        let Phase::Acquiring(acquiring) = &mut self.phase else { return };
-        if self.options.is_try() {
-            let error = acquiring.try_error.take().unwrap_or_else(not_sent);
-            return self.reject(now, error);
-        }
-        // The timeout reports this, unless the key was found busy only shortly before.
-        self.history.queued_since.get_or_insert(now);
-        // A retry would have even less time, so only a notification leads to another attempt.
-        self.retry(now, Report::Failed { retry_at: NEVER });
     }
 
     pub(super) fn on_attempt_result(&mut self, now: BootInstant, result: Result<AttemptOutcome>) {

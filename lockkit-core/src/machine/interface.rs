@@ -119,7 +119,7 @@ pub(crate) enum Input {
     Withdraw,
     /// The request that is due has to wait for admission.
     Queued,
-    /// The request that is due was not admitted, because it could no longer finish in time.
+    /// The request that is due is a retry, and cannot wait any longer for the retry budget.
     NotSent,
     /// The claim's owner holds the key through another claim, whose deadline is `until`.
     OwnerHolds {

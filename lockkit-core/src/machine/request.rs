@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::admission::{Demand, Priority, Rank, not_sent};
 use super::{Effect, Machine, NEVER, Operation, Phase, timing};
-use crate::types::{BootInstant, Error, EventKind, Stage, Wait};
+use crate::types::{BootInstant, Error, EventKind, Stage};
 use crate::util::fast_hash;
 
 /// The request whose result the machine is waiting for.
@@ -40,14 +40,8 @@ impl Machine {
         if now < self.next_request_at() {
             return None;
         }
-        let mut timeout = self.options.op_timeout;
         let (priority, is_retry, finish_by) = match &self.phase {
             Phase::Acquiring(acquiring) => {
-                if let Wait::Within(wait) = self.options.wait
-                    && !wait.is_zero()
-                {
-                    timeout = timeout.min(wait);
-                }
                 (acquiring.priority(&self.history), acquiring.has_failed, self.acquire_deadline)
             }
             Phase::Held(_) | Phase::Lingering(_) => (Priority::Renewal, false, NEVER),
@@ -60,14 +54,14 @@ impl Machine {
         let rank = Rank { priority, key: Some(fast_hash(self.options.key.as_str())) };
         // A try that has failed reports that error rather than wait for its retry.
         let can_wait = priority != Priority::Acquire || !self.options.is_try();
-        Some(Demand { rank, is_retry, can_wait, finish_by, tolerance: timing::tolerance(timeout) })
+        Some(Demand { rank, is_retry, can_wait, finish_by, ttl: self.options.ttl })
     }
 
     /// Treats the request that is due as failed. Nothing was sent, so there is nothing to clean up.
     pub(super) fn on_not_sent(&mut self, now: BootInstant) {
         match self.phase {
             _ if self.demand(now).is_none() => {}
-            Phase::Acquiring(_) => self.on_attempt_not_sent(now),
+            Phase::Acquiring(_) => self.time_out(now),
             Phase::Releasing(_) => self.on_release_error(now, now, Arc::new(not_sent())),
             _ => {}
         }

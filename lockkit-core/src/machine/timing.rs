@@ -58,12 +58,6 @@ pub(crate) fn hedge_delay(op_timeout: Duration, timeout: Duration) -> Duration {
     op_timeout.min(timeout / 2)
 }
 
-/// How long a request whose response is expected within `timeout` can wait behind others in the
-/// store. It is shorter than the [`hedge_delay`], so that a full queue causes no copies.
-pub(crate) fn tolerance(timeout: Duration) -> Duration {
-    timeout / 4
-}
-
 /// Comfortably more than TTL/10, the response time of the slowest store that must cost no lock.
 pub(crate) fn silence_limit(ttl: Duration, op_timeout: Duration) -> Duration {
     op_timeout.max(ttl / 6)

@@ -1,4 +1,4 @@
-//! The admission policy as claims see it. Its own simulation covers the estimate of the limit.
+//! The admission policy as claims see it. Its own simulation covers the size of the window.
 
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;

@@ -1,30 +1,29 @@
 //! Decides which of a client's requests are sent, and when. Like the claim's state machine, the
 //! policy is pure: it takes the time as an argument.
 //!
-//! - **The requests in flight are [limited](limit)** to what the store serves promptly. The others wait
-//!   in a [`RequestQueue`], and none is sent while a more urgent one waits.
+//! - **A [window] limits the requests of each priority that are in flight.** The others wait for their turn
+//!   in a [`RequestQueue`], and are then sent however little time they have left.
 //! - **A renewal never waits.** A claim has at most one, so their number is already bounded. They hold
 //!   back other requests only once they are late.
-//! - **A retry, or a request that has had to wait, is not sent** if it can no longer finish in time.
 //! - **Retries draw from a [budget]**, except those of renewals.
-//! - **A stalled host or key does not use up the limit.** A request stops counting once a much later
-//!   one has been answered. If no request is answered, a few are still sent, so that one can be.
+//! - **A request stops counting once a much later one has been answered.** It is waiting for a stalled
+//!   host, a handshake or the backend's own pool. A few *probes* are sent beyond the window to find that out.
 
 mod budget;
-mod limit;
 mod queue;
 #[cfg(test)]
 mod simulation;
+mod window;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use self::budget::RetryBudget;
-use self::limit::{Limit, Load};
 pub use self::queue::{Priority, Rank, RequestQueue};
+use self::window::{Needs, Sample, Window};
 use crate::types::{BootInstant, Error};
 
-/// The shortest interval at which requests are sent beyond the limit.
+/// The shortest interval at which requests are sent beyond the window.
 const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A request that is due.
@@ -37,8 +36,8 @@ pub(crate) struct Demand {
     pub(crate) can_wait: bool,
     /// After this time, its response is of no use.
     pub(crate) finish_by: BootInstant,
-    /// How long the claim's requests can wait behind others in the store without harm.
-    pub(crate) tolerance: Duration,
+    /// The TTL of its claim, or else that of the client.
+    pub(crate) ttl: Duration,
 }
 
 /// Identifies a request that has been [offered](Policy::offer).
@@ -52,7 +51,7 @@ pub(crate) struct RequestId {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Decision {
     Send,
-    /// The request can no longer finish in time.
+    /// The request is a retry, and cannot wait any longer for the budget.
     Discard,
 }
 
@@ -82,7 +81,7 @@ pub(crate) struct Policy<T> {
     last_number: u64,
     /// For each priority, the requests in flight that have not been overtaken, in the order of sending.
     in_flight: [VecDeque<InFlight>; 4],
-    /// The others. They do not count against the limit, but they may still be delaying new requests.
+    /// The others. They do not count against the window, but they may still be delaying new requests.
     overtaken: BTreeSet<u64>,
     /// A request that has waited gets a new number when it is sent.
     renumbered: BTreeMap<u64, u64>,
@@ -91,22 +90,38 @@ pub(crate) struct Policy<T> {
     retries: BTreeMap<(Priority, u64), (Demand, T)>,
     /// The retry that `offer` has just refused.
     discarded: Option<T>,
-    limit: Limit,
+    /// For each priority, how many requests have been answered.
+    answered: [u32; 4],
+    /// Indexed by [`window_of`].
+    windows: [Window; 2],
+    needs: Needs,
     budget: RetryBudget,
     /// When a request other than a renewal was last sent.
     sent_at: BootInstant,
+    /// When a response last showed that the store is overloaded, rather than unreachable.
+    behind_at: Option<BootInstant>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct InFlight {
     number: u64,
     sent: BootInstant,
-    load: Load,
+    /// See [`Sample`].
+    ahead: u32,
+    answered_before: u32,
+}
+
+/// Releases have their own window, because they can be much cheaper than attempts.
+fn window_of(priority: Priority) -> usize {
+    usize::from(priority == Priority::Release)
+}
+
+fn count(requests: usize) -> u32 {
+    u32::try_from(requests).unwrap_or(u32::MAX)
 }
 
 impl<T> Policy<T> {
-    /// `max_latency` is the most that the client's load may make of the store's latency.
-    pub(crate) fn new(max_latency: Duration) -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             last_number: 0,
             in_flight: Default::default(),
@@ -115,9 +130,12 @@ impl<T> Policy<T> {
             queue: RequestQueue::default(),
             retries: BTreeMap::new(),
             discarded: None,
-            limit: Limit::new(max_latency),
+            answered: [0; 4],
+            windows: [Window::NEW; 2],
+            needs: Needs::NONE,
             budget: RetryBudget::new(),
             sent_at: BootInstant::from_nanos(0),
+            behind_at: None,
         }
     }
 
@@ -132,11 +150,9 @@ impl<T> Policy<T> {
         let number = self.take_number();
         let priority = demand.rank.priority;
         let is_retry = demand.is_retry && priority != Priority::Renewal;
-        self.limit.on_demand(now, demand.tolerance);
-        let is_futile = is_retry && !self.can_finish(now, &demand);
-        let is_refused =
-            is_retry && !is_futile && !(self.retries.is_empty() && self.budget.withdraw(now));
-        if is_futile || (is_refused && !demand.can_wait) {
+        self.needs.update(now, &demand);
+        let is_refused = is_retry && !(self.retries.is_empty() && self.budget.withdraw(now));
+        if is_refused && !demand.can_wait {
             self.discarded = Some(waiter());
         } else if is_refused {
             self.retries.insert((priority, number), (demand, waiter()));
@@ -156,7 +172,7 @@ impl<T> Policy<T> {
             return Some((waiter, Decision::Discard));
         }
         while let Some((&(_, number), (demand, _))) = self.retries.first_key_value() {
-            if !self.can_finish(now, demand) {
+            if now >= demand.finish_by {
                 return self
                     .retries
                     .pop_first()
@@ -171,24 +187,17 @@ impl<T> Policy<T> {
         if self.queue.is_empty() {
             return None;
         }
-        self.limit.on_pressure(now);
         // With less time, a request would be overdue and get copies before its response arrived.
-        let ample = now + self.limit.latency().max(self.limit.target()) * 4;
+        let ample = now + self.normal_latency(Priority::Acquire) * 4;
         self.queue.skip_oldest_while(|(demand, _)| demand.finish_by < ample);
-        let mut next = self.queue.peek()?;
-        let is_probe = !self.has_room(now, next.1) && !self.queue.is_oldest_due();
-        if is_probe {
+        let (mut number, priority, _) = self.queue.peek()?;
+        self.windows[window_of(priority)].prolong_overload(now);
+        if !self.has_room(now, priority) && !self.queue.is_oldest_due() {
             if now < self.probe_at() {
                 return None;
             }
             // The most urgent requests may all be for a stalled host.
-            next = self.queue.peek_newest()?;
-        }
-        let (number, _, (demand, _)) = next;
-        // A probe may overtake the requests whose latency is known.
-        let may_overtake = is_probe && now + self.limit.target() * 2 < demand.finish_by;
-        if !may_overtake && !self.can_finish(now, demand) {
-            return self.queue.remove(number).map(|(_, waiter)| (waiter, Decision::Discard));
+            (number, _, _) = self.queue.peek_newest()?;
         }
         let (demand, waiter) = self.queue.take(number)?;
         let new_number = self.take_number();
@@ -213,25 +222,25 @@ impl<T> Policy<T> {
         let number = self.renumbered.remove(&id.number).unwrap_or(id.number);
         let requests = &mut self.in_flight[id.priority as usize];
         let index = requests.binary_search_by_key(&number, |request| request.number);
-        let Some(InFlight { sent, load, .. }) = index.ok().and_then(|index| requests.remove(index))
-        else {
+        let Some(request) = index.ok().and_then(|index| requests.remove(index)) else {
             self.overtaken.remove(&number);
             self.queue.remove(id.number);
             self.retries.remove(&(id.priority, id.number));
             return;
         };
-        let latency = now.since(sent);
-        match ending {
-            Ending::Answered => self.limit.on_response(now, latency, load),
-            Ending::Failed => return self.limit.on_failure(now, latency, load),
-            Ending::Local | Ending::Cancelled => return,
+        let is_answered = ending == Ending::Answered;
+        if id.priority != Priority::Renewal && (is_answered || ending == Ending::Failed) {
+            self.update_window(now, id.priority, request, is_answered);
         }
-        let overtaken_before = sent - self.limit.target();
+        if !is_answered {
+            return;
+        }
+
+        let overtaken_before = request.sent - self.normal_latency(id.priority);
         // A backend may serve urgent requests first, so less urgent ones have not been overtaken.
         for requests in &mut self.in_flight[..=id.priority as usize] {
             while requests.front().is_some_and(|request| request.sent < overtaken_before) {
                 self.overtaken.extend(requests.pop_front().map(|request| request.number));
-                self.limit.on_overtaking(latency);
             }
         }
     }
@@ -239,7 +248,11 @@ impl<T> Policy<T> {
     /// Draws a copy of a request, or a retry that cannot wait, from the budget. Returns `false` if
     /// it must not be sent. A repeat would only add to the queue of a store that is behind.
     pub(crate) fn allows_repeat(&mut self, now: BootInstant, priority: Priority) -> bool {
-        priority == Priority::Renewal || (!self.limit.has_queue(now) && self.budget.withdraw(now))
+        // An overloaded store may not respond for a while, for example during a large batch.
+        let is_behind = self
+            .behind_at
+            .is_some_and(|at| now.since(at) < self.needs.max_latency.min(window::PERIOD));
+        priority == Priority::Renewal || (!is_behind && self.budget.withdraw(now))
     }
 
     fn take_number(&mut self) -> u64 {
@@ -256,38 +269,65 @@ impl<T> Policy<T> {
         if priority == Priority::Renewal {
             return true;
         }
-        let own = &self.in_flight[priority as usize];
         let renewals = &self.in_flight[Priority::Renewal as usize];
-        // This is the common case, and much cheaper to check.
-        if own.len() + renewals.len() < self.limit.at_least(priority) {
-            return true;
-        }
+        let late_renewals =
+            renewals.partition_point(|request| now.since(request.sent) > self.needs.max_latency);
+        let own = &self.in_flight[priority as usize];
         let oldest = own.front().map_or(now, |request| request.sent);
-        let limit = self.limit.get(now, priority, oldest);
-        let late_before = now - self.limit.target();
-        let late_renewals = renewals.iter().take_while(|request| request.sent < late_before);
-        own.len() + late_renewals.take(limit).count() < limit
+        let in_flight = count(own.len() + late_renewals);
+        self.windows[window_of(priority)].has_room(now, in_flight, oldest, self.needs)
     }
 
-    /// Allows for a response that takes twice as long as the recent ones.
-    fn can_finish(&self, now: BootInstant, demand: &Demand) -> bool {
-        now + self.limit.latency() * 2 < demand.finish_by
+    fn normal_latency(&self, priority: Priority) -> Duration {
+        self.windows[window_of(priority)].normal_latency(self.needs)
     }
 
-    /// When a request is sent beyond the limit. That is later if the store shows that it is only behind.
+    /// How many requests are in flight whose responses will update the window of `priority`.
+    fn backlog(&self, priority: Priority) -> u32 {
+        let [_, releases, acquires, polls] = &self.in_flight;
+        count([acquires.len() + polls.len(), releases.len()][window_of(priority)])
+    }
+
+    fn update_window(
+        &mut self,
+        now: BootInstant,
+        priority: Priority,
+        request: InFlight,
+        is_answered: bool,
+    ) {
+        let answered = &mut self.answered[priority as usize];
+        *answered = answered.wrapping_add(is_answered.into());
+        let sample = Sample {
+            latency: now.since(request.sent),
+            is_answered,
+            served: answered.wrapping_sub(request.answered_before),
+            ahead: request.ahead,
+            backlog: self.backlog(priority),
+        };
+        let was_delayed = self.windows[window_of(priority)].update(now, sample, self.needs);
+        if was_delayed && is_answered {
+            self.behind_at = Some(now);
+        }
+    }
+
+    /// When the next probe is sent. That is later if the store shows that it is only behind.
     /// Even then, a backend that serves the newest request first may answer it promptly.
     fn probe_at(&self) -> BootInstant {
-        let interval = (self.limit.target() / 4).max(MIN_PROBE_INTERVAL);
-        let unless_behind = self.sent_at.max(self.limit.late_response_at()) + interval;
+        let interval = (self.normal_latency(Priority::Acquire) / 4).max(MIN_PROBE_INTERVAL);
+        let unless_behind =
+            self.behind_at.map_or(self.sent_at, |at| at.max(self.sent_at)) + interval;
         unless_behind.min(self.sent_at + interval * 4)
     }
 
     fn record_sent(&mut self, now: BootInstant, number: u64, demand: Demand) {
         let priority = demand.rank.priority;
-        let total = self.in_flight.iter().map(VecDeque::len).sum::<usize>() + self.overtaken.len();
-        let load =
-            self.limit.on_sent(priority, self.in_flight[priority as usize].len() + 1, total + 1);
-        self.in_flight[priority as usize].push_back(InFlight { number, sent: now, load });
+        let ahead = self
+            .backlog(priority)
+            .max(self.backlog(Priority::Release))
+            .saturating_add(count(self.overtaken.len()));
+        let answered_before = self.answered[priority as usize];
+        let request = InFlight { number, sent: now, ahead, answered_before };
+        self.in_flight[priority as usize].push_back(request);
         if !demand.is_retry {
             self.budget.on_request(now);
         }

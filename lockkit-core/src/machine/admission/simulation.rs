@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use super::{Decision, Demand, Ending, Policy, Priority, Rank, RequestId, limit};
+use super::{Decision, Demand, Ending, Policy, Priority, Rank, RequestId, window};
 use crate::types::BootInstant;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
@@ -14,6 +14,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const START: BootInstant = BootInstant::from_nanos(1_000_000_000_000);
 const WAIT: Duration = Duration::from_secs(5);
 const TTL: Duration = Duration::from_secs(30);
+const INITIAL: usize = window::INITIAL as usize;
 const SEEDS: Range<u64> = 0..20;
 
 /// One server, which serves its requests in order of arrival.
@@ -51,7 +52,7 @@ impl Request {
 
 fn demand(priority: Priority, finish_by: BootInstant) -> Demand {
     let rank = Rank { priority, key: None };
-    Demand { rank, is_retry: false, can_wait: true, finish_by, tolerance: MS(500) }
+    Demand { rank, is_retry: false, can_wait: true, finish_by, ttl: TTL }
 }
 
 enum Event {
@@ -76,6 +77,8 @@ struct World {
     hosts: Vec<Host>,
     /// If set, an acquire takes this many round trips, and is followed by a release.
     acquire_trips: Option<u32>,
+    /// The timeout of the acquires that are added next.
+    timeout: Duration,
     clients: Vec<Policy<u64>>,
     wake_at: Vec<Option<BootInstant>>,
     events: BTreeMap<(BootInstant, u64), Event>,
@@ -94,7 +97,8 @@ impl World {
             rng: Rng::with_seed(seed),
             hosts,
             acquire_trips: None,
-            clients: (0..clients).map(|_| Policy::new(TTL / 6)).collect(),
+            timeout: WAIT,
+            clients: (0..clients).map(|_| Policy::new()).collect(),
             wake_at: vec![None; clients],
             events: BTreeMap::new(),
             numbers: 0,
@@ -113,7 +117,7 @@ impl World {
 
     /// Adds `count` requests at random times within `seconds`, from random clients.
     fn load(&mut self, priority: Priority, host: usize, count: u64, seconds: Range<u64>) {
-        let timeout = if priority == Priority::Acquire { WAIT } else { TTL * 2 / 3 };
+        let timeout = if priority == Priority::Acquire { self.timeout } else { TTL * 2 / 3 };
         for _ in 0..count {
             let micros = self.rng.u64(seconds.start * 1_000_000..=seconds.end * 1_000_000);
             let offered = START + Duration::from_micros(micros);
@@ -279,7 +283,7 @@ fn ten_times_the_capacity_costs_only_the_excess() {
         world.assert_served(Priority::Acquire, 55..60, 50, round_trip * trips * 2 + MS(200));
         let slowest_release = world.latencies(Priority::Release, 15..35).into_iter().max();
         assert!(slowest_release < Some(TTL / 3), "a release took {slowest_release:?}");
-        let bound = limit::INITIAL * 2 * clients + capacity as usize * 5;
+        let bound = INITIAL * 2 * clients + capacity as usize * 5;
         assert!(world.most_in_flight <= bound, "{}", world.most_in_flight);
     }
 }
@@ -293,7 +297,7 @@ fn the_start_of_an_overload_is_noticed_from_the_first_responses() {
         world.load(Priority::Acquire, 0, 100, 0..5);
         world.load(Priority::Acquire, 0, 2000, 5..10);
         world.run_until(20);
-        assert!(world.most_in_flight < limit::INITIAL, "{} in flight", world.most_in_flight);
+        assert!(world.most_in_flight < INITIAL, "{} in flight", world.most_in_flight);
     }
 }
 
@@ -361,7 +365,74 @@ fn a_store_that_becomes_distant_is_soon_used_in_full_again() {
     world.run_until(5);
     world.hosts[0].round_trip = SECOND;
     world.run_until(40);
+    world.assert_served(Priority::Acquire, 0..20, 10_000, WAIT);
     world.assert_served(Priority::Acquire, 21..31, 5000, MS(1500));
+}
+
+#[test]
+fn a_longer_round_trip_fails_no_request() {
+    for (before, after) in [(2, 700), (120, 1500), (2, 3000), (300, 3000)] {
+        for trips in [1, 3] {
+            let mut world = World::new(0, 1, vec![Host::new(MS(before) / trips, 1_000_000)]);
+            world.acquire_trips = Some(trips);
+            world.load(Priority::Acquire, 0, 8000, 0..40);
+            world.run_until(20);
+            world.hosts[0].round_trip = MS(after) / trips;
+            world.run_until(50);
+            world.assert_served(Priority::Acquire, 0..40, 8000, WAIT);
+        }
+    }
+}
+
+#[test]
+fn a_distant_store_is_used_in_full_again_after_an_outage() {
+    for (round_trip, timeout) in [(MS(300), WAIT), (MS(800), SECOND), (MS(3000), WAIT)] {
+        let mut world = World::new(0, 1, vec![Host::new(round_trip, 1_000_000)]);
+        world.timeout = timeout;
+        world.load(Priority::Acquire, 0, 8000, 0..100);
+        world.load(Priority::Acquire, 0, 800, 101..111);
+        world.run_until(10);
+        world.hosts[0].busy_until = START + SECOND * 20;
+        world.run_until(120);
+        world.assert_served(Priority::Acquire, 101..111, 800, round_trip * 3 / 2);
+    }
+}
+
+#[test]
+fn clients_do_not_raise_each_others_targets() {
+    for timeout in [SECOND, WAIT] {
+        let mut world = World::new(0, 10, vec![Host::new(MS(5), 400 * 3)]);
+        world.acquire_trips = Some(2);
+        world.timeout = timeout;
+        world.load(Priority::Acquire, 0, 1000, 0..5);
+        world.load(Priority::Acquire, 0, 1200 * 55, 5..60);
+        world.run_until(70);
+        let grants = world.latencies(Priority::Acquire, 15..55).len();
+        assert!(grants * 10 >= 400 * 40 * 8, "{grants} grants in 40 s");
+    }
+}
+
+#[test]
+fn a_slight_overload_with_short_timeouts_costs_only_the_excess() {
+    let mut world = World::new(0, 1, vec![Host::new(MS(1), 1000)]);
+    world.timeout = MS(200);
+    world.load(Priority::Acquire, 0, 2000, 0..5);
+    world.load(Priority::Acquire, 0, 1300 * 30, 5..35);
+    world.run_until(40);
+    let grants = world.latencies(Priority::Acquire, 5..35).len();
+    assert!(grants * 10 >= 1000 * 30 * 8, "{grants} grants in 30 s");
+}
+
+#[test]
+fn a_claim_with_a_short_ttl_does_not_limit_the_others() {
+    let mut world = World::new(0, 1, vec![Host::new(MS(200), 1_000_000)]);
+    world.load(Priority::Acquire, 0, 4000, 0..20);
+    for offered in (0..60).map(|n| START + MS(333) * n) {
+        let demand = Demand { ttl: SECOND, ..demand(Priority::Renewal, offered + SECOND) };
+        world.schedule(offered, Event::Offer(Request { client: 0, host: 0, demand, offered }));
+    }
+    world.run_until(30);
+    world.assert_served(Priority::Acquire, 0..20, 4000, MS(300));
 }
 
 #[test]
@@ -397,7 +468,7 @@ fn acquire() -> Demand {
 
 #[test]
 fn the_wait_behind_overtaken_requests_is_not_taken_for_distance() {
-    let mut policy = Policy::new(TTL / 6);
+    let mut policy = Policy::new();
     let call = |policy: &mut Policy<()>, sent: BootInstant, latency: Duration| {
         let id = policy.offer(sent, acquire(), || panic!("the request had to wait"));
         policy.end(sent + latency, id, Ending::Answered);
@@ -410,26 +481,30 @@ fn the_wait_behind_overtaken_requests_is_not_taken_for_distance() {
     for second in 2..10 {
         call(&mut policy, START + SECOND * second, MS(400));
     }
-    assert_eq!(policy.limit.target(), MS(520), "the store seems to be more distant");
+    assert_eq!(
+        policy.normal_latency(Priority::Acquire),
+        MS(520),
+        "the store seems to be more distant"
+    );
 }
 
 #[test]
 fn a_response_that_overtakes_others_does_not_raise_the_limit() {
-    let mut policy = Policy::new(TTL / 6);
+    let mut policy = Policy::new();
     let mut offer = || policy.offer(START, acquire(), || panic!("the request had to wait"));
     for _ in 0..200 {
         offer();
     }
     let newest = offer();
     policy.end(START + MS(10), newest, Ending::Answered);
-    let limit = policy.limit.get(START + MS(10), Priority::Acquire, START);
-    assert_eq!(limit, limit::INITIAL, "one response has raised the limit");
+    let has_room = policy.windows[0].has_room(START + MS(10), window::INITIAL, START, policy.needs);
+    assert!(!has_room, "one response has raised the limit");
 }
 
 #[test]
 fn only_an_overload_prevents_copies_for_long() {
     for (requests, is_overload) in [(1, false), (50, true)] {
-        let mut policy = Policy::new(TTL / 6);
+        let mut policy = Policy::new();
         let first = policy.offer(START, acquire(), || ());
         policy.end(START + MS(10), first, Ending::Answered);
         let offer = |_| policy.offer(START + SECOND, acquire(), || ());

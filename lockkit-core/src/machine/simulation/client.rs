@@ -114,7 +114,9 @@ impl Client {
 
     /// Whether the admission policy could discard the request that is due.
     fn is_out_of_time(&self, now: BootInstant) -> bool {
-        self.machine.demand(now).is_some_and(|demand| demand.finish_by < now + TTL / 3)
+        self.machine
+            .demand(now)
+            .is_some_and(|demand| demand.is_retry && (!demand.can_wait || demand.finish_by <= now))
     }
 
     fn fire_timers(&mut self, world: &mut World<'_>) {

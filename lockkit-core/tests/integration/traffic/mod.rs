@@ -2,9 +2,9 @@
 //! earlier ones. The *capacity* of a key is the rate at which it serves a short queue.
 //!
 //! `LOCKKIT_TRAFFIC_ROUNDS` repeats each scenario with further seeds. A few of those miss a limit: if the
-//! groups of readers happen to be small, if the admission policy discards requests after a long stall, or
-//! if only some clients hold waiters back from a FIFO store.
+//! groups of readers happen to be small, or if only some clients hold waiters back from a FIFO store.
 
+mod free_keys;
 mod order;
 mod own_release;
 mod polls;

@@ -36,6 +36,9 @@ pub(super) struct Store {
 pub(super) struct State {
     pub(super) round_trip: Duration,
     pub(super) stalled_until: Instant,
+    /// The store serves one request at a time, and needs this long for each.
+    pub(super) service_time: Duration,
+    busy_until: Instant,
     /// As in a migration.
     pub(super) waiters_block_others: bool,
     /// When each request was sent.
@@ -108,6 +111,8 @@ impl Store {
         let state = Mutex::new(State {
             round_trip,
             stalled_until: Instant::now(),
+            service_time: Duration::ZERO,
+            busy_until: Instant::now(),
             waiters_block_others: false,
             requests: Vec::new(),
             abandoned: Vec::new(),
@@ -153,6 +158,15 @@ impl Store {
         sleep(one_way).await;
         let stalled_until = self.state().stalled_until;
         sleep_until(stalled_until).await;
+    }
+
+    async fn wait_for_service(&self) {
+        let service_time = self.state().service_time;
+        if !service_time.is_zero() {
+            let served_at = self.state().busy_until.max(Instant::now()) + service_time;
+            self.state().busy_until = served_at;
+            sleep_until(served_at).await;
+        }
     }
 
     fn notify(self: &Arc<Self>, bell: &Arc<Bell>) {
@@ -205,6 +219,7 @@ impl ModelContender {
             let key = this.claim.key.clone();
             this.store.state().requests.push(Instant::now());
             this.store.travel().await;
+            this.store.wait_for_service().await;
             let response = execute(&this, this.store.state().keys.entry(key).or_default());
             this.store.travel().await;
             response
