@@ -249,6 +249,8 @@ impl Contender for MigratingContender {
         if self.is_stalled() {
             self.stores.report_failure_of_new();
         }
+        // The engine repeats this call long after the failure, when the new store may have recovered.
+        self.failed = None;
         let deadline = Deadline::for_claim(&self.claim, timeout);
         let released =
             Self::finish(&mut self.withdrawn, deadline, self.pair.release(timeout)).await?;

@@ -260,9 +260,7 @@ async fn check_excess_acquires(t: &Test, ttl: Duration) {
     let overloaded = Throughput::between(settled.expect("the load outlasts its start"), ended);
 
     store.assert_keeps_its_locks();
-    // A migration gives up an attempt that blocks the old store for long, which wastes capacity.
-    let share = if t.capabilities().name == "migration" { 0.25 } else { 0.8 };
-    assert!(overloaded.reaches(share, peak), "{overloaded}, after a peak of {peak}");
+    assert!(overloaded.reaches(0.8, peak), "{overloaded}, after a peak of {peak}");
     let limit = documented_connections(t).unwrap_or(usize::MAX);
     assert!(most_connections <= limit, "{most_connections} connections to one server");
     // A claim that outlives its call is the only memory that could grow.
@@ -332,11 +330,7 @@ async fn burst_on_a_distant_store_is_not_refused(t: Test) {
     let store = Limited::connect(&t, DEFAULT_TTL, 0).await;
     store.network.each(|proxy| proxy.delay(Toward::Client, Duration::from_millis(200)));
     let timeout = with_grace(Duration::from_secs(5));
-    // On PostgreSQL, the first burst has to open the pool's connections and prepare its statements on
-    // each. Those late responses lower the limit for several round trips.
-    let is_postgres = t.capabilities().name == "postgres";
-    let first_timeout = if is_postgres { Duration::from_secs(10) } else { timeout };
-    let first = store.burst(CALLERS, first_timeout).await;
+    let first = store.burst(CALLERS, timeout).await;
     assert_eq!(first, CALLERS, "a healthy store did not serve every caller of the first burst");
     let second = store.burst(CALLERS, timeout).await;
     assert_eq!(second, CALLERS, "a healthy store did not serve every caller of the second burst");

@@ -238,7 +238,10 @@ impl<T> Policy<T> {
 
         let overtaken_before = request.sent - self.normal_latency(id.priority);
         // A backend may serve urgent requests first, so less urgent ones have not been overtaken.
-        for requests in &mut self.in_flight[..=id.priority as usize] {
+        // A poll may only read, so it shows nothing about the requests that write.
+        let most_urgent =
+            if id.priority == Priority::Poll { Priority::Poll } else { Priority::Renewal };
+        for requests in &mut self.in_flight[most_urgent as usize..=id.priority as usize] {
             while requests.front().is_some_and(|request| request.sent < overtaken_before) {
                 self.overtaken.extend(requests.pop_front().map(|request| request.number));
             }

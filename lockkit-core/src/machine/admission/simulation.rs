@@ -436,6 +436,16 @@ fn a_claim_with_a_short_ttl_does_not_limit_the_others() {
 }
 
 #[test]
+fn prompt_polls_do_not_hide_a_queue_of_acquires() {
+    let mut world = World::new(0, 1, vec![Host::new(MS(1), 40), Host::new(MS(1), 10_000)]);
+    world.load(Priority::Acquire, 0, 400 * 40, 0..40);
+    world.load(Priority::Poll, 1, 400, 0..40);
+    world.run_until(60);
+    let grants = world.latencies(Priority::Acquire, 15..35).len();
+    assert!(grants * 10 >= 40 * 20 * 8, "{grants} grants in 20 s");
+}
+
+#[test]
 fn a_stalled_host_does_not_hold_up_the_others() {
     for seed in SEEDS {
         let mut world = World::new(seed, 1, vec![Host::new(MS(1), 10_000), Host::stalled()]);
