@@ -108,9 +108,10 @@ impl<T> RequestQueue<T> {
         self.first_for_key_of(if is_oldest_due { self.oldest()? } else { most_urgent })
     }
 
-    /// The request that arrived last, whatever its priority.
+    /// The acquire that arrived last, or else any request that did.
     pub(super) fn peek_newest(&self) -> Option<(u64, Priority, &T)> {
-        self.first_for_key_of(*self.entries.last_key_value()?.0)
+        let acquire = self.by_urgency.range((Priority::Acquire, 0)..(Priority::Poll, 0)).next();
+        self.first_for_key_of(*acquire.map_or(self.entries.last_key_value()?.0, |(_, id)| id))
     }
 
     fn first_for_key_of(&self, mut id: u64) -> Option<(u64, Priority, &T)> {
@@ -177,6 +178,16 @@ mod tests {
     fn priorities_go_in_order_and_acquires_go_newest_first() {
         let requests = [Poll, Acquire, Acquire, Release, Release, Renewal].map(|p| (p, None));
         assert_eq!(order(&requests), [5, 3, 4, 2, 1, 0]);
+    }
+
+    #[test]
+    fn the_newest_acquire_is_preferred_as_a_probe() {
+        let mut queue = RequestQueue::default();
+        for (id, priority) in (0..).zip([Release, Acquire, Acquire, Poll]) {
+            queue.push(id, Rank { priority, key: None }, id);
+        }
+        let probes: Vec<_> = std::iter::from_fn(|| queue.take(queue.peek_newest()?.0)).collect();
+        assert_eq!(probes, [2, 1, 3, 0]);
     }
 
     #[test]
