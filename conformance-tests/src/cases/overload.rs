@@ -260,7 +260,9 @@ async fn check_excess_acquires(t: &Test, ttl: Duration) {
     let overloaded = Throughput::between(settled.expect("the load outlasts its start"), ended);
 
     store.assert_keeps_its_locks();
-    assert!(overloaded.reaches(0.8, peak), "{overloaded}, after a peak of {peak}");
+    // A migration gives up an attempt that blocks the old store for long, which wastes capacity.
+    let share = if t.capabilities().name == "migration" { 0.65 } else { 0.8 };
+    assert!(overloaded.reaches(share, peak), "{overloaded}, after a peak of {peak}");
     let limit = documented_connections(t).unwrap_or(usize::MAX);
     assert!(most_connections <= limit, "{most_connections} connections to one server");
     // A claim that outlives its call is the only memory that could grow.
