@@ -3,10 +3,10 @@
 use std::io::Read;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::mpsc;
 use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
+use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::cases::case::Case;
 use crate::fixture::{namespace, timing};
@@ -65,12 +65,14 @@ fn read(mut pipe: impl Read) -> String {
 fn wait(process: &mut Child, limit: Duration) -> std::io::Result<Option<ExitStatus>> {
     let pid = i32::try_from(process.id()).ok().and_then(Pid::from_raw);
     let pid = pid.ok_or_else(|| std::io::Error::other("the case's process has an invalid id"))?;
-    let pidfd = pidfd_open(pid, PidfdFlags::empty())?;
-    let limit = Timespec { tv_sec: limit.as_secs().try_into().unwrap_or(i64::MAX), tv_nsec: 0 };
-    let ready = poll(&mut [PollFd::new(&pidfd, PollFlags::IN)], Some(&limit))?;
-    if ready == 0 {
+
+    let (exited, exit) = mpsc::channel();
+    std::thread::scope(|scope| {
+        scope.spawn(move || exited.send(process.wait()));
+        if let Ok(status) = exit.recv_timeout(limit) {
+            return status.map(Some);
+        }
         kill_process_group(pid, Signal::KILL)?;
-    }
-    let status = process.wait()?;
-    Ok((ready > 0).then_some(status))
+        Ok(None)
+    })
 }
