@@ -167,14 +167,15 @@ pub mod testing {
     pub use lockkit_core::testing::TestLock;
 }
 
-/// Types for implementing a backend. Start with [`Contender`](backend::Contender), and
+/// Types for implementing a backend. Start with [`ClaimOps`](backend::ClaimOps), and
 /// [`register`](backend::register) the result.
 pub mod backend {
     pub use crate::connect::registry::register;
 
     pub use lockkit_core::{
-        Admin, Attempt, Bell, Claim, Clock, Contender, Core, Descriptor, Lease, Released, Renewal,
-        Resumption, SharedLease, Stage, Wake, encoding, listing, url,
+        Admin, AdminOps, Attempt, Bell, Claim, ClaimOps, Clock, Contender, Core, Deadline,
+        Descriptor, Lease, Priority, Released, Renewal, Resumption, SharedLease, Stage, Wake,
+        Watched, encoding, listing, url,
     };
 }
 

@@ -1,7 +1,7 @@
 //! The lock trait, shared lock engine and in-memory backend of lockkit.
 //!
 //! Applications depend on the facade crate `lockkit` and call the methods of [`LockExt`]. Backends
-//! implement [`DistributedLock`], [`Contender`] and [`Admin`].
+//! implement [`DistributedLock`], [`ClaimOps`] and [`AdminOps`].
 //!
 //! # Terms
 //! - The *store* is the system that records locks, such as Redis or a database.
@@ -20,7 +20,7 @@
 //   fencing   the statements with which a resource checks fencing tokens
 //   tls       certificates and the crypto provider, for the built-in backends
 //   ext       `LockExt` and its recipes
-//   api       `DistributedLock`, `Core`, futures and guards
+//   api       `DistributedLock`, `Core`, futures, guards, `ClaimOps`, `AdminOps`
 //   driver    runs each claim's state machine: requests, local queue, re-entrancy
 //   events    delivery to subscribers and streams
 //   runtime   background threads and timers
@@ -37,6 +37,8 @@ mod driver;
 mod events;
 mod ext;
 pub mod fencing;
+#[doc(hidden)]
+pub mod internal;
 mod machine;
 mod memory;
 mod runtime;
@@ -52,12 +54,13 @@ mod types;
 mod util;
 
 pub use crate::api::{
-    Acquire, Bare, Core, Descriptor, DistributedLock, Guard, Guards, Interrupted, Require,
-    TryAcquire,
+    Acquire, AdminOps, Bare, ClaimOps, Core, Descriptor, DistributedLock, Guard, Guards,
+    Interrupted, Require, TryAcquire,
 };
 pub use crate::backend::{
     Admin, Attempt, Bell, Claim, Contender, Credentials, CredentialsError, CredentialsProvider,
-    FenceOffset, Lease, Names, Renewal, Resumption, Settings, SharedLease, Wake, url,
+    Deadline, FenceOffset, Lease, Names, Renewal, Resumption, Settings, SharedLease, Wake, Watched,
+    url,
 };
 pub use crate::events::{Events, Subscriber};
 pub use crate::ext::{
@@ -65,6 +68,7 @@ pub use crate::ext::{
 };
 #[cfg(feature = "schedule")]
 pub use crate::ext::{Occurrence, Schedule, ScheduleOutcome};
+pub use crate::machine::admission::Priority;
 pub use crate::memory::Memory;
 pub use crate::runtime::{PerRuntime, on_lock_thread, runs_tasks, until_taken_over};
 pub use crate::types::{

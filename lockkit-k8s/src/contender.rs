@@ -11,10 +11,9 @@ use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use k8s_openapi::jiff::Timestamp;
-use lockkit_core::support::{Deadline, Priority, Watched};
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Error, Lease, Released, Renewal, Result, Resumption,
-    Stage, Token, Wake,
+    Attempt, BootInstant, Claim, Contender, Deadline, Error, Lease, Priority, Released, Renewal,
+    Result, Resumption, Stage, Token, Wake, Watched,
 };
 
 use crate::client::Budget;

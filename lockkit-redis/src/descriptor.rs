@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use lockkit_core::Descriptor;
-use lockkit_core::support::Hint;
+use lockkit_core::internal::Hint;
 
 use crate::config::servers::{REDIS_PORT, SENTINEL_PORT};
 use crate::lock::RedisLock;

@@ -8,10 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{Deadline, Watched};
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Error, Holder, Lease, Released, Renewal, Result,
-    Resumption, Stage, Token,
+    Attempt, BootInstant, Claim, Contender, Deadline, Error, Holder, Lease, Released, Renewal,
+    Result, Resumption, Stage, Token, Watched,
 };
 use tokio::time::Instant;
 

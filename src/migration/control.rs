@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use lockkit_core::support::{copy_job_records, record_fence_offset};
+use lockkit_core::internal::record_fence_offset;
+use lockkit_core::support::copy_job_records;
 use lockkit_core::{DistributedLock, Error, Guard, LockExt, Request, Result};
 
 use super::lock::Migration;

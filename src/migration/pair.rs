@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use lockkit_core::support::{Deadline, Watched};
 use lockkit_core::{
-    Attempt, Claim, Contender, Error, Holder, Lease, Released, Renewal, Result, Resumption, Stage,
-    Token, Wake,
+    Attempt, Claim, Contender, Deadline, Error, Holder, Lease, Released, Renewal, Result,
+    Resumption, Stage, Token, Wake, Watched,
 };
 use tokio::time::Instant;
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lockkit_core::support::{Deadline, Mutex};
-use lockkit_core::{Capabilities, DistributedLock, Error, FenceOffset, Fencing, Result};
+use lockkit_core::support::Mutex;
+use lockkit_core::{Capabilities, Deadline, DistributedLock, Error, FenceOffset, Fencing, Result};
 use tokio::time::Instant;
 
 use super::capabilities;

@@ -26,7 +26,7 @@ type Method<A, T> = for<'a> fn(&'a dyn Admin, &'a A, Duration) -> Response<'a, T
 /// # Cancel safety
 /// Cancel-safe.
 pub async fn read_watermarks(lock: &dyn DistributedLock, names: &[Key]) -> Result<Vec<u64>> {
-    let adapter = AdminAdapter::of(lock, "watermarks", true)?;
+    let adapter = AdminCall::of(lock, "watermarks", true)?;
     let method: Method<Arc<[Key]>, Vec<u64>> =
         |admin, names, timeout| admin.watermarks(names, timeout);
     let mut values = Vec::new();
@@ -44,13 +44,13 @@ pub async fn read_watermarks(lock: &dyn DistributedLock, names: &[Key]) -> Resul
     Ok(values)
 }
 
-pub(super) struct AdminAdapter<'a> {
+pub(super) struct AdminCall<'a> {
     core: &'a Core,
     admin: Arc<dyn Admin>,
     priority: Priority,
 }
 
-impl<'a> AdminAdapter<'a> {
+impl<'a> AdminCall<'a> {
     /// Fails, naming `capability`, unless `lock` has an [`Admin`] and `is_supported` is set.
     pub(super) fn of(
         lock: &'a (impl DistributedLock + ?Sized),
@@ -61,7 +61,8 @@ impl<'a> AdminAdapter<'a> {
         if !is_supported {
             return Err(core.capabilities().unsupported(capability));
         }
-        let adapter = lock.admin().map(|admin| Self { core, admin, priority: Priority::Acquire });
+        let adapter =
+            lock.admin().map(|admin| Self { core, admin, priority: super::ops::ADMIN_READ });
         adapter.ok_or_else(|| Error::unsupported(core.capabilities().name, capability))
     }
 

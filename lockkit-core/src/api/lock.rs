@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::admin::AdminAdapter;
+use super::admin::AdminCall;
 use super::{Acquire, Bare, Core, TryAcquire};
 use crate::backend::{Admin, Claim, Contender, check_watermark};
-use crate::machine::admission::Priority;
 use crate::types::{Cursor, Holder, Key, Member, Mode, Page, Request, Result, Server, Which};
 use crate::util::read_in_order;
 #[cfg(doc)]
@@ -71,7 +70,7 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// # Cancel safety
     /// Cancel-safe.
     async fn ping(&self) -> Result<()> {
-        let adapter = AdminAdapter::of(self, "implementation of `ping`", true)?;
+        let adapter = AdminCall::of(self, "implementation of `ping`", true)?;
         adapter.call((), |admin, (), timeout| admin.ping(timeout)).await
     }
 
@@ -96,7 +95,7 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// Cancel-safe.
     async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
         let is_supported = self.core().capabilities().inspection;
-        let adapter = AdminAdapter::of(self, "holder inspection", is_supported)?;
+        let adapter = AdminCall::of(self, "holder inspection", is_supported)?;
         let holder = adapter.call(key.clone(), |admin, key, timeout| admin.inspect(key, timeout));
         Ok(holder.await?.map(|holder| self.core().settings().fence_offset.apply_to(holder)))
     }
@@ -117,7 +116,7 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// Cancel-safe.
     async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
         let is_supported = self.core().capabilities().inspection;
-        let adapter = AdminAdapter::of(self, "support for listing keys", is_supported)?;
+        let adapter = AdminCall::of(self, "support for listing keys", is_supported)?;
         let page = adapter
             .call((prefix.to_owned(), from.cloned()), |admin, (prefix, from), timeout| {
                 admin.list(prefix, from.as_ref(), timeout)
@@ -137,7 +136,7 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// # Cancel safety
     /// Cancel-safe.
     async fn servers(&self) -> Result<Vec<Server>> {
-        AdminAdapter::of(self, "server diagnostics", true)?.servers().await
+        AdminCall::of(self, "server diagnostics", true)?.servers().await
     }
 
     /// Returns the cluster membership as reported by the reachable servers, including members that
@@ -151,7 +150,7 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// # Cancel safety
     /// Cancel-safe.
     async fn members(&self) -> Result<Vec<Member>> {
-        let Ok(adapter) = AdminAdapter::of(self, "members", true) else { return Ok(Vec::new()) };
+        let Ok(adapter) = AdminCall::of(self, "members", true) else { return Ok(Vec::new()) };
         adapter.call((), |admin, (), timeout| admin.members(timeout)).await
     }
 
@@ -179,8 +178,8 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// If cancelled after the first poll, the release may still take effect.
     async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
         let is_supported = self.core().capabilities().forced_release;
-        let adapter = AdminAdapter::of(self, "forced release", is_supported)?;
-        adapter.with_priority(Priority::Release).force_release(key, which).await
+        let adapter = AdminCall::of(self, "forced release", is_supported)?;
+        adapter.with_priority(super::ops::ADMIN_WRITE).force_release(key, which).await
     }
 
     /// Returns the high-water mark `name`, or zero if it has never been raised.
@@ -198,7 +197,7 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// # Cancel safety
     /// Cancel-safe.
     async fn watermark(&self, name: &Key) -> Result<u64> {
-        let adapter = AdminAdapter::of(self, "watermarks", true)?;
+        let adapter = AdminCall::of(self, "watermarks", true)?;
         adapter.call(name.clone(), |admin, name, timeout| admin.watermark(name, timeout)).await
     }
 
@@ -225,7 +224,8 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// # Cancel safety
     /// If cancelled after the first poll, the write may still take effect.
     async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
-        let adapter = AdminAdapter::of(self, "watermarks", true)?.with_priority(Priority::Release);
+        let adapter =
+            AdminCall::of(self, "watermarks", true)?.with_priority(super::ops::ADMIN_WRITE);
         check_watermark(value)?;
         let raised = adapter.call((name.clone(), value), |admin, (name, value), timeout| {
             admin.raise_watermark(name, *value, timeout)
@@ -242,7 +242,8 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// # Cancel safety
     /// If cancelled after the first poll, the deletion may still take effect.
     async fn remove_watermark(&self, name: &Key) -> Result<bool> {
-        let adapter = AdminAdapter::of(self, "watermarks", true)?.with_priority(Priority::Release);
+        let adapter =
+            AdminCall::of(self, "watermarks", true)?.with_priority(super::ops::ADMIN_WRITE);
         adapter
             .call(name.clone(), |admin, name, timeout| admin.remove_watermark(name, timeout))
             .await
@@ -257,7 +258,7 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// # Cancel safety
     /// Cancel-safe.
     async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
-        let adapter = AdminAdapter::of(self, "watermarks", true)?;
+        let adapter = AdminCall::of(self, "watermarks", true)?;
         let (mut names, mut from) = (Vec::new(), None::<Cursor>);
         loop {
             let page = adapter.call((prefix.to_owned(), from), |admin, (prefix, from), timeout| {

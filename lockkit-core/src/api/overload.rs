@@ -1,4 +1,4 @@
-//! The parts of [`Core`] with which the built-in backends take part in the client's admission policy.
+//! The parts of [`Core`] with which backends take part in the client's admission policy.
 
 use super::Core;
 use crate::backend::Deadline;
@@ -7,9 +7,11 @@ use crate::driver::QueuedRequest;
 impl Core {
     /// Draws a copy of an overdue request from the client's budget for copies and retries. Returns
     /// `false` if the copy must not be sent.
-    #[doc(hidden)]
+    ///
+    /// A [hedged](Self::set_hedged) backend must call it before each copy. The engine then also knows
+    /// that a copy may arrive late, and repeats the release to undo it.
     pub fn allows_copy(&self, deadline: Deadline) -> bool {
-        self.outermost().client().allows_copy(deadline.rank().priority)
+        self.outermost().client().allows_copy(deadline.priority())
     }
 
     /// Counts a request that waits in a queue of the backend.

@@ -1,4 +1,4 @@
-//! The parts of [`Core`] with which the built-in backends wait for a slow store.
+//! The parts of [`Core`] with which backends wait for a slow store.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,10 +18,12 @@ pub(super) struct SlowStore {
 }
 
 impl Core {
-    /// Declares that the backend replaces a dead connection by itself, while the request that it
-    /// has given `op_timeout` stays in flight. The engine then passes all the time that an operation
-    /// has as its `timeout`.
-    #[doc(hidden)]
+    /// Declares that the backend does not need a timeout to recover from a dead connection. Each
+    /// [`Deadline`] then allows all the time in which a response is useful, such as the rest of the
+    /// lease, so a slow store costs no lock. Call it before the client's first request.
+    ///
+    /// If a request has no response after its [`hedge_delay`](Deadline::hedge_delay), the backend must
+    /// keep it in flight and also try another connection. [`race`](crate::support::race) does that.
     pub fn set_hedged(&self) {
         self.0.slow.is_hedged.store(true, Ordering::Release);
     }
@@ -30,8 +32,7 @@ impl Core {
         self.0.slow.is_hedged.load(Ordering::Acquire)
     }
 
-    /// The deadline of an operation that does not belong to a claim.
-    #[doc(hidden)]
+    /// Returns a deadline `timeout` from now, for a request that the backend starts by itself.
     pub fn deadline(&self, timeout: Duration) -> Deadline {
         Deadline::new(timeout, self.op_timeout())
     }

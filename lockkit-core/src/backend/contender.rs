@@ -1,4 +1,4 @@
-//! The per-claim operations that a backend implements.
+//! A claim, its operations as a trait object, and their results.
 
 use std::cmp;
 use std::fmt::Debug;
@@ -8,6 +8,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::{SharedLease, Wake};
+#[cfg(doc)]
+use crate::ClaimOps;
 use crate::machine::{LeaseLength, LeaseTimes, timing};
 use crate::types::{BootInstant, Error, Holder, Key, Mode, Owner, Released, Result, Stage, Token};
 
@@ -53,103 +55,58 @@ impl Claim {
     }
 }
 
-/// The backend operations for one [`Claim`]: attempt, renew and release.
+/// The form of [`ClaimOps`] that can be a trait object. The same contract applies.
 ///
-/// # Contract for implementers
-/// - The engine calls one method at a time.
-/// - Futures are polled and dropped in the context of the background runtime, on any thread. The
-///   contender is also dropped in that context.
-/// - A request without a response may have taken effect, or may still do so. Every method must be
-///   correct in either case.
-/// - `timeout` is the claim's `op_timeout`. After a call has timed out, or if the caller allows only
-///   one attempt, it can grow to TTL/6, so that a slow store costs no lock.
-///
-/// # Errors
-/// - Return [`Error::Unavailable`] when `timeout` elapses.
-/// - Do not return `Unavailable` for errors that a retry cannot fix, such as missing permissions, a
-///   wrong schema or an incompatible mode on the key.
-/// - A busy key is not an error.
-///
-/// # Cancel safety
-/// The engine runs each call to completion unless it overruns `timeout` by more than a grace
-/// period. It treats a cancelled call as a request with an unknown outcome.
+/// A backend gets one from [`ClaimOps::into_contender`]. Implement this trait directly to wrap another
+/// contender. `timeout` is the time until the operation's [`Deadline`](crate::Deadline).
 #[async_trait]
 pub trait Contender: Debug + Send + 'static {
-    /// Tries to acquire the lock. The store must decide atomically.
-    ///
-    /// Must be idempotent per claim token: if an earlier attempt took effect, this call finds the
-    /// claim and resets its TTL in the same atomic step.
+    /// See [`ClaimOps::attempt`].
     async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt>;
 
-    /// Extends the lease and verifies that the store still has the claim.
-    ///
-    /// Must return [`Renewal::Gone`] for a missing claim instead of recreating it. To combine the
-    /// renewals of many claims, use a [`RenewalBatcher`](crate::support::RenewalBatcher).
+    /// See [`ClaimOps::renew`].
     async fn renew(&mut self, timeout: Duration) -> Result<Renewal>;
 
-    /// Deletes the claim, its queue entry and any related data from the store.
-    ///
-    /// Must be idempotent, must compare the claim token, and must work whether the claim is unsent,
-    /// waiting, held, [lingering](Self::linger) or already gone.
+    /// See [`ClaimOps::release`].
     async fn release(&mut self, timeout: Duration) -> Result<Released>;
 
-    /// Returns how long an abandoned request may still take effect. For that long, the engine
-    /// repeats the release to undo late requests.
-    ///
-    /// The default is limited only by the lease, which is correct for any store reached over a
-    /// network.
+    /// See [`ClaimOps::late_effects`].
     fn late_effects(&self) -> Duration {
         Duration::MAX
     }
 
-    /// Makes the claim expire exactly `remaining` from now, even if this process exits. The engine
-    /// calls this instead of `release` to implement `min_hold` and `detach`.
-    ///
-    /// Returns `None`, the default, if the store's leases cannot outlive the process.
+    /// See [`ClaimOps::linger`].
     async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
         let _ = (remaining, timeout);
         Ok(None)
     }
 
-    /// Returns the token under which each store has the held claim, for the ticket of a
-    /// [detached](crate::Guard::detach) lock. The default, an empty list, stands for [`Claim::token`].
-    ///
-    /// After a [`linger`](Self::linger) that no other client could [resume](Self::resume), return
-    /// [`Token::UNRESUMABLE`], so that a detach fails instead of returning a useless ticket.
+    /// See [`ClaimOps::stored_tokens`].
     fn stored_tokens(&self) -> Vec<Token> {
         Vec::new()
     }
 
-    /// Takes over a detached claim. The engine calls this instead of `attempt`, with the
-    /// [`stored_tokens`](Self::stored_tokens) of that claim. A backend with the
-    /// [`detach`](crate::Capabilities::detach) capability must implement this method and
-    /// [`linger`](Self::linger).
-    ///
-    /// If that claim holds the key, one atomic step must replace its token with this claim's and
-    /// reset its TTL. The fencing token stays the same, and no request with the old token may have
-    /// an effect afterwards. Like `attempt`, this must be idempotent, but it never creates a claim.
-    /// A backend may refuse a claim that is not lingering.
+    /// See [`ClaimOps::resume`].
     async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
         let _ = (from, timeout);
-        Err(Error::configuration("the backend declares `detach`, but does not implement `resume`"))
+        Err(cannot_resume())
     }
 
-    /// Reads whether an exclusive claim would be refused, and subscribes to the key's release. It must
-    /// store nothing that could block another claim. The engine calls no other method of a contender
-    /// that it uses to watch a key.
-    #[doc(hidden)]
+    /// See [`ClaimOps::watch`].
     async fn watch(&mut self, timeout: Duration) -> Result<Watched> {
         let _ = timeout;
         Ok(Watched::Unknown)
     }
 
-    /// Announces that the next attempt of a waiter should find the key free, usually because this
-    /// client is releasing it. A backend whose waiters read before they write can skip that read.
-    #[doc(hidden)]
+    /// See [`ClaimOps::expect_grant`].
     fn expect_grant(&mut self) {}
 }
 
-/// The result of [`Contender::watch`].
+pub(crate) fn cannot_resume() -> Error {
+    Error::configuration("the backend declares `detach`, but does not implement `resume`")
+}
+
+/// The result of [`ClaimOps::watch`].
 #[derive(Debug)]
 pub enum Watched {
     /// An attempt may succeed.
@@ -175,7 +132,7 @@ impl Watched {
     }
 }
 
-/// The result of [`Contender::attempt`].
+/// The result of [`ClaimOps::attempt`].
 #[derive(Debug)]
 pub enum Attempt {
     /// The lock was acquired.
@@ -198,7 +155,7 @@ pub enum Attempt {
     },
 }
 
-/// The result of [`Contender::renew`].
+/// The result of [`ClaimOps::renew`].
 #[derive(Debug)]
 pub enum Renewal {
     /// The claim is still held, with this new lease.
@@ -207,7 +164,7 @@ pub enum Renewal {
     Gone,
 }
 
-/// The result of [`Contender::resume`].
+/// The result of [`ClaimOps::resume`].
 #[derive(Debug)]
 pub enum Resumption {
     /// This claim now holds the key.

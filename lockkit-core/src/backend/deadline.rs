@@ -30,6 +30,64 @@ pub struct Deadline {
 }
 
 impl Deadline {
+    /// The time that is left.
+    pub fn remaining(self) -> Duration {
+        self.end.saturating_duration_since(Instant::now())
+    }
+
+    /// Whether no time is left.
+    pub fn has_passed(self) -> bool {
+        Instant::now() >= self.end
+    }
+
+    /// Awaits `future` until the deadline.
+    ///
+    /// # Errors
+    /// If the deadline passes first.
+    ///
+    /// # Cancel safety
+    /// As cancel-safe as `future`.
+    pub fn limit<F: Future>(self, future: F) -> impl Future<Output = Result<F::Output, Elapsed>> {
+        timeout_at(self.end, future)
+    }
+
+    /// How urgent the operation is. A backend that queues requests, as in a connection pool, should
+    /// serve the most urgent first.
+    pub fn priority(self) -> Priority {
+        self.rank.priority
+    }
+
+    /// The time that the operation had at its start.
+    pub fn timeout(self) -> Duration {
+        self.timeout
+    }
+
+    /// How long one request normally takes at most.
+    pub fn op_timeout(self) -> Duration {
+        self.op_timeout
+    }
+
+    /// How long a request waits before it also tries another way.
+    pub fn hedge_delay(self) -> Duration {
+        timing::hedge_delay(self.op_timeout, self.timeout)
+    }
+
+    /// The deadline of a step that must not take longer than `limit`.
+    #[must_use]
+    pub fn at_most(self, limit: Duration) -> Self {
+        Self { rank: self.rank, ..Self::new(limit.min(self.remaining()), self.op_timeout) }
+    }
+
+    /// The deadline of a step that may take as long as the operation could, counted from now.
+    #[must_use]
+    pub fn restarted(self) -> Self {
+        Self { end: Instant::now() + self.timeout, ..self }
+    }
+}
+
+/// For lockkit's own crates.
+#[doc(hidden)]
+impl Deadline {
     /// Ends `timeout` from now, and has the priority of an acquire.
     pub fn new(timeout: Duration, op_timeout: Duration) -> Self {
         let timeout = timeout.min(MAX_TIMEOUT);
@@ -44,7 +102,7 @@ impl Deadline {
         deadline
     }
 
-    /// Sets the priority, for a backend that has a queue of its own or sends copies.
+    /// Sets the priority, for background work or a step that differs from its operation.
     #[must_use]
     pub fn with_priority(mut self, priority: Priority) -> Self {
         self.rank.priority = priority;
@@ -56,46 +114,15 @@ impl Deadline {
         self.rank
     }
 
-    /// The time that the operation had at its start.
-    pub fn timeout(self) -> Duration {
-        self.timeout
-    }
-
-    /// How long one request normally takes at most.
-    pub fn op_timeout(self) -> Duration {
-        self.op_timeout
-    }
-
     /// When the operation ends.
     pub fn end(self) -> Instant {
         self.end
-    }
-
-    /// The time that is left.
-    pub fn remaining(self) -> Duration {
-        self.end.saturating_duration_since(Instant::now())
-    }
-
-    /// Whether no time is left.
-    pub fn has_passed(self) -> bool {
-        Instant::now() >= self.end
-    }
-
-    /// How long a request waits before it also tries another way.
-    pub fn hedge_delay(self) -> Duration {
-        timing::hedge_delay(self.op_timeout, self.timeout)
     }
 
     /// The delay of a fallback that is likely to be needed, as on a connection that has been idle,
     /// and the limit of a step that is optional.
     pub fn short_delay(self) -> Duration {
         self.op_timeout / 4
-    }
-
-    /// The deadline of a step that must not take longer than `limit`.
-    #[must_use]
-    pub fn at_most(self, limit: Duration) -> Self {
-        Self { rank: self.rank, ..Self::new(limit.min(self.remaining()), self.op_timeout) }
     }
 
     /// The deadline of a step that is repeated rather than awaited if it takes long.
@@ -110,17 +137,6 @@ impl Deadline {
         self.at_most(self.remaining().saturating_sub(self.op_timeout / 8))
     }
 
-    /// Awaits `future` until the deadline.
-    ///
-    /// # Errors
-    /// If the deadline passes first.
-    ///
-    /// # Cancel safety
-    /// As cancel-safe as `future`.
-    pub fn limit<F: Future>(self, future: F) -> impl Future<Output = Result<F::Output, Elapsed>> {
-        timeout_at(self.end, future)
-    }
-
     /// Lets the [`Admin`](super::Admin) calls of `future` use this deadline instead of `op_timeout`.
     /// It reaches them through any wrapper of the client, but not through a spawned task.
     ///
@@ -133,6 +149,12 @@ impl Deadline {
     /// The deadline of the enclosing [`scope`](Self::scope).
     pub(crate) fn current() -> Option<Self> {
         CURRENT.try_with(|deadline| *deadline).ok()
+    }
+
+    /// The deadline of a batch that is sent now, and belongs to no key.
+    pub(crate) fn for_batch(self) -> Self {
+        Self::new(self.remaining().max(timing::TICK), self.op_timeout)
+            .with_priority(self.priority())
     }
 }
 

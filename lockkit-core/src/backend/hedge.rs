@@ -29,6 +29,13 @@ const PROBE_INTERVALS: u32 = 3;
 /// The two oldest copies are kept, because the store may be slow. The two newest are kept, because
 /// an outage may just have ended.
 ///
+/// Pass the [`hedge_delay`](crate::Deadline::hedge_delay) and the
+/// [`op_timeout`](crate::Deadline::op_timeout) of the deadline. A later copy should fail without sending
+/// anything unless [`Core::allows_copy`](crate::Core::allows_copy) returns `true`.
+///
+/// # Errors
+/// The error of the first copy.
+///
 /// # Cancel safety
 /// Drops all copies, as does returning.
 pub async fn race<T, E, F: Future<Output = Result<T, E>>>(

@@ -1,4 +1,4 @@
-//! The interface that backends implement, and the parts that they share.
+//! What the engine exchanges with backends, and the parts that they share.
 
 mod admin;
 mod batch;
@@ -21,12 +21,14 @@ mod wake;
 mod watermark;
 
 pub use self::admin::Admin;
+pub(crate) use self::admin::unsupported;
 pub(crate) use self::batch::while_dropping_guard;
 pub use self::batch::{
     Batch, BatchCounter, BatchKind, Batched, BatchedBy, Batcher, Pending, RenewBatch,
-    RenewalBatcher,
+    RenewalBatcher, RenewalOps,
 };
 pub use self::connection_slot::ConnectionSlot;
+pub(crate) use self::contender::cannot_resume;
 pub use self::contender::{Attempt, Claim, Contender, Lease, Renewal, Resumption, Watched};
 pub(crate) use self::credentials::CredentialsCache;
 pub use self::credentials::{Credentials, CredentialsError, CredentialsProvider};

@@ -79,7 +79,6 @@ impl Wake {
 
     /// Declares whether notifications are known to arrive, and the current holder sends one when it
     /// releases. A long wait then polls rarely, so the backend must notify if that stops being true.
-    #[doc(hidden)]
     #[must_use]
     pub fn reliable_if(self, is_reliable: bool) -> Self {
         Self { is_reliable, ..self }

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-
-use crate::backend::{Attempt, Claim, Contender, Lease, Renewal, Resumption, Watched};
+use crate::api::ClaimOps;
+use crate::backend::{Attempt, Claim, Deadline, Lease, Renewal, Resumption, Watched};
 use crate::memory::shared::SharedStore;
 use crate::memory::store::{AttemptResult, WaitPolicy};
 use crate::types::{Released, Result, Stage, Token};
@@ -23,13 +22,16 @@ impl MemoryContender {
     }
 }
 
-#[async_trait]
-impl Contender for MemoryContender {
+impl ClaimOps for MemoryContender {
+    fn claim(&self) -> &Claim {
+        &self.claim
+    }
+
     fn late_effects(&self) -> Duration {
         Duration::ZERO
     }
 
-    async fn attempt(&mut self, stage: Stage, _timeout: Duration) -> Result<Attempt> {
+    async fn attempt(&mut self, stage: Stage, _: Deadline) -> Result<Attempt> {
         let (mut store, now) = self.store.access()?;
         let policy = match stage {
             Stage::Try => WaitPolicy::NoWait,
@@ -46,7 +48,7 @@ impl Contender for MemoryContender {
         }
     }
 
-    async fn renew(&mut self, _timeout: Duration) -> Result<Renewal> {
+    async fn renew(&mut self, _: Deadline) -> Result<Renewal> {
         let (mut store, now) = self.store.access()?;
         let ttl = self.claim.ttl;
         Ok(if store.extend(&self.claim, now + ttl, now) {
@@ -56,23 +58,19 @@ impl Contender for MemoryContender {
         })
     }
 
-    async fn release(&mut self, _timeout: Duration) -> Result<Released> {
+    async fn release(&mut self, _: Deadline) -> Result<Released> {
         let (mut store, now) = self.store.access()?;
         let freed = store.release(&self.claim, now);
         Ok(if freed { Released::Freed } else { Released::NotFound })
     }
 
-    async fn linger(
-        &mut self,
-        remaining: Duration,
-        _timeout: Duration,
-    ) -> Result<Option<Released>> {
+    async fn linger(&mut self, remaining: Duration, _: Deadline) -> Result<Option<Released>> {
         let (mut store, now) = self.store.access()?;
         let kept = store.extend(&self.claim, now + remaining, now);
         Ok(Some(if kept { Released::Freed } else { Released::NotFound }))
     }
 
-    async fn resume(&mut self, from: &[Token], _timeout: Duration) -> Result<Resumption> {
+    async fn resume(&mut self, from: &[Token], _: Deadline) -> Result<Resumption> {
         let (mut store, now) = self.store.access()?;
         let fence = from.first().and_then(|from| store.resume(&self.claim, *from, now));
         let lease = Lease::new(now, self.claim.ttl);
@@ -80,7 +78,7 @@ impl Contender for MemoryContender {
             .map_or(Resumption::Gone, |fence| Resumption::Resumed { fence: Some(fence), lease }))
     }
 
-    async fn watch(&mut self, _timeout: Duration) -> Result<Watched> {
+    async fn watch(&mut self, _: Deadline) -> Result<Watched> {
         let (mut store, now) = self.store.access()?;
         Ok(store.watch(&self.claim.key, now))
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::api::{Core, Descriptor, DistributedLock};
+use crate::api::{ClaimOps, Core, Descriptor, DistributedLock};
 use crate::backend::url::{ConnectUrl, decode};
 use crate::backend::{Claim, Contender, Settings, check_watermark};
 use crate::types::{
@@ -137,7 +137,7 @@ impl DistributedLock for Memory {
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
         let fair = self.core.capabilities().fair;
-        Box::new(MemoryContender::new(Arc::clone(&self.store), claim, fair))
+        MemoryContender::new(Arc::clone(&self.store), claim, fair).into_contender()
     }
 
     async fn ping(&self) -> Result<()> {

@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::Watched;
 use lockkit_core::testing::{Fault, Faulty, Op, core_on_clock_of};
 use lockkit_core::{
     Attempt, Claim, Contender, Core, DistributedLock, Error, LeaseKind, LockExt, Released, Renewal,
-    Request, Result, Settings, Stage, Wake,
+    Request, Result, Settings, Stage, Wake, Watched,
 };
 use tokio::time::sleep;
 

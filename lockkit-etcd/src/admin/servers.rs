@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{Client, Compare, CompareOp, GetOptions, Txn, TxnOp};
-use lockkit_core::support::Finding;
+use lockkit_core::internal::Finding;
 use lockkit_core::url::Address;
 use lockkit_core::{Member, Result, Server, Work};
 

@@ -10,8 +10,8 @@ use etcd_client::{
     Client, Compare, CompareOp, GetOptions, KeyValue, PutOptions, Txn, TxnOp, TxnOpResponse,
     TxnResponse,
 };
+use lockkit_core::internal::read_in_order;
 use lockkit_core::listing::{behind, stored_prefix};
-use lockkit_core::support::read_in_order;
 use lockkit_core::{Cursor, Error, Key, Page, Result, encoding};
 
 use crate::format::{value, watermark_key, watermark_prefix};

@@ -6,9 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use etcd_client::Client;
-use lockkit_core::BootInstant;
-use lockkit_core::support::{ConnectionSlot, Deadline, ErrorClass, Liveness};
+use lockkit_core::internal::{ConnectionSlot, Liveness};
+use lockkit_core::support::ErrorClass;
 use lockkit_core::url::Address;
+use lockkit_core::{BootInstant, Deadline};
 use tokio::time::timeout;
 
 use super::connector::{Connector, Opened, responds};

@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use etcd_client::{Client, Error as EtcdError, Txn, TxnResponse};
-use lockkit_core::support::{Deadline, ErrorClass, Outcome};
-use lockkit_core::{BootInstant, Core, Error, until_taken_over};
+use lockkit_core::support::{ErrorClass, Outcome};
+use lockkit_core::{BootInstant, Core, Deadline, Error, until_taken_over};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 

@@ -8,8 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use etcd_client::{Client, Error as EtcdError};
-use lockkit_core::support::Deadline;
-use lockkit_core::{BootInstant, until_taken_over};
+use lockkit_core::{BootInstant, Deadline, until_taken_over};
 
 use super::endpoint::Endpoint;
 use super::identity::{ClusterIdentity, FromCluster};

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use etcd_client::{KeyValue, ResponseHeader, TxnOpResponse};
-use lockkit_core::support::{Deadline, Watched};
-use lockkit_core::{Attempt, BootInstant, Error, Holder, Mode, Result, Stage, Wake};
+use lockkit_core::{
+    Attempt, BootInstant, Deadline, Error, Holder, Mode, Result, Stage, Wake, Watched,
+};
 use tokio::time::Instant;
 
 use super::EtcdContender;

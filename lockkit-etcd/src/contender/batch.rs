@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use etcd_client::TxnOp;
-use lockkit_core::support::{BatchKind, Batched, Deadline, Pending};
-use lockkit_core::{Mode, Result};
+use lockkit_core::internal::{BatchKind, Batched, Pending};
+use lockkit_core::{Deadline, Mode, Result};
 
 use super::txn::{CreateOptions, Position, QueueView, StoredKey};
 use super::{Deleted, EtcdContender};

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use etcd_client::{KeyValue, Txn, TxnResponse};
-use lockkit_core::support::Deadline;
-use lockkit_core::{Mode, Result, Stage};
+use lockkit_core::{Deadline, Mode, Result, Stage};
 
 use super::EtcdContender;
 use super::txn::{CreateOptions, QueueView};

@@ -3,8 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use etcd_client::{Compare, CompareOp, Txn, TxnOp};
-use lockkit_core::support::Deadline;
-use lockkit_core::{Error, Released, Result};
+use lockkit_core::{Deadline, Error, Released, Result};
 
 use super::{EtcdContender, HandOff};
 use crate::format::LingerRecord;

@@ -7,8 +7,7 @@
 
 use std::sync::Arc;
 
-use lockkit_core::support::Deadline;
-use lockkit_core::{BootInstant, Result};
+use lockkit_core::{BootInstant, Deadline, Result};
 
 use super::EtcdContender;
 use super::txn::StoredKey;

@@ -21,10 +21,9 @@ use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use etcd_client::{Txn, TxnResponse};
-use lockkit_core::support::{Deadline, Priority, Watched};
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Error, Mode, Released, Renewal, Result, Resumption,
-    Stage, Token,
+    Attempt, BootInstant, Claim, Contender, Deadline, Error, Mode, Priority, Released, Renewal,
+    Result, Resumption, Stage, Token, Watched,
 };
 use tokio::time::Instant;
 

@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use etcd_client::{Client, Compare, CompareOp, GetOptions, KeyValue, Txn, TxnOp};
-use lockkit_core::support::Deadline;
-use lockkit_core::{Error, Result};
+use lockkit_core::{Deadline, Error, Result};
 
 use super::EtcdContender;
 use super::txn::QueueView;

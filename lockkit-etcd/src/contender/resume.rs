@@ -7,8 +7,7 @@
 use std::sync::Arc;
 
 use etcd_client::{Client, GetOptions, KeyValue, SortOrder, SortTarget};
-use lockkit_core::support::Deadline;
-use lockkit_core::{BootInstant, Result, Resumption, Token};
+use lockkit_core::{BootInstant, Deadline, Result, Resumption, Token};
 
 use super::txn::StoredKey;
 use super::{EtcdContender, HandOff};

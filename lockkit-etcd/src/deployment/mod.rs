@@ -11,7 +11,8 @@ mod status;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::support::{Finding, Mutex, Outcome};
+use lockkit_core::internal::Finding;
+use lockkit_core::support::{Mutex, Outcome};
 use lockkit_core::{BootInstant, Core, Result};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};

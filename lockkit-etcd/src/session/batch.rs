@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use etcd_client::{Txn, TxnOp, TxnOpResponse};
-use lockkit_core::support::{Deadline, Priority, RenewBatch};
-use lockkit_core::{BootInstant, Lease, Result};
+use lockkit_core::support::RenewBatch;
+use lockkit_core::{BootInstant, Deadline, Lease, Priority, Result};
 
 use super::lease::ServerLease;
 use super::quorum::{Acknowledgement, LastQuorum};

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use etcd_client::{LeaseKeepAliveStream, LeaseKeeper, LeaseTimeToLiveResponse};
-use lockkit_core::BootInstant;
-use lockkit_core::support::{Backoff, Deadline, Outcome, Priority, race};
+use lockkit_core::support::{Backoff, Outcome, race};
+use lockkit_core::{BootInstant, Deadline, Priority};
 use tokio::time;
 
 use super::lease::{Action, ServerLease};

@@ -3,8 +3,8 @@
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use lockkit_core::support::{Deadline, Mutex};
-use lockkit_core::{BootInstant, Error, Lease, Result, SharedLease};
+use lockkit_core::support::Mutex;
+use lockkit_core::{BootInstant, Deadline, Error, Lease, Result, SharedLease};
 use tokio::sync::Notify;
 
 use super::quorum::{Acknowledgement, LastQuorum};

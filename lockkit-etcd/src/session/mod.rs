@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{LeaseGrantResponse, ResponseHeader};
-use lockkit_core::support::{Deadline, Mutex, RenewalBatcher};
-use lockkit_core::{BootInstant, Error, Result};
+use lockkit_core::support::{Mutex, RenewalBatcher};
+use lockkit_core::{BootInstant, Deadline, Error, Result};
 use tokio::time;
 
 use crate::client::{CallError, Endpoints, Response};

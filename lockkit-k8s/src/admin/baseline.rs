@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::jiff::Timestamp;
-use lockkit_core::support::Priority;
-use lockkit_core::{Bare, Key, Result, Token};
+use lockkit_core::{Bare, Key, Priority, Result, Token};
 
 use crate::client::Budget;
 use crate::format::StoredClaim;

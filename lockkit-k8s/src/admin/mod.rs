@@ -6,8 +6,7 @@ mod servers;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::Priority;
-use lockkit_core::{Admin, Cursor, Error, Holder, Key, Page, Result, Server, Which};
+use lockkit_core::{Admin, Cursor, Error, Holder, Key, Page, Priority, Result, Server, Which};
 
 pub(crate) use self::servers::VERBS;
 use crate::client::Budget;

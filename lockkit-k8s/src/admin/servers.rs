@@ -3,8 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use http::Method;
-use lockkit_core::support::{Check, Deadline, Finding, Status};
-use lockkit_core::{Key, Result, Server, Token};
+use lockkit_core::internal::{Check, Finding, Status};
+use lockkit_core::{Deadline, Key, Result, Server, Token};
 use serde_json::json;
 
 use crate::client::Budget;

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use kube::config::{Kubeconfig, KubeconfigError};
-use lockkit_core::support::check_file_size;
+use lockkit_core::internal::check_file_size;
 use lockkit_core::url::shown;
 use lockkit_core::{Error, Result};
 

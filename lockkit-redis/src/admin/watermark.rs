@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use lockkit_core::support::{Outcome, read_in_order};
+use lockkit_core::internal::read_in_order;
+use lockkit_core::support::Outcome;
 use lockkit_core::{Error, Key, Result};
 use redis::Value;
 use tokio::time::timeout;

@@ -12,9 +12,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use lockkit_core::support::{Backoff, ConnectionSlot, Deadline, Mutex, Outcome};
+use lockkit_core::internal::ConnectionSlot;
+use lockkit_core::support::{Backoff, Mutex, Outcome};
 use lockkit_core::url::Address;
-use lockkit_core::{BootInstant, until_taken_over};
+use lockkit_core::{BootInstant, Deadline, until_taken_over};
 use redis::aio::MultiplexedConnection;
 use redis::{Pipeline, RedisResult, Value};
 use tokio::runtime::Handle;

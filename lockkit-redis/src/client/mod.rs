@@ -27,8 +27,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lockkit_core::Core;
-use lockkit_core::support::{Deadline, ErrorClass};
+use lockkit_core::support::ErrorClass;
+use lockkit_core::{Core, Deadline};
 use redis::{ServerError, Value};
 
 use self::node::ConnectionRole;

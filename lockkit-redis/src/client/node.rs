@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lockkit_core::support::{Deadline, Outcome, can_drive_connections, rounded};
+use lockkit_core::internal::rounded;
+use lockkit_core::support::{Outcome, can_drive_connections};
 use lockkit_core::url::Address;
-use lockkit_core::{BootInstant, Core, PerRuntime};
+use lockkit_core::{BootInstant, Core, Deadline, PerRuntime};
 use redis::{Cmd, Value};
 use tokio::runtime::Handle;
 use tokio::time::timeout;

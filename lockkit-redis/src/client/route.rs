@@ -3,7 +3,8 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use lockkit_core::support::{Deadline, Outcome, unless_stalled};
+use lockkit_core::Deadline;
+use lockkit_core::support::{Outcome, unless_stalled};
 use lockkit_core::until_taken_over;
 use redis::ServerErrorKind;
 use tokio::runtime::Handle;

@@ -17,8 +17,7 @@ mod subscriber;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::support::Deadline;
-use lockkit_core::{Bell, Core, Token, Wake};
+use lockkit_core::{Bell, Core, Deadline, Token, Wake};
 
 use self::channels::Channels;
 use self::source::Source;

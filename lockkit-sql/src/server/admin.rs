@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use lockkit_core::listing::behind;
-use lockkit_core::support::Priority;
-use lockkit_core::{Admin, Core, Cursor, Error, Holder, Key, Page, Result, Server, Which};
+use lockkit_core::{
+    Admin, Core, Cursor, Error, Holder, Key, Page, Priority, Result, Server, Which,
+};
 
 use crate::common::table::TableName;
 use crate::common::watermark::{page_of, remaining_names};

@@ -2,8 +2,7 @@
 //! cost of a lock in a table. The baseline has its own statements, because reusing a strategy's
 //! would hide regressions in that strategy.
 
-use lockkit_core::support::Deadline;
-use lockkit_core::{Key, Result};
+use lockkit_core::{Deadline, Key, Result};
 use md5::{Digest, Md5};
 
 use crate::common::strategy::Strategy;

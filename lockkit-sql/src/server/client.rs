@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use lockkit_core::support::{Deadline, Outcome, jitter};
-use lockkit_core::{BootInstant, Error, Released, Result};
+use lockkit_core::support::{Outcome, jitter};
+use lockkit_core::{BootInstant, Deadline, Error, Released, Result};
 use tokio::sync::Mutex;
 
 use crate::server::driver::connection::{QueryResult, Request};

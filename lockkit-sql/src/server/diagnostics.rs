@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use lockkit_core::support::{Check, Finding, Level, Status};
+use lockkit_core::internal::{Check, Finding, Level, Status};
 use lockkit_core::{Core, Error, Result, Server, Work};
 
 use crate::server::client::Client;

@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use lockkit_core::support::{Backoff, Disconnect, Mutex, Reconnect, keep_connected, step_by_step};
+use lockkit_core::internal::step_by_step;
+use lockkit_core::support::{Backoff, Disconnect, Mutex, Reconnect, keep_connected};
 use lockkit_core::{Bell, Key, Wake};
 use sqlx::postgres::{PgListener, PgPoolOptions};
 use tokio::task::AbortHandle;

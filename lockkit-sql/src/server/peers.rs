@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use lockkit_core::Server;
-use lockkit_core::support::{Check, Finding, Status};
+use lockkit_core::internal::{Check, Finding, Status};
 
 use crate::server::deployment::Report;
 use crate::server::driver::connection::{Purpose, ServerProperties};

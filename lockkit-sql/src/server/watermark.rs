@@ -4,8 +4,8 @@ use std::error::Error as _;
 use std::ops::Range;
 use std::sync::Arc;
 
-use lockkit_core::support::{Deadline, Mutex};
-use lockkit_core::{BootInstant, Core, Error, Key, Result};
+use lockkit_core::support::Mutex;
+use lockkit_core::{BootInstant, Core, Deadline, Error, Key, Result};
 
 use crate::common::table::TableName;
 use crate::common::watermark::decode_values;

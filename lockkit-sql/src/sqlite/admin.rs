@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use lockkit_core::internal::{Check, Finding, Level, Status, rounded};
 use lockkit_core::listing::behind;
-use lockkit_core::support::{Check, Finding, Level, Status, rounded};
 use lockkit_core::{Admin, Cursor, Error, Holder, Key, Page, Result, Server, Which};
 use sqlx::Row;
 use sqlx::sqlite::SqliteRow;

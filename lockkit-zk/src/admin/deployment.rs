@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkit_core::Result;
-use lockkit_core::support::{Check, Finding, Level, Status};
+use lockkit_core::internal::{Check, Finding, Level, Status};
 
 use super::preflight::Access;
 use crate::store::{Comparison, Store};

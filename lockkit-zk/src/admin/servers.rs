@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkit_core::support::{Check, Finding, Status};
+use lockkit_core::internal::{Check, Finding, Status};
 use lockkit_core::{Error, Result, Server, Work};
 
 use super::deployment::Thoroughness;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_ok};
-use lockkit_core::support::{Deadline, Outcome, race};
+use lockkit_core::support::{Outcome, race};
 use lockkit_core::url::Address;
-use lockkit_core::{BootInstant, Core, Credentials, Error};
+use lockkit_core::{BootInstant, Core, Credentials, Deadline, Error};
 use zookeeper_client::{Client, SaslOptions, SessionInfo};
 
 use super::tls::Certificates;

@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use lockkit_core::support::{Deadline, Watched};
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Holder, Released, Renewal, Result, Stage, Wake,
+    Attempt, BootInstant, Claim, Contender, Deadline, Holder, Released, Renewal, Result, Stage,
+    Wake, Watched,
 };
 use zookeeper_client::Stat;
 

@@ -1,7 +1,6 @@
 //! Watches and polls the predecessor of a waiting claim.
 
-use lockkit_core::support::Watched;
-use lockkit_core::{Attempt, Mode};
+use lockkit_core::{Attempt, Mode, Watched};
 use zookeeper_client::Error as ZkError;
 
 use super::{ZkContender, busy};

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use lockkit_core::support::{Deadline, Mutex};
-use lockkit_core::{Error, Result};
+use lockkit_core::support::Mutex;
+use lockkit_core::{Deadline, Error, Result};
 use tokio::sync::watch;
 
 use super::path_quota::{PathQuota, Reservation};

@@ -23,7 +23,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use self::queue::{Member, Queue};
-pub use self::renewal::{RenewBatch, RenewalBatcher};
+pub use self::renewal::{RenewBatch, RenewalBatcher, RenewalOps};
 use super::{BackendError, Deadline};
 use crate::runtime::until_taken_over;
 use crate::types::Key;

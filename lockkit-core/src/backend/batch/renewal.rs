@@ -8,20 +8,22 @@ use async_trait::async_trait;
 
 use super::{Batch, BatchCounter, BatchKind, Batched, BatchedBy, Batcher};
 use crate::backend::{BackendError, Deadline, Lease, Outcome, Renewal};
+use crate::machine::admission::Priority;
 use crate::machine::timing::TICK;
 use crate::types::{Error, Result};
 
+const DEFAULT_MAX_CLAIMS: usize = 256;
+
 /// A store that can renew several claims with one request. See [`RenewalBatcher`].
-#[async_trait]
-pub trait RenewBatch: Send + Sync + 'static {
+pub trait RenewalOps: Send + Sync + 'static {
     /// Identifies one claim in a batch, for example by its key and claim token.
     type Item: Send + 'static;
 
     /// The maximum number of claims in one request.
-    const MAX_LEN: usize = 256;
+    const MAX_CLAIMS: usize = DEFAULT_MAX_CLAIMS;
 
     /// Extends the leases of `items` to `ttl`, under the same contract as
-    /// [`Contender::renew`](crate::Contender::renew), and returns one entry per item, in order.
+    /// [`ClaimOps::renew`](crate::ClaimOps::renew), and returns one entry per item, in order.
     ///
     /// `None` means that the claim was not confirmed, for whatever reason. It is then renewed
     /// individually, so this request may skip claims that would block it.
@@ -31,7 +33,25 @@ pub trait RenewBatch: Send + Sync + 'static {
     /// individually.
     ///
     /// # Cancel safety
-    /// The call runs to completion, and must return within about `timeout`.
+    /// The call runs to completion, and must return by about `deadline`.
+    fn renew_all<'a>(
+        &'a self,
+        items: &'a [Self::Item],
+        ttl: Duration,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<Vec<Option<Lease>>>> + Send;
+}
+
+/// A form of [`RenewalOps`] that takes a timeout. Prefer `RenewalOps`, whose contract applies.
+#[async_trait]
+pub trait RenewBatch: Send + Sync + 'static {
+    /// See [`RenewalOps::Item`].
+    type Item: Send + 'static;
+
+    /// See [`RenewalOps::MAX_CLAIMS`].
+    const MAX_LEN: usize = DEFAULT_MAX_CLAIMS;
+
+    /// See [`RenewalOps::renew_all`].
     async fn renew_batch(
         &self,
         items: &[Self::Item],
@@ -40,27 +60,64 @@ pub trait RenewBatch: Send + Sync + 'static {
     ) -> Result<Vec<Option<Lease>>>;
 }
 
-/// Combines concurrent renewals that have the same TTL into calls to [`RenewBatch`].
-///
-/// A backend keeps one per client and calls [`renew`](Self::renew) from
-/// [`Contender::renew`](crate::Contender::renew). A batch can only confirm a claim: the individual
-/// renewal alone decides that a claim is gone.
-pub struct RenewalBatcher<S: RenewBatch>(Arc<Batcher<Renewals<S>>>);
+impl<S: RenewBatch> RenewalOps for S {
+    type Item = S::Item;
 
-impl<S: RenewBatch> RenewalBatcher<S> {
+    const MAX_CLAIMS: usize = S::MAX_LEN;
+
+    fn renew_all<'a>(
+        &'a self,
+        items: &'a [S::Item],
+        ttl: Duration,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<Vec<Option<Lease>>>> + Send {
+        self.renew_batch(items, ttl, deadline.timeout().max(TICK))
+    }
+}
+
+/// Combines concurrent renewals that have the same TTL into calls to [`RenewalOps`].
+///
+/// A backend keeps one per client and calls [`renew_by`](Self::renew_by) from
+/// [`ClaimOps::renew`](crate::ClaimOps::renew). A batch can only confirm a claim: the individual
+/// renewal alone decides that a claim is gone.
+pub struct RenewalBatcher<S: RenewalOps>(Arc<Batcher<Renewals<S>>>);
+
+impl<S: RenewalOps> RenewalBatcher<S> {
     /// Creates a batcher. It starts no task until a renewal is due.
     pub fn new(store: S) -> Self {
         Self(Batcher::new(Renewals(store), BatchCounter::default()))
     }
 
     /// Renews `item` as part of a batch. If no other renewal is due, or the batch does not confirm
-    /// the claim, calls `individually` with the rest of `timeout`.
+    /// the claim, calls `individually`.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if the batch fails or times out, or the error of `individually`.
     ///
     /// # Cancel safety
     /// If this call is cancelled, the batch may still renew the claim.
+    pub async fn renew_by<F: Future<Output = Result<Renewal>>>(
+        &self,
+        item: S::Item,
+        ttl: Duration,
+        deadline: Deadline,
+        individually: impl FnOnce() -> F,
+    ) -> Result<Renewal> {
+        // Shared claims and permits of one key can be renewed together.
+        match deadline.limit(self.0.submit(BatchKind::Renew(ttl), None, item, deadline)).await {
+            Ok(Batched::Confirmed(lease)) => Ok(Renewal::Extended(lease)),
+            // Boxed to keep the futures of batched renewals small.
+            Ok(Batched::Unsettled) => Box::pin(individually()).await,
+            Ok(Batched::Unknown(cause)) => Err(cause.context("a batch of renewals failed").into()),
+            Err(_) => Err(Error::unavailable(format!(
+                "a batch of renewals timed out: no response within {:.1?}",
+                deadline.timeout()
+            ))),
+        }
+    }
+
+    /// Like [`renew_by`](Self::renew_by), which describes the errors and cancel safety. It passes the
+    /// rest of `timeout` to `individually`.
     pub async fn renew<F: Future<Output = Result<Renewal>>>(
         &self,
         item: S::Item,
@@ -68,29 +125,20 @@ impl<S: RenewBatch> RenewalBatcher<S> {
         timeout: Duration,
         individually: impl FnOnce(Duration) -> F,
     ) -> Result<Renewal> {
-        let deadline = Deadline::new(timeout, timeout);
-        // Shared claims and permits of one key can be renewed together.
-        match deadline.limit(self.0.submit(BatchKind::Renew(ttl), None, item, deadline)).await {
-            Ok(Batched::Confirmed(lease)) => Ok(Renewal::Extended(lease)),
-            // Boxed to keep the futures of batched renewals small.
-            Ok(Batched::Unsettled) => Box::pin(individually(deadline.remaining().max(TICK))).await,
-            Ok(Batched::Unknown(cause)) => Err(cause.context("a batch of renewals failed").into()),
-            Err(_) => Err(Error::unavailable(format!(
-                "a batch of renewals timed out: no response within {timeout:.1?}"
-            ))),
-        }
+        let deadline = Deadline::new(timeout, timeout).with_priority(Priority::Renewal);
+        self.renew_by(item, ttl, deadline, || individually(deadline.remaining().max(TICK))).await
     }
 }
 
-/// Adapts a [`RenewBatch`] to the batcher.
+/// Adapts [`RenewalOps`] to the batcher.
 struct Renewals<S>(S);
 
-impl<S: RenewBatch> Batch for Renewals<S> {
+impl<S: RenewalOps> Batch for Renewals<S> {
     type Item = S::Item;
     type Confirmation = Lease;
     type Code = ();
 
-    const MAX_LEN: usize = S::MAX_LEN;
+    const MAX_LEN: usize = S::MAX_CLAIMS;
     /// The engine aligns renewal times, and the watchdog thread starts them in bursts.
     const GATHER_FOR: Duration = Duration::from_millis(1);
 
@@ -105,7 +153,7 @@ impl<S: RenewBatch> Batch for Renewals<S> {
         if let BatchKind::Renew(ttl) = kind
             && count > 1
         {
-            match self.0.renew_batch(&items, ttl, deadline.remaining().max(TICK)).await {
+            match self.0.renew_all(&items, ttl, deadline.for_batch()).await {
                 Ok(confirmed) if confirmed.len() == count => leases = confirmed,
                 Err(error) if error.is_retryable() => {
                     return Err(BackendError::from_error(&error, Outcome::Unknown));
@@ -120,7 +168,7 @@ impl<S: RenewBatch> Batch for Renewals<S> {
     }
 }
 
-impl<S: RenewBatch> fmt::Debug for RenewalBatcher<S> {
+impl<S: RenewalOps> fmt::Debug for RenewalBatcher<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RenewalBatcher").finish_non_exhaustive()
     }

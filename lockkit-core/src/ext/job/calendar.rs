@@ -146,7 +146,6 @@ impl JobRun {
 ///
 /// # Cancel safety
 /// Cancel-safe.
-#[doc(hidden)]
 pub async fn latest_occurrence(
     lock: &dyn DistributedLock,
     key: &Key,

@@ -218,7 +218,6 @@ fn oldest_due(timetable: &dyn Timetable, record: &Record, now: u64) -> Option<u6
 ///
 /// # Cancel safety
 /// Cancel-safe.
-#[doc(hidden)]
 pub async fn job_status(lock: &dyn DistributedLock, key: &Key) -> Result<Option<JobStatus>> {
     let Ok(names) = RecordNames::new(key) else { return Ok(None) };
     let (status, record) = read(lock, &names.with_started(), None).await?;

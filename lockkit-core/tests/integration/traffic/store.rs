@@ -5,11 +5,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::Watched;
 use lockkit_core::testing::{TestLock, core_on_clock_of, now};
 use lockkit_core::{
     Attempt, Bell, Capabilities, Claim, Contender, Core, DistributedLock, Holder, Key, Lease, Mode,
-    Released, Renewal, Result, Settings, Stage, Token, Wake,
+    Released, Renewal, Result, Settings, Stage, Token, Wake, Watched,
 };
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, sleep_until};

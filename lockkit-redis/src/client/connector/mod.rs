@@ -10,10 +10,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use lockkit_core::support::{Deadline, ErrorClass, Liveness, Outcome, race, rounded};
-use lockkit_core::tls::{Tls, install_provider};
+use lockkit_core::internal::tls::{Tls, install_provider};
+use lockkit_core::internal::{Liveness, rounded};
+use lockkit_core::support::{ErrorClass, Outcome, race};
 use lockkit_core::url::Address;
-use lockkit_core::{Core, on_lock_thread};
+use lockkit_core::{Core, Deadline, on_lock_thread};
 use redis::aio::{MultiplexedConnection, PubSub};
 use redis::{
     AsyncConnectionConfig, ConnectionAddr, ErrorKind, ProtocolVersion, PushInfo,

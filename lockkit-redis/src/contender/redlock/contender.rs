@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{Deadline, Outcome, Watched};
+use lockkit_core::support::Outcome;
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result,
-    Resumption, Stage, Token, Wake,
+    Attempt, BootInstant, Claim, Contender, Deadline, Error, Lease, Mode, Released, Renewal,
+    Result, Resumption, Stage, Token, Wake, Watched,
 };
 use tokio::sync::watch;
 use tokio::time::sleep;

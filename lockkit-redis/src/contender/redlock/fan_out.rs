@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::Arc;
 
-use lockkit_core::support::Deadline;
+use lockkit_core::Deadline;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 

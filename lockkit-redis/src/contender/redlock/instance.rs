@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lockkit_core::support::{Deadline, Mutex, Outcome};
+use lockkit_core::support::{Mutex, Outcome};
 use lockkit_core::url::Address;
-use lockkit_core::{BootInstant, Core};
+use lockkit_core::{BootInstant, Core, Deadline};
 use tokio::sync::{SetOnce, watch};
 
 use super::cleanup::Cleanup;

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use lockkit_core::BootInstant;
-use lockkit_core::support::{Deadline, Mutex, jitter};
+use lockkit_core::support::{Mutex, jitter};
+use lockkit_core::{BootInstant, Deadline};
 use tokio::sync::{Notify, watch};
 
 use super::cleanup::Cleanup;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{Deadline, Outcome, RenewBatch};
-use lockkit_core::{BootInstant, Core, Lease, Result};
+use lockkit_core::support::{Outcome, RenewBatch};
+use lockkit_core::{BootInstant, Core, Deadline, Lease, Result};
 
 use super::fan_out::{FanOut, majority};
 use super::instance::Instance;

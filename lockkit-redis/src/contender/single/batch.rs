@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use lockkit_core::support::{
-    Batch, BatchCounter, BatchKind, Batched, BatchedBy, Batcher, CallerRuntime, Deadline, Outcome,
-    Pending,
+use lockkit_core::internal::{
+    Batch, BatchCounter, BatchKind, Batched, BatchedBy, Batcher, Pending,
 };
-use lockkit_core::{BootInstant, PerRuntime};
+use lockkit_core::support::{CallerRuntime, Outcome};
+use lockkit_core::{BootInstant, Deadline, PerRuntime};
 use redis::Value;
 
 use crate::client::Client;

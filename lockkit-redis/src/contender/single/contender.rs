@@ -13,12 +13,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{
-    BatchKind, Batched, BatchedBy, CallerRuntime, Deadline, Outcome, Pending, Watched,
-};
+use lockkit_core::internal::{BatchKind, Batched, BatchedBy, Pending};
+use lockkit_core::support::{CallerRuntime, Outcome};
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Error, Holder, Lease, Mode, Released, Renewal, Result,
-    Resumption, Stage, Token, Wake,
+    Attempt, BootInstant, Claim, Contender, Deadline, Error, Holder, Lease, Mode, Released,
+    Renewal, Result, Resumption, Stage, Token, Wake, Watched,
 };
 use redis::Value;
 

@@ -9,7 +9,7 @@ mod postgres;
 pub(crate) mod privileges;
 mod standby_names;
 
-use lockkit_core::support::{Check, Finding, Level, Status};
+use lockkit_core::internal::{Check, Finding, Level, Status};
 use lockkit_core::{Core, Result};
 
 use self::identity::Identity;

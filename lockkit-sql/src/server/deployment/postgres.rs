@@ -1,6 +1,6 @@
 //! The checks for PostgreSQL. They need no privileges beyond the defaults.
 
-use lockkit_core::support::{Check, Finding};
+use lockkit_core::internal::{Check, Finding};
 
 use super::identity::Identity;
 use super::standby_names::StandbyNames;

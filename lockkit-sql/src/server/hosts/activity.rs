@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use lockkit_core::support::{Deadline, Liveness, Outcome, step_by_step};
-use lockkit_core::{BootInstant, until_taken_over};
+use lockkit_core::internal::{Liveness, step_by_step};
+use lockkit_core::support::Outcome;
+use lockkit_core::{BootInstant, Deadline, until_taken_over};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::support::{MAX_FILE_MIB, Mutex, read_file};
+use lockkit_core::internal::{MAX_FILE_MIB, read_file};
+use lockkit_core::support::Mutex;
 use lockkit_core::url::{TlsCache, TlsFiles};
 use lockkit_core::{Core, Result};
 use sqlx::postgres::PgConnectOptions;

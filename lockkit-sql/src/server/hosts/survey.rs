@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkit_core::support::Finding;
+use lockkit_core::internal::Finding;
 use lockkit_core::{Core, Result};
 use tokio::sync::OnceCell;
 

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use lockkit_core::BootInstant;
-use lockkit_core::support::{Outcome, Priority};
+use lockkit_core::support::Outcome;
+use lockkit_core::{BootInstant, Priority};
 use tokio::time::timeout;
 
 use super::state::{Condition, Idle};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use lockkit_core::support::{Deadline, Priority};
+use lockkit_core::{Deadline, Priority};
 
 use super::{Shared, idle, spawn};
 use crate::server::driver::connection::{Connection, QueryResult, Request};

@@ -9,8 +9,8 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 
 use futures_util::future::{Either, select};
-use lockkit_core::BootInstant;
-use lockkit_core::support::{Deadline, Outcome};
+use lockkit_core::support::Outcome;
+use lockkit_core::{BootInstant, Deadline};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::sleep;
 

@@ -19,8 +19,8 @@ mod state;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use lockkit_core::BootInstant;
-use lockkit_core::support::{Deadline, Mutex, Outcome};
+use lockkit_core::support::{Mutex, Outcome};
+use lockkit_core::{BootInstant, Deadline};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;

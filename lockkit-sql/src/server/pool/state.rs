@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use lockkit_core::BootInstant;
-use lockkit_core::support::{Priority, Rank, RequestQueue};
+use lockkit_core::internal::{Rank, RequestQueue};
+use lockkit_core::{BootInstant, Priority};
 
 /// Firewalls and NAT gateways silently drop connections that stay idle for too long.
 const MAX_IDLE: Duration = Duration::from_secs(240);

@@ -10,8 +10,9 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use lockkit_core::support::{Deadline, Priority};
-use lockkit_core::{Claim, Contender, Error, Holder, Key, Result, Stage, Which};
+use lockkit_core::{
+    Claim, Contender, Deadline, Error, Holder, Key, Priority, Result, Stage, Which,
+};
 
 /// The deadline of an attempt's read. That of a waiter usually finds the key still busy.
 fn for_read(stage: Stage, deadline: Deadline) -> Deadline {

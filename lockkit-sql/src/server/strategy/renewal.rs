@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{Deadline, Outcome, Priority, RenewBatch};
-use lockkit_core::{Lease, Result};
+use lockkit_core::support::{Outcome, RenewBatch};
+use lockkit_core::{Deadline, Lease, Priority, Result};
 
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;

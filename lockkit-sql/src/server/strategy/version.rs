@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{Deadline, Priority, RenewalBatcher, Watched};
+use lockkit_core::support::RenewalBatcher;
 use lockkit_core::{
-    Attempt, Claim, Contender, Holder, Key, Lease, Released, Renewal, Result, Resumption, Stage,
-    Token, Wake, Which,
+    Attempt, Claim, Contender, Deadline, Holder, Key, Lease, Priority, Released, Renewal, Result,
+    Resumption, Stage, Token, Wake, Watched, Which,
 };
 
 use super::outcome::OutcomeTracker;

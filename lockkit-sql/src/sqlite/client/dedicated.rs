@@ -7,7 +7,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use lockkit_core::support::{jitter, rounded};
+use lockkit_core::internal::rounded;
+use lockkit_core::support::jitter;
 use lockkit_core::{Error, Result};
 use sqlx::query::Query;
 use sqlx::sqlite::{Sqlite, SqliteArguments, SqliteQueryResult, SqliteRow};

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{RenewBatch, RenewalBatcher, rounded};
+use lockkit_core::internal::rounded;
+use lockkit_core::support::{RenewBatch, RenewalBatcher};
 use lockkit_core::{Error, Lease, Result};
 
 use crate::sqlite::client::Client;

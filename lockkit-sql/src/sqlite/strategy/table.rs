@@ -7,10 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use lockkit_core::support::Watched;
 use lockkit_core::{
     Attempt, BootInstant, Claim, Contender, Lease, Mode, Released, Renewal, Result, Resumption,
-    Stage, Token, Wake,
+    Stage, Token, Wake, Watched,
 };
 use sqlx::Row;
 use sqlx::sqlite::SqliteRow;

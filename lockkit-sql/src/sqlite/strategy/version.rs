@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use lockkit_core::support::Watched;
 use lockkit_core::{
     Attempt, Claim, Contender, Lease, Released, Renewal, Result, Resumption, Stage, Token, Wake,
+    Watched,
 };
 use sqlx::Row;
 

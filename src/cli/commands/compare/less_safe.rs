@@ -6,7 +6,7 @@
 //! Gaps, recovery times, errors and the order of notifications are such results, so they are not
 //! compared.
 
-use lockkit_core::support::Check;
+use lockkit_core::internal::Check;
 
 use super::deployment::{Deployment, Failure, Warning};
 use super::fault_report::{Outcome, Trial};

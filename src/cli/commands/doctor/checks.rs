@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::{Error, Guard, LockExt, Request};
-use lockkit_core::support::{Check, Finding, Status};
+use lockkit_core::internal::{Check, Finding, Status};
 use tokio::time::sleep;
 
 use super::{Examination, members, servers};

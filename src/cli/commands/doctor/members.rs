@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::backend::url::Authority;
 use crate::migration::url::stores;
-use lockkit_core::support::{Check, Finding, Status};
+use lockkit_core::internal::{Check, Finding, Status};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;

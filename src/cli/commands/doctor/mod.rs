@@ -8,7 +8,7 @@ mod verdict;
 
 use std::fmt;
 
-use lockkit_core::support::{Check, Consequence, Finding, Status};
+use lockkit_core::internal::{Check, Consequence, Finding, Status};
 use serde::Serialize;
 
 use self::args::DoctorArgs;

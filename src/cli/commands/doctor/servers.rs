@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{Error, Reading, Server};
-use lockkit_core::support::{Check, Finding, Status};
+use lockkit_core::internal::{Check, Finding, Status};
 
 use crate::cli::store::LockClient;
 

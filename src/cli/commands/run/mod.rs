@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use crate::{Guard, Key, LockExt, LossReason};
 use humantime::format_duration;
-use lockkit_core::support::{Check, rounded};
+use lockkit_core::internal::{Check, rounded};
 use rustix::process::Signal;
 
 use self::acquire::Acquired;

@@ -5,8 +5,7 @@
 //! checks that the server is not read-only, and also commits a write if commits may depend on a
 //! replica. With `fences=false` it has nothing to write to, which the capabilities declare.
 
-use lockkit_core::support::Deadline;
-use lockkit_core::{BootInstant, Claim, Error, Result};
+use lockkit_core::{BootInstant, Claim, Deadline, Error, Result};
 
 use super::SessionStrategy;
 use super::connection::Session;

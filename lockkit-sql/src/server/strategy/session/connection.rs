@@ -5,8 +5,8 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use lockkit_core::BootInstant;
-use lockkit_core::support::{Deadline, Outcome};
+use lockkit_core::support::Outcome;
+use lockkit_core::{BootInstant, Deadline};
 
 use super::statements::batch::{StatementBatch, SuccessCondition};
 use crate::server::driver::confirmation::ConfirmedRequest;

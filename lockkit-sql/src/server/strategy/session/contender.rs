@@ -5,10 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use lockkit_core::support::{Deadline, Priority};
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result, Stage,
-    Wake,
+    Attempt, BootInstant, Claim, Contender, Deadline, Error, Lease, Mode, Priority, Released,
+    Renewal, Result, Stage, Wake,
 };
 
 use super::connection::{Session, SessionResponse};

@@ -26,8 +26,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::join;
-use lockkit_core::support::{Deadline, rejected};
-use lockkit_core::{BootInstant, Claim, Contender, Error, Mode, Result};
+use lockkit_core::support::rejected;
+use lockkit_core::{BootInstant, Claim, Contender, Deadline, Error, Mode, Result};
 
 use self::connection::{Session, SessionResponse};
 use self::contender::SessionContender;

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use lockkit_core::support::{Deadline, jitter, step_by_step};
-use lockkit_core::{Bell, Claim, Error, Mode, Result, Wake};
+use lockkit_core::internal::step_by_step;
+use lockkit_core::support::jitter;
+use lockkit_core::{Bell, Claim, Deadline, Error, Mode, Result, Wake};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 

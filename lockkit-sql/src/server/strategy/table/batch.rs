@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use lockkit_core::BootInstant;
-use lockkit_core::support::{Batch, BatchKind, Batched, BatchedBy, Deadline, Outcome};
+use lockkit_core::internal::{Batch, BatchKind, Batched, BatchedBy};
+use lockkit_core::support::Outcome;
+use lockkit_core::{BootInstant, Deadline};
 
 use crate::common::table::TableName;
 use crate::server::client::{Client, Response};

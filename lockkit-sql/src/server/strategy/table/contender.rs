@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{BatchKind, Batched, Deadline, Outcome, Pending, Priority, Watched};
+use lockkit_core::internal::{BatchKind, Batched, Pending};
+use lockkit_core::support::Outcome;
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Error, Lease, Mode, Released, Renewal, Result,
-    Resumption, Stage, Token, Wake,
+    Attempt, BootInstant, Claim, Contender, Deadline, Error, Lease, Mode, Priority, Released,
+    Renewal, Result, Resumption, Stage, Token, Wake, Watched,
 };
 
 use super::TableStrategy;

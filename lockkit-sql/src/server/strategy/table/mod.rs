@@ -15,8 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use lockkit_core::support::{Batcher, Deadline, Priority, RenewalBatcher};
-use lockkit_core::{Claim, Contender, Holder, Key, Result, Wake, Which};
+use lockkit_core::internal::Batcher;
+use lockkit_core::support::RenewalBatcher;
+use lockkit_core::{Claim, Contender, Deadline, Holder, Key, Priority, Result, Wake, Which};
 
 use self::batch::ExclusiveBatch;
 use self::contender::TableContender;

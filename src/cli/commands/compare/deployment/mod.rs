@@ -4,7 +4,7 @@
 
 mod redact;
 
-use lockkit_core::support::{Check, Finding, Status};
+use lockkit_core::internal::{Check, Finding, Status};
 use serde::{Deserialize, Serialize};
 
 use self::redact::Redactor;

@@ -1,0 +1,133 @@
+//! The per-claim operations that a backend implements.
+
+use std::fmt::Debug;
+use std::future::ready;
+use std::time::Duration;
+
+use super::adapter::ClaimAdapter;
+use crate::backend::{
+    Attempt, Claim, Contender, Deadline, Renewal, Resumption, Watched, cannot_resume,
+};
+#[cfg(doc)]
+use crate::types::Error;
+use crate::types::{Released, Result, Stage, Token};
+
+/// The backend operations for one [`Claim`]: attempt, renew and release.
+///
+/// Implement the methods as `async fn`, and return [`into_contender`](Self::into_contender) from
+/// [`DistributedLock::contend`](crate::DistributedLock::contend).
+///
+/// # Contract for implementers
+/// - The engine calls one method at a time.
+/// - Futures are polled and dropped in the context of the background runtime, on any thread. The
+///   contender is also dropped in that context.
+/// - A request without a response may have taken effect, or may still do so. Every method must be
+///   correct in either case.
+/// - `deadline` allows all the time in which a response is useful, if the backend has called
+///   [`Core::set_hedged`](crate::Core::set_hedged). Otherwise it allows the claim's `op_timeout`. That
+///   can grow to TTL/6 after a slow call, or if the caller allows only one attempt.
+///
+/// # Errors
+/// - Return [`Error::Unavailable`] when `deadline` passes.
+/// - Do not return `Unavailable` for errors that a retry cannot fix, such as missing permissions, a
+///   wrong schema or an incompatible mode on the key.
+/// - A busy key is not an error.
+///
+/// # Cancel safety
+/// The engine runs each call to completion unless it overruns `deadline` by more than a grace
+/// period. It treats a cancelled call as a request with an unknown outcome.
+pub trait ClaimOps: Debug + Send + Sized + 'static {
+    /// Returns the claim that was passed to [`contend`](crate::DistributedLock::contend).
+    fn claim(&self) -> &Claim;
+
+    /// Tries to acquire the lock. The store must decide atomically.
+    ///
+    /// Must be idempotent per claim token: if an earlier attempt took effect, this call finds the
+    /// claim and resets its TTL in the same atomic step.
+    fn attempt(
+        &mut self,
+        stage: Stage,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<Attempt>> + Send;
+
+    /// Extends the lease and verifies that the store still has the claim.
+    ///
+    /// Must return [`Renewal::Gone`] for a missing claim instead of recreating it. To combine the
+    /// renewals of many claims, use a [`RenewalBatcher`](crate::support::RenewalBatcher).
+    fn renew(&mut self, deadline: Deadline) -> impl Future<Output = Result<Renewal>> + Send;
+
+    /// Deletes the claim, its queue entry and any related data from the store.
+    ///
+    /// Must be idempotent, must compare the claim token, and must work whether the claim is unsent,
+    /// waiting, held, [lingering](Self::linger) or already gone.
+    fn release(&mut self, deadline: Deadline) -> impl Future<Output = Result<Released>> + Send;
+
+    /// Returns how long an abandoned request may still take effect. For that long, the engine
+    /// repeats the release to undo late requests.
+    ///
+    /// The default is limited only by the lease, which is correct for any store reached over a
+    /// network.
+    fn late_effects(&self) -> Duration {
+        Duration::MAX
+    }
+
+    /// Makes the claim expire exactly `remaining` from now, even if this process exits. The engine
+    /// calls this instead of `release` to implement `min_hold` and `detach`.
+    ///
+    /// Returns `None`, the default, if the store's leases cannot outlive the process.
+    fn linger(
+        &mut self,
+        remaining: Duration,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<Option<Released>>> + Send {
+        let _ = (remaining, deadline);
+        ready(Ok(None))
+    }
+
+    /// Returns the token under which each store has the held claim, for the ticket of a
+    /// [detached](crate::Guard::detach) lock. The default, an empty list, stands for [`Claim::token`].
+    ///
+    /// After a [`linger`](Self::linger) that no other client could [resume](Self::resume), return
+    /// [`Token::UNRESUMABLE`], so that a detach fails instead of returning a useless ticket.
+    fn stored_tokens(&self) -> Vec<Token> {
+        Vec::new()
+    }
+
+    /// Takes over a detached claim. The engine calls this instead of `attempt`, with the
+    /// [`stored_tokens`](Self::stored_tokens) of that claim. A backend with the
+    /// [`detach`](crate::Capabilities::detach) capability must implement this method and
+    /// [`linger`](Self::linger).
+    ///
+    /// If that claim holds the key, one atomic step must replace its token with this claim's and
+    /// reset its TTL. The fencing token stays the same, and no request with the old token may have
+    /// an effect afterwards. Like `attempt`, this must be idempotent, but it never creates a claim.
+    /// A backend may refuse a claim that is not lingering.
+    fn resume(
+        &mut self,
+        from: &[Token],
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<Resumption>> + Send {
+        let _ = (from, deadline);
+        ready(Err(cannot_resume()))
+    }
+
+    /// Reads whether an exclusive claim would be refused, and subscribes to the key's release. It must
+    /// store nothing that could block another claim. The engine calls no other method of a contender
+    /// that it uses to watch a key.
+    ///
+    /// It lets the waiters of a [pool](crate::LockExt::any) share one request per key. With the
+    /// default, [`Watched::Unknown`], each of them tries every key in turn.
+    fn watch(&mut self, deadline: Deadline) -> impl Future<Output = Result<Watched>> + Send {
+        let _ = deadline;
+        ready(Ok(Watched::Unknown))
+    }
+
+    /// Announces that the next attempt of a waiter should find the key free, usually because this
+    /// client is releasing it. A backend whose waiters read before they write can skip that read.
+    fn expect_grant(&mut self) {}
+
+    /// Converts to the trait object that the engine calls.
+    fn into_contender(self) -> Box<dyn Contender> {
+        Box::new(ClaimAdapter(self))
+    }
+}

@@ -1,0 +1,16 @@
+//! What only lockkit's own crates need. It is not part of the public API.
+
+pub use crate::api::{Hint, record_fence_offset, schedule_offset_check};
+pub use crate::backend::{
+    Batch, BatchCounter, BatchKind, Batched, BatchedBy, Batcher, ConnectionSlot, Liveness, Pending,
+    step_by_step,
+};
+pub use crate::driver::QueuedRequest;
+#[cfg(feature = "schedule")]
+pub use crate::ext::job::calendar::latest_occurrence;
+pub use crate::ext::job::status::job_status;
+pub use crate::machine::admission::{Rank, RequestQueue};
+#[cfg(feature = "tls")]
+pub use crate::tls;
+pub use crate::types::{Check, Consequence, Finding, Level, Status};
+pub use crate::util::{MAX_FILE_MIB, check_file_size, fnv1a, read_file, read_in_order, rounded};
