@@ -2,14 +2,13 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use lockkit_core::support::read_watermarks;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
-    Admin, Bare, Claim, Contender, Core, Cursor, DistributedLock, Error, Holder, Key, Member, Page,
-    Result, Server, Settings, Which,
+    Admin, AdminOps, Bare, Claim, ClaimOps, Contender, Core, DistributedLock, Key, Result, Settings,
 };
 
 use crate::client::connector::Connector;
@@ -41,23 +40,7 @@ use crate::format::namespace::Namespace;
 /// - If a key is deleted manually, its holder is notified within TTL/3.
 #[derive(Clone)]
 pub struct RedisLock {
-    backend: Backend,
-}
-
-#[derive(Clone)]
-enum Backend {
-    Single(Arc<SinglePrimaryBackend>),
-    Redlock(Arc<RedlockBackend>),
-}
-
-/// Awaits a method that both variants of [`Backend`] have.
-macro_rules! dispatch {
-    ($backend:ident.$method:ident($($argument:expr),*)) => {
-        match $backend {
-            Backend::Single(single) => single.$method($($argument),*).await,
-            Backend::Redlock(redlock) => redlock.$method($($argument),*).await,
-        }
-    };
+    backend: Arc<dyn Backend>,
 }
 
 impl RedisLock {
@@ -74,7 +57,7 @@ impl RedisLock {
     /// common ones of redis-py, Celery, go-redis, ioredis and Lettuce.
     ///
     /// # Errors
-    /// [`Error::Configuration`] if the hosts or parameters are
+    /// [`Error::Configuration`](lockkit_core::Error::Configuration) if the hosts or parameters are
     /// invalid, or if a TLS file or password file cannot be read.
     pub fn from_url(url: &ConnectUrl) -> Result<Self> {
         Self::new(config::parse_url(url)?)
@@ -102,7 +85,7 @@ impl RedisLock {
     /// `CryptoProvider`. The first connection installs a provider if there is none.
     ///
     /// # Errors
-    /// [`Error::Configuration`] if the prefix contains a brace
+    /// [`Error::Configuration`](lockkit_core::Error::Configuration) if the prefix contains a brace
     /// or is too long.
     pub fn from_client(
         client: &redis::Client,
@@ -134,11 +117,11 @@ impl RedisLock {
             }
             Servers::Redlock(addresses) => {
                 let redlock = RedlockBackend::new(core, &addresses, &connector, namespace);
-                return Ok(Self { backend: Backend::Redlock(Arc::new(redlock)) });
+                return Ok(Self { backend: Arc::new(redlock) });
             }
         };
         let single = SinglePrimaryBackend::new(core, topology, connector, namespace, options);
-        Ok(Self { backend: Backend::Single(Arc::new(single)) })
+        Ok(Self { backend: Arc::new(single) })
     }
 }
 
@@ -153,34 +136,19 @@ impl fmt::Debug for RedisLock {
 #[async_trait]
 impl DistributedLock for RedisLock {
     fn core(&self) -> &Core {
-        match &self.backend {
-            Backend::Single(single) => &single.core,
-            Backend::Redlock(redlock) => &redlock.core,
-        }
+        self.backend.core()
     }
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
-        match &self.backend {
-            Backend::Single(single) => {
-                single.namespace.warn_if_encoded(&single.core, &claim.key);
-                Box::new(SingleContender::new(Arc::clone(single), claim))
-            }
-            Backend::Redlock(redlock) => {
-                redlock.namespace.warn_if_encoded(&redlock.core, &claim.key);
-                Box::new(RedlockContender::new(Arc::clone(redlock), claim))
-            }
-        }
+        Arc::clone(&self.backend).contend(claim)
     }
 
     fn admin(&self) -> Option<Arc<dyn Admin>> {
-        Some(Arc::new(self.backend.clone()))
+        Some(Arc::clone(&self.backend).admin(self.core()))
     }
 
     fn bare(&self, key: Key) -> Bare {
-        match &self.backend {
-            Backend::Single(single) => single.baseline(&key),
-            Backend::Redlock(redlock) => redlock.baseline(&key),
-        }
+        self.backend.bare(&key)
     }
 
     async fn watermarks(&self, names: &[Key]) -> Result<Vec<u64>> {
@@ -188,63 +156,62 @@ impl DistributedLock for RedisLock {
     }
 
     async fn disconnect(&self) {
-        match &self.backend {
-            Backend::Single(single) => single.client.close(),
-            Backend::Redlock(redlock) => redlock.close().await,
-        }
+        self.backend.disconnect().await;
     }
 }
 
-#[async_trait]
-impl Admin for Backend {
-    async fn ping(&self, timeout: Duration) -> Result<()> {
-        dispatch!(self.ping(timeout))
+/// A deployment. With an enum, the compiler would prove that all of the client's state is `Sync` for
+/// each `async_trait` method that holds a [`RedisLock`], also in applications.
+trait Backend: Send + Sync {
+    fn core(&self) -> &Core;
+    fn contend(self: Arc<Self>, claim: Claim) -> Box<dyn Contender>;
+    fn admin(self: Arc<Self>, core: &Core) -> Arc<dyn Admin>;
+    fn bare(&self, key: &Key) -> Bare;
+    fn disconnect(&self) -> BoxFuture<'_, ()>;
+}
+
+impl Backend for SinglePrimaryBackend {
+    fn core(&self) -> &Core {
+        &self.core
     }
 
-    async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
-        dispatch!(self.inspect(key, timeout))
+    fn contend(self: Arc<Self>, claim: Claim) -> Box<dyn Contender> {
+        self.namespace.warn_if_encoded(&self.core, &claim.key);
+        SingleContender::new(self, claim).into_contender()
     }
 
-    async fn list(&self, prefix: &str, from: Option<&Cursor>, _: Duration) -> Result<Page> {
-        dispatch!(self.list(prefix, from))
+    fn admin(self: Arc<Self>, core: &Core) -> Arc<dyn Admin> {
+        self.into_admin(core)
     }
 
-    async fn servers(&self, _: Duration) -> Result<Vec<Server>> {
-        dispatch!(self.servers())
+    fn bare(&self, key: &Key) -> Bare {
+        self.baseline(key)
     }
 
-    async fn members(&self, _: Duration) -> Result<Vec<Member>> {
-        // Redlock instances are independent, so they have no membership to report.
-        let Self::Single(single) = self else { return Ok(Vec::new()) };
-        Ok(single.client.topology.members().await?)
+    fn disconnect(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async { self.client.close() })
+    }
+}
+
+impl Backend for RedlockBackend {
+    fn core(&self) -> &Core {
+        &self.core
     }
 
-    async fn force_release(&self, key: &Key, which: Which, _: Duration) -> Result<bool> {
-        dispatch!(self.force_release(key, which))
+    fn contend(self: Arc<Self>, claim: Claim) -> Box<dyn Contender> {
+        self.namespace.warn_if_encoded(&self.core, &claim.key);
+        RedlockContender::new(self, claim).into_contender()
     }
 
-    async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
-        dispatch!(self.watermark(name, timeout))
+    fn admin(self: Arc<Self>, core: &Core) -> Arc<dyn Admin> {
+        self.into_admin(core)
     }
 
-    async fn watermarks(&self, names: &[Key], timeout: Duration) -> Result<Vec<u64>> {
-        dispatch!(self.watermarks(names, timeout))
+    fn bare(&self, key: &Key) -> Bare {
+        self.baseline(key)
     }
 
-    async fn raise_watermark(&self, name: &Key, value: u64, timeout: Duration) -> Result<()> {
-        dispatch!(self.raise_watermark(name, value, timeout))
-    }
-
-    async fn remove_watermark(&self, name: &Key, _: Duration) -> Result<bool> {
-        dispatch!(self.remove_watermark(name))
-    }
-
-    async fn list_watermarks(&self, prefix: &str, _: Option<&Cursor>, _: Duration) -> Result<Page> {
-        Ok(Page::new(dispatch!(self.list_watermarks(prefix))?, None))
-    }
-
-    /// Each request has its own timeout, so that scans and quorums can outlast one.
-    fn timeout_error(&self, _: Duration) -> Option<Error> {
-        None
+    fn disconnect(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.close())
     }
 }

@@ -1,29 +1,25 @@
 //! Lists the held keys page by page, with `SCAN`.
 
-use std::time::Duration;
-
-use lockkit_core::{Cursor, Error, Key, Page, Result};
+use lockkit_core::{Cursor, Deadline, Error, Key, Result};
 
 use super::scan::scan_page;
 use crate::client::node::Node;
-use crate::contender::redlock::RedlockBackend;
-use crate::contender::single::SinglePrimaryBackend;
 use crate::error::BackendError;
 use crate::format::namespace::Namespace;
 
 /// The decoded form of a listing's [`Cursor`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Position {
+pub(super) struct Position {
     /// The index of the server being scanned.
-    server: usize,
+    pub(super) server: usize,
     /// The number of servers that have been scanned completely.
-    completed: usize,
+    pub(super) completed: usize,
     /// The current server's `SCAN` cursor. Zero starts a scan.
     scan_cursor: u64,
 }
 
 impl Position {
-    fn parse(from: Option<&Cursor>) -> Result<Self> {
+    pub(super) fn parse(from: Option<&Cursor>) -> Result<Self> {
         let Some(from) = from else { return Ok(Self::default()) };
         let text = std::str::from_utf8(from.as_bytes()).unwrap_or_default();
         let mut numbers = text.split(' ').map(|part| part.parse::<u64>().ok());
@@ -38,12 +34,17 @@ impl Position {
         Ok(Self { server: to_usize(server), completed: to_usize(completed), scan_cursor })
     }
 
-    fn cursor(self) -> Cursor {
+    pub(super) fn cursor(self) -> Cursor {
         Cursor::new(format!("{} {} {}", self.server, self.completed, self.scan_cursor))
     }
 
+    /// The start of the next server, after the current one has failed.
+    pub(super) fn skip_server(self) -> Self {
+        Self { server: self.server + 1, scan_cursor: 0, ..self }
+    }
+
     /// The next position, given the cursor that `SCAN` returned.
-    fn after(self, scan_cursor: u64) -> Self {
+    pub(super) fn after(self, scan_cursor: u64) -> Self {
         match scan_cursor {
             0 => Self {
                 server: self.server.saturating_add(1),
@@ -56,67 +57,20 @@ impl Position {
 }
 
 /// Returns one page of keys and the next `SCAN` cursor, which is zero after the last page.
-async fn scan(
+pub(super) async fn scan(
     node: &Node,
     namespace: &Namespace,
     name_prefix: &str,
     position: Position,
-    timeout: Duration,
+    deadline: Deadline,
 ) -> Result<(Vec<Key>, u64), BackendError> {
     let pattern = namespace.pattern(name_prefix);
-    let (stored, next) = scan_page(node, &pattern, position.scan_cursor, timeout).await?;
+    let (stored, next) = scan_page(node, &pattern, position.scan_cursor, deadline).await?;
     let keys = stored.iter().filter_map(|stored| namespace.name_of(stored));
     let mut keys: Vec<_> = keys.filter(|key| key.as_str().starts_with(name_prefix)).collect();
     keys.sort_unstable();
     keys.dedup();
     Ok((keys, next))
-}
-
-impl SinglePrimaryBackend {
-    pub(crate) async fn list(&self, name_prefix: &str, from: Option<&Cursor>) -> Result<Page> {
-        let position = Position::parse(from)?;
-        let mut nodes = self.client.topology.primaries().await?;
-        // The cursor stores an index, so the order must be the same for every page.
-        nodes.sort_by_cached_key(|node| node.address().to_string());
-        let Some(node) = nodes.get(position.server) else { return Ok(Page::default()) };
-        let scanned =
-            scan(node, &self.namespace, name_prefix, position, self.core.op_timeout()).await;
-        let (keys, scan_cursor) =
-            scanned.inspect_err(|_| self.client.topology.mark_suspect(node))?;
-        let next = position.after(scan_cursor);
-        Ok(Page::new(keys, (next.server < nodes.len()).then(|| next.cursor())))
-    }
-}
-
-impl RedlockBackend {
-    /// Scans just enough instances to intersect every majority, which finds every held key.
-    pub(crate) async fn list(&self, name_prefix: &str, from: Option<&Cursor>) -> Result<Page> {
-        let required = self.instances.len() - self.majority() + 1;
-        let (mut position, mut failed) = (Position::parse(from)?, Vec::new());
-        while let Some(instance) = self.instances.get(position.server) {
-            match scan(
-                &instance.node,
-                &self.namespace,
-                name_prefix,
-                position,
-                self.core.op_timeout(),
-            )
-            .await
-            {
-                Ok((keys, scan_cursor)) => {
-                    let next = position.after(scan_cursor);
-                    return Ok(Page::new(keys, (next.completed < required).then(|| next.cursor())));
-                }
-                Err(error) => failed.push((position.server, error)),
-            }
-            position = Position {
-                server: position.server + 1,
-                completed: position.completed,
-                scan_cursor: 0,
-            };
-        }
-        Err(self.quorum_error(&failed, required))
-    }
 }
 
 #[cfg(test)]

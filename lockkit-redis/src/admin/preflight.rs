@@ -7,16 +7,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join_all};
-use lockkit_core::{Core, Mode, Prefix, Result, Token};
+use futures_util::future::join_all;
+use lockkit_core::{Core, Deadline, Mode, Prefix, Result, Token};
 
-use super::deployment::{self, Usage};
+use crate::client::Client;
+use crate::client::info::Info;
 use crate::client::node::ConnectionRole;
 use crate::client::request::Request;
-use crate::client::{Client, info};
 use crate::config::options::{Layout, RedisOptions};
-use crate::contender::redlock::RedlockBackend;
-use crate::contender::redlock::fan_out::FanOut;
 use crate::contender::redlock::instance::Instance;
 use crate::contender::single::SinglePrimaryBackend;
 use crate::error::{BackendError, BackendErrorExt, Code, most_actionable};
@@ -29,40 +27,18 @@ use crate::format::value::millis;
 const PROBE_TTL: Duration = Duration::from_secs(1);
 
 impl SinglePrimaryBackend {
-    pub(crate) async fn ping(&self, timeout: Duration) -> Result<()> {
-        let primaries = self.client.topology.primaries().await?;
-        if let Some((host, finding)) = self.check_hosts().await {
-            self.core.report(&finding.on(host))?;
-        }
-        let deadline = self.client.deadline(timeout);
-        let fetch_all = |limit| try_join_all(primaries.iter().map(move |n| info::fetch(n, limit)));
-        let (mut infos, access) = tokio::join!(fetch_all(timeout), self.check_access(timeout));
-        // The reply to a command that the server lacks can break the connection that all checks share.
-        if infos.as_ref().is_err_and(BackendError::is_in_doubt) && !deadline.has_passed() {
-            infos = fetch_all(deadline.remaining()).await;
-        }
-        // An unsuitable server explains why its commands fail, so its error comes first.
-        for (node, info) in primaries.iter().zip(infos?) {
-            info::check_supported(&node.address().to_string(), &info)?;
-            for finding in deployment::check_server(&info, self.usage()) {
-                self.core.report(&finding.on(node.address()))?;
-            }
-        }
-        access
-    }
-
-    async fn check_access(&self, timeout: Duration) -> Result<()> {
+    pub(super) async fn check_access(&self, deadline: Deadline) -> Result<()> {
         if self.core.is_read_only() {
-            return self.check_is_primary().await;
+            return self.check_is_primary(deadline).await;
         }
         let RedisOptions { fair, layout, .. } = self.options;
         let features = Features { fair, layout, redisson: self.redisson, owners: true };
-        let scripts = check_scripts(&self.client, &self.namespace.prefix, features, timeout);
-        let (plain, scripts) = tokio::join!(self.check_plain_claim(timeout), scripts);
+        let scripts = check_scripts(&self.client, &self.namespace.prefix, features, deadline);
+        let (plain, scripts) = tokio::join!(self.check_plain_claim(deadline), scripts);
         Ok(tolerate_full_server(&self.core, combine([plain, scripts]))?)
     }
 
-    async fn check_plain_claim(&self, timeout: Duration) -> Result<(), BackendError> {
+    async fn check_plain_claim(&self, deadline: Deadline) -> Result<(), BackendError> {
         let token = Token::new();
         let keys = Keys::probe(&self.namespace.prefix, token);
         let set = Request::Set {
@@ -74,51 +50,13 @@ impl SinglePrimaryBackend {
             read_time: true,
             read_holder: true,
         };
-        self.client.check(keys.slot(), &set, timeout).await?;
+        self.client.check(keys.slot(), &set, deadline.restarted()).await?;
         let release = Request::Script {
             script: &scripts::RELEASE_PLAIN,
             keys: vec![keys.base().to_vec()],
             args: vec![token.to_string().into(), keys.channel()],
         };
-        self.client.check(keys.slot(), &release, timeout).await
-    }
-}
-
-impl RedlockBackend {
-    /// Checks every instance. A majority must be reachable, and each reachable instance must be a
-    /// distinct server that grants the required permissions.
-    pub(crate) async fn ping(&self, timeout: Duration) -> Result<()> {
-        let mut results = FanOut::new(&self.instances, |_, instance| {
-            let (core, prefix) = (self.core.clone(), self.namespace.prefix.clone());
-            async move {
-                let info = instance.verify(timeout).await?;
-                if !core.is_read_only() {
-                    let checked = check_instance_permissions(&instance, &prefix, timeout).await;
-                    tolerate_full_server(&core, checked)?;
-                }
-                Ok(info)
-            }
-        });
-        let mut failed = Vec::new();
-        while let Some((index, result)) = results.next().await {
-            match result {
-                Ok(info) => {
-                    for finding in deployment::check_server(&info, Usage::RedlockInstance) {
-                        self.core.report(&finding.on(self.instances[index].address()))?;
-                    }
-                }
-                // Configuration and permission errors are fatal even if a quorum is available.
-                Err(error) if !error.is_retryable() => return Err(error.into()),
-                Err(error) => failed.push((index, error)),
-            }
-        }
-        if self.instances.len() - failed.len() < self.majority() {
-            return Err(self.quorum_error(&failed, self.majority()));
-        }
-        for (_, error) in failed {
-            self.core.warn(format!("a Redlock instance is unavailable and cannot vote: {error}"));
-        }
-        Ok(())
+        self.client.check(keys.slot(), &release, deadline.restarted()).await
     }
 }
 
@@ -143,19 +81,33 @@ fn tolerate_full_server(
     }
 }
 
+/// Checks that a Redlock instance is a distinct server that grants the required permissions.
+pub(super) async fn check_instance(
+    instance: Arc<Instance>,
+    prefix: Prefix,
+    deadline: Deadline,
+) -> Result<Arc<Info>, BackendError> {
+    let core = &instance.client.core;
+    let info = instance.verify(deadline).await?;
+    if !core.is_read_only() {
+        tolerate_full_server(core, check_instance_permissions(&instance, &prefix, deadline).await)?;
+    }
+    Ok(info)
+}
+
 async fn check_instance_permissions(
     instance: &Instance,
     prefix: &Prefix,
-    timeout: Duration,
+    deadline: Deadline,
 ) -> Result<(), BackendError> {
     let token = Token::new();
     let keys = Keys::probe(prefix, token);
     let (base, channel) = (Arc::clone(keys.base()), keys.channel());
     let release = Request::ReleasePlain { base, value: token.digits().to_vec(), channel };
-    instance.call(ConnectionRole::Background, &release, instance.client.deadline(timeout)).await?;
+    instance.call(ConnectionRole::Background, &release, deadline.restarted()).await?;
     let features =
         Features { fair: false, layout: Layout::String, redisson: Redisson::Off, owners: false };
-    let checked = check_scripts(&instance.client, prefix, features, timeout).await;
+    let checked = check_scripts(&instance.client, prefix, features, deadline).await;
     checked.map_err(|error| error.with_address(instance.address()))
 }
 
@@ -174,7 +126,7 @@ async fn check_scripts(
     client: &Client,
     prefix: &Prefix,
     features: Features,
-    timeout: Duration,
+    deadline: Deadline,
 ) -> Result<(), BackendError> {
     let mut kinds = vec![(Mode::Exclusive, ""), (Mode::Shared, "")];
     if features.owners {
@@ -183,7 +135,7 @@ async fn check_scripts(
     let mut checks = Vec::new();
     for (mode, owner) in kinds {
         let keys = Keys::probe(prefix, Token::new());
-        checks.push(run_steps(client, life_cycle(&keys, features, mode, owner), keys, timeout));
+        checks.push(run_steps(client, life_cycle(&keys, features, mode, owner), keys, deadline));
     }
     // Do not cancel the other checks when one fails, because each must delete its keys.
     combine(join_all(checks).await)
@@ -193,13 +145,13 @@ async fn run_steps(
     client: &Client,
     steps: Vec<Request>,
     keys: Keys,
-    timeout: Duration,
+    deadline: Deadline,
 ) -> Result<(), BackendError> {
-    let checked = client.check(keys.slot(), &Request::Sequence(steps), timeout).await;
+    let checked = client.check(keys.slot(), &Request::Sequence(steps), deadline.restarted()).await;
     if checked.is_err() {
         // Redis does not roll back a failed script, so it may have left keys without an expiry.
         let delete = Request::Delete { keys: keys.all().into() };
-        let deadline = client.deadline(timeout);
+        let deadline = deadline.restarted();
         let _ = client.call(keys.slot(), ConnectionRole::Background, &delete, deadline).await;
     }
     checked

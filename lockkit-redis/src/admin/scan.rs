@@ -1,8 +1,8 @@
 //! Finds keys with `SCAN`.
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use lockkit_core::Deadline;
 use redis::Value;
 
 use crate::client::info;
@@ -23,11 +23,11 @@ pub(super) async fn scan_page(
     node: &Node,
     pattern: &[u8],
     cursor: u64,
-    timeout: Duration,
+    deadline: Deadline,
 ) -> Result<(Vec<Vec<u8>>, u64), BackendError> {
     let cursor = cursor.to_string();
     let scan = [&b"SCAN"[..], cursor.as_bytes(), b"MATCH", pattern, b"COUNT", SCAN_COUNT];
-    parse_page(query(node, &scan, timeout).await?).ok_or_else(|| {
+    parse_page(query(node, &scan, deadline).await?).ok_or_else(|| {
         BackendError::rejected(format!("{} sent a malformed reply to SCAN", node.address()))
     })
 }
@@ -49,21 +49,21 @@ fn parse_page(page: Value) -> Option<(Vec<Vec<u8>>, u64)> {
 pub(super) async fn scan_all(
     topology: &Topology,
     pattern: &[u8],
-    timeout: Duration,
+    deadline: Deadline,
 ) -> Result<Vec<Vec<u8>>, BackendError> {
     let nodes = topology.primaries().await?;
     let scan = async {
-        let before = fingerprint(topology, &nodes, timeout).await?;
+        let before = fingerprint(topology, &nodes, deadline).await?;
         let mut keys = Vec::new();
         for node in &nodes {
             let mut cursor = Some(0);
             while let Some(current) = cursor {
-                let (page, next) = scan_page(node, pattern, current, timeout).await?;
+                let (page, next) = scan_page(node, pattern, current, deadline).await?;
                 keys.extend(page);
                 cursor = (next != 0).then_some(next);
             }
         }
-        let is_unchanged = before == fingerprint(topology, &nodes, timeout).await?
+        let is_unchanged = before == fingerprint(topology, &nodes, deadline).await?
             && !nodes.iter().any(|node| topology.has_replaced(node));
         if is_unchanged { Ok(keys) } else { Err(may_be_incomplete()) }
     };
@@ -75,13 +75,13 @@ pub(super) async fn scan_all(
 async fn fingerprint(
     topology: &Topology,
     nodes: &[Arc<Node>],
-    timeout: Duration,
+    deadline: Deadline,
 ) -> Result<Vec<String>, BackendError> {
     let (mut parts, mut slots) = (Vec::new(), 0_usize);
     for node in nodes {
-        parts.push(info::fetch(node, timeout).await?.run_id().to_owned());
+        parts.push(info::fetch(node, deadline.restarted()).await?.run_id().to_owned());
         if topology.is_cluster() {
-            let members = query(node, &[b"CLUSTER", b"NODES"], timeout).await?;
+            let members = query(node, &[b"CLUSTER", b"NODES"], deadline).await?;
             let members = reply::text(&members).unwrap_or_default();
             let (assignment, count) = own_slots(&members).ok_or_else(may_be_incomplete)?;
             parts.push(assignment);
@@ -116,8 +116,8 @@ fn may_be_incomplete() -> BackendError {
     )
 }
 
-async fn query(node: &Node, parts: &[&[u8]], timeout: Duration) -> Result<Value, BackendError> {
-    match node.query(vec![command(parts)], timeout).await?.into_iter().next() {
+async fn query(node: &Node, parts: &[&[u8]], deadline: Deadline) -> Result<Value, BackendError> {
+    match node.query_by(vec![command(parts)], deadline.restarted()).await?.into_iter().next() {
         Some(Value::ServerError(rejection)) => Err(server_error(node.address(), &rejection)),
         reply => Ok(reply.unwrap_or(Value::Nil)),
     }

@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use lockkit_core::support::Mutex;
-use lockkit_core::{Error, Reading, Result};
+use lockkit_core::{Deadline, Error, Reading, Result};
 use redis::Value;
 
 use super::node::Node;
@@ -80,9 +80,9 @@ impl LatestInfo {
 }
 
 /// Runs `INFO`, and keeps the reply as the [`LatestInfo`] of `node`.
-pub(crate) async fn fetch(node: &Node, timeout: Duration) -> Result<Arc<Info>, BackendError> {
+pub(crate) async fn fetch(node: &Node, deadline: Deadline) -> Result<Arc<Info>, BackendError> {
     let sent = SystemTime::now();
-    let replies = node.query(vec![command(&[b"INFO"])], timeout).await?;
+    let replies = node.query_by(vec![command(&[b"INFO"])], deadline).await?;
     let info = Arc::new(Info::from_reply(replies.first()));
     let micros = info.get("server_time_usec").parse().ok();
     node.core().record_store_clock(micros.and_then(|micros| Reading::of_micros(micros, sent)));

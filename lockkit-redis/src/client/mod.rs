@@ -71,11 +71,6 @@ impl Client {
         })
     }
 
-    /// The deadline of a request that does not belong to a claim.
-    pub(crate) fn deadline(&self, timeout: Duration) -> Deadline {
-        self.core.deadline(timeout)
-    }
-
     /// Sends `request` and returns one reply per command. The first reply is never an error, but
     /// later ones may be. Fails if the request [needs replicas](Request::needs_replicas) and too few
     /// confirm it.
@@ -132,13 +127,12 @@ impl Client {
         &self,
         slot: u16,
         request: &Request,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<(), BackendError> {
         // One brief `WAIT` shows whether the user may run it.
         let wait = self.wait.filter(|_| matches!(request, Request::Set { .. }));
         let wait = wait.map(|wait| Wait { timeout: Duration::from_millis(1), ..wait });
         let role = ConnectionRole::Background;
-        let deadline = self.deadline(timeout);
         let call = Call { slot, role, request, wait, read_only: false, deadline };
         let mut response = self.dispatch(&call).await?;
         if let Some(error) = self.take_publish_error(&mut response) {

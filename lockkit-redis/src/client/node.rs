@@ -179,13 +179,12 @@ impl Node {
 
     /// Sends read-only administrative commands to this server, without following redirects. Repeats
     /// them if the connection was stale.
-    pub(crate) async fn query(
+    pub(crate) async fn query_by(
         &self,
         commands: Vec<Cmd>,
-        limit: Duration,
+        deadline: Deadline,
     ) -> Result<Vec<Value>, BackendError> {
         let commands = pipeline(commands);
-        let deadline = self.connector.deadline(limit);
         let send = || Box::pin(self.background.round_trip(&commands, deadline.into()));
         let query = async {
             match self.monitor(send()).await {
@@ -197,10 +196,19 @@ impl Node {
             BackendError::unknown(format!(
                 "request to {} timed out after {limit:?}",
                 self.address,
-                limit = rounded(limit)
+                limit = rounded(deadline.timeout())
             ))
         })??;
         Ok(response.values)
+    }
+
+    /// Like [`query_by`](Self::query_by), for a request with a limit of its own, such as a discovery.
+    pub(crate) async fn query(
+        &self,
+        commands: Vec<Cmd>,
+        limit: Duration,
+    ) -> Result<Vec<Value>, BackendError> {
+        self.query_by(commands, self.core().deadline(limit)).await
     }
 
     /// Ensures that the next request on `connection` does not use a stale socket.

@@ -14,7 +14,7 @@ use lockkit_core::internal::tls::{Tls, install_provider};
 use lockkit_core::internal::{Liveness, rounded};
 use lockkit_core::support::{ErrorClass, Outcome, race};
 use lockkit_core::url::Address;
-use lockkit_core::{Core, Deadline, on_lock_thread};
+use lockkit_core::{Core, on_lock_thread};
 use redis::aio::{MultiplexedConnection, PubSub};
 use redis::{
     AsyncConnectionConfig, ConnectionAddr, ErrorKind, ProtocolVersion, PushInfo,
@@ -126,11 +126,6 @@ impl Connector {
     /// The connect timeout.
     pub(crate) fn timeout(&self) -> Duration {
         self.timeout
-    }
-
-    /// The deadline of a request that does not belong to a claim.
-    pub(crate) fn deadline(&self, timeout: Duration) -> Deadline {
-        self.core.deadline(timeout)
     }
 
     /// Opens a connection that is driven by the current runtime.
@@ -287,7 +282,7 @@ impl Connector {
         if self.has_connected.load(Ordering::Relaxed) {
             return false;
         }
-        let delay = self.deadline(self.timeout).short_delay();
+        let delay = self.core.deadline(self.timeout).short_delay();
         let address = address.clone();
         let (found, result) = oneshot::channel();
         // In a separate task, because any wake-up of the handshake counts as progress.

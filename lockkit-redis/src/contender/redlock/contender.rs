@@ -8,11 +8,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use lockkit_core::support::Outcome;
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Deadline, Error, Lease, Mode, Released, Renewal,
-    Result, Resumption, Stage, Token, Wake, Watched,
+    AdminOps, Attempt, BootInstant, Claim, ClaimOps, Deadline, Error, Lease, Mode, Released,
+    Renewal, Result, Resumption, Stage, Token, Wake, Watched,
 };
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -146,10 +145,8 @@ impl RedlockContender {
         let deadline = deadline.at_most(self.backend.core.silence_limit());
         let instances: Vec<_> =
             indices.into_iter().map(|index| Arc::clone(&self.backend.instances[index])).collect();
-        let mut results = FanOut::new(&instances, |_, instance| {
-            let request = Request::script(&scripts::INSPECT, &self.state.keys, Vec::new());
-            async move { instance.call(ConnectionRole::Background, &request, deadline).await }
-        });
+        let request = Request::script(&scripts::INSPECT, &self.state.keys, Vec::new());
+        let mut results = FanOut::call(&instances, &request, deadline);
         while let Some((_, result)) = results.next().await {
             let holder = result.ok().and_then(|response| reply::inspect(&response.first()).ok()?);
             if holder.is_none_or(|holder| identity(&holder) != rival) {
@@ -338,20 +335,19 @@ impl RedlockContender {
         let args = vec![self.state.token.to_string().into_bytes(), ttl, Vec::new()];
         let sent = BootInstant::now();
         let state = Arc::clone(&self.state);
-        let results =
-            FanOut::retrying(&self.backend.instances, deadline, move |index, instance| {
-                let state = Arc::clone(&state);
-                let request = Request::script(&scripts::RENEW, &state.keys, args.clone());
-                async move {
-                    if !state.is_vote_valid(index) {
-                        return Ok(false);
-                    }
-                    let exists =
-                        instance.update_expiry(ConnectionRole::Renewal, &request, deadline).await?;
-                    // An attempt from a failed round may have completed and triggered a release.
-                    Ok(exists && state.is_vote_valid(index))
+        let results = FanOut::retrying(&self.backend.instances, deadline, move |instance| {
+            let state = Arc::clone(&state);
+            let request = Request::script(&scripts::RENEW, &state.keys, args.clone());
+            async move {
+                if !state.is_vote_valid(instance.index) {
+                    return Ok(false);
                 }
-            });
+                let exists =
+                    instance.update_expiry(ConnectionRole::Renewal, &request, deadline).await?;
+                // An attempt from a failed round may have completed and triggered a release.
+                Ok(exists && state.is_vote_valid(instance.index))
+            }
+        });
         Ok(if self.exists_on_majority(results).await? {
             Renewal::Extended(Lease::new(sent, self.claim.ttl))
         } else {
@@ -382,11 +378,14 @@ fn new_state(backend: &RedlockBackend, claim: &Claim, token: Token) -> Arc<Quoru
     Arc::new(QuorumState::new(backend.instances.len(), token, keys, claim.mode))
 }
 
-#[async_trait]
-impl Contender for RedlockContender {
-    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
+impl ClaimOps for RedlockContender {
+    fn claim(&self) -> &Claim {
+        &self.claim
+    }
+
+    async fn attempt(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
         // The reserve lets the error name the unresponsive instances.
-        let deadline = Deadline::for_claim(&self.claim, timeout).with_reserve();
+        let deadline = deadline.with_reserve();
         let mut wake = Wake::never();
         if stage == Stage::Wait {
             wake = self.subscribe(deadline).await;
@@ -431,18 +430,17 @@ impl Contender for RedlockContender {
         result
     }
 
-    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
-        let individually = |_| self.renew_individually(deadline);
+    async fn renew(&mut self, deadline: Deadline) -> Result<Renewal> {
+        let individually = || self.renew_individually(deadline);
         if self.claim.mode != Mode::Exclusive {
             // Boxed to keep the futures of batched renewals small.
-            return Box::pin(individually(timeout)).await;
+            return Box::pin(individually()).await;
         }
         let state = Arc::clone(&self.state);
-        self.backend.renewals.renew(state, self.claim.ttl, timeout, individually).await
+        self.backend.renewals.renew_by(state, self.claim.ttl, deadline, individually).await
     }
 
-    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+    async fn release(&mut self, deadline: Deadline) -> Result<Released> {
         self.subscription = None;
         self.end(true);
         let (total, majority) = (self.backend.instances.len(), self.backend.majority());
@@ -461,7 +459,7 @@ impl Contender for RedlockContender {
         };
         // The lock is free once a majority has responded. Wait briefly for the other instances,
         // which may show that the claim had already been lost.
-        let deadline = Deadline::for_claim(&self.claim, timeout).with_reserve();
+        let deadline = deadline.with_reserve();
         let minority_wait = self.minority_wait().min(deadline.one_request().hedge_delay());
         let released = match self.state.wait_for(minority_wait, certain).await {
             None => self.state.wait_for(deadline.remaining(), enough).await,
@@ -482,9 +480,8 @@ impl Contender for RedlockContender {
         Duration::ZERO
     }
 
-    async fn linger(&mut self, time: Duration, timeout: Duration) -> Result<Option<Released>> {
+    async fn linger(&mut self, time: Duration, deadline: Deadline) -> Result<Option<Released>> {
         self.subscription = None;
-        let deadline = Deadline::for_claim(&self.claim, timeout);
         let until = BootInstant::now() + time;
         // A vote that arrives later would be missed by this request and by a resume.
         let limit = self.minority_wait().min(deadline.short_delay()).min(time / 4);
@@ -495,31 +492,28 @@ impl Contender for RedlockContender {
         self.schedule_releases(self.state.linger(until));
         let ttl = self.claim.ttl;
         let state = Arc::clone(&self.state);
-        let results =
-            FanOut::retrying(&self.backend.instances, deadline, move |index, instance| {
-                let state = Arc::clone(&state);
-                let time = until.since(BootInstant::now()).max(Duration::from_millis(1));
-                let args =
-                    scripts::linger_args(&state.keys, state.token, time, Redisson::Off, None);
-                let request = Request::script(&scripts::LINGER, &state.keys, args);
-                let valid = valid[index];
-                async move {
-                    if !valid {
-                        return Ok(false);
-                    }
-                    let kept = instance
-                        .update_expiry(ConnectionRole::Background, &request, deadline)
-                        .await;
-                    if kept.is_err() {
-                        let cleanup = Cleanup::after_min_hold(until, 0);
-                        PendingReleases::enqueue(
-                            &instance,
-                            vec![PendingRelease::new(&state, cleanup, ttl)],
-                        );
-                    }
-                    kept
+        let results = FanOut::retrying(&self.backend.instances, deadline, move |instance| {
+            let state = Arc::clone(&state);
+            let time = until.since(BootInstant::now()).max(Duration::from_millis(1));
+            let args = scripts::linger_args(&state.keys, state.token, time, Redisson::Off, None);
+            let request = Request::script(&scripts::LINGER, &state.keys, args);
+            let valid = valid[instance.index];
+            async move {
+                if !valid {
+                    return Ok(false);
                 }
-            });
+                let kept =
+                    instance.update_expiry(ConnectionRole::Background, &request, deadline).await;
+                if kept.is_err() {
+                    let cleanup = Cleanup::after_min_hold(until, 0);
+                    PendingReleases::enqueue(
+                        &instance,
+                        vec![PendingRelease::new(&state, cleanup, ttl)],
+                    );
+                }
+                kept
+            }
+        });
         let kept = self.exists_on_majority(results).await?;
         Ok(Some(if kept { Released::Freed } else { Released::NotFound }))
     }
@@ -530,20 +524,19 @@ impl Contender for RedlockContender {
     }
 
     /// Every release of a Redlock claim notifies, so reading the holder is enough.
-    async fn watch(&mut self, timeout: Duration) -> Result<Watched> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+    async fn watch(&mut self, deadline: Deadline) -> Result<Watched> {
         let wake = self.subscribe(deadline).await;
         // `inspect` waits for every instance, so an unresponsive one must not have the whole timeout.
-        let limit = self.backend.core.silence_limit();
-        Ok(Watched::of(self.backend.inspect(&self.claim.key, limit).await?, wake))
+        let deadline = deadline.at_most(self.backend.core.silence_limit());
+        Ok(Watched::of(self.backend.inspect(&self.claim.key, deadline).await?, wake))
     }
 
     /// Each instance gives its copy of the claim to one resume, so only one can reach a majority.
-    async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
+    async fn resume(&mut self, from: &[Token], deadline: Deadline) -> Result<Resumption> {
         let Some(&from) = from.first() else { return Ok(Resumption::Gone) };
         self.reset_state_if_needed();
         let sent = BootInstant::now();
-        let deadline = Deadline::for_claim(&self.claim, timeout).with_reserve();
+        let deadline = deadline.with_reserve();
         let votes = self.resume_round(from, deadline).await;
         if votes.has_quorum() {
             Ok(Resumption::Resumed { fence: None, lease: Lease::new(sent, self.claim.ttl) })

@@ -9,6 +9,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
 use super::instance::Instance;
+use crate::client::node::ConnectionRole;
+use crate::client::request::{Request, Response};
 use crate::error::BackendError;
 
 /// The results of all instances, in order of arrival.
@@ -24,14 +26,15 @@ impl<T: Send + 'static> FanOut<T> {
     /// Must be called in the context of the background runtime.
     pub(crate) fn new<F>(
         instances: &[Arc<Instance>],
-        operation: impl Fn(usize, Arc<Instance>) -> F,
+        operation: impl Fn(Arc<Instance>) -> F,
     ) -> Self
     where
         F: Future<Output = Result<T, BackendError>> + Send + 'static,
     {
         let (sender, results) = mpsc::unbounded_channel();
         for (index, instance) in instances.iter().enumerate() {
-            let (sender, request) = (sender.clone(), operation(index, Arc::clone(instance)));
+            let sender = sender.clone();
+            let request = operation(Arc::clone(instance));
             tokio::spawn(async move {
                 let _ = sender.send((index, request.await));
             });
@@ -44,7 +47,7 @@ impl<T: Send + 'static> FanOut<T> {
     pub(crate) fn retrying<F>(
         instances: &[Arc<Instance>],
         deadline: Deadline,
-        operation: impl Fn(usize, Arc<Instance>) -> F + Send + Sync + 'static,
+        operation: impl Fn(Arc<Instance>) -> F + Send + Sync + 'static,
     ) -> Self
     where
         F: Future<Output = Result<T, BackendError>> + Send + 'static,
@@ -59,12 +62,12 @@ impl<T: Send + 'static> FanOut<T> {
             let operation = Arc::clone(&operation);
             let first_requests = first_requests.clone();
             tokio::spawn(async move {
-                let mut result = operation(index, Arc::clone(&instance)).await;
+                let mut result = operation(Arc::clone(&instance)).await;
                 drop(pending);
                 while result.as_ref().is_err_and(BackendError::is_retryable) {
                     let retry = async {
                         sleep(deadline.short_delay()).await;
-                        operation(index, Arc::clone(&instance)).await
+                        operation(Arc::clone(&instance)).await
                     };
                     tokio::select! {
                         biased;
@@ -89,6 +92,16 @@ impl<T: Send + 'static> FanOut<T> {
     /// The indices of the instances whose results [`next`](Self::next) has not returned.
     pub(crate) fn pending(&self) -> impl Iterator<Item = usize> {
         self.pending.iter().enumerate().filter_map(|(index, pending)| pending.then_some(index))
+    }
+}
+
+impl FanOut<Response> {
+    /// Sends `request` once to each instance.
+    pub(crate) fn call(instances: &[Arc<Instance>], request: &Request, deadline: Deadline) -> Self {
+        Self::new(instances, |instance| {
+            let request = request.clone();
+            async move { instance.call(ConnectionRole::Background, &request, deadline).await }
+        })
     }
 }
 

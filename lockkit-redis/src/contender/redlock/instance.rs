@@ -91,8 +91,8 @@ impl Instance {
 
     /// Checks that the server is supported and differs from the other instances. Accepts a server
     /// that rejects `INFO`.
-    pub(crate) async fn verify(&self, timeout: Duration) -> Result<Arc<Info>, BackendError> {
-        let info = info::fetch(&self.node, timeout).await?;
+    pub(crate) async fn verify(&self, deadline: Deadline) -> Result<Arc<Info>, BackendError> {
+        let info = info::fetch(&self.node, deadline).await?;
         info::check_supported(&self.address().to_string(), &info)
             .map_err(|error| BackendError::from_error(&error, Outcome::NotSent))?;
         self.register_run_id(info.run_id())?;
@@ -178,7 +178,7 @@ impl Instance {
     ) -> Result<Response, BackendError> {
         if !self.verified.load(Ordering::Acquire) {
             // Even if `INFO` goes unacknowledged, `request` itself has not been sent.
-            let verified = self.verify(deadline.remaining()).await;
+            let verified = self.verify(deadline).await;
             verified.map_err(|e| e.with_address(self.address()).with_outcome(Outcome::NotSent))?;
         }
         self.call(ConnectionRole::Background, request, deadline).await

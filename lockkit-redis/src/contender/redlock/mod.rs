@@ -72,8 +72,7 @@ impl RedlockBackend {
             |instance: &Arc<Instance>| Source::new(&instance.client, Arc::clone(connector));
         let sources = instances.iter().map(source).collect();
         let notifier = Notifier::new(core.clone(), sources, majority(addresses.len()));
-        let renewals =
-            RenewalBatcher::new(BatchRenewer { core: core.clone(), instances: instances.clone() });
+        let renewals = RenewalBatcher::new(BatchRenewer { instances: instances.clone() });
         Self { core, instances, notifier, renewals, namespace }
     }
 

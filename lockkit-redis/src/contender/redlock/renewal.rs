@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use lockkit_core::support::{Outcome, RenewBatch};
-use lockkit_core::{BootInstant, Core, Deadline, Lease, Result};
+use lockkit_core::support::{Outcome, RenewalOps};
+use lockkit_core::{BootInstant, Deadline, Lease, Result};
 
 use super::fan_out::{FanOut, majority};
 use super::instance::Instance;
@@ -17,26 +16,25 @@ use crate::error::BackendError;
 use crate::format::reply;
 
 pub(super) struct BatchRenewer {
-    pub(super) core: Core,
     pub(super) instances: Vec<Arc<Instance>>,
 }
 
-#[async_trait]
-impl RenewBatch for BatchRenewer {
+impl RenewalOps for BatchRenewer {
     type Item = Arc<QuorumState>;
 
-    async fn renew_batch(
+    async fn renew_all(
         &self,
         claims: &[Arc<QuorumState>],
         ttl: Duration,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Vec<Option<Lease>>> {
-        let (sent, majority) = (BootInstant::now(), majority(self.instances.len()));
-        let deadline = self.core.deadline_for_ttl(ttl, timeout);
+        let sent = BootInstant::now();
+        let majority = majority(self.instances.len());
         let batch = claims.to_vec();
-        let mut results = FanOut::retrying(&self.instances, deadline, move |_, instance| {
+        let mut results = FanOut::retrying(&self.instances, deadline, move |instance| {
             extend(instance, batch.clone(), ttl, deadline)
         });
+
         let (mut votes, mut responses, mut failed) = (vec![0; claims.len()], 0, Vec::new());
         while responses < majority {
             match results.next().await {
@@ -48,6 +46,7 @@ impl RenewBatch for BatchRenewer {
                 None => return Err(quorum_error(&self.instances, &failed, majority)),
             }
         }
+
         // One lost claim must not make the rest of the batch wait for an unresponsive instance.
         let minority = deadline.at_most(deadline.short_delay());
         while votes.iter().any(|&votes| votes < majority)
@@ -55,6 +54,7 @@ impl RenewBatch for BatchRenewer {
         {
             extended.into_iter().flatten().for_each(|claim| votes[claim] += 1);
         }
+
         let lease = |votes| (votes >= majority).then(|| Lease::new(sent, ttl));
         Ok(votes.into_iter().map(lease).collect())
     }

@@ -12,12 +12,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use lockkit_core::internal::{BatchKind, Batched, BatchedBy, Pending};
 use lockkit_core::support::{CallerRuntime, Outcome};
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Deadline, Error, Holder, Lease, Mode, Released,
-    Renewal, Result, Resumption, Stage, Token, Wake, Watched,
+    Attempt, BootInstant, Claim, ClaimOps, Deadline, Error, Holder, Lease, Mode, Released, Renewal,
+    Result, Resumption, Stage, Token, Wake, Watched,
 };
 use redis::Value;
 
@@ -368,7 +367,8 @@ impl SingleContender {
         self.needs_full_release = true;
         // Set before awaiting, so that the flag remains if the engine cancels this attempt.
         self.rollback_in_doubt = true;
-        let rollback = self.release(deadline.remaining()).await;
+        // The rollback must hedge within the time that is left.
+        let rollback = Box::pin(self.release(deadline.at_most(deadline.remaining()))).await;
         self.rollback_in_doubt = rollback.is_err();
         if !shortfall.is_retryable() {
             return Err(shortfall.into());
@@ -380,7 +380,7 @@ impl SingleContender {
     /// Releases the claim and generates a new claim token. A delayed rollback could otherwise
     /// delete a later grant that has the same token.
     async fn replace_token(&mut self, deadline: Deadline) -> Result<()> {
-        if let Err(error) = self.release(deadline.remaining()).await {
+        if let Err(error) = self.release(deadline).await {
             let text = "the claim reached fewer replicas than `wait_replicas` requires, and its \
                         rollback was not acknowledged";
             return Err(Error::unavailable(text).with_source(error));
@@ -464,10 +464,12 @@ enum Sender {
     Background,
 }
 
-#[async_trait]
-impl Contender for SingleContender {
-    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+impl ClaimOps for SingleContender {
+    fn claim(&self) -> &Claim {
+        &self.claim
+    }
+
+    async fn attempt(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
         if self.rollback_in_doubt {
             Box::pin(self.replace_token(deadline.with_reserve())).await?;
         }
@@ -491,18 +493,18 @@ impl Contender for SingleContender {
         }
     }
 
-    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+    async fn renew(&mut self, deadline: Deadline) -> Result<Renewal> {
         let backend = Arc::clone(&self.backend);
         if !backend.renews_in_batches(&self.claim) {
             return Box::pin(self.renew_individually(deadline)).await;
         }
-        let (item, ttl) = ((Arc::clone(self.keys.base()), self.claim.token), self.claim.ttl);
-        backend.renewals.renew(item, ttl, timeout, |_| self.renew_individually(deadline)).await
+
+        let item = (Arc::clone(self.keys.base()), self.claim.token);
+        let ttl = self.claim.ttl;
+        backend.renewals.renew_by(item, ttl, deadline, || self.renew_individually(deadline)).await
     }
 
-    async fn release(&mut self, timeout: Duration) -> Result<Released> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+    async fn release(&mut self, deadline: Deadline) -> Result<Released> {
         let is_fence_unwritten = self.backend.pending_token_writes.remove(self.claim.token);
         self.subscription = None;
         if !self.retired_tokens.is_empty() {
@@ -515,8 +517,11 @@ impl Contender for SingleContender {
         Ok(Box::pin(self.end_claim(&self.full_release(self.claim.token), deadline)).await?)
     }
 
-    async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+    async fn linger(
+        &mut self,
+        remaining: Duration,
+        deadline: Deadline,
+    ) -> Result<Option<Released>> {
         // The script stores the fencing token itself, because a resume needs it even if the deferred
         // write has failed or is still in flight.
         let (token, redisson) = (self.claim.token, self.backend.redisson);
@@ -541,8 +546,7 @@ impl Contender for SingleContender {
         vec![self.claim.token]
     }
 
-    async fn watch(&mut self, timeout: Duration) -> Result<Watched> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+    async fn watch(&mut self, deadline: Deadline) -> Result<Watched> {
         let wake = self.subscribe(deadline).await;
         let request = Request::script(&scripts::WATCH, &self.keys, Vec::new());
         let (response, _) = self.call(Sender::Background, &request, deadline).await?;
@@ -552,8 +556,7 @@ impl Contender for SingleContender {
         Ok(Watched::of(holder, wake.reliable_if(notifies)))
     }
 
-    async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+    async fn resume(&mut self, from: &[Token], deadline: Deadline) -> Result<Resumption> {
         let Some(&from) = from.first() else { return Ok(Resumption::Gone) };
         // The claim may come from a client with another `layout`, or with a fair queue.
         self.needs_full_release = true;

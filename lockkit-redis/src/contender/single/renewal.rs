@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use lockkit_core::support::{Outcome, RenewBatch};
-use lockkit_core::{BootInstant, Lease, Result, Token};
+use lockkit_core::support::{Outcome, RenewalOps};
+use lockkit_core::{BootInstant, Deadline, Lease, Result, Token};
 
 use crate::client::Client;
 use crate::client::node::ConnectionRole;
@@ -14,19 +13,17 @@ use crate::format::reply;
 
 pub(super) struct BatchRenewer(pub(super) Arc<Client>);
 
-#[async_trait]
-impl RenewBatch for BatchRenewer {
+impl RenewalOps for BatchRenewer {
     /// A base key and a claim token.
     type Item = (Arc<[u8]>, Token);
 
-    async fn renew_batch(
+    async fn renew_all(
         &self,
         claims: &[Self::Item],
         ttl: Duration,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Vec<Option<Lease>>> {
         let request = Request::renew_batch(claims.iter().map(|(key, token)| (key, *token)), ttl);
-        let deadline = self.0.core.deadline_for_ttl(ttl, timeout);
         let sent = BootInstant::now();
         let extended = match self.0.call(0, ConnectionRole::Renewal, &request, deadline).await {
             Ok(response) => reply::each_applied(&response.first(), claims.len())?,
