@@ -3,12 +3,10 @@
 //! Every strategy's table stores the key in the column `name`.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use async_trait::async_trait;
 use lockkit_core::listing::behind;
 use lockkit_core::{
-    Admin, Core, Cursor, Error, Holder, Key, Page, Priority, Result, Server, Which,
+    AdminOps, Core, Cursor, Deadline, Error, Holder, Key, Page, Result, Server, Which,
 };
 
 use crate::common::table::TableName;
@@ -18,7 +16,7 @@ use crate::server::config::options::SqlOptions;
 use crate::server::deployment::privileges::Privilege;
 use crate::server::diagnostics;
 use crate::server::driver::connection::{Request, Row};
-use crate::server::error::{malformed, response_timeout};
+use crate::server::error::malformed;
 use crate::server::format::dialect::Dialect;
 use crate::server::format::hex::decode_hex;
 use crate::server::format::statement::{Statement, Value};
@@ -68,31 +66,32 @@ impl SqlAdmin {
     }
 }
 
-#[async_trait]
-impl Admin for SqlAdmin {
-    async fn ping(&self, timeout: Duration) -> Result<()> {
-        let deadline = self.core.deadline(timeout);
+/// The engine does not cancel these methods, so each limits its requests with [`Client::within`] or
+/// [`Client::execute`].
+impl AdminOps for SqlAdmin {
+    async fn ping(&self, deadline: Deadline) -> Result<()> {
         if self.core.is_read_only() {
-            self.client.execute_on_other_table(Request::Text("SELECT 1"), deadline).await?;
+            let probe = self.client.execute_on_other_table(Request::Text("SELECT 1"), deadline);
+            self.client.within(deadline, probe).await?;
             return Ok(());
         }
-        match self.strategy.ping(deadline).await {
+        match self.client.within(deadline, self.strategy.ping(deadline)).await {
             Err(denied @ Error::Permission(_)) => {
-                Err(diagnostics::explain_denial(&self.client, denied, timeout).await)
+                Err(diagnostics::explain_denial(&self.client, denied, deadline).await)
             }
             result => result,
         }
     }
 
-    async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
-        self.strategy.inspect(key, self.core.deadline(timeout)).await
+    async fn inspect(&self, key: &Key, deadline: Deadline) -> Result<Option<Holder>> {
+        self.client.within(deadline, self.strategy.inspect(key, deadline)).await
     }
 
-    async fn list(&self, prefix: &str, from: Option<&Cursor>, timeout: Duration) -> Result<Page> {
-        let (client, until) = (&self.client, behind(prefix.as_bytes()));
+    async fn list(&self, prefix: &str, from: Option<&Cursor>, deadline: Deadline) -> Result<Page> {
+        let until = behind(prefix.as_bytes());
         let from = from.map_or(prefix.as_bytes(), Cursor::as_bytes);
         let args = [("from", Value::Bytes(from)), ("until", Value::Bytes(&until))];
-        let response = client.execute(&self.list, &args, self.core.deadline(timeout)).await?;
+        let response = self.client.execute(&self.list, &args, deadline).await?;
         let row = |row: &Row| {
             // A name that is not UTF-8 is not a lockkit key.
             Ok((decode_hex(&row.ascii(0)?).unwrap_or_default(), row.int(1)? != 0))
@@ -101,50 +100,40 @@ impl Admin for SqlAdmin {
         Ok(Page::in_order(rows.map_err(malformed)?, PAGE_SIZE))
     }
 
-    async fn servers(&self, _: Duration) -> Result<Vec<Server>> {
+    async fn servers(&self, deadline: Deadline) -> Result<Vec<Server>> {
         let Self { core, client, watermarks, privileges, .. } = self;
-        let current = diagnostics::describe(core, client, watermarks, privileges).await?;
+        let current = diagnostics::describe(core, client, watermarks, privileges, deadline).await?;
         Ok(peers::describe_all(&client.connector, current).await)
     }
 
-    async fn force_release(&self, key: &Key, which: Which, timeout: Duration) -> Result<bool> {
-        let deadline = self.core.deadline(timeout).with_priority(Priority::Release);
-        self.strategy.force_release(key, which, deadline).await
+    async fn force_release(&self, key: &Key, which: Which, deadline: Deadline) -> Result<bool> {
+        self.client.within(deadline, self.strategy.force_release(key, which, deadline)).await
     }
 
-    async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
-        Ok(self.watermarks(std::slice::from_ref(name), timeout).await?.pop().unwrap_or(0))
+    async fn watermark(&self, name: &Key, deadline: Deadline) -> Result<u64> {
+        Ok(self.watermarks(std::slice::from_ref(name), deadline).await?.pop().unwrap_or(0))
     }
 
-    async fn watermarks(&self, names: &[Key], timeout: Duration) -> Result<Vec<u64>> {
-        self.watermarks.read(names, self.core.deadline(timeout)).await
+    async fn watermarks(&self, names: &[Key], deadline: Deadline) -> Result<Vec<u64>> {
+        self.client.within(deadline, self.watermarks.read(names, deadline)).await
     }
 
-    async fn raise_watermark(&self, name: &Key, value: u64, timeout: Duration) -> Result<()> {
-        let deadline = self.core.deadline(timeout).with_priority(Priority::Release);
-        self.watermarks.raise(name, value, deadline).await
+    async fn raise_watermark(&self, name: &Key, value: u64, deadline: Deadline) -> Result<()> {
+        self.client.within(deadline, self.watermarks.raise(name, value, deadline)).await
     }
 
-    async fn remove_watermark(&self, name: &Key, timeout: Duration) -> Result<bool> {
-        let deadline = self.core.deadline(timeout).with_priority(Priority::Release);
-        self.watermarks.remove(name, deadline).await
+    async fn remove_watermark(&self, name: &Key, deadline: Deadline) -> Result<bool> {
+        self.client.within(deadline, self.watermarks.remove(name, deadline)).await
     }
 
     async fn list_watermarks(
         &self,
         prefix: &str,
         from: Option<&Cursor>,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Page> {
-        Ok(page_of(
-            &self
-                .watermarks
-                .list(&remaining_names(prefix, from), self.core.deadline(timeout))
-                .await?,
-        ))
-    }
-
-    fn timeout_error(&self, timeout: Duration) -> Option<Error> {
-        Some(response_timeout(self.client.connector.address(), timeout).into())
+        let range = remaining_names(prefix, from);
+        let names = self.client.within(deadline, self.watermarks.list(&range, deadline)).await?;
+        Ok(page_of(&names))
     }
 }

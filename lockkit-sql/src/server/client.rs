@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use lockkit_core::support::{Outcome, jitter};
-use lockkit_core::{BootInstant, Deadline, Error, Released, Result};
+use lockkit_core::{BootInstant, Deadline, Error, Result};
 use tokio::sync::Mutex;
 
 use crate::server::driver::connection::{QueryResult, Request};
@@ -77,24 +77,19 @@ impl Client {
         Self { dialect, connector, pool, schema, last_sweep: AtomicU64::new(0) }
     }
 
-    /// The deadline of an operation that does not belong to a claim.
-    pub(crate) fn deadline(&self, timeout: Duration) -> Deadline {
-        self.connector.core.deadline(timeout)
-    }
-
     /// The deadline of work that has no deadline of its own.
     pub(crate) fn background_deadline(&self) -> Deadline {
         self.connector.core.background_deadline()
     }
 
-    /// Awaits `request` until `deadline`.
-    pub(crate) async fn within<T>(
+    /// Awaits `request` until `deadline`, and then fails with an error that names the server.
+    pub(crate) async fn within<T, E: From<SqlError>>(
         &self,
         deadline: Deadline,
-        request: impl Future<Output = Result<T, SqlError>>,
-    ) -> Result<T, SqlError> {
-        let timed_out = |_| Err(response_timeout(self.connector.address(), deadline.timeout()));
-        deadline.limit(request).await.unwrap_or_else(timed_out)
+        request: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        let timed_out = |_| response_timeout(self.connector.address(), deadline.timeout());
+        deadline.limit(request).await.map_err(timed_out)?
     }
 
     /// Like [`execute_in_order`](Self::execute_in_order), for a statement that need not wait for a
@@ -219,59 +214,6 @@ impl Client {
                 _ => return Err(error),
             }
         }
-    }
-
-    /// Calls `send`, which must update or release a claim that is held.
-    /// Returns `None` if the claim no longer exists.
-    ///
-    /// An idle connection may still be connected to a former primary that never stored the claim,
-    /// so a statement that matches no row is repeated once on a new connection.
-    ///
-    /// # Errors
-    /// Only if the first request fails. If the retry fails, the result is `None`, because an error
-    /// would hide that the first request did not find the claim.
-    ///
-    /// # Cancel safety
-    /// As [`execute_in_order`](Self::execute_in_order).
-    pub(crate) async fn update_claim<F: Future<Output = Result<Response, SqlError>>>(
-        &self,
-        deadline: Deadline,
-        send: impl Fn(Via, Deadline) -> F,
-    ) -> Result<Option<Response>> {
-        let first = send(Via::AnyConnection, deadline).await?;
-        if first.result.affected > 0 {
-            return Ok(Some(first));
-        }
-        // The retry must finish before the caller times out, or the first result would be lost.
-        let deadline = deadline.one_request();
-        let missed = BootInstant::now();
-        let retry = send(Via::NewConnection, deadline);
-        let second = Box::pin(deadline.with_reserve().limit(retry)).await;
-        let found = second.ok().and_then(Result::ok).filter(|second| second.result.affected > 0);
-        if found.is_some() {
-            self.pool.invalidate(missed);
-        }
-        Ok(found)
-    }
-
-    /// Calls `send`, which must release a claim. If the claim `is_confirmed`, a missing row is checked
-    /// as in [`update_claim`](Self::update_claim). Any other claim is often missing, which must not
-    /// cost a connection.
-    ///
-    /// # Cancel safety
-    /// As [`execute_in_order`](Self::execute_in_order).
-    pub(crate) async fn release_claim<F: Future<Output = Result<Response, SqlError>>>(
-        &self,
-        is_confirmed: bool,
-        deadline: Deadline,
-        send: impl Fn(Via, Deadline) -> F,
-    ) -> Result<Released> {
-        let was_found = if is_confirmed {
-            self.update_claim(deadline, send).await?.is_some()
-        } else {
-            send(Via::AnyConnection, deadline).await?.result.affected > 0
-        };
-        Ok(if was_found { Released::Freed } else { Released::NotFound })
     }
 
     /// Whether the caller should delete unused rows now. Returns `true` at most once per

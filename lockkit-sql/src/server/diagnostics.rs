@@ -1,15 +1,15 @@
 //! Describes the server, and what keeps jobs and fenced transactions from working on it.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use lockkit_core::internal::{Check, Finding, Level, Status};
-use lockkit_core::{Core, Error, Result, Server, Work};
+use lockkit_core::{Core, Deadline, Error, Result, Server, Work};
 
 use crate::server::client::Client;
 use crate::server::deployment::privileges::{self, Privilege};
 use crate::server::driver::connection::Request;
-use crate::server::error::{Code, malformed, response_timeout};
+use crate::server::error::{Code, malformed};
 use crate::server::format::dialect::Dialect;
 use crate::server::format::statement::Statement;
 use crate::server::transactions;
@@ -27,22 +27,25 @@ const SERVER: [&str; 2] = [
 /// How many statements MySQL and MariaDB have run.
 const STATEMENT_COUNT: &str = "SHOW GLOBAL STATUS LIKE 'Questions'";
 
-/// Runs all checks, each within `op_timeout`. Fails only if the server cannot be read.
+/// Runs all checks, and restarts `deadline` for each. Fails only if the server cannot be read.
 pub(crate) async fn describe(
     core: &Core,
     client: &Arc<Client>,
     watermarks: &Arc<Watermarks>,
     privileges: &[Privilege],
+    deadline: Deadline,
 ) -> Result<Server> {
-    let timeout = core.op_timeout();
-    let mut server = bounded(client, timeout, read_server(client, privileges, timeout)).await?;
+    let mut server = client.within(deadline, read_server(client, privileges, deadline)).await?;
     let jobs = core.run_with_retry(|| {
-        let (client, watermarks) = (Arc::clone(client), Arc::clone(watermarks));
-        async move { bounded(&client, timeout, watermarks.diagnose(client.deadline(timeout))).await }
+        let client = Arc::clone(client);
+        let watermarks = Arc::clone(watermarks);
+        let deadline = deadline.restarted();
+        async move { client.within(deadline, watermarks.diagnose(deadline)).await }
     });
     let fences = core.run_with_retry(|| {
         let client = Arc::clone(client);
-        async move { bounded(&client, timeout, diagnose_fences(&client, timeout)).await }
+        let deadline = deadline.restarted();
+        async move { client.within(deadline, diagnose_fences(&client, deadline)).await }
     });
     // These are not warnings, because locks need neither table.
     let tables = [(Check::JobRecords, "jobs", jobs.await), (Check::Other, "fences", fences.await)];
@@ -58,7 +61,7 @@ pub(crate) async fn describe(
 }
 
 /// Adds the owner of a PostgreSQL lock table that the user may not use to the error `denied`.
-pub(crate) async fn explain_denial(client: &Client, denied: Error, timeout: Duration) -> Error {
+pub(crate) async fn explain_denial(client: &Client, denied: Error, deadline: Deadline) -> Error {
     // After a rejected login, another one could count towards a lock-out.
     if client.dialect != Dialect::Postgres || !client.connector.has_connected() {
         return denied;
@@ -69,7 +72,6 @@ pub(crate) async fn explain_denial(client: &Client, denied: Error, timeout: Dura
          ORDER BY pg_table_is_visible(oid) DESC LIMIT 1",
         client.connector.table().as_str()
     );
-    let deadline = client.deadline(timeout);
     let found = client.execute_on_other_table(Request::Text(&find_owner), deadline);
     let Ok(result) = client.within(deadline, found).await else { return denied };
     let Some(Ok(owner)) = result.rows.first().map(|row| row.ascii(0)) else { return denied };
@@ -80,30 +82,21 @@ pub(crate) async fn explain_denial(client: &Client, denied: Error, timeout: Dura
     ))
 }
 
-async fn bounded<T>(
-    client: &Client,
-    timeout: Duration,
-    check: impl Future<Output = Result<T>>,
-) -> Result<T> {
-    let timed_out = response_timeout(client.connector.address(), timeout);
-    tokio::time::timeout(timeout, check).await.map_err(|_| timed_out)?
-}
-
 /// Describes what keeps the functions of [`transactions`] from working in this database, with
 /// the remedy. It changes nothing.
-async fn diagnose_fences(client: &Client, timeout: Duration) -> Result<Option<String>> {
+async fn diagnose_fences(client: &Client, deadline: Deadline) -> Result<Option<String>> {
     // PostgreSQL logs each statement that fails, so its catalog is searched first.
     let (create, may_exist) = match client.dialect {
         Dialect::Postgres => {
             let find = Request::Text("SELECT count(to_regclass('lockkit_fences'))");
-            let found = client.execute_on_other_table(find, client.deadline(timeout)).await?;
+            let found = client.execute_on_other_table(find, deadline).await?;
             (transactions::POSTGRES_TABLE, found.number() > 0)
         }
         Dialect::MySql => (transactions::MYSQL_TABLE, true),
     };
     if may_exist {
         let probe = privileges::probe_upsert("lockkit_fences");
-        match client.execute_on_other_table(Request::Text(&probe), client.deadline(timeout)).await {
+        match client.execute_on_other_table(Request::Text(&probe), deadline).await {
             Ok(_) => return Ok(None),
             Err(error) if matches!(error.code, Some(Code::MissingTable | Code::Denied)) => {}
             Err(error) => return Err(error.into()),
@@ -121,12 +114,12 @@ async fn diagnose_fences(client: &Client, timeout: Duration) -> Result<Option<St
 async fn read_server(
     client: &Client,
     privileges: &[Privilege],
-    timeout: Duration,
+    deadline: Deadline,
 ) -> Result<Server> {
     let text = SERVER[usize::from(client.dialect == Dialect::MySql)];
     let statement = Statement::new(client.dialect, text, &[]);
     let sent = SystemTime::now();
-    let response = client.execute(&statement, &[], client.deadline(timeout)).await?;
+    let response = client.execute(&statement, &[], deadline).await?;
     let Some(row) = response.result.rows.first() else { return Ok(Server::default()) };
     let read = || Ok((row.ascii(0)?, row.int(2)?));
     let (version, written) = read().map_err(malformed)?;
@@ -140,7 +133,7 @@ async fn read_server(
         }
         Dialect::MySql => {
             let statement = Statement::new(client.dialect, STATEMENT_COUNT, &[]);
-            let response = client.execute(&statement, &[], client.deadline(timeout)).await?;
+            let response = client.execute(&statement, &[], deadline).await?;
             let count = response.result.rows.first().and_then(|row| row.ascii(1).ok());
             count.and_then(|n| n.parse().ok()).map(|done| Work { done, what: "statements" })
         }
@@ -149,9 +142,9 @@ async fn read_server(
         let text = "a connection pooler is between this client and the server";
         server.facts.push(("pooler", text.to_owned()));
     }
-    let mut conn = client.pool.acquire(client.deadline(timeout)).await?;
+    let mut conn = client.pool.acquire(deadline).await?;
     let missing = privileges::find_missing(&mut conn, client.dialect, privileges);
-    if let Ok(Ok(missing)) = tokio::time::timeout(timeout / 4, missing).await {
+    if let Ok(Ok(missing)) = tokio::time::timeout(deadline.timeout() / 4, missing).await {
         for text in missing {
             server.add(Finding::new(Check::Permissions, Status::Failed, text).topic("privileges"));
         }
@@ -159,7 +152,7 @@ async fn read_server(
         let text = "cannot determine the user's privileges; the check did not complete";
         server.add(Finding::new(Check::Permissions, Status::NotChecked, text).topic("privileges"));
     }
-    match tokio::time::timeout(timeout / 2, client.connector.check(&mut conn)).await {
+    match tokio::time::timeout(deadline.timeout() / 2, client.connector.check(&mut conn)).await {
         Ok(Ok(report)) => {
             report.findings.into_iter().for_each(|finding| server.add(finding));
         }

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use lockkit_core::support::read_watermarks;
 use lockkit_core::url::{ConnectUrl, TlsFiles};
 use lockkit_core::{
-    Admin, Bare, Claim, Contender, Core, DistributedLock, Error, Key, Result, Settings,
+    Admin, AdminOps, Bare, Claim, Contender, Core, DistributedLock, Error, Key, Result, Settings,
 };
 
 use crate::common::strategy::Strategy;
@@ -188,6 +189,17 @@ impl SqlLock {
         let admin = Arc::new(SqlAdmin::new(core.clone(), &client, &strategy, options, &table));
         Ok(Self { core, client, strategy, admin, baseline })
     }
+
+    /// Boxed here, because proving a future `Send` inside an `async_trait` method compiles slowly.
+    fn close_connections(&self) -> BoxFuture<'_, Result<()>> {
+        let strategy = Arc::clone(&self.strategy);
+        let client = Arc::clone(&self.client);
+        Box::pin(self.core.run(async move {
+            strategy.close();
+            client.close();
+            Ok(())
+        }))
+    }
 }
 
 impl fmt::Debug for SqlLock {
@@ -210,7 +222,7 @@ impl DistributedLock for SqlLock {
     }
 
     fn admin(&self) -> Option<Arc<dyn Admin>> {
-        Some(self.admin.clone())
+        Some(Arc::clone(&self.admin).into_admin(&self.core))
     }
 
     fn bare(&self, key: Key) -> Bare {
@@ -225,14 +237,8 @@ impl DistributedLock for SqlLock {
     }
 
     async fn disconnect(&self) {
-        let (strategy, client) = (Arc::clone(&self.strategy), Arc::clone(&self.client));
-        let close = async move {
-            strategy.close();
-            client.close();
-            Ok(())
-        };
         // This fails only in a forked child, whose connections belong to its parent.
-        let _ = self.core.run(close).await;
+        let _ = self.close_connections().await;
     }
 }
 

@@ -1,12 +1,10 @@
 //! Operations that are not part of a claim.
 
 use std::path::Path;
-use std::time::Duration;
 
-use async_trait::async_trait;
-use lockkit_core::internal::{Check, Finding, Level, Status, rounded};
+use lockkit_core::internal::{Check, Finding, Level, Status};
 use lockkit_core::listing::behind;
-use lockkit_core::{Admin, Cursor, Error, Holder, Key, Page, Result, Server, Which};
+use lockkit_core::{AdminOps, Cursor, Deadline, Error, Holder, Key, Page, Result, Server, Which};
 use sqlx::Row;
 use sqlx::sqlite::SqliteRow;
 
@@ -16,31 +14,33 @@ use crate::common::table::TableName;
 use crate::common::version::{VersionRow, required_token};
 use crate::common::watermark::{page_of, remaining_names};
 use crate::sqlite::client::Client;
+use crate::sqlite::client::retry::{Accept, retry};
 use crate::sqlite::format::Statement;
 
 /// The number of keys that one page scans, whether or not they are held.
 const PAGE_SIZE: usize = 500;
 
-#[async_trait]
-impl Admin for Client {
+/// Requests to the lock table are not cancelled at their deadline. A statement that times out on a
+/// locked file reports the cause, which cancelling would hide.
+impl AdminOps for Client {
     /// Checks that this client can write to the table, unless it is read-only.
-    async fn ping(&self, timeout: Duration) -> Result<()> {
+    async fn ping(&self, deadline: Deadline) -> Result<()> {
         let db = &self.db;
         if db.core.is_read_only() {
-            return self.check_existence(timeout).await;
+            return self.check_existence(deadline).await;
         }
         let probe = if db.uses_versions() { &db.versions.probe } else { &db.statements.probe };
-        self.write(timeout, |_| sqlx::query(probe.sql())).await.map(drop)
+        self.write(deadline, |_| sqlx::query(probe.sql())).await.map(drop)
     }
 
-    async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
+    async fn inspect(&self, key: &Key, deadline: Deadline) -> Result<Option<Holder>> {
         if self.db.uses_versions() {
-            return Ok(self.read_version(key, timeout).await?.and_then(VersionRow::into_holder));
+            return Ok(self.read_version(key, deadline).await?.and_then(VersionRow::into_holder));
         }
-        Ok(self.read_claims(key, timeout).await?.holder())
+        Ok(self.read_claims(key, deadline).await?.holder())
     }
 
-    async fn list(&self, prefix: &str, from: Option<&Cursor>, timeout: Duration) -> Result<Page> {
+    async fn list(&self, prefix: &str, from: Option<&Cursor>, deadline: Deadline) -> Result<Page> {
         let db = &self.db;
         let list = if db.uses_versions() { &db.versions.list } else { &db.statements.list };
         let from = from.map_or(prefix.as_bytes(), Cursor::as_bytes);
@@ -53,15 +53,15 @@ impl Admin for Client {
                 .bind(i64::try_from(PAGE_SIZE).unwrap_or(i64::MAX))
         };
         let keys =
-            self.read(timeout, query, |rows, _| rows.iter().map(decode_key).collect()).await?;
+            self.read(deadline, query, |rows, _| rows.iter().map(decode_key).collect()).await?;
         Ok(Page::in_order(keys, PAGE_SIZE))
     }
 
     /// Releases the unexpired claims that `which` selects, and returns whether there were any.
-    async fn force_release(&self, key: &Key, which: Which, timeout: Duration) -> Result<bool> {
+    async fn force_release(&self, key: &Key, which: Which, deadline: Deadline) -> Result<bool> {
         let (name, boot) = (key.as_str().as_bytes(), &self.db.boot.id[..]);
         if self.db.uses_versions() {
-            let row = self.read_version(key, timeout).await?;
+            let row = self.read_version(key, deadline).await?;
             let Some(row) = row.filter(|row| is_selected(which, row.version, row.token)) else {
                 return Ok(false);
             };
@@ -71,7 +71,7 @@ impl Admin for Client {
                 let query = sqlx::query(statement.sql()).bind(name).bind(row.version);
                 query.bind(boot).bind(now).bind(token.clone())
             };
-            return self.write(timeout, query).await;
+            return self.write(deadline.restarted(), query).await;
         }
         let statements = &self.db.statements;
         let query = |statement: &Statement, now: i64| {
@@ -79,65 +79,60 @@ impl Admin for Client {
         };
         match which {
             Which::Whoever => {
-                self.write(timeout, |now| query(&statements.force_release, now)).await
+                self.write(deadline, |now| query(&statements.force_release, now)).await
             }
             Which::Fence(fence) => {
                 // A fencing token outside SQLite's integer range matches no claim.
                 let id = i64::try_from(fence).unwrap_or(-1);
-                self.write(timeout, |now| query(&statements.force_fence, now).bind(id)).await
+                self.write(deadline, |now| query(&statements.force_fence, now).bind(id)).await
             }
             Which::Token(token) => {
                 let token = token.as_bytes().as_slice();
-                self.write(timeout, |now| query(&statements.force_token, now).bind(token)).await
+                self.write(deadline, |now| query(&statements.force_token, now).bind(token)).await
             }
             _ => Err(Error::unsupported("sqlite", "forced release with this holder selector")),
         }
     }
 
     /// SQLite has no server, so this describes the file only if there is something to report.
-    async fn servers(&self, timeout: Duration) -> Result<Vec<Server>> {
-        let finding = self.bounded(timeout, self.diagnose_watermarks(timeout)).await?;
+    async fn servers(&self, deadline: Deadline) -> Result<Vec<Server>> {
+        let finding = self.within(deadline, self.diagnose_watermarks(deadline)).await?;
         let Some(finding) = finding else { return Ok(Vec::new()) };
         let mut file = Server::new(self.db.path.display().to_string());
         file.add(Finding::new(Check::JobRecords, Status::Failed, finding).level(Level::Note));
         Ok(vec![file])
     }
 
-    async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
-        Ok(self.watermarks(std::slice::from_ref(name), timeout).await?.pop().unwrap_or(0))
+    async fn watermark(&self, name: &Key, deadline: Deadline) -> Result<u64> {
+        Ok(self.watermarks(std::slice::from_ref(name), deadline).await?.pop().unwrap_or(0))
     }
 
-    async fn watermarks(&self, names: &[Key], timeout: Duration) -> Result<Vec<u64>> {
-        self.bounded(timeout, self.read_watermarks(names, timeout)).await
+    async fn watermarks(&self, names: &[Key], deadline: Deadline) -> Result<Vec<u64>> {
+        self.within(deadline, self.read_watermarks(names, deadline)).await
     }
 
-    async fn raise_watermark(&self, name: &Key, value: u64, timeout: Duration) -> Result<()> {
-        self.bounded(timeout, self.write_watermark(name, value.cast_signed(), timeout)).await
+    async fn raise_watermark(&self, name: &Key, value: u64, deadline: Deadline) -> Result<()> {
+        self.within(deadline, self.write_watermark(name, value.cast_signed(), deadline)).await
     }
 
-    async fn remove_watermark(&self, name: &Key, timeout: Duration) -> Result<bool> {
-        self.bounded(timeout, self.delete_watermark(name, timeout)).await
+    async fn remove_watermark(&self, name: &Key, deadline: Deadline) -> Result<bool> {
+        self.within(deadline, self.delete_watermark(name, deadline)).await
     }
 
     async fn list_watermarks(
         &self,
         prefix: &str,
         from: Option<&Cursor>,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Page> {
-        let names = self.read_watermark_names(remaining_names(prefix, from), timeout);
-        Ok(page_of(&self.bounded(timeout, names).await?))
-    }
-
-    /// A statement that times out on a locked file reports the cause, which cancelling would hide.
-    fn timeout_error(&self, _: Duration) -> Option<Error> {
-        None
+        let names = self.read_watermark_names(remaining_names(prefix, from), deadline);
+        Ok(page_of(&self.within(deadline, names).await?))
     }
 }
 
 impl Client {
     /// Opens the file. If only the file itself is missing, it may not have been used yet.
-    async fn check_existence(&self, timeout: Duration) -> Result<()> {
+    async fn check_existence(&self, deadline: Deadline) -> Result<()> {
         let db = &self.db;
         let has_directory = |path: &Path| path.parent().is_some_and(Path::is_dir);
         if db.is_left_missing().await? && db.blocking.run(has_directory).await? {
@@ -145,22 +140,7 @@ impl Client {
             db.core.warn(format!("`{file}` does not exist, so it has no locks or jobs"));
             return Ok(());
         }
-        self.reader.acquire(db, timeout).await.map(drop)
-    }
-
-    /// Limits `request` to `timeout` even if the disk hangs.
-    async fn bounded<T>(
-        &self,
-        timeout: Duration,
-        request: impl Future<Output = Result<T>>,
-    ) -> Result<T> {
-        tokio::time::timeout(timeout, request).await.map_err(|_| {
-            let file = self.db.path.display();
-            Error::unavailable(format!(
-                "a request to `{file}` timed out after {timeout:?}",
-                timeout = rounded(timeout)
-            ))
-        })?
+        self.reader.acquire(db, deadline).await.map(drop)
     }
 }
 
@@ -190,15 +170,12 @@ impl Baseline {
 
     /// Runs both statements on a row whose name differs from `key`, so the key's lock is
     /// unaffected.
-    pub(super) async fn write(&self, client: &Client, key: &Key, timeout: Duration) -> Result<()> {
+    pub(super) async fn write(&self, client: &Client, key: &Key, deadline: Deadline) -> Result<()> {
         let name = [b"\0", key.as_str().as_bytes()].concat();
         for statement in &self.0 {
-            let mut conn = client.writer.acquire(&client.db, timeout).await?;
-            while let Err(error) =
-                conn.execute(sqlx::query(statement.sql()).bind(name.clone())).await
-            {
-                conn.prepare_retry(error).await?;
-            }
+            let mut conn = client.writer.acquire(&client.db, deadline.restarted()).await?;
+            let query = || sqlx::query(statement.sql()).bind(name.clone());
+            retry!(conn, Accept::AnyFile, conn.execute(query()).await)?;
         }
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,8 +10,8 @@ use async_trait::async_trait;
 use lockkit_core::support::read_watermarks;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
-    Admin, Bare, Capabilities, Claim, Consistency, Contender, Core, DistributedLock, Error,
-    Failover, Fencing, Key, LeaseKind, Result, Settings,
+    Admin, AdminOps, Bare, Capabilities, Claim, ClaimOps, Consistency, Contender, Core,
+    DistributedLock, Error, Failover, Fencing, Key, LeaseKind, Result, Settings,
 };
 use sqlx::ConnectOptions;
 use sqlx::sqlite::{SqliteConnectOptions, SqlitePool};
@@ -24,6 +25,7 @@ use crate::sqlite::config::SqliteOptions;
 use crate::sqlite::error::unsupported_strategy;
 use crate::sqlite::notify::{Notifier, SUPPORTS_NOTIFICATIONS};
 use crate::sqlite::strategy::renewal::{BatchRenewer, Renewals};
+use crate::sqlite::strategy::row_claim::RowClaim;
 use crate::sqlite::strategy::table::TableContender;
 use crate::sqlite::strategy::version::VersionContender;
 
@@ -116,6 +118,16 @@ impl SqliteLock {
         let renewals = BatchRenewer::batcher(Arc::clone(&client));
         Self { core, client, notifier, renewals, baseline }
     }
+
+    /// Boxed here, because proving a future `Send` inside an `async_trait` method compiles slowly.
+    fn close_connections(&self) -> Pin<Box<dyn Future<Output = Result<()>> + Send + '_>> {
+        let client = Arc::clone(&self.client);
+        let timeout = self.core.op_timeout();
+        Box::pin(self.core.run(async move {
+            let _ = tokio::time::timeout(timeout, client.close()).await;
+            Ok(())
+        }))
+    }
 }
 
 /// Rejects a strategy that SQLite does not support.
@@ -203,22 +215,23 @@ impl DistributedLock for SqliteLock {
     }
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
-        let (client, notifier) = (Arc::clone(&self.client), Arc::clone(&self.notifier));
-        let renewals = Arc::clone(&self.renewals);
-        if client.db.uses_versions() {
-            return Box::new(VersionContender::new(client, notifier, renewals, claim));
+        let stored = RowClaim::new(Arc::clone(&self.client), Arc::clone(&self.renewals), claim);
+        let notifier = Arc::clone(&self.notifier);
+        if self.client.db.uses_versions() {
+            return VersionContender::new(stored, notifier).into_contender();
         }
-        Box::new(TableContender::new(client, notifier, renewals, claim))
+        TableContender::new(stored, notifier).into_contender()
     }
 
     fn admin(&self) -> Option<Arc<dyn Admin>> {
-        Some(self.client.clone())
+        Some(Arc::clone(&self.client).into_admin(&self.core))
     }
 
     fn bare(&self, key: Key) -> Bare {
-        let (client, timeout) = (Arc::clone(&self.client), self.core.op_timeout());
+        let client = Arc::clone(&self.client);
+        let deadline = self.core.deadline(self.core.op_timeout());
         let baseline = self.baseline.clone();
-        Bare::new(&self.core, async move { baseline.write(&client, &key, timeout).await })
+        Bare::new(&self.core, async move { baseline.write(&client, &key, deadline).await })
     }
 
     async fn watermarks(&self, names: &[Key]) -> Result<Vec<u64>> {
@@ -226,11 +239,6 @@ impl DistributedLock for SqliteLock {
     }
 
     async fn disconnect(&self) {
-        let (client, timeout) = (Arc::clone(&self.client), self.core.op_timeout());
-        let close = async move {
-            let _ = tokio::time::timeout(timeout, client.close()).await;
-            Ok(())
-        };
-        let _ = self.core.run(close).await;
+        let _ = self.close_connections().await;
     }
 }

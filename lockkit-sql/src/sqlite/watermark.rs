@@ -1,15 +1,15 @@
 //! Reads, lists, raises and removes watermarks, and creates their table on the first raise.
 
 use std::ops::Range;
-use std::time::Duration;
 
-use lockkit_core::{Error, Key, Result};
+use lockkit_core::{Deadline, Error, Key, Result};
 use sqlx::sqlite::SqliteRow;
 use sqlx::{AssertSqlSafe, Row};
 
 use crate::common::watermark::decode_values;
 use crate::sqlite::client::Client;
 use crate::sqlite::client::dedicated::{BoundQuery, ConnectionGuard};
+use crate::sqlite::client::retry::{Accept, retry};
 use crate::sqlite::error::explain;
 
 impl Client {
@@ -17,7 +17,7 @@ impl Client {
     pub(super) async fn read_watermarks(
         &self,
         names: &[Key],
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Vec<u64>> {
         if names.is_empty() {
             return Ok(Vec::new());
@@ -30,7 +30,7 @@ impl Client {
             }
             query
         };
-        let rows = self.select_watermarks(read, timeout).await?;
+        let rows = self.select_watermarks(read, deadline).await?;
         let found = rows.iter().map(|row| (row.try_get(0).ok(), row.try_get(1).ok()));
         decode_values(&self.db.table, names.len(), found)
     }
@@ -39,20 +39,20 @@ impl Client {
     pub(super) async fn read_watermark_names(
         &self,
         range: Range<Vec<u8>>,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Vec<Vec<u8>>> {
         let list = &self.db.watermarks.list;
         let query = || sqlx::query(list.sql()).bind(&range.start[..]).bind(&range.end[..]);
-        let rows = self.select_watermarks(query, timeout).await?;
+        let rows = self.select_watermarks(query, deadline).await?;
         let names = rows.iter().map(|row| row.try_get(0)).collect::<sqlx::Result<_>>();
         names.map_err(|error| explain(&self.db.path, error))
     }
 
     /// Describes what keeps jobs from recording their runs, with the remedy. It changes nothing.
-    pub(super) async fn diagnose_watermarks(&self, timeout: Duration) -> Result<Option<String>> {
+    pub(super) async fn diagnose_watermarks(&self, deadline: Deadline) -> Result<Option<String>> {
         let (statements, may_create) = (&self.db.watermarks, self.db.options.migrate);
         let exists = || sqlx::query(statements.exists.sql());
-        if may_create || !self.select_watermarks(exists, timeout).await?.is_empty() {
+        if may_create || !self.select_watermarks(exists, deadline).await?.is_empty() {
             return Ok(None);
         }
         Ok(Some(format!(
@@ -66,49 +66,42 @@ impl Client {
     async fn select_watermarks(
         &self,
         query: impl Fn() -> BoundQuery,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Vec<SqliteRow>> {
         if self.db.is_left_missing().await? {
             return Ok(Vec::new());
         }
-        let mut conn = self.reader.acquire(&self.db, timeout).await?;
-        loop {
-            let rows = match self.has_watermark_table(&mut conn).await {
+        let mut conn = self.reader.acquire(&self.db, deadline).await?;
+        retry!(conn, Accept::CurrentFile, {
+            match self.has_watermark_table(&mut conn).await {
                 Ok(true) => conn.rows(query()).await,
                 missing => missing.map(|_| Vec::new()),
-            };
-            match rows {
-                Ok(_) if !conn.is_current().await? => conn.refresh().await?,
-                Ok(rows) => return Ok(rows),
-                Err(error) => conn.prepare_retry(error).await?,
             }
-        }
+        })
     }
 
     pub(super) async fn write_watermark(
         &self,
         name: &Key,
         value: i64,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<()> {
-        let mut conn = self.writer.acquire(&self.db, timeout).await?;
-        loop {
+        let mut conn = self.writer.acquire(&self.db, deadline).await?;
+        let is_raised = retry!(conn, Accept::CurrentFile, {
             let raised = self.try_write_watermark(&mut conn, name, value).await;
             let restored = conn.force_sync(false).await;
-            match raised.and_then(|raised| restored.map(|()| raised)) {
-                Ok(_) if !conn.is_current().await? => conn.refresh().await?,
-                Ok(true) => return Ok(()),
-                Ok(false) => {
-                    return Err(Error::configuration(format!(
-                        "cannot raise the watermark: `{}` lacks its table, and `migrate=false` \
-                         forbids creating it; run `{}`",
-                        self.db.path.display(),
-                        self.db.watermarks.create
-                    )));
-                }
-                Err(error) => conn.prepare_retry(error).await?,
-            }
+            raised.and_then(|raised| restored.map(|()| raised))
+        })?;
+        if is_raised {
+            return Ok(());
         }
+
+        Err(Error::configuration(format!(
+            "cannot raise the watermark: `{}` lacks its table, and `migrate=false` forbids \
+             creating it; run `{}`",
+            self.db.path.display(),
+            self.db.watermarks.create
+        )))
     }
 
     /// Returns `false` if the table is missing and may not be created. Leaves `fsync` forced.
@@ -132,17 +125,13 @@ impl Client {
     }
 
     /// Returns whether the watermark existed.
-    pub(super) async fn delete_watermark(&self, name: &Key, timeout: Duration) -> Result<bool> {
-        let mut conn = self.writer.acquire(&self.db, timeout).await?;
-        loop {
+    pub(super) async fn delete_watermark(&self, name: &Key, deadline: Deadline) -> Result<bool> {
+        let mut conn = self.writer.acquire(&self.db, deadline).await?;
+        retry!(conn, Accept::CurrentFile, {
             let removed = self.try_delete_watermark(&mut conn, name).await;
             let restored = conn.force_sync(false).await;
-            match removed.and_then(|removed| restored.map(|()| removed)) {
-                Ok(_) if !conn.is_current().await? => conn.refresh().await?,
-                Ok(removed) => return Ok(removed),
-                Err(error) => conn.prepare_retry(error).await?,
-            }
-        }
+            removed.and_then(|removed| restored.map(|()| removed))
+        })
     }
 
     /// May leave `fsync` forced.

@@ -2,6 +2,7 @@
 
 mod outcome;
 mod renewal;
+mod row_claim;
 pub(crate) mod session;
 pub(crate) mod table;
 pub(crate) mod version;
@@ -9,7 +10,7 @@ pub(crate) mod version;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use lockkit_core::{
     Claim, Contender, Deadline, Error, Holder, Key, Priority, Result, Stage, Which,
 };
@@ -20,24 +21,30 @@ fn for_read(stage: Stage, deadline: Deadline) -> Deadline {
 }
 
 /// A strategy bound to one table. All methods except `contend` run on the background runtime.
-#[async_trait]
 pub(crate) trait LockStrategy: Debug + Send + Sync + 'static {
     /// Creates the backend operations for one claim. Does no I/O.
     fn contend(self: Arc<Self>, claim: Claim) -> Box<dyn Contender>;
 
     /// Checks that the server is reachable and lets this client write to the table.
-    async fn ping(&self, deadline: Deadline) -> Result<()>;
+    fn ping(&self, deadline: Deadline) -> BoxFuture<'_, Result<()>>;
 
     /// Returns the current holder of `key`.
-    async fn inspect(&self, key: &Key, deadline: Deadline) -> Result<Option<Holder>> {
-        let _ = (key, deadline);
-        Err(Error::unsupported("sql", "holder inspection"))
+    fn inspect<'a>(
+        &'a self,
+        _key: &'a Key,
+        _deadline: Deadline,
+    ) -> BoxFuture<'a, Result<Option<Holder>>> {
+        Box::pin(async { Err(Error::unsupported("sql", "holder inspection")) })
     }
 
     /// Releases the claims that `which` selects, and returns whether there were any.
-    async fn force_release(&self, key: &Key, which: Which, deadline: Deadline) -> Result<bool> {
-        let _ = (key, which, deadline);
-        Err(Error::unsupported("sql", "forced release"))
+    fn force_release<'a>(
+        &'a self,
+        _key: &'a Key,
+        _which: Which,
+        _deadline: Deadline,
+    ) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async { Err(Error::unsupported("sql", "forced release")) })
     }
 
     /// Closes the connections that the strategy has in addition to the client's.

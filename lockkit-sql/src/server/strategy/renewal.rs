@@ -7,9 +7,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use lockkit_core::support::{Outcome, RenewBatch};
-use lockkit_core::{Deadline, Lease, Priority, Result};
+use lockkit_core::support::{Outcome, RenewalOps};
+use lockkit_core::{Deadline, Lease, Result};
 
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
@@ -59,23 +58,21 @@ impl BatchRenewer {
         &self,
         claims: &[ClaimId],
         ttl: Duration,
-        timeout: Duration,
+        deadline: Deadline,
         leases: &mut [Option<Lease>],
     ) -> Result<(), SqlError> {
         let dialect = self.client.dialect;
-        let deadline = self
-            .client
-            .connector
-            .core
-            .deadline_for_ttl(ttl, timeout)
-            .with_priority(Priority::Renewal);
-        let leave_time = deadline.at_most(timeout / 2);
+        let leave_time = deadline.at_most(deadline.timeout() / 2);
         let micros = i64::try_from(ttl.as_micros()).unwrap_or(i64::MAX);
         let groups = match dialect {
             Dialect::Postgres => group_by_occurrence(claims),
             Dialect::MySql => self.group_by_offset(claims, deadline).await?,
         };
-        for (number, mut indexes) in groups.into_iter().filter(|(_, group)| group.len() > 1) {
+        for (number, mut indexes) in groups {
+            // Only a test sends a batch of one claim, in order to run these statements.
+            if indexes.len() == 1 && claims.len() > 1 {
+                continue;
+            }
             let group: Vec<_> = indexes.iter().map(|index| &claims[*index]).collect();
             let statement = match dialect {
                 Dialect::Postgres => self.statements.postgres_renew(&group, micros),
@@ -114,18 +111,17 @@ fn group_by_occurrence(claims: &[ClaimId]) -> Groups {
     groups
 }
 
-#[async_trait]
-impl RenewBatch for BatchRenewer {
+impl RenewalOps for BatchRenewer {
     type Item = ClaimId;
 
-    async fn renew_batch(
+    async fn renew_all(
         &self,
         claims: &[ClaimId],
         ttl: Duration,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Vec<Option<Lease>>> {
         let mut leases = vec![None; claims.len()];
-        match self.renew_groups(claims, ttl, timeout, &mut leases).await {
+        match self.renew_groups(claims, ttl, deadline, &mut leases).await {
             // A server or proxy that rejects these statements may still accept individual renewals.
             Err(error)
                 if error.outcome != Outcome::Rejected && leases.iter().all(Option::is_none) =>

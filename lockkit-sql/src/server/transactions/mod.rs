@@ -107,19 +107,20 @@ async fn check_token(tx: &mut dyn Transaction, check: &FenceCheck) -> Result<()>
 }
 
 mod sealed {
-    use super::{Duration, Transaction, async_trait};
+    use futures_util::future::BoxFuture;
+
+    use super::{Duration, Transaction};
 
     pub trait Sealed {}
 
     /// `sqlx::Postgres` or `sqlx::MySql`.
-    #[async_trait]
     pub trait Database: sqlx::Database {
         /// Begins a transaction that the server ends once it has been idle for `limit`, or earlier
         /// if the session's own limit is stricter. Later users of the pool are unaffected.
-        async fn begin_with_idle_limit(
+        fn begin_with_idle_limit(
             pool: &sqlx::Pool<Self>,
             limit: Duration,
-        ) -> sqlx::Result<sqlx::Transaction<'static, Self>>;
+        ) -> BoxFuture<'_, sqlx::Result<sqlx::Transaction<'static, Self>>>;
 
         fn as_transaction<'a>(
             tx: &'a mut sqlx::Transaction<'static, Self>,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use lockkit_core::fencing::{FenceCheck, MYSQL_CHECK};
 use lockkit_core::{Key, Result};
 use sqlx::{AssertSqlSafe, Executor};
@@ -35,26 +36,27 @@ impl Transaction for SqlxTransaction<'_> {
     }
 }
 
-#[async_trait]
 impl sealed::Database for sqlx::MySql {
-    async fn begin_with_idle_limit(
+    fn begin_with_idle_limit(
         pool: &sqlx::MySqlPool,
         limit: Duration,
-    ) -> sqlx::Result<SqlxTransaction<'static>> {
-        let seconds = i64::try_from(limit.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
-        let mut conn = pool.acquire().await?;
-        let current: i64 = sqlx::query_scalar(IDLE_LIMIT).fetch_one(&mut *conn).await?;
-        if current > seconds {
-            // The setting outlives the transaction, whose end lockkit does not see.
-            conn.close_on_drop();
-            let set = format!(
-                "SET SESSION /*M! idle_write_transaction_timeout = {seconds}, */ \
+    ) -> BoxFuture<'_, sqlx::Result<SqlxTransaction<'static>>> {
+        Box::pin(async move {
+            let seconds = i64::try_from(limit.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
+            let mut conn = pool.acquire().await?;
+            let current: i64 = sqlx::query_scalar(IDLE_LIMIT).fetch_one(&mut *conn).await?;
+            if current > seconds {
+                // The setting outlives the transaction, whose end lockkit does not see.
+                conn.close_on_drop();
+                let set = format!(
+                    "SET SESSION /*M! idle_write_transaction_timeout = {seconds}, */ \
                  wait_timeout = CAST(LEAST(@@wait_timeout, {seconds}) AS UNSIGNED)"
-            );
-            conn.execute(AssertSqlSafe(set)).await?;
-        }
-        // Like `Pool::begin`, which cannot use a given connection. sqlx does not document this.
-        sqlx::Transaction::begin(conn, None).await
+                );
+                conn.execute(AssertSqlSafe(set)).await?;
+            }
+            // Like `Pool::begin`, which cannot use a given connection. sqlx does not document this.
+            sqlx::Transaction::begin(conn, None).await
+        })
     }
 
     fn as_transaction<'a>(tx: &'a mut SqlxTransaction<'static>) -> &'a mut dyn Transaction {

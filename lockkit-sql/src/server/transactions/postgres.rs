@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use lockkit_core::fencing::{FenceCheck, POSTGRES_CHECK, POSTGRES_IDLE_LIMIT};
 use lockkit_core::{Key, Result};
 
@@ -28,16 +29,17 @@ impl Transaction for SqlxTransaction<'_> {
     }
 }
 
-#[async_trait]
 impl sealed::Database for sqlx::Postgres {
-    async fn begin_with_idle_limit(
+    fn begin_with_idle_limit(
         pool: &sqlx::PgPool,
         limit: Duration,
-    ) -> sqlx::Result<SqlxTransaction<'static>> {
-        let millis = i64::try_from(limit.as_millis()).unwrap_or(i64::MAX);
-        let mut tx = pool.begin().await?;
-        sqlx::query(POSTGRES_IDLE_LIMIT).bind(millis).execute(&mut *tx).await?;
-        Ok(tx)
+    ) -> BoxFuture<'_, sqlx::Result<SqlxTransaction<'static>>> {
+        Box::pin(async move {
+            let millis = i64::try_from(limit.as_millis()).unwrap_or(i64::MAX);
+            let mut tx = pool.begin().await?;
+            sqlx::query(POSTGRES_IDLE_LIMIT).bind(millis).execute(&mut *tx).await?;
+            Ok(tx)
+        })
     }
 
     fn as_transaction<'a>(tx: &'a mut SqlxTransaction<'static>) -> &'a mut dyn Transaction {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use lockkit_core::internal::rounded;
 use lockkit_core::support::jitter;
-use lockkit_core::{Error, Result};
+use lockkit_core::{Deadline, Error, Result};
 use sqlx::query::Query;
 use sqlx::sqlite::{Sqlite, SqliteArguments, SqliteQueryResult, SqliteRow};
 use sqlx::{AssertSqlSafe, Executor, SqliteConnection};
@@ -19,6 +19,7 @@ use super::database::Database;
 use super::file::FileId;
 use super::open;
 use super::open::OpenFile;
+use super::retry::Accept;
 use crate::sqlite::error::{FailureKind, classify, explain};
 use crate::sqlite::format::fencing;
 
@@ -39,13 +40,13 @@ pub(crate) struct DedicatedConnection {
 
 impl DedicatedConnection {
     /// Waits for exclusive use of the connection, and opens it if necessary. The file may have been
-    /// replaced, so call [`ConnectionGuard::is_current`] after the statement.
+    /// replaced, which [`Accept::CurrentFile`] detects after the statement.
     pub(crate) async fn acquire<'a>(
         &'a self,
         db: &'a Database,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<ConnectionGuard<'a>> {
-        let mut conn = self.lock(db, timeout).await?;
+        let mut conn = self.lock(db, deadline.remaining()).await?;
         if conn.slot.is_none() {
             conn.refresh().await?;
         }
@@ -172,7 +173,7 @@ impl ConnectionGuard<'_> {
     }
 
     /// Whether the open file is still the one at the configured path.
-    pub(crate) async fn is_current(&self) -> Result<bool> {
+    async fn is_current(&self) -> Result<bool> {
         Ok(self.slot.is_some() && self.file() == self.db.file().await?)
     }
 
@@ -185,10 +186,26 @@ impl ConnectionGuard<'_> {
         Ok(())
     }
 
+    /// Returns `None` if the statements must be repeated, and prepares the connection for that.
+    pub(crate) async fn check_result<T>(
+        &mut self,
+        result: sqlx::Result<T>,
+        accept: Accept,
+    ) -> Result<Option<T>> {
+        match result {
+            Ok(value) if accept == Accept::AnyFile || self.is_current().await? => {
+                return Ok(Some(value));
+            }
+            Ok(_) => self.refresh().await?,
+            Err(error) => self.prepare_retry(error).await?,
+        }
+        Ok(None)
+    }
+
     /// Handles a failed statement: sleeps if the database is busy, or reopens it once if it has
     /// moved. Returns `Ok` if the caller should retry, or the error if it is permanent or time has
     /// run out.
-    pub(crate) async fn prepare_retry(&mut self, error: sqlx::Error) -> Result<()> {
+    async fn prepare_retry(&mut self, error: sqlx::Error) -> Result<()> {
         match classify(&error) {
             FailureKind::Busy => {
                 let delay = jitter(BUSY_RETRY_DELAY);

@@ -9,21 +9,23 @@ pub(crate) mod database;
 pub(crate) mod dedicated;
 pub(crate) mod file;
 mod open;
+pub(crate) mod retry;
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use lockkit_core::{Key, Result};
+use lockkit_core::internal::rounded;
+use lockkit_core::{Deadline, Error, Key, Result};
 use sqlx::sqlite::SqliteRow;
 
 use self::boot::ClockSample;
 use self::database::Database;
 use self::dedicated::{BoundQuery, ConnectionGuard, DedicatedConnection};
 use self::file::FileId;
+use self::retry::{Accept, retry};
 use crate::common::snapshot::KeySnapshot;
 use crate::common::version::VersionRow;
 use crate::sqlite::error::{explain, is_missing_table};
-use crate::sqlite::format::Statement;
 use crate::sqlite::format::table::decode_claims;
 use crate::sqlite::format::version::decode_version;
 
@@ -57,43 +59,39 @@ impl Client {
     /// receive the current timestamp. Retries if the database file is locked or was replaced.
     pub(crate) async fn read<T>(
         &self,
-        timeout: Duration,
+        deadline: Deadline,
         query: impl Fn(i64) -> BoundQuery,
         decode: fn(&[SqliteRow], i64) -> sqlx::Result<T>,
     ) -> Result<T> {
-        let nothing = || decode(&[], 0).map_err(|error| explain(&self.db.path, error));
         if self.db.is_left_missing().await? {
-            return nothing();
+            return decode(&[], 0).map_err(|error| explain(&self.db.path, error));
         }
-        let mut conn = self.reader.acquire(&self.db, timeout).await?;
-        loop {
+
+        let mut conn = self.reader.acquire(&self.db, deadline).await?;
+        retry!(conn, Accept::CurrentFile, {
             let now = self.db.boot.now().timestamp;
-            match conn.rows(query(now)).await.and_then(|rows| decode(&rows, now)) {
-                Ok(_) if !conn.is_current().await? => conn.refresh().await?,
-                Ok(value) => return Ok(value),
+            match conn.rows(query(now)).await {
                 Err(error) if self.db.core.is_read_only() && is_missing_table(&error) => {
-                    conn.refresh().await?;
-                    return nothing();
+                    decode(&[], 0)
                 }
-                Err(error) => conn.prepare_retry(error).await?,
+                rows => rows.and_then(|rows| decode(&rows, now)),
             }
-        }
+        })
     }
 
     /// Like [`read`](Self::read), for a write. Returns whether it affected any row.
     pub(crate) async fn write(
         &self,
-        timeout: Duration,
+        deadline: Deadline,
         query: impl Fn(i64) -> BoundQuery,
     ) -> Result<bool> {
-        let mut conn = self.writer.acquire(&self.db, timeout).await?;
-        loop {
-            match conn.execute(query(self.db.boot.now().timestamp)).await {
-                Ok(_) if !conn.is_current().await? => conn.refresh().await?,
-                Ok(done) => return Ok(done.rows_affected() > 0),
-                Err(error) => conn.prepare_retry(error).await?,
-            }
-        }
+        let mut conn = self.writer.acquire(&self.db, deadline).await?;
+        let done = retry!(
+            conn,
+            Accept::CurrentFile,
+            conn.execute(query(self.db.boot.now().timestamp)).await
+        )?;
+        Ok(done.rows_affected() > 0)
     }
 
     /// Runs a statement that changes the expiry of `claims` claims that were granted in `file`.
@@ -102,55 +100,58 @@ impl Client {
         &self,
         file: Option<FileId>,
         claims: usize,
-        timeout: Duration,
+        deadline: Deadline,
         query: impl Fn(ClockSample) -> BoundQuery,
     ) -> Result<Option<ClockSample>> {
         if file != self.db.file().await? {
             return Ok(None);
         }
-        let mut conn = self.renewer.acquire(&self.db, timeout).await?;
+
+        let mut conn = self.renewer.acquire(&self.db, deadline).await?;
         conn.refresh().await?;
-        loop {
+        let (done, now) = retry!(conn, Accept::AnyFile, {
             let now = self.db.boot.now();
-            match conn.execute(query(now)).await {
-                Ok(done) if done.rows_affected() < claims as u64 => return Ok(None),
-                // The file was deleted or replaced during the update, so other clients cannot see
-                // the claims.
-                Ok(_) if file != self.db.file().await? => return Ok(None),
-                Ok(_) => return Ok(Some(now)),
-                Err(error) => conn.prepare_retry(error).await?,
-            }
-        }
+            conn.execute(query(now)).await.map(|done| (done, now))
+        })?;
+
+        // If the file was deleted or replaced during the update, other clients cannot see the claims.
+        let are_held = done.rows_affected() >= claims as u64 && file == self.db.file().await?;
+        Ok(are_held.then_some(now))
     }
 
     /// Reads the claims of `key`, for the `table` strategy.
-    pub(crate) async fn read_claims(&self, key: &Key, timeout: Duration) -> Result<KeySnapshot> {
+    pub(crate) async fn read_claims(&self, key: &Key, deadline: Deadline) -> Result<KeySnapshot> {
         let (read, boot) = (&self.db.statements.read, &self.db.boot.id[..]);
         let query =
             |now| sqlx::query(read.sql()).bind(key.as_str().as_bytes()).bind(boot).bind(now);
-        self.read(timeout, query, decode_claims).await
+        self.read(deadline, query, decode_claims).await
     }
 
     /// Reads the row of `key`, for the `version` strategy.
     pub(crate) async fn read_version(
         &self,
         key: &Key,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Option<VersionRow>> {
-        let query = |now| self.version_query(&self.db.versions.read, key, &[]).bind(now);
-        self.read(timeout, query, decode_version).await
+        let query = |now| {
+            let query = sqlx::query(self.db.versions.read.sql()).bind(key.as_str().as_bytes());
+            // The statement does not use the claim token, `?2`.
+            query.bind(&b""[..]).bind(&self.db.boot.id[..]).bind(now)
+        };
+        self.read(deadline, query, decode_version).await
     }
 
-    /// Binds the key (`?1`), the claim token (`?2`) and the boot ID (`?3`) to a statement of the
-    /// `version` strategy.
-    pub(crate) fn version_query(
+    /// Awaits `request` until `deadline`, even if the disk hangs.
+    pub(crate) async fn within<T>(
         &self,
-        statement: &Statement,
-        key: &Key,
-        token: &[u8],
-    ) -> BoundQuery {
-        let boot = &self.db.boot.id[..];
-        sqlx::query(statement.sql()).bind(key.as_str().as_bytes()).bind(token).bind(boot)
+        deadline: Deadline,
+        request: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        deadline.limit(request).await.map_err(|_| {
+            let file = self.db.path.display();
+            let timeout = rounded(deadline.timeout());
+            Error::unavailable(format!("a request to `{file}` timed out after {timeout:?}"))
+        })?
     }
 
     /// Deletes the expired claims of all keys, at most once per [`SWEEP_INTERVAL`]. Without this, a

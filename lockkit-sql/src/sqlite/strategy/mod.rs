@@ -2,7 +2,7 @@
 
 mod intent;
 pub(crate) mod renewal;
-mod resume;
+pub(crate) mod row_claim;
 pub(crate) mod table;
 pub(crate) mod version;
 

@@ -3,10 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use lockkit_core::internal::rounded;
-use lockkit_core::support::{RenewBatch, RenewalBatcher};
-use lockkit_core::{Error, Lease, Result};
+use lockkit_core::support::{RenewalBatcher, RenewalOps};
+use lockkit_core::{Deadline, Lease, Result};
 
 use crate::sqlite::client::Client;
 use crate::sqlite::client::boot::ClockSample;
@@ -39,7 +37,7 @@ impl BatchRenewer {
         &self,
         claims: &[HeldClaim],
         ttl: Duration,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Option<ClockSample>> {
         let file = claims.first().and_then(|claim| claim.file);
         if claims.iter().any(|claim| claim.file != file) {
@@ -50,30 +48,22 @@ impl BatchRenewer {
             let query = sqlx::query(self.statement.sql()).bind(rows.as_str());
             query.bind(&self.client.db.boot.id[..]).bind(now.timestamp).bind(now.after(ttl))
         };
-        self.client.update_expiry(file, claims.len(), timeout, query).await
+        self.client.update_expiry(file, claims.len(), deadline, query).await
     }
 }
 
-#[async_trait]
-impl RenewBatch for BatchRenewer {
+impl RenewalOps for BatchRenewer {
     type Item = HeldClaim;
 
     /// Confirms all claims or none. Losses are rare, and individual renewals then identify them.
-    async fn renew_batch(
+    async fn renew_all(
         &self,
         claims: &[HeldClaim],
         ttl: Duration,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Vec<Option<Lease>>> {
         // Nothing else cancels a batch that waits for a hung disk.
-        let extended = tokio::time::timeout(timeout, self.extend_all(claims, ttl, timeout)).await;
-        let now = extended.map_err(|_| {
-            let path = self.client.db.path.display();
-            Error::unavailable(format!(
-                "writing to `{path}` timed out after {timeout:?}",
-                timeout = rounded(timeout)
-            ))
-        })??;
+        let now = self.client.within(deadline, self.extend_all(claims, ttl, deadline)).await?;
         Ok(vec![now.map(|now| Lease::new(now.sent, ttl)); claims.len()])
     }
 }

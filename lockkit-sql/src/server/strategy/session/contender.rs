@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Deadline, Error, Lease, Mode, Priority, Released,
+    Attempt, BootInstant, Claim, ClaimOps, Deadline, Error, Lease, Mode, Priority, Released,
     Renewal, Result, Stage, Wake,
 };
 
@@ -282,13 +281,16 @@ impl SessionContender {
     }
 }
 
-#[async_trait]
-impl Contender for SessionContender {
-    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+impl ClaimOps for SessionContender {
+    fn claim(&self) -> &Claim {
+        &self.claim
+    }
+
+    async fn attempt(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
+        let for_renewal = deadline.with_priority(Priority::Renewal);
         if let State::Held(_) = self.state
             && let Renewal::Extended(lease) =
-                self.renew(timeout).await.inspect_err(|_| self.disconnect())?
+                self.renew(for_renewal).await.inspect_err(|_| self.disconnect())?
         {
             let acquired =
                 AcquiredLock { sent: lease.sent, fence: None, mark: 0, owner: self.owner };
@@ -329,8 +331,7 @@ impl Contender for SessionContender {
         self.poll_wait(deadline).await
     }
 
-    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        let deadline = Deadline::for_claim(&self.claim, timeout).with_priority(Priority::Renewal);
+    async fn renew(&mut self, deadline: Deadline) -> Result<Renewal> {
         let Some((response, needs_commit)) = self.check(true).await? else {
             return Ok(Renewal::Gone);
         };
@@ -345,7 +346,7 @@ impl Contender for SessionContender {
         Ok(Renewal::Extended(Lease::new(response.sent, self.claim.ttl)))
     }
 
-    async fn release(&mut self, _timeout: Duration) -> Result<Released> {
+    async fn release(&mut self, _: Deadline) -> Result<Released> {
         if let State::Waiting(waiting) = &mut self.state {
             let acquired = waiting.stop().await;
             self.state = acquired.map_or(State::None, |(session, _)| State::Acquiring(session));

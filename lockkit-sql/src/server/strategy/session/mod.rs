@@ -24,10 +24,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use async_trait::async_trait;
-use futures_util::future::join;
+use futures_util::future::{BoxFuture, join};
 use lockkit_core::support::rejected;
-use lockkit_core::{BootInstant, Claim, Contender, Deadline, Error, Mode, Result};
+use lockkit_core::{BootInstant, Claim, ClaimOps, Contender, Deadline, Error, Mode, Result};
 
 use self::connection::{Session, SessionResponse};
 use self::contender::SessionContender;
@@ -258,7 +257,6 @@ impl SessionStrategy {
     }
 }
 
-#[async_trait]
 impl LockStrategy for SessionStrategy {
     fn contend(self: Arc<Self>, claim: Claim) -> Box<dyn Contender> {
         if let LockStatements::Advisory(sql) = &self.sql
@@ -267,25 +265,27 @@ impl LockStrategy for SessionStrategy {
             return rejected(&error);
         }
         let pinger = self.pinger.clone();
-        Box::new(PingedContender::new(SessionContender::new(self, claim), pinger))
+        PingedContender::new(SessionContender::new(self, claim), pinger).into_contender()
     }
 
-    async fn ping(&self, deadline: Deadline) -> Result<()> {
-        if self.strategy == Strategy::ForUpdate {
-            // Opens both connections that the first claim needs, concurrently.
-            let (session, probed) = join(self.session(deadline), self.probe(deadline)).await;
-            session?.return_to_pool();
-            return probed;
-        }
-        let mut session = self.session(deadline).await?;
-        let mut probed = self.run(&mut session, &self.statements.probe, &[], deadline).await;
-        if session.is_closed() {
-            // The server may have closed the session while it was idle.
-            session = self.session(deadline).await?;
-            probed = self.run(&mut session, &self.statements.probe, &[], deadline).await;
-        }
-        session.return_to_pool();
-        probed.map(drop)
+    fn ping(&self, deadline: Deadline) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            if self.strategy == Strategy::ForUpdate {
+                // Opens both connections that the first claim needs, concurrently.
+                let (session, probed) = join(self.session(deadline), self.probe(deadline)).await;
+                session?.return_to_pool();
+                return probed;
+            }
+            let mut session = self.session(deadline).await?;
+            let mut probed = self.run(&mut session, &self.statements.probe, &[], deadline).await;
+            if session.is_closed() {
+                // The server may have closed the session while it was idle.
+                session = self.session(deadline).await?;
+                probed = self.run(&mut session, &self.statements.probe, &[], deadline).await;
+            }
+            session.return_to_pool();
+            probed.map(drop)
+        })
     }
 
     fn close(&self) {

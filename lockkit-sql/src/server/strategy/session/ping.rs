@@ -15,11 +15,10 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use lockkit_core::support::Mutex;
 use lockkit_core::{
-    Attempt, BootInstant, Contender, Lease, LossReason, Released, Renewal, Result, SharedLease,
-    Stage,
+    Attempt, BootInstant, Claim, ClaimOps, Deadline, Lease, LossReason, Released, Renewal, Result,
+    SharedLease, Stage,
 };
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use tokio::task::JoinSet;
@@ -113,39 +112,44 @@ async fn ping(mut state: OwnedMutexGuard<State>) {
 /// A [`SessionContender`] whose session is pinged while it holds the lock.
 #[derive(Debug)]
 pub(super) struct PingedContender {
-    claim: Arc<Pinged>,
+    claim: Claim,
+    pinged: Arc<Pinged>,
     pinger: Pinger,
 }
 
 impl PingedContender {
     pub(super) fn new(contender: SessionContender, pinger: Pinger) -> Self {
+        let claim = contender.claim().clone();
         let now = BootInstant::now();
         let state = State { contender, session: SharedLease::new(), quiet: now..now };
-        let claim = Pinged { state: Arc::new(AsyncMutex::new(state)), task: Mutex::default() };
-        Self { claim: Arc::new(claim), pinger }
+        let pinged = Pinged { state: Arc::new(AsyncMutex::new(state)), task: Mutex::default() };
+        Self { claim, pinged: Arc::new(pinged), pinger }
     }
 }
 
-#[async_trait]
-impl Contender for PingedContender {
-    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
-        let mut state = self.claim.state.lock().await;
-        let attempt = state.contender.attempt(stage, timeout).await?;
+impl ClaimOps for PingedContender {
+    fn claim(&self) -> &Claim {
+        &self.claim
+    }
+
+    async fn attempt(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
+        let mut state = self.pinged.state.lock().await;
+        let attempt = state.contender.attempt(stage, deadline).await?;
         let Attempt::Granted { fence, lease } = attempt else { return Ok(attempt) };
         state.session = SharedLease::new();
-        self.pinger.add(&self.claim);
+        self.pinger.add(&self.pinged);
         Ok(Attempt::Granted { fence, lease: state.accept(lease) })
     }
 
-    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        let mut state = self.claim.state.lock().await;
-        Ok(match state.contender.renew(timeout).await? {
+    async fn renew(&mut self, deadline: Deadline) -> Result<Renewal> {
+        let mut state = self.pinged.state.lock().await;
+        Ok(match state.contender.renew(deadline).await? {
             Renewal::Extended(lease) => Renewal::Extended(state.accept(lease)),
             Renewal::Gone => Renewal::Gone,
         })
     }
 
-    async fn release(&mut self, timeout: Duration) -> Result<Released> {
-        self.claim.state.lock().await.contender.release(timeout).await
+    async fn release(&mut self, deadline: Deadline) -> Result<Released> {
+        self.pinged.state.lock().await.contender.release(deadline).await
     }
 }

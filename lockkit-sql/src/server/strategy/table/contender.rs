@@ -3,27 +3,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use lockkit_core::internal::{BatchKind, Batched, Pending};
-use lockkit_core::support::Outcome;
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Deadline, Error, Lease, Mode, Priority, Released,
-    Renewal, Result, Resumption, Stage, Token, Wake, Watched,
+    Attempt, BootInstant, Claim, ClaimOps, Deadline, Error, Lease, Mode, Released, Renewal, Result,
+    Resumption, Stage, Token, Wake, Watched,
 };
 
 use super::TableStrategy;
 use super::batch::{BatchMember, ExclusiveBatch};
 use super::row::KeyRow;
-use crate::common::table::{INTENT_TTL, encode_mode};
-use crate::server::client::{RequestOrder, Response};
+use crate::common::table::INTENT_TTL;
+use crate::server::client::Response;
 use crate::server::driver::connection::QueryResult;
 use crate::server::error::{SqlError, malformed};
 use crate::server::format::dialect::Dialect;
-use crate::server::format::hex::{encode_label, push_hex};
-use crate::server::format::statement::{Statement, Value};
+use crate::server::format::hex::push_hex;
+use crate::server::format::statement::Statement;
 use crate::server::pool::Via;
 use crate::server::strategy::for_read;
-use crate::server::strategy::outcome::OutcomeTracker;
+use crate::server::strategy::row_claim::RowClaim;
 
 /// How many times an acquire attempt retries when its write is refused but the next read shows the
 /// key as free.
@@ -38,58 +36,22 @@ const MAX_GRANT_LATENCY: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct TableContender {
     table: Arc<TableStrategy>,
-    claim: Claim,
-    token: String,
-    label: String,
-    /// The token of the detached claim that this one resumes, or empty.
-    resumed_from: String,
-    outcome: OutcomeTracker,
+    stored: RowClaim,
     /// Whether the row may contain this claim's intent marker.
     may_have_intent: bool,
     /// Whether the next attempt should find the key free.
     expects_grant: bool,
-    order: RequestOrder,
 }
 
 impl TableContender {
     pub(super) fn new(table: Arc<TableStrategy>, claim: Claim) -> Self {
-        let (token, label) = (claim.token.to_string(), encode_label(claim.label.as_deref()));
-        Self {
-            table,
-            claim,
-            token,
-            label,
-            resumed_from: String::new(),
-            outcome: OutcomeTracker::default(),
-            may_have_intent: false,
-            expects_grant: false,
-            order: RequestOrder::new(),
-        }
-    }
-
-    async fn send(
-        &self,
-        via: Via,
-        statement: &Statement,
-        time: Duration,
-        deadline: Deadline,
-    ) -> Result<Response, SqlError> {
-        let mode = encode_mode(self.claim.mode);
-        let mode = mode.map_err(|error| SqlError::from_error(&error, Outcome::NotSent))?;
-        let args = [
-            ("key", Value::Bytes(self.claim.key.as_str().as_bytes())),
-            ("token", Value::Ascii(&self.token)),
-            ("mode", Value::Int(mode)),
-            ("label", Value::Ascii(&self.label)),
-            ("from", Value::Ascii(&self.resumed_from)),
-            ("ttl", Value::Int(i64::try_from(time.as_micros()).unwrap_or(i64::MAX))),
-        ];
-        self.table.client.execute_in_order(via, statement, &args, deadline, Some(&self.order)).await
+        let stored = RowClaim::new(Arc::clone(&table.client), claim);
+        Self { table, stored, may_have_intent: false, expects_grant: false }
     }
 
     /// Counts a request as pending, if a batch could serve it.
     fn begin_batchable(&self) -> Option<Pending<ExclusiveBatch>> {
-        let is_plain = self.claim.mode == Mode::Exclusive && !self.may_have_intent;
+        let is_plain = self.stored.claim.mode == Mode::Exclusive && !self.may_have_intent;
         self.table.batcher.as_ref().filter(|_| is_plain).map(|batcher| Arc::clone(batcher).begin())
     }
 
@@ -102,14 +64,14 @@ impl TableContender {
         deadline: Deadline,
     ) -> Result<Option<(u64, BootInstant)>, SqlError> {
         let mut key = String::new();
-        push_hex(&mut key, self.claim.key.as_str().as_bytes());
+        push_hex(&mut key, self.stored.claim.key.as_str().as_bytes());
         let member = BatchMember {
             key,
-            token: self.token.clone(),
-            label: [&self.label, ";"].concat(),
-            _order: self.order.next().await,
+            token: self.stored.token.clone(),
+            label: [&self.stored.label, ";"].concat(),
+            _order: self.stored.order.next().await,
         };
-        match pending.submit(kind, &self.claim.key, member, deadline).await {
+        match pending.submit(kind, &self.stored.claim.key, member, deadline).await {
             Batched::Confirmed(confirmed) => Ok(Some(confirmed)),
             Batched::Unsettled => Ok(None),
             Batched::Unknown(error) => Err(error),
@@ -122,10 +84,10 @@ impl TableContender {
         pending: &Pending<ExclusiveBatch>,
         deadline: Deadline,
     ) -> Result<Option<Attempt>> {
-        let before = self.outcome.begin();
+        let before = self.stored.outcome.begin();
         let granted =
-            self.send_in_batch(pending, BatchKind::Acquire(self.claim.ttl), deadline).await;
-        self.outcome.finish(before, granted.as_ref().map(Option::is_some));
+            self.send_in_batch(pending, BatchKind::Acquire(self.stored.claim.ttl), deadline).await;
+        self.stored.outcome.finish(before, granted.as_ref().map(Option::is_some));
         match granted? {
             Some(grant) => self.accept_grant(grant, deadline).await,
             None => Ok(None),
@@ -136,9 +98,9 @@ impl TableContender {
     /// attempt may assume that the row exists, and then also returns `None` if it does not.
     async fn try_grant(&mut self, first: bool, deadline: Deadline) -> Result<Option<Attempt>> {
         let table = Arc::clone(&self.table);
-        let key = &self.claim.key;
-        let mode = self.claim.mode;
-        let is_new = first && !self.outcome.needs_release() && !self.may_have_intent;
+        let key = &self.stored.claim.key;
+        let mode = self.stored.claim.mode;
+        let is_new = first && !self.stored.outcome.needs_release() && !self.may_have_intent;
         let acquire_existing = table.statements.acquire_existing(mode);
         let statement = acquire_existing.filter(|_| is_new && table.recent.contains(key));
         let statement = statement.unwrap_or_else(|| table.statements.acquire(mode));
@@ -146,7 +108,7 @@ impl TableContender {
             return Ok(None);
         };
         if acquire_existing.is_some() {
-            table.recent.insert(&self.claim.key);
+            table.recent.insert(&self.stored.claim.key);
         }
         self.accept_grant(grant, deadline).await
     }
@@ -157,11 +119,11 @@ impl TableContender {
         (mut fence, mut sent): (u64, BootInstant),
         deadline: Deadline,
     ) -> Result<Option<Attempt>> {
-        let ttl = self.claim.ttl;
+        let ttl = self.stored.claim.ttl;
         if BootInstant::now().since(sent) > MAX_GRANT_LATENCY {
             let table = Arc::clone(&self.table);
             let row_exists_until = Lease::new(sent, ttl).deadline();
-            let statement = table.statements.acquire(self.claim.mode);
+            let statement = table.statements.acquire(self.stored.claim.mode);
             let repeated = Box::pin(self.send_grant(statement, deadline)).await?;
             let Some(repeated) = repeated else { return Ok(None) };
             if BootInstant::now() >= row_exists_until {
@@ -181,11 +143,13 @@ impl TableContender {
         statement: &Statement,
         deadline: Deadline,
     ) -> Result<Option<(u64, BootInstant)>> {
-        let before = self.outcome.begin();
-        let response = self.send(Via::AnyConnection, statement, self.claim.ttl, deadline).await;
-        let response = response.inspect_err(|error| self.outcome.finish(before, Err(error)))?;
+        let before = self.stored.outcome.begin();
+        let response =
+            self.stored.send(Via::AnyConnection, statement, self.stored.claim.ttl, deadline).await;
+        let response =
+            response.inspect_err(|error| self.stored.outcome.finish(before, Err(error)))?;
         let fence = self.table.fence(&response.result);
-        self.outcome.finish(before, Ok(!matches!(fence, Ok(None))));
+        self.stored.outcome.finish(before, Ok(!matches!(fence, Ok(None))));
         Ok(fence?.map(|fence| (fence, response.sent)))
     }
 
@@ -196,35 +160,39 @@ impl TableContender {
         let mut rounds = 0;
         loop {
             if stage == Stage::Wait && wake.is_none() {
-                wake = table.listen(&self.claim.key);
+                wake = table.listen(&self.stored.claim.key);
             }
             // If this holds now, the read below requests a notification from the holder.
             let notifies = table.notifier.is_up();
             let row = match stage {
-                Stage::Wait => table.watch(&self.claim.key, for_read(stage, deadline)).await?,
-                _ => table.read(&self.claim.key, deadline).await?,
+                Stage::Wait => {
+                    table.watch(&self.stored.claim.key, for_read(stage, deadline)).await?
+                }
+                _ => table.read(&self.stored.claim.key, deadline).await?,
             };
             rounds += 1;
             if let Some(row) = &row {
                 let snapshot = row.snapshot();
-                if snapshot.blocks(&self.claim.key, self.claim.mode)? || rounds > MAX_ROUNDS {
+                if snapshot.blocks(&self.stored.claim.key, self.stored.claim.mode)?
+                    || rounds > MAX_ROUNDS
+                {
                     if stage != Stage::Try
-                        && self.claim.mode == Mode::Exclusive
+                        && self.stored.claim.mode == Mode::Exclusive
                         && snapshot.has_readers()
                     {
                         self.set_intent(row, deadline).await;
                     }
                     if let (Stage::Wait, Some(state)) = (stage, row.state) {
-                        wake = Some(table.long_poll.subscribe(&self.claim.key, state));
+                        wake = Some(table.long_poll.subscribe(&self.stored.claim.key, state));
                     }
                     return Ok(Attempt::Busy {
                         wake: wake.unwrap_or_else(Wake::never).reliable_if(notifies),
                         holder: snapshot.holder(),
-                        free_in: snapshot.free_in(self.claim.mode),
+                        free_in: snapshot.free_in(self.stored.claim.mode),
                     });
                 }
                 if let Some(pruned) = row.pruned() {
-                    table.rewrite(&self.claim.key, row, &pruned, deadline).await?;
+                    table.rewrite(&self.stored.claim.key, row, &pruned, deadline).await?;
                 }
             }
             if let Some(granted) = self.try_grant(false, deadline).await? {
@@ -241,31 +209,20 @@ impl TableContender {
             return;
         }
         self.may_have_intent = true;
-        let table = Arc::clone(&self.table);
-        let _ =
-            self.send(Via::AnyConnection, &table.statements.set_intent, INTENT_TTL, deadline).await;
-    }
-
-    /// Returns `None` if the claim is no longer held.
-    async fn update_expiry(
-        &self,
-        statement: &Statement,
-        time: Duration,
-        deadline: Deadline,
-    ) -> Result<Option<Response>> {
-        let client = &self.table.client;
-        let send = |via, deadline| self.send(via, statement, time, deadline);
-        client.update_claim(deadline, send).await
+        let set_intent = &self.table.statements.set_intent;
+        let _ = self.stored.send(Via::AnyConnection, set_intent, INTENT_TTL, deadline).await;
     }
 }
 
-#[async_trait]
-impl Contender for TableContender {
-    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+impl ClaimOps for TableContender {
+    fn claim(&self) -> &Claim {
+        &self.stored.claim
+    }
+
+    async fn attempt(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
         self.table.client.pool.warm_up();
         // A `try_acquire` has no time for another round trip if its key is busy.
-        let is_new = stage == Stage::First && !self.outcome.needs_release();
+        let is_new = stage == Stage::First && !self.stored.outcome.needs_release();
         let pending = is_new.then(|| self.begin_batchable()).flatten();
         if let Some(pending) = pending.as_ref().filter(|pending| pending.should_batch())
             && let Some(granted) = self.grant_in_batch(pending, deadline).await?
@@ -275,7 +232,8 @@ impl Contender for TableContender {
         let expects_grant = std::mem::take(&mut self.expects_grant);
         // A waiter reads first, to avoid writes while the key is busy. The read does not recognize
         // this claim's own record, so a claim that may already be held skips the read.
-        let read_first = stage == Stage::Wait && !expects_grant && !self.outcome.may_be_held();
+        let read_first =
+            stage == Stage::Wait && !expects_grant && !self.stored.outcome.may_be_held();
         if !read_first && let Some(granted) = self.try_grant(true, deadline).await? {
             return Ok(granted);
         }
@@ -287,72 +245,48 @@ impl Contender for TableContender {
         self.expects_grant = true;
     }
 
-    async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
-        let Some(from) = from.first() else { return Ok(Resumption::Gone) };
-        self.resumed_from = from.to_string();
-        let (table, ttl) = (Arc::clone(&self.table), self.claim.ttl);
-        table.client.pool.warm_up();
-        let before = self.outcome.begin();
-        let response = self.send(Via::AnyConnection, &table.statements.resume, ttl, deadline).await;
-        self.outcome.finish(before, response.as_ref().map(|response| response.result.affected > 0));
-        let Response { result, sent } = response?;
-        Ok(match table.fence(&result)? {
+    async fn resume(&mut self, from: &[Token], deadline: Deadline) -> Result<Resumption> {
+        let resumed = self.stored.resume(&self.table.statements.resume, from, deadline).await?;
+        let Some(Response { result, sent }) = resumed else { return Ok(Resumption::Gone) };
+        Ok(match self.table.fence(&result)? {
             None => Resumption::Gone,
-            fence => Resumption::Resumed { fence, lease: Lease::new(sent, ttl) },
+            fence => Resumption::Resumed { fence, lease: Lease::new(sent, self.stored.claim.ttl) },
         })
     }
 
-    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        let deadline = Deadline::for_claim(&self.claim, timeout).with_priority(Priority::Renewal);
-        self.outcome.is_confirmed = false;
-        let (this, ttl) = (&*self, self.claim.ttl);
-        let individually = |_| async move {
-            Ok(match this.update_expiry(&this.table.statements.renew, ttl, deadline).await? {
-                Some(response) => Renewal::Extended(Lease::new(response.sent, ttl)),
-                None => Renewal::Gone,
-            })
-        };
-        let id = (self.claim.key.clone(), self.claim.token);
-        let renewal = self.table.renewals.renew(id, ttl, timeout, individually).await?;
-        self.outcome.is_confirmed = matches!(renewal, Renewal::Extended(_));
-        Ok(renewal)
+    async fn renew(&mut self, deadline: Deadline) -> Result<Renewal> {
+        self.stored.renew(&self.table.renewals, &self.table.statements.renew, deadline).await
     }
 
-    async fn release(&mut self, timeout: Duration) -> Result<Released> {
-        let deadline = Deadline::for_claim(&self.claim, timeout).with_priority(Priority::Release);
-        let table = Arc::clone(&self.table);
-        let statements = &table.statements;
+    async fn release(&mut self, deadline: Deadline) -> Result<Released> {
+        let statements = &self.table.statements;
         if self.may_have_intent {
-            self.send(Via::AnyConnection, &statements.clear_intent, Duration::ZERO, deadline)
-                .await?;
+            let clear_intent = &statements.clear_intent;
+            self.stored.send(Via::AnyConnection, clear_intent, Duration::ZERO, deadline).await?;
         }
-        if !self.outcome.needs_release() {
+        if !self.stored.outcome.needs_release() {
             return Ok(Released::NotFound);
         }
-        let is_confirmed = std::mem::take(&mut self.outcome.is_confirmed);
+
+        let is_confirmed = std::mem::take(&mut self.stored.outcome.is_confirmed);
         let pending = is_confirmed.then(|| self.begin_batchable()).flatten();
         if let Some(pending) = pending.as_ref().filter(|pending| pending.should_batch())
             && self.send_in_batch(pending, BatchKind::Release, deadline).await?.is_some()
         {
             return Ok(Released::Freed);
         }
-        let release = statements.release(self.claim.mode);
-        let send = |via, deadline| self.send(via, release, Duration::ZERO, deadline);
-        table.client.release_claim(is_confirmed, deadline, send).await
+        self.stored
+            .release(statements.release(self.stored.claim.mode), is_confirmed, deadline)
+            .await
     }
 
-    async fn linger(&mut self, rest: Duration, timeout: Duration) -> Result<Option<Released>> {
-        let deadline = Deadline::for_claim(&self.claim, timeout).with_priority(Priority::Renewal);
-        let held =
-            self.update_expiry(&self.table.statements.linger, rest, deadline).await?.is_some();
-        Ok(Some(if held { Released::Freed } else { Released::NotFound }))
+    async fn linger(&mut self, rest: Duration, deadline: Deadline) -> Result<Option<Released>> {
+        self.stored.linger(&self.table.statements.linger, rest, deadline).await
     }
 
-    async fn watch(&mut self, timeout: Duration) -> Result<Watched> {
-        let deadline = for_read(Stage::Wait, Deadline::for_claim(&self.claim, timeout));
+    async fn watch(&mut self, deadline: Deadline) -> Result<Watched> {
         let table = &self.table;
-        let key = &self.claim.key;
+        let key = &self.stored.claim.key;
         let notification = table.listen(key);
         let notifies = table.notifier.is_up();
         let Some(row) = table.watch(key, deadline).await? else { return Ok(Watched::Free) };

@@ -14,10 +14,12 @@ mod row;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use lockkit_core::internal::Batcher;
 use lockkit_core::support::RenewalBatcher;
-use lockkit_core::{Claim, Contender, Deadline, Holder, Key, Priority, Result, Wake, Which};
+use lockkit_core::{
+    Claim, ClaimOps, Contender, Deadline, Holder, Key, Priority, Result, Wake, Which,
+};
 
 use self::batch::ExclusiveBatch;
 use self::contender::TableContender;
@@ -68,7 +70,7 @@ impl TableStrategy {
         Self {
             batcher,
             statements: TableStatements::new(client.dialect, table),
-            renewals: RenewalBatcher::new(renewer),
+            renewals: core.batch_counter().renewal_batcher(renewer),
             long_poll: LongPoll::new(Arc::clone(&client.connector), table, TABLE_STATE),
             client,
             name: table.as_str().to_owned(),
@@ -166,30 +168,43 @@ impl TableStrategy {
     }
 }
 
-#[async_trait]
 impl LockStrategy for TableStrategy {
     fn contend(self: Arc<Self>, claim: Claim) -> Box<dyn Contender> {
-        Box::new(TableContender::new(self, claim))
+        TableContender::new(self, claim).into_contender()
     }
 
-    async fn ping(&self, deadline: Deadline) -> Result<()> {
-        let client = &self.client;
-        client.execute(&self.statements.probe, &[], deadline).await?;
-        Ok(())
+    fn ping(&self, deadline: Deadline) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.client.execute(&self.statements.probe, &[], deadline).await?;
+            Ok(())
+        })
     }
 
-    async fn inspect(&self, key: &Key, deadline: Deadline) -> Result<Option<Holder>> {
-        Ok(self.read(key, deadline).await?.and_then(|row| row.snapshot().holder()))
+    fn inspect<'a>(
+        &'a self,
+        key: &'a Key,
+        deadline: Deadline,
+    ) -> BoxFuture<'a, Result<Option<Holder>>> {
+        Box::pin(async move {
+            Ok(self.read(key, deadline).await?.and_then(|row| row.snapshot().holder()))
+        })
     }
 
-    async fn force_release(&self, key: &Key, which: Which, deadline: Deadline) -> Result<bool> {
-        loop {
-            let Some(row) = self.read(key, deadline).await? else { return Ok(false) };
-            let (update, found) = row.without(|fence, token| is_selected(which, fence, token));
-            if !found || self.rewrite(key, &row, &update, deadline).await? {
-                return Ok(found);
+    fn force_release<'a>(
+        &'a self,
+        key: &'a Key,
+        which: Which,
+        deadline: Deadline,
+    ) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            loop {
+                let Some(row) = self.read(key, deadline).await? else { return Ok(false) };
+                let (update, found) = row.without(|fence, token| is_selected(which, fence, token));
+                if !found || self.rewrite(key, &row, &update, deadline).await? {
+                    return Ok(found);
+                }
             }
-        }
+        })
     }
 
     fn close(&self) {
