@@ -19,7 +19,7 @@ pub(crate) mod replica_wait;
 pub(crate) mod request;
 mod role;
 mod route;
-mod task;
+pub(crate) mod task;
 mod tls;
 pub(crate) mod topology;
 

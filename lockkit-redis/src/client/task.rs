@@ -1,6 +1,13 @@
-//! Ties the lifetime of a task to its owner.
+//! Spawns tasks, and ties their lifetime to an owner.
 
-use tokio::task::AbortHandle;
+use futures_util::FutureExt;
+use tokio::task::{AbortHandle, JoinHandle};
+
+/// Spawns `future` on the current runtime. Tokio's task code is compiled for each type of future, so
+/// this erases the type. Acquires and releases avoid that allocation with `tokio::spawn`.
+pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    tokio::spawn(future.boxed())
+}
 
 /// A task that is aborted on drop.
 #[derive(Debug, Default)]
@@ -9,7 +16,7 @@ pub(crate) struct AbortOnDrop(Option<AbortHandle>);
 impl AbortOnDrop {
     /// Spawns `future` on the current runtime.
     pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) -> Self {
-        Self(Some(tokio::spawn(future).abort_handle()))
+        Self(Some(spawn(future).abort_handle()))
     }
 
     pub(crate) fn is_running(&self) -> bool {

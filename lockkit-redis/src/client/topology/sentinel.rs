@@ -25,7 +25,7 @@ use super::{Redirect, members, sentinel_watcher};
 use crate::client::connector::{Connector, Peer};
 use crate::client::node::Node;
 use crate::client::request::command;
-use crate::client::task::AbortOnDrop;
+use crate::client::task::{self, AbortOnDrop};
 use crate::error::{BackendError, most_actionable};
 
 /// After the first report, how long to wait for other sentinels, which may have a higher epoch.
@@ -183,7 +183,7 @@ impl Sentinels {
             let results = round.early_reports().await;
             let reports =
                 results.iter().filter_map(|result| result.as_ref().ok().cloned()).collect();
-            tokio::spawn(round.apply_late_reports(reports, Weak::clone(&this)));
+            task::spawn(round.apply_late_reports(reports, Weak::clone(&this)));
             let outcome = Self::apply_reports(&this, results, limit).await;
             if let Some(this) = this.upgrade() {
                 this.finish_round(suspicions);

@@ -11,6 +11,7 @@ use tokio::time::sleep;
 use super::instance::Instance;
 use crate::client::node::ConnectionRole;
 use crate::client::request::{Request, Response};
+use crate::client::task;
 use crate::error::BackendError;
 
 /// The results of all instances, in order of arrival.
@@ -35,7 +36,7 @@ impl<T: Send + 'static> FanOut<T> {
         for (index, instance) in instances.iter().enumerate() {
             let sender = sender.clone();
             let request = operation(Arc::clone(instance));
-            tokio::spawn(async move {
+            task::spawn(async move {
                 let _ = sender.send((index, request.await));
             });
         }
@@ -61,7 +62,7 @@ impl<T: Send + 'static> FanOut<T> {
             let sender = sender.clone();
             let operation = Arc::clone(&operation);
             let first_requests = first_requests.clone();
-            tokio::spawn(async move {
+            task::spawn(async move {
                 let mut result = operation(Arc::clone(&instance)).await;
                 drop(pending);
                 while result.as_ref().is_err_and(BackendError::is_retryable) {

@@ -15,6 +15,7 @@ use tokio::sync::{Notify, watch};
 use super::cleanup::Cleanup;
 use super::instance::Instance;
 use super::state::QuorumState;
+use crate::client::task;
 
 /// The retry queue of one instance.
 #[derive(Debug, Default)]
@@ -141,7 +142,7 @@ impl PendingReleases {
         let start_task = !std::mem::replace(&mut queue.running, true);
         drop(queue);
         if start_task {
-            tokio::spawn(run(Arc::downgrade(instance)));
+            task::spawn(run(Arc::downgrade(instance)));
         } else {
             instance.pending_releases.changed.notify_one();
         }
