@@ -37,6 +37,7 @@
 //! same store and `fence_offset`, or change stores with a migration. A token can be used repeatedly.
 
 mod redis;
+pub(crate) mod redis_slot;
 mod sql;
 
 use std::cmp::Ordering;

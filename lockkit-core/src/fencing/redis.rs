@@ -4,7 +4,7 @@
 //! string `lockkit_fences:{TAG}:KEY`, whose value is the highest token in decimal. `KEY` is the
 //! [encoded](crate::encoding) key of the lock, and `TAG` puts the record in the value's Cluster slot.
 
-use super::FenceCheck;
+use super::{FenceCheck, redis_slot};
 
 /// The check in Redis and Valkey. Run it with `EVAL` and a [`RedisCall`], on the primary.
 ///
@@ -16,9 +16,6 @@ local token, latest = ARGV[1], redis.call('GET', KEYS[2]) or ''
 if #latest > #token or (#latest == #token and latest > token) then return {latest, false} end
 if latest ~= token then redis.call('SET', KEYS[2], token) end
 return {token, redis.call(ARGV[2], KEYS[1], unpack(ARGV, 3))}";
-
-/// The number of slots in a Redis Cluster.
-const SLOTS: u16 = 16384;
 
 /// The keys and arguments of one call of [`REDIS_SCRIPT`].
 #[derive(Debug, Clone)]
@@ -56,48 +53,15 @@ impl FenceCheck {
         let key = key.as_ref();
         let lock = self.key.encoded();
         let record =
-            [b"lockkit_fences:{", &tag_in_slot_of(key)[..], b"}:", lock.as_bytes()].concat();
+            [b"lockkit_fences:{", &redis_slot::tag_for(key)[..], b"}:", lock.as_bytes()].concat();
         let token = self.token.to_string();
         let args = [token.as_bytes(), command.as_bytes()].into_iter().chain(args.iter().copied());
         RedisCall { keys: vec![key.to_vec(), record], args: args.map(<[u8]>::to_vec).collect() }
     }
 }
 
-/// Returns a hash tag that selects the Cluster slot of `key`.
-fn tag_in_slot_of(key: &[u8]) -> Vec<u8> {
-    let hashed = hash_tag(key).unwrap_or(key);
-    if !hashed.is_empty() && !hashed.contains(&b'}') {
-        return hashed.to_vec();
-    }
-    // No tag can be equal to this key, but every slot has a number below 110,000.
-    let wanted = slot(hashed);
-    let mut numbers = (0..=u32::MAX).map(|number| number.to_string().into_bytes());
-    numbers.find(|number| slot(number) == wanted).unwrap_or_default()
-}
-
-/// The text between the first `{` and the next `}`, unless it is empty.
-fn hash_tag(key: &[u8]) -> Option<&[u8]> {
-    let start = key.iter().position(|byte| *byte == b'{')? + 1;
-    let length = key[start..].iter().position(|byte| *byte == b'}')?;
-    (length > 0).then(|| &key[start..start + length])
-}
-
-/// The CRC-16 (XMODEM) of `bytes`, modulo the number of slots.
-fn slot(bytes: &[u8]) -> u16 {
-    let mut crc = 0_u16;
-    for byte in bytes {
-        crc ^= u16::from(*byte) << 8;
-        for _ in 0..8 {
-            crc = if crc & 0x8000 == 0 { crc << 1 } else { (crc << 1) ^ 0x1021 };
-        }
-    }
-    crc % SLOTS
-}
-
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
     use crate::types::Key;
 
@@ -110,11 +74,5 @@ mod tests {
             assert_eq!(call.keys, [key.as_bytes(), record.as_bytes()]);
             assert_eq!(call.args, [&b"42"[..], b"SET", b"9"]);
         }
-    }
-
-    #[test]
-    fn every_slot_has_a_short_tag() {
-        let slots: BTreeSet<_> = (0..110_000).map(|n| slot(n.to_string().as_bytes())).collect();
-        assert_eq!(slots.len(), usize::from(SLOTS));
     }
 }

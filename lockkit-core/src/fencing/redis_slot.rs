@@ -1,0 +1,85 @@
+//! Maps keys to Redis Cluster slots, and slots to hash tags.
+
+use std::borrow::Cow;
+use std::sync::LazyLock;
+
+/// The number of hash slots in Redis Cluster.
+pub const SLOTS: u16 = 16_384;
+
+/// The slot of a key or of a sharded channel.
+pub fn of(key: &[u8]) -> u16 {
+    let mut crc = 0_u16;
+    for byte in hashed_part(key) {
+        crc = (crc << 8) ^ CRC_TABLE[usize::from((crc >> 8) ^ u16::from(*byte))];
+    }
+    crc % SLOTS
+}
+
+/// The CRC-16 (XMODEM) of each byte. Every acquire computes a slot.
+static CRC_TABLE: [u16; 256] = {
+    let mut table = [0; 256];
+    let mut byte = 0_u16;
+    while byte < 256 {
+        // Divides by the polynomial x^16 + x^12 + x^5 + 1, and keeps the remainder.
+        let quotient = byte ^ (byte >> 4);
+        table[byte as usize] = (quotient << 12) ^ (quotient << 5) ^ quotient;
+        byte += 1;
+    }
+    table
+};
+
+/// The key's hash tag, which is the text between the first `{` and the next `}`. The whole key is
+/// hashed if that text is missing or empty.
+fn hashed_part(key: &[u8]) -> &[u8] {
+    let tag = key.iter().position(|byte| *byte == b'{').and_then(|open| {
+        let rest = &key[open + 1..];
+        Some(&rest[..rest.iter().position(|byte| *byte == b'}')?])
+    });
+    tag.filter(|tag| !tag.is_empty()).unwrap_or(key)
+}
+
+/// A hash tag that puts another key into the slot of `key`. **Frozen**, as part of the backend's
+/// helper keys and of the fencing check's records.
+pub fn tag_for(key: &[u8]) -> Cow<'_, [u8]> {
+    let hashed = hashed_part(key);
+    if !hashed.is_empty() && !hashed.contains(&b'}') {
+        return hashed.into();
+    }
+
+    // A tag cannot be empty or contain `}`, so use another text with the same slot.
+    SMALLEST_NUMBERS[usize::from(of(key))].to_string().into_bytes().into()
+}
+
+/// For each slot, the smallest decimal number that maps to it.
+static SMALLEST_NUMBERS: LazyLock<Vec<u32>> = LazyLock::new(|| {
+    /// The numbers below this one cover every slot.
+    const LIMIT: u32 = 110_000;
+    let mut numbers = vec![0; usize::from(SLOTS)];
+    for number in (0..LIMIT).rev() {
+        numbers[usize::from(of(number.to_string().as_bytes()))] = number;
+    }
+    numbers
+});
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// From the Redis Cluster specification, and from `CLUSTER KEYSLOT` of a real server.
+    #[test]
+    fn golden_slots() {
+        assert_eq!((of(b"123456789"), of(b"foo")), (0x31C3, 12182));
+        for (key, hashed) in
+            [("foo{}{bar}", "foo{}{bar}"), ("foo{{bar}}zap", "{bar"), ("foo{bar}{zap}", "bar")]
+        {
+            assert_eq!(hashed_part(key.as_bytes()), hashed.as_bytes());
+        }
+    }
+
+    #[test]
+    fn every_slot_has_a_number() {
+        for (slot, number) in (0..SLOTS).zip(&*SMALLEST_NUMBERS) {
+            assert_eq!(of(number.to_string().as_bytes()), slot);
+        }
+    }
+}
