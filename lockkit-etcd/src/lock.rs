@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use lockkit_core::support::{read_watermarks, rejected};
 use lockkit_core::url::{ConnectUrl, TlsFiles};
 use lockkit_core::{
-    Admin, Bare, Capabilities, Claim, Consistency, Contender, Core, DistributedLock, Failover,
-    Fencing, Key, LeaseKind, Names, Prefix, Result, Settings,
+    Admin, AdminOps, Bare, Capabilities, Claim, ClaimOps, Consistency, Contender, Core,
+    DistributedLock, Failover, Fencing, Key, LeaseKind, Names, Prefix, Result, Settings,
 };
 
 use crate::admin::baseline;
@@ -101,13 +101,13 @@ impl DistributedLock for EtcdLock {
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
         self.shared.warn_if_encoded(&claim.key);
         match self.shared.keys(&claim.key) {
-            Ok(keys) => Box::new(EtcdContender::new(Arc::clone(&self.shared), claim, keys)),
+            Ok(keys) => EtcdContender::new(Arc::clone(&self.shared), claim, keys).into_contender(),
             Err(error) => rejected(&error),
         }
     }
 
     fn admin(&self) -> Option<Arc<dyn Admin>> {
-        Some(self.shared.clone())
+        Some(Arc::clone(&self.shared).into_admin(self.core()))
     }
 
     fn bare(&self, key: Key) -> Bare {

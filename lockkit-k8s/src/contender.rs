@@ -9,11 +9,10 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use async_trait::async_trait;
 use k8s_openapi::jiff::Timestamp;
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Deadline, Error, Lease, Priority, Released, Renewal,
-    Result, Resumption, Stage, Token, Wake, Watched,
+    Attempt, BootInstant, Claim, ClaimOps, Deadline, Error, Lease, Released, Renewal, Result,
+    Resumption, Stage, Token, Wake, Watched,
 };
 
 use crate::client::Budget;
@@ -63,10 +62,6 @@ impl K8sContender {
             first_attempt_failed: false,
             may_be_stored: false,
         }
-    }
-
-    fn budget(&self, priority: Priority, timeout: Duration) -> Budget {
-        Budget::new(Deadline::for_claim(&self.claim, timeout).with_priority(priority))
     }
 
     async fn read(&self, budget: Budget) -> Result<Option<Observed>> {
@@ -168,8 +163,8 @@ impl K8sContender {
     }
 
     /// Makes the held claim expire after `ttl`. Returns `None` if it is gone.
-    async fn extend(&mut self, ttl: Duration, timeout: Duration) -> Result<Option<Lease>> {
-        let budget = self.budget(Priority::Renewal, timeout);
+    async fn extend(&mut self, ttl: Duration, deadline: Deadline) -> Result<Option<Lease>> {
+        let budget = Budget::new(deadline);
         let Some(Held { lease, fence }) = &self.held else { return Ok(None) };
         let fence = Some(*fence);
         // A request without a response may have extended the version that seems to have expired.
@@ -209,10 +204,13 @@ impl K8sContender {
     }
 }
 
-#[async_trait]
-impl Contender for K8sContender {
-    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
-        let budget = self.budget(Priority::Acquire, timeout);
+impl ClaimOps for K8sContender {
+    fn claim(&self) -> &Claim {
+        &self.claim
+    }
+
+    async fn attempt(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
+        let budget = Budget::new(deadline);
         // A failed first attempt is repeated as it was. A watch and a read for each waiter that has
         // timed out would keep an overloaded server from ever reaching the writes.
         if stage != Stage::Wait || self.first_attempt_failed {
@@ -227,21 +225,21 @@ impl Contender for K8sContender {
         self.acquire(stage, wake, is_deleted, budget).await
     }
 
-    async fn watch(&mut self, timeout: Duration) -> Result<Watched> {
+    async fn watch(&mut self, deadline: Deadline) -> Result<Watched> {
         let (wake, _) = self.shared.notifier.subscribe(&self.name);
-        let lease = self.read(self.budget(Priority::Poll, timeout)).await?;
+        let lease = self.read(Budget::new(deadline)).await?;
         Ok(Watched::of(lease.and_then(|lease| lease.holder()), wake))
     }
 
-    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        Ok(self.extend(self.claim.ttl, timeout).await?.map_or(Renewal::Gone, Renewal::Extended))
+    async fn renew(&mut self, deadline: Deadline) -> Result<Renewal> {
+        Ok(self.extend(self.claim.ttl, deadline).await?.map_or(Renewal::Gone, Renewal::Extended))
     }
 
-    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+    async fn release(&mut self, deadline: Deadline) -> Result<Released> {
         if !self.may_be_stored {
             return Ok(Released::NotFound);
         }
-        let budget = self.budget(Priority::Release, timeout);
+        let budget = Budget::new(deadline);
         let mut current = match &self.held {
             Some(held) => Some(held.lease.clone()),
             None => self.read(budget).await?,
@@ -259,13 +257,13 @@ impl Contender for K8sContender {
         Ok(released)
     }
 
-    async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
-        let lease = self.extend(remaining, timeout).await?;
+    async fn linger(&mut self, rest: Duration, deadline: Deadline) -> Result<Option<Released>> {
+        let lease = self.extend(rest, deadline).await?;
         Ok(Some(lease.map_or(Released::NotFound, |_| Released::Freed)))
     }
 
-    async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
-        let budget = self.budget(Priority::Release, timeout);
+    async fn resume(&mut self, from: &[Token], deadline: Deadline) -> Result<Resumption> {
+        let budget = Budget::new(deadline);
         while let Some(current) = self.read(budget).await?.filter(Observed::is_held) {
             let is_resumable = |claim: &StoredClaim| {
                 from.contains(&claim.token) || claim.token == self.claim.token

@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use lockkit_core::support::rejected;
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
-    Admin, Bare, Capabilities, Claim, Consistency, Contender, Core, DistributedLock, Failover,
-    Fencing, Key, LeaseKind, Result, Settings,
+    Admin, AdminOps, Bare, Capabilities, Claim, ClaimOps, Consistency, Contender, Core,
+    DistributedLock, Failover, Fencing, Key, LeaseKind, Result, Settings,
 };
 
 use crate::admin::baseline;
@@ -90,13 +90,13 @@ impl DistributedLock for K8sLock {
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
         match self.shared.locks.name(&claim.key) {
-            Ok(name) => Box::new(K8sContender::new(Arc::clone(&self.shared), claim, name)),
+            Ok(name) => K8sContender::new(Arc::clone(&self.shared), claim, name).into_contender(),
             Err(error) => rejected(&error),
         }
     }
 
     fn admin(&self) -> Option<Arc<dyn Admin>> {
-        Some(Arc::clone(&self.shared) as _)
+        Some(Arc::clone(&self.shared).into_admin(self.core()))
     }
 
     fn bare(&self, key: Key) -> Bare {

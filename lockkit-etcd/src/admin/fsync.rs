@@ -57,7 +57,7 @@ impl Shared {
         let mut unsynced = 0;
         // A follower may learn of a commit only with the next write.
         for _ in 0..WRITES * 2 {
-            self.write_nothing(timeout).await.map_err(|_| Inconclusive)?;
+            self.write_nothing(self.core.deadline(timeout)).await.map_err(|_| Inconclusive)?;
             let after = read().await?.ok_or(Inconclusive)?;
             if after.syncs != before.syncs {
                 return Ok(Some(true));

@@ -3,10 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::{
-    Compare, CompareOp, DeleteOptions, GetOptions, KeyValue, SortOrder, SortTarget, Txn, TxnOp,
-};
-use lockkit_core::{Error, Holder, Key, Result, Which};
+use etcd_client::{Compare, CompareOp, DeleteOptions, KeyValue, Txn, TxnOp};
+use lockkit_core::{Deadline, Error, Holder, Key, Result, Which};
 
 use crate::format::claim::{has_moved, holders_in, is_candidate, is_contender};
 use crate::format::{Keys, holder, value};
@@ -43,24 +41,20 @@ fn blocked(key: &Key, blocker: &KeyValue) -> Error {
 
 impl Shared {
     /// Returns the oldest claims in order, and the total number of claims.
-    async fn read_queue(&self, keys: &Keys, timeout: Duration) -> Result<(Vec<KeyValue>, usize)> {
-        let all = keys.all();
-        let send = |client: Arc<etcd_client::Client>| {
-            let all = all.clone();
-            let options = GetOptions::new()
-                .with_range(all.end)
-                .with_sort(SortTarget::Create, SortOrder::Ascend)
-                .with_limit(MAX_CLAIMS);
-            async move { client.kv_client().get(all.start, Some(options)).await }
-        };
-        let mut response = self.endpoints.call(self.core.deadline(timeout), send).await?.value;
+    async fn read_queue(&self, keys: &Keys, deadline: Deadline) -> Result<(Vec<KeyValue>, usize)> {
+        let options = keys.oldest_first(MAX_CLAIMS);
+        let mut response = self.endpoints.get(keys.base(), Some(&options), deadline).await?.value;
         let count = usize::try_from(response.count()).unwrap_or_default();
         Ok((response.take_kvs(), count))
     }
 
-    pub(super) async fn read_holder(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
+    pub(super) async fn read_holder(
+        &self,
+        key: &Key,
+        deadline: Deadline,
+    ) -> Result<Option<Holder>> {
         let keys = self.keys(key)?;
-        let (queue, count) = self.read_queue(&keys, timeout).await?;
+        let (queue, count) = self.read_queue(&keys, deadline).await?;
         let holders = holders(&keys, &queue);
         let Some(first) = holders.first() else {
             return queue.first().map_or(Ok(None), |blocker| Err(blocked(key, blocker)));
@@ -69,7 +63,7 @@ impl Shared {
         let mut holder = holder(&keys, first);
         holder.holders = holders.len();
         holder.waiting = Some(count.saturating_sub(holders.len() + unrelated));
-        holder.expires_in = self.expires_in(holders.into_iter(), timeout).await?;
+        holder.expires_in = self.expires_in(holders.into_iter(), deadline).await?;
         Ok(Some(holder))
     }
 
@@ -77,7 +71,7 @@ impl Shared {
     async fn expires_in(
         &self,
         holders: impl Iterator<Item = &KeyValue>,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Option<Duration>> {
         let mut leases: Vec<i64> = holders.map(KeyValue::lease).collect();
         leases.sort_unstable();
@@ -90,7 +84,7 @@ impl Shared {
             let send = |client: Arc<etcd_client::Client>| async move {
                 client.lease_client().time_to_live(lease, None).await
             };
-            let seconds = self.endpoints.call(self.core.deadline(timeout), send).await?.value.ttl();
+            let seconds = self.endpoints.call(deadline.restarted(), send).await?.value.ttl();
             // etcd rounds down to whole seconds, but a live lease should not be reported as zero.
             last = last.max(u64::try_from(seconds).ok().map(|s| Duration::from_secs(s.max(1))));
         }
@@ -101,10 +95,10 @@ impl Shared {
         &self,
         key: &Key,
         which: Which,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<bool> {
         let keys = self.keys(key)?;
-        let (queue, _) = self.read_queue(&keys, timeout).await?;
+        let (queue, _) = self.read_queue(&keys, deadline).await?;
         if queue.first().is_some_and(|first| !is_contender(&keys, first)) {
             self.core.warn(BLOCKED_BY_UNRELATED_KEY);
         }
@@ -123,8 +117,8 @@ impl Shared {
         }
         let mut deleted = false;
         for part in selected.chunks(DELETES_PER_TXN) {
-            deleted |= self.delete_unchanged(part, which, timeout).await?;
-            self.delete_linger_records(&keys, part, timeout).await;
+            deleted |= self.delete_unchanged(part, which, deadline.restarted()).await?;
+            self.delete_linger_records(&keys, part, deadline.restarted()).await;
         }
         Ok(deleted)
     }
@@ -134,7 +128,7 @@ impl Shared {
         &self,
         kvs: &[&KeyValue],
         which: Which,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<bool> {
         let deletes = kvs.iter().map(|kv| {
             let same = Compare::create_revision(kv.key(), CompareOp::Equal, kv.create_revision());
@@ -146,10 +140,9 @@ impl Shared {
             let delete = TxnOp::delete(kv.key(), None::<DeleteOptions>);
             TxnOp::txn(Txn::new().when(unchanged).and_then([delete]))
         });
-        let response = self
-            .endpoints
-            .txn(Txn::new().and_then(deletes.collect::<Vec<_>>()), self.core.deadline(timeout))
-            .await?;
+        let txn = Txn::new().and_then(deletes.collect::<Vec<_>>());
+        let response = self.endpoints.txn(txn, deadline).await?;
+
         let parts = response.value.op_responses();
         let deleted = parts
             .iter()
@@ -159,7 +152,7 @@ impl Shared {
     }
 
     /// Deletes the linger records of deleted claims. After a failure, they expire with their leases.
-    async fn delete_linger_records(&self, keys: &Keys, claims: &[&KeyValue], timeout: Duration) {
+    async fn delete_linger_records(&self, keys: &Keys, claims: &[&KeyValue], deadline: Deadline) {
         let moved = claims.iter().filter(|kv| has_moved(kv));
         let deletes = moved.map(|kv| {
             let delete = TxnOp::delete(keys.linger_record(kv.key()), None);
@@ -168,8 +161,7 @@ impl Shared {
         });
         let deletes: Vec<_> = deletes.collect();
         if !deletes.is_empty() {
-            let _ =
-                self.endpoints.txn(Txn::new().and_then(deletes), self.core.deadline(timeout)).await;
+            let _ = self.endpoints.txn(Txn::new().and_then(deletes), deadline).await;
         }
     }
 }

@@ -3,13 +3,13 @@
 use std::borrow::Cow;
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use etcd_client::{GetOptions, KeyValue, SortOrder, SortTarget};
 use lockkit_core::listing::behind;
-use lockkit_core::{Cursor, Error, Key, Names, Page, Result};
+use lockkit_core::{Cursor, Deadline, Error, Key, Names, Page, Result};
 use tokio::task::JoinSet;
 
+use crate::client::Endpoints;
 use crate::format::{Keys, claim};
 use crate::shared::Shared;
 
@@ -20,25 +20,24 @@ const PAGE_SIZE: i64 = 1000;
 const CONCURRENT_LOOKUPS: usize = 32;
 
 impl Shared {
+    /// `deadline` limits the scan. Each lookup that follows it has `op_timeout`.
     pub(super) async fn read_held_keys(
         &self,
         name_prefix: &str,
         from: Option<&Cursor>,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Page> {
-        let (prefix, names) = (self.prefix.as_bytes(), self.names());
+        let prefix = self.prefix.as_bytes();
+        let names = self.names();
         let range = [prefix, names.stored_prefix(name_prefix).as_bytes()].concat();
         let from = from.map_or(range.clone(), |from| [prefix, from.as_bytes()].concat());
         // etcd rejects an empty key; `\0` is the lowest valid one.
-        let (start, end) = (if from.is_empty() { vec![0] } else { from }, behind(&range));
-        let send = |client: Arc<etcd_client::Client>| {
-            let options =
-                GetOptions::new().with_range(end.clone()).with_keys_only().with_limit(PAGE_SIZE);
-            let start = start.clone();
-            async move { client.kv_client().get(start, Some(options)).await }
-        };
-        let response = self.endpoints.call(self.core.deadline(timeout), send).await?.value;
+        let start = if from.is_empty() { vec![0] } else { from };
+        let options =
+            GetOptions::new().with_range(behind(&range)).with_keys_only().with_limit(PAGE_SIZE);
+        let response = self.endpoints.get(&start, Some(&options), deadline).await?.value;
         let page = self.with_leases(response.kvs()).await?;
+
         let held = page.iter().filter_map(|kv| lock_name(prefix, names, kv));
         let mut keys: Vec<_> = held.filter(|name| name.starts_with(name_prefix)).collect();
         // The claims of a raw name are not adjacent if another name is nested in it.
@@ -62,7 +61,8 @@ impl Shared {
         for part in unproven.chunks(CONCURRENT_LOOKUPS) {
             let mut lookups = JoinSet::new();
             for (name, keys) in part.iter().cloned() {
-                let is_held = self.oldest_is_contender(keys);
+                let deadline = self.core.deadline(self.core.op_timeout());
+                let is_held = oldest_is_contender(Arc::clone(&self.endpoints), keys, deadline);
                 lookups.spawn(async move { (name, is_held.await) });
             }
             while let Some(joined) = lookups.join_next().await {
@@ -77,22 +77,6 @@ impl Shared {
         Ok(names)
     }
 
-    fn oldest_is_contender(&self, keys: Keys) -> impl Future<Output = Result<bool>> + use<> {
-        let (endpoints, timeout) = (Arc::clone(&self.endpoints), self.core.op_timeout());
-        async move {
-            let send = |client: Arc<etcd_client::Client>| {
-                let all = keys.all();
-                let options = GetOptions::new()
-                    .with_range(all.end)
-                    .with_sort(SortTarget::Create, SortOrder::Ascend)
-                    .with_limit(1);
-                async move { client.kv_client().get(all.start, Some(options)).await }
-            };
-            let response = endpoints.call(endpoints.core.deadline(timeout), send).await?.value;
-            Ok(response.kvs().first().is_some_and(|oldest| claim::is_contender(&keys, oldest)))
-        }
-    }
-
     /// Reads the keys of `page` again if it has no leases, which etcd 3.7 omits from keys-only
     /// reads unless they are sorted by value. Reading the values instead could exceed the message
     /// size limit, because the range may contain unrelated keys.
@@ -101,22 +85,26 @@ impl Shared {
         let Some((first, last)) = page.first().zip(page.last()).filter(|_| !has_leases) else {
             return Ok(Cow::Borrowed(page));
         };
-        let send = |client: Arc<etcd_client::Client>| async move {
-            let options = GetOptions::new()
-                .with_range([last.key(), &[0]].concat())
-                .with_keys_only()
-                .with_sort(SortTarget::Value, SortOrder::Ascend);
-            client.kv_client().get(first.key(), Some(options)).await
-        };
-        let mut page = self
-            .endpoints
-            .call(self.core.deadline(self.core.op_timeout()), send)
-            .await?
-            .value
-            .take_kvs();
+
+        let options = GetOptions::new()
+            .with_range([last.key(), &[0]].concat())
+            .with_keys_only()
+            .with_sort(SortTarget::Value, SortOrder::Ascend);
+        let deadline = self.core.deadline(self.core.op_timeout());
+        let mut response = self.endpoints.get(first.key(), Some(&options), deadline).await?.value;
+        let mut page = response.take_kvs();
         page.sort_unstable_by(|a, b| a.key().cmp(b.key()));
         Ok(Cow::Owned(page))
     }
+}
+
+async fn oldest_is_contender(
+    endpoints: Arc<Endpoints>,
+    keys: Keys,
+    deadline: Deadline,
+) -> Result<bool> {
+    let response = endpoints.get(keys.base(), Some(&keys.oldest_first(1)), deadline).await?.value;
+    Ok(response.kvs().first().is_some_and(|oldest| claim::is_contender(&keys, oldest)))
 }
 
 /// Whether the sorted `page` contains all keys of the lock, and the oldest is a claim of lockkit.

@@ -1,12 +1,11 @@
 //! Reports the health and membership of the cluster.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use etcd_client::{Client, Compare, CompareOp, GetOptions, Txn, TxnOp};
 use lockkit_core::internal::Finding;
 use lockkit_core::url::Address;
-use lockkit_core::{Member, Result, Server, Work};
+use lockkit_core::{Deadline, Member, Result, Server, Work};
 
 use crate::config::DEFAULT_PORT;
 use crate::deployment::HostStatus;
@@ -17,21 +16,21 @@ use crate::shared::Shared;
 impl Shared {
     /// Commits a log entry that changes nothing. It needs the permission to read and write under the
     /// prefix, which also covers deletes, because etcd authorizes both branches of a transaction.
-    pub(super) async fn write_nothing(&self, timeout: Duration) -> Result<(), BackendError> {
+    pub(super) async fn write_nothing(&self, deadline: Deadline) -> Result<(), BackendError> {
         let key = probe_key(&self.prefix);
         let never = Compare::version(key.clone(), CompareOp::Less, 0);
         let txn = Txn::new()
             .when([never])
             .and_then([TxnOp::put(key.clone(), Vec::new(), None)])
             .or_else([TxnOp::get(key, Some(GetOptions::new().with_keys_only()))]);
-        let response = self.endpoints.txn(txn, self.core.deadline(timeout)).await;
+        let response = self.endpoints.txn(txn, deadline).await;
         response.map(drop).map_err(|failed| failed.error)
     }
 
     /// Checks that a majority responds and that the user can lock. The first ping also runs the
     /// deployment checks.
-    pub(super) async fn probe(&self, timeout: Duration) -> Result<()> {
-        let response = self.write_nothing(timeout);
+    pub(super) async fn probe(&self, deadline: Deadline) -> Result<()> {
+        let response = self.write_nothing(deadline);
         let (response, ()) = tokio::join!(response, self.deployment.ensure_checked());
         self.deployment.admit()?;
         match response {
@@ -81,9 +80,9 @@ impl Shared {
         Ok(servers)
     }
 
-    pub(super) async fn read_members(&self, timeout: Duration) -> Result<Vec<Member>> {
+    pub(super) async fn read_members(&self, deadline: Deadline) -> Result<Vec<Member>> {
         let send = |client: Arc<Client>| async move { client.cluster_client().member_list().await };
-        let response = self.endpoints.call(self.core.deadline(timeout), send).await?.value;
+        let response = self.endpoints.call(deadline, send).await?.value;
         // A gRPC proxy lists itself instead of the members, in a response without a header.
         if response.header().is_none() {
             return Ok(Vec::new());

@@ -4,7 +4,6 @@
 //! overwritten a malformed value that sorts between zero and the new one.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use etcd_client::{
     Client, Compare, CompareOp, GetOptions, KeyValue, PutOptions, Txn, TxnOp, TxnOpResponse,
@@ -12,7 +11,7 @@ use etcd_client::{
 };
 use lockkit_core::internal::read_in_order;
 use lockkit_core::listing::{behind, stored_prefix};
-use lockkit_core::{Cursor, Error, Key, Page, Result, encoding};
+use lockkit_core::{Cursor, Deadline, Error, Key, Page, Result, encoding};
 
 use crate::format::{value, watermark_key, watermark_prefix};
 use crate::shared::Shared;
@@ -21,10 +20,9 @@ use crate::shared::Shared;
 const PAGE_SIZE: i64 = 1000;
 
 impl Shared {
-    pub(super) async fn read_watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
-        let key = &watermark_key(&self.prefix, name)[..];
-        let get = |client: Arc<Client>| async move { client.kv_client().get(key, None).await };
-        let response = self.endpoints.call(self.core.deadline(timeout), get).await?.value;
+    pub(super) async fn read_watermark(&self, name: &Key, deadline: Deadline) -> Result<u64> {
+        let key = watermark_key(&self.prefix, name);
+        let response = self.endpoints.get(&key, None, deadline).await?.value;
         parse(name, response.kvs().first())
     }
 
@@ -32,15 +30,16 @@ impl Shared {
     pub(super) async fn read_watermarks(
         &self,
         names: &[Key],
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Vec<u64>> {
         let gets = names.iter().map(|name| TxnOp::get(watermark_key(&self.prefix, name), None));
         let txn = Txn::new().and_then(gets.collect::<Vec<_>>());
-        let response = match self.endpoints.txn(txn, self.core.deadline(timeout)).await {
+        let response = match self.endpoints.txn(txn, deadline).await {
             // A server can refuse the transaction and still serve its reads: `--max-txn-ops` may be
             // low, and old servers apply their quota to every transaction.
             Err(error) if error.is_invalid_request() || error.is_out_of_space() => {
-                return read_in_order(names, |name| self.read_watermark(name, timeout)).await;
+                let read = |name| self.read_watermark(name, deadline.restarted());
+                return read_in_order(names, read).await;
             }
             response => response?.value,
         };
@@ -57,7 +56,7 @@ impl Shared {
         &self,
         name: &Key,
         value: u64,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<()> {
         let key = watermark_key(&self.prefix, name);
         let value = value::encode_watermark(value);
@@ -76,16 +75,16 @@ impl Shared {
             ])
             .and_then([put(Some(PutOptions::new().with_prev_key()))])
             .or_else([TxnOp::txn(create)]);
-        let response = self.endpoints.txn(raise, self.core.deadline(timeout)).await?.value;
+        let response = self.endpoints.txn(raise, deadline).await?.value;
         // Text that is not a number can sort anywhere.
         parse(name, previous_value(&response).as_ref()).map(drop)
     }
 
-    pub(super) async fn delete_watermark(&self, name: &Key, timeout: Duration) -> Result<bool> {
+    pub(super) async fn delete_watermark(&self, name: &Key, deadline: Deadline) -> Result<bool> {
         let key = &watermark_key(&self.prefix, name)[..];
         let delete =
             |client: Arc<Client>| async move { client.kv_client().delete(key, None).await };
-        let response = self.endpoints.call(self.core.deadline(timeout), delete).await?;
+        let response = self.endpoints.call(deadline, delete).await?;
         // If the request was sent twice, the other copy may have deleted the key.
         Ok(response.value.deleted() > 0 || response.in_doubt)
     }
@@ -94,17 +93,15 @@ impl Shared {
         &self,
         name_prefix: &str,
         from: Option<&Cursor>,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Page> {
         let prefix = watermark_prefix(&self.prefix);
         let range = [&prefix, stored_prefix(name_prefix).as_bytes()].concat();
         let start = from.map_or(&range[..], Cursor::as_bytes);
         let options =
-            &GetOptions::new().with_range(behind(&range)).with_keys_only().with_limit(PAGE_SIZE);
-        let get = |client: Arc<Client>| async move {
-            client.kv_client().get(start, Some(options.clone())).await
-        };
-        let page = self.endpoints.call(self.core.deadline(timeout), get).await?.value;
+            GetOptions::new().with_range(behind(&range)).with_keys_only().with_limit(PAGE_SIZE);
+        let page = self.endpoints.get(start, Some(&options), deadline).await?.value;
+
         let decoded = page.kvs().iter().filter_map(|kv| {
             encoding::decode(std::str::from_utf8(kv.key().strip_prefix(&prefix[..])?).ok()?)
         });

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use etcd_client::{Client, Error as EtcdError, Txn, TxnResponse};
+use etcd_client::{Client, Error as EtcdError, GetOptions, GetResponse, Txn, TxnResponse};
 use lockkit_core::support::{ErrorClass, Outcome};
 use lockkit_core::{BootInstant, Core, Deadline, Error, until_taken_over};
 use tokio::sync::Notify;
@@ -168,6 +168,19 @@ impl Endpoints {
         let latency = u64::try_from(BootInstant::now().since(sent).as_nanos()).unwrap_or(u64::MAX);
         let before = self.latency_estimate.load(Ordering::Relaxed);
         self.latency_estimate.store(latency.max(before / 4 * 3 + latency / 4), Ordering::Relaxed);
+    }
+
+    /// Reads `key`, or the range that starts there.
+    pub(crate) async fn get(
+        &self,
+        key: &[u8],
+        options: Option<&GetOptions>,
+        deadline: Deadline,
+    ) -> Result<Response<GetResponse>, CallError> {
+        let send = |client: Arc<Client>| async move {
+            client.kv_client().get(key, options.cloned()).await
+        };
+        self.call(deadline, send).await
     }
 
     pub(crate) async fn txn(

@@ -9,6 +9,7 @@ use lockkit_core::{
 use tokio::time::Instant;
 
 use super::EtcdContender;
+use super::create::Creation;
 use super::txn::{Position, QueueView, StoredKey};
 use crate::format;
 use crate::notify::{WatchHandle, WatchTarget};
@@ -38,7 +39,9 @@ impl EtcdContender {
                 (Some(_), Some((view, at))) if at.elapsed() < MAX_CACHED_VIEW_AGE => view,
                 (Some(stored), _) => self.read_queue(stored, deadline).await?,
                 (None, _) => match self.join_queue(stage, deadline).await? {
-                    Some(view) if view.own.is_none() && self.incompatible_mode(&view).is_none() => {
+                    Creation::Observed(view)
+                        if view.own.is_none() && self.incompatible_mode(&view).is_none() =>
+                    {
                         // The incompatible claim is further back in the queue.
                         self.forget_key();
                         if let Mode::Permit { .. } = self.claim.mode {
@@ -46,8 +49,8 @@ impl EtcdContender {
                         }
                         return Ok(busy(Wake::never(), self.holder(view.oldest.as_ref())));
                     }
-                    Some(view) => view,
-                    None => continue,
+                    Creation::Observed(view) => view,
+                    Creation::Retry => continue,
                 },
             };
             if view.own.is_none() || matches!(view.position, Position::Blocked(_)) {
@@ -81,7 +84,7 @@ impl EtcdContender {
 
     /// Joins the queue. Except for permits, the first acquire attempt starts with a smaller
     /// transaction that succeeds only if the lock is free.
-    async fn join_queue(&mut self, stage: Stage, deadline: Deadline) -> Result<Option<QueueView>> {
+    async fn join_queue(&mut self, stage: Stage, deadline: Deadline) -> Result<Creation> {
         let try_fast_path =
             stage == Stage::First && !matches!(self.claim.mode, Mode::Permit { .. });
         if try_fast_path {
@@ -89,14 +92,16 @@ impl EtcdContender {
             if let Some(pending) = pending.as_ref().filter(|pending| pending.should_batch())
                 && let Some(view) = self.create_in_batch(pending, deadline).await?
             {
-                return Ok(Some(view));
+                return Ok(Creation::Observed(view));
             }
             match self.create_key(Stage::First, deadline).await? {
-                Some(view) if view.own.is_some() || self.incompatible_mode(&view).is_some() => {
-                    return Ok(Some(view));
+                Creation::Observed(view)
+                    if view.own.is_some() || self.incompatible_mode(&view).is_some() =>
+                {
+                    return Ok(Creation::Observed(view));
                 }
-                Some(_) => self.forget_key(),
-                None => return Ok(None),
+                Creation::Observed(_) => self.forget_key(),
+                Creation::Retry => return Ok(Creation::Retry),
             }
         }
         self.create_key(Stage::Wait, deadline).await
@@ -135,8 +140,8 @@ impl EtcdContender {
             let view = match self.stored {
                 Some(stored) => self.read_queue(stored, deadline).await?,
                 None => match self.create_key(Stage::Try, deadline).await? {
-                    Some(view) => view,
-                    None => continue,
+                    Creation::Observed(view) => view,
+                    Creation::Retry => continue,
                 },
             };
             self.stored = view.own;

@@ -10,6 +10,9 @@ use crate::format::LingerRecord;
 
 impl EtcdContender {
     /// Moves the key to a dedicated lease that is never extended, and writes its linger record.
+    ///
+    /// Late copies of its requests need no clean-up. A copy of the grant leaves an empty lease, which
+    /// expires. A copy of the move has no effect once the key is moved, resumed or deleted.
     pub(super) async fn linger_for(
         &mut self,
         rest: Duration,

@@ -19,11 +19,10 @@ mod txn;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use async_trait::async_trait;
 use etcd_client::{Txn, TxnResponse};
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Deadline, Error, Mode, Priority, Released, Renewal,
-    Result, Resumption, Stage, Token, Watched,
+    Attempt, BootInstant, Claim, ClaimOps, Deadline, Error, Mode, Released, Renewal, Result,
+    Resumption, Stage, Token, Watched,
 };
 use tokio::time::Instant;
 
@@ -132,9 +131,7 @@ impl EtcdContender {
     async fn read_own_key(&self, deadline: Deadline) -> Result<Option<StoredKey>, CallError> {
         let key = &self.txns.own_key[..];
         // Includes the value, because etcd 3.7 omits the lease from keys-only reads.
-        let get =
-            |etcd: Arc<etcd_client::Client>| async move { etcd.kv_client().get(key, None).await };
-        let Response { value, sent, .. } = self.shared.endpoints.call(deadline, get).await?;
+        let Response { value, sent, .. } = self.shared.endpoints.get(key, None, deadline).await?;
         self.shared.leases.quorum.record(Acknowledgement::new(sent, value.header()));
         Ok(value
             .kvs()
@@ -244,9 +241,8 @@ impl EtcdContender {
                 return Err(error.into());
             }
         };
-        self.stored = None;
-        self.watch = None;
-        self.cached_view = None;
+
+        self.forget_key();
         self.lease_refs.clear();
         Ok(if deleted { Released::Freed } else { Released::NotFound })
     }
@@ -275,32 +271,33 @@ impl EtcdContender {
     }
 }
 
-#[async_trait]
-impl Contender for EtcdContender {
-    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
+impl ClaimOps for EtcdContender {
+    fn claim(&self) -> &Claim {
+        &self.claim
+    }
+
+    async fn attempt(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
         self.check_cancelled_create();
         self.shared.deployment.admit()?;
-        let deadline = Deadline::for_claim(&self.claim, timeout);
         match stage {
             Stage::Try => self.try_acquire(deadline).await,
             Stage::First | Stage::Wait => self.acquire_or_wait(stage, deadline).await,
         }
     }
 
-    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
+    async fn renew(&mut self, deadline: Deadline) -> Result<Renewal> {
         self.check_cancelled_create();
-        let deadline = Deadline::for_claim(&self.claim, timeout).with_priority(Priority::Renewal);
         let Some((key, ttl)) = self.batchable_key() else {
             // Boxed, because all claims of a lease allocate this future at the same time.
             return Box::pin(self.renew_individually(deadline)).await;
         };
         let shared = Arc::clone(&self.shared);
-        shared.leases.renewals.renew(key, ttl, timeout, |_| self.renew_individually(deadline)).await
+        let renewals = &shared.leases.renewals;
+        renewals.renew_by(key, ttl, deadline, || self.renew_individually(deadline)).await
     }
 
-    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+    async fn release(&mut self, deadline: Deadline) -> Result<Released> {
         self.check_cancelled_create();
-        let deadline = Deadline::for_claim(&self.claim, timeout);
         if self.hand_off == Some(HandOff::Lingering) {
             return Box::pin(self.end_lingering(deadline)).await;
         }
@@ -311,23 +308,23 @@ impl Contender for EtcdContender {
         self.delete_key(deadline).await
     }
 
-    async fn linger(&mut self, rest: Duration, timeout: Duration) -> Result<Option<Released>> {
+    async fn linger(&mut self, rest: Duration, deadline: Deadline) -> Result<Option<Released>> {
         self.check_cancelled_create();
-        self.linger_for(rest, Deadline::for_claim(&self.claim, timeout)).await.map(Some)
+        self.linger_for(rest, deadline).await.map(Some)
     }
 
     fn stored_tokens(&self) -> Vec<Token> {
         if self.unresumable { vec![Token::UNRESUMABLE] } else { Vec::new() }
     }
 
-    async fn watch(&mut self, timeout: Duration) -> Result<Watched> {
-        self.watch_holder(Deadline::for_claim(&self.claim, timeout)).await
+    async fn watch(&mut self, deadline: Deadline) -> Result<Watched> {
+        self.watch_holder(deadline).await
     }
 
-    async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
+    async fn resume(&mut self, from: &[Token], deadline: Deadline) -> Result<Resumption> {
         self.check_cancelled_create();
         let Some(from) = from.first() else { return Ok(Resumption::Gone) };
-        self.resume_from(*from, Deadline::for_claim(&self.claim, timeout)).await
+        self.resume_from(*from, deadline).await
     }
 }
 

@@ -4,10 +4,9 @@
 //! nearly double a `min_hold`, so a blocked claim deletes the claims whose end has passed. It does
 //! so only after an election: otherwise the lease expires on time, and clock skew has no effect.
 
-use std::sync::Arc;
 use std::time::SystemTime;
 
-use etcd_client::{Client, Compare, CompareOp, GetOptions, KeyValue, Txn, TxnOp};
+use etcd_client::{Compare, CompareOp, GetOptions, KeyValue, Txn, TxnOp};
 use lockkit_core::{Deadline, Error, Result};
 
 use super::EtcdContender;
@@ -85,12 +84,10 @@ impl EtcdContender {
 
     async fn read_linger_records(&self, deadline: Deadline) -> Result<Vec<KeyValue>> {
         let range = self.txns.keys.linger_records();
-        let get = |client: Arc<Client>| {
-            let range = range.clone();
-            let options = GetOptions::new().with_range(range.end).with_limit(MAX_RECORDS);
-            async move { client.kv_client().get(range.start, Some(options)).await }
-        };
-        Ok(self.shared.endpoints.call(deadline, get).await?.value.take_kvs())
+        let options = GetOptions::new().with_range(range.end).with_limit(MAX_RECORDS);
+        let mut response =
+            self.shared.endpoints.get(&range.start, Some(&options), deadline).await?;
+        Ok(response.value.take_kvs())
     }
 }
 

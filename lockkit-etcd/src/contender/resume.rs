@@ -6,9 +6,10 @@
 
 use std::sync::Arc;
 
-use etcd_client::{Client, GetOptions, KeyValue, SortOrder, SortTarget};
+use etcd_client::{Client, KeyValue};
 use lockkit_core::{BootInstant, Deadline, Result, Resumption, Token};
 
+use super::create::CreateReply;
 use super::txn::StoredKey;
 use super::{EtcdContender, HandOff};
 use crate::format::claim::holders_in;
@@ -64,12 +65,12 @@ impl EtcdContender {
             // Like a delayed create, a delayed take-over could leave an orphaned key on the lease.
             self.detached_lease = Some(kv.lease());
             let txn = self.txns.take_over(kv.mod_revision(), lease.id());
-            match self.send_create(txn, &lease, deadline).await {
-                Ok(response) if response.value.succeeded() => {
+            match self.send_create(txn, &lease, deadline).await? {
+                CreateReply::Executed(response) if response.value.succeeded() => {
                     return Ok(Some(StoredKey { created, lease: lease.id() }));
                 }
-                Ok(_) => refused_revision = Some(kv.mod_revision()),
-                Err(error) => drop(self.on_create_error(error, &lease)?),
+                CreateReply::Executed(_) => refused_revision = Some(kv.mod_revision()),
+                CreateReply::LeaseLost => {}
             }
         }
     }
@@ -103,16 +104,8 @@ impl EtcdContender {
         let mut queue: Vec<KeyValue> = Vec::new();
         loop {
             let min_created = queue.last().map_or(0, |last| last.create_revision() + 1);
-            let get = |client: Arc<Client>| {
-                let all = keys.all();
-                let options = GetOptions::new()
-                    .with_range(all.end)
-                    .with_sort(SortTarget::Create, SortOrder::Ascend)
-                    .with_min_create_revision(min_created)
-                    .with_limit(PAGE_SIZE);
-                async move { client.kv_client().get(all.start, Some(options)).await }
-            };
-            let mut page = self.shared.endpoints.call(deadline, get).await?;
+            let options = keys.oldest_first(PAGE_SIZE).with_min_create_revision(min_created);
+            let mut page = self.shared.endpoints.get(keys.base(), Some(&options), deadline).await?;
             self.shared.leases.quorum.record(Acknowledgement::new(page.sent, page.value.header()));
             queue.extend(page.value.take_kvs());
             let front = holders_in(keys, &queue);

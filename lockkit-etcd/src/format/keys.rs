@@ -25,6 +25,7 @@ use std::num::NonZeroU32;
 use std::ops::Range;
 use std::sync::Arc;
 
+use etcd_client::{GetOptions, SortOrder, SortTarget};
 use lockkit_core::{Error, Key, Mode, Prefix, Result};
 
 /// A byte that never occurs in a name, whether or not it is encoded.
@@ -103,6 +104,14 @@ impl Keys {
         end.pop();
         end.push(b'0');
         self.base.to_vec()..end
+    }
+
+    /// The options with which a read from [`base`](Self::base) returns the front of the queue.
+    pub(crate) fn oldest_first(&self, limit: i64) -> GetOptions {
+        GetOptions::new()
+            .with_range(self.all().end)
+            .with_sort(SortTarget::Create, SortOrder::Ascend)
+            .with_limit(limit)
     }
 
     /// The key of the linger record of the claim with this key. It is under the base of no lock.

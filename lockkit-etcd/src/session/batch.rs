@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use etcd_client::{Txn, TxnOp, TxnOpResponse};
-use lockkit_core::support::RenewBatch;
-use lockkit_core::{BootInstant, Deadline, Lease, Priority, Result};
+use lockkit_core::support::RenewalOps;
+use lockkit_core::{BootInstant, Deadline, Lease, Result};
 
 use super::lease::ServerLease;
 use super::quorum::{Acknowledgement, LastQuorum};
@@ -30,22 +29,19 @@ pub(crate) struct BatchRenewer {
     pub(super) quorum: Arc<LastQuorum>,
 }
 
-#[async_trait]
-impl RenewBatch for BatchRenewer {
+impl RenewalOps for BatchRenewer {
     type Item = HeldKey;
 
     /// The default of etcd's `--max-txn-ops`. If a server has a lower limit, it rejects the
     /// transaction and the claims are renewed individually.
-    const MAX_LEN: usize = 128;
+    const MAX_CLAIMS: usize = 128;
 
-    async fn renew_batch(
+    async fn renew_all(
         &self,
         items: &[HeldKey],
         ttl: Duration,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Vec<Option<Lease>>> {
-        let deadline =
-            self.endpoints.core.deadline_for_ttl(ttl, timeout).with_priority(Priority::Renewal);
         let since = BootInstant::now() - ttl / KEEP_ALIVE_AGE_DIVISOR;
         let mut leases: Vec<_> = items.iter().map(|item| &item.lease).collect();
         leases.sort_unstable_by_key(|lease| lease.id());

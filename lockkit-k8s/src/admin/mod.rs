@@ -3,10 +3,7 @@
 pub(crate) mod baseline;
 mod servers;
 
-use std::time::Duration;
-
-use async_trait::async_trait;
-use lockkit_core::{Admin, Cursor, Error, Holder, Key, Page, Priority, Result, Server, Which};
+use lockkit_core::{AdminOps, Cursor, Deadline, Error, Holder, Key, Page, Result, Server, Which};
 
 pub(crate) use self::servers::VERBS;
 use crate::client::Budget;
@@ -14,28 +11,27 @@ use crate::expiry::Observed;
 use crate::format::{Record, Scope};
 use crate::shared::Shared;
 
-#[async_trait]
-impl Admin for Shared {
-    async fn ping(&self, timeout: Duration) -> Result<()> {
-        servers::ping(self, timeout).await
+impl AdminOps for Shared {
+    async fn ping(&self, deadline: Deadline) -> Result<()> {
+        servers::ping(self, deadline).await
     }
 
-    async fn servers(&self, timeout: Duration) -> Result<Vec<Server>> {
-        Ok(vec![servers::describe(self, timeout).await?])
+    async fn servers(&self, deadline: Deadline) -> Result<Vec<Server>> {
+        Ok(vec![servers::describe(self, deadline).await?])
     }
 
-    async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
-        let lease = self.leases.get(&self.locks.name(key)?, self.budget(timeout)).await?;
+    async fn inspect(&self, key: &Key, deadline: Deadline) -> Result<Option<Holder>> {
+        let lease = self.leases.get(&self.locks.name(key)?, Budget::new(deadline)).await?;
         Ok(lease.and_then(|lease| lease.for_report().holder()))
     }
 
-    async fn list(&self, prefix: &str, from: Option<&Cursor>, timeout: Duration) -> Result<Page> {
-        self.page(&self.locks, prefix, from, timeout, Observed::is_held).await
+    async fn list(&self, prefix: &str, from: Option<&Cursor>, deadline: Deadline) -> Result<Page> {
+        self.page(&self.locks, prefix, from, deadline, Observed::is_held).await
     }
 
-    async fn force_release(&self, key: &Key, which: Which, timeout: Duration) -> Result<bool> {
+    async fn force_release(&self, key: &Key, which: Which, deadline: Deadline) -> Result<bool> {
         let name = self.locks.name(key)?;
-        let budget = self.budget(timeout);
+        let budget = Budget::new(deadline);
         let mut first = None;
         while let Some(lease) = self.leases.get(&name, budget).await? {
             let is_selected = lease.holder().is_some_and(|holder| match which {
@@ -55,14 +51,14 @@ impl Admin for Shared {
         Ok(false)
     }
 
-    async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
-        let lease = self.leases.get(&self.watermarks.name(name)?, self.budget(timeout)).await?;
+    async fn watermark(&self, name: &Key, deadline: Deadline) -> Result<u64> {
+        let lease = self.leases.get(&self.watermarks.name(name)?, Budget::new(deadline)).await?;
         lease.map_or(Ok(0), |lease| parse_watermark(name, &lease.record))
     }
 
-    async fn raise_watermark(&self, name: &Key, value: u64, timeout: Duration) -> Result<()> {
+    async fn raise_watermark(&self, name: &Key, value: u64, deadline: Deadline) -> Result<()> {
         let lease_name = self.watermarks.name(name)?;
-        let budget = Budget::new(self.core.deadline(timeout).with_priority(Priority::Release));
+        let budget = Budget::new(deadline);
         loop {
             let base = match self.leases.get(&lease_name, budget).await? {
                 Some(lease) if parse_watermark(name, &lease.record)? > value => return Ok(()),
@@ -75,9 +71,9 @@ impl Admin for Shared {
         }
     }
 
-    async fn remove_watermark(&self, name: &Key, timeout: Duration) -> Result<bool> {
+    async fn remove_watermark(&self, name: &Key, deadline: Deadline) -> Result<bool> {
         let name = self.watermarks.name(name)?;
-        let budget = self.budget(timeout);
+        let budget = Budget::new(deadline);
         while let Some(lease) = self.leases.get(&name, budget).await? {
             if self.leases.delete(&lease.record, budget.without_copies()).await? {
                 return Ok(true);
@@ -90,34 +86,25 @@ impl Admin for Shared {
         &self,
         prefix: &str,
         from: Option<&Cursor>,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Page> {
-        self.page(&self.watermarks, prefix, from, timeout, |_| true).await
-    }
-
-    /// Each request has a deadline of its own, after which its connection is discarded.
-    fn timeout_error(&self, _: Duration) -> Option<Error> {
-        None
+        self.page(&self.watermarks, prefix, from, deadline, |_| true).await
     }
 }
 
 impl Shared {
-    fn budget(&self, timeout: Duration) -> Budget {
-        Budget::new(self.core.deadline(timeout))
-    }
-
     async fn page(
         &self,
         scope: &Scope,
         prefix: &str,
         from: Option<&Cursor>,
-        timeout: Duration,
+        deadline: Deadline,
         is_listed: fn(&Observed) -> bool,
     ) -> Result<Page> {
         // Other programs do not label their Leases.
         let selector = if scope.is_raw() { String::new() } else { scope.selector() };
         let from = String::from_utf8_lossy(from.map_or(&[], Cursor::as_bytes));
-        let (leases, next) = self.leases.list(&selector, &from, self.budget(timeout)).await?;
+        let (leases, next) = self.leases.list(&selector, &from, Budget::new(deadline)).await?;
         let listed = leases.into_iter().map(Observed::for_report).filter(is_listed);
         let keys = listed.filter_map(|lease| scope.key(&lease.record));
         let keys = keys.filter(|key| key.as_str().starts_with(prefix));

@@ -1,6 +1,6 @@
 //! Checks the client's permissions, and describes the API server.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use http::Method;
 use lockkit_core::internal::{Check, Finding, Status};
@@ -22,14 +22,14 @@ pub(crate) const VERBS: [(&str, &str); 6] = [
     ("watch", "waiters only poll"),
 ];
 
-/// Gives one request all of `timeout`.
-fn budget(timeout: Duration) -> Budget {
-    Budget::new(Deadline::new(timeout, timeout))
+/// Gives one request as much time as the whole operation had, and copies it only after half of that.
+fn budget(deadline: Deadline) -> Budget {
+    Budget::new(Deadline::new(deadline.timeout(), deadline.timeout()))
 }
 
 /// Sends a `get`, and a `create` and an `update` as dry runs. The `create` also finds a missing
 /// namespace.
-pub(super) async fn ping(shared: &Shared, timeout: Duration) -> Result<()> {
+pub(super) async fn ping(shared: &Shared, deadline: Deadline) -> Result<()> {
     let Shared { core, leases, locks, watermarks, .. } = shared;
     let key = Key::new("ping")?;
     let name = watermarks.name(&key)?;
@@ -45,7 +45,7 @@ pub(super) async fn ping(shared: &Shared, timeout: Duration) -> Result<()> {
         let is_read = method == Method::GET;
         let is_create = method == Method::POST;
         let sent = SystemTime::now();
-        let response = leases.client.call(method, &path, body, budget(timeout)).await;
+        let response = leases.client.call(method, &path, body, budget(deadline)).await;
         match unless_conflict(response) {
             // A Role for raw names may be limited to `resourceNames`.
             Err(error) if error.code == Some(Code::Forbidden) && locks.is_raw() => {}
@@ -64,11 +64,11 @@ pub(super) async fn ping(shared: &Shared, timeout: Duration) -> Result<()> {
     Ok(())
 }
 
-pub(super) async fn describe(shared: &Shared, timeout: Duration) -> Result<Server> {
+pub(super) async fn describe(shared: &Shared, deadline: Deadline) -> Result<Server> {
     let (client, namespace) = (&shared.leases.client, &shared.leases.namespace);
     let mut server = Server::new(client.name());
     let sent = SystemTime::now();
-    let (version, time) = client.call(Method::GET, "/version", None, budget(timeout)).await?;
+    let (version, time) = client.call(Method::GET, "/version", None, budget(deadline)).await?;
     server.version = version["gitVersion"].as_str().map(|v| v.trim_start_matches('v').to_owned());
     server.clock = time.reading(sent);
     if server.clock.is_none() {
@@ -82,7 +82,7 @@ pub(super) async fn describe(shared: &Shared, timeout: Duration) -> Result<Serve
             "group": "coordination.k8s.io", "resource": "leases", "namespace": namespace, "verb": verb,
         } } });
         let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-        let (review, _) = client.call(Method::POST, path, Some(&review), budget(timeout)).await?;
+        let (review, _) = client.call(Method::POST, path, Some(&review), budget(deadline)).await?;
         if review["status"]["allowed"] != true {
             is_complete = false;
             let text = format!(

@@ -51,9 +51,9 @@ impl Budget {
         Self { deadline, allows_copies: true }
     }
 
-    /// Renewals, releases and job records have their own connections, and ignore `Retry-After`.
+    /// Renewals, releases and admin writes have their own connections, and ignore `Retry-After`.
     fn is_for_holder(self) -> bool {
-        self.deadline.rank().priority < Priority::Acquire
+        self.deadline.priority() < Priority::Acquire
     }
 
     pub(crate) fn is_half_used(self) -> bool {
