@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use http_body_util::BodyExt;
 use kube::client::Body;
+use lockkit_core::internal::{Listener, OnDemand};
 use lockkit_core::support::{Backoff, Disconnect, Mutex, Reconnect, keep_connected};
 use lockkit_core::{Bell, Core, Wake};
 use serde_json::Value;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::client::Budget;
 use crate::error::Code;
@@ -19,8 +20,8 @@ use crate::leases::{Leases, warn_about_permission};
 /// Each watch occupies a connection. The waiters of further keys only poll.
 const MAX_WATCHES: usize = 64;
 
-/// How often a watch checks whether it still has waiters.
-const IDLE_CHECK: Duration = Duration::from_millis(500);
+/// A watch that ends sooner than this counts as failed.
+const MIN_AGE: Duration = Duration::from_millis(500);
 
 /// A watch is reopened after this long, because its connection may have died silently.
 const MAX_AGE: Duration = Duration::from_secs(60);
@@ -35,11 +36,14 @@ const CANNOT_WATCH: &str = "the Role does not allow `watch` on Leases, so waiter
 pub(crate) struct Notifier {
     core: Core,
     leases: Arc<Leases>,
-    watches: Mutex<HashMap<String, Arc<Waiters>>>,
+    watches: Mutex<HashMap<String, OnDemand<Watch>>>,
 }
 
-#[derive(Debug, Default)]
-struct Waiters {
+#[derive(Debug)]
+struct Watch {
+    core: Core,
+    leases: Arc<Leases>,
+    name: String,
     bell: Bell,
     /// Whether the last event was a deletion that no waiter has acted on yet.
     is_deleted: AtomicBool,
@@ -53,46 +57,58 @@ impl Notifier {
     }
 
     /// Subscribes to the releases of the Lease `name`. Also returns whether it has just been deleted.
-    pub(crate) fn subscribe(self: &Arc<Self>, name: &str) -> (Wake, bool) {
+    pub(crate) fn subscribe(&self, name: &str) -> (Wake, bool) {
         let mut watches = self.watches.lock();
-        if let Some(waiters) = watches.get(name) {
-            let wake = waiters.bell.listen().reliable_if(waiters.is_live.load(Ordering::Acquire));
-            return (wake, waiters.is_deleted.swap(false, Ordering::Relaxed));
+        if !watches.contains_key(name) {
+            watches.retain(|_, task| task.is_running());
+            if watches.len() < MAX_WATCHES {
+                watches.insert(name.to_owned(), OnDemand::new(self.new_watch(name)));
+            }
         }
-        if watches.len() >= MAX_WATCHES {
-            return (Wake::never(), false);
+        let Some(task) = watches.get(name) else { return (Wake::never(), false) };
+
+        let watch = task.listener();
+        let wake = watch.bell.listen();
+        task.ensure_running(Watch::run);
+        let wake = wake.reliable_if(watch.is_live.load(Ordering::Acquire));
+        (wake, watch.is_deleted.swap(false, Ordering::Relaxed))
+    }
+
+    fn new_watch(&self, name: &str) -> Watch {
+        Watch {
+            core: self.core.clone(),
+            leases: Arc::clone(&self.leases),
+            name: name.to_owned(),
+            bell: Bell::new(),
+            is_deleted: AtomicBool::new(false),
+            is_live: AtomicBool::new(false),
         }
-        let waiters = Arc::new(Waiters::default());
-        let wake = waiters.bell.listen();
-        watches.insert(name.to_owned(), Arc::clone(&waiters));
-        tokio::spawn(Watch { notifier: Arc::clone(self), name: name.to_owned(), waiters }.run());
-        (wake, false)
     }
 }
 
-struct Watch {
-    notifier: Arc<Notifier>,
-    name: String,
-    waiters: Arc<Waiters>,
+impl Listener for Watch {
+    const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+    fn has_waiters(&self) -> bool {
+        self.bell.listeners() > 0
+    }
+
+    fn on_stopped(&self) {
+        self.is_deleted.store(false, Ordering::Relaxed);
+        self.on_closed();
+    }
 }
 
 impl Watch {
-    async fn run(self) {
+    async fn run(self: Arc<Self>) {
         let backoff = Backoff::exponential(Duration::from_millis(100), Duration::from_secs(5));
-        tokio::select! {
-            () = keep_connected(&self, backoff) => {}
-            () = self.remove_when_unused() => {}
-        }
+        keep_connected(&*self, backoff).await;
     }
 
-    async fn remove_when_unused(&self) {
-        loop {
-            sleep(IDLE_CHECK).await;
-            let mut watches = self.notifier.watches.lock();
-            if self.waiters.bell.listeners() == 0 {
-                watches.remove(&self.name);
-                return;
-            }
+    /// Wakes the waiters that relied on the watch, which must now poll.
+    fn on_closed(&self) {
+        if self.is_live.swap(false, Ordering::AcqRel) {
+            self.bell.ring();
         }
     }
 
@@ -113,14 +129,14 @@ impl Watch {
                     // Errors, such as 410 after a compaction, arrive as events.
                     _ => return,
                 };
-                self.waiters.is_deleted.store(is_deleted, Ordering::Relaxed);
+                self.is_deleted.store(is_deleted, Ordering::Relaxed);
                 let spec = &event["object"]["spec"];
                 let holder = spec["holderIdentity"].as_str();
                 // Waiters sleep until the expiry that they last read, which `min_hold` can shorten.
                 let before =
                     std::mem::replace(&mut duration, spec["leaseDurationSeconds"].as_i64());
                 if is_deleted || holder.is_none_or(str::is_empty) || duration < before {
-                    self.waiters.bell.ring();
+                    self.bell.ring();
                 }
             }
         }
@@ -129,7 +145,7 @@ impl Watch {
 
 impl Reconnect for &Watch {
     async fn connect_and_serve(&mut self) -> Disconnect {
-        let Notifier { core, leases, .. } = &*self.notifier;
+        let Watch { core, leases, .. } = *self;
         // Version 0 starts at the server's cached state, which cannot have been compacted.
         let query = "watch=true&resourceVersion=0&fieldSelector=metadata.name%3D";
         let path = format!("{}?{query}{}", leases.path, self.name);
@@ -140,21 +156,19 @@ impl Reconnect for &Watch {
                     if error.code == Some(Code::Forbidden) {
                         warn_about_permission(core, CANNOT_WATCH);
                     }
-                    if self.waiters.is_live.swap(false, Ordering::AcqRel) {
-                        self.waiters.bell.ring();
-                    }
+                    self.on_closed();
                     return Disconnect::Failed;
                 }
             };
-        self.waiters.is_live.store(true, Ordering::Release);
+        self.is_live.store(true, Ordering::Release);
         // A release before the start of the watch has no event.
-        self.waiters.bell.ring();
+        self.bell.ring();
         let opened = Instant::now();
         let _ = timeout(MAX_AGE, self.serve(events)).await;
-        if opened.elapsed() >= IDLE_CHECK {
+        if opened.elapsed() >= MIN_AGE {
             return Disconnect::Interrupted;
         }
-        self.waiters.is_live.store(false, Ordering::Release);
+        self.on_closed();
         Disconnect::Failed
     }
 }

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use lockkit_core::support::Mutex;
 use lockkit_core::{Bell, Wake};
+use tokio::sync::mpsc::UnboundedSender;
 
-use super::{Command, CommandChannel, WatchTarget};
+use super::{Command, WatchTarget};
 
 /// What the watcher task reports about one watch. It sets a field before it notifies.
 #[derive(Debug, Default)]
@@ -31,7 +32,7 @@ pub(crate) struct WatchHandle {
     id: i64,
     target: WatchTarget,
     status: Arc<WatchStatus>,
-    channel: Arc<CommandChannel>,
+    commands: UnboundedSender<Command>,
     counts: Arc<WatchCounts>,
 }
 
@@ -40,11 +41,11 @@ impl WatchHandle {
         id: i64,
         target: WatchTarget,
         status: Arc<WatchStatus>,
-        channel: Arc<CommandChannel>,
+        commands: UnboundedSender<Command>,
         counts: Arc<WatchCounts>,
     ) -> Self {
         *counts.lock().entry(target.clone()).or_default() += 1;
-        Self { id, target, status, channel, counts }
+        Self { id, target, status, commands, counts }
     }
 
     /// Whether another waiter could use the watch, and the client has no other for its target.
@@ -92,9 +93,8 @@ impl Drop for WatchHandle {
             _ => drop(counts.remove(&self.target)),
         }
         drop(counts);
-        if let Some(tx) = &*self.channel.0.lock() {
-            // If the task has ended, there is no watch to cancel.
-            let _ = tx.send(Command::Cancel(self.id));
-        }
+
+        // If the client has been dropped, there is no watch to cancel.
+        let _ = self.commands.send(Command::Cancel(self.id));
     }
 }

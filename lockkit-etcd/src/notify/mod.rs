@@ -8,10 +8,12 @@ mod watcher;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
 
 use lockkit_core::Wake;
-use lockkit_core::support::Mutex;
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use lockkit_core::internal::{Listener, OnDemand};
+use tokio::sync::Mutex;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use crate::client::Endpoints;
 use handle::WatchCounts;
@@ -32,16 +34,18 @@ pub(crate) enum WatchTarget {
 /// Creates the watches of one client.
 #[derive(Debug)]
 pub(crate) struct Notifier {
-    channel: Arc<CommandChannel>,
-    endpoints: Arc<Endpoints>,
+    task: OnDemand<Watches>,
+    commands: UnboundedSender<Command>,
     next_id: AtomicI64,
     idle: IdleWatches,
-    counts: Arc<WatchCounts>,
 }
 
-/// The channel to the watcher task. Empty while the task is not running.
-#[derive(Debug, Default)]
-pub(crate) struct CommandChannel(Mutex<Option<UnboundedSender<Command>>>);
+#[derive(Debug)]
+struct Watches {
+    counts: Arc<WatchCounts>,
+    /// Locked by the running task. The next task takes over its watches and queued commands.
+    watcher: Mutex<Watcher>,
+}
 
 #[derive(Debug)]
 pub(crate) enum Command {
@@ -51,29 +55,36 @@ pub(crate) enum Command {
 
 impl Notifier {
     pub(crate) fn new(endpoints: Arc<Endpoints>) -> Self {
-        let (channel, idle, counts) = Default::default();
-        Self { channel, endpoints, next_id: AtomicI64::new(1), idle, counts }
+        let (commands, receiver) = unbounded_channel();
+        let watcher = Mutex::new(Watcher::new(endpoints, receiver));
+        let task = OnDemand::new(Watches { counts: Arc::default(), watcher });
+        Self { task, commands, next_id: AtomicI64::new(1), idle: IdleWatches::default() }
     }
 
     /// Watches for deletions of `target` at or after revision `from`. If the server starts the
     /// watch later than that, the waiter is notified once so that it reads the queue again.
     pub(crate) fn watch(&self, target: WatchTarget, from: i64) -> (WatchHandle, Wake) {
-        if let Some(handle) = self.idle.take(&target) {
-            let wake = handle.subscribe_from(from);
-            return (handle, wake);
-        }
-        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let (status, channel) = (Arc::default(), Arc::clone(&self.channel));
-        let watch = Watch::new(id, target.clone(), from, Arc::clone(&status));
-        let handle = WatchHandle::new(id, target, status, channel, Arc::clone(&self.counts));
-        let wake = handle.subscribe();
-        let start = |commands| {
-            let watcher =
-                Watcher::new(Arc::downgrade(&self.channel), Arc::clone(&self.endpoints), commands);
-            // Waiters are always polled in the context of the background runtime.
-            tokio::spawn(watcher.run());
+        let (handle, wake) = match self.idle.take(&target) {
+            Some(handle) => {
+                let wake = handle.subscribe_from(from);
+                (handle, wake)
+            }
+            None => self.add(target, from),
         };
-        self.channel.send(Command::Add(watch), start);
+        self.task.ensure_running(|watches| async move { watches.watcher.lock().await.run().await });
+        (handle, wake)
+    }
+
+    fn add(&self, target: WatchTarget, from: i64) -> (WatchHandle, Wake) {
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let status = Arc::default();
+        let counts = Arc::clone(&self.task.listener().counts);
+        let watch = Watch::new(id, target.clone(), from, Arc::clone(&status));
+        let handle = WatchHandle::new(id, target, status, self.commands.clone(), counts);
+        let wake = handle.subscribe();
+
+        // Cannot fail, because `self` owns the receiver.
+        let _ = self.commands.send(Command::Add(watch));
         (handle, wake)
     }
 
@@ -85,32 +96,17 @@ impl Notifier {
     }
 }
 
-impl CommandChannel {
-    /// Sends `command`, and calls `start` with a new receiver if the task is not running.
-    fn send(&self, command: Command, start: impl FnOnce(UnboundedReceiver<Command>)) {
-        let mut sender = self.0.lock();
-        let command = match &*sender {
-            Some(tx) => match tx.send(command) {
-                Ok(()) => return,
-                Err(unsent) => unsent.0,
-            },
-            None => command,
-        };
-        let (tx, commands) = unbounded_channel();
-        // Cannot fail, because the receiver is still in scope.
-        let _ = tx.send(command);
-        *sender = Some(tx);
-        drop(sender);
-        start(commands);
+impl Listener for Watches {
+    const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(400);
+
+    fn has_waiters(&self) -> bool {
+        !self.counts.lock().is_empty()
     }
 
-    /// Closes the channel unless a command is queued. Returns whether it was closed.
-    fn close_if_empty(&self, commands: &UnboundedReceiver<Command>) -> bool {
-        let mut sender = self.0.lock();
-        if commands.is_empty() {
-            *sender = None;
-            return true;
+    fn on_stopped(&self) {
+        // Only an idle task still holds the mutex, and it has no waiter to notify.
+        if let Ok(watcher) = self.watcher.try_lock() {
+            watcher.on_interrupted();
         }
-        false
     }
 }

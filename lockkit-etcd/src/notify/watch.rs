@@ -135,7 +135,8 @@ mod tests {
 
     fn handle(watch: &Watch) -> WatchHandle {
         let (target, status) = (watch.target.clone(), Arc::clone(&watch.status));
-        WatchHandle::new(watch.id, target, status, Arc::default(), Arc::default())
+        let (commands, _) = tokio::sync::mpsc::unbounded_channel();
+        WatchHandle::new(watch.id, target, status, commands, Arc::default())
     }
 
     #[test]

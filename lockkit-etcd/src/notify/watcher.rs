@@ -1,7 +1,7 @@
 //! The background task that owns the watch stream and reopens it after failures.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{
@@ -9,23 +9,18 @@ use etcd_client::{
 };
 use lockkit_core::support::{Backoff, Disconnect, Reconnect, keep_connected};
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
+use super::Command;
 use super::watch::Watch;
-use super::{Command, CommandChannel};
 use crate::client::Endpoints;
 
+#[derive(Debug)]
 pub(super) struct Watcher {
-    /// Weak, so that the task ends when the client is dropped.
-    channel: Weak<CommandChannel>,
     endpoints: Arc<Endpoints>,
     commands: UnboundedReceiver<Command>,
     watches: HashMap<i64, Watch>,
 }
-
-/// How long the stream and the task outlive the last watch. Under contention, a new watch soon
-/// follows and can reuse them.
-const IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -58,67 +53,35 @@ impl StreamIds {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum StreamEnd {
-    /// No watches remain.
-    Idle,
-    /// The stream failed, or the client failed over to another endpoint.
-    Broken,
-}
-
-impl Reconnect for Watcher {
+impl Reconnect for &mut Watcher {
     async fn connect_and_serve(&mut self) -> Disconnect {
-        let mut on_failure = Disconnect::Failed;
-        while self.wait_for_watches().await {
-            let Some(stream) = self.open().await else { return on_failure };
-            on_failure = Disconnect::Interrupted;
-            if self.serve(stream).await == StreamEnd::Broken {
-                self.watches.values().for_each(Watch::on_interrupted);
-                return on_failure;
-            }
+        // A stream is opened with its first watch.
+        while self.watches.is_empty() || !self.commands.is_empty() {
+            match self.commands.recv().await {
+                Some(Command::Add(watch)) => self.watches.insert(watch.id, watch),
+                Some(Command::Cancel(id)) => self.watches.remove(&id),
+                None => return Disconnect::Finished,
+            };
         }
-        Disconnect::Finished
+
+        let Some(stream) = self.open().await else { return Disconnect::Failed };
+        self.serve(stream).await;
+        self.on_interrupted();
+        Disconnect::Interrupted
     }
 }
 
 impl Watcher {
-    pub(super) fn new(
-        channel: Weak<CommandChannel>,
-        endpoints: Arc<Endpoints>,
-        commands: UnboundedReceiver<Command>,
-    ) -> Self {
-        Self { channel, endpoints, commands, watches: HashMap::new() }
+    pub(super) fn new(endpoints: Arc<Endpoints>, commands: UnboundedReceiver<Command>) -> Self {
+        Self { endpoints, commands, watches: HashMap::new() }
     }
 
-    pub(super) async fn run(self) {
+    pub(super) async fn run(&mut self) {
         keep_connected(self, Backoff::exponential(FIRST_RETRY_DELAY, MAX_RETRY_DELAY)).await;
     }
 
-    /// Waits until there is a watch. Returns `false` if the task should exit.
-    async fn wait_for_watches(&mut self) -> bool {
-        loop {
-            while let Ok(command) = self.commands.try_recv() {
-                self.apply(command);
-            }
-            if !self.watches.is_empty() {
-                return true;
-            }
-            match timeout(IDLE_TIMEOUT, self.commands.recv()).await {
-                Ok(Some(command)) => self.apply(command),
-                Ok(None) => return false,
-                Err(_) => match self.channel.upgrade() {
-                    Some(channel) if !channel.close_if_empty(&self.commands) => {}
-                    _ => return false,
-                },
-            }
-        }
-    }
-
-    fn apply(&mut self, command: Command) {
-        match command {
-            Command::Add(watch) => self.watches.insert(watch.id, watch),
-            Command::Cancel(id) => self.watches.remove(&id),
-        };
+    pub(super) fn on_interrupted(&self) {
+        self.watches.values().for_each(Watch::on_interrupted);
     }
 
     /// Opens a stream and registers all watches on it.
@@ -148,51 +111,49 @@ impl Watcher {
         stream
     }
 
-    async fn serve(&mut self, mut stream: Stream) -> StreamEnd {
+    /// Returns when the stream fails, or the client fails over to another endpoint.
+    async fn serve(&mut self, mut stream: Stream) {
         let endpoints = Arc::clone(&self.endpoints);
         loop {
             let mut preferred_changed = std::pin::pin!(endpoints.preferred_changed.notified());
             preferred_changed.as_mut().enable();
             if endpoints.preferred().1 != stream.epoch {
-                return StreamEnd::Broken;
+                return;
             }
             tokio::select! {
                 () = preferred_changed => {}
                 command = self.commands.recv() => {
-                    let Some(command) = command else { return StreamEnd::Idle };
+                    let Some(command) = command else { return };
                     if !self.forward(&mut stream, command).await {
-                        return StreamEnd::Broken;
+                        return;
                     }
                 }
-                () = sleep(IDLE_TIMEOUT), if self.watches.is_empty() => return StreamEnd::Idle,
                 response = stream.responses.message() => {
-                    let Ok(Some(response)) = response else { return StreamEnd::Broken };
+                    let Ok(Some(response)) = response else { return };
                     if !self.on_response(&stream.client, &mut stream.ids, &response).await {
-                        return StreamEnd::Broken;
+                        return;
                     }
                 }
             }
         }
     }
 
-    /// Sends `command` to the server and applies it locally. Returns whether sending succeeded.
-    async fn forward(&mut self, stream: &mut Stream, mut command: Command) -> bool {
+    /// Sends `command` to the server, and returns whether that succeeded. It is applied locally
+    /// first, so that it is not lost if the task is cancelled.
+    async fn forward(&mut self, stream: &mut Stream, command: Command) -> bool {
         let limit = self.endpoints.core.silence_limit();
-        let send = async {
-            match &mut command {
-                Command::Add(watch) => {
-                    let (key, options) = stream.ids.register(watch);
-                    stream.requests.watch(key, Some(options)).await
-                }
-                Command::Cancel(id) => {
-                    let Some(watch) = self.watches.get(id) else { return Ok(()) };
-                    stream.ids.watches.remove(&watch.stream_id);
-                    stream.requests.cancel(watch.stream_id).await
-                }
+        let sent = match command {
+            Command::Add(mut watch) => {
+                let (key, options) = stream.ids.register(&mut watch);
+                self.watches.insert(watch.id, watch);
+                timeout(limit, stream.requests.watch(key, Some(options))).await
+            }
+            Command::Cancel(id) => {
+                let Some(watch) = self.watches.remove(&id) else { return true };
+                stream.ids.watches.remove(&watch.stream_id);
+                timeout(limit, stream.requests.cancel(watch.stream_id)).await
             }
         };
-        let sent = timeout(limit, send).await;
-        self.apply(command);
         matches!(sent, Ok(Ok(())))
     }
 

@@ -21,16 +21,9 @@ pub(super) const UNSUBSCRIBE_DELAY: Duration = Duration::from_millis(200);
 pub(super) struct Channels {
     core: Core,
     quorum: usize,
-    state: Mutex<State>,
+    by_name: Mutex<HashMap<Vec<u8>, Channel>>,
     /// Wakes each subscriber when a channel is added.
     changed: Vec<Notify>,
-}
-
-#[derive(Debug)]
-struct State {
-    channels: HashMap<Vec<u8>, Channel>,
-    /// Whether each subscriber's task is running.
-    running: Vec<bool>,
 }
 
 #[derive(Debug)]
@@ -57,8 +50,7 @@ const QUORUM_WINDOW: Duration = Duration::from_millis(100);
 impl Channels {
     pub(super) fn new(core: Core, subscribers: usize, quorum: usize) -> Self {
         let changed = (0..subscribers).map(|_| Notify::new()).collect();
-        let state = State { channels: HashMap::new(), running: vec![false; subscribers] };
-        Self { core, quorum, state: Mutex::new(state), changed }
+        Self { core, quorum, by_name: Mutex::default(), changed }
     }
 
     /// Emits a warning if the user lacks the permission to subscribe.
@@ -81,10 +73,6 @@ impl Channels {
         ));
     }
 
-    pub(super) fn has_subscriber(&self) -> bool {
-        self.state.lock().running.contains(&true)
-    }
-
     /// How long the server may take to respond to a subscriber.
     pub(super) fn response_timeout(&self) -> Duration {
         self.core.silence_limit()
@@ -95,8 +83,8 @@ impl Channels {
     }
 
     pub(super) fn add(&self, channel: &[u8], token: Token, bell: Arc<Bell>) {
-        let mut state = self.state.lock();
-        let entry = state.channels.entry(channel.to_vec()).or_insert_with(|| Channel {
+        let mut by_name = self.by_name.lock();
+        let entry = by_name.entry(channel.to_vec()).or_insert_with(|| Channel {
             waiters: HashMap::new(),
             confirmed_by: HashSet::new(),
             confirmed: watch::Sender::new(0),
@@ -106,15 +94,15 @@ impl Channels {
         entry.waiters.insert(token, bell);
         entry.idle_since = None;
         let unconfirmed = entry.confirmed_by.len() < self.changed.len();
-        drop(state);
+        drop(by_name);
         if unconfirmed {
             self.notify_subscribers();
         }
     }
 
     pub(super) fn remove(&self, channel: &[u8], token: Token) {
-        let mut state = self.state.lock();
-        let Some(entry) = state.channels.get_mut(channel) else { return };
+        let mut by_name = self.by_name.lock();
+        let Some(entry) = by_name.get_mut(channel) else { return };
         entry.waiters.remove(&token);
         if entry.waiters.is_empty() {
             entry.idle_since.get_or_insert_with(Instant::now);
@@ -128,29 +116,16 @@ impl Channels {
     }
 
     pub(super) fn confirmed(&self, channel: &[u8]) -> Option<watch::Receiver<usize>> {
-        self.state.lock().channels.get(channel).map(|entry| entry.confirmed.subscribe())
+        self.by_name.lock().get(channel).map(|entry| entry.confirmed.subscribe())
     }
 
-    /// Marks all stopped subscribers as running and returns their indices. The caller must start
-    /// them.
-    pub(super) fn reserve_stopped_subscribers(&self) -> Vec<usize> {
-        let mut state = self.state.lock();
-        let stopped = state.running.iter_mut().enumerate().filter(|(_, running)| !**running);
-        stopped
-            .map(|(index, running)| {
-                *running = true;
-                index
-            })
-            .collect()
-    }
-
-    /// Marks a subscriber as stopped if no channel is left, or if `force` is set. Returns whether
-    /// it did.
-    pub(super) fn stop_subscriber(&self, index: usize, force: bool) -> bool {
-        let mut state = self.state.lock();
-        let stop = force || state.channels.is_empty();
-        state.running[index] &= !stop;
-        stop
+    /// Removes expired channels, and returns whether any channel remains.
+    pub(super) fn remove_expired(&self) -> bool {
+        let mut by_name = self.by_name.lock();
+        by_name.retain(|_, entry| {
+            entry.idle_since.is_none_or(|since| since.elapsed() < UNSUBSCRIBE_DELAY)
+        });
+        !by_name.is_empty()
     }
 
     /// Completes when the subscriber should call [`Self::reconcile`].
@@ -165,36 +140,31 @@ impl Channels {
         index: usize,
         subscribed: &HashSet<Vec<u8>>,
     ) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
-        let mut state = self.state.lock();
-        let expired = |entry: &Channel| {
-            entry.idle_since.is_some_and(|since| since.elapsed() >= UNSUBSCRIBE_DELAY)
-        };
-        state.channels.retain(|_, entry| !expired(entry));
+        self.remove_expired();
+
+        let mut by_name = self.by_name.lock();
         // Another subscriber may have removed an entry that a waiter then re-created, while this
         // subscriber stayed subscribed.
-        for (_, entry) in
-            state.channels.iter_mut().filter(|(channel, _)| subscribed.contains(*channel))
-        {
+        for (_, entry) in by_name.iter_mut().filter(|(channel, _)| subscribed.contains(*channel)) {
             if entry.confirmed_by.insert(index) {
                 entry.confirmed.send_replace(entry.confirmed_by.len());
             }
         }
-        let add = state.channels.keys().filter(|c| !subscribed.contains(*c)).cloned().collect();
-        let remove =
-            subscribed.iter().filter(|c| !state.channels.contains_key(*c)).cloned().collect();
+        let add = by_name.keys().filter(|c| !subscribed.contains(*c)).cloned().collect();
+        let remove = subscribed.iter().filter(|c| !by_name.contains_key(*c)).cloned().collect();
         (add, remove)
     }
 
     /// Whether any channel has no waiters and is due to expire.
     pub(super) fn has_unused(&self) -> bool {
-        self.state.lock().channels.values().any(|entry| entry.idle_since.is_some())
+        self.by_name.lock().values().any(|entry| entry.idle_since.is_some())
     }
 
     /// Records confirmed subscriptions and wakes their waiters, which may have missed a release.
     pub(super) fn confirm(&self, index: usize, channels: &[Vec<u8>]) {
-        let mut state = self.state.lock();
+        let mut by_name = self.by_name.lock();
         for channel in channels {
-            let Some(entry) = state.channels.get_mut(channel) else { continue };
+            let Some(entry) = by_name.get_mut(channel) else { continue };
             entry.confirmed_by.insert(index);
             entry.confirmed.send_replace(entry.confirmed_by.len());
             entry.waiters.values().for_each(|bell| bell.ring());
@@ -204,7 +174,7 @@ impl Channels {
     /// Clears the confirmations of a subscriber that lost its connection, and wakes the waiters that
     /// must now poll.
     pub(super) fn disconnected(&self, index: usize) {
-        for entry in self.state.lock().channels.values_mut() {
+        for entry in self.by_name.lock().values_mut() {
             if entry.confirmed_by.remove(&index) {
                 entry.confirmed.send_replace(entry.confirmed_by.len());
                 if entry.confirmed_by.len() < self.quorum {
@@ -218,8 +188,8 @@ impl Channels {
     /// empty payload wakes all waiters on the channel, once a quorum of subscribers has received
     /// it. So does any message on a Redisson channel.
     pub(super) fn deliver(&self, index: usize, channel: &[u8], payload: &[u8]) {
-        let mut state = self.state.lock();
-        let Some(entry) = state.channels.get_mut(channel) else { return };
+        let mut by_name = self.by_name.lock();
+        let Some(entry) = by_name.get_mut(channel) else { return };
         if payload.is_empty() || redisson::channel_kind(channel).is_some() {
             if self.quorum == 1 || entry.record_release(index, self.quorum) {
                 entry.waiters.values().for_each(|bell| bell.ring());

@@ -17,23 +17,29 @@ mod subscriber;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockkit_core::internal::OnDemand;
 use lockkit_core::{Bell, Core, Deadline, Token, Wake};
 
 use self::channels::Channels;
 use self::source::Source;
+use self::subscriber::Subscriber;
 
 /// Delivers release notifications to the waiters of one client.
 #[derive(Debug)]
 pub(crate) struct Notifier {
     channels: Arc<Channels>,
-    sources: Vec<Arc<Source>>,
+    subscribers: Vec<OnDemand<Subscriber>>,
 }
 
 impl Notifier {
     /// A subscription or release counts once `quorum` of the `sources` have reported it. Warnings
     /// are emitted through `core`.
     pub(crate) fn new(core: Core, sources: Vec<Arc<Source>>, quorum: usize) -> Self {
-        Self { channels: Arc::new(Channels::new(core, sources.len(), quorum)), sources }
+        let channels = Arc::new(Channels::new(core, sources.len(), quorum));
+        let subscribers = sources.into_iter().enumerate().map(|(index, source)| {
+            OnDemand::new(Subscriber { channels: Arc::clone(&channels), source, index })
+        });
+        Self { subscribers: subscribers.collect(), channels }
     }
 
     /// Subscribes the waiter with `token` to `channel`.
@@ -61,10 +67,8 @@ impl Notifier {
 
     fn register(&self, channel: Vec<u8>, token: Token, bell: &Arc<Bell>) -> Registration {
         self.channels.add(&channel, token, Arc::clone(bell));
-        for index in self.channels.reserve_stopped_subscribers() {
-            if let Some(source) = self.sources.get(index) {
-                subscriber::start(&self.channels, Arc::clone(source), index);
-            }
+        for subscriber in &self.subscribers {
+            subscriber.ensure_running(Subscriber::run);
         }
         Registration { channels: Arc::clone(&self.channels), channel, token }
     }

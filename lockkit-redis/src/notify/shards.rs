@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use lockkit_core::Core;
+use lockkit_core::internal::OnDemand;
 use lockkit_core::support::Mutex;
 
 use super::source::Source;
@@ -30,7 +31,7 @@ impl ShardNotifiers {
         channels: &[Vec<u8>],
     ) {
         let mut notifiers = self.notifiers.lock();
-        notifiers.retain(|(_, notifier)| notifier.channels.has_subscriber());
+        notifiers.retain(|(_, notifier)| notifier.subscribers.iter().any(OnDemand::is_running));
         let known = notifiers.iter().position(|(other, _)| Arc::ptr_eq(other, node));
         let index = known.unwrap_or_else(|| {
             let sources = vec![self.source.for_shard(node)];

@@ -1,9 +1,10 @@
 //! The task that maintains one pub/sub connection.
 
 use std::collections::{BTreeMap, HashSet};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use lockkit_core::internal::Listener;
 use lockkit_core::support::{Backoff, Disconnect, ErrorClass, Reconnect, keep_connected};
 use tokio::time::{sleep, timeout};
 
@@ -13,33 +14,28 @@ use super::source::Source;
 use crate::error::driver_error;
 use crate::format::redisson;
 
-/// How long the connection stays open without subscriptions.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a quiet connection checks for channels that have lost their last waiter.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(20);
 const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
-/// Spawns the subscriber task. Must be called in the context of the background runtime.
-pub(super) fn start(channels: &Arc<Channels>, source: Arc<Source>, index: usize) {
-    let subscriber = Subscriber { channels: Arc::downgrade(channels), source, index };
-    let backoff = Backoff::exponential(MIN_RECONNECT_DELAY, MAX_RECONNECT_DELAY);
-    tokio::spawn(keep_connected(subscriber, backoff));
+#[derive(Debug)]
+pub(super) struct Subscriber {
+    pub(super) channels: Arc<Channels>,
+    pub(super) source: Arc<Source>,
+    pub(super) index: usize,
 }
 
-struct Subscriber {
-    /// Weak, so that the task ends when the client is dropped.
-    channels: Weak<Channels>,
-    source: Arc<Source>,
-    index: usize,
-}
+impl Listener for Subscriber {
+    const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(750);
 
-impl Drop for Subscriber {
-    fn drop(&mut self) {
-        // This also runs if the task is cancelled, so that the next waiter starts a new one.
-        if let Some(channels) = self.channels.upgrade() {
-            channels.disconnected(self.index);
-            channels.stop_subscriber(self.index, true);
-        }
+    fn has_waiters(&self) -> bool {
+        self.channels.remove_expired()
+    }
+
+    fn on_stopped(&self) {
+        self.channels.disconnected(self.index);
     }
 }
 
@@ -48,125 +44,89 @@ impl Drop for Subscriber {
 const FIRST_PING: Duration = Duration::from_secs(5);
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 
-enum Event {
-    /// A message was delivered to the waiters.
-    Message,
-    /// The set of channels may have changed.
-    Resync,
-    /// The server has ended the subscription to this channel.
-    Unsubscribed(Vec<u8>),
-}
-
-impl Reconnect for Subscriber {
+impl Reconnect for &Subscriber {
     async fn connect_and_serve(&mut self) -> Disconnect {
-        let result = match self.source.open().await {
-            // A subscription or ping in flight must not keep the subscriber on a failed node.
-            Ok(connection) => Ok(tokio::select! {
-                disconnect = self.serve(connection) => disconnect,
-                () = self.source.moved() => Disconnect::Interrupted,
-            }),
-            Err(error) => Err(error),
-        };
-        let Some(channels) = self.channels.upgrade() else { return Disconnect::Finished };
-        match &result {
-            Ok(Disconnect::Finished) => return Disconnect::Finished,
-            Ok(_) => channels.disconnected(self.index),
+        while !self.has_waiters() {
+            self.channels.changed(self.index).await;
+        }
+
+        let connection = match self.source.open().await {
+            Ok(connection) => connection,
             // Before Redis 6 there is no RESP3. The classic connection reports any other cause.
-            Err(_) if self.source.is_sharded() => {}
-            Err(error) => channels.warn_if_denied(error),
-        }
-        // Remove unused channels, so that the task can stop while the server is unreachable.
-        channels.reconcile(self.index, &HashSet::new());
-        if channels.stop_subscriber(self.index, false) {
-            return Disconnect::Finished;
-        }
-        result.unwrap_or(Disconnect::Failed)
+            Err(_) if self.source.is_sharded() => return Disconnect::Failed,
+            Err(error) => {
+                self.channels.warn_if_denied(&error);
+                return Disconnect::Failed;
+            }
+        };
+
+        // A subscription or ping in flight must not keep the subscriber on a failed node.
+        let disconnect = tokio::select! {
+            disconnect = self.serve(connection) => disconnect,
+            () = self.source.moved() => Disconnect::Interrupted,
+        };
+        self.channels.disconnected(self.index);
+        disconnect
     }
 }
 
 impl Subscriber {
+    pub(super) async fn run(self: Arc<Self>) {
+        let backoff = Backoff::exponential(MIN_RECONNECT_DELAY, MAX_RECONNECT_DELAY);
+        keep_connected(&*self, backoff).await;
+    }
+
     async fn serve(&self, mut connection: Connection) -> Disconnect {
         let mut subscribed = HashSet::new();
-        let mut idle_since = None;
         let mut next_ping = Instant::now() + FIRST_PING;
-        loop {
-            let Some(channels) = self.channels.upgrade() else { return Disconnect::Finished };
-            if self.sync_subscriptions(&channels, &mut connection, &mut subscribed).await.is_none()
-            {
-                return if subscribed.is_empty() {
-                    Disconnect::Failed
-                } else {
-                    Disconnect::Interrupted
-                };
-            }
-            if subscribed.is_empty() {
-                let since = *idle_since.get_or_insert_with(Instant::now);
-                if since.elapsed() >= IDLE_TIMEOUT && channels.stop_subscriber(self.index, false) {
-                    return Disconnect::Finished;
-                }
-            } else {
-                idle_since = None;
-            }
-            let tick = match (channels.has_unused(), subscribed.is_empty()) {
-                (true, _) => UNSUBSCRIBE_DELAY / 2,
-                (false, true) => IDLE_TIMEOUT / 4,
-                (false, false) => Duration::MAX,
-            };
-            let limit = channels.response_timeout();
-            drop(channels);
+        while self.sync_subscriptions(&mut connection, &mut subscribed).await.is_some() {
             if Instant::now() >= next_ping {
+                let limit = self.channels.response_timeout();
                 if !matches!(timeout(limit, connection.ping()).await, Ok(Ok(_))) {
                     return Disconnect::Interrupted;
                 }
                 next_ping = Instant::now() + PING_INTERVAL;
             }
-            loop {
-                match self.next(&mut connection, tick).await {
-                    Some(Event::Message) => {}
-                    Some(Event::Resync) => break,
-                    Some(Event::Unsubscribed(channel)) => {
-                        if subscribed.contains(&channel) {
-                            return Disconnect::Interrupted;
-                        }
-                    }
-                    None => return Disconnect::Interrupted,
-                }
+
+            if self.deliver(&mut connection, &subscribed).await.is_none() {
+                return Disconnect::Interrupted;
             }
         }
+        if subscribed.is_empty() { Disconnect::Failed } else { Disconnect::Interrupted }
     }
 
-    /// Waits for the next event. Returns `None` if the connection must be replaced.
-    async fn next(&self, connection: &mut Connection, tick: Duration) -> Option<Event> {
-        let changed = async {
-            // The timeout limits how long this strong reference keeps a dropped client alive.
-            if let Some(channels) = self.channels.upgrade() {
-                let _ = timeout(IDLE_TIMEOUT, channels.changed(self.index)).await;
-            }
-        };
-        tokio::select! {
-            incoming = connection.next() => {
-                let message = match incoming? {
-                    Incoming::Message(message) => message,
-                    Incoming::Unsubscribed(channel) => return Some(Event::Unsubscribed(channel)),
-                };
-                let channel: Vec<u8> = message.get_channel().ok()?;
-                if let Some(channels) = self.channels.upgrade() {
-                    channels.deliver(self.index, &channel, message.get_payload_bytes());
+    /// Delivers messages until the set of channels may have changed. Returns `None` if the
+    /// connection must be replaced.
+    async fn deliver(
+        &self,
+        connection: &mut Connection,
+        subscribed: &HashSet<Vec<u8>>,
+    ) -> Option<()> {
+        let tick = if self.channels.has_unused() { UNSUBSCRIBE_DELAY / 2 } else { RESYNC_INTERVAL };
+        loop {
+            let incoming = tokio::select! {
+                incoming = connection.next() => incoming?,
+                () = self.channels.changed(self.index) => return Some(()),
+                () = sleep(tick) => return Some(()),
+            };
+            match incoming {
+                Incoming::Message(message) => {
+                    let channel: Vec<u8> = message.get_channel().ok()?;
+                    self.channels.deliver(self.index, &channel, message.get_payload_bytes());
                 }
-                Some(Event::Message)
+                Incoming::Unsubscribed(channel) if subscribed.contains(&channel) => return None,
+                Incoming::Unsubscribed(_) => {}
             }
-            () = changed => Some(Event::Resync),
-            () = sleep(tick) => Some(Event::Resync),
         }
     }
 
     /// Subscribes and unsubscribes to match the current waiters. Returns `None` on failure.
     async fn sync_subscriptions(
         &self,
-        channels: &Channels,
         connection: &mut Connection,
         subscribed: &mut HashSet<Vec<u8>>,
     ) -> Option<()> {
+        let channels = &self.channels;
         let limit = channels.response_timeout();
         let (add, remove) = channels.reconcile(self.index, subscribed);
         // The ACL may allow only some kinds of channel, and one denial fails a whole command.

@@ -11,10 +11,10 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockkit_core::internal::{Listener, OnDemand};
 use lockkit_core::support::{Backoff, Disconnect, Mutex, Reconnect, keep_connected};
 use lockkit_core::{Bell, Key, Wake};
 use tokio::sync::Notify;
-use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::table::TableName;
@@ -38,9 +38,6 @@ const INTERVAL_PER_KEY: Duration = Duration::from_micros(125);
 /// The maximum number of keys in one request. The waiters of further keys only poll.
 const MAX_KEYS: usize = 128;
 
-/// How long the connection stays open without waiters.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// If a waiter reads the same state after this many notifications, the long poll is probably
 /// connected to another server, such as a former primary.
 const MAX_FALSE_NOTIFICATIONS: u32 = 2;
@@ -50,17 +47,16 @@ const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(10);
 
 /// Notifies the waiters of one client when the rows of their keys change.
 #[derive(Debug)]
-pub(crate) struct LongPoll(Arc<Shared>);
+pub(crate) struct LongPoll(OnDemand<Poller>);
 
 #[derive(Debug)]
-struct Shared {
+struct Poller {
     connector: Arc<Connector>,
     table: TableName,
     /// The SQL expression for the state of a row.
     state: &'static str,
     subscriptions: Mutex<HashMap<Key, Subscription>>,
     subscribed: Notify,
-    task: Mutex<Option<AbortHandle>>,
 }
 
 #[derive(Debug)]
@@ -77,9 +73,10 @@ struct Subscription {
 
 impl LongPoll {
     pub(crate) fn new(connector: Arc<Connector>, table: &TableName, state: &'static str) -> Self {
-        let (subscriptions, subscribed, task) = Default::default();
+        let subscriptions = Mutex::default();
+        let subscribed = Notify::new();
         let table = table.clone();
-        Self(Arc::new(Shared { connector, table, state, subscriptions, subscribed, task }))
+        Self(OnDemand::new(Poller { connector, table, state, subscriptions, subscribed }))
     }
 
     /// Notifies the caller once, when the row of `key` is missing or no longer has this `state`.
@@ -92,7 +89,7 @@ impl LongPoll {
             notifications: 0,
         };
         let wake = {
-            let mut subscriptions = self.0.subscriptions.lock();
+            let mut subscriptions = self.0.listener().subscriptions.lock();
             let subscription = subscriptions.entry(key.clone()).or_insert_with(new);
             if subscription.state != state {
                 // Dropping the old notifier wakes the waiters that read the old state.
@@ -101,32 +98,31 @@ impl LongPoll {
             subscription.is_armed = true;
             subscription.bell.listen()
         };
-        self.0.subscribed.notify_one();
-        let mut task = self.0.task.lock();
-        if task.as_ref().is_none_or(AbortHandle::is_finished) {
-            let poller = Poller(Arc::clone(&self.0));
-            let backoff = Backoff::exponential(MIN_RECONNECT_DELAY, MAX_RECONNECT_DELAY);
-            // Requests are polled in the background runtime's context, so the task runs there.
-            *task = Some(tokio::spawn(keep_connected(poller, backoff)).abort_handle());
-        }
+        self.0.listener().subscribed.notify_one();
+        self.0.ensure_running(Poller::run);
         wake
     }
 
     /// Closes the connection. A later subscription opens a new one.
     pub(crate) fn close(&self) {
-        if let Some(task) = self.0.task.lock().take() {
-            task.abort();
-        }
+        self.0.close();
     }
 }
 
-impl Drop for LongPoll {
-    fn drop(&mut self) {
-        self.close();
+impl Listener for Poller {
+    const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+
+    fn has_waiters(&self) -> bool {
+        self.awaited().is_some()
     }
 }
 
-impl Shared {
+impl Poller {
+    async fn run(self: Arc<Self>) {
+        let backoff = Backoff::exponential(MIN_RECONNECT_DELAY, MAX_RECONNECT_DELAY);
+        keep_connected(&*self, backoff).await;
+    }
+
     /// Removes the keys that have no waiters. Returns the keys to watch with their states, and the
     /// interval at which to read them.
     fn awaited(&self) -> Option<(Vec<(Key, i64)>, Duration)> {
@@ -155,17 +151,6 @@ impl Shared {
         is_plausible
     }
 
-    /// Ends the task unless a key is awaited.
-    fn finish_if_idle(&self) -> bool {
-        // Under this mutex, a new subscriber is either counted here or starts a new task.
-        let mut task = self.task.lock();
-        let is_idle = self.awaited().is_none();
-        if is_idle {
-            *task = None;
-        }
-        is_idle
-    }
-
     /// Sends one request. Returns the rows with a committed change, and whether the wait ended
     /// early, or `None` if the request failed.
     async fn poll(
@@ -185,25 +170,20 @@ impl Shared {
     }
 }
 
-struct Poller(Arc<Shared>);
-
-impl Reconnect for Poller {
+impl Reconnect for &Poller {
     async fn connect_and_serve(&mut self) -> Disconnect {
-        let shared = &self.0;
-        if shared.finish_if_idle() {
-            return Disconnect::Finished;
+        while !self.has_waiters() {
+            self.subscribed.notified().await;
         }
-        let Ok(mut conn) = shared.connector.open().await else { return Disconnect::Failed };
+
+        let Ok(mut conn) = self.connector.open().await else { return Disconnect::Failed };
         let mut on_error = Disconnect::Failed;
         let mut uncommitted_since = None;
         let (mut notified, mut notified_at) = (Vec::<(Key, i64)>::new(), Instant::now());
         loop {
-            let Some((rows, interval)) = shared.awaited() else {
+            let Some((rows, interval)) = self.awaited() else {
                 uncommitted_since = None;
-                let timed_out = timeout(IDLE_TIMEOUT, shared.subscribed.notified()).await.is_err();
-                if timed_out && shared.finish_if_idle() {
-                    return Disconnect::Finished;
-                }
+                self.subscribed.notified().await;
                 continue;
             };
             // A notified waiter that loses the race subscribes again. Keep requests short until then.
@@ -213,12 +193,11 @@ impl Reconnect for Poller {
             } else {
                 (notified_at.elapsed() / 2).clamp(interval, REQUEST_DURATION)
             };
-            let Some((changed, ended_early)) =
-                shared.poll(&mut conn, rows, interval, duration).await
+            let Some((changed, ended_early)) = self.poll(&mut conn, rows, interval, duration).await
             else {
                 return on_error;
             };
-            if !shared.notify(&changed) {
+            if !self.notify(&changed) {
                 return Disconnect::Failed;
             }
             on_error = Disconnect::Interrupted;

@@ -6,15 +6,14 @@
 //! arrives, it wakes all waiters, because they may have missed a release.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use lockkit_core::internal::step_by_step;
+use lockkit_core::internal::{Listener, OnDemand, step_by_step};
 use lockkit_core::support::{Backoff, Disconnect, Mutex, Reconnect, keep_connected};
 use lockkit_core::{Bell, Key, Wake};
 use sqlx::postgres::{PgListener, PgPoolOptions};
-use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
 
 use crate::server::client::Client;
@@ -24,26 +23,18 @@ use crate::server::format::hex::push_hex;
 
 /// Routes notifications to the waiters of one client, by key.
 #[derive(Debug)]
-pub(crate) struct Notifier {
-    channel: String,
+pub(crate) struct Notifier(OnDemand<Channel>);
+
+#[derive(Debug)]
+struct Channel {
+    name: String,
     subscribers: Mutex<HashMap<String, Bell>>,
     /// Whether notifications arrive.
     up: AtomicBool,
-    /// The listener task, if one was started.
-    task: Mutex<Option<AbortHandle>>,
 }
 
-impl Drop for Notifier {
-    /// Ends the listener, which would otherwise keep its connection until its next wake-up.
-    fn drop(&mut self) {
-        if let Some(task) = self.task.lock().take() {
-            task.abort();
-        }
-    }
-}
-
-/// How often the task checks for remaining waiters.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// A connection that breaks sooner than this counts as failed.
+const MIN_AGE: Duration = Duration::from_secs(10);
 
 /// Heartbeats are rare, because a waiter that has been idle for long must cost the server little.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
@@ -53,44 +44,53 @@ const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(10);
 
 impl Notifier {
     pub(crate) fn new(channel: &str) -> Self {
-        let (subscribers, task) = Default::default();
-        Self { channel: channel.to_owned(), subscribers, up: AtomicBool::new(false), task }
+        let name = channel.to_owned();
+        let channel = Channel { name, subscribers: Mutex::default(), up: AtomicBool::new(false) };
+        Self(OnDemand::new(channel))
     }
 
     /// Whether notifications are being delivered, so that requesting them is useful.
     pub(crate) fn is_up(&self) -> bool {
-        self.up.load(Ordering::Acquire)
+        self.0.listener().up.load(Ordering::Acquire)
     }
 
     /// Subscribes to releases of `key`. The subscriber is also woken when delivery starts or stops.
-    pub(crate) fn subscribe(self: &Arc<Self>, client: &Arc<Client>, key: &Key) -> Wake {
-        let wake = self.subscribers.lock().entry(topic(key)).or_default().listen();
-        let mut task = self.task.lock();
-        if task.as_ref().is_none_or(AbortHandle::is_finished) {
-            let listener =
-                Listener { notifier: Arc::downgrade(self), client: Arc::downgrade(client) };
+    pub(crate) fn subscribe(&self, client: &Arc<Client>, key: &Key) -> Wake {
+        let wake = self.0.listener().subscribers.lock().entry(topic(key)).or_default().listen();
+        self.0.ensure_running(|channel| {
             let backoff = Backoff::exponential(MIN_RECONNECT_DELAY, MAX_RECONNECT_DELAY);
-            // Requests are polled in the background runtime's context, so the task runs there.
-            *task = Some(tokio::spawn(keep_connected(listener, backoff)).abort_handle());
-        }
+            keep_connected(Receiver { channel, client: Arc::clone(client) }, backoff)
+        });
         wake
     }
+}
 
+impl Channel {
     fn wake(&self, topic: &str) {
         if let Some(bell) = self.subscribers.lock().get(topic) {
             bell.ring();
         }
     }
 
-    fn wake_all(&self) {
-        self.subscribers.lock().values().for_each(Bell::ring);
+    fn set_up(&self, up: bool) {
+        if self.up.swap(up, Ordering::AcqRel) != up {
+            self.subscribers.lock().values().for_each(Bell::ring);
+        }
     }
+}
+
+impl Listener for Channel {
+    const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(2500);
 
     /// Removes the keys that have no waiters, and returns whether any key remains.
     fn has_waiters(&self) -> bool {
         let mut subscribers = self.subscribers.lock();
         subscribers.retain(|_, bell| bell.listeners() > 0);
         !subscribers.is_empty()
+    }
+
+    fn on_stopped(&self) {
+        self.set_up(false);
     }
 }
 
@@ -101,81 +101,45 @@ fn topic(key: &Key) -> String {
     text
 }
 
-/// The listener task's state. Its references are weak, so that it does not keep the client alive.
-struct Listener {
-    notifier: Weak<Notifier>,
-    client: Weak<Client>,
+struct Receiver {
+    channel: Arc<Channel>,
+    client: Arc<Client>,
 }
 
-impl Reconnect for Listener {
+impl Reconnect for Receiver {
     async fn connect_and_serve(&mut self) -> Disconnect {
+        if !self.channel.has_waiters() {
+            // Check again after the shortest delay, until a waiter arrives or the task is stopped.
+            return Disconnect::Interrupted;
+        }
+
         let started = Instant::now();
-        listen_until_broken(&self.notifier, &self.client).await;
-        let Some(notifier) = self.notifier.upgrade() else { return Disconnect::Finished };
-        notifier.up.store(false, Ordering::Release);
-        {
-            // Under this mutex, a new subscriber is either counted here or starts a new task.
-            let mut task = notifier.task.lock();
-            if !notifier.has_waiters() || self.client.strong_count() == 0 {
-                *task = None;
-                return Disconnect::Finished;
-            }
-        }
-        notifier.wake_all();
-        if started.elapsed() > CHECK_INTERVAL * 2 {
-            Disconnect::Interrupted
-        } else {
-            Disconnect::Failed
-        }
+        listen_until_broken(&self.channel, &self.client).await;
+        self.channel.set_up(false);
+        if started.elapsed() > MIN_AGE { Disconnect::Interrupted } else { Disconnect::Failed }
     }
 }
 
-/// Returns when no waiters remain or when notifications are not delivered.
-async fn listen_until_broken(notifier: &Weak<Notifier>, client: &Weak<Client>) {
-    let (Some(live_notifier), Some(live_client)) = (notifier.upgrade(), client.upgrade()) else {
-        return;
-    };
-    let Some(mut listener) = open(&live_notifier, &live_client).await else { return };
-    drop((live_notifier, live_client));
-    let mut verified = false;
-    let mut next_heartbeat = Instant::now();
+/// Returns when notifications are not delivered.
+async fn listen_until_broken(channel: &Channel, client: &Client) {
+    let Some(mut listener) = open(&channel.name, client).await else { return };
     loop {
-        let (Some(live_notifier), Some(live_client)) = (notifier.upgrade(), client.upgrade())
-        else {
-            return;
-        };
-        if verified && !live_notifier.has_waiters() {
-            return;
-        }
-        if Instant::now() < next_heartbeat {
-            drop((live_notifier, live_client));
-            if dispatch(notifier, &mut listener, None, CHECK_INTERVAL).await {
-                continue;
-            }
-            return;
-        }
-        next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
-        let limit = live_client.connector.core.silence_limit();
+        let limit = client.connector.core.silence_limit();
         let heartbeat = format!("proof {:016x}", fastrand::u64(..));
-        if !send_heartbeat(&live_client, &live_notifier.channel, &heartbeat).await {
+        if !send_heartbeat(client, &channel.name, &heartbeat).await
+            || !dispatch(channel, &mut listener, Some(&heartbeat), limit).await
+        {
             return;
         }
-        drop((live_notifier, live_client));
-        if !dispatch(notifier, &mut listener, Some(&heartbeat), limit).await {
-            return;
-        }
-        if let (false, Some(notifier)) = (verified, notifier.upgrade()) {
-            verified = true;
-            notifier.up.store(true, Ordering::Release);
-            notifier.wake_all();
-        }
-        if !dispatch(notifier, &mut listener, None, CHECK_INTERVAL).await {
+
+        channel.set_up(true);
+        if !dispatch(channel, &mut listener, None, HEARTBEAT_INTERVAL).await {
             return;
         }
     }
 }
 
-async fn open(notifier: &Notifier, client: &Client) -> Option<PgListener> {
+async fn open(channel: &str, client: &Client) -> Option<PgListener> {
     let options = client.connector.listener_options().await?;
     let verifies = handshake::postgres_verifies(&options);
     let core = &client.connector.core;
@@ -189,7 +153,7 @@ async fn open(notifier: &Notifier, client: &Client) -> Option<PgListener> {
         let connect = async move { PgListener::connect_with(&pool).await };
         let mut listener = handshake::run(verifies, connect).await?;
         listener.eager_reconnect(false);
-        listener.listen(&notifier.channel).await?;
+        listener.listen(channel).await?;
         Ok::<_, sqlx::Error>(listener)
     };
     step_by_step(open, core.silence_limit(), || ()).await?.ok()
@@ -210,7 +174,7 @@ async fn send_heartbeat(client: &Client, channel: &str, payload: &str) -> bool {
 /// Wakes the waiters of each notified key until the `expected` payload arrives or `time` elapses.
 /// Returns `false` if the connection broke or the payload did not arrive.
 async fn dispatch(
-    notifier: &Weak<Notifier>,
+    channel: &Channel,
     listener: &mut PgListener,
     expected: Option<&str>,
     time: Duration,
@@ -219,10 +183,7 @@ async fn dispatch(
     loop {
         match timeout_at(end, listener.try_recv()).await {
             Ok(Ok(Some(notice))) if Some(notice.payload()) == expected => return true,
-            Ok(Ok(Some(notice))) => {
-                let Some(notifier) = notifier.upgrade() else { return false };
-                notifier.wake(notice.payload());
-            }
+            Ok(Ok(Some(notice))) => channel.wake(notice.payload()),
             Ok(_) => return false,
             Err(_) => return expected.is_none(),
         }

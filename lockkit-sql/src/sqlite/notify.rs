@@ -4,9 +4,11 @@
 //! checks that a commit is visible, and wakes all waiters, which then read their keys. On other
 //! platforms, waiters poll.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use lockkit_core::support::Mutex;
+use lockkit_core::internal::{Listener, OnDemand};
 use lockkit_core::{Bell, Wake};
 
 use crate::sqlite::client::Client;
@@ -15,40 +17,44 @@ use crate::sqlite::client::Client;
 pub(super) const SUPPORTS_NOTIFICATIONS: bool = cfg!(target_os = "linux");
 
 #[derive(Debug)]
-pub(super) struct Notifier {
+pub(super) struct Notifier(OnDemand<Watcher>);
+
+#[derive(Debug)]
+struct Watcher {
     #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
     client: Arc<Client>,
     bell: Bell,
-    /// Shows whether the watcher task is alive. The task holds the only strong reference, which is
-    /// dropped even if the runtime cancels the task.
-    task: Mutex<Weak<()>>,
+    is_watching: AtomicBool,
 }
 
 impl Notifier {
     pub(super) fn new(client: Arc<Client>) -> Self {
-        Self { client, bell: Bell::default(), task: Mutex::default() }
+        let watcher = Watcher { client, bell: Bell::new(), is_watching: AtomicBool::new(false) };
+        Self(OnDemand::new(watcher))
     }
 
     /// Subscribes to all future commits.
-    pub(super) fn subscribe(self: &Arc<Self>) -> Wake {
-        let wake = self.bell.listen();
-        let mut task = self.task.lock();
-        if task.strong_count() == 0 {
-            let alive = Arc::new(());
-            if platform::start(self, Arc::clone(&alive)) {
-                *task = Arc::downgrade(&alive);
-            }
-        }
+    pub(super) fn subscribe(&self) -> Wake {
+        let wake = self.0.listener().bell.listen();
+        #[cfg(target_os = "linux")]
+        self.0.ensure_running(platform::run);
         wake
     }
 }
 
-#[cfg(not(target_os = "linux"))]
-mod platform {
-    use super::{Arc, Notifier};
+impl Listener for Watcher {
+    const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-    pub(super) fn start(_: &Arc<Notifier>, _: Arc<()>) -> bool {
-        false
+    fn has_waiters(&self) -> bool {
+        self.bell.listeners() > 0
+    }
+
+    fn on_stopped(&self) {
+        // A woken waiter retries, which starts a new task. If the file cannot be watched, that
+        // would be a busy loop, so waiters poll instead.
+        if self.is_watching.swap(false, Ordering::AcqRel) {
+            self.bell.ring();
+        }
     }
 }
 
@@ -57,7 +63,6 @@ mod platform {
     use std::io;
     use std::os::fd::OwnedFd;
     use std::path::Path;
-    use std::slice::Iter;
     use std::time::Duration;
 
     use lockkit_core::support::jitter;
@@ -65,11 +70,9 @@ mod platform {
     use rustix::io::Errno;
     use sqlx::Row;
     use tokio::net::unix::pipe::Receiver;
+    use tokio::time::{sleep, timeout};
 
-    use super::{Arc, Notifier, Weak};
-
-    /// How often the task checks for remaining waiters.
-    const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+    use super::{Arc, Client, Ordering, Watcher};
 
     /// The delays between checks after a write. inotify reports a write before readers can see the
     /// commit. On a slow disk, the gap can be long. The remaining checks run even after a change is
@@ -93,20 +96,33 @@ mod platform {
     /// field is the mask.
     const EVENT_BYTES: usize = 16;
 
-    /// Starts the task, and returns whether that worked. The task wakes all waiters once its watch
-    /// is in place, so they miss no commit.
-    pub(super) fn start(notifier: &Arc<Notifier>, alive: Arc<()>) -> bool {
-        // Acquire futures run in the background runtime's context, so the task runs there.
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return false };
-        let notifier = Arc::clone(notifier);
-        runtime.spawn(async move {
-            // Without a watch, waiters poll.
-            let Ok(Ok(watch)) = notifier.client.db.blocking.run(watch).await else { return };
-            let weak = Arc::downgrade(&notifier);
-            drop(notifier);
-            run(weak, watch, alive).await;
-        });
-        true
+    /// Returns when the file cannot be watched. Wakes all waiters once the watch is in place, so
+    /// that they miss no commit.
+    pub(super) async fn run(watcher: Arc<Watcher>) {
+        let Ok(Ok(watch)) = watcher.client.db.blocking.run(watch).await else { return };
+        // `AsyncFd`'s safe constructors are deprecated. Its pipe receiver accepts any descriptor
+        // that can be polled and read.
+        let Ok(watch) = Receiver::from_owned_fd_unchecked(watch) else { return };
+        watcher.is_watching.store(true, Ordering::Release);
+
+        let mut version = None;
+        // Starts with a full series of checks, to catch commits that were already in progress.
+        let mut delays = CHECK_DELAYS.iter();
+        while let Some(current) = data_version(&watcher.client).await {
+            if version != Some(current) {
+                version = Some(current);
+                watcher.bell.ring();
+            }
+            sleep(jitter(DEBOUNCE)).await;
+
+            let next_check = delays.next().copied().unwrap_or(Duration::MAX);
+            if let Ok(readable) = timeout(next_check, watch.readable()).await {
+                if readable.is_err() || drain_and_check_removed(&watch) {
+                    return;
+                }
+                delays = CHECK_DELAYS.iter();
+            }
+        }
     }
 
     fn watch(path: &Path) -> Result<OwnedFd, Errno> {
@@ -123,59 +139,6 @@ mod platform {
             Err(_) => inotify::add_watch(&fd, path, gone | WatchFlags::MODIFY)?,
         };
         Ok(fd)
-    }
-
-    /// `_alive` marks the task as running until it is dropped.
-    async fn run(notifier: Weak<Notifier>, watch: OwnedFd, _alive: Arc<()>) {
-        // `AsyncFd`'s safe constructors are deprecated. Its pipe receiver accepts any descriptor
-        // that can be polled and read.
-        if let Ok(watch) = Receiver::from_owned_fd_unchecked(watch) {
-            watch_until_idle(&notifier, &watch).await;
-        }
-        // Any remaining waiter retries, which starts a new task.
-        if let Some(notifier) = notifier.upgrade() {
-            *notifier.task.lock() = Weak::new();
-            notifier.bell.ring();
-        }
-    }
-
-    /// Returns when no waiters remain or the file can no longer be watched.
-    async fn watch_until_idle(notifier: &Weak<Notifier>, watch: &Receiver) {
-        let mut version = None;
-        // Starts with a full series of checks, to catch commits that were already in progress.
-        let mut delays = CHECK_DELAYS.iter();
-        loop {
-            let Some(current) = data_version(notifier).await else { return };
-            if version != Some(current) {
-                version = Some(current);
-                wake_all(notifier);
-            }
-            tokio::time::sleep(jitter(DEBOUNCE)).await;
-            delays = match wait(notifier, watch, delays).await {
-                Some(delays) => delays,
-                None => return,
-            };
-        }
-    }
-
-    /// Waits until the next check is due. Returns the remaining delays, or `None` to stop the task.
-    async fn wait<'a>(
-        notifier: &Weak<Notifier>,
-        watch: &Receiver,
-        mut delays: Iter<'a, Duration>,
-    ) -> Option<Iter<'a, Duration>> {
-        loop {
-            let delay = delays.next();
-            match tokio::time::timeout(*delay.unwrap_or(&IDLE_CHECK_INTERVAL), watch.readable())
-                .await
-            {
-                Ok(Ok(())) if !drain_and_check_removed(watch) => return Some(CHECK_DELAYS.iter()),
-                Ok(_) => return None,
-                Err(_) if delay.is_some() => return Some(delays),
-                Err(_) if has_waiters(notifier) => {}
-                Err(_) => return None,
-            }
-        }
     }
 
     /// Drains the pending events, and returns whether a watched file may have been removed.
@@ -201,24 +164,12 @@ mod platform {
         }
     }
 
-    /// Reads a number that changes whenever another connection commits. Returns `None` on an error
-    /// or if the client is gone. It opens no connection: the waiters have already opened one,
-    /// unless the client was closed since.
-    async fn data_version(notifier: &Weak<Notifier>) -> Option<i64> {
-        let notifier = notifier.upgrade()?;
-        let client = &notifier.client;
+    /// Reads a number that changes whenever another connection commits. Returns `None` on an error.
+    /// It opens no connection: the waiters have already opened one, unless the client was closed
+    /// since.
+    async fn data_version(client: &Client) -> Option<i64> {
         let mut conn = client.reader.lock(&client.db, CHECK_TIMEOUT).await.ok()?;
         let rows = conn.rows(sqlx::query("PRAGMA data_version")).await.ok()?;
         rows.first()?.try_get(0).ok()
-    }
-
-    fn wake_all(notifier: &Weak<Notifier>) {
-        if let Some(notifier) = notifier.upgrade() {
-            notifier.bell.ring();
-        }
-    }
-
-    fn has_waiters(notifier: &Weak<Notifier>) -> bool {
-        notifier.upgrade().is_some_and(|notifier| notifier.bell.listeners() > 0)
     }
 }

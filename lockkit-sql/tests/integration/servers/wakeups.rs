@@ -100,7 +100,7 @@ async fn the_listener_ends_with_its_client() {
     assert!(b.close(SHORT_TIMEOUT * 5).await);
     drop(b);
     let disconnected = || server.sql(query).unwrap() == ["0"];
-    // The limit is strict because a leaked listener also ends at its next heartbeat, after 5 s.
+    // The limit is strict because a leaked listener also ends once it is idle, within 5 s.
     let disconnects = eventually(SHORT_TIMEOUT * 2, "the listener disconnects", disconnected);
     tokio::time::timeout(SHORT_TIMEOUT * 2, disconnects).await.expect("the listener disconnects");
 }
