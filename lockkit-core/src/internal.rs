@@ -2,8 +2,8 @@
 
 pub use crate::api::{Hint, record_fence_offset, schedule_offset_check};
 pub use crate::backend::{
-    Batch, BatchCounter, BatchKind, Batched, BatchedBy, Batcher, ConnectionSlot, Liveness, Pending,
-    step_by_step,
+    Batch, BatchCounter, BatchKind, Batched, BatchedBy, Batcher, ConnectionSlot, Listener,
+    Liveness, OnDemand, Pending, step_by_step,
 };
 pub use crate::driver::QueuedRequest;
 #[cfg(feature = "schedule")]
@@ -13,4 +13,11 @@ pub use crate::machine::admission::{Rank, RequestQueue};
 #[cfg(feature = "tls")]
 pub use crate::tls;
 pub use crate::types::{Check, Consequence, Finding, Level, Status};
-pub use crate::util::{MAX_FILE_MIB, check_file_size, fnv1a, read_file, read_in_order, rounded};
+pub use crate::util::{
+    MAX_FILE_MIB, Opaque, check_file_size, fnv1a, read_file, read_in_order, rounded,
+};
+
+/// The hash slots of Redis Cluster.
+pub mod redis_slot {
+    pub use crate::fencing::redis_slot::{SLOTS, of, tag_for};
+}

@@ -16,5 +16,6 @@ pub(crate) mod namespace;
 pub(crate) mod redisson;
 pub(crate) mod reply;
 pub(crate) mod scripts;
-pub(crate) mod slot;
 pub(crate) mod value;
+
+pub(crate) use lockkit_core::internal::redis_slot as slot;
