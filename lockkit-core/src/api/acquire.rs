@@ -1,5 +1,6 @@
 //! The futures that `acquire` and `try_acquire` return.
 
+use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -18,42 +19,66 @@ use crate::types::{Error, Key, Result, Wait};
 /// The timeout starts with the first poll. After it has completed, further polls return `Pending`.
 #[derive(Debug)]
 #[must_use = "futures do nothing unless polled"]
-pub struct Acquire {
-    /// `None` once the future has completed.
-    claim: Option<Result<Arc<LiveClaim>>>,
-    floor: Option<FenceFloor>,
+pub struct Acquire(State);
+
+#[derive(Debug)]
+enum State {
+    /// The request is invalid. The first poll returns the error.
+    Invalid(Error),
+    Pending(PendingClaim),
+    Completed,
+}
+
+#[derive(Debug)]
+struct PendingClaim {
+    live: Arc<LiveClaim>,
+    floor: FenceFloor,
     expectation: Option<Box<Expectation>>,
-    /// The same request with another claim token. It starts only if `claim` is withdrawn.
-    spare: Option<Box<Self>>,
+    /// The same request with another claim token. It starts only if `live` is withdrawn.
+    spare: Option<Box<Acquire>>,
+}
+
+impl PendingClaim {
+    /// Warns if the grant is weaker than the request, or its fencing token is out of order.
+    fn check(self, guard: &Guard) {
+        if let Some(expectation) = &self.expectation
+            && guard.token() == self.live.claim.token
+        {
+            expectation.check(guard);
+        }
+        self.floor.check(guard);
+    }
 }
 
 impl Acquire {
     pub(super) fn new(
-        claim: Arc<LiveClaim>,
+        live: Arc<LiveClaim>,
         floor: FenceFloor,
         expectation: Option<Box<Expectation>>,
     ) -> Self {
-        Self { claim: Some(Ok(claim)), floor: Some(floor), expectation, spare: None }
+        Self(State::Pending(PendingClaim { live, floor, expectation, spare: None }))
     }
 
     /// An acquire that fails because its request is invalid.
     pub(super) fn invalid(error: Error) -> Self {
-        Self { claim: Some(Err(error)), floor: None, expectation: None, spare: None }
+        Self(State::Invalid(error))
     }
 
     /// Adds the spare that `create` returns, if the claim could need one.
     pub(super) fn with_spare(mut self, create: impl FnOnce() -> Self) -> Self {
-        if let Some(live) = self.live()
-            && live.needs_spare()
+        if let State::Pending(pending) = &mut self.0
+            && pending.live.needs_spare()
         {
-            live.handle(Input::HasSpare);
-            self.spare = Some(Box::new(create()));
+            pending.live.handle(Input::HasSpare);
+            pending.spare = Some(Box::new(create()));
         }
         self
     }
 
     fn switch_to_spare(&mut self, wait: Box<UnfinishedWait>) {
-        if let Some(spare) = self.spare.take() {
+        if let State::Pending(pending) = &mut self.0
+            && let Some(spare) = pending.spare.take()
+        {
             *self = *spare;
         }
         if let Some(live) = self.live() {
@@ -62,12 +87,30 @@ impl Acquire {
     }
 
     fn live(&self) -> Option<&Arc<LiveClaim>> {
-        self.claim.as_ref()?.as_ref().ok()
+        match &self.0 {
+            State::Pending(pending) => Some(&pending.live),
+            State::Invalid(_) | State::Completed => None,
+        }
+    }
+
+    /// Returns the state before the completion. A claim in it is no longer cancelled on drop.
+    fn complete(&mut self) -> State {
+        mem::replace(&mut self.0, State::Completed)
+    }
+
+    /// Completes with an error if the request is invalid.
+    fn ensure_valid(&mut self) -> Result<()> {
+        if self.live().is_none()
+            && let State::Invalid(error) = self.complete()
+        {
+            return Err(error);
+        }
+        Ok(())
     }
 
     /// Returns an error if the request is invalid or the future has already been polled.
     pub(crate) fn ensure_unstarted(&mut self) -> Result<()> {
-        self.claim.take_if(|claim| claim.is_err()).transpose()?;
+        self.ensure_valid()?;
         match self.live() {
             Some(live) if live.status() == Status::New => Ok(()),
             _ => Err(Error::configuration(
@@ -102,12 +145,8 @@ impl Future for Acquire {
     type Output = Result<Guard>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let Some(live) = self.live() else {
-            return match self.claim.take() {
-                Some(Err(invalid)) => Poll::Ready(Err(invalid)),
-                _ => Poll::Pending,
-            };
-        };
+        self.ensure_valid()?;
+        let Some(live) = self.live() else { return Poll::Pending };
         let result = match ready!(live.poll_acquire(cx)) {
             Ok(Collected::Held(handle)) => Ok(Guard(handle)),
             Ok(Collected::Withdrawn(wait)) => {
@@ -116,15 +155,11 @@ impl Future for Acquire {
             }
             Err(error) => Err(error),
         };
-        if let (Some(expectation), Ok(guard)) = (&self.expectation, &result)
-            && guard.token() == live.claim.token
+
+        if let State::Pending(pending) = self.complete()
+            && let Ok(guard) = &result
         {
-            expectation.check(guard);
-        }
-        self.claim = None;
-        self.spare = None;
-        if let (Some(floor), Ok(guard)) = (self.floor.take(), &result) {
-            floor.check(guard);
+            pending.check(guard);
         }
         Poll::Ready(result)
     }

@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::ops::{ADMIN_READ, ADMIN_WRITE};
 use super::{Core, DistributedLock};
 use crate::backend::{Admin, Deadline};
 use crate::machine::admission::{Demand, Priority, Rank};
@@ -44,6 +45,13 @@ pub async fn read_watermarks(lock: &dyn DistributedLock, names: &[Key]) -> Resul
     Ok(values)
 }
 
+struct Timeouts {
+    /// The timeout of the first attempt.
+    first: Duration,
+    /// The total time, if the store turns out to be slow while connecting.
+    if_slow: Duration,
+}
+
 pub(super) struct AdminCall<'a> {
     core: &'a Core,
     admin: Arc<dyn Admin>,
@@ -61,44 +69,46 @@ impl<'a> AdminCall<'a> {
         if !is_supported {
             return Err(core.capabilities().unsupported(capability));
         }
-        let adapter =
-            lock.admin().map(|admin| Self { core, admin, priority: super::ops::ADMIN_READ });
+        let adapter = lock.admin().map(|admin| Self { core, admin, priority: ADMIN_READ });
         adapter.ok_or_else(|| Error::unsupported(core.capabilities().name, capability))
     }
 
-    pub(super) fn with_priority(self, priority: Priority) -> Self {
-        Self { priority, ..self }
+    pub(super) fn writing(self) -> Self {
+        Self { priority: ADMIN_WRITE, ..self }
     }
 
-    /// Calls a method that is safe to repeat. It has `op_timeout`, unless the caller has a longer
-    /// [deadline](Deadline::scope) or the store turns out to be slow while connecting.
+    /// A call has `op_timeout`, unless its caller has a longer [deadline](Deadline::scope).
+    fn timeouts(&self) -> Timeouts {
+        let op_timeout = self.core.op_timeout();
+        match Deadline::current() {
+            _ if !self.core.is_hedged() => Timeouts { first: op_timeout, if_slow: Duration::ZERO },
+            Some(of_caller) => {
+                Timeouts { first: of_caller.remaining().max(op_timeout), if_slow: Duration::ZERO }
+            }
+            None => Timeouts { first: op_timeout, if_slow: self.core.settings().ttl },
+        }
+    }
+
+    /// Calls a method that is safe to repeat.
     pub(super) async fn call<A, T>(&self, args: A, method: Method<A, T>) -> Result<T>
     where
         A: Clone + Send + Sync + 'static,
         T: Send + 'static,
     {
         let core = self.core;
-        let call = |timeout| {
-            let args = args.clone();
-            core.run_with_retry(move || self.attempt(args.clone(), method, timeout))
-        };
-        if !core.is_hedged() {
-            return call(core.op_timeout()).await;
-        }
-        if let Some(deadline) = Deadline::current() {
-            return call(deadline.remaining().max(core.op_timeout())).await;
-        }
-        let give_up_at = BootInstant::now() + core.settings().ttl;
-        let mut timeout = core.op_timeout();
+        let timeouts = self.timeouts();
+        let give_up_at = BootInstant::now() + timeouts.if_slow;
+        let mut timeout = timeouts.first;
         loop {
             let started = BootInstant::now();
-            let result = call(timeout).await;
+            let result = core.run_with_retry(|| self.attempt(args.clone(), method, timeout)).await;
+
             timeout = give_up_at.since(BootInstant::now());
             // A prompt error is a response, which more time would not change.
             let has_waited = BootInstant::now().since(started) >= core.op_timeout() / 2;
             let is_slow = has_waited && core.has_responded_slowly(started);
             let may_succeed = is_slow && matches!(result, Err(Error::Unavailable(_)));
-            if !may_succeed || timeout < core.op_timeout() {
+            if !may_succeed || timeout <= core.op_timeout() {
                 return result;
             }
         }
@@ -106,7 +116,8 @@ impl<'a> AdminCall<'a> {
 
     pub(super) async fn servers(&self) -> Result<Vec<Server>> {
         let attempt = || {
-            let (admin, timeout) = (Arc::clone(&self.admin), self.core.op_timeout());
+            let admin = Arc::clone(&self.admin);
+            let timeout = self.core.op_timeout();
             async move { admin.servers(timeout).await }
         };
         self.core.run_with_retry(attempt).await

@@ -6,11 +6,12 @@ use std::sync::{Arc, Weak};
 use super::core::{Core, Inner};
 use crate::backend::Settings;
 use crate::types::Capabilities;
+use crate::util::Opaque;
 
 /// The link from a part to the client that it belongs to.
 #[derive(Debug)]
 pub(super) struct Parent {
-    pub(super) core: Weak<Inner>,
+    pub(super) core: Weak<Opaque<Inner>>,
     /// Names the part in messages.
     pub(super) label: &'static str,
 }

@@ -24,14 +24,14 @@ use crate::runtime::{PendingWork, Scheduler, background};
 use crate::types::{
     BootInstant, Capabilities, Clock, Error, EventKind, Fencing, Key, Reading, Request, Result,
 };
-use crate::util::Mutex;
+use crate::util::{Mutex, Opaque};
 
 /// The backend-independent part of a client: its capabilities, settings, claims and events.
 ///
 /// Every [`DistributedLock`](crate::DistributedLock) owns one. Clones refer to the same client and
 /// share its local wait queue, re-entrancy state and events.
 #[derive(Debug, Clone)]
-pub struct Core(pub(super) Arc<Inner>);
+pub struct Core(pub(super) Arc<Opaque<Inner>>);
 
 /// Notifications can be lost, so even a waiter that receives them must poll eventually.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(3600);
@@ -81,7 +81,7 @@ impl Core {
         let (min, max) = settings.poll;
         let min = min.clamp(Duration::from_millis(1), MAX_POLL_INTERVAL);
         settings.poll = (min, max.clamp(min, MAX_POLL_INTERVAL));
-        Self(Arc::new(Inner {
+        let inner = Inner {
             client: Arc::new(Client::new(&capabilities, scheduler)),
             capabilities,
             settings,
@@ -101,7 +101,8 @@ impl Core {
             own_credentials: AtomicBool::new(false),
             parts: OnceLock::new(),
             parent: OnceLock::new(),
-        }))
+        };
+        Self(Arc::new(Opaque::new(inner)))
     }
 
     /// Returns the backend's capabilities.

@@ -12,7 +12,7 @@ use crate::backend::{Admin, Claim, Contender, check_watermark};
 use crate::types::{Cursor, Holder, Key, Member, Mode, Page, Request, Result, Server, Which};
 use crate::util::read_in_order;
 #[cfg(doc)]
-use crate::{Error, Guard, LockExt};
+use crate::{AdminOps, ClaimOps, Error, Guard, LockExt};
 
 /// A client of a lock service. Every backend implements this trait.
 ///
@@ -33,12 +33,12 @@ use crate::{Error, Guard, LockExt};
 ///
 /// | Operation | Applications call | Backends implement |
 /// | --- | --- | --- |
-/// | Acquire | [`LockExt::acquire`], [`LockExt::try_acquire`] | [`Contender::attempt`] |
-/// | Renew | Nothing, or [`Guard::extend`] to renew now | [`Contender::renew`] |
-/// | Detect a loss | [`Guard::run`], [`Guard::lost`], [`Guard::is_held`] | [`Contender::renew`] |
-/// | Release | [`Guard::release`], or drop the guard | [`Contender::release`] |
-/// | Hand over | [`Guard::detach`], [`LockExt::resume`] | [`Contender::linger`], [`Contender::resume`] |
-/// | Administer | [`inspect`](Self::inspect), [`list`](Self::list), [`force_release`](Self::force_release) | [`Admin`] |
+/// | Acquire | [`LockExt::acquire`], [`LockExt::try_acquire`] | [`ClaimOps::attempt`] |
+/// | Renew | Nothing, or [`Guard::extend`] to renew now | [`ClaimOps::renew`] |
+/// | Detect a loss | [`Guard::run`], [`Guard::lost`], [`Guard::is_held`] | [`ClaimOps::renew`] |
+/// | Release | [`Guard::release`], or drop the guard | [`ClaimOps::release`] |
+/// | Hand over | [`Guard::detach`], [`LockExt::resume`] | [`ClaimOps::linger`], [`ClaimOps::resume`] |
+/// | Administer | [`inspect`](Self::inspect), [`list`](Self::list), [`force_release`](Self::force_release) | [`AdminOps`] |
 /// | Shut down | [`LockExt::close`] | [`disconnect`](Self::disconnect) |
 #[async_trait]
 pub trait DistributedLock: Debug + Send + Sync + 'static {
@@ -179,7 +179,7 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
         let is_supported = self.core().capabilities().forced_release;
         let adapter = AdminCall::of(self, "forced release", is_supported)?;
-        adapter.with_priority(super::ops::ADMIN_WRITE).force_release(key, which).await
+        adapter.writing().force_release(key, which).await
     }
 
     /// Returns the high-water mark `name`, or zero if it has never been raised.
@@ -224,8 +224,7 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// # Cancel safety
     /// If cancelled after the first poll, the write may still take effect.
     async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
-        let adapter =
-            AdminCall::of(self, "watermarks", true)?.with_priority(super::ops::ADMIN_WRITE);
+        let adapter = AdminCall::of(self, "watermarks", true)?.writing();
         check_watermark(value)?;
         let raised = adapter.call((name.clone(), value), |admin, (name, value), timeout| {
             admin.raise_watermark(name, *value, timeout)
@@ -242,8 +241,7 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// # Cancel safety
     /// If cancelled after the first poll, the deletion may still take effect.
     async fn remove_watermark(&self, name: &Key) -> Result<bool> {
-        let adapter =
-            AdminCall::of(self, "watermarks", true)?.with_priority(super::ops::ADMIN_WRITE);
+        let adapter = AdminCall::of(self, "watermarks", true)?.writing();
         adapter
             .call(name.clone(), |admin, name, timeout| admin.remove_watermark(name, timeout))
             .await

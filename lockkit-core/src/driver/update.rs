@@ -32,9 +32,19 @@ impl LiveClaim {
         mut state: MutexGuard<'_, State>,
         change: impl FnOnce(&mut State, BootInstant) -> R,
     ) -> R {
-        let (now, old_status) = (self.now(), state.machine.status());
+        let now = self.now();
+        let old_status = state.machine.status();
         let result = change(&mut state, now);
+        self.finish_update(state, now, old_status);
+        result
+    }
 
+    fn finish_update(
+        self: &Arc<Self>,
+        mut state: MutexGuard<'_, State>,
+        now: BootInstant,
+        old_status: Status,
+    ) {
         self.sync_session(&mut state, now);
         let deadline_shrank = self.publish_deadline(&state);
         self.sync_queue(&mut state, now);
@@ -78,7 +88,6 @@ impl LiveClaim {
         if is_watched && status != old_status {
             notify_all(&self.changed);
         }
-        result
     }
 
     /// A claim listens for the end of its session only while it is held.

@@ -45,7 +45,7 @@ impl<T: ClaimOps> Contender for ClaimAdapter<T> {
     }
 
     async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
-        let deadline = self.deadline(timeout, Priority::Renewal);
+        let deadline = self.deadline(timeout, Priority::Release);
         self.0.linger(remaining, deadline).await
     }
 
