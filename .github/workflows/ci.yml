@@ -34,14 +34,16 @@ jobs:
       - run: scripts/release/semver.sh
 
   macos:
-    name: Check on macOS
+    name: Test on macOS
     runs-on: macos-latest
-    timeout-minutes: 30
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/setup
       - run: brew install protobuf
       - run: cargo check --locked --package lockkit --all-features --lib --bins
+      # The default limit of 256 open files may be too low for concurrent cases.
+      - run: ulimit -n 4096 && cargo test --locked --no-fail-fast
 
   windows:
     name: Check on Windows

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Type-checks the libraries for macOS and Windows, and the CLI for macOS.
+# Type-checks the libraries for macOS and Windows, and the CLI and plain `cargo test` for macOS.
 #
 # Usage: targets.sh [TARGET...]
 set -euo pipefail
@@ -37,10 +37,13 @@ export TARGET_CC=$PWD/scripts/release/stub-cc.sh TARGET_AR=$PWD/scripts/release/
 
 for target; do
     install_target "$target"
-    artifacts=(--lib)
-    # The CLI is Unix-only.
-    [[ $target == *-windows-* ]] || artifacts+=(--bins)
     say "checking $target"
-    unoptimized cargo check --locked --release --package lockkit --all-features \
-        --target "$target" "${artifacts[@]}"
+    check=(unoptimized cargo check --locked --release --keep-going --target "$target")
+    # The CLI and the shared suite are Unix-only.
+    if [[ $target == *-windows-* ]]; then
+        "${check[@]}" --package lockkit --all-features --lib
+    else
+        "${check[@]}" --tests --examples
+        "${check[@]}" --package lockkit --all-features --lib --bins
+    fi
 done

@@ -1,9 +1,7 @@
 //! Allocates free loopback ports.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{self, UnixDatagram};
 
 use lockkit_core::support::Mutex;
 use rustix::net::{Shutdown, shutdown};
@@ -25,8 +23,9 @@ static ALLOCATOR: Mutex<Allocator> = Mutex::new(Allocator::new());
 /// Returns each port only once, and none that another allocator has reserved, because the server on
 /// an unbound port may only be down temporarily.
 struct Allocator {
-    /// One abstract socket per reserved block. The kernel frees their names when the process exits.
-    reservations: Vec<UnixDatagram>,
+    /// A UDP socket on the first port of each reserved block. It leaves the TCP port free, and the
+    /// kernel closes it when the process exits.
+    reservations: Vec<UdpSocket>,
     unused: Range<u16>,
 }
 
@@ -47,11 +46,8 @@ impl Allocator {
     fn reserve_block(&mut self) -> Option<()> {
         let mut starts: Vec<_> = RANGE.step_by(BLOCK_SIZE.into()).collect();
         fastrand::shuffle(&mut starts);
-        let (start, reservation) = starts.into_iter().find_map(|start| {
-            let name = format!("lockkit-ports-{start}");
-            let address = net::SocketAddr::from_abstract_name(name).ok()?;
-            Some((start, UnixDatagram::bind_addr(&address).ok()?))
-        })?;
+        let reserve = |start| Some((start, UdpSocket::bind(loopback(start)).ok()?));
+        let (start, reservation) = starts.into_iter().find_map(reserve)?;
         self.reservations.push(reservation);
         self.unused = start..start + BLOCK_SIZE;
         Some(())

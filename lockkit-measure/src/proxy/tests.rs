@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use socket2::{Domain, Socket, Type};
 
-use super::{Cut, Filter, Item, Policy, Proxy, Toward};
+use super::{Filter, Item, Policy, Proxy, Toward};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -79,7 +79,11 @@ fn an_unresponsive_server_does_not_block_other_connections() {
     let mut client = connect(&proxy);
     client.write_all(b"ping").unwrap();
     assert_eq!(&receive(&server), b"ping");
-    assert_eq!(proxy.cut(Cut::Reset).unwrap(), 2, "the first connection must still be pending");
+    assert_eq!(
+        proxy.cut(super::Cut::Reset).unwrap(),
+        2,
+        "the first connection must still be pending"
+    );
     assert_eq!(pending.read(&mut [0]).unwrap_err().kind(), ErrorKind::ConnectionReset);
 }
 

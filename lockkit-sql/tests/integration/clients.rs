@@ -150,6 +150,7 @@ async fn acquire_waits_for_a_briefly_locked_database() {
 }
 
 /// Returns a client that polls every 60 s, so a faster grant must come from a notification.
+#[cfg_attr(not(target_os = "linux"), allow(dead_code))]
 fn slow_polling_client(file: &TempDb) -> SqliteLock {
     let mut settings = Settings::default();
     settings.poll = (Duration::from_secs(60), Duration::from_secs(60));
@@ -157,6 +158,7 @@ fn slow_polling_client(file: &TempDb) -> SqliteLock {
 }
 
 /// Makes `lock` wait for the held key, runs `free`, and returns the delay until the grant.
+#[cfg_attr(not(target_os = "linux"), allow(dead_code))]
 async fn handoff_latency(
     lock: &SqliteLock,
     mode: Mode,
