@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 . scripts/test/output.sh
 
 quick=(quick-build quick-suite quick-cli doctests)
-standard=(lint build docs tests conformance chaos)
+standard=(build docs tests lint conformance chaos)
 full=("${standard[@]}" slow timing examples features interop mysql current-servers deployments disk
     portable-clock external-backend other-drivers planted-bugs semver compatibility targets install
     lowest-versions)
@@ -22,7 +22,7 @@ Usage: scripts/test.sh [--ci | --rest | --full] [--strict] [PART...]
   --ci       the CI tier: the quick tier, the lints, and the unit, integration, CLI and chaos tests
   --rest     the CI tier without the quick tier
   --full     the full tier
-  --strict   fail if the Kubernetes tests cannot run
+  --strict   fail if a server or tool that the parts need cannot be installed
 
 Parts of the quick tier: ${quick[*]}
 Parts of the CI tier: ${standard[*]}
@@ -31,19 +31,46 @@ With --full, also: ${full[*]:${#standard[@]}}
 EOF
 }
 
-# contains WORD LIST...
-contains() { [[ " ${*:2} " == *" $1 "* ]]; }
+# stores_of PART...: prints the stores whose servers the parts need.
+stores_of() {
+    local part
+    for part; do
+        case $part in
+            quick-build | quick-cli | doctests | lint | build | portable-clock | semver | targets | install) ;;
+            docs | external-backend) echo redis ;;
+            other-drivers) printf '%s\n' redis postgres ;;
+            *) store_names | grep -xF "$part" || store_names ;;
+        esac
+    done
+}
 
-# `timeout` gives the part a process group of its own, so interrupts are forwarded to it.
+# stop_if_stuck LOG PID: stops the part after `limit` seconds without a build step. A build may therefore
+# take any time while it advances, and the tests after it have the whole limit.
+stop_if_stuck() {
+    tail --quiet --lines=+1 --follow --sleep-interval=0.2 --pid="$2" "$1" "$LOCKKIT_BUILD_STEPS" |
+        grep --text --line-buffered -E '^ +(Downloaded|Compiling|Checking|Documenting|Finished) |rustc started$' | {
+        local status=0
+        while ((status == 0)); do read -r -t "$limit" || status=$?; done
+        # A lower status means that the part has exited.
+        if ((status > 128)); then
+            echo "! the part failed:"$'\n'"! it neither finished nor advanced its build for $limit s" >>"$1"
+            kill "$2"
+        fi
+    }
+}
+
+# `timeout 0` gives the part a process group of its own, so interrupts are forwarded to it.
 # Background jobs ignore SIGINT and SIGQUIT, and nohup adds SIGHUP. The CLI tests send these
 # signals, so their default handling is restored.
 run_part() {
     local log=$logs/$1.log
     : >"$log"
-    CARGO_TERM_COLOR=never timeout --verbose "$limit" env --default-signal \
-        scripts/test/part.sh "$scope" "$1" </dev/null >"$log" 2>&1 &
+    : >"$LOCKKIT_BUILD_STEPS"
+    CARGO_TERM_COLOR=never timeout --kill-after=30 0 env --default-signal \
+        scripts/test/part.sh "$scope" "$1" </dev/null >>"$log" 2>&1 &
     local pid=$! status=0
     trap 'kill "$pid" 2>/dev/null; exit 130' INT TERM HUP
+    stop_if_stuck "$log" "$pid" &
     show_failures "$log" "$pid" &
     show_progress "$log" "$pid" &
     wait "$pid" || status=$?
@@ -54,10 +81,21 @@ run_part() {
 # Parts select their tests by name, and libtest does not report what a filter misses.
 ran_its_tests() {
     local tagged ran files=('*.rs')
-    [ -z "$LOCKKIT_SKIP_KUBERNETES" ] || files+=(':!lockkit-k8s' ':!*kubernetes*')
+    # Only the tests of Kubernetes can be recognized by their paths.
+    [[ -z $missing || $missing == kubernetes-server ]] || return 0
+    [ -z "$missing" ] || files+=(':!lockkit-k8s' ':!*kubernetes*')
     tagged=$(git grep --untracked -F "\"full tier: $1\"" -- "${files[@]}" | wc -l)
     ran=$(count_passed "$logs/$1.log")
     ((ran >= tagged)) || { echo "only $ran of the $tagged tests of this part ran" && false; }
+}
+
+# Names the selected stores that lack a package.
+report_missing() {
+    local store name
+    while IFS=$'\t' read -r store name _; do
+        if contains "$store" "${needed[@]}" && contains "$store" "$skipped"; then echo "$name: not run"; fi
+    done <scripts/test/stores.tsv
+    echo "Not run: the tests that need these packages, which could not be installed: $missing"
 }
 
 tier=quick strict=false parts=()
@@ -84,11 +122,13 @@ for part in "${parts[@]}"; do
 done
 
 # scripts/test/part.sh describes the scopes.
-title=${parts[*]} not_run='' scope=standard limit=40m
+title=${parts[*]} not_run='' scope=standard limit=2400
 case $tier in
     rest) scope=rest ;;
-    full) scope=full limit=120m ;;
+    full) scope=full limit=7200 ;;
 esac
+limit=${LOCKKIT_PART_LIMIT:-$limit}
+[[ $limit =~ ^[1-9][0-9]*$ ]] || fail "LOCKKIT_PART_LIMIT must be a positive number of seconds"
 if [ ${#parts[@]} = 0 ]; then
     case $tier in
         quick) title="the quick tier" parts=("${quick[@]}") ;;
@@ -100,17 +140,25 @@ if [ ${#parts[@]} = 0 ]; then
 fi
 
 install_build_tools
-if [ "$tier" = full ] || contains lint "${parts[@]}"; then install_linters; fi
-install_servers
-export LOCKKIT_SKIP_KUBERNETES=
-install_kubernetes || LOCKKIT_SKIP_KUBERNETES=1
-if [ -n "$LOCKKIT_SKIP_KUBERNETES" ] && contains kubernetes "${parts[@]}"; then
-    fail "kube-apiserver could not be installed (see docs/internals/testing.md)"
-fi
+mapfile -t needed < <(stores_of "${parts[@]}")
+install_stores "${needed[@]}"
+missing=$(missing_packages "${needed[@]}")
+# One store's tests include some that also use another store, which is not installed for them.
+LOCKKIT_MISSING_PACKAGES=$(missing_packages "${stores[@]}")
+export LOCKKIT_MISSING_PACKAGES LOCKKIT_SKIP_KUBERNETES=
+skipped=$(skipped_names "$LOCKKIT_MISSING_PACKAGES")
+if contains kubernetes "$skipped"; then LOCKKIT_SKIP_KUBERNETES=1; fi
+for part in "${parts[@]}"; do
+    ! contains "$part" "$skipped" || fail "cannot test $part without $(missing_packages "$part")"
+    if contains "$part" lint features external-backend other-drivers; then install_rust_linters; fi
+done
+if contains lint "${parts[@]}"; then install_missing shellcheck shellcheck; fi
 if contains interop "${parts[@]}"; then install_foreign_clients; fi
 if contains deployments "${parts[@]}"; then install_deployments; fi
 
 mkdir -p "$logs"
+LOCKKIT_BUILD_STEPS=$(realpath "$logs")/build-steps.txt
+export LOCKKIT_BUILD_STEPS
 failed=() written=()
 for part in "${parts[@]}"; do
     say "$part (log: $logs/$part.log)"
@@ -124,15 +172,19 @@ for part in "${parts[@]}"; do
 done
 
 say "summary of $title, after $SECONDS s"
+for part in "${failed[@]}"; do show_assertions "$logs/$part.log"; done
 failed_parts=${#failed[@]}
 deferred=()
 for part in "${full[@]}"; do
     if [ "$tier" != full ] || ! contains "$part" "${parts[@]}"; then deferred+=("$part"); fi
 done
 [ -z "$not_run" ] || echo "Not run: $not_run"
-if [ -n "$LOCKKIT_SKIP_KUBERNETES" ]; then
-    echo "Kubernetes: not run, because kube-apiserver could not be installed (see docs/internals/testing.md)"
-    if $strict; then failed+=(kubernetes); fi
+if [ -n "$missing" ]; then
+    report_missing
+    if $strict; then failed+=(--strict); fi
+fi
+if [[ ${#needed[@]} != 0 && $missing != "$LOCKKIT_MISSING_PACKAGES" ]]; then
+    echo "Not run: any test that also uses another store, if that store is not installed"
 fi
 awk -f scripts/test/summary.awk -v deferred="${deferred[*]}" -v list="$logs/not-run.txt" \
     -v stores_file=scripts/test/stores.tsv -v failed_parts="$failed_parts" \

@@ -58,12 +58,14 @@ check_release() {
 }
 
 install_build_tools
-install_servers
+mapfile -t stores < <(store_names)
 skipped=()
 if [ -n "${LOCKKIT_SKIP_KUBERNETES:-}" ]; then
     # scripts/test.sh reports this.
     skipped=(--skip=kubernetes)
-else
-    install_kubernetes || fail "kube-apiserver could not be installed"
+    mapfile -t stores < <(store_names | grep -vx kubernetes)
 fi
+install_stores "${stores[@]}"
+missing=$(missing_packages "${stores[@]}")
+[ -z "$missing" ] || fail "could not install $missing"
 for_each_release check_release

@@ -21,6 +21,11 @@ lints=(-D warnings --force-warn deprecated)
 # full tier compiles Go programs and measures latency, so it leaves them every CPU.
 export GOGC=400
 [ "$scope" = full ] || export GOMAXPROCS=1
+# Without it, the traffic simulation runs a sample of its scenarios.
+[ "$scope" != full ] || export LOCKKIT_TRAFFIC_ROUNDS=${LOCKKIT_TRAFFIC_ROUNDS:-1}
+missing=${LOCKKIT_MISSING_PACKAGES:-}
+# The command through which `run_tests` starts each test executable.
+runner=()
 # Selects a portion of the shared suite. Only the parts set it.
 unset LOCKKIT_SUITE
 # Scripts that predate the shell and Python lints.
@@ -33,11 +38,16 @@ unlinted=(
     scripts/planted-bugs.py
 )
 
-# Outside lockkit-k8s, every test that needs kube-apiserver has `kubernetes` in its name.
+# The shared suite starts its servers before any case, so what cannot start is skipped by name.
 run_tests() {
-    if [ -n "${LOCKKIT_SKIP_KUBERNETES:-}" ]; then
-        [[ " $* " == *" -- "* ]] || set -- "$@" --
-        set -- --exclude lockkit-k8s "$@" --skip kubernetes
+    local name command=("${runner[@]}")
+    if [ -n "$missing" ]; then
+        command=("$PWD/scripts/test/skip-missing.py" "${command[@]}")
+        contains -- "$@" || set -- "$@" --
+        for name in $(skipped_names "$missing"); do set -- "$@" "--skip=$name"; done
+    fi
+    if ((${#command[@]} > 0)); then
+        set -- --config "target.'cfg(all())'.runner=[$(printf "'%s'," "${command[@]}")]" "$@"
     fi
     cargo test "${workspace[@]}" --no-fail-fast "$@"
 }
@@ -77,6 +87,11 @@ part_lint() {
         ':!examples/lockfile' ':!*/lib.rs'; then
         fail "these tests never run; move them to the crate's tests/ folder"
     fi
+    python3 scripts/tests/test_scripts.py
+    part_lint_rust
+}
+
+part_lint_rust() {
     cargo clippy "${workspace[@]}" --all-targets -- "${lints[@]}"
     # One command would write the docs of a binary and a library of the same name to one file.
     [ "$scope" != full ] || lint_docs --bins
@@ -93,43 +108,59 @@ part_quick_cli() {
     scripts/test/cli.sh "$target/debug/lockkit"
 }
 
-part_doctests() { run_tests --doc; }
+part_doctests() { cargo test "${workspace[@]}" --no-fail-fast --doc; }
 
 part_build() { run_tests --tests --no-run; }
 
 part_docs() {
     part_build
     scripts/test/docs.py "$target/debug/lockkit"
-    scripts/test/samples.py "$target/debug"
+    if contains redis-server "$missing"; then
+        echo "test samples ... ignored, not installed: redis-server"
+    else
+        scripts/test/samples.py "$target/debug"
+    fi
 }
 
-test_integration() { run_tests --test integration; }
-
-# The other test targets except the shared suite.
-test_other_targets() {
-    local names targets=(--lib)
+# Every test target except the shared suite.
+test_targets() {
+    local names name targets=(--lib)
     names=$(cargo metadata --locked --no-deps --format-version 1 |
-        grep -oP '"kind":\["test"\][^{}]*?"name":"\K[^"]+' | sort -u | grep -vxE 'backends|integration')
+        grep -oP '"kind":\["test"\][^{}]*?"name":"\K[^"]+' | sort -u | grep -vx backends) || return
     for name in $names; do targets+=(--test "$name"); done
-    run_tests "${targets[@]}" "$@"
+    run_tests "${targets[@]}"
 }
 
-test_the_rest() {
-    local status=0
-    test_other_targets || status=$?
-    [ "$scope" = rest ] || part_doctests || status=$?
-    return "$status"
+# test_worker NUMBER. `grep` writes whole lines, so that the results of the workers do not mix.
+test_worker() {
+    local runner=("$PWD/scripts/test/run-once.sh" "$workers" "$1")
+    RUST_TEST_THREADS=4 test_targets 2>&1 | grep --text --line-buffered ''
 }
 
-# Cargo runs one test binary at a time, which often leaves a CPU idle, so two commands run side by
-# side, each with half of the test threads. `grep` writes whole lines, so that their results do not mix.
+# Fills cargo's cache for the part `lint`, with the CPU time that the tests leave idle. That part repeats
+# the commands and reports their results. `timeout 0` forwards a signal to the compilers.
+lint_ahead() {
+    # Until then, a worker needs cargo's lock on the target directory.
+    until [[ -e $workers/worker-1 && -e $workers/worker-2 ]]; do sleep 0.2; done
+    RUSTC_WRAPPER=$LOCKKIT_RUSTC_WRAPPER exec timeout 0 nice -n 19 scripts/test/part.sh "$scope" lint-rust
+}
+
+# Cargo runs one test executable at a time, which often leaves a CPU idle, so two workers share them,
+# each with half of the test threads.
 part_tests() {
-    local status=0
-    export RUST_TEST_THREADS=4
-    # Without the subshell, `wait` would return the status of `grep`.
-    (test_integration 2>&1 | grep --text --line-buffered '') &
-    test_the_rest 2>&1 | grep --text --line-buffered '' || status=$?
-    wait $! || status=$?
+    local status=0 first
+    workers=$(mktemp -d)
+    trap 'kill $(jobs -p) 2>/dev/null || true; rm -rf "$workers"' EXIT
+    if [ "$scope" = rest ]; then
+        lint_ahead &>/dev/null &
+    else
+        part_doctests || status=$?
+    fi
+
+    test_worker 1 &
+    first=$!
+    test_worker 2 || status=$?
+    wait "$first" || status=$?
     return "$status"
 }
 
@@ -149,8 +180,9 @@ part_chaos() { run_suite ::torture; }
 
 # test_store STORE: the store's crate, the other tests that use it, its cases and its chaos test.
 test_store() {
-    local status=0 runner="target.'cfg(all())'.runner=['$PWD/scripts/test/store-runner.sh', '$1']"
-    test_other_targets --test integration --config "$runner" || status=$?
+    local status=0 runner=("$PWD/scripts/test/store-runner.sh" "$1")
+    test_targets || status=$?
+    runner=()
     # A doctest is named after its file, which may be a page of the manual, so all of them run.
     part_doctests || status=$?
     LOCKKIT_SUITE=$1 run_tests --test backends || status=$?
@@ -161,8 +193,8 @@ test_store() {
 part_timing() {
     local status=0
     export LOCKKIT_TIMING=1 RUST_TEST_THREADS=4
-    test_integration || status=$?
-    test_the_rest || status=$?
+    test_targets || status=$?
+    part_doctests || status=$?
     run_tests --test backends -- --skip ::torture
     return "$status"
 }
@@ -275,7 +307,10 @@ test_workspace() {
     cargo test --locked "${manifest[@]}"
 }
 
-part_external_backend() { test_workspace examples/lockfile; }
+part_external_backend() {
+    test_workspace examples/lockfile
+    scripts/release/backend-api.sh
+}
 
 part_other_drivers() { test_workspace examples/other-drivers; }
 

@@ -8,6 +8,8 @@ case " $* " in
     # Other tests mostly wait, and the libraries that they link are optimized.
     *" --test "* | *" --cfg test "*) set -- "$@" -C opt-level=0 ;;
 esac
+# Cargo prints one line for all the targets of a package, and none with --quiet.
+[ -z "${LOCKKIT_BUILD_STEPS:-}" ] || echo "rustc started" >>"$LOCKKIT_BUILD_STEPS"
 # With huge pages for its allocator, rustc is about 5 % faster.
 export MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always}
 exec ${LOCKKIT_RUSTC_WRAPPER:+"$LOCKKIT_RUSTC_WRAPPER"} "$@"

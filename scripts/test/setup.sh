@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Installs the prerequisites of the tests. Source it after scripts/lib.sh.
 
-store_names() { grep -v '^#' scripts/test/stores.tsv | cut -f 1; }
+. scripts/test/packages.sh
 
 # conda_install DIRECTORY PACKAGE...: installs the packages from conda-forge unless DIRECTORY exists.
 conda_install() {
@@ -19,50 +19,9 @@ install_build_tools() {
     has_proto_files || install_package libprotobuf-dev "the include directory of \`protoc\`"
 }
 
-install_linters() {
+install_rust_linters() {
     install_component fmt rustfmt
     install_component clippy clippy
-    install_missing shellcheck shellcheck
-}
-
-# Tests start their own servers on free loopback ports, and never use a package's system service.
-install_servers() {
-    install_missing redis-server redis-server
-    install_missing redis-cli redis-tools
-    install_missing etcd etcd-server
-    install_missing etcdctl etcd-client
-    install_missing java default-jre-headless
-    [ -e /usr/share/java/zookeeper.jar ] || install_package libzookeeper-java ZooKeeper
-    # Debian installs these servers outside the PATH of ordinary users.
-    [ -x /usr/sbin/mariadbd ] || install_missing mariadbd mariadb-server
-    [ -x /usr/sbin/pgbouncer ] || install_missing pgbouncer pgbouncer
-    compgen -G "/usr/lib/postgresql/*/bin/postgres" >/dev/null || install_package postgresql PostgreSQL
-    install_missing mariadb mariadb-client
-    install_missing openssl openssl
-    install_missing curl curl
-    install_missing setpriv util-linux
-    install_missing faketime faketime
-    # Provides a terminal for the CLI tests.
-    install_missing script bsdutils
-    install_missing ps procps
-}
-
-# Finds kube-apiserver, or installs it in a cache directory and adds that to PATH. Debian does not
-# package it, so this returns 1 if conda-forge is unavailable.
-install_kubernetes() {
-    PATH=${LOCKKIT_SERVER_PATH:+$LOCKKIT_SERVER_PATH:}$PATH command -v kube-apiserver >/dev/null && return 0
-    local version=1.34.3
-    local prefix=${LOCKKIT_DOWNLOADS:-${XDG_CACHE_HOME:-$HOME/.cache}/lockkit}/kubernetes-$version
-    if [ ! -d "$prefix" ]; then
-        say "\`kube-apiserver\` is missing: micromamba create kubernetes-server=$version"
-        command -v micromamba >/dev/null || { echo "micromamba is missing" >&2 && return 1; }
-        # An interrupted installation must not count as complete. The programs are relocatable.
-        rm -rf "$prefix.partial"
-        micromamba create --yes --quiet --prefix "$prefix.partial" --override-channels \
-            --channel conda-forge "kubernetes-server=$version" || return 1
-        mv "$prefix.partial" "$prefix" || return 1
-    fi
-    export PATH=$PATH:$prefix/bin
 }
 
 install_deployments() {

@@ -1,7 +1,7 @@
 # Summarizes libtest logs. Fails if a test failed or was skipped without a valid reason.
 #
-# Valid reasons are "not applicable: ..." and "full tier: PART". A test with the second must have
-# run in one of the logs unless PART is in `deferred`.
+# Valid reasons are "not applicable: ...", "full tier: PART" and "not installed: PACKAGE". A test with
+# the second must have run in one of the logs unless PART is in `deferred`.
 #
 # Variables: `deferred` (space-separated parts), `list` (file that receives every test not run),
 # `stores_file` (the list of stores) and `failed_parts` (their number).
@@ -22,6 +22,7 @@ function reject(name, reason) {
 
 function skip(name, reason) {
     if (reason ~ /^(not applicable|full tier): /) skipped[name] = reason
+    else if (reason ~ /^not installed: /) not_installed[name] = reason
     else reject(name, reason)
 }
 
@@ -71,8 +72,13 @@ function print_stores(    i, store, line) {
 
 END {
     printf "" > list
+    for (name in not_installed) {
+        print name ": " not_installed[name] > list
+        counts[not_installed[name]]++
+    }
+    for (reason in counts) print "Tests not run (" reason "): " counts[reason]
     for (name in skipped) {
-        if (name in ran) continue
+        if (name in ran || name in not_installed) continue
         reason = skipped[name]
         print name ": " reason > list
         is_deferred = index(" " deferred " ", " " substr(reason, 12) " ")

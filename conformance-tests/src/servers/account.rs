@@ -17,10 +17,12 @@ pub(super) struct Account {
 impl Account {
     /// Looks up `user`, which the server's package creates. Returns `None` if this process is not
     /// root, because the server can then run as the current user.
-    pub(super) fn if_root(user: &'static str) -> Result<Option<Self>> {
+    pub(super) fn if_root(user: &'static str, server: Program) -> Result<Option<Self>> {
         if !rustix::process::geteuid().is_root() {
             return Ok(None);
         }
+        // Without the package, report the missing server instead of its missing account.
+        server.find()?;
         let id = |flag| -> Result<u32> {
             let output = ID.run(&[flag, user])?;
             output.trim().parse().map_err(|_| Fault::new(format!("`id {flag} {user}`: {output}")))

@@ -123,7 +123,7 @@ impl MariaDbBuilder {
     }
 
     fn start_at(&self, port: u16, original: Option<PathBuf>) -> Result<MariaDb> {
-        let account = Account::if_root(ACCOUNT)?;
+        let account = Account::if_root(ACCOUNT, PROGRAMS.server)?;
         let template = original.map_or_else(|| data_template(account.as_ref()), Ok)?;
         let mut launch =
             Launch::new(PROGRAMS.server)?.data_from(template.clone()).account(account.clone())?;

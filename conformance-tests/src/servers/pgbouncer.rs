@@ -23,7 +23,7 @@ impl PgBouncer {
     /// If `pgbouncer` is missing or fails to start. The error includes its output.
     pub fn start(server: &Postgres, settings: &str) -> Result<Self> {
         on_free_port(|port| {
-            let launch = Launch::new(POOLER)?.account(Account::if_root(USER)?)?;
+            let launch = Launch::new(POOLER)?.account(Account::if_root(USER, POOLER)?)?;
             let text = format!(
                 "[databases]\n* = host=127.0.0.1 port={}\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
                  listen_port = {port}\nunix_socket_dir =\nauth_type = trust\nauth_file = users\n\

@@ -79,7 +79,7 @@ impl PostgresBuilder {
     /// # Errors
     /// As [`start`](Self::start).
     pub fn start_unrelated(&self) -> Result<Postgres> {
-        let initialized = initialize(Account::if_root(USER)?)?;
+        let initialized = initialize(Account::if_root(USER, SERVER)?)?;
         on_free_port(|port| self.start_at(port, Some(initialized.data())))
     }
 
@@ -89,7 +89,7 @@ impl PostgresBuilder {
     /// # Errors
     /// If the server fails to start, or the base backup fails.
     pub fn start_standby_of(&self, primary: &Postgres) -> Result<Postgres> {
-        let account = Account::if_root(USER)?;
+        let account = Account::if_root(USER, SERVER)?;
         let backup = Launch::new(BACKUP)?
             .account(account)?
             .args(["--host", "127.0.0.1", "--port", &primary.port.to_string(), "--username", USER])
@@ -105,7 +105,7 @@ impl PostgresBuilder {
     }
 
     fn start_at(&self, port: u16, backup: Option<PathBuf>) -> Result<Postgres> {
-        let account = Account::if_root(USER)?;
+        let account = Account::if_root(USER, SERVER)?;
         let template = backup.map_or_else(|| data_template(account.as_ref()), Ok)?;
         let mut launch = Launch::new(SERVER)?.data_from(template).account(account.clone())?;
         let certificates =

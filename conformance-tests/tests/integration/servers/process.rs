@@ -105,6 +105,8 @@ fn a_server_outlives_the_thread_that_started_it() {
 /// Runs `starts_and_waits_to_be_killed` in a child process, and kills the child.
 #[test]
 fn a_server_does_not_outlive_a_killed_test() {
+    // The child's error would not be part of this test's output.
+    Program { name: "redis-server", package: "redis-server" }.find().unwrap();
     let mut test = Command::new(std::env::current_exe().unwrap())
         .args([
             "servers::process::starts_and_waits_to_be_killed",

@@ -1,7 +1,8 @@
 //! Runs the real driver under *open-loop* traffic: calls arrive at random times, and do not wait for
 //! earlier ones. The *capacity* of a key is the rate at which it serves a short queue.
 //!
-//! `LOCKKIT_TRAFFIC_ROUNDS` repeats each scenario with further seeds. A few of those miss a limit: if the
+//! Most tests run a sample of their scenarios. `LOCKKIT_TRAFFIC_ROUNDS=1`, as in the full tier, runs all
+//! of them, and a higher number repeats each with further seeds. A few of those miss a limit: if the
 //! groups of readers happen to be small, or if only some clients hold waiters back from a FIFO store.
 
 mod free_keys;
@@ -25,13 +26,25 @@ use crate::common::MS;
 /// The period over which a rate is measured, in round trips.
 const WINDOW: u32 = 2 * TIMEOUT;
 
+const ROUNDS_VARIABLE: &str = "LOCKKIT_TRAFFIC_ROUNDS";
+
+/// Each store and each kind of caller, once on one client and once on several.
+const SAMPLE: [(Kind, Patience, usize); 6] = [
+    (Kind::Unordered, Patience::Dropped, 1),
+    (Kind::Unordered, Patience::Timeout, 3),
+    (Kind::ReadsFirst, Patience::Timeout, 1),
+    (Kind::ReadsFirst, Patience::MixedTimeouts, 3),
+    (Kind::Fifo, Patience::MixedTimeouts, 1),
+    (Kind::Fifo, Patience::Dropped, 3),
+];
+
 type Verdict = Result<(), String>;
 
 /// Every combination of a store and a kind of caller, on one client and on several. The seed
 /// determines the rest.
 fn scenarios(api: Api) -> Vec<Scenario> {
     use Disturbance::{LatencyStep, Stall, Writer};
-    let rounds = std::env::var("LOCKKIT_TRAFFIC_ROUNDS").map_or(1, |n| n.parse().unwrap());
+    let rounds = std::env::var(ROUNDS_VARIABLE).map_or(1, |n| n.parse().unwrap());
     let mut scenarios = Vec::new();
     for kind in [Kind::Unordered, Kind::ReadsFirst, Kind::Fifo].repeat(rounds) {
         for patience in [Patience::Timeout, Patience::MixedTimeouts, Patience::Dropped] {
@@ -60,7 +73,11 @@ fn scenarios(api: Api) -> Vec<Scenario> {
 }
 
 fn check(api: Api) {
-    check_scenarios(scenarios(api));
+    let mut scenarios = scenarios(api);
+    if std::env::var_os(ROUNDS_VARIABLE).is_none() {
+        scenarios.retain(|each| SAMPLE.contains(&(each.kind, each.patience, each.clients)));
+    }
+    check_scenarios(scenarios);
 }
 
 fn check_scenarios(scenarios: Vec<Scenario>) {
@@ -201,9 +218,10 @@ fn check_cost(scenario: &Scenario, history: &History, reference: &History) -> Ve
     Ok(())
 }
 
+/// The other calls build on this one, so it always runs every scenario.
 #[test]
 fn an_exclusive_key_is_used() {
-    check(Api::Acquire(Mode::Exclusive));
+    check_scenarios(scenarios(Api::Acquire(Mode::Exclusive)));
 }
 
 /// With these times, equal pauses would let two clients take the key from each other for seconds.

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use conformance_tests::servers::{Redis, Sentinels, on_free_port};
+use conformance_tests::servers::{Program, Redis, Sentinels, on_free_port};
 
 use super::Run;
 use crate::sandbox::Sandbox;
@@ -41,7 +41,8 @@ fn a_certificate_does_not_name_the_proxy() {
     const HOST: &str = "127.0.0.2";
     let files = Sandbox::new();
     let [key, certificate] = ["key.pem", "cert.pem"].map(|n| files.path(n).display().to_string());
-    let openssl = Command::new("openssl")
+    let openssl = Program { name: "openssl", package: "openssl" };
+    let openssl = Command::new(openssl.find().unwrap())
         .args(["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1"])
         .args(["-nodes", "-subj", "/CN=server", "-keyout", &key, "-out", &certificate])
         .args(["-addext", &format!("subjectAltName=IP:{HOST}")])
