@@ -7,9 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Deadline, Error, Holder, Lease, Released, Renewal,
+    Attempt, BootInstant, Claim, ClaimOps, Deadline, Error, Holder, Lease, Released, Renewal,
     Result, Resumption, Stage, Token, Watched,
 };
 use tokio::time::Instant;
@@ -227,32 +226,35 @@ async fn within<T>(deadline: Deadline, request: impl Future<Output = Result<T>>)
     deadline.limit(deadline.scope(request)).await.map_err(|_| timed_out(deadline))?
 }
 
-#[async_trait]
-impl Contender for MigratingContender {
-    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
+impl ClaimOps for MigratingContender {
+    fn claim(&self) -> &Claim {
+        &self.claim
+    }
+
+    async fn attempt(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
         if self.is_stalled() {
             self.give_way();
         }
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+
         // Counted in advance, because the engine may cancel this call.
         let allowed = if self.failed.is_none() { deadline.op_timeout() } else { Duration::ZERO };
         self.failed = Some(Instant::now() + allowed);
         self.acquire(stage, deadline).await.inspect(|_| self.failed = None)
     }
 
-    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        self.pair.renew(timeout).await
+    async fn renew(&mut self, deadline: Deadline) -> Result<Renewal> {
+        self.pair.renew(deadline.timeout()).await
     }
 
-    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+    async fn release(&mut self, deadline: Deadline) -> Result<Released> {
         if self.is_stalled() {
             self.stores.report_failure_of_new();
         }
         // The engine repeats this call long after the failure, when the new store may have recovered.
         self.failed = None;
-        let deadline = Deadline::for_claim(&self.claim, timeout);
-        let released =
-            Self::finish(&mut self.withdrawn, deadline, self.pair.release(timeout)).await?;
+
+        let request = self.pair.release(deadline.timeout());
+        let released = Self::finish(&mut self.withdrawn, deadline, request).await?;
         // For a claim that was never granted, the engine infers from `Freed` that a failed attempt has
         // taken effect, and stops repeating the release. With two stores, that does not follow.
         Ok(if self.granted { released } else { Released::NotFound })
@@ -262,17 +264,20 @@ impl Contender for MigratingContender {
         self.pair.late_effects()
     }
 
-    async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
-        Self::finish(&mut self.withdrawn, deadline, self.pair.linger(remaining, timeout)).await
+    async fn linger(
+        &mut self,
+        remaining: Duration,
+        deadline: Deadline,
+    ) -> Result<Option<Released>> {
+        let request = self.pair.linger(remaining, deadline.timeout());
+        Self::finish(&mut self.withdrawn, deadline, request).await
     }
 
     fn stored_tokens(&self) -> Vec<Token> {
         self.pair.stored_tokens()
     }
 
-    async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+    async fn resume(&mut self, from: &[Token], deadline: Deadline) -> Result<Resumption> {
         let Some((fences, lease)) = self.pair.resume(from, deadline).await? else {
             return Ok(Resumption::Gone);
         };
@@ -281,7 +286,7 @@ impl Contender for MigratingContender {
         Ok(Resumption::Resumed { fence, lease })
     }
 
-    async fn watch(&mut self, timeout: Duration) -> Result<Watched> {
-        self.pair.watch(Deadline::for_claim(&self.claim, timeout)).await
+    async fn watch(&mut self, deadline: Deadline) -> Result<Watched> {
+        self.pair.watch(deadline).await
     }
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use lockkit_core::{
-    Claim, Contender, Core, Cursor, DistributedLock, Error, FenceOffset, Holder, Key, Member, Page,
-    Result, Server, Which,
+    Claim, ClaimOps, Contender, Core, Cursor, DistributedLock, Error, FenceOffset, Holder, Key,
+    Member, Page, Result, Server, Which,
 };
 
 use super::contender::MigratingContender;
@@ -84,19 +84,11 @@ impl DistributedLock for Migration {
     }
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
-        Box::new(MigratingContender::new(Arc::clone(&self.stores), claim))
+        MigratingContender::new(Arc::clone(&self.stores), claim).into_contender()
     }
 
     async fn ping(&self) -> Result<()> {
-        self.stores.on_both(DistributedLock::ping).await?;
-        if self.stores.has_tokens() {
-            // Both stores have responded, so they are at worst slow. The record takes several reads,
-            // which may have to share one connection and would not fit into `op_timeout`.
-            let deadline = self.core.background_deadline();
-            let source = deadline.scope(self.stores.read_source()).await?;
-            self.stores.check_offsets(source).await?;
-        }
-        Ok(())
+        self.stores.ping(&self.core).await
     }
 
     async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {

@@ -26,7 +26,7 @@
 //
 //   control        check, cut-over and rollback
 //   lock           the client
-//   contender      attempt, renew and release; `admin` is inspection and forced release
+//   contender      attempt, renew and release; `admin` is ping, inspection and forced release
 //   pair           one claim in both stores
 //   stores         the two clients, and the source of their fencing tokens
 //   record         the copies of the cut-over record

@@ -96,21 +96,22 @@ impl Pair {
         deadline: Deadline,
     ) -> Result<Progress> {
         let (old_fence, old_lease) = match self.old.attempt(stores, stage, deadline).await? {
-            Ok(grant) => grant,
-            Err(_) if self.new.state != State::Unsent => return Ok(Progress::Lost),
-            Err(busy) => return Ok(busy),
+            Attempt::Granted { fence, lease } => (fence, lease),
+            Attempt::Busy { .. } if self.new.state != State::Unsent => return Ok(Progress::Lost),
+            Attempt::Busy { wake, holder, free_in } => {
+                return Ok(Progress::Busy { side: Side::Old, wake, holder, free_in });
+            }
         };
+
         Ok(match self.new.attempt(stores, stage, stores.while_blocking(deadline)).await? {
-            Ok((fence, lease)) => {
+            Attempt::Granted { fence, lease } => {
                 Progress::Granted { fences: [old_fence, fence], lease: old_lease.intersect(lease) }
             }
-            Err(mut busy) => {
-                if let Progress::Busy { free_in, .. } = &mut busy {
-                    // The next attempt must come in time to extend the claim in the old store.
-                    let renew_in = old_lease.ttl / 3;
-                    *free_in = Some(free_in.map_or(renew_in, |free_in| free_in.min(renew_in)));
-                }
-                busy
+            Attempt::Busy { wake, holder, free_in } => {
+                // The next attempt must come in time to extend the claim in the old store.
+                let renew_in = old_lease.ttl / 3;
+                let free_in = Some(free_in.map_or(renew_in, |free_in| free_in.min(renew_in)));
+                Progress::Busy { side: Side::New, wake, holder, free_in }
             }
         })
     }
@@ -198,32 +199,28 @@ impl Part {
         self.state == State::Granted
     }
 
-    /// Returns the fencing token and the lease, or else [`Progress::Busy`].
     async fn attempt(
         &mut self,
         stores: &Stores,
         stage: Stage,
         deadline: Deadline,
-    ) -> Result<Result<(Option<u64>, Lease), Progress>> {
+    ) -> Result<Attempt> {
         let timeout = remaining(deadline)?;
         if self.state == State::Unsent {
             self.state = State::Attempted;
         }
+
         self.unanswered = self.unanswered.saturating_add(1);
         let started = Instant::now();
         let attempt = self.side.context(self.contender.attempt(stage, timeout).await)?;
         stores.record_latency(self.side, started.elapsed());
         self.unanswered -= 1;
-        Ok(match attempt {
-            Attempt::Granted { fence, lease } => {
-                self.state = State::Granted;
-                Ok((fence, lease))
-            }
-            Attempt::Busy { wake, holder, free_in } => {
-                self.state = State::Attempted;
-                Err(Progress::Busy { side: self.side, wake, holder, free_in })
-            }
-        })
+
+        self.state = match attempt {
+            Attempt::Granted { .. } => State::Granted,
+            Attempt::Busy { .. } => State::Attempted,
+        };
+        Ok(attempt)
     }
 
     /// Returns the fencing token and the lease, or `None` if the detached claim is gone.
