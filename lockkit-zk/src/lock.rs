@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use lockkit_core::support::{read_watermarks, rejected};
 use lockkit_core::url::ConnectUrl;
 use lockkit_core::{
-    Admin, Bare, Capabilities, Claim, Consistency, Contender, Core, DistributedLock, Failover,
-    Fencing, Key, LeaseKind, Result, Settings,
+    Admin, AdminOps, Bare, Capabilities, Claim, ClaimOps, Consistency, Contender, Core,
+    DistributedLock, Failover, Fencing, Key, LeaseKind, Result, Settings,
 };
 use tokio::runtime::Handle;
 
@@ -117,13 +117,13 @@ impl DistributedLock for ZkLock {
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
         self.store.warn_if_encoded(&claim.key);
         match self.store.lock_path(&claim.key) {
-            Ok(lock) => Box::new(ZkContender::new(Arc::clone(&self.store), claim, lock)),
+            Ok(lock) => ZkContender::new(Arc::clone(&self.store), claim, lock).into_contender(),
             Err(error) => rejected(&error),
         }
     }
 
     fn admin(&self) -> Option<Arc<dyn Admin>> {
-        Some(self.store.clone())
+        Some(Arc::clone(&self.store).into_admin(self.core()))
     }
 
     fn bare(&self, key: Key) -> Bare {

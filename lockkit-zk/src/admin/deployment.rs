@@ -1,9 +1,7 @@
 //! The deployment checks, which `ping` emits as warnings and `servers` returns to `doctor`.
 
-use std::time::Duration;
-
-use lockkit_core::Result;
 use lockkit_core::internal::{Check, Finding, Level, Status};
+use lockkit_core::{Deadline, Result};
 
 use super::preflight::Access;
 use crate::store::{Comparison, Store};
@@ -18,20 +16,13 @@ pub(super) enum Thoroughness {
 
 impl Store {
     /// Checks that the ensemble accepts writes and that the user has the permissions that locks
-    /// need, and reports the findings.
-    pub(super) async fn report_deployment(&self, timeout: Duration) -> Result<()> {
-        for finding in self.check_deployment(timeout, Thoroughness::Brief).await? {
-            self.core.report(&finding)?;
-        }
-        Ok(())
-    }
-
+    /// need.
     pub(super) async fn check_deployment(
         &self,
-        timeout: Duration,
+        deadline: Deadline,
         thoroughness: Thoroughness,
     ) -> Result<Vec<Finding>> {
-        let (parent, access) = self.with_retries(timeout, || self.probe()).await?;
+        let (parent, access) = self.with_retries(deadline, || self.probe()).await?;
         let node = if parent.is_empty() { "/" } else { parent };
         let limitation = match access {
             Access::Unrestricted => None,
@@ -52,15 +43,17 @@ impl Store {
                 "raise the quota",
             )),
         };
+
         // A client compares the hosts once, because that opens a session on each of them.
         let compare = || self.compare_hosts(parent, self.core.op_timeout() / 2);
         let mut comparison = self.comparison.get_or_init(compare).await.clone();
         if thoroughness == Thoroughness::Complete && !comparison.unknown.is_empty() {
-            let again = self.compare_hosts(parent, timeout * 2).await;
+            let again = self.compare_hosts(parent, deadline.timeout() * 2).await;
             let was_unknown = |host: &String| comparison.unknown.contains(host);
             comparison.separate.extend(again.separate.into_iter().filter(was_unknown));
             comparison.unknown.retain(|host| again.unknown.contains(host));
         }
+
         let Comparison { separate, unknown } = comparison;
         let omission = (!unknown.is_empty()).then(|| {
             let cause = format!(

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
-use lockkit_core::{Holder, Result, Which};
+use lockkit_core::{Deadline, Holder, Result, Which};
 
 use crate::error::RequestResult;
 use crate::format::queue::{self, WaitQueue};
@@ -42,10 +41,10 @@ impl Store {
         &self,
         lock: &str,
         which: Which,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<bool> {
         // Select only once. Selecting again after a lost response could evict the next holder.
-        let selected = self.with_retries(timeout, || self.select_holders(lock, which)).await?;
+        let selected = self.with_retries(deadline, || self.select_holders(lock, which)).await?;
         let mut deleted = false;
         for path in &selected {
             let tried = AtomicBool::new(false);
@@ -55,7 +54,7 @@ impl Store {
                 // On a retry, a missing node counts as deleted by the earlier request.
                 Ok(nodes::delete(&session, path).await? || is_retry)
             };
-            deleted |= self.with_retries(timeout, delete).await?;
+            deleted |= self.with_retries(deadline, delete).await?;
         }
         Ok(deleted)
     }

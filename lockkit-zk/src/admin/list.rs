@@ -1,9 +1,8 @@
 //! Lists the keys that are held.
 
 use lockkit_core::Page;
-use zookeeper_client::Error as ZkError;
 
-use crate::error::{RequestResult, classify};
+use crate::error::RequestResult;
 use crate::format::queue;
 use crate::store::{Store, nodes};
 
@@ -15,8 +14,7 @@ impl Store {
     pub(super) async fn read_page(&self, prefix: &str, from: &[u8]) -> RequestResult<Page> {
         let session = self.default_session().await?;
         let parent = self.namespace.parent();
-        let root = if parent.is_empty() { "/" } else { parent };
-        let nodes = nodes::children(&session, root).await?;
+        let nodes = nodes::children(&session, self.namespace.parent_node()).await?;
         let in_range = |name: &String| name.starts_with(prefix) && name.as_bytes() >= from;
         let keys_and_nodes =
             nodes.into_iter().filter_map(|node| Some((self.namespace.key(&node)?, node)));
@@ -28,13 +26,9 @@ impl Store {
         let requests: Vec<_> = paths.iter().map(|path| session.zk.list_children(path)).collect();
         let mut entries = Vec::new();
         for (((name, _), path), request) in locks.into_iter().zip(&paths).zip(requests) {
-            let held = match request.await {
-                // A lock node is not deleted immediately after the last release, so check its
-                // children.
-                Ok(children) => !queue::parse_claims(children).is_empty(),
-                Err(ZkError::NoNode) => false,
-                Err(error) => return Err(classify(path, error)),
-            };
+            // A lock node is not deleted immediately after the last release, so check its children.
+            let children = nodes::empty_if_missing(path, request.await)?;
+            let held = !queue::parse_claims(children).is_empty();
             entries.push((name, held));
         }
         Ok(Page::in_order(entries, PAGE_SIZE))

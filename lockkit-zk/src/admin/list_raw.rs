@@ -15,9 +15,9 @@ impl Store {
     /// Visits the first [`PAGE_SIZE`] nodes whose tail is at least `from`, one level at a time.
     pub(super) async fn read_raw_page(&self, prefix: &str, from: &[u8]) -> RequestResult<Page> {
         let session = self.default_session().await?;
-        let (raw, parent) = (self.namespace.raw(), self.namespace.parent());
+        let raw = self.namespace.raw();
         let mut walk = Walk { raw, prefix, from, nodes: BTreeMap::new() };
-        let top = nodes::children(&session, if parent.is_empty() { "/" } else { parent }).await?;
+        let top = nodes::children(&session, self.namespace.parent_node()).await?;
         top.iter().filter_map(|child| raw.tail_of_child(child)).for_each(|tail| walk.add(tail));
         loop {
             let tails = walk.unvisited();

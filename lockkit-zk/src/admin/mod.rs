@@ -12,64 +12,65 @@ mod servers;
 mod watermark;
 
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
 
-use async_trait::async_trait;
-use lockkit_core::{Admin, Cursor, Error, Holder, Key, Member, Page, Result, Server, Which};
+use lockkit_core::{AdminOps, Cursor, Deadline, Holder, Key, Member, Page, Result, Server, Which};
 
+use self::deployment::Thoroughness;
 use crate::error::RequestResult;
 use crate::store::{Retries, Store};
 
-#[async_trait]
-impl Admin for Store {
-    async fn ping(&self, timeout: Duration) -> Result<()> {
-        self.report_deployment(timeout).await
+impl AdminOps for Store {
+    async fn ping(&self, deadline: Deadline) -> Result<()> {
+        for finding in self.check_deployment(deadline, Thoroughness::Brief).await? {
+            self.core.report(&finding)?;
+        }
+        Ok(())
     }
 
-    async fn inspect(&self, key: &Key, timeout: Duration) -> Result<Option<Holder>> {
+    async fn inspect(&self, key: &Key, deadline: Deadline) -> Result<Option<Holder>> {
         let lock = self.lock_path(key)?;
-        self.with_retries(timeout, || self.read_holder(&lock)).await
+        self.with_retries(deadline, || self.read_holder(&lock)).await
     }
 
-    async fn list(&self, prefix: &str, from: Option<&Cursor>, timeout: Duration) -> Result<Page> {
+    async fn list(&self, prefix: &str, from: Option<&Cursor>, deadline: Deadline) -> Result<Page> {
         if self.has_raw_names() {
             let from = from.map_or(&[][..], Cursor::as_bytes);
-            return self.with_retries(timeout, || self.read_raw_page(prefix, from)).await;
+            return self.with_retries(deadline, || self.read_raw_page(prefix, from)).await;
         }
         let from = from.map_or(prefix.as_bytes(), Cursor::as_bytes);
-        self.with_retries(timeout, || self.read_page(prefix, from)).await
+        self.with_retries(deadline, || self.read_page(prefix, from)).await
     }
 
-    async fn servers(&self, timeout: Duration) -> Result<Vec<Server>> {
-        self.read_statuses(timeout).await
+    async fn servers(&self, deadline: Deadline) -> Result<Vec<Server>> {
+        self.read_statuses(deadline).await
     }
 
-    async fn members(&self, timeout: Duration) -> Result<Vec<Member>> {
-        self.with_retries(timeout, || self.read_members()).await
+    async fn members(&self, deadline: Deadline) -> Result<Vec<Member>> {
+        self.with_retries(deadline, || self.read_members()).await
     }
 
-    async fn force_release(&self, key: &Key, which: Which, timeout: Duration) -> Result<bool> {
-        self.delete_holders(&self.lock_path(key)?, which, timeout).await
+    async fn force_release(&self, key: &Key, which: Which, deadline: Deadline) -> Result<bool> {
+        self.delete_holders(&self.lock_path(key)?, which, deadline).await
     }
 
-    async fn watermark(&self, name: &Key, timeout: Duration) -> Result<u64> {
-        Ok(self.watermarks(std::slice::from_ref(name), timeout).await?.pop().unwrap_or(0))
+    async fn watermark(&self, name: &Key, deadline: Deadline) -> Result<u64> {
+        Ok(self.watermarks(std::slice::from_ref(name), deadline).await?.pop().unwrap_or(0))
     }
 
-    async fn watermarks(&self, names: &[Key], timeout: Duration) -> Result<Vec<u64>> {
-        self.with_retries(timeout, || self.read_watermarks(names)).await
+    async fn watermarks(&self, names: &[Key], deadline: Deadline) -> Result<Vec<u64>> {
+        self.with_retries(deadline, || self.read_watermarks(names)).await
     }
 
-    async fn raise_watermark(&self, name: &Key, value: u64, timeout: Duration) -> Result<()> {
+    async fn raise_watermark(&self, name: &Key, value: u64, deadline: Deadline) -> Result<()> {
         let path = self.namespace.watermark_path(name);
-        self.with_retries(timeout, || self.add_value(&path, value)).await
+        self.with_retries(deadline, || self.add_value(&path, value)).await
     }
 
-    async fn remove_watermark(&self, name: &Key, timeout: Duration) -> Result<bool> {
+    async fn remove_watermark(&self, name: &Key, deadline: Deadline) -> Result<bool> {
         let path = self.namespace.watermark_path(name);
         // A retry may find nothing, because the response to a delete was lost.
         let existed = AtomicBool::new(false);
-        self.with_retries(timeout, || self.delete_values(&path, &existed)).await?;
+        self.with_retries(deadline, || self.delete_values(&path, &existed)).await?;
         Ok(existed.into_inner())
     }
 
@@ -77,33 +78,28 @@ impl Admin for Store {
         &self,
         prefix: &str,
         _: Option<&Cursor>,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Page> {
-        Ok(Page::new(self.read_watermark_names(prefix, timeout).await?, None))
-    }
-
-    /// Some methods have several steps, each of which `with_retries` limits.
-    fn timeout_error(&self, _: Duration) -> Option<Error> {
-        None
+        Ok(Page::new(self.read_watermark_names(prefix, deadline).await?, None))
     }
 }
 
 impl Store {
-    /// Runs `request` within `timeout`, and repeats it if the connection or session is lost.
-    async fn with_retries<T, F>(&self, timeout: Duration, request: impl Fn() -> F) -> Result<T>
+    /// Runs `request`, and repeats it if the connection or session is lost. Each step of an operation
+    /// has the whole timeout of `deadline`.
+    async fn with_retries<T, F>(&self, deadline: Deadline, request: impl Fn() -> F) -> Result<T>
     where
         F: Future<Output = RequestResult<T>>,
     {
-        self.sessions
-            .limit(self.core.deadline(timeout), async {
-                let mut retries = Retries::default();
-                loop {
-                    match request().await {
-                        Err(error) if retries.prepare(self, &error).await => {}
-                        result => return Ok(result?),
-                    }
+        let step = async {
+            let mut retries = Retries::default();
+            loop {
+                match request().await {
+                    Err(error) if retries.prepare(self, &error).await => {}
+                    result => return Ok(result?),
                 }
-            })
-            .await
+            }
+        };
+        self.sessions.limit(deadline.restarted(), step).await
     }
 }

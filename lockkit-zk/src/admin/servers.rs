@@ -4,24 +4,24 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkit_core::internal::{Check, Finding, Status};
-use lockkit_core::{Error, Result, Server, Work};
+use lockkit_core::{Deadline, Error, Result, Server, Work};
 
 use super::deployment::Thoroughness;
 use crate::client::{SessionSource, status};
 use crate::store::Store;
 
 impl Store {
-    pub(super) async fn read_statuses(&self, timeout: Duration) -> Result<Vec<Server>> {
+    pub(super) async fn read_statuses(&self, deadline: Deadline) -> Result<Vec<Server>> {
         let SessionSource::Servers(connector) = &self.sessions.source else {
             let name = self.core.capabilities().name;
             return Err(Error::unsupported(name, "server information with `ZkLock::from_client`"));
         };
         let addresses: Vec<_> = connector.servers.split(',').collect();
-        let read = |address| read_status(address, connector.uses_tls(), timeout);
+        let read = |address| read_status(address, connector.uses_tls(), deadline.timeout());
         let statuses = join_all(addresses.iter().copied().map(read)).await;
         let mut servers: Vec<_> = statuses.iter().flatten().cloned().collect();
         // These findings apply to the whole URL.
-        let findings = match self.check_deployment(timeout, Thoroughness::Complete).await {
+        let findings = match self.check_deployment(deadline, Thoroughness::Complete).await {
             Ok(findings) => findings,
             Err(error) if servers.is_empty() => return Err(error),
             Err(error) => {

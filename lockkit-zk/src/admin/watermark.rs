@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
-use lockkit_core::{Key, Reading, Result};
+use lockkit_core::{Deadline, Key, Reading, Result};
 use zookeeper_client::{Client, CreateMode, Error as ZkError};
 
 use super::list::PAGE_SIZE;
@@ -44,11 +44,7 @@ impl Store {
         barrier.await.map_err(|error| classify(self.namespace.parent(), error))?;
         let mut listed = Vec::new();
         for (path, request) in paths.iter().zip(requests) {
-            match request.await {
-                Ok(children) => listed.push(children),
-                Err(ZkError::NoNode) => listed.push(Vec::new()),
-                Err(error) => return Err(classify(path, error)),
-            }
+            listed.push(nodes::empty_if_missing(path, request.await)?);
         }
         Ok(listed)
     }
@@ -93,10 +89,7 @@ impl Store {
                 }
                 Err(error) => return Err(classify_create(path, error)),
             }
-            return match children {
-                Err(ZkError::NoNode) => Ok(Vec::new()),
-                children => children.map_err(|error| classify(path, error)),
-            };
+            return nodes::empty_if_missing(path, children);
         }
     }
 
@@ -125,22 +118,21 @@ impl Store {
     pub(super) async fn read_watermark_names(
         &self,
         prefix: &str,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Vec<Key>> {
-        let children = self.with_retries(timeout, || self.read_parent()).await?;
+        let children = self.with_retries(deadline, || self.read_parent()).await?;
         let names = children.iter().filter_map(|child| self.namespace.watermark_name(child));
         let names: Vec<_> = names.filter(|name| name.as_str().starts_with(prefix)).collect();
         let mut existing = Vec::new();
         for page in names.chunks(PAGE_SIZE) {
-            existing.extend(self.with_retries(timeout, || self.filter_existing(page)).await?);
+            existing.extend(self.with_retries(deadline, || self.filter_existing(page)).await?);
         }
         Ok(existing)
     }
 
     async fn read_parent(&self) -> RequestResult<Vec<String>> {
         let session = self.default_session().await?;
-        let parent = self.namespace.parent();
-        let path = if parent.is_empty() { "/" } else { parent };
+        let path = self.namespace.parent_node();
         Ok(self.current_children(&session, &[path.to_owned()]).await?.concat())
     }
 

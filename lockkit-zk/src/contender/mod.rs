@@ -14,9 +14,8 @@ mod wait;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
 use lockkit_core::{
-    Attempt, BootInstant, Claim, Contender, Deadline, Holder, Released, Renewal, Result, Stage,
+    Attempt, BootInstant, Claim, ClaimOps, Deadline, Holder, Released, Renewal, Result, Stage,
     Wake, Watched,
 };
 use zookeeper_client::Stat;
@@ -112,10 +111,12 @@ impl ZkContender {
     }
 }
 
-#[async_trait]
-impl Contender for ZkContender {
-    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+impl ClaimOps for ZkContender {
+    fn claim(&self) -> &Claim {
+        &self.claim
+    }
+
+    async fn attempt(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
         let sessions = Arc::clone(&self.store.sessions);
         let attempt = sessions.limit(deadline, self.attempt_with_retries(stage)).await?;
         if let Attempt::Granted { lease, .. } = &attempt {
@@ -124,24 +125,21 @@ impl Contender for ZkContender {
         Ok(attempt)
     }
 
-    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+    async fn renew(&mut self, deadline: Deadline) -> Result<Renewal> {
         let sessions = Arc::clone(&self.store.sessions);
-        let renewal = sessions.limit(deadline, self.renew_in_batch(timeout)).await?;
+        let renewal = sessions.limit(deadline, self.renew_in_batch(deadline)).await?;
         if let Renewal::Extended(lease) = &renewal {
             self.lease_start = Some(lease.sent);
         }
         Ok(renewal)
     }
 
-    async fn release(&mut self, timeout: Duration) -> Result<Released> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+    async fn release(&mut self, deadline: Deadline) -> Result<Released> {
         let sessions = Arc::clone(&self.store.sessions);
         sessions.limit(deadline, self.release_with_retries()).await
     }
 
-    async fn watch(&mut self, timeout: Duration) -> Result<Watched> {
-        let deadline = Deadline::for_claim(&self.claim, timeout);
+    async fn watch(&mut self, deadline: Deadline) -> Result<Watched> {
         let sessions = Arc::clone(&self.store.sessions);
         sessions.limit(deadline, async { Ok(self.watch_head().await?) }).await
     }

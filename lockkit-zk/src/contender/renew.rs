@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkit_core::{BootInstant, Renewal, Result};
+use lockkit_core::{BootInstant, Deadline, Renewal, Result};
 
 use super::{Node, ZkContender};
 use crate::client::pipelined;
@@ -23,7 +23,7 @@ const TOLERANCE_DIVISOR: u32 = 32;
 
 impl ZkContender {
     /// Renews together with the session's other claims where possible.
-    pub(super) async fn renew_in_batch(&mut self, timeout: Duration) -> Result<Renewal> {
+    pub(super) async fn renew_in_batch(&mut self, deadline: Deadline) -> Result<Renewal> {
         let Some(session) = self.session() else { return Ok(Renewal::Gone) };
         let Some(node) = &self.node else { return Ok(Renewal::Gone) };
         let has_long_label =
@@ -32,16 +32,15 @@ impl ZkContender {
             // Boxed to keep the futures of batched renewals small.
             return Box::pin(self.renew_individually()).await;
         }
+
         let check = NodeCheck {
             write: self.renewal_write(&session),
             path: self.paths.path(&node.name),
             czxid: node.czxid,
             owner: node.owner,
         };
-        session
-            .renewals
-            .renew(check, session.timeout(), timeout, |_| self.renew_individually())
-            .await
+        let ttl = session.timeout();
+        session.renewals.renew_by(check, ttl, deadline, || self.renew_individually()).await
     }
 
     async fn renew_individually(&mut self) -> Result<Renewal> {

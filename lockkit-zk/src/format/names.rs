@@ -76,6 +76,11 @@ impl Namespace {
         self.path_prefix.rsplit_once('/').map_or("", |(parent, _)| parent)
     }
 
+    /// The path of [`parent`](Self::parent) in a request, which is never empty.
+    pub(crate) fn parent_node(&self) -> &str {
+        if self.parent().is_empty() { "/" } else { self.parent() }
+    }
+
     /// Decodes the key from the name of a lock node.
     pub(crate) fn key(&self, child: &str) -> Option<String> {
         let name_prefix =

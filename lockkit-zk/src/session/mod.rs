@@ -24,6 +24,7 @@ use zookeeper_client::{Client, SessionState};
 use self::path_quota::{PathQuota, Reservation};
 use self::quorum::QuorumWrites;
 use self::renewal::BatchRenewer;
+use self::takeover::Takeover;
 use self::uncontended::UncontendedCache;
 use self::version::ServerVersion;
 use crate::client::{DriverTask, Opened};
@@ -48,11 +49,10 @@ pub(crate) struct Session {
     watch_quota: Arc<Semaphore>,
     /// The latest `digest` credentials that the session presented.
     digest: Mutex<Option<Credentials>>,
-    /// Whether `takeover` tries to resume the session if the driver's reconnect is rejected.
+    /// Whether a takeover tries to resume the session if the driver's reconnect is rejected.
     is_resumable: bool,
-    /// The result of a takeover: the same ZooKeeper session on a new driver client, or the state in
-    /// which it ended.
-    successor: SetOnce<Result<Arc<Session>, SessionState>>,
+    /// Set when a takeover has finished.
+    takeover: SetOnce<Takeover>,
 }
 
 type Claims = Arc<Mutex<HashSet<Token>>>;
@@ -129,13 +129,13 @@ impl Session {
             watch_quota,
             digest: Mutex::new(digest),
             is_resumable,
-            successor: SetOnce::new(),
+            takeover: SetOnce::new(),
         }
     }
 
     /// Replaces `session` with its latest successor, if it has been resumed.
     pub(crate) fn follow(session: &mut Arc<Self>) {
-        while let Some(Ok(successor)) = session.successor.get() {
+        while let Some(Takeover::Resumed(successor)) = session.takeover.get() {
             *session = Arc::clone(successor);
         }
     }
@@ -183,9 +183,9 @@ impl Session {
                 },
             }
         }
-        match self.successor.wait().await {
-            Ok(_) => Err(session_resumed()),
-            Err(state) => Err(session_ended(*state)),
+        match self.takeover.wait().await {
+            Takeover::Resumed(_) => Err(session_resumed()),
+            Takeover::Failed(state) => Err(session_ended(*state)),
         }
     }
 

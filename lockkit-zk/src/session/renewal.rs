@@ -5,9 +5,8 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
-use lockkit_core::support::RenewBatch;
-use lockkit_core::{BootInstant, Lease, Result, SharedLease};
+use lockkit_core::support::RenewalOps;
+use lockkit_core::{BootInstant, Deadline, Lease, Result, SharedLease};
 use zookeeper_client::{Client, Error as ZkError, MultiReadResult};
 
 use super::quorum::SharedWrite;
@@ -54,19 +53,18 @@ impl BatchRenewer {
     }
 }
 
-#[async_trait]
-impl RenewBatch for BatchRenewer {
+impl RenewalOps for BatchRenewer {
     type Item = NodeCheck;
 
     /// Never fails. The individual renewal classifies errors, and retries at once after a lost
     /// connection.
-    async fn renew_batch(
+    async fn renew_all(
         &self,
         checks: &[NodeCheck],
         _: Duration,
-        timeout: Duration,
+        deadline: Deadline,
     ) -> Result<Vec<Option<Lease>>> {
-        Ok(match tokio::time::timeout(timeout, self.check(checks)).await {
+        Ok(match deadline.limit(self.check(checks)).await {
             Ok(Ok(leases)) => leases,
             _ => vec![None; checks.len()],
         })

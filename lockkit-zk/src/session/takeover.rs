@@ -27,6 +27,31 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The minimum time for which a response is still awaited after another session has opened.
 const MIN_GRACE: Duration = Duration::from_millis(20);
 
+/// Why a session needs a new driver client.
+enum Cause {
+    /// `responsive_host` has committed a write while a request of the session had no response.
+    DeadConnection { responsive_host: String },
+    /// A server has rejected the SASL login of a reconnect, which ends the driver client.
+    RejectedLogin,
+}
+
+/// The result of a takeover.
+#[derive(Debug)]
+pub(super) enum Takeover {
+    /// The same ZooKeeper session continues on a new driver client.
+    Resumed(Arc<Session>),
+    /// The session has ended in this state, and its claims are lost.
+    Failed(SessionState),
+}
+
+/// What the last check has shown about a connection.
+enum Latency {
+    /// There has been no check, or the connection was lost during it.
+    Unknown,
+    /// Before `valid_until`, a response that takes twice as long as `elapsed` is normal.
+    Measured { elapsed: Duration, valid_until: Instant },
+}
+
 /// Runs until the session ends, without keeping it open. `overdue` signals that a request of the
 /// client is taking long.
 pub(super) async fn supervise(
@@ -39,30 +64,30 @@ pub(super) async fn supervise(
         let states = current.zk.state_watcher();
         let is_resumable = current.is_resumable;
         drop(current);
-        let host = tokio::select! {
+
+        let cause = tokio::select! {
             state = login::follow_reconnects(&session, states, &connector, ttl) => {
                 if state != SessionState::AuthFailed || !is_resumable {
                     return;
                 }
-                None
+                Cause::RejectedLogin
             }
-            host = found_dead(&session, &connector, &mut overdue) => Some(host),
+            cause = found_dead(&session, &connector, &mut overdue) => cause,
         };
-        let Some(successor) = resume(&session, &connector, host).await else { return };
+        let Some(successor) = resume(&session, &connector, cause).await else { return };
         session = Arc::downgrade(&successor);
     }
 }
 
-/// Resolves to a responsive host once the session's connection has proved dead.
+/// Resolves once the session's connection has proved dead.
 async fn found_dead(
     session: &Weak<Session>,
     connector: &Connector,
     overdue: &mut watch::Receiver<()>,
-) -> String {
+) -> Cause {
     // Only the driver handle is cloned: the pool detects idle sessions by their reference count.
     let client = || session.upgrade().map(|session| session.zk.clone());
-    // Until this time, a response that takes twice as long as the last one is normal.
-    let mut slow: Option<(Instant, Duration)> = None;
+    let mut latency = Latency::Unknown;
     while let Some(mut states) = client().map(|zk| zk.state_watcher()) {
         if states.state() == SessionState::SyncConnected {
             tokio::select! {
@@ -70,34 +95,42 @@ async fn found_dead(
                 _ = states.changed() => {}
             }
         }
+
         let Some(zk) = client().filter(|zk| !zk.state().is_terminated()) else { break };
         let ttl = zk.session_timeout();
-        let started = Instant::now();
-        let latency = slow.filter(|(until, _)| started < *until).map(|(_, latency)| latency);
-        let delay = connector.deadline(ttl).short_delay() / 2 + latency.unwrap_or_default() * 2;
+        let mut delay = connector.deadline(ttl).short_delay() / 2;
+        if let Latency::Measured { elapsed, valid_until } = latency
+            && Instant::now() < valid_until
+        {
+            delay += elapsed * 2;
+        }
+
         tokio::select! {
             biased;
-            has_responded = responds(&zk) => {
-                slow = has_responded.then(|| (started + ttl / 2, started.elapsed()));
+            measured = measure_latency(&zk) => latency = measured,
+            responsive_host = find_responsive_host(connector, ttl, delay) => {
+                return Cause::DeadConnection { responsive_host };
             }
-            host = find_other_way(connector, ttl, delay) => return host,
         }
         overdue.mark_unchanged();
     }
     std::future::pending().await
 }
 
-/// Sends a request on the session, and returns `false` if its connection is lost first.
-async fn responds(zk: &Client) -> bool {
-    let has_responded = matches!(zk.check_stat("/").await, Ok(_) | Err(ZkError::NoAuth));
-    if !has_responded {
-        sleep(MIN_GRACE).await;
+/// Sends a request on the session, and waits for the response or the loss of the connection.
+async fn measure_latency(zk: &Client) -> Latency {
+    let started = Instant::now();
+    let valid_until = started + zk.session_timeout() / 2;
+    if let Ok(_) | Err(ZkError::NoAuth) = zk.check_stat("/").await {
+        return Latency::Measured { elapsed: started.elapsed(), valid_until };
     }
-    has_responded
+
+    sleep(MIN_GRACE).await;
+    Latency::Unknown
 }
 
 /// After `delay`, looks for a host that commits a write on a new session until there is one.
-async fn find_other_way(connector: &Connector, ttl: Duration, delay: Duration) -> String {
+async fn find_responsive_host(connector: &Connector, ttl: Duration, delay: Duration) -> String {
     sleep(delay).await;
     let deadline = connector.deadline(ttl);
     loop {
@@ -118,54 +151,59 @@ async fn find_other_way(connector: &Connector, ttl: Duration, delay: Duration) -
     }
 }
 
-/// Gives a session a successor, or else marks its claims as lost. `host` is the responsive host if
-/// the connection is dead, and `None` if the login was rejected.
+/// Gives a session a successor, or else marks its claims as lost. Only this function sets
+/// `Session::takeover`.
 async fn resume(
     session: &Weak<Session>,
     connector: &Connector,
-    host: Option<String>,
+    cause: Cause,
 ) -> Option<Arc<Session>> {
     let current = session.upgrade()?;
     let ttl = current.timeout();
-    let end_state = if host.is_some() { SessionState::Expired } else { SessionState::AuthFailed };
-    if host.is_some() {
-        current.driver.stop();
-    }
-    drop(current);
-    // No lease is valid for longer.
-    let opened = timeout(ttl * 2 / 3, reopen(session, connector, host)).await.ok().flatten();
-    let session = session.upgrade()?;
-    let successor = opened.map(|opened| Arc::new(session.continue_on(opened)));
-    match &successor {
-        Some(successor) => {
-            successor.spawn(successor.report_termination());
-            successor.spawn(orphans::sweep_periodically(successor, true));
+    let state_on_failure = match cause {
+        Cause::DeadConnection { .. } => {
+            current.driver.stop();
+            SessionState::Expired
         }
-        None => session.lease.end(termination_reason(end_state)),
-    }
-    // This is the only place that sets it.
-    let _ = session.successor.set(successor.clone().ok_or(end_state));
-    successor
+        Cause::RejectedLogin => SessionState::AuthFailed,
+    };
+    drop(current);
+
+    // No lease is valid for longer.
+    let reopened = timeout(ttl * 2 / 3, reopen(session, connector, &cause)).await.unwrap_or(None);
+    let session = session.upgrade()?;
+    let Some(opened) = reopened else {
+        session.lease.end(termination_reason(state_on_failure));
+        let _ = session.takeover.set(Takeover::Failed(state_on_failure));
+        return None;
+    };
+
+    let successor = Arc::new(session.continue_on(opened));
+    successor.spawn(successor.report_termination());
+    successor.spawn(orphans::sweep_periodically(&successor, true));
+    let _ = session.takeover.set(Takeover::Resumed(Arc::clone(&successor)));
+    Some(successor)
 }
 
 /// Resumes the session on one host at a time, because concurrent attempts would take it from each
 /// other. A rejected login is retried for as long as the session has claims, because a new password
 /// may reach the servers and the client at different times.
-async fn reopen(
-    session: &Weak<Session>,
-    connector: &Connector,
-    mut host: Option<String>,
-) -> Option<Opened> {
-    let is_login_rejected = host.is_none();
-    let is_wanted =
-        |session: &Arc<Session>| !is_login_rejected || !session.claims.lock().is_empty();
+async fn reopen(session: &Weak<Session>, connector: &Connector, cause: &Cause) -> Option<Opened> {
+    let mut next_host = match cause {
+        Cause::DeadConnection { responsive_host } => Some(responsive_host.clone()),
+        Cause::RejectedLogin => None,
+    };
     let mut backoff = Backoff::exponential(FIRST_RETRY_DELAY, MAX_RETRY_DELAY);
     loop {
-        let current = session.upgrade().filter(is_wanted)?;
+        let current = session.upgrade()?;
+        if matches!(cause, Cause::RejectedLogin) && current.claims.lock().is_empty() {
+            return None;
+        }
         let ttl = current.timeout();
         let existing = current.zk.session().clone();
         drop(current);
-        let servers = host.take().unwrap_or_else(|| connector.servers.clone());
+
+        let servers = next_host.take().unwrap_or_else(|| connector.servers.clone());
         let delay = connector.deadline(ttl).op_timeout();
         tokio::select! {
             biased;
@@ -174,7 +212,7 @@ async fn reopen(
                 Err(error) if error.code == Some(Code::SessionEnded) => return None,
                 Err(_) => sleep(backoff.next_delay()).await,
             },
-            other = find_other_way(connector, ttl, delay) => host = Some(other),
+            host = find_responsive_host(connector, ttl, delay) => next_host = Some(host),
         }
     }
 }

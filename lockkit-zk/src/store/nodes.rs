@@ -56,12 +56,9 @@ pub(crate) async fn foreign_recipe(
         return Ok(recipe);
     }
     let path = format!("{lock}/{}", foreign::LEASES);
-    match session.zk.list_children(&path).await {
-        // A latch among these nodes belongs to the nested path.
-        Ok(leases) => Ok(Recipe::find(&leases).filter(|recipe| *recipe == Recipe::Semaphore)),
-        Err(ZkError::NoNode) => Ok(None),
-        Err(error) => Err(classify(&path, error)),
-    }
+    let leases = empty_if_missing(&path, session.zk.list_children(&path).await)?;
+    // A latch among these nodes belongs to the nested path.
+    Ok(Recipe::find(&leases).filter(|recipe| *recipe == Recipe::Semaphore))
 }
 
 /// Deletes all nodes of a claim, and returns whether there were any.
@@ -108,10 +105,17 @@ pub(crate) async fn list_after<T>(
 ) -> RequestResult<(T, Vec<String>)> {
     let (response, listed) = pipelined(request, session.zk.list_children(lock)).await;
     let response = response.map_err(|error| classify(lock, error))?;
+    Ok((response, empty_if_missing(lock, listed)?))
+}
+
+/// Converts the response to a listing of `path`.
+pub(crate) fn empty_if_missing(
+    path: &str,
+    listed: Result<Vec<String>, ZkError>,
+) -> RequestResult<Vec<String>> {
     match listed {
-        Ok(children) => Ok((response, children)),
-        Err(ZkError::NoNode) => Ok((response, Vec::new())),
-        Err(error) => Err(classify(lock, error)),
+        Err(ZkError::NoNode) => Ok(Vec::new()),
+        listed => listed.map_err(|error| classify(path, error)),
     }
 }
 

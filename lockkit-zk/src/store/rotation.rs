@@ -36,8 +36,7 @@ impl Store {
     }
 
     async fn extend_all(&self, zk: &Client) -> Result<(), ZkError> {
-        let parent = self.namespace.parent();
-        let children = match zk.list_children(if parent.is_empty() { "/" } else { parent }).await {
+        let children = match zk.list_children(self.namespace.parent_node()).await {
             Err(ZkError::NoNode) => return Ok(()),
             children => children?,
         };
