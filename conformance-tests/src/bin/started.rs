@@ -105,6 +105,10 @@ impl Subject for WithServer {
         Vec::from_iter(has_fault("leak").unwrap_or(true).then(|| "a leaked claim".to_owned()))
     }
 
+    fn has_watermarks(&self) -> bool {
+        true
+    }
+
     fn processes(&self) -> std::result::Result<(), &'static str> {
         Err("the store lives in one process")
     }

@@ -49,7 +49,7 @@ fn time_of(minute: u64) -> SystemTime {
 
 async fn status(client: &Client, key: &str) -> JobStatus {
     let mut jobs = client.jobs(key).await.expect("jobs() failed");
-    assert_eq!(jobs.len(), 1, "the prefix `{key}` selects one job: {jobs:?}");
+    assert_eq_unless_starved!(jobs.len(), 1, "the prefix `{key}` selects one job: {jobs:?}");
     jobs.remove(0)
 }
 
@@ -80,28 +80,46 @@ async fn list_shows_how_each_job_has_ended(t: Test) {
     let before = SystemTime::now() - Duration::from_millis(1);
     expect_error(client.once_per(t.request(&key), PERIOD, fail).await, "a failing job");
     let failed = status(&observer, &key).await;
-    assert_eq!((failed.state, failed.period), (JobState::Failed, Some(PERIOD)), "{failed:?}");
+    assert_eq_unless_starved!(
+        (failed.state, failed.period),
+        (JobState::Failed, Some(PERIOD)),
+        "{failed:?}"
+    );
     assert!(failed.started_at > Some(before) && failed.duration.is_some(), "{failed:?}");
-    assert_eq!((failed.last_success, failed.next_due), (None, failed.started_at));
+    assert_eq_unless_starved!((failed.last_success, failed.next_due), (None, failed.started_at));
 
     abandon(&t, &client, &key).await;
     let plain = client.acquire(t.request(&key)).await.expect("the run kept its key");
     if client.core().capabilities().inspection {
-        assert_eq!(status(&observer, &key).await.state, JobState::Crashed, "with another holder");
+        assert_eq_unless_starved!(
+            status(&observer, &key).await.state,
+            JobState::Crashed,
+            "with another holder"
+        );
     }
     plain.release().await.expect("release() failed");
-    assert_eq!(status(&observer, &key).await.state, JobState::Crashed);
+    assert_eq_unless_starved!(status(&observer, &key).await.state, JobState::Crashed);
 
     let list = |_guard| async { Ok::<_, Error>(status(&observer, &key).await) };
     let ran = client.once_per(t.request(&key).label("web-2"), PERIOD, list).await;
     let Ok(JobOutcome::Ran(running)) = ran else { panic!("the job did not run: {ran:?}") };
     let label = client.core().capabilities().inspection.then_some("web-2");
-    assert_eq!((running.state, running.label.as_deref()), (JobState::Running, label));
+    assert_eq_unless_starved!(
+        (running.state, running.label.as_deref()),
+        (JobState::Running, label)
+    );
     let done = status(&observer, &key).await;
-    assert_eq!((done.state, done.started_at), (JobState::Succeeded, running.started_at));
+    assert_eq_unless_starved!(
+        (done.state, done.started_at),
+        (JobState::Succeeded, running.started_at)
+    );
     assert!(done.last_success >= failed.started_at, "{done:?}");
     let next = failed.next_due.map(|due| due + PERIOD);
-    assert_eq!(running.next_due, failed.next_due, "a retry hides that the job is due");
+    assert_eq_unless_starved!(
+        running.next_due,
+        failed.next_due,
+        "a retry hides that the job is due"
+    );
     assert_eq!(done.next_due, next);
 
     // The schedule of the latest call counts.
@@ -110,12 +128,37 @@ async fn list_shows_how_each_job_has_ended(t: Test) {
     for ago in [120, 60, 120] {
         let schedule = daily(minute - ago);
         let call = client.on_schedule(t.request(&key), &schedule, |guard, _| fail(guard)).await;
-        assert_eq!(call.expect("on_schedule() failed").outcome, ScheduleOutcome::FirstSeen);
+        assert_eq_unless_starved!(
+            call.expect("on_schedule() failed").outcome,
+            ScheduleOutcome::FirstSeen
+        );
         let new = status(&observer, &key).await;
-        assert_eq!((new.state, new.next_due), (JobState::New, Some(time_of(minute - ago) + DAY)));
-        assert!(new.schedule.is_some_and(|text| text.ends_with(" * * * UTC")));
+        assert_eq_unless_starved!(
+            (new.state, new.next_due),
+            (JobState::New, Some(time_of(minute - ago) + DAY))
+        );
+        assert_unless_starved!(new.schedule.is_some_and(|text| text.ends_with(" * * * UTC")));
     }
-    assert_eq!(observer.jobs("").await.expect("jobs() failed").len(), 2);
+
+    // The job without a schedule is listed between two that have different ones.
+    let schedule = daily(minute - 180);
+    let request = t.request(&t.key("first"));
+    let call = client.on_schedule(request, &schedule, |guard, _| fail(guard)).await;
+    assert_eq_unless_starved!(
+        call.expect("on_schedule() failed").outcome,
+        ScheduleOutcome::FirstSeen
+    );
+    let jobs = observer.jobs("").await.expect("jobs() failed");
+    assert_eq!(jobs.len(), 3);
+    let summary = |job: JobStatus| (job.key, job.state, job.schedule, job.period, job.next_due);
+    for listed in jobs {
+        let alone = status(&observer, listed.key.as_str()).await;
+        assert_eq_unless_starved!(
+            summary(listed),
+            summary(alone),
+            "a job's status depends on its position"
+        );
+    }
 }
 
 async fn another_holder_is_not_a_run(t: Test) {
@@ -127,7 +170,10 @@ async fn another_holder_is_not_a_run(t: Test) {
         let request = if is_shared { t.request(key).shared() } else { t.request(key) };
         let plain = other.acquire(request).await.expect("acquire() failed");
         let call = client.once_per(job_request(&t, key), PERIOD, succeed).await;
-        assert!(call.as_ref().is_err_and(Error::is_busy), "`{key}` is merely busy: {call:?}");
+        assert_unless_starved!(
+            call.as_ref().is_err_and(Error::is_busy),
+            "`{key}` is merely busy: {call:?}"
+        );
         plain.release().await.expect("release() failed");
     };
     let after_failure = async {
@@ -150,10 +196,16 @@ async fn another_holder_is_not_a_run(t: Test) {
     let on_schedule = async {
         let key = t.key("schedule");
         let call = || client.on_schedule(job_request(&t, &key), &schedule, |guard, _| fail(guard));
-        assert!(matches!(call().await, Err(Error::Permission(_))), "expected the job's error");
+        assert_unless_starved!(
+            matches!(call().await, Err(Error::Permission(_))),
+            "expected the job's error"
+        );
         let plain = other.acquire(t.request(&key)).await.expect("acquire() failed");
         let call = call().await;
-        assert!(call.as_ref().is_err_and(Error::is_busy), "`{key}` is merely busy: {call:?}");
+        assert_unless_starved!(
+            call.as_ref().is_err_and(Error::is_busy),
+            "`{key}` is merely busy: {call:?}"
+        );
         plain.release().await.expect("release() failed");
     };
     tokio::join!(after_failure, after_crash, shared, on_schedule);
@@ -161,7 +213,7 @@ async fn another_holder_is_not_a_run(t: Test) {
     let key = t.key("earlier release");
     let run = other.acquire(t.request(&key)).await.expect("acquire() failed");
     let call = client.once_per(job_request(&t, &key), PERIOD, succeed).await;
-    assert_eq!(call.expect("once_per() failed"), JobOutcome::RunningElsewhere);
+    assert_eq_unless_starved!(call.expect("once_per() failed"), JobOutcome::RunningElsewhere);
     run.release().await.expect("release() failed");
 }
 

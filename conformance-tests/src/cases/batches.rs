@@ -8,13 +8,14 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use lockkit_core::{DistributedLock, Error, Guard, LockExt, Request};
+use lockkit_core::{Contender, DistributedLock, Error, Guard, LockExt, Renewal, Request, Stage};
 use tokio::time::timeout;
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{
     assert_busy, assert_safe, must_acquire, release, strictly_within, within,
 };
+use crate::fixture::contender::{REQUEST_TIMEOUT, contend, expect_grant, send_release};
 use crate::fixture::context::{Client, Test, WAIT_LIMIT, close};
 use crate::fixture::simulated::now;
 use crate::fixture::timing::stretched;
@@ -160,7 +161,20 @@ async fn lost_responses_cost_no_member_its_key(t: Test) {
         assert!(is_true, "a release that lost its response reported a loss: {result:?}");
     }
     assert_all_freed(&t, &keys, "a release with a lost response frees its key").await;
-    assert!(close(&client).await, "the reconnected client did not close");
+    assert_unless_starved!(close(&client).await, "the reconnected client did not close");
+}
+
+/// Renews `claims` in one batch, and returns the age of each lease when it arrives.
+async fn renew_all(claims: &mut [Box<dyn Contender>]) -> Vec<Duration> {
+    let renew = async |claim: &mut Box<dyn Contender>| match claim
+        .renew(stretched(REQUEST_TIMEOUT))
+        .await
+        .expect("renewal failed")
+    {
+        Renewal::Extended(lease) => now().since(lease.sent),
+        Renewal::Gone => panic!("a held claim was not renewed"),
+    };
+    join_all(claims.iter_mut().map(renew)).await
 }
 
 async fn slow_store_costs_no_member_its_key(t: Test) {
@@ -168,6 +182,13 @@ async fn slow_store_costs_no_member_its_key(t: Test) {
     let round_trip = stretched(Duration::from_millis(300));
     let (client, network) = t.proxied_client().await;
     warm_up(&t, &client, &keys).await;
+    let mut held = ["a", "b", "c"].map(|label| contend(&client, request(&t, &t.key(label))));
+    for claim in &mut held {
+        expect_grant(claim, Stage::Try).await;
+    }
+    // The first renewal may have to open a connection.
+    renew_all(&mut held).await;
+
     let batched = client.core().batched_requests();
     network.each(|proxy| proxy.delay(Toward::Client, round_trip));
     let acquire = async |(index, key): (usize, &String)| {
@@ -184,7 +205,14 @@ async fn slow_store_costs_no_member_its_key(t: Test) {
     };
     let guards = join_all(keys.iter().enumerate().map(acquire)).await;
     assert!(client.core().batched_requests() > batched, "no batch was confirmed");
+    for age in renew_all(&mut held).await {
+        assert_safe!(age >= round_trip / 2, "a renewed lease counts from the response: {age:?}");
+    }
+
     network.each(|proxy| proxy.delay(Toward::Client, Duration::ZERO));
+    for mut claim in held {
+        send_release(&mut claim).await;
+    }
     for guard in guards.into_iter().flatten() {
         let result = guard.release().await;
         assert!(!matches!(result, Err(Error::Lost(_))), "a slow store cost the lock: {result:?}");

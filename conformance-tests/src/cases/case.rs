@@ -177,8 +177,9 @@ impl Case {
         modes.into_iter().map(case).collect()
     }
 
-    /// Returns a copy of this case in which every acquire and release takes the batch path. There is
-    /// none if the case needs no store, has no exclusive claim, or forms batches by its own load.
+    /// Returns a copy of this case in which every acquire, renewal and release takes the batch path.
+    /// There is none if the case needs no store, has no exclusive claim, or forms batches by its own
+    /// load.
     pub(crate) fn batched(&self) -> Option<Self> {
         let is_exclusive =
             !self.needs.iter().any(|need| matches!(need, Need::Shared | Need::Permits));
@@ -303,7 +304,8 @@ pub(crate) fn conflicting_mode(mode: Mode) -> Mode {
 /// Four tags set the [`Scope`], which selects the backends that run the case by default. A case with
 /// none of them runs on the backends in `Plan::store_cases` and `Plan::all_cases`.
 ///
-/// - `safety`: tests exclusion, ownership, expiry or fencing token order. Runs on every backend.
+/// - `safety`: tests exclusion, ownership, expiry or fencing token order. Runs on every backend. A
+///   failed assertion is never repeated, unless it is marked as `assertions.rs` describes.
 /// - `progress`: tests that a slow store costs no lock. Runs on every backend.
 /// - `long`: is slow or costly, and checks no safety property. Runs only on `Plan::all_cases`.
 /// - `engine`: tests backend-independent code in `lockkit-core`. Runs only on `Plan::all_cases`. It

@@ -67,7 +67,7 @@ async fn attempt_is_idempotent(t: Test, mode: Mode) {
     }
     expect_busy(&mut contend(&b, t.request_with_mode(&key, conflicting_mode(mode))), Stage::Try)
         .await;
-    assert_eq!(
+    assert_eq_unless_starved!(
         send_release(&mut contender).await,
         Released::Freed,
         "one release must free the claim"
@@ -122,7 +122,7 @@ async fn lease_counts_from_before_the_request(t: Test, mode: Mode) {
         panic!("a held claim was not renewed");
     };
     assert!(before <= lease.sent && lease.sent <= now(), "sent {:?}", lease.sent);
-    assert_eq!(send_release(&mut contender).await, Released::Freed);
+    assert_eq_unless_starved!(send_release(&mut contender).await, Released::Freed);
 }
 
 /// The store starts the TTL when it grants the claim. A lease counted from when the client reads
@@ -209,7 +209,7 @@ async fn renewal_extends_and_verifies_the_claim(t: Test, mode: Mode) {
         // Renew often, so that a slow request does not let the claim expire.
         tokio::time::sleep(t.short_ttl() / 6).await;
         let response = contender.renew(REQUEST_TIMEOUT).await.expect("renewal failed");
-        assert!(
+        assert_unless_starved!(
             matches!(response, Renewal::Extended(_)),
             "a held claim was not renewed: {response:?}"
         );
@@ -220,7 +220,7 @@ async fn renewal_extends_and_verifies_the_claim(t: Test, mode: Mode) {
         )
         .await;
     }
-    assert_eq!(send_release(&mut contender).await, Released::Freed);
+    assert_eq_unless_starved!(send_release(&mut contender).await, Released::Freed);
     assert_gone(&mut contender, "the claim was released").await;
 }
 
@@ -230,7 +230,7 @@ async fn renewal_never_creates(t: Test, mode: Mode) {
     assert_gone(&mut unsent, "the claim was never acquired").await;
     let mut contender = contend(&a, t.request_with_mode(&key, mode));
     expect_grant(&mut contender, Stage::First).await;
-    assert_eq!(send_release(&mut contender).await, Released::Freed);
+    assert_eq_unless_starved!(send_release(&mut contender).await, Released::Freed);
     assert_gone(&mut contender, "the claim was released").await;
     assert_gone(&mut unsent, "the claim was never acquired").await;
     assert_free(&*b, t.request_with_mode(&key, conflicting_mode(mode)), "the key has no holder")
@@ -242,7 +242,16 @@ async fn renewal_of_an_expired_claim_is_gone(t: Test, mode: Mode) {
     let mut contender = contend(&a, t.short_request_with_mode(&key, mode));
     expect_grant(&mut contender, Stage::First).await;
     t.wait_for_expiry().await;
-    assert_gone(&mut contender, "the claim has expired").await;
+    let response = contender.renew(REQUEST_TIMEOUT).await.expect("renewal failed");
+    let is_gone = matches!(response, Renewal::Gone);
+    let failure =
+        format!("the renewal should return `Gone` because the claim has expired: {response:?}");
+    if t.granularity().is_zero() {
+        assert!(is_gone, "{failure}");
+    } else {
+        // This store ends claims periodically, which a starved server does late.
+        assert_unless_starved!(is_gone, "{failure}");
+    }
     assert_free(
         &*b,
         t.short_request_with_mode(&key, conflicting_mode(mode)),
@@ -299,7 +308,7 @@ async fn stale_renewal_does_not_affect_the_successor(t: Test, mode: Mode) {
     assert_safe!(!next.is_held(), "two holders");
     let after = now().since(start);
     let limit = t.short_ttl() + t.granularity() + stretched(SLACK + Duration::from_secs(1));
-    assert!(
+    assert_unless_starved!(
         unstalled(after) <= limit,
         "a stale renewal extended the successor's claim to {after:?}"
     );
@@ -319,7 +328,7 @@ async fn release_is_correct_in_every_state(t: Test, mode: Mode) {
     send_release(&mut contender).await;
     expect_busy(&mut contender, Stage::Wait).await;
     send_release(&mut contender).await;
-    assert!(holder.is_held());
+    assert_unless_starved!(holder.is_held());
     assert_busy(
         &*a,
         t.request_with_mode(&key, conflicting_mode(mode)),
@@ -329,7 +338,11 @@ async fn release_is_correct_in_every_state(t: Test, mode: Mode) {
     release(&holder).await;
     assert_free(&*b, t.request_with_mode(&key, conflicting_mode(mode)), "no waiter is left").await;
     expect_grant(&mut contender, Stage::First).await;
-    assert_eq!(send_release(&mut contender).await, Released::Freed, "the claim was held");
+    assert_eq_unless_starved!(
+        send_release(&mut contender).await,
+        Released::Freed,
+        "the claim was held"
+    );
     assert_eq!(
         send_release(&mut contender).await,
         Released::NotFound,
@@ -358,7 +371,11 @@ async fn stale_release_does_not_affect_the_successor(t: Test, mode: Mode) {
     )
     .await;
     tokio::time::sleep(t.short_ttl()).await;
-    assert!(next.is_held(), "a stale release freed the successor's claim: {:?}", next.loss());
+    assert_unless_starved!(
+        next.is_held(),
+        "a stale release freed the successor's claim: {:?}",
+        next.loss()
+    );
     release(&next).await;
 }
 
@@ -398,7 +415,7 @@ async fn incompatible_mode_is_a_configuration_error(t: Test) {
     for stage in [Stage::Try, Stage::First, Stage::Wait] {
         let response = other.attempt(stage, REQUEST_TIMEOUT).await;
         let refused = matches!(response, Err(Error::Configuration(_)));
-        assert!(
+        assert_unless_starved!(
             refused,
             "expected a configuration error for a permit on an exclusive key: {response:?}"
         );

@@ -83,13 +83,16 @@ async fn key_stays_held_during_the_hand_off(t: Test, mode: Mode) {
         // The result is irrelevant: the release must only leave the resumed claim alone.
         let _ = guard.release().await;
         guard = resumed;
-        assert!(close(&pair[0]).await, "the detaching client did not close");
+        assert_unless_starved!(close(&pair[0]).await, "the detaching client did not close");
         must_extend(&guard, "only the detaching client has closed").await;
     }
     if t.capabilities().inspection {
         let holder = rival.inspect(guard.key()).await.expect("inspect failed");
         let holder = holder.expect("no holder was reported");
-        assert_eq!((holder.fence, holder.mode, holder.holders), (guard.fence(), mode, 1));
+        assert_eq_unless_starved!(
+            (holder.fence, holder.mode, holder.holders),
+            (guard.fence(), mode, 1)
+        );
     }
     let released = now();
     release(&guard).await;
@@ -203,13 +206,17 @@ async fn old_token_does_not_affect_the_resumed_claim(t: Test, mode: Mode) {
     let from = stored_tokens(&*old, token);
 
     let mut new = contend(&b, request());
-    assert_eq!(send_resume(&mut new, &from).await, Some(fence));
-    assert_eq!(send_resume(&mut new, &from).await, Some(fence), "a resume must be idempotent");
+    assert_eq_unless_starved!(send_resume(&mut new, &from).await, Some(fence));
+    assert_eq_unless_starved!(
+        send_resume(&mut new, &from).await,
+        Some(fence),
+        "a resume must be idempotent"
+    );
     old.renew(REQUEST_TIMEOUT).await.expect("renew failed");
     old.linger(Duration::from_millis(1), REQUEST_TIMEOUT).await.expect("linger failed");
     send_release(&mut old).await;
     drop(old);
-    assert!(close(&a).await, "the detaching client did not close");
+    assert_unless_starved!(close(&a).await, "the detaching client did not close");
 
     let conflicting = || t.request_with_mode(&key, conflicting_mode(mode));
     let waiting_claim = claim(&b, conflicting());
@@ -222,12 +229,15 @@ async fn old_token_does_not_affect_the_resumed_claim(t: Test, mode: Mode) {
         (Vec::new(), request(), "no token"),
     ] {
         let mut late = contend(&b, request);
-        assert_eq!(send_resume(&mut late, &from).await, None, "resumed from {what}");
+        assert_eq_unless_starved!(send_resume(&mut late, &from).await, None, "resumed from {what}");
         send_release(&mut late).await;
     }
     send_release(&mut waiter).await;
     let renewal = new.renew(REQUEST_TIMEOUT).await.expect("renew failed");
-    assert!(matches!(renewal, Renewal::Extended(_)), "another token ended the resumed claim");
+    assert_unless_starved!(
+        matches!(renewal, Renewal::Extended(_)),
+        "another token ended the resumed claim"
+    );
     send_release(&mut new).await;
     assert_no_leftovers(&t, &b, &key, mode, "releasing a resumed claim frees the key").await;
 }
@@ -245,12 +255,15 @@ async fn concurrent_resumes_never_both_hold(t: Test) {
         for resume in resumes {
             match resume.await.expect("task panicked") {
                 Ok(guard) => holders.push(guard),
-                Err(error) => assert!(matches!(error, Error::Lost(_)), "{error:?}"),
+                Err(error) => assert_unless_starved!(matches!(error, Error::Lost(_)), "{error:?}"),
             }
         }
         assert_safe!(holders.len() <= 1, "one ticket has several holders: {holders:?}");
         // Concurrent resumes can split the instances of Redlock, so that none has a majority.
-        assert!(!holders.is_empty() || t.capabilities().name == "redlock", "every resume failed");
+        assert_unless_starved!(
+            !holders.is_empty() || t.capabilities().name == "redlock",
+            "every resume failed"
+        );
         for holder in &holders {
             must_extend(holder, "the other resumes failed").await;
             release(holder).await;

@@ -134,7 +134,11 @@ async fn one_of_ten_gets_a_free_key(t: Test) {
             winners <= 1,
             "round {round}: {winners} winners among ten concurrent attempts"
         );
-        assert_eq!(winners, 1, "round {round}: no winners among ten concurrent attempts");
+        assert_eq_unless_starved!(
+            winners,
+            1,
+            "round {round}: no winners among ten concurrent attempts"
+        );
     }
 }
 
@@ -149,7 +153,11 @@ async fn one_of_ten_gets_an_expired_key(t: Test) {
             winners <= 1,
             "round {round}: {winners} winners among ten concurrent attempts"
         );
-        assert_eq!(winners, 1, "round {round}: no winners among ten concurrent attempts");
+        assert_eq_unless_starved!(
+            winners,
+            1,
+            "round {round}: no winners among ten concurrent attempts"
+        );
         drop(expired);
     }
 }

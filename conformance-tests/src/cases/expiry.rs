@@ -107,8 +107,12 @@ async fn killed_holder_leaves_nothing_in_the_store(t: Test, mode: Mode) {
     child.kill().await;
     t.wait_for_expiry().await;
     let (took, leftovers) = timed(t.subject().leftovers_after_sweep(&parse_url(t.url()))).await;
-    assert!(leftovers.is_empty(), "a killed holder left data behind:\n{}", leftovers.join("\n"));
-    assert!(
+    assert_unless_starved!(
+        leftovers.is_empty(),
+        "a killed holder left data behind:\n{}",
+        leftovers.join("\n")
+    );
+    assert_unless_starved!(
         unstalled(took) < stretched(CLEANUP_LIMIT),
         "the data of a killed holder outlived its TTL by {took:?}"
     );

@@ -37,7 +37,7 @@ async fn outlives_the_original_ttl_and_still_expires(t: Test) {
         tokio::time::sleep(ttl / 4).await;
         let deadline = guard.deadline();
         must_extend(&guard, "the claim has not expired").await;
-        assert!(guard.deadline() > deadline, "the deadline did not move: {guard:?}");
+        assert_unless_starved!(guard.deadline() > deadline, "the deadline did not move: {guard:?}");
         assert!(guard.remaining() <= ttl, "extensions add up to {:?}", guard.remaining());
     }
     let renewals = a.count(Op::Renew);
@@ -46,7 +46,7 @@ async fn outlives_the_original_ttl_and_still_expires(t: Test) {
     let next = within(limit, "an extended claim expires", must_acquire(&*b, t.request(&key))).await;
     assert_safe!(!guard.is_held(), "two holders");
     let lost = expect_lost(guard.extend().await, "an extension after expiry");
-    assert!(matches!(lost.reason, LossReason::Expired { .. }), "{lost:?}");
+    assert_unless_starved!(matches!(lost.reason, LossReason::Expired { .. }), "{lost:?}");
     assert_eq!(a.count(Op::Renew), renewals, "an extension started automatic renewal");
     release(&next).await;
 }

@@ -102,7 +102,7 @@ async fn increases_across_reconnects(t: Test) {
     for _ in 0..4 {
         let client = t.client().await;
         tokens.cycle(&client, t.request(&key), "a reconnect").await;
-        assert!(close(&client).await, "the client did not close");
+        assert_unless_starved!(close(&client).await, "the client did not close");
         drop(client);
         t.tracked(|tracked| tracked.clients.truncate(1));
     }
@@ -124,7 +124,11 @@ async fn increases_across_failed_attempts(t: Test) {
                 .await
                 .expect("request failed")
                 .expect("no holder was reported");
-            assert_eq!(holder.fence, guard.fence(), "a failed attempt changed the fencing token");
+            assert_eq_unless_starved!(
+                holder.fence,
+                guard.fence(),
+                "a failed attempt changed the fencing token"
+            );
         }
         release(&guard).await;
     }

@@ -34,7 +34,10 @@ async fn force(client: &Client, guard: &Guard, which: Which) -> bool {
 
 async fn assert_loss_reported(t: &Test, guard: &Guard) {
     let lost = within(t.short_ttl() / 3 + SLACK, "the loss is reported", guard.lost()).await;
-    assert!(matches!(lost.reason, LossReason::Gone), "the reason is not `Gone`: {lost:?}");
+    assert_unless_starved!(
+        matches!(lost.reason, LossReason::Gone),
+        "the reason is not `Gone`: {lost:?}"
+    );
     assert!(!guard.is_held(), "still held after the loss was reported");
 }
 
@@ -126,7 +129,7 @@ async fn stale_release_does_not_affect_the_successor(t: Test, mode: Mode) {
     )
     .await;
     tokio::time::sleep(t.short_ttl()).await;
-    assert!(next.is_held(), "a stale holder freed its successor's claim");
+    assert_unless_starved!(next.is_held(), "a stale holder freed its successor's claim");
     release(&next).await;
 }
 

@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 use super::runtimes::on_a_thread;
 use super::watermarks;
 use crate::cases::case::case_group;
-use crate::fixture::check::{assert_free, expect_error, expect_lost, has_waited};
+use crate::fixture::check::{assert_free, assert_safe, expect_error, expect_lost, has_waited};
 use crate::fixture::child::{Child, ChildRequest, Instruction};
 use crate::fixture::context::{Client, OP_TIMEOUT, SLACK, Test, WAIT_LIMIT};
 use crate::fixture::eventually::eventually;
@@ -94,7 +94,7 @@ async fn advance(client: &Client, key: &str, minutes: u64) {
     for name in record_names(key) {
         records.push((watermarks::read(client, &name).await, name));
     }
-    assert!(forget(client, key).await, "the job has no records");
+    assert_unless_starved!(forget(client, key).await, "the job has no records");
     for (time, name) in records.into_iter().filter(|(time, _)| *time > 0) {
         watermarks::raise(client, &name, time - minutes * 60_000).await;
     }
@@ -111,7 +111,18 @@ async fn due_jobs(t: &Test, client: &Client) -> [String; 2] {
 
 #[track_caller]
 fn assert_done(outcome: &JobOutcome<()>, why: &str) {
-    assert!(matches!(outcome, JobOutcome::AlreadyDone { .. }), "{why}, but got {outcome:?}");
+    assert_safe!(*outcome != JobOutcome::Ran(()), "{why}, but the job ran again");
+    let is_done = matches!(outcome, JobOutcome::AlreadyDone { .. });
+    assert_unless_starved!(is_done, "{why}, but got {outcome:?}");
+}
+
+/// Returns whether one of the calls of a period ran the job, and asserts that no other did. Call it
+/// before unwrapping the results, so that a timeout cannot hide a second run.
+#[track_caller]
+fn ran_once(outcomes: &[Result<JobOutcome<()>>]) -> bool {
+    let runs = outcomes.iter().filter(|outcome| matches!(outcome, Ok(JobOutcome::Ran(())))).count();
+    assert_safe!(runs <= 1, "the job ran {runs} times in one period: {outcomes:?}");
+    runs == 1
 }
 
 async fn one_instance_runs_it_in_each_period(t: Test) {
@@ -119,13 +130,17 @@ async fn one_instance_runs_it_in_each_period(t: Test) {
     for period in 0..3 {
         // Some instances wait for the run, and the others do not.
         let requests = [job_request(&t, &key), t.request(&key)].into_iter().cycle();
-        let instances = clients.iter().zip(requests).map(|(c, request)| spawn_run(c, request));
+        let instances = clients.iter().zip(requests).map(|(client, request)| {
+            let client = Client::clone(client);
+            tokio::spawn(async move { try_run(&client, request, PERIOD).await })
+        });
         let mut outcomes = Vec::new();
         for instance in instances.collect::<Vec<_>>() {
             outcomes.push(instance.await.expect("task panicked"));
         }
-        let ran = outcomes.iter().filter(|outcome| **outcome == JobOutcome::Ran(())).count();
-        assert_eq!(ran, 1, "exactly one instance must run in period {period}: {outcomes:?}");
+        let ran = ran_once(&outcomes);
+        assert_unless_starved!(outcomes.iter().all(Result::is_ok), "a call failed: {outcomes:?}");
+        assert!(ran, "exactly one instance must run in period {period}: {outcomes:?}");
         assert_done(&run(&clients[0], job_request(&t, &key)).await, "the job has succeeded");
         advance(&clients[0], &key, 100).await;
     }
@@ -138,10 +153,10 @@ async fn simultaneous_callers_do_not_all_skip_it(t: Test) {
     for key in due_jobs(&t, &clients[0]).await.into_iter().chain(more) {
         let call = |index: usize| try_run(&clients[index], job_request(&t, &key), PERIOD);
         let outcomes: [_; 3] = tokio::join!(call(0), call(1), call(2)).into();
-        let ran =
-            outcomes.iter().filter(|outcome| matches!(outcome, Ok(JobOutcome::Ran(())))).count();
+        let ran = ran_once(&outcomes);
+        assert!(ran || outcomes.iter().any(Result::is_err), "all skipped the job: {outcomes:?}");
         let failed = outcomes.iter().any(|outcome| matches!(outcome, Err(Error::Unavailable(_))));
-        assert!(ran == 1 || (ran == 0 && failed), "one must run the job or fail: {outcomes:?}");
+        assert_unless_starved!(ran || failed, "one must run the job or fail: {outcomes:?}");
     }
 }
 
@@ -305,7 +320,10 @@ async fn each_occurrence_of_a_schedule_succeeds_once(t: Test) {
     let (schedule, due) = (daily(minute), UNIX_EPOCH + Duration::from_secs(minute * 60));
     let job = |_guard, at| async move { Ok::<_, Error>(at) };
     let old = a.on_schedule(t.request(&key), &daily(minute - 60), job).await;
-    assert_eq!(old.expect("on_schedule() failed").outcome, ScheduleOutcome::FirstSeen);
+    assert_eq_unless_starved!(
+        old.expect("on_schedule() failed").outcome,
+        ScheduleOutcome::FirstSeen
+    );
 
     let (lock, request, copy) = (Lock::new(Client::clone(&b)), t.request(&key), schedule.clone());
     on_a_thread(move || {
@@ -313,7 +331,10 @@ async fn each_occurrence_of_a_schedule_succeeds_once(t: Test) {
             assert_eq!(at, due);
             Err::<(), _>(Error::permission("deliberate failure"))
         });
-        assert!(matches!(failed, Err(Error::Permission(_))), "expected its error: {failed:?}");
+        assert_unless_starved!(
+            matches!(failed, Err(Error::Permission(_))),
+            "expected its error: {failed:?}"
+        );
     })
     .await;
 
@@ -322,12 +343,17 @@ async fn each_occurrence_of_a_schedule_succeeds_once(t: Test) {
         b.on_schedule(t.request(&key), &schedule, job)
     );
     let outcomes = [first, second].map(|call| call.expect("on_schedule() failed").outcome);
+    let runs = outcomes.iter().filter(|outcome| matches!(outcome, ScheduleOutcome::Ran(_)));
+    assert_eq!(runs.count(), 1, "exactly one instance must run: {outcomes:?}");
     for expected in [ScheduleOutcome::Ran(due), ScheduleOutcome::AlreadyDone] {
-        assert!(outcomes.contains(&expected), "exactly one instance must run: {outcomes:?}");
+        assert_unless_starved!(outcomes.contains(&expected), "no {expected:?}: {outcomes:?}");
     }
     assert_eq!(last_success(&a, &key).await, Some(due));
-    assert!(forget(&a, &key).await, "the job has no records");
-    assert!(watermarks::list(&a, "job").await.is_empty(), "forget_job() left a record");
+    assert_unless_starved!(forget(&a, &key).await, "the job has no records");
+    assert_unless_starved!(
+        watermarks::list(&a, "job").await.is_empty(),
+        "forget_job() left a record"
+    );
 }
 
 async fn records_do_not_accumulate(t: Test) {

@@ -50,13 +50,16 @@ async fn reported_before_a_rival_acquires(t: Test) {
         assert_safe!(!guard.is_held(), "round {round}: two holders");
         // The scheduler may delay a woken task, but only briefly.
         let late = unstalled(woken.await.unwrap().since(acquired));
-        assert!(late < SLACK / 2, "round {round}: lost() woke its task {late:?} after the rival");
+        assert_unless_starved!(
+            late < SLACK / 2,
+            "round {round}: lost() woke its task {late:?} after the rival"
+        );
         least_late = least_late.min(late);
         release(&rival).await;
     }
     // The deadline is only a few milliseconds before the expiry, so the scheduler can reverse the
     // order in one round. A late notification reverses it in all of them.
-    assert!(least_late.is_zero(), "a task that awaits lost() runs before the rival");
+    assert_unless_starved!(least_late.is_zero(), "a task that awaits lost() runs before the rival");
 }
 
 async fn final_and_detected_locally(t: Test) {

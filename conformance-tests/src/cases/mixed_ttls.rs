@@ -74,10 +74,12 @@ impl Pair {
             Operation::Linger => {
                 short.linger(t.short_ttl(), REQUEST_TIMEOUT).await.expect("request failed");
             }
-            Operation::Release => assert_eq!(send_release(&mut short).await, Released::Freed),
+            Operation::Release => {
+                assert_eq_unless_starved!(send_release(&mut short).await, Released::Freed);
+            }
             Operation::ForceRelease => {
                 let key = Key::new(&key).expect("invalid key");
-                assert!(
+                assert_unless_starved!(
                     client.force_release(&key, Which::Token(token)).await.expect("request failed")
                 );
             }
@@ -93,7 +95,7 @@ fn shorter_ttl(t: &Test) -> Duration {
 
 async fn assert_extended(contender: &mut Box<dyn Contender>, why: &str) {
     let renewal = contender.renew(REQUEST_TIMEOUT).await.expect("renewal failed");
-    assert!(matches!(renewal, Renewal::Extended(_)), "{why}: {renewal:?}");
+    assert_unless_starved!(matches!(renewal, Renewal::Extended(_)), "{why}: {renewal:?}");
 }
 
 /// Runs every operation in both orders, waits for the short TTL, and checks the long-lived claims.
@@ -120,7 +122,7 @@ async fn long_claims_survive(t: &Test, share: fn(Request) -> Request, rival: Mod
         };
         assert_busy(&*other, t.request_with_mode(&key, rival), &why).await;
         assert_extended(&mut long, &why).await;
-        assert_eq!(send_release(&mut long).await, Released::Freed, "{why}");
+        assert_eq_unless_starved!(send_release(&mut long).await, Released::Freed, "{why}");
         if let Some(permit) = last_permit {
             release(&permit).await;
         }

@@ -3,6 +3,10 @@
 //! A claim is one acquisition of a key, from the request to the release. In case names and
 //! messages, a rival is a competing client that requests the same key.
 
+// This comes first, because its macros apply only to the modules after it.
+#[macro_use]
+mod assertions;
+
 mod abandoned;
 mod attempts;
 mod baseline;

@@ -33,7 +33,7 @@ async fn partitioned_holder_detects_loss_before_a_rival_acquires(t: Test) {
     );
     network.heal();
     tokio::time::sleep(t.short_ttl()).await;
-    assert!(
+    assert_unless_starved!(
         next.is_held(),
         "the reconnected client ended its successor's claim: {:?}",
         next.loss()
@@ -41,7 +41,7 @@ async fn partitioned_holder_detects_loss_before_a_rival_acquires(t: Test) {
     release(&next).await;
     // Close while the proxies still exist. Without them, some clients keep trying to end their
     // session for a while.
-    assert!(close(&client).await, "the reconnected client did not close");
+    assert_unless_starved!(close(&client).await, "the reconnected client did not close");
 }
 
 async fn partitioned_client_respects_its_timeout(t: Test) {

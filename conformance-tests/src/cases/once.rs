@@ -43,20 +43,28 @@ fn job_request(key: &str) -> Request {
 
 async fn one_instance_runs_it(t: Test) {
     let (key, half_period) = (t.key("a"), half_period(&t));
-    let instances =
-        t.warm_clients(5, t.normal_ttl()).await.into_iter().zip(0..).map(|(client, index)| {
-            let request = job_request(&key);
-            tokio::spawn(async move {
-                tokio::time::sleep(Duration::from_millis(10) * index).await;
-                client.once(request, half_period * 2, |_guard| async {}).await
-            })
-        });
-    let mut ran = 0;
+    let clients = t.warm_clients(5, t.normal_ttl()).await;
+    let start = now();
+    let instances = clients.into_iter().zip(0..).map(|(client, index)| {
+        let request = job_request(&key);
+        tokio::spawn(async move {
+            tokio::time::sleep(Duration::from_millis(10) * index).await;
+            client.once(request, half_period * 2, |_guard| async { now().since(start) }).await
+        })
+    });
+    let mut outcomes = Vec::new();
     for instance in instances.collect::<Vec<_>>() {
-        let outcome = instance.await.expect("task panicked").expect("once() failed");
-        ran += usize::from(outcome.is_some());
+        outcomes.push(instance.await.expect("task panicked"));
     }
-    assert_eq!(ran, 1, "exactly one of five instances must run the job");
+
+    // An instance that is delayed until the first claim has ended may run the job again. Stores round
+    // expiries to milliseconds.
+    let held_for = half_period.min(t.lease_validity(t.normal_ttl())) - Duration::from_millis(2);
+    let early = outcomes.iter().filter(|outcome| matches!(outcome, Ok(Some(at)) if *at < held_for));
+    assert!(early.count() <= 1, "the job ran twice within {held_for:?}: {outcomes:?}");
+
+    let ran = outcomes.into_iter().filter_map(|outcome| outcome.expect("once() failed")).count();
+    assert_eq_unless_starved!(ran, 1, "exactly one of five instances must run the job");
 }
 
 async fn clocks_may_differ_by_less_than_half_a_period(t: Test) {

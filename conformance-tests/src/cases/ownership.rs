@@ -70,7 +70,7 @@ async fn stale_drop_does_not_affect_the_successor(t: Test) {
     drop(stale);
     tokio::time::sleep(t.short_ttl() / 2).await;
     assert_excludes([&next], &*b, t.short_request(&key), "only an expired guard was dropped").await;
-    assert!(next.is_held());
+    assert_unless_starved!(next.is_held());
     release(&next).await;
 }
 
@@ -117,7 +117,7 @@ async fn old_guard_cannot_free_the_next_claim(t: Test) {
     drop(old);
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert_busy(&*b, t.request(&key), "only an old guard was released again").await;
-    assert!(new.is_held());
+    assert_unless_starved!(new.is_held());
     release(&new).await;
 }
 

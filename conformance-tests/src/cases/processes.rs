@@ -119,7 +119,11 @@ async fn client_clock_skew_has_no_effect(t: Test) {
     if let Err(failure) = child.try_wait_for("early", "failed", WAIT_LIMIT).await {
         panic!("{failure}; the holder's loss(): {:?}", guard.loss());
     }
-    assert!(guard.is_held(), "taken over by a process whose clock is ahead: {:?}", guard.loss());
+    assert_unless_starved!(
+        guard.is_held(),
+        "taken over by a process whose clock is ahead: {:?}",
+        guard.loss()
+    );
     release(&guard).await;
     let before = child.acquire("a", t.child_request(&key)).await;
     child.kill().await;

@@ -228,7 +228,7 @@ async fn try_is_safe_when_overtaken_at_any_request(t: Test) {
         race.finish().await;
     }
     // Close while the proxies still exist, so that the client can end its session.
-    assert!(close(&client).await, "the delayed client did not close");
+    assert_unless_starved!(close(&client).await, "the delayed client did not close");
 }
 
 /// Forwards `requests` requests of `call` one by one, and waits until the proxy holds the next.

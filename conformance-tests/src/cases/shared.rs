@@ -206,7 +206,7 @@ async fn writers_and_readers_never_overlap(t: Test) {
     for task in tasks {
         task.await.expect("a reader or writer panicked");
     }
-    assert!(peak_readers.load(Ordering::SeqCst) > 1, "readers never overlapped");
+    assert_unless_starved!(peak_readers.load(Ordering::SeqCst) > 1, "readers never overlapped");
 }
 
 async fn expired_reader_unblocks_the_writer(t: Test) {

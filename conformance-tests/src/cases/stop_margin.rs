@@ -52,7 +52,7 @@ async fn passes_after_an_expiry(t: Test) {
     let (request, margin) = request_with_margin(&t, &t.key("a"));
     let guard = must_acquire(&*holder, request.renew(false)).await;
     let reason = assert_margin(&t, &guard, &rival, margin).await;
-    assert!(matches!(reason, LossReason::Expired { .. }), "{reason:?}");
+    assert_unless_starved!(matches!(reason, LossReason::Expired { .. }), "{reason:?}");
 }
 
 /// A renewal that times out at the earlier deadline must not give up the claim's session.
@@ -64,7 +64,7 @@ async fn passes_after_a_partition(t: Test) {
     network.partition();
     assert_margin(&t, &guard, &rival, margin).await;
     network.heal();
-    assert!(close(&holder).await, "the client did not close");
+    assert_unless_starved!(close(&holder).await, "the client did not close");
 }
 
 async fn passes_after_max_hold(t: Test) {
@@ -73,7 +73,7 @@ async fn passes_after_max_hold(t: Test) {
     let request = t.request(&t.key("a")).stop_margin(margin).max_hold(margin / 2);
     let guard = must_acquire(&*holder, request).await;
     let reason = assert_margin(&t, &guard, &rival, margin).await;
-    assert!(matches!(reason, LossReason::MaxHold), "{reason:?}");
+    assert_unless_starved!(matches!(reason, LossReason::MaxHold), "{reason:?}");
 }
 
 async fn passes_for_all_keys_after_one_is_lost(t: Test) {

@@ -279,7 +279,7 @@ fn run_trial(backend: &BackendRun, case: &Case, show_output: bool) -> Result<(),
 fn run_case(subject: &'static dyn Subject, case: &Case) -> ExitCode {
     stall::watch();
     let result = catch_unwind(AssertUnwindSafe(|| run_with_leak_check(subject, case)));
-    Verdict::of_this_process(result.is_err()).exit_code()
+    Verdict::of_this_process(case, result.is_err()).exit_code()
 }
 
 fn run_with_leak_check(subject: &'static dyn Subject, case: &Case) {

@@ -3,7 +3,8 @@
 use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
-use crate::fixture::check::has_safety_failure;
+use crate::cases::case::Case;
+use crate::fixture::check::{has_failed_assertion, has_safety_failure};
 use crate::fixture::leases::Lapse;
 use crate::fixture::simulated::is_simulated;
 use crate::fixture::{leases, timing};
@@ -28,7 +29,7 @@ pub(crate) enum Verdict {
 
 impl Verdict {
     /// Judges the case that has just ended in this process, and prints the reason as the last line.
-    pub(crate) fn of_this_process(panicked: bool) -> Self {
+    pub(crate) fn of_this_process(case: &Case, panicked: bool) -> Self {
         let history = leases::history();
         // A lost claim does not fail a case by itself, but a stall does not excuse it.
         let violation =
@@ -36,7 +37,7 @@ impl Verdict {
         let late = timing::take_failures().join("; ");
         let (verdict, reason) = if let Some(violation) = violation {
             (Self::Failed, format!("safety violation: {violation}"))
-        } else if has_safety_failure() {
+        } else if has_safety_failure() || (case.is_safety() && has_failed_assertion()) {
             (Self::Failed, "safety violation: see the assertion above".to_owned())
         } else if panicked {
             // Stalls have no effect on simulated time.

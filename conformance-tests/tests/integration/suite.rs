@@ -189,6 +189,22 @@ fn a_starved_case_is_repeated_with_longer_ttls() {
 }
 
 #[test]
+fn a_safety_case_is_repeated_after_an_assertion_that_depends_on_speed() {
+    let case = "contender::renewal_extends_and_verifies_the_claim/exclusive";
+    let report = format!("repeated memory::{case}: starved machine");
+    check_repeats(case, &with("pause-once"), 0, 2, &report);
+}
+
+/// Neither case acquires a lock, so the lease log finds no violation.
+#[test]
+fn a_plain_assertion_is_a_safety_violation_only_in_a_safety_case() {
+    let safety = "migration::a_watermark_only_increases";
+    check_repeats(safety, &with("split-once"), 101, 1, "! safety violation: see the assertion");
+    let other = "watermarks::are_listed_by_prefix_and_removed";
+    check_repeats(other, &with("split-once"), 101, 1, "! not explained by a stall");
+}
+
+#[test]
 fn a_second_holder_is_final() {
     check_repeats(TRY, &with("split-once"), 101, 1, "! safety violation: two clients");
 }

@@ -1,9 +1,14 @@
 //! The admission policy as claims see it. Its own simulation covers the size of the window.
 
+use std::sync::{Arc, mpsc};
+
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
-use lockkit_core::testing::{Fault, Op};
-use lockkit_core::{DistributedLock, EventKind, Guard, LockExt, Request, Stage};
+use lockkit_core::testing::{Fault, Faulty, Op, TestLock};
+use lockkit_core::{
+    Admin, AdminOps, Claim, Contender, Core, Deadline, DistributedLock, Error, EventKind, Guard,
+    JobOutcome, Key, LockExt, Priority, Request, Result, Stage,
+};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -15,7 +20,7 @@ const FIRST: Op = Op::Attempt(Stage::First);
 const MANY: usize = 400;
 
 /// Starts acquires of `MANY` keys, whose attempts get no response.
-async fn saturate(fixture: &Fixture) -> JoinSet<lockkit_core::Result<Guard>> {
+async fn saturate(fixture: &Fixture) -> JoinSet<Result<Guard>> {
     fixture.faulty.every(FIRST, Fault::Hold);
     let mut callers = JoinSet::new();
     for n in 0..MANY {
@@ -58,6 +63,74 @@ async fn renewals_and_releases_do_not_wait_for_acquires() {
     guard.extend().await.unwrap();
     guard.release().await.unwrap();
     assert_eq!(fixture.elapsed(), before);
+}
+
+/// A client whose watermark requests pass the admission policy, as those of a remote store do.
+#[derive(Debug)]
+struct JobClient {
+    claims: Arc<Faulty>,
+    records: Arc<Records>,
+}
+
+impl DistributedLock for JobClient {
+    fn core(&self) -> &Core {
+        self.claims.core()
+    }
+
+    fn contend(&self, claim: Claim) -> Box<dyn Contender> {
+        self.claims.contend(claim)
+    }
+
+    fn admin(&self) -> Option<Arc<dyn Admin>> {
+        Some(Arc::clone(&self.records).into_admin(self.core()))
+    }
+}
+
+#[derive(Debug)]
+struct Records(TestLock);
+
+impl AdminOps for Records {
+    async fn ping(&self, _: Deadline) -> Result<()> {
+        Ok(())
+    }
+
+    async fn watermark(&self, name: &Key, _: Deadline) -> Result<u64> {
+        self.0.watermark(name).await
+    }
+
+    async fn raise_watermark(&self, name: &Key, value: u64, deadline: Deadline) -> Result<()> {
+        if deadline.priority() != Priority::Release {
+            return Err(Error::configuration("the backend would queue the write with acquires"));
+        }
+        self.0.raise_watermark(name, value).await
+    }
+}
+
+/// Stops the paused clock until the result is dropped, or for `LIMIT` of real time. It would otherwise
+/// advance during a watermark request, which runs on the background runtime.
+fn stop_clock() -> mpsc::Sender<()> {
+    let (sender, dropped) = mpsc::channel();
+    tokio::task::spawn_blocking(move || dropped.recv_timeout(LIMIT));
+    sender
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_record_of_a_job_does_not_wait_for_acquires() {
+    let fixture = fixture();
+    let records = Arc::new(Records(fixture.other.another_client()));
+    let client = JobClient { claims: Arc::clone(&fixture.faulty), records };
+    let stopped = stop_clock();
+    let job = |_guard| async {
+        drop(stopped);
+        let callers = saturate(&fixture).await;
+        Ok::<_, Error>((fixture.elapsed(), callers, stop_clock()))
+    };
+
+    let outcome = client.once_per("job", MS(3_600_000), job).await;
+    let Ok(JobOutcome::Ran((ended, ..))) = outcome else {
+        panic!("the job's record has no priority: {outcome:?}");
+    };
+    assert_eq!(fixture.elapsed(), ended, "the job's record has no priority");
 }
 
 #[tokio::test(start_paused = true)]

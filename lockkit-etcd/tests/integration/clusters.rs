@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use conformance_tests::servers::{Cut, Etcd, Framing, Proxy};
+use conformance_tests::servers::{Cut, Etcd, Framing, Proxy, Toward};
 use lockkit_core::{DistributedLock, Error, LockExt, Renewal, Require};
 use lockkit_etcd::EtcdLock;
 
@@ -94,6 +94,11 @@ async fn a_host_that_leaves_the_cluster_is_passed_over() {
         holder.release(LIMIT).await.unwrap();
         acquire_until(&lock, "a warning", |_| has_warning(&lock, SEPARATE)).await;
 
+        // A check sees the hosts in the order of their responses. Put the stray one last, then first.
+        let delayed = if renews_first { &hosts[..1] } else { &hosts[1..] };
+        for host in delayed {
+            host.delay(Toward::Client, Duration::from_millis(50));
+        }
         let strict = client(&addresses(&hosts), PARAMS);
         Require::nothing().failover_safe().enforce(strict.core()).unwrap();
         acquire_until(&strict, "a refusal", |e| matches!(e, Some(Error::Unsupported(_)))).await;

@@ -28,7 +28,7 @@ const NAMES: [&str; 16] = [
     "..",
 ];
 
-async fn listed(lock: &RedisLock, prefix: &str) -> Vec<String> {
+pub(crate) async fn listed(lock: &RedisLock, prefix: &str) -> Vec<String> {
     let (mut names, mut from) = (Vec::new(), None);
     loop {
         let page = lock.list(prefix, from.as_ref()).await.unwrap();

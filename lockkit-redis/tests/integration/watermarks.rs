@@ -6,6 +6,7 @@ use lockkit_core::{DistributedLock, Error, EventKind, Key};
 use crate::helpers::multi_server::wait_for_event;
 use crate::helpers::run_daily_job;
 use crate::helpers::single_server::*;
+use crate::raw_names::listed;
 
 fn name() -> Key {
     Key::new("cut{over}").unwrap()
@@ -87,6 +88,17 @@ async fn a_listing_covers_every_page_of_the_scan() {
     let lock = client(&server, "names=raw");
     lock.raise_watermark(&name(), 1).await.unwrap();
     assert_eq!(lock.list_watermarks("job:").await.unwrap().len(), 2500);
+    // Each prefix matches one key, on a random one of about five pages. The other pages are empty.
+    for number in 2480..2500 {
+        let prefix = format!("job:{number}");
+        let watermarks = lock.list_watermarks(&prefix).await.unwrap();
+        assert_eq!(watermarks, [Key::new(&prefix).unwrap()], "an empty page ended the listing");
+        assert_eq!(
+            listed(&lock, &prefix).await,
+            [prefix.as_str()],
+            "an empty page ended the listing"
+        );
+    }
     assert_eq!(lock.list_watermarks("cut{").await.unwrap(), [name()]);
 }
 

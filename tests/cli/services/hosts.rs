@@ -188,4 +188,16 @@ fn a_log_that_is_never_synced_admits_two_holders() {
             assert!(is_synced || report["verdict"]["rating"] == "efficiency_only", "{report:#}");
         }
     }
+
+    let cluster = EtcdCluster::builder().member_arg(0, "--unsafe-no-fsync").start().unwrap();
+    // The check of a follower is inconclusive if that member lags.
+    cluster.move_leader(0).unwrap();
+    let mut hosts: Vec<_> = cluster.members().iter().map(|m| m.address().to_string()).collect();
+    for position in 0..hosts.len() {
+        let report = Cli::new(&format!("etcd://{}?op_timeout=5s", hosts.join(","))).doctor();
+        let failed = findings(&report, "no-fsync", "failed");
+        assert_eq!(failed.len(), 1, "the unsafe member is host {position}: {report:#}");
+        assert_eq!(report["verdict"]["rating"], "efficiency_only", "{report:#}");
+        hosts.rotate_right(1);
+    }
 }

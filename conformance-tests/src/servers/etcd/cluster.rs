@@ -27,12 +27,20 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 #[must_use]
 pub struct EtcdClusterBuilder {
     member: EtcdBuilder,
+    /// The arguments of single members, by index.
+    member_args: Vec<(usize, String)>,
 }
 
 impl EtcdClusterBuilder {
     /// Sets the configuration of each member. Users are supported, but TLS is not.
     pub fn member(mut self, member: EtcdBuilder) -> Self {
         self.member = member;
+        self
+    }
+
+    /// Adds a command-line argument for only the member with this `index`.
+    pub fn member_arg(mut self, index: usize, arg: impl Into<String>) -> Self {
+        self.member_args.push((index, arg.into()));
         self
     }
 
@@ -74,10 +82,16 @@ impl EtcdClusterBuilder {
             cluster: cluster.clone(),
             variables: variables(network.socks_address(member)),
         });
-        let members = all.into_iter().zip(memberships);
-        let members = in_parallel(members, |(port, membership)| {
+        let members = all.into_iter().zip(memberships).enumerate();
+        let members = in_parallel(members, |(index, (port, membership))| {
+            let mut builder = self.member.clone();
+            for (member, arg) in &self.member_args {
+                if *member == index {
+                    builder = builder.arg(arg);
+                }
+            }
             // No member becomes ready until a majority is running.
-            self.member.start_at(port, membership)
+            builder.start_at(port, membership)
         })?;
         Ok(EtcdCluster { members, network })
     }
