@@ -1,52 +1,26 @@
-//! Ping, inspection, listing and forced release across both stores.
+//! Inspection, listing and forced release across both stores.
 
-use std::pin::Pin;
-
-use lockkit_core::{Core, Cursor, DistributedLock, Error, Holder, Key, Page, Result, Which};
+use lockkit_core::{Cursor, Error, Holder, Key, Page, Result, Which};
 
 use super::pair::counterpart;
 use super::stores::Stores;
 use super::tokens::{Side, TokenSource};
 
-/// Hides a deep future from the `async_trait` method that awaits it, where the compiler would prove
-/// it `Send` without its cache.
-type Response<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
-
 impl Stores {
-    pub(super) fn ping<'a>(&'a self, core: &'a Core) -> Response<'a, ()> {
-        Box::pin(async move {
-            self.on_both(DistributedLock::ping).await?;
-
-            // Both stores have responded, so they are at worst slow. The record takes several reads,
-            // which may have to share one connection and would not fit into `op_timeout`.
-            match core.background_deadline().scope(self.optional_source()).await? {
-                Some(source) => self.check_offsets(source).await,
-                None => Ok(()),
-            }
-        })
-    }
-
     async fn optional_source(&self) -> Result<Option<TokenSource>> {
         if self.has_tokens() { self.read_source().await.map(Some) } else { Ok(None) }
     }
 
-    pub(super) fn inspect<'a>(&'a self, key: &'a Key) -> Response<'a, Option<Holder>> {
-        Box::pin(async move {
-            let holders = self.on_both(|client| client.inspect(key));
-            let (holders, source) = tokio::try_join!(holders, self.optional_source())?;
-            Ok(self.merge(&holders, source))
-        })
-    }
-
     /// Prefers the store that issues the fencing tokens, because every client holds the key there.
-    fn merge(&self, holders: &[Option<Holder>; 2], source: Option<TokenSource>) -> Option<Holder> {
+    pub(super) async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
+        let (holders, source) =
+            tokio::try_join!(self.on_both(|client| client.inspect(key)), self.optional_source())?;
         let side = source.map_or(Side::New, |source| source.store);
         let [mut preferred, other] = [side, side.other()].map(|side| side.of(holders.clone()));
         let fence = source.zip(preferred.as_ref().and_then(|holder| holder.fence));
         let fence = fence.and_then(|(source, fence)| {
             source.offset.apply(fence.checked_sub(self.configured_offset(side).get())?).ok()
         });
-
         if let (Some(holder), Some(other)) = (&mut preferred, &other) {
             // A migrating guard has the claim token of the old store.
             if side == Side::New && holder.token.map(counterpart) == other.token {
@@ -57,13 +31,11 @@ impl Stores {
             holder.waiting =
                 [holder.waiting, other.waiting].into_iter().flatten().reduce(usize::saturating_add);
         }
-
-        let mut holder = preferred.or(other)?;
-        holder.fence = fence;
-        if !self.capabilities.fair {
-            holder.waiting = None;
-        }
-        Some(holder)
+        Ok(preferred.or(other).map(|mut holder| {
+            holder.fence = fence;
+            holder.waiting = holder.waiting.filter(|_| self.capabilities.fair);
+            holder
+        }))
     }
 
     /// Lists the old store and then the new one, so most keys appear twice. A cursor is `o` or `n`
@@ -84,16 +56,13 @@ impl Stores {
         Ok(Page::new(page.keys, next.map(Cursor::new)))
     }
 
-    pub(super) fn force_release<'a>(&'a self, key: &'a Key, which: Which) -> Response<'a, bool> {
+    pub(super) async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
         if let Which::Fence(fence) = which {
-            return Box::pin(self.force_release_by_fence(key, fence));
+            return self.force_release_by_fence(key, fence).await;
         }
-
-        Box::pin(async move {
-            // In the other order, the next waiter could take both stores between the two requests.
-            let new = self.force_release_in(Side::New, key, which).await?;
-            Ok(self.force_release_in(Side::Old, key, which).await? || new)
-        })
+        // In the other order, the next waiter could take both stores between the two requests.
+        let new = self.force_release_in(Side::New, key, which).await?;
+        Ok(self.force_release_in(Side::Old, key, which).await? || new)
     }
 
     /// Only one store knows a holder by its fencing token. The other one needs its claim token, which

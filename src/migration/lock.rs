@@ -88,7 +88,15 @@ impl DistributedLock for Migration {
     }
 
     async fn ping(&self) -> Result<()> {
-        self.stores.ping(&self.core).await
+        self.stores.on_both(DistributedLock::ping).await?;
+        if self.stores.has_tokens() {
+            // Both stores have responded, so they are at worst slow. The record takes several reads,
+            // which may have to share one connection and would not fit into `op_timeout`.
+            let deadline = self.core.background_deadline();
+            let source = deadline.scope(self.stores.read_source()).await?;
+            self.stores.check_offsets(source).await?;
+        }
+        Ok(())
     }
 
     async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {

@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use tokio::sync::oneshot;
+
 use super::combined::Parent;
 use super::fence_order::{FenceFloor, IssuedFences};
 use super::findings::Findings;
@@ -19,10 +21,11 @@ use crate::backend::{
 use crate::driver::{Client, LiveClaim};
 use crate::events::{Events, Subscriber};
 use crate::machine::admission::Priority;
-use crate::machine::{Options, timing};
+use crate::machine::timing;
 use crate::runtime::{PendingWork, Scheduler, background};
 use crate::types::{
     BootInstant, Capabilities, Clock, Error, EventKind, Fencing, Key, Reading, Request, Result,
+    Ticket,
 };
 use crate::util::{Mutex, Opaque};
 
@@ -379,11 +382,17 @@ impl Core {
     where
         T: Send + 'static,
     {
-        let task = background::get_or_start()?.handle().spawn(future);
-        task.await.unwrap_or_else(|error| {
-            Err(Error::unavailable("the backend panicked; this is a bug in the backend")
-                .with_source(error))
-        })
+        let (sender, result) = oneshot::channel();
+        // Boxed first, because the block would otherwise reserve its size twice.
+        let future = Box::pin(future);
+        let task = background::get_or_start()?.spawn_boxed(Box::pin(async move {
+            // The caller may have been cancelled.
+            let _ = sender.send(future.await);
+        }));
+
+        let panicked = || Error::unavailable("the backend panicked; this is a bug in the backend");
+        task.await.map_err(|error| panicked().with_source(error))?;
+        result.await.map_err(|_| panicked())?
     }
 
     /// Like [`run`](Self::run), for a request that is safe to repeat. If it fails with
@@ -435,10 +444,7 @@ impl Core {
         request: Request,
         contend: impl FnOnce(Claim) -> Box<dyn Contender>,
     ) -> Acquire {
-        self.start_claim(self.resolve(request).map(|(claim, options)| {
-            let contender = contend(claim.clone());
-            (claim, options, contender)
-        }))
+        self.start_claim(request, None, contend)
     }
 
     /// Like [`acquire`](Self::acquire), but a waiter that may have to leave a FIFO store's queue gets a
@@ -455,29 +461,31 @@ impl Core {
         acquire.with_spare(|| self.acquire(request, contend))
     }
 
-    pub(super) fn resolve(&self, request: Request) -> Result<(Claim, Options)> {
-        let (claim, mut options) =
-            resolve::resolve(request, &self.0.settings, &self.0.capabilities)?;
-        options.connect_timeout = self.connect_timeout();
-        options.is_hedged = self.is_hedged();
-        Ok((claim, options))
-    }
-
+    /// With a `ticket`, the claim resumes the detached claim that it describes.
     pub(super) fn start_claim(
         &self,
-        claim: Result<(Claim, Options, Box<dyn Contender>)>,
+        request: Request,
+        ticket: Option<Ticket>,
+        contend: impl FnOnce(Claim) -> Box<dyn Contender>,
     ) -> Acquire {
-        let (claim, options, contender) = match claim {
-            Ok(claim) => claim,
+        let settings = self.settings();
+        let (claim, mut options) = match resolve::resolve(request, settings, self.capabilities()) {
+            Ok(resolved) => resolved,
             Err(invalid) => return Acquire::invalid(invalid),
         };
+        options.connect_timeout = self.connect_timeout();
+        options.is_hedged = self.is_hedged();
+        options.resumes = ticket.is_some();
+        let contender = contend(claim.clone());
+
         let mut floor = FenceFloor::new(self, &claim.key, claim.token);
         if options.resumes || options.stored_owner.is_some() {
             floor = floor.unchecked();
         }
-        let contender = self.0.settings.fence_offset.wrap(contender);
         let expectation = Expectation::of(self, &options);
-        let live = LiveClaim::new(Arc::clone(&self.0.client), claim, options, contender);
+
+        let client = Arc::clone(self.client());
+        let live = LiveClaim::new(client, claim, options, contender, settings.fence_offset, ticket);
         Acquire::new(live, floor, expectation)
     }
 

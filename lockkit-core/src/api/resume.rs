@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Acquire, Core};
-use crate::backend::{Claim, Contender, Resuming};
+use crate::backend::{Claim, Contender};
 use crate::types::{Error, NO_DETACH, Request, Result, Ticket};
 
 impl Core {
@@ -14,16 +14,15 @@ impl Core {
         ttl: Option<Duration>,
         contend: impl FnOnce(Claim) -> Box<dyn Contender>,
     ) -> Acquire {
-        self.start_claim(self.parse_ticket(ticket).and_then(|ticket| {
-            let request = Request::from(&ticket.key)
-                .mode(ticket.mode)
-                .ttl(ttl.unwrap_or(ticket.ttl))
-                .timeout(Duration::ZERO);
-            let (claim, mut options) = self.resolve(request)?;
-            options.resumes = true;
-            let contender = Resuming { inner: contend(claim.clone()), ticket };
-            Ok((claim, options, Box::new(contender) as Box<dyn Contender>))
-        }))
+        let ticket = match self.parse_ticket(ticket) {
+            Ok(ticket) => ticket,
+            Err(invalid) => return Acquire::invalid(invalid),
+        };
+        let request = Request::from(&ticket.key)
+            .mode(ticket.mode)
+            .ttl(ttl.unwrap_or(ticket.ttl))
+            .timeout(Duration::ZERO);
+        self.start_claim(request, Some(ticket), contend)
     }
 
     fn parse_ticket(&self, text: &str) -> Result<Ticket> {

@@ -1,12 +1,8 @@
 //! A constant that a client adds to the store's fencing tokens.
 
 use std::fmt;
-use std::time::Duration;
 
-use async_trait::async_trait;
-
-use super::{Attempt, Contender, Renewal, Resumption};
-use crate::types::{Error, Holder, Released, Result, Stage, Token, Which};
+use crate::types::{Error, Holder, Result, Which};
 
 /// A constant that a client adds to the store's fencing tokens. The URL parameter `fence_offset`
 /// sets it.
@@ -14,7 +10,7 @@ use crate::types::{Error, Holder, Released, Result, Stage, Token, Which};
 /// It keeps tokens increasing after a move to another store or a restore from a backup. All clients
 /// of a lock must use the same offset. Stored claims do not include it.
 ///
-/// The engine applies it to grants and around [`Admin`](crate::Admin). A backend that overrides
+/// The engine applies it to grants and around [`AdminOps`](crate::AdminOps). A backend that overrides
 /// [`inspect`](crate::DistributedLock::inspect) or
 /// [`force_release`](crate::DistributedLock::force_release) applies it there itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -75,67 +71,11 @@ impl FenceOffset {
             which => Some(which),
         }
     }
-
-    /// Applies the offset to the results of `contender`.
-    pub(crate) fn wrap(self, contender: Box<dyn Contender>) -> Box<dyn Contender> {
-        if self == Self::ZERO { contender } else { Box::new(WithOffset(contender, self)) }
-    }
 }
 
 impl fmt::Display for FenceOffset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
-    }
-}
-
-#[derive(Debug)]
-struct WithOffset(Box<dyn Contender>, FenceOffset);
-
-#[async_trait]
-impl Contender for WithOffset {
-    async fn attempt(&mut self, stage: Stage, timeout: Duration) -> Result<Attempt> {
-        let mut attempt = self.0.attempt(stage, timeout).await?;
-        match &mut attempt {
-            Attempt::Granted { fence, .. } => {
-                *fence = fence.map(|stored| self.1.apply(stored)).transpose()?;
-            }
-            Attempt::Busy { holder, .. } => {
-                *holder = holder.take().map(|holder| self.1.apply_to(holder));
-            }
-        }
-        Ok(attempt)
-    }
-
-    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
-        self.0.renew(timeout).await
-    }
-
-    async fn release(&mut self, timeout: Duration) -> Result<Released> {
-        self.0.release(timeout).await
-    }
-
-    fn expect_grant(&mut self) {
-        self.0.expect_grant();
-    }
-
-    fn late_effects(&self) -> Duration {
-        self.0.late_effects()
-    }
-
-    async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
-        self.0.linger(remaining, timeout).await
-    }
-
-    fn stored_tokens(&self) -> Vec<Token> {
-        self.0.stored_tokens()
-    }
-
-    async fn resume(&mut self, from: &[Token], timeout: Duration) -> Result<Resumption> {
-        let mut resumption = self.0.resume(from, timeout).await?;
-        if let Resumption::Resumed { fence: Some(fence), .. } = &mut resumption {
-            *fence = self.1.apply(*fence)?;
-        }
-        Ok(resumption)
     }
 }
 

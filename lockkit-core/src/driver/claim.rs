@@ -15,16 +15,19 @@ use super::hold::Detach;
 use super::queue::QueueEntry;
 use super::request::PendingRequest;
 use super::{ClaimHandle, Client};
-use crate::backend::{Claim, Contender, LossListener, Membership, SharedLease, Wake};
+use crate::backend::{Claim, Contender, FenceOffset, LossListener, Membership, SharedLease, Wake};
 use crate::machine::{Input, LeaseLength, Machine, Options, Status};
 use crate::runtime::{CallerSpan, PendingGuard, TimerSlot, background};
-use crate::types::{BootInstant, Error, EventKind, LossReason, Lost, Subject, Token, Wait};
+use crate::types::{BootInstant, Error, EventKind, LossReason, Lost, Subject, Ticket, Token, Wait};
 use crate::util::Mutex;
 
 /// A claim's state machine and the resources that it controls.
 pub(crate) struct LiveClaim {
     pub(crate) client: Arc<Client>,
     pub(crate) claim: Claim,
+    pub(super) fence_offset: FenceOffset,
+    /// The detached claim that this one takes over, instead of contending for the key.
+    pub(super) ticket: Option<Box<Ticket>>,
     /// See [`changed`](Self::changed).
     pub(super) changed: Notify,
     pub(super) state: Mutex<State>,
@@ -84,6 +87,8 @@ impl LiveClaim {
         claim: Claim,
         mut options: Options,
         contender: Box<dyn Contender>,
+        fence_offset: FenceOffset,
+        ticket: Option<Ticket>,
     ) -> Arc<Self> {
         options.late_effects = options.late_effects.min(contender.late_effects());
         let state = State {
@@ -109,6 +114,8 @@ impl LiveClaim {
         Arc::new(Self {
             client,
             claim,
+            fence_offset,
+            ticket: ticket.map(Box::new),
             changed: Notify::new(),
             state: Mutex::new(state),
             deadline: AtomicU64::new(0),

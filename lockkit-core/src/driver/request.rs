@@ -7,11 +7,11 @@ use std::time::Duration;
 use super::LiveClaim;
 use super::admission::Slot;
 use super::claim::State;
-use crate::backend::{Attempt, Contender, Lease, Renewal};
+use crate::backend::{Attempt, Contender, Lease, Renewal, Resumption};
 use crate::machine::admission::Decision;
 use crate::machine::{AttemptOutcome, Busy, Grant, Input, LeaseTimes, Operation, Status};
 use crate::runtime::InFlight;
-use crate::types::{BootInstant, Error, Released, Result, Stage, Token};
+use crate::types::{BootInstant, Error, LossReason, Lost, Released, Result, Stage, Ticket, Token};
 
 /// An operation whose result the machine is waiting for.
 pub(super) struct PendingRequest {
@@ -132,12 +132,24 @@ async fn call(
     timeout: Duration,
 ) -> Result<Response> {
     Ok(match operation {
-        Operation::Attempt(stage) => match contender.attempt(stage, timeout).await? {
-            granted @ Attempt::Granted { .. } => {
-                Response::Attempt(granted, contender.stored_tokens())
+        Operation::Attempt(stage) => {
+            let attempt = match &live.ticket {
+                Some(ticket) => {
+                    as_attempt(contender.resume(&ticket.tokens, timeout).await?, ticket)?
+                }
+                None => contender.attempt(stage, timeout).await?,
+            };
+            match attempt {
+                Attempt::Granted { fence, lease } => {
+                    let fence = fence.map(|stored| live.fence_offset.apply(stored)).transpose()?;
+                    Response::Attempt(Attempt::Granted { fence, lease }, contender.stored_tokens())
+                }
+                Attempt::Busy { wake, holder, free_in } => {
+                    let holder = holder.map(|holder| live.fence_offset.apply_to(holder));
+                    Response::Attempt(Attempt::Busy { wake, holder, free_in }, Vec::new())
+                }
             }
-            busy => Response::Attempt(busy, Vec::new()),
-        },
+        }
         Operation::Renew => Response::Renewal(contender.renew(timeout).await?),
         Operation::Release => Response::Release(Some(contender.release(timeout).await?)),
         Operation::Linger(remaining) => {
@@ -148,6 +160,15 @@ async fn call(
             Response::Release(released)
         }
     })
+}
+
+fn as_attempt(resumption: Resumption, ticket: &Ticket) -> Result<Attempt> {
+    match resumption {
+        Resumption::Resumed { fence, lease } => Ok(Attempt::Granted { fence, lease }),
+        // An error, unlike a busy key, is followed by a release. That undoes a takeover that
+        // succeeded on only some of several servers.
+        Resumption::Gone => Err(Error::Lost(Lost::new(ticket.key.clone(), LossReason::Gone))),
+    }
 }
 
 impl State {

@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
 use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::task::JoinHandle;
 
 use super::fork::ForkGuard;
 use super::logging;
@@ -162,6 +163,14 @@ impl Background {
 
     /// Spawns `future` as a detached task.
     pub(crate) fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
-        self.handle.spawn(future);
+        self.spawn_boxed(Box::pin(future));
+    }
+
+    /// With one type of future, tokio's task code is compiled only once.
+    pub(crate) fn spawn_boxed(
+        &self,
+        future: Pin<Box<dyn Future<Output = ()> + Send>>,
+    ) -> JoinHandle<()> {
+        self.handle.spawn(future)
     }
 }

@@ -22,7 +22,8 @@ pub fn core_on_clock_of(other: &Core, capabilities: Capabilities, settings: Sett
     Core::with_scheduler(capabilities, settings, other.scheduler().clone())
 }
 
-/// Makes the client send every acquire and release that a batch can serve as a batch, even of one.
+/// Makes the client send every acquire, renewal and release that a batch can serve as a batch, even of
+/// one.
 #[doc(hidden)]
 pub fn batch_every_request(core: &Core) {
     core.batch_counter().ignore_pending();

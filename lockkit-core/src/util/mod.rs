@@ -17,5 +17,5 @@ pub use self::hash::fnv1a;
 pub(crate) use self::hash::{BoundedMap, fast_hash};
 pub use self::in_order::read_in_order;
 pub use self::mutex::Mutex;
-pub use self::opaque::Opaque;
+pub(crate) use self::opaque::Opaque;
 pub use self::redact::shown;

@@ -3,16 +3,16 @@
 use std::borrow::Borrow;
 use std::fmt;
 use std::ops::Deref;
+use std::panic::RefUnwindSafe;
 
 /// A box that is known to be `Send` and `Sync` without a look at its contents.
 ///
 /// For `async_trait` methods, rustc proves these traits anew for every type that `self` can reach. For
 /// the state of a client, that takes seconds. A trait object ends the search.
-pub struct Opaque<T>(Box<dyn Borrow<T> + Send + Sync>);
+pub(crate) struct Opaque<T>(Box<dyn Borrow<T> + Send + Sync + RefUnwindSafe>);
 
-impl<T: Send + Sync + 'static> Opaque<T> {
-    /// Moves `value` to the heap.
-    pub fn new(value: T) -> Self {
+impl<T: Send + Sync + RefUnwindSafe + 'static> Opaque<T> {
+    pub(crate) fn new(value: T) -> Self {
         Self(Box::new(value))
     }
 }

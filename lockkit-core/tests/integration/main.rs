@@ -5,6 +5,7 @@
 
 #![cfg(test)] // Lets clippy treat helper functions as test code.
 
+mod adapter;
 mod admin;
 mod basics;
 mod cancel;

@@ -1,5 +1,6 @@
 //! Presents a backend's operations as trait objects, and gives each its deadline and priority.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,8 +18,13 @@ pub(crate) const ADMIN_READ: Priority = Priority::Acquire;
 /// A job whose record is not written in time runs again, so writes do not wait behind acquires.
 pub(crate) const ADMIN_WRITE: Priority = Priority::Release;
 
-#[derive(Debug)]
 pub(super) struct ClaimAdapter<T>(pub(super) T);
+
+impl<T: ClaimOps> fmt::Debug for ClaimAdapter<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Contender").field(self.0.claim()).finish()
+    }
+}
 
 impl<T: ClaimOps> ClaimAdapter<T> {
     fn deadline(&self, timeout: Duration, priority: Priority) -> Deadline {

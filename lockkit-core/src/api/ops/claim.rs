@@ -1,6 +1,5 @@
 //! The per-claim operations that a backend implements.
 
-use std::fmt::Debug;
 use std::future::ready;
 use std::time::Duration;
 
@@ -36,7 +35,7 @@ use crate::types::{Released, Result, Stage, Token};
 /// # Cancel safety
 /// The engine runs each call to completion unless it overruns `deadline` by more than a grace
 /// period. It treats a cancelled call as a request with an unknown outcome.
-pub trait ClaimOps: Debug + Send + Sized + 'static {
+pub trait ClaimOps: Send + Sized + 'static {
     /// Returns the claim that was passed to [`contend`](crate::DistributedLock::contend).
     fn claim(&self) -> &Claim;
 

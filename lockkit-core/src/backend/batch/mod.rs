@@ -97,14 +97,14 @@ pub trait Batch: Send + Sync + Sized + 'static {
     ) -> impl Future<Output = Result<Vec<BatchedBy<Self>>, BackendError<Self::Code>>> + Send;
 }
 
-/// Counts the requests that were confirmed in a batch of several.
+/// Counts the acquires and releases that were confirmed in a batch of several.
 #[derive(Debug, Clone, Default)]
 pub struct BatchCounter(Arc<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {
     confirmed: AtomicU64,
-    /// Set by tests, so that a request takes the batch path, and is counted, even if it is alone.
+    /// Set by tests, so that a request of any kind is batched and counted, even if it is alone.
     ignores_pending: AtomicBool,
 }
 
@@ -216,7 +216,8 @@ impl<S: Batch> Batcher<S> {
         if results.len() != replies.len() {
             return;
         }
-        if results.len() > 1 || self.counter.ignores_pending() {
+        let is_renewal = matches!(kind, BatchKind::Renew(_));
+        if (results.len() > 1 && !is_renewal) || self.counter.ignores_pending() {
             let confirmed = results.iter().filter(|each| matches!(each, Batched::Confirmed(_)));
             self.counter.0.confirmed.fetch_add(confirmed.count() as u64, Ordering::Relaxed);
         }

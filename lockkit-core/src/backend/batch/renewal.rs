@@ -85,7 +85,7 @@ pub struct RenewalBatcher<S: RenewalOps>(Arc<Batcher<Renewals<S>>>);
 impl<S: RenewalOps> RenewalBatcher<S> {
     /// Creates a batcher. It starts no task until a renewal is due.
     pub fn new(store: S) -> Self {
-        Self(Batcher::new(Renewals(store), BatchCounter::default()))
+        BatchCounter::default().renewal_batcher(store)
     }
 
     /// Renews `item` as part of a batch. If no other renewal is due, or the batch does not confirm
@@ -130,8 +130,19 @@ impl<S: RenewalOps> RenewalBatcher<S> {
     }
 }
 
+impl BatchCounter {
+    /// Like [`RenewalBatcher::new`], but a test can force a lone renewal of this counter's client into
+    /// a batch.
+    pub fn renewal_batcher<S: RenewalOps>(self, store: S) -> RenewalBatcher<S> {
+        RenewalBatcher(Batcher::new(Renewals { ops: store, counter: self.clone() }, self))
+    }
+}
+
 /// Adapts [`RenewalOps`] to the batcher.
-struct Renewals<S>(S);
+struct Renewals<S> {
+    ops: S,
+    counter: BatchCounter,
+}
 
 impl<S: RenewalOps> Batch for Renewals<S> {
     type Item = S::Item;
@@ -151,9 +162,9 @@ impl<S: RenewalOps> Batch for Renewals<S> {
         let count = items.len();
         let mut leases = Vec::new();
         if let BatchKind::Renew(ttl) = kind
-            && count > 1
+            && (count > 1 || self.counter.ignores_pending())
         {
-            match self.0.renew_all(&items, ttl, deadline.for_batch()).await {
+            match self.ops.renew_all(&items, ttl, deadline.for_batch()).await {
                 Ok(confirmed) if confirmed.len() == count => leases = confirmed,
                 Err(error) if error.is_retryable() => {
                     return Err(BackendError::from_error(&error, Outcome::Unknown));
@@ -233,7 +244,7 @@ mod tests {
         }
         let mut results = tasks.join_all().await;
         results.sort_unstable();
-        let batches = batcher.0.store.0.batches.lock().clone();
+        let batches = batcher.0.store.ops.batches.lock().clone();
         (results.into_iter().map(|(_, letter)| letter).collect(), batches)
     }
 
