@@ -15,7 +15,6 @@ use crate::client::{CallError, Endpoints, Response};
 use crate::error::{BackendError, Code, missing_field};
 use crate::session::{Acknowledgement, LastQuorum};
 
-#[derive(Debug)]
 pub(crate) struct ExclusiveBatch {
     pub(crate) endpoints: Arc<Endpoints>,
     pub(crate) quorum: Arc<LastQuorum>,

@@ -13,7 +13,6 @@ use crate::format::{Keys, probe_key};
 use crate::notify::Notifier;
 use crate::session::{KeySuffixPool, Leases};
 
-#[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) core: Core,
     pub(crate) endpoints: Arc<Endpoints>,

@@ -28,7 +28,6 @@ const NO_STAMP: &str = "a Lease has no `managedFields`, so a client can take it 
     observing it for its whole duration, and a process that tries once always finds it busy; stop \
     the program that erases them, and delete the Lease";
 
-#[derive(Debug)]
 pub(crate) struct K8sContender {
     shared: Arc<Shared>,
     claim: Claim,

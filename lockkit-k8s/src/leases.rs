@@ -18,14 +18,13 @@ const PAGE_SIZE: usize = 250;
 const CANNOT_DELETE: &str = "the Role does not allow `delete` on Leases, so those of released keys \
                              accumulate; `lockkit schema k8s` prints the Role to grant";
 
-#[derive(Debug)]
 pub(crate) struct Leases {
     pub(crate) client: Client,
     pub(crate) namespace: String,
     /// The API path of the collection.
     pub(crate) path: String,
     expiries: Expiries,
-    core: Core,
+    pub(crate) core: Core,
 }
 
 impl Leases {

@@ -9,7 +9,7 @@ use http_body_util::BodyExt;
 use kube::client::Body;
 use lockkit_core::internal::{Listener, OnDemand};
 use lockkit_core::support::{Backoff, Disconnect, Mutex, Reconnect, keep_connected};
-use lockkit_core::{Bell, Core, Wake};
+use lockkit_core::{Bell, Wake};
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
@@ -32,16 +32,12 @@ const MAX_EVENT_BYTES: usize = 4 << 20;
 const CANNOT_WATCH: &str = "the Role does not allow `watch` on Leases, so waiters only poll; \
                             `lockkit schema k8s` prints the Role to grant";
 
-#[derive(Debug)]
 pub(crate) struct Notifier {
-    core: Core,
     leases: Arc<Leases>,
     watches: Mutex<HashMap<String, OnDemand<Watch>>>,
 }
 
-#[derive(Debug)]
 struct Watch {
-    core: Core,
     leases: Arc<Leases>,
     name: String,
     bell: Bell,
@@ -52,8 +48,8 @@ struct Watch {
 }
 
 impl Notifier {
-    pub(crate) fn new(core: Core, leases: Arc<Leases>) -> Arc<Self> {
-        Arc::new(Self { core, leases, watches: Mutex::default() })
+    pub(crate) fn new(leases: Arc<Leases>) -> Self {
+        Self { leases, watches: Mutex::default() }
     }
 
     /// Subscribes to the releases of the Lease `name`. Also returns whether it has just been deleted.
@@ -76,7 +72,6 @@ impl Notifier {
 
     fn new_watch(&self, name: &str) -> Watch {
         Watch {
-            core: self.core.clone(),
             leases: Arc::clone(&self.leases),
             name: name.to_owned(),
             bell: Bell::new(),
@@ -145,21 +140,20 @@ impl Watch {
 
 impl Reconnect for &Watch {
     async fn connect_and_serve(&mut self) -> Disconnect {
-        let Watch { core, leases, .. } = *self;
+        let Leases { core, client, path, .. } = &*self.leases;
         // Version 0 starts at the server's cached state, which cannot have been compacted.
         let query = "watch=true&resourceVersion=0&fieldSelector=metadata.name%3D";
-        let path = format!("{}?{query}{}", leases.path, self.name);
-        let events =
-            match leases.client.stream(&path, Budget::new(core.background_deadline())).await {
-                Ok(events) => events,
-                Err(error) => {
-                    if error.code == Some(Code::Forbidden) {
-                        warn_about_permission(core, CANNOT_WATCH);
-                    }
-                    self.on_closed();
-                    return Disconnect::Failed;
+        let path = format!("{path}?{query}{}", self.name);
+        let events = match client.stream(&path, Budget::new(core.background_deadline())).await {
+            Ok(events) => events,
+            Err(error) => {
+                if error.code == Some(Code::Forbidden) {
+                    warn_about_permission(core, CANNOT_WATCH);
                 }
-            };
+                self.on_closed();
+                return Disconnect::Failed;
+            }
+        };
         self.is_live.store(true, Ordering::Release);
         // A release before the start of the watch has no event.
         self.bell.ring();

@@ -11,13 +11,12 @@ use crate::leases::Leases;
 use crate::notify::Notifier;
 use crate::sweep::Sweeper;
 
-#[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) core: Core,
     pub(crate) leases: Arc<Leases>,
     pub(crate) locks: Scope,
     pub(crate) watermarks: Scope,
-    pub(crate) notifier: Arc<Notifier>,
+    pub(crate) notifier: Notifier,
     pub(crate) sweeper: Arc<Sweeper>,
 }
 
@@ -29,8 +28,8 @@ impl Shared {
         let locks = Scope::locks(prefix.clone(), options.names);
         let leases = Arc::new(Leases::new(core.clone(), client, namespace, options.clock_skew));
         Ok(Self {
-            notifier: Notifier::new(core.clone(), Arc::clone(&leases)),
-            sweeper: Sweeper::new(core.clone(), Arc::clone(&leases), locks.selector()),
+            notifier: Notifier::new(Arc::clone(&leases)),
+            sweeper: Sweeper::new(Arc::clone(&leases), locks.selector()),
             watermarks: Scope::watermarks(prefix),
             locks,
             leases,

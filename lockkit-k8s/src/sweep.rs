@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::{BootInstant, Core};
+use lockkit_core::BootInstant;
 use tokio::sync::Mutex;
 
 use crate::client::Budget;
@@ -16,9 +16,7 @@ use crate::leases::{Leases, warn_about_permission};
 
 const INTERVAL: Duration = Duration::from_secs(60);
 
-#[derive(Debug)]
 pub(crate) struct Sweeper {
-    core: Core,
     leases: Arc<Leases>,
     selector: String,
     /// When the next sweep is due. Locked while one runs.
@@ -26,8 +24,8 @@ pub(crate) struct Sweeper {
 }
 
 impl Sweeper {
-    pub(crate) fn new(core: Core, leases: Arc<Leases>, selector: String) -> Arc<Self> {
-        Arc::new(Self { core, leases, selector, due: Arc::new(Mutex::new(BootInstant::now())) })
+    pub(crate) fn new(leases: Arc<Leases>, selector: String) -> Arc<Self> {
+        Arc::new(Self { leases, selector, due: Arc::new(Mutex::new(BootInstant::now())) })
     }
 
     /// Starts a sweep if one is due. Grants call this, so an idle client sends nothing.
@@ -39,7 +37,7 @@ impl Sweeper {
             // The next sweep makes up for any other error.
             if this.sweep().await.is_err_and(|error| error.code == Some(Code::Forbidden)) {
                 warn_about_permission(
-                    &this.core,
+                    &this.leases.core,
                     "the Role does not allow both `list` and `delete` on Leases, so expired ones \
                      accumulate; `lockkit schema k8s` prints the Role to grant",
                 );
@@ -54,7 +52,7 @@ impl Sweeper {
     }
 
     async fn sweep(&self) -> K8sResult<()> {
-        let budget = || Budget::new(self.core.background_deadline());
+        let budget = || Budget::new(self.leases.core.background_deadline());
         let mut next = Some(String::new());
         while let Some(from) = next {
             let page;

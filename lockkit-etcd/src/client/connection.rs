@@ -1,6 +1,5 @@
 //! A connection to one endpoint, opened on first use and replaced when it fails.
 
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -245,11 +244,5 @@ impl Connection {
     /// leaked acquire future would keep a cached client open indefinitely.
     pub(crate) fn close(&self) {
         self.slot.close();
-    }
-}
-
-impl fmt::Debug for Connection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Connection").finish_non_exhaustive()
     }
 }

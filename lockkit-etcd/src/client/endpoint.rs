@@ -1,6 +1,5 @@
 //! One etcd server and the connection to it.
 
-use std::fmt;
 use std::sync::Arc;
 
 use etcd_client::Client;
@@ -36,11 +35,5 @@ impl Endpoint {
 
     pub(crate) fn name(&self) -> &str {
         &self.name
-    }
-}
-
-impl fmt::Debug for Endpoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Endpoint").field("name", &self.name).finish_non_exhaustive()
     }
 }

@@ -26,7 +26,6 @@ pub(crate) use identity::{FromCluster, majority};
 use request::{Completed, PendingRequest, next_completed};
 
 /// The endpoints of a cluster. Calls go to the preferred one until it fails, then to the next.
-#[derive(Debug)]
 pub(crate) struct Endpoints {
     pub(crate) core: Core,
     endpoints: Vec<Arc<Endpoint>>,

@@ -27,7 +27,7 @@ impl EtcdContender {
         self.suffix_tainted = true;
         self.hand_off = Some(HandOff::Lingering);
         let moved = loop {
-            let txn = self.txns.move_to_lease_with(stored, lease, record);
+            let txn = self.txns.move_to_lease(stored, lease, record);
             let response = match self.txn(txn, deadline).await.map_err(Error::from) {
                 // `min_hold` also works for a role that covers only the lock's own range.
                 Err(Error::Permission(_)) if record.take().is_some() => continue,

@@ -64,7 +64,7 @@ impl EtcdContender {
             };
             let lease = Arc::clone(lease_ref.lease());
             self.add_lease_ref(lease_ref);
-            let moved = self.txn(self.txns.move_to_lease(stored, lease.id()), deadline).await;
+            let moved = self.txn(self.txns.move_to_lease(stored, lease.id(), None), deadline).await;
             let moved = match moved {
                 Ok(response) => self.txns.parse_move(&response.value, stored, lease.id())?,
                 Err(error) => {

@@ -35,7 +35,6 @@ use acquire::Refusal;
 use overdue::LingerCheck;
 use txn::{ClaimTxns, QueueView, StoredKey};
 
-#[derive(Debug)]
 pub(crate) struct EtcdContender {
     shared: Arc<Shared>,
     claim: Claim,

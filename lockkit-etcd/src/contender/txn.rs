@@ -169,13 +169,8 @@ impl ClaimTxns {
 
     /// Attaches the claim's key to another lease, which keeps its create revision. The comparisons
     /// stop a delayed request from re-creating the key, undoing a later move, or moving the key
-    /// after another claim has resumed it.
-    pub(crate) fn move_to_lease(&self, stored: StoredKey, lease: i64) -> Txn {
-        self.move_to_lease_with(stored, lease, None)
-    }
-
-    /// Like [`move_to_lease`](Self::move_to_lease), and writes `record` at the same revision.
-    pub(crate) fn move_to_lease_with(
+    /// after another claim has resumed it. `record` is written at the same revision.
+    pub(crate) fn move_to_lease(
         &self,
         stored: StoredKey,
         lease: i64,
@@ -492,20 +487,20 @@ mod tests {
         let [one, two, three] = [0; 3].map(|_| server.grant(Duration::from_secs(60)).unwrap());
         let response = client.txn(txns.enqueue(one)).await.unwrap();
         let on_one = txns.parse_create(&response, one).unwrap().own.unwrap();
-        let first_move = txns.move_to_lease(on_one, two);
+        let first_move = txns.move_to_lease(on_one, two, None);
         let moved = client.txn(first_move.clone()).await.unwrap();
         let on_two = txns.parse_move(&moved, on_one, two).unwrap().unwrap();
         assert_eq!(on_two, StoredKey { created: on_one.created, lease: two });
         // Repeating a move reports the current lease.
         let repeated = client.txn(first_move.clone()).await.unwrap();
         assert_eq!(txns.parse_move(&repeated, on_one, two).unwrap(), Some(on_two));
-        let moved = client.txn(txns.move_to_lease(on_two, three)).await.unwrap();
+        let moved = client.txn(txns.move_to_lease(on_two, three, None)).await.unwrap();
         let on_three = txns.parse_move(&moved, on_two, three).unwrap().unwrap();
         let late = client.txn(first_move).await.unwrap();
         assert_eq!(txns.parse_move(&late, on_one, two).unwrap(), Some(on_three));
         assert_eq!(server.keys("p").unwrap()[0].lease, three);
         assert!(server.delete(&txns.own_key).unwrap());
-        let gone = client.txn(txns.move_to_lease(on_three, one)).await.unwrap();
+        let gone = client.txn(txns.move_to_lease(on_three, one, None)).await.unwrap();
         assert_eq!(txns.parse_move(&gone, on_three, one).unwrap(), None);
     }
 
@@ -517,7 +512,7 @@ mod tests {
         let response = client.txn(old.enqueue(shared)).await.unwrap();
         let stored = old.parse_create(&response, shared).unwrap().own.unwrap();
         let record = LingerRecord { term: 1, end: SystemTime::now() };
-        let linger = old.move_to_lease_with(stored, dedicated, Some(record));
+        let linger = old.move_to_lease(stored, dedicated, Some(record));
         let revision = client.txn(linger.clone()).await.unwrap().header().unwrap().revision();
 
         let mut new = old.clone();

@@ -28,7 +28,6 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a check waits for the remaining hosts once a majority has named the same cluster.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(250);
 
-#[derive(Debug)]
 pub(crate) struct Deployment {
     core: Core,
     endpoints: Arc<Endpoints>,

@@ -32,7 +32,6 @@ pub(crate) enum WatchTarget {
 }
 
 /// Creates the watches of one client.
-#[derive(Debug)]
 pub(crate) struct Notifier {
     task: OnDemand<Watches>,
     commands: UnboundedSender<Command>,
@@ -40,7 +39,6 @@ pub(crate) struct Notifier {
     idle: IdleWatches,
 }
 
-#[derive(Debug)]
 struct Watches {
     counts: Arc<WatchCounts>,
     /// Locked by the running task. The next task takes over its watches and queued commands.

@@ -15,7 +15,6 @@ use super::Command;
 use super::watch::Watch;
 use crate::client::Endpoints;
 
-#[derive(Debug)]
 pub(super) struct Watcher {
     endpoints: Arc<Endpoints>,
     commands: UnboundedReceiver<Command>,

@@ -23,7 +23,6 @@ pub(crate) struct HeldKey {
     pub(crate) lease: Arc<ServerLease>,
 }
 
-#[derive(Debug)]
 pub(crate) struct BatchRenewer {
     pub(super) endpoints: Arc<Endpoints>,
     pub(super) quorum: Arc<LastQuorum>,

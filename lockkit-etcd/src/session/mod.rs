@@ -31,7 +31,6 @@ pub(crate) use suffix::{KeySuffix, KeySuffixPool};
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The leases of one client: at most one open lease per TTL, and older ones until they end.
-#[derive(Debug)]
 pub(crate) struct Leases {
     endpoints: Arc<Endpoints>,
     pub(crate) quorum: Arc<LastQuorum>,
@@ -53,7 +52,8 @@ impl Leases {
         let quorum = Arc::default();
         let renewer =
             BatchRenewer { endpoints: Arc::clone(&endpoints), quorum: Arc::clone(&quorum) };
-        Self { endpoints, quorum, renewals: RenewalBatcher::new(renewer), groups: Mutex::default() }
+        let renewals = endpoints.core.batch_counter().renewal_batcher(renewer);
+        Self { endpoints, quorum, renewals, groups: Mutex::default() }
     }
 
     /// Adds a claim to the open lease with this TTL, requesting a new lease if there is none.

@@ -9,7 +9,6 @@ mod credentials;
 mod kubeconfig;
 mod plugin;
 
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
@@ -348,13 +347,6 @@ impl Client {
         } else {
             Err(from_status(status, &json))
         }
-    }
-}
-
-impl fmt::Debug for Client {
-    /// Omits the credentials.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Client").finish_non_exhaustive()
     }
 }
 

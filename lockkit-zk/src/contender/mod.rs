@@ -28,7 +28,6 @@ use crate::session::{Registration, Session};
 use crate::store::Store;
 
 /// The state of one claim, which is stored as an ephemeral sequential child of the lock node.
-#[derive(Debug)]
 pub(crate) struct ZkContender {
     store: Arc<Store>,
     claim: Claim,
@@ -60,7 +59,7 @@ pub(crate) struct ZkContender {
 }
 
 /// A claim's ephemeral node. It expires with its session, so no other session may adopt it.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 struct Node {
     session: Arc<Session>,
     name: String,

@@ -31,7 +31,6 @@ use crate::client::{DriverTask, Opened};
 use crate::error::{RequestResult, session_ended, session_resumed, termination_reason};
 
 /// A session shared by claims. It closes when the pool and the last claim have dropped it.
-#[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) zk: Client,
     pub(crate) driver: DriverTask,

@@ -17,7 +17,6 @@ use crate::client::SessionSource;
 use crate::error::{RequestError, RequestResult};
 
 /// The sessions of one client.
-#[derive(Debug)]
 pub(crate) struct SessionPool {
     pub(crate) source: SessionSource,
     /// The first session for this TTL stays open when idle.
@@ -38,7 +37,6 @@ struct SlotId {
     index: usize,
 }
 
-#[derive(Debug)]
 enum Slot {
     Opening(watch::Receiver<Option<OpenResult>>),
     Open(Arc<Session>),

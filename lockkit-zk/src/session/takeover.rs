@@ -36,7 +36,6 @@ enum Cause {
 }
 
 /// The result of a takeover.
-#[derive(Debug)]
 pub(super) enum Takeover {
     /// The same ZooKeeper session continues on a new driver client.
     Resumed(Arc<Session>),

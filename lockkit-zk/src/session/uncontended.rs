@@ -12,7 +12,6 @@
 //! leaves Nagle's algorithm on.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -23,14 +22,13 @@ use zookeeper_client::StateWatcher;
 use super::Session;
 
 /// The locks that a session recently held without contention, by path.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct UncontendedCache(Mutex<HashMap<String, Entry>>);
 
 // Together, these limits keep the watched paths below 32 KiB. See `MAX_WATCHED_BYTES`.
 const MAX_LOCKS: usize = 250;
 const MAX_PATH_LEN: usize = 128;
 
-#[derive(Debug)]
 struct Entry {
     last: ReleasedNode,
     watch: Watch,
@@ -43,7 +41,6 @@ pub(crate) struct ReleasedNode {
     pub(crate) czxid: i64,
 }
 
-#[derive(Debug)]
 enum Watch {
     /// The lock has not been used twice in a row.
     None,
@@ -132,12 +129,6 @@ impl ChangeDetector {
     fn is_unchanged(&mut self) -> bool {
         let same_connection = self.states.changed().now_or_never().is_none();
         same_connection && (&mut self.event).now_or_never().is_none()
-    }
-}
-
-impl fmt::Debug for ChangeDetector {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ChangeDetector")
     }
 }
 

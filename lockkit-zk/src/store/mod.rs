@@ -22,7 +22,6 @@ use crate::session::pool::SessionPool;
 use crate::session::quorum::SharedWrite;
 
 /// The state shared by all claims and administrative requests of one `ZkLock`.
-#[derive(Debug)]
 pub(crate) struct Store {
     pub(crate) core: Core,
     pub(crate) sessions: Arc<SessionPool>,
