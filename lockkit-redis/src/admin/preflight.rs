@@ -7,13 +7,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use lockkit_core::{Core, Deadline, Mode, Prefix, Result, Token};
 
 use crate::client::Client;
 use crate::client::info::Info;
 use crate::client::node::ConnectionRole;
 use crate::client::request::Request;
+use crate::client::task::join_few;
 use crate::config::options::{Layout, RedisOptions};
 use crate::contender::redlock::instance::Instance;
 use crate::contender::single::SinglePrimaryBackend;
@@ -138,7 +138,7 @@ async fn check_scripts(
         checks.push(run_steps(client, life_cycle(&keys, features, mode, owner), keys, deadline));
     }
     // Do not cancel the other checks when one fails, because each must delete its keys.
-    combine(join_all(checks).await)
+    combine(join_few(checks).await)
 }
 
 async fn run_steps(

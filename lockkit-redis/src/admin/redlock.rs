@@ -155,7 +155,7 @@ impl AdminOps for RedlockBackend {
     }
 
     async fn watermarks(&self, names: &[Key], deadline: Deadline) -> Result<Vec<u64>> {
-        read_from_several_servers(names, |name| self.watermark(name, deadline)).await
+        read_from_several_servers(self, names, deadline).await
     }
 
     async fn raise_watermark(&self, name: &Key, value: u64, deadline: Deadline) -> Result<()> {

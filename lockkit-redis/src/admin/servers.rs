@@ -5,7 +5,6 @@
 
 use std::time::SystemTime;
 
-use futures_util::future::join_all;
 use lockkit_core::url::Address;
 use lockkit_core::{Deadline, Reading, Result, Server, Work};
 use redis::Value;
@@ -14,6 +13,7 @@ use super::deployment::{self, Usage};
 use crate::client::info::Info;
 use crate::client::node::Node;
 use crate::client::request::command;
+use crate::client::task::join_few;
 use crate::contender::single::SinglePrimaryBackend;
 use crate::error::BackendError;
 use crate::format::reply;
@@ -93,8 +93,8 @@ impl SinglePrimaryBackend {
             node.disconnect();
             Some((name.clone(), parse_clock(replies.ok()?.first(), sent)?))
         };
-        let clocks = join_all(replicas.filter_map(|member| member.addresses.first()).map(read));
-        clocks.await.into_iter().flatten().collect()
+        let clocks = replicas.filter_map(|member| member.addresses.first()).map(read).collect();
+        join_few(clocks).await.into_iter().flatten().collect()
     }
 }
 

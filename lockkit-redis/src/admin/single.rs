@@ -185,7 +185,7 @@ impl AdminOps for SinglePrimaryBackend {
 
     async fn watermarks(&self, names: &[Key], deadline: Deadline) -> Result<Vec<u64>> {
         if self.client.topology.is_cluster() {
-            return read_from_several_servers(names, |name| self.watermark(name, deadline)).await;
+            return read_from_several_servers(self, names, deadline).await;
         }
 
         let read = |script| async move {

@@ -2,9 +2,10 @@
 //!
 //! A server that renews a job's lock also accepts its record, even at `maxmemory`.
 
+use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use lockkit_core::internal::read_in_order;
-use lockkit_core::{Error, Key, Page, Result};
+use lockkit_core::{AdminOps, Deadline, Error, Key, Page, Result};
 use redis::Value;
 
 use crate::client::request::Request;
@@ -15,13 +16,13 @@ use crate::format::scripts::{self, Script};
 
 /// Reads `names` such that each value is at least as recent as those before it. Concurrent reads on
 /// several servers have no order. But watermarks only increase, so two equal rounds are a snapshot.
-pub(super) async fn read_from_several_servers<'a, F>(
-    names: &'a [Key],
-    read: impl Fn(&'a Key) -> F,
-) -> Result<Vec<u64>>
-where
-    F: Future<Output = Result<u64>>,
-{
+pub(super) async fn read_from_several_servers(
+    admin: &impl AdminOps,
+    names: &[Key],
+    deadline: Deadline,
+) -> Result<Vec<u64>> {
+    // Boxed, so that both deployments share the code of `try_join_all`.
+    let read = |name| admin.watermark(name, deadline).boxed();
     let first = try_join_all(names.iter().map(&read)).await?;
     if first == try_join_all(names.iter().map(&read)).await? {
         return Ok(first);

@@ -48,7 +48,6 @@ impl From<Deadline> for ResponseLimits {
 }
 
 /// A multiplexed connection to one server that reconnects on demand.
-#[derive(Debug)]
 pub(crate) struct ManagedConnection {
     address: Address,
     connector: Arc<Connector>,

@@ -40,7 +40,6 @@ use crate::error::{BackendError, driver_error, publish_error};
 use crate::format::redisson;
 
 /// Sends each request to the primary that serves its key.
-#[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) core: Core,
     pub(crate) topology: Topology,

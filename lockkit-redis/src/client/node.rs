@@ -24,7 +24,6 @@ use super::route::Call;
 use crate::error::{BackendError, Code, server_error};
 
 /// The connections of one client to one server, each opened when it is first needed.
-#[derive(Debug)]
 pub(crate) struct Node {
     address: Address,
     connector: Arc<Connector>,

@@ -3,9 +3,8 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use lockkit_core::Deadline;
 use lockkit_core::support::{Outcome, unless_stalled};
-use lockkit_core::until_taken_over;
+use lockkit_core::{Deadline, until_taken_over};
 use redis::ServerErrorKind;
 use tokio::runtime::Handle;
 use tokio::time::sleep;

@@ -25,7 +25,6 @@ use self::source::Source;
 use self::subscriber::Subscriber;
 
 /// Delivers release notifications to the waiters of one client.
-#[derive(Debug)]
 pub(crate) struct Notifier {
     channels: Arc<Channels>,
     subscribers: Vec<OnDemand<Subscriber>>,

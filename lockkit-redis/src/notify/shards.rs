@@ -11,7 +11,6 @@ use super::{Notifier, Subscription};
 use crate::client::node::Node;
 
 /// One notifier for each cluster node on which this client has sharded subscriptions.
-#[derive(Debug)]
 pub(crate) struct ShardNotifiers {
     core: Core,
     source: Arc<Source>,

@@ -15,7 +15,6 @@ use crate::client::request::command;
 use crate::error::{BackendError, server_error};
 
 /// Opens pub/sub connections to the current primary, or to any primary of a cluster.
-#[derive(Debug)]
 pub(crate) struct Source {
     client: Arc<Client>,
     connector: Arc<Connector>,

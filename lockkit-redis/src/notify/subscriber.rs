@@ -1,6 +1,6 @@
 //! The task that maintains one pub/sub connection.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,6 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(20);
 const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
-#[derive(Debug)]
 pub(super) struct Subscriber {
     pub(super) channels: Arc<Channels>,
     pub(super) source: Arc<Source>,
@@ -128,13 +127,11 @@ impl Subscriber {
     ) -> Option<()> {
         let channels = &self.channels;
         let limit = channels.response_timeout();
-        let (add, remove) = channels.reconcile(self.index, subscribed);
+        let (mut missing, remove) = channels.reconcile(self.index, subscribed);
         // The ACL may allow only some kinds of channel, and one denial fails a whole command.
-        let mut by_kind = BTreeMap::<_, Vec<_>>::new();
-        for channel in add {
-            by_kind.entry(redisson::channel_kind(&channel)).or_default().push(channel);
-        }
-        for (redisson_kind, add) in by_kind {
+        while let Some(redisson_kind) = missing.iter().map(|c| redisson::channel_kind(c)).min() {
+            let add: Vec<_> =
+                missing.extract_if(.., |c| redisson::channel_kind(c) == redisson_kind).collect();
             if let Err(error) = timeout(limit, connection.subscribe(&add)).await.ok()? {
                 let mut error = driver_error(&"the server", error);
                 let Some(kind) = redisson_kind else {

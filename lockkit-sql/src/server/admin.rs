@@ -5,9 +5,7 @@
 use std::sync::Arc;
 
 use lockkit_core::listing::behind;
-use lockkit_core::{
-    AdminOps, Core, Cursor, Deadline, Error, Holder, Key, Page, Result, Server, Which,
-};
+use lockkit_core::{AdminOps, Cursor, Deadline, Error, Holder, Key, Page, Result, Server, Which};
 
 use crate::common::table::TableName;
 use crate::common::watermark::{page_of, remaining_names};
@@ -29,7 +27,6 @@ use crate::server::watermark::Watermarks;
 const PAGE_SIZE: usize = 500;
 
 pub(crate) struct SqlAdmin {
-    core: Core,
     client: Arc<Client>,
     strategy: Arc<dyn LockStrategy>,
     watermarks: Arc<Watermarks>,
@@ -49,7 +46,6 @@ FROM "{t}" WHERE name >= {from} AND name < {until} ORDER BY name LIMIT {limit}"#
 
 impl SqlAdmin {
     pub(crate) fn new(
-        core: Core,
         client: &Arc<Client>,
         strategy: &Arc<dyn LockStrategy>,
         options: &SqlOptions,
@@ -60,9 +56,10 @@ impl SqlAdmin {
         let list = LIST[usize::from(dialect == Dialect::MySql)];
         let list = list.replace("{t}", table.as_str()).replace("{limit}", &PAGE_SIZE.to_string());
         let list = Statement::new(dialect, &list, &["from", "until"]);
-        let watermarks = Watermarks::new(Arc::clone(&client), core.clone(), options, table.clone());
+        let core = client.connector.core.clone();
+        let watermarks = Watermarks::new(Arc::clone(&client), core, options, table.clone());
         let privileges = Privilege::all(dialect, options, table);
-        Self { core, client, strategy, watermarks: Arc::new(watermarks), list, privileges }
+        Self { client, strategy, watermarks: Arc::new(watermarks), list, privileges }
     }
 }
 
@@ -70,7 +67,7 @@ impl SqlAdmin {
 /// [`Client::execute`].
 impl AdminOps for SqlAdmin {
     async fn ping(&self, deadline: Deadline) -> Result<()> {
-        if self.core.is_read_only() {
+        if self.client.connector.core.is_read_only() {
             let probe = self.client.execute_on_other_table(Request::Text("SELECT 1"), deadline);
             self.client.within(deadline, probe).await?;
             return Ok(());
@@ -101,8 +98,8 @@ impl AdminOps for SqlAdmin {
     }
 
     async fn servers(&self, deadline: Deadline) -> Result<Vec<Server>> {
-        let Self { core, client, watermarks, privileges, .. } = self;
-        let current = diagnostics::describe(core, client, watermarks, privileges, deadline).await?;
+        let Self { client, watermarks, privileges, .. } = self;
+        let current = diagnostics::describe(client, watermarks, privileges, deadline).await?;
         Ok(peers::describe_all(&client.connector, current).await)
     }
 

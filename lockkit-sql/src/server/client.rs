@@ -16,7 +16,6 @@ use crate::server::hosts::connector::Connector;
 use crate::server::pool::{Limits, OrderGuard, Pool, PooledConnection, Via};
 
 /// The connections that all claims of one client share.
-#[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) dialect: Dialect,
     pub(crate) connector: Arc<Connector>,

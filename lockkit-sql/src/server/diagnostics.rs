@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use lockkit_core::internal::{Check, Finding, Level, Status};
-use lockkit_core::{Core, Deadline, Error, Result, Server, Work};
+use lockkit_core::{Deadline, Error, Result, Server, Work};
 
 use crate::server::client::Client;
 use crate::server::deployment::privileges::{self, Privilege};
@@ -29,13 +29,14 @@ const STATEMENT_COUNT: &str = "SHOW GLOBAL STATUS LIKE 'Questions'";
 
 /// Runs all checks, and restarts `deadline` for each. Fails only if the server cannot be read.
 pub(crate) async fn describe(
-    core: &Core,
     client: &Arc<Client>,
     watermarks: &Arc<Watermarks>,
     privileges: &[Privilege],
     deadline: Deadline,
 ) -> Result<Server> {
     let mut server = client.within(deadline, read_server(client, privileges, deadline)).await?;
+
+    let core = &client.connector.core;
     let jobs = core.run_with_retry(|| {
         let client = Arc::clone(client);
         let watermarks = Arc::clone(watermarks);

@@ -186,7 +186,7 @@ impl SqlLock {
                 Arc::new(SessionStrategy::new(Arc::clone(&client), options, &table))
             }
         };
-        let admin = Arc::new(SqlAdmin::new(core.clone(), &client, &strategy, options, &table));
+        let admin = Arc::new(SqlAdmin::new(&client, &strategy, options, &table));
         Ok(Self { core, client, strategy, admin, baseline })
     }
 

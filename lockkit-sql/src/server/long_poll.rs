@@ -46,10 +46,8 @@ const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(50);
 const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(10);
 
 /// Notifies the waiters of one client when the rows of their keys change.
-#[derive(Debug)]
 pub(crate) struct LongPoll(OnDemand<Poller>);
 
-#[derive(Debug)]
 struct Poller {
     connector: Arc<Connector>,
     table: TableName,

@@ -20,7 +20,6 @@ use crate::server::format::statement::Statement;
 use crate::server::format::watermark as sql;
 
 /// The watermarks that belong to one lock table. The caller bounds the duration of each method.
-#[derive(Debug)]
 pub(crate) struct Watermarks {
     client: Arc<Client>,
     core: Core,

@@ -16,10 +16,8 @@ use crate::sqlite::client::Client;
 /// Whether this platform can notify waiters of releases by other processes.
 pub(super) const SUPPORTS_NOTIFICATIONS: bool = cfg!(target_os = "linux");
 
-#[derive(Debug)]
 pub(super) struct Notifier(OnDemand<Watcher>);
 
-#[derive(Debug)]
 struct Watcher {
     #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
     client: Arc<Client>,

@@ -3,11 +3,11 @@
 //! A server that requires a password closes such a connection at its first long command. The requests
 //! in flight then fail with an I/O error, which does not name the cause.
 
-use futures_util::future::join_all;
 use redis::aio::MultiplexedConnection;
 use redis::{Cmd, RedisConnectionInfo, RedisError, RedisResult};
 
 use crate::client::request::command;
+use crate::client::task::join_few;
 
 /// The commands that follow the handshake of the `redis` crate, if any are needed.
 #[derive(Default)]
@@ -40,7 +40,7 @@ impl Greeting {
             let mut connection = connection.clone();
             async move { connection.send_packed_command(command).await }
         });
-        for reply in join_all(requests).await {
+        for reply in join_few(requests.collect()).await {
             if let Err(error) = reply?.extract_error()
                 && requires_password(&error)
             {

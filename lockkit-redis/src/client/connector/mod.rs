@@ -39,7 +39,6 @@ use crate::error::{BackendError, driver_error};
 const MAX_UNSENT_REQUESTS: usize = 4096;
 
 /// Opens connections to any server with one client's settings.
-#[derive(Debug)]
 pub(crate) struct Connector {
     pub(super) core: Core,
     options: ConnectOptions,

@@ -40,7 +40,6 @@ const PUBSUB_COOLDOWN: Duration = Duration::from_secs(5);
 const UNASSIGNED: u16 = u16::MAX;
 
 /// The client's view of a cluster.
-#[derive(Debug)]
 pub(crate) struct Cluster {
     seeds: Vec<Address>,
     connector: Arc<Connector>,
@@ -52,7 +51,6 @@ pub(crate) struct Cluster {
 /// Receives the result of a refresh in progress.
 type Refresh = watch::Receiver<Option<Result<(), BackendError>>>;
 
-#[derive(Debug)]
 struct State {
     members: Vec<Member>,
     /// For each slot, the index of its owner in `members`.
@@ -68,7 +66,6 @@ struct State {
 }
 
 /// A node that owns slots, is importing a slot, or is listed in the URL.
-#[derive(Debug)]
 struct Member {
     node: Arc<Node>,
     has_slots: bool,

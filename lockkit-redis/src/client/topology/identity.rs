@@ -11,13 +11,13 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use lockkit_core::url::Address;
 use redis::{Cmd, Value};
 
 use super::primary_discovery::field;
 use crate::client::node::Node;
 use crate::client::request::command;
+use crate::client::task::join_few;
 use crate::format::reply;
 
 /// The ids and addresses of the servers that one host knows. Empty if it cannot be compared.
@@ -52,7 +52,8 @@ async fn compare(
     if hosts.len() < 2 {
         return None;
     }
-    let replies = join_all(hosts.iter().map(|host| host.query(commands.to_vec(), timeout))).await;
+    let queries = hosts.iter().map(|host| host.query(commands.to_vec(), timeout));
+    let replies = join_few(queries.collect()).await;
     let known = replies.into_iter().map(|replies| parse(&replies.unwrap_or_default()));
     let known: Vec<_> = hosts.iter().zip(known).filter(|(_, known)| !known.is_empty()).collect();
     known.iter().find_map(|(first, servers)| {

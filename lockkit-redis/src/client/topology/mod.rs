@@ -22,7 +22,6 @@ use super::node::Node;
 use crate::error::{BackendError, READONLY_IN_SCRIPT};
 
 /// Maps keys to servers.
-#[derive(Debug)]
 pub(crate) enum Topology {
     Single(Arc<Node>),
     Sentinel(Arc<Sentinels>),
@@ -30,7 +29,6 @@ pub(crate) enum Topology {
 }
 
 /// Where to retry a rejected request.
-#[derive(Debug)]
 pub(crate) struct Redirect {
     pub(crate) node: Arc<Node>,
     /// Whether the node is still importing the slot, and therefore requires `ASKING`.

@@ -39,7 +39,6 @@ const MAX_DISCOVERY_WAIT: Duration = Duration::from_millis(250);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The connections to the sentinels, and the primary that they report.
-#[derive(Debug)]
 pub(crate) struct Sentinels {
     sentinels: Vec<Arc<Node>>,
     master: Arc<str>,
@@ -52,7 +51,6 @@ pub(crate) struct Sentinels {
 /// Receives the result of a discovery round in progress.
 type Discovery = watch::Receiver<Option<Result<(), BackendError>>>;
 
-#[derive(Debug)]
 struct State {
     tracker: PrimaryTracker,
     /// The reported primary, after its role was verified. Every change creates a new `Node`, so a

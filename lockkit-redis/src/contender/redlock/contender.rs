@@ -32,7 +32,6 @@ use crate::format::scripts::{self, AcquireArgs};
 use crate::format::value::millis;
 use crate::notify::Subscription;
 
-#[derive(Debug)]
 pub(crate) struct RedlockContender {
     backend: Arc<RedlockBackend>,
     claim: Claim,

@@ -27,7 +27,6 @@ use crate::format::{reply, scripts};
 const DOWN_FOR: Duration = Duration::from_secs(1);
 
 /// One instance, with its connections and the releases that it has not acknowledged.
-#[derive(Debug)]
 pub(crate) struct Instance {
     /// The position of the instance in the URL.
     pub(super) index: usize,

@@ -28,7 +28,6 @@ pub(crate) mod votes;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use lockkit_core::support::{ErrorClass, Outcome, RenewalBatcher};
 use lockkit_core::url::Address;
 use lockkit_core::{Core, Error, Key};
@@ -37,6 +36,7 @@ use self::fan_out::majority;
 use self::instance::{Instance, RunIds};
 use self::renewal::BatchRenewer;
 use crate::client::connector::Connector;
+use crate::client::task::join_few;
 use crate::error::{BackendError, BackendErrorExt};
 use crate::format::keys::Keys;
 use crate::format::namespace::Namespace;
@@ -47,7 +47,6 @@ use crate::notify::source::Source;
 const MAX_CLOSE_WAIT: Duration = Duration::from_millis(500);
 
 /// The state that all claims of one Redlock client share.
-#[derive(Debug)]
 pub(crate) struct RedlockBackend {
     pub(crate) core: Core,
     pub(crate) instances: Vec<Arc<Instance>>,
@@ -95,8 +94,8 @@ impl RedlockBackend {
         let instances = self.instances.clone();
         let limit = MAX_CLOSE_WAIT.min(self.core.background_deadline().short_delay());
         let close = async move {
-            let finished = join_all(instances.iter().map(|instance| instance.tasks_finished()));
-            let _ = tokio::time::timeout(limit, finished).await;
+            let finished = instances.iter().map(|instance| instance.tasks_finished()).collect();
+            let _ = tokio::time::timeout(limit, join_few(finished)).await;
             for instance in &instances {
                 instance.client.close();
                 instance.shut_down();

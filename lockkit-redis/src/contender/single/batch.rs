@@ -16,7 +16,6 @@ use crate::error::{BackendError, Code};
 use crate::format::reply;
 
 /// One batcher for each runtime, like the connections, so that a blocked runtime delays no other.
-#[derive(Debug)]
 pub(super) struct Batchers {
     client: Arc<Client>,
     fences: bool,
@@ -47,7 +46,6 @@ impl Batchers {
     }
 }
 
-#[derive(Debug)]
 pub(super) struct PlainBatch {
     client: Arc<Client>,
     caller: CallerRuntime,

@@ -33,7 +33,6 @@ use crate::format::scripts::{self, AcquireArgs};
 use crate::format::value::{self, millis};
 use crate::notify::Subscription;
 
-#[derive(Debug)]
 pub(crate) struct SingleContender {
     backend: Arc<SinglePrimaryBackend>,
     claim: Claim,

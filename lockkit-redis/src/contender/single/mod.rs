@@ -37,7 +37,6 @@ use crate::notify::source::Source;
 use crate::notify::{Notifier, Subscription};
 
 /// The state that all claims of one client share.
-#[derive(Debug)]
 pub(crate) struct SinglePrimaryBackend {
     pub(crate) core: Core,
     pub(crate) client: Arc<Client>,
@@ -78,7 +77,7 @@ impl SinglePrimaryBackend {
         let forms_batches = core.capabilities().forms_batches;
         Self {
             batchers: forms_batches.then(|| Batchers::new(Arc::clone(&client), options.fences)),
-            renewals: RenewalBatcher::new(BatchRenewer(Arc::clone(&client))),
+            renewals: core.batch_counter().renewal_batcher(BatchRenewer(Arc::clone(&client))),
             core,
             client,
             namespace,

@@ -21,7 +21,6 @@ use crate::format::scripts;
 pub(crate) const FENCE_WRITE_DELAY: Duration = Duration::from_millis(10);
 
 /// The claims whose fencing tokens have not been stored yet.
-#[derive(Debug)]
 pub(crate) struct DeferredFenceWrites {
     client: Arc<Client>,
     pending: Mutex<Pending>,

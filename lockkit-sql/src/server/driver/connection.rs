@@ -41,7 +41,6 @@ pub(crate) struct ServerProperties {
 }
 
 /// An open connection and its metadata. Always boxed, because each request moves it several times.
-#[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) driver: DriverConnection,
     pub(crate) properties: ServerProperties,

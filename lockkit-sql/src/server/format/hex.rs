@@ -1,6 +1,7 @@
 //! Hex encoding of labels and keys, which makes them independent of character sets.
 
 use super::dialect::Dialect;
+pub(crate) use crate::common::hex::push_hex;
 
 /// Encodes a label. `None` is stored as an empty string, and an empty label as `0`.
 pub(crate) fn encode_label(label: Option<&str>) -> String {
@@ -27,12 +28,6 @@ pub(crate) fn decode_bytes(hex: &str) -> Option<Vec<u8>> {
         std::str::from_utf8(pair).ok().and_then(|pair| u8::from_str_radix(pair, 16).ok())
     });
     bytes.collect()
-}
-
-/// Appends the bytes as lower-case hexadecimal digits.
-pub(crate) fn push_hex(text: &mut String, bytes: &[u8]) {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    text.extend(digits.filter_map(|digit| char::from_digit(digit.into(), 16)));
 }
 
 /// Formats `bytes` as a binary string in SQL.

@@ -47,7 +47,6 @@ pub(crate) enum Verified {
     Interrupted,
 }
 
-#[derive(Debug)]
 pub(crate) struct Connector {
     pub(crate) dialect: Dialect,
     hosts: Arc<Hosts>,

@@ -11,7 +11,6 @@ use crate::server::error::SqlError;
 use crate::server::hosts::activity::SentRequest;
 
 /// One loan. Dropping it returns `conn` to the pool, or else lets the pool open another connection.
-#[derive(Debug)]
 pub(super) struct Slot {
     pub(super) pool: Arc<Shared>,
     pub(super) conn: Option<Box<Connection>>,
@@ -30,7 +29,6 @@ impl Drop for Slot {
 
 /// A connection checked out of the pool. It returns there when dropped, unless its last request
 /// left the session in an unknown state.
-#[derive(Debug)]
 pub(crate) struct PooledConnection {
     pub(super) slot: Option<Slot>,
     pub(super) deadline: Deadline,
@@ -60,14 +58,12 @@ impl Queryable for PooledConnection {
 }
 
 /// A connection whose session may hold a lock. Dropping it closes it.
-#[derive(Debug)]
 pub(crate) struct PinnedConnection {
     pub(crate) conn: Box<Connection>,
     pin: Pin,
 }
 
 /// The server may keep running a request whose connection is closed, so that still needs its slot.
-#[derive(Debug)]
 struct Pin {
     slot: Option<Slot>,
     unanswered: Option<SentRequest>,

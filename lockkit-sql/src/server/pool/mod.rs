@@ -45,10 +45,8 @@ pub(crate) enum Via {
 }
 
 /// A bounded pool that opens connections on demand. Dropping it closes it.
-#[derive(Debug)]
 pub(crate) struct Pool(Arc<Shared>);
 
-#[derive(Debug)]
 struct Shared {
     connector: Arc<Connector>,
     limits: Limits,
@@ -57,7 +55,6 @@ struct Shared {
     changed: Notify,
 }
 
-#[derive(Debug)]
 struct Inner {
     state: State<Box<Connection>, Waiter>,
     /// When the newest successful handshake began.

@@ -7,7 +7,6 @@ pub(crate) mod session;
 pub(crate) mod table;
 pub(crate) mod version;
 
-use std::fmt::Debug;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -21,7 +20,7 @@ fn for_read(stage: Stage, deadline: Deadline) -> Deadline {
 }
 
 /// A strategy bound to one table. All methods except `contend` run on the background runtime.
-pub(crate) trait LockStrategy: Debug + Send + Sync + 'static {
+pub(crate) trait LockStrategy: Send + Sync + 'static {
     /// Creates the backend operations for one claim. Does no I/O.
     fn contend(self: Arc<Self>, claim: Claim) -> Box<dyn Contender>;
 

@@ -20,7 +20,6 @@ use crate::server::format::dialect::Dialect;
 /// The indexes of a batch's claims, by group.
 type Groups = BTreeMap<usize, Vec<usize>>;
 
-#[derive(Debug)]
 pub(super) struct BatchRenewer {
     client: Arc<Client>,
     statements: BatchStatements,

@@ -18,7 +18,6 @@ use crate::server::pool::Via;
 /// A claim that is stored in the row of its key. The strategy supplies the statements.
 ///
 /// Each request is as cancel-safe as [`Client::execute_in_order`].
-#[derive(Debug)]
 pub(super) struct RowClaim {
     client: Arc<Client>,
     pub(super) claim: Claim,
@@ -81,7 +80,7 @@ impl RowClaim {
     ) -> Result<Option<Response>> {
         let before = self.outcome.begin();
         let response = self.send(Via::AnyConnection, statement, self.claim.ttl, deadline).await;
-        let granted = response.map(if_affected);
+        let granted = response.map(|response| (response.result.affected > 0).then_some(response));
         self.outcome.finish(before, granted.as_ref().map(Option::is_some));
         Ok(granted?)
     }
@@ -179,8 +178,4 @@ impl RowClaim {
             _ => Ok(None),
         }
     }
-}
-
-fn if_affected(response: Response) -> Option<Response> {
-    (response.result.affected > 0).then_some(response)
 }

@@ -28,7 +28,6 @@ use crate::server::format::version::VersionStatements;
 use crate::server::long_poll::LongPoll;
 use crate::server::pool::Via;
 
-#[derive(Debug)]
 pub(crate) struct VersionStrategy {
     client: Arc<Client>,
     statements: VersionStatements,
@@ -130,7 +129,6 @@ impl LockStrategy for VersionStrategy {
     }
 }
 
-#[derive(Debug)]
 struct VersionContender {
     strategy: Arc<VersionStrategy>,
     stored: RowClaim,

@@ -50,7 +50,7 @@ impl sealed::Database for sqlx::MySql {
                 conn.close_on_drop();
                 let set = format!(
                     "SET SESSION /*M! idle_write_transaction_timeout = {seconds}, */ \
-                 wait_timeout = CAST(LEAST(@@wait_timeout, {seconds}) AS UNSIGNED)"
+                     wait_timeout = CAST(LEAST(@@wait_timeout, {seconds}) AS UNSIGNED)"
                 );
                 conn.execute(AssertSqlSafe(set)).await?;
             }

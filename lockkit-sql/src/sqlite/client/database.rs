@@ -1,6 +1,5 @@
 //! The immutable description of a client's database: path, connect options, table and clock.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -87,16 +86,6 @@ impl Database {
 
     pub(crate) fn uses_versions(&self) -> bool {
         self.options.strategy == Strategy::Version
-    }
-}
-
-/// Omits the connect options, whose pragmas may include an encryption key.
-impl fmt::Debug for Database {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Database")
-            .field("path", &self.path)
-            .field("table", &self.table.as_str())
-            .finish_non_exhaustive()
     }
 }
 

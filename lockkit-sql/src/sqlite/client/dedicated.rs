@@ -86,7 +86,6 @@ impl DedicatedConnection {
 }
 
 /// Exclusive use of a [`DedicatedConnection`].
-#[derive(Debug)]
 pub(crate) struct ConnectionGuard<'a> {
     slot: MutexGuard<'a, Option<OpenFile>>,
     closed: &'a AtomicBool,

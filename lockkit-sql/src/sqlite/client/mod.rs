@@ -33,7 +33,6 @@ use crate::sqlite::format::version::decode_version;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The connections that all claims of one client share.
-#[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) db: Database,
     /// Serves acquire attempts and releases, so all inserts and deletes of a claim run in order.

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use lockkit_core::{Key, Token};
 
 use super::Statement;
+use crate::common::hex::push_hex;
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
 
@@ -49,12 +50,4 @@ pub(crate) fn encode<'a>(rows: impl Iterator<Item = &'a ClaimRow>) -> String {
         let _ = write!(json, "\",{}]", row.id.unwrap_or_default());
     }
     json + "]"
-}
-
-fn push_hex(text: &mut String, bytes: &[u8]) {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    for byte in bytes {
-        text.push(DIGITS[usize::from(byte >> 4)].into());
-        text.push(DIGITS[usize::from(byte & 0xf)].into());
-    }
 }

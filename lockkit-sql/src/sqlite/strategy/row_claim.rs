@@ -17,7 +17,6 @@ use crate::sqlite::format::Statement;
 use crate::sqlite::format::batch::ClaimRow;
 
 /// A claim that is stored in a row.
-#[derive(Debug)]
 pub(crate) struct RowClaim {
     pub(super) client: Arc<Client>,
     renewals: Renewals,

@@ -28,7 +28,6 @@ use crate::sqlite::notify::Notifier;
 /// key as free.
 const MAX_ROUNDS: u32 = 3;
 
-#[derive(Debug)]
 pub(crate) struct TableContender {
     stored: RowClaim,
     notifier: Arc<Notifier>,

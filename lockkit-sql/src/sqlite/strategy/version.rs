@@ -17,7 +17,6 @@ use crate::sqlite::client::retry::{Accept, retry};
 use crate::sqlite::format::fencing;
 use crate::sqlite::notify::Notifier;
 
-#[derive(Debug)]
 pub(crate) struct VersionContender {
     stored: RowClaim,
     notifier: Arc<Notifier>,

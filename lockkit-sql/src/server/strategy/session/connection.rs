@@ -1,6 +1,5 @@
 //! A pinned connection with at most one request in flight, which survives cancellation.
 
-use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -257,14 +256,4 @@ impl Session {
 
 fn closed_error() -> SqlError {
     SqlError::not_sent("the connection that held the lock was closed")
-}
-
-impl fmt::Debug for Session {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self.state {
-            State::Idle(_) => "Session(idle)",
-            State::InFlight { .. } => "Session(in flight)",
-            State::Closed => "Session(closed)",
-        })
-    }
 }

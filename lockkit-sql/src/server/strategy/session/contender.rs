@@ -19,7 +19,6 @@ use crate::server::client::RequestOrder;
 use crate::server::error::{Code, SqlError};
 use crate::server::format::dialect::Dialect;
 
-#[derive(Debug)]
 pub(super) struct SessionContender {
     strategy: Arc<SessionStrategy>,
     claim: Claim,
@@ -38,7 +37,6 @@ pub(super) struct SessionContender {
     is_untried: bool,
 }
 
-#[derive(Debug)]
 enum State {
     /// The claim has no session.
     None,

@@ -74,7 +74,6 @@ struct GeneratedToken {
     verified: bool,
 }
 
-#[derive(Debug)]
 pub(crate) struct SessionStrategy {
     client: Arc<Client>,
     /// The connections that hold locks, or wait for them.

@@ -29,7 +29,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts the pings of one client's claims. It has one task for all of them, because a task for each
 /// grant would slow down short holds.
-#[derive(Debug, Clone, Default)]
+#[derive(Clone, Default)]
 pub(super) struct Pinger(Arc<Mutex<Vec<Weak<Pinged>>>>);
 
 impl Pinger {
@@ -64,7 +64,6 @@ impl Pinger {
     }
 }
 
-#[derive(Debug)]
 struct Pinged {
     /// Locked during each request.
     state: Arc<AsyncMutex<State>>,
@@ -82,7 +81,6 @@ impl Pinged {
     }
 }
 
-#[derive(Debug)]
 struct State {
     contender: SessionContender,
     /// Ends with the session of the current grant.
@@ -110,7 +108,6 @@ async fn ping(mut state: OwnedMutexGuard<State>) {
 }
 
 /// A [`SessionContender`] whose session is pinged while it holds the lock.
-#[derive(Debug)]
 pub(super) struct PingedContender {
     claim: Claim,
     pinged: Arc<Pinged>,

@@ -43,7 +43,6 @@ const SLOT_WAIT: Duration = Duration::from_millis(100);
 pub(super) type LockedSession = (Session, AcquiredLock);
 
 /// A task that waits for the lock on its own session.
-#[derive(Debug)]
 pub(super) struct WaitTask {
     bell: Arc<Bell>,
     stop: Arc<AtomicBool>,

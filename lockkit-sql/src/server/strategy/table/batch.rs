@@ -25,7 +25,6 @@ pub(super) struct BatchMember {
     pub(super) _order: OrderGuard,
 }
 
-#[derive(Debug)]
 pub(super) struct ExclusiveBatch {
     client: Arc<Client>,
     statements: ExclusiveBatchStatements,

@@ -33,7 +33,6 @@ const MAX_ROUNDS: u32 = 3;
 /// repeated grant finds the row, and generates its token under the row lock.
 const MAX_GRANT_LATENCY: Duration = Duration::from_secs(5);
 
-#[derive(Debug)]
 pub(super) struct TableContender {
     table: Arc<TableStrategy>,
     stored: RowClaim,

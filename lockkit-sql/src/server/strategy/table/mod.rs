@@ -48,14 +48,13 @@ const RETENTION: Duration = Duration::from_secs(10);
 /// Other releases send none, because `NOTIFY` serializes commits.
 const WATCH_TTL: Duration = Duration::from_secs(60);
 
-#[derive(Debug)]
 pub(crate) struct TableStrategy {
     client: Arc<Client>,
     name: String,
     statements: TableStatements,
     batcher: Option<Arc<Batcher<ExclusiveBatch>>>,
     renewals: RenewalBatcher<BatchRenewer>,
-    notifier: Arc<Notifier>,
+    notifier: Notifier,
     long_poll: LongPoll,
     recent: RecentKeys,
 }
@@ -74,7 +73,7 @@ impl TableStrategy {
             long_poll: LongPoll::new(Arc::clone(&client.connector), table, TABLE_STATE),
             client,
             name: table.as_str().to_owned(),
-            notifier: Arc::new(Notifier::new(table.as_str())),
+            notifier: Notifier::new(table.as_str()),
             recent: RecentKeys::new(RETENTION),
         }
     }

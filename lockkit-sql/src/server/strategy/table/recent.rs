@@ -1,6 +1,5 @@
 //! A cache of keys whose rows probably exist. In MySQL, an update is cheaper than an upsert.
 
-use std::fmt;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -47,12 +46,6 @@ impl RecentKeys {
 
     fn now(&self) -> u64 {
         self.start.elapsed().as_secs() & u64::from(u32::MAX)
-    }
-}
-
-impl fmt::Debug for RecentKeys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("RecentKeys")
     }
 }
 
