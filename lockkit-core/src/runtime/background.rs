@@ -153,6 +153,7 @@ pub(crate) fn start_with_runtime(
 }
 
 impl Background {
+    #[cfg(any(test, feature = "testing"))]
     pub(crate) fn handle(&self) -> &Handle {
         &self.handle
     }
