@@ -1,19 +1,21 @@
 //! An example lockkit backend for processes on one machine. Each claim is a line in a text file,
 //! and an flock(2) on a second file serializes updates. See `docs/internals/writing-a-backend.md`.
+//!
+//! [`remote`] is a second backend, which adds what a store on the network needs.
 
 mod admin;
+pub mod remote;
 mod table;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use lockkit_core::url::{ConnectUrl, decode};
 use lockkit_core::{
-    Admin, Attempt, BootInstant, Capabilities, Claim, Consistency, Contender, Core, Descriptor,
-    DistributedLock, Fencing, Holder, Lease, LeaseKind, Mode, Released, Renewal, Result, Settings,
-    Stage, Wake,
+    Admin, AdminOps, Attempt, BootInstant, Capabilities, Claim, ClaimOps, Consistency, Contender,
+    Core, Deadline, Descriptor, DistributedLock, Fencing, Lease, LeaseKind, Released, Renewal,
+    Result, Settings, Stage, Wake, Watched,
 };
 
 use crate::admin::FileAdmin;
@@ -52,7 +54,11 @@ impl FileLock {
         let mut params = url.clone().into_params();
         let settings = Settings::default().read(&mut params)?;
         params.finish("lockfile")?;
-        Ok(Self { core: Core::new(CAPABILITIES, settings), file: path.into() })
+
+        let core = Core::new(CAPABILITIES, settings);
+        // There is no connection that could be dead, so waiting longer is always better than a retry.
+        core.set_hedged();
+        Ok(Self { core, file: path.into() })
     }
 }
 
@@ -62,11 +68,11 @@ impl DistributedLock for FileLock {
     }
 
     fn contend(&self, claim: Claim) -> Box<dyn Contender> {
-        Box::new(FileContender { file: Arc::clone(&self.file), claim })
+        FileContender { file: Arc::clone(&self.file), claim }.into_contender()
     }
 
     fn admin(&self) -> Option<Arc<dyn Admin>> {
-        Some(Arc::new(FileAdmin { file: Arc::clone(&self.file) }))
+        Some(Arc::new(FileAdmin { file: Arc::clone(&self.file) }).into_admin(&self.core))
     }
 }
 
@@ -77,18 +83,22 @@ struct FileContender {
     claim: Claim,
 }
 
-#[async_trait]
-impl Contender for FileContender {
-    async fn attempt(&mut self, _: Stage, timeout: Duration) -> Result<Attempt> {
+impl ClaimOps for FileContender {
+    fn claim(&self) -> &Claim {
+        &self.claim
+    }
+
+    async fn attempt(&mut self, _: Stage, deadline: Deadline) -> Result<Attempt> {
         let Claim { key, token, ttl, .. } = &self.claim;
-        let (key, token) = (key.encoded().into_owned(), token.to_string());
-        update(&self.file, timeout, |table, now| {
+        let key = key.encoded().into_owned();
+        let token = token.to_string();
+
+        update(&self.file, deadline, |table, now| {
             let held = table.lines.iter().find(|line| line.key == key);
             let fence = match held {
                 Some(other) if other.token != token => {
-                    let free_in = Some(other.expires.since(now));
-                    let mut holder = Holder::new(Mode::Exclusive);
-                    holder.token = other.token.parse().ok();
+                    let holder = other.holder(now);
+                    let free_in = holder.expires_in;
                     return Attempt::Busy { wake: Wake::never(), holder: Some(holder), free_in };
                 }
                 // An earlier attempt succeeded, but its response was lost.
@@ -102,24 +112,37 @@ impl Contender for FileContender {
         .await
     }
 
-    async fn renew(&mut self, timeout: Duration) -> Result<Renewal> {
+    async fn renew(&mut self, deadline: Deadline) -> Result<Renewal> {
         let ttl = self.claim.ttl;
-        let extended = self.extend(ttl, timeout).await?;
+        let extended = self.extend(ttl, deadline).await?;
         Ok(extended.map_or(Renewal::Gone, |now| Renewal::Extended(Lease::new(now, ttl))))
     }
 
-    async fn release(&mut self, timeout: Duration) -> Result<Released> {
+    async fn release(&mut self, deadline: Deadline) -> Result<Released> {
         let token = self.claim.token.to_string();
-        update(&self.file, timeout, |table, _| match table.remove(&token) {
+        update(&self.file, deadline, |table, _| match table.remove(&token) {
             true => Released::Freed,
             false => Released::NotFound,
         })
         .await
     }
 
-    async fn linger(&mut self, remaining: Duration, timeout: Duration) -> Result<Option<Released>> {
-        let extended = self.extend(remaining, timeout).await?;
+    async fn linger(
+        &mut self,
+        remaining: Duration,
+        deadline: Deadline,
+    ) -> Result<Option<Released>> {
+        let extended = self.extend(remaining, deadline).await?;
         Ok(Some(extended.map_or(Released::NotFound, |_| Released::Freed)))
+    }
+
+    async fn watch(&mut self, deadline: Deadline) -> Result<Watched> {
+        let key = self.claim.key.encoded();
+        update(&self.file, deadline, |table, now| {
+            let held = table.lines.iter().find(|line| line.key == key);
+            Watched::of(held.map(|line| line.holder(now)), Wake::never())
+        })
+        .await
     }
 
     /// An operation cannot take effect after it has returned or been cancelled.
@@ -131,9 +154,9 @@ impl Contender for FileContender {
 impl FileContender {
     /// Sets the claim to expire `time` from now. Returns the instant used as "now", or `None` if
     /// the claim no longer exists.
-    async fn extend(&self, time: Duration, timeout: Duration) -> Result<Option<BootInstant>> {
+    async fn extend(&self, time: Duration, deadline: Deadline) -> Result<Option<BootInstant>> {
         let token = self.claim.token.to_string();
-        update(&self.file, timeout, |table, now| {
+        update(&self.file, deadline, |table, now| {
             let existing = table.lines.iter_mut().find(|line| line.token == token)?;
             existing.expires = now + time;
             Some(now)

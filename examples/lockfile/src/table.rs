@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
-use lockkit_core::{BootInstant, Error, Result};
+use lockkit_core::{BootInstant, Deadline, Error, Holder, Mode, Result};
 
 /// The file's contents: the fencing counter, all unexpired claims and the watermarks.
 #[derive(Default)]
@@ -23,6 +23,15 @@ pub(crate) struct Line {
     pub(crate) fence: u64,
     pub(crate) token: String,
     pub(crate) key: String,
+}
+
+impl Line {
+    pub(crate) fn holder(&self, now: BootInstant) -> Holder {
+        let mut holder = Holder::new(Mode::Exclusive);
+        holder.token = self.token.parse().ok();
+        holder.expires_in = Some(self.expires.since(now));
+        holder
+    }
 }
 
 impl Table {
@@ -77,16 +86,15 @@ impl Table {
 /// Atomically reads the table, applies `modify` and writes the result, while holding the flock.
 pub(crate) async fn update<T>(
     file: &Path,
-    timeout: Duration,
+    deadline: Deadline,
     modify: impl FnOnce(&mut Table, BootInstant) -> T + Send,
 ) -> Result<T> {
-    let start = Instant::now();
     let flock = File::options().create(true).append(true).open(with_suffix(file, ".flock"));
     let flock = flock.map_err(map_io_error)?;
     while let Err(error) = flock.try_lock() {
         match error {
             TryLockError::Error(error) => return Err(map_io_error(error)),
-            TryLockError::WouldBlock if start.elapsed() > timeout => {
+            TryLockError::WouldBlock if deadline.has_passed() => {
                 return Err(Error::unavailable("timed out waiting for the flock on the lock file"));
             }
             TryLockError::WouldBlock => tokio::time::sleep(Duration::from_millis(1)).await,

@@ -3,11 +3,10 @@
 #![cfg(test)] // Lets clippy treat helper functions as test code.
 
 const GUIDE: &str = include_str!("../../../docs/internals/writing-a-backend.md");
-const CODE: [&str; 4] = [
+const CODE: [&str; 3] = [
     include_str!("../src/lib.rs"),
-    include_str!("../src/admin.rs"),
     include_str!("../src/main.rs"),
-    include_str!("suite.rs"),
+    include_str!("../src/remote/client.rs"),
 ];
 
 #[test]
