@@ -22,8 +22,9 @@ impl Core {
     /// [`Deadline`] then allows all the time in which a response is useful, such as the rest of the
     /// lease, so a slow store costs no lock. Call it before the client's first request.
     ///
-    /// If a request has no response after its [`hedge_delay`](Deadline::hedge_delay), the backend must
-    /// keep it in flight and also try another connection. [`race`](crate::support::race) does that.
+    /// If a request has no response after its [`hedge_delay`](Deadline::hedge_delay), a backend with
+    /// connections must keep it in flight and also try another one. [`race`](crate::support::race) does
+    /// that.
     pub fn set_hedged(&self) {
         self.0.slow.is_hedged.store(true, Ordering::Release);
     }
