@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use conformance_tests::servers::{Proxy, Toward};
+use conformance_tests::servers::{Framing, Proxy, Toward};
 use lockfile::remote::{RemoteLock, serve};
 use lockkit_core::LockExt;
 use lockkit_core::url::ConnectUrl;
@@ -16,7 +16,7 @@ const TTL: Duration = Duration::from_secs(8);
 #[tokio::test]
 async fn a_round_trip_of_a_quarter_of_the_ttl_costs_no_lock() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let proxy = Proxy::start(listener.local_addr().unwrap()).unwrap();
+    let proxy = Proxy::start_framed(listener.local_addr().unwrap(), Framing::Raw).unwrap();
     tokio::spawn(serve(listener));
     let url = format!("remote://{}?ttl={}s&op_timeout=500ms", proxy.address(), TTL.as_secs());
     let lock = RemoteLock::from_url(&ConnectUrl::parse(&url).unwrap()).unwrap();
