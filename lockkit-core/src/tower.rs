@@ -15,10 +15,7 @@
 //!         let order = submit.order.as_ref()?; // `None` skips locking
 //!         Some(Request::new(format!("order:lock:{order}")))
 //!     };
-//!     let refuse = |error: Error| match error {
-//!         Error::NotAcquired(busy) if busy.last_error.is_none() => Reply::Busy,
-//!         _ => Reply::Later,
-//!     };
+//!     let refuse = |error: Error| if error.is_busy() { Reply::Busy } else { Reply::Later };
 //!     LockLayer::new(lock, key, refuse)
 //! }
 //! ```

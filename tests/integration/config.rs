@@ -189,7 +189,7 @@ proptest! {
         let text = format!("[lock.a]\nurl = {before}\"redis://u:S3cret@h/S3cret\"{after}");
         let output = match Config::parse(&text, []) {
             Ok(config) => format!("{config:?} {:?}", config.check().map_err(|e| e.to_string())),
-            Err(error) => format!("{error} {error:?}"),
+            Err(error) => format!("{error} {error:#?}"),
         };
         prop_assert!(!output.contains("S3cret"), "{}: {}", text, output);
     }

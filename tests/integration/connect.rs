@@ -183,7 +183,7 @@ proptest! {
         let url = format!("x{scheme}://u:s3cret@{rest}");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let error = runtime.block_on(lockkit::connect(&url)).unwrap_err();
-        let output = format!("{error} {error:?}");
+        let output = format!("{error} {error:#?}");
         prop_assert!(!output.contains("s3cret"), "{}", output);
     }
 }

@@ -349,7 +349,7 @@ fn errors_name_the_store_and_omit_passwords() {
         ("memory:?migration_id=a", "the new URL of a migration"),
     ] {
         let error = lockkit::open(url).unwrap_err();
-        let text = format!("{error} {error:?}");
+        let text = format!("{error} {error:#?}");
         assert!(text.contains(expected) && !text.contains("s3cret"), "{text}");
     }
 }

@@ -7,7 +7,7 @@ fn assert_refused(text: &str, parts: &[&str]) {
     let error = lockkit::open(text).unwrap_err();
     assert!(matches!(error, Error::Configuration(_)), "{text}: {error}");
     assert!(parts.iter().all(|part| error.to_string().contains(part)), "{text}: {error}");
-    assert!(!format!("{error} {error:?}").contains("s3cret"), "{text}: {error}");
+    assert!(!format!("{error} {error:#?}").contains("s3cret"), "{text}: {error}");
 }
 
 #[cfg(all(feature = "redis", feature = "zk"))]

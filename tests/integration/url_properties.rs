@@ -115,7 +115,7 @@ fn check(urls: impl Strategy<Value = String>, is_acceptable: impl Fn(&str) -> bo
                 opened.set(opened.get() + 1);
                 format!("{lock:?} {:?} {:?}", lock.core(), lock.core().warnings())
             }
-            Err(error) => format!("{error} {error:?}"),
+            Err(error) => format!("{error} {error:#?}"),
         };
         prop_assert!(is_acceptable(&output), "{}", output);
         Ok(())

@@ -79,6 +79,7 @@ async fn close_ends_only_the_campaign_of_a_follower(t: Test) {
             let result = within(WAIT_LIMIT, "the campaign ends", both).await;
             let error = expect_error(result, "the campaign of a closed client");
             assert!(matches!(error, Error::Configuration(_)), "{error}");
+            assert!(error.is_closed(), "{error}");
             assert!(term.is_held(), "closing ended the leader's term");
         }
     };

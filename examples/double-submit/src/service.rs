@@ -50,8 +50,9 @@ fn lock_layer(lock: Arc<dyn DistributedLock>) -> LockLayer<Request, Response> {
     };
     let on_error = |error: Error| {
         let status = match error {
-            Error::NotAcquired(busy) if busy.last_error.is_none() => StatusCode::CONFLICT,
-            Error::Configuration(_) => StatusCode::BAD_REQUEST, // the header is too long for a key
+            _ if error.is_busy() => StatusCode::CONFLICT,
+            // The header is too long for a key.
+            Error::Configuration(_) if !error.is_closed() => StatusCode::BAD_REQUEST,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
         status.into_response()

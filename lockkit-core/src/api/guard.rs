@@ -7,7 +7,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use crate::driver::ClaimHandle;
-use crate::types::{BootInstant, Error, Key, LossReason, Lost, Mode, Result, Token};
+use crate::types::{
+    BootInstant, Error, Key, LossReason, Lost, Mode, Result, Token, debug_as_message,
+};
 
 /// An RAII guard for a held lock. All backends return this type.
 ///
@@ -269,7 +271,9 @@ impl fmt::Debug for Guard {
 }
 
 /// The error that [`Guard::run`] returns if the lock is lost while the work runs.
-#[derive(Debug)]
+///
+/// It converts to [`Error`]. If your own error type converts from that, write
+/// `.map_err(lockkit::Error::from)?`.
 #[non_exhaustive]
 pub struct Interrupted<T> {
     /// The key that was lost, and the reason.
@@ -308,6 +312,12 @@ impl<T> fmt::Display for Interrupted<T> {
             Some(_) => write!(f, "the work completed, but {}", self.lost),
             None => write!(f, "the work was cancelled: {}", self.lost),
         }
+    }
+}
+
+impl<T: fmt::Debug> fmt::Debug for Interrupted<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        debug_as_message(self, f)
     }
 }
 

@@ -233,7 +233,7 @@ impl Machine {
                 self.on_busy(now, stage, busy);
             }
             Err(error) if stage == Stage::Try => self.on_try_error(now, sent, error),
-            Err(Error::Configuration(failure)) if failure.is_other_limit => {
+            Err(Error::Configuration(failure)) if failure.is_other_limit() => {
                 self.history.refusal_took = now.since(sent);
                 self.on_other_limit(now, failure);
             }

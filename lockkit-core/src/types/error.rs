@@ -17,8 +17,10 @@ type BoxError = Box<dyn StdError + Send + Sync + 'static>;
 /// The message includes the cause, so print it alone. The [`source`](StdError::source) chain leads to
 /// the driver's own error for downcasting, and a reporter that prints the chain repeats the cause.
 ///
+/// `{:?}` also prints the message, so `main` can return this error. `{:#?}` adds the sources.
+///
 /// Messages, `Debug` output and sources never contain passwords.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// The lock was not acquired within the request's timeout or attempt limit. This indicates
@@ -37,8 +39,8 @@ pub enum Error {
     /// Authentication or authorization failed. Retrying does not help.
     #[error("permission denied: {0}")]
     Permission(#[source] Failure),
-    /// The request, the URL or the stored data is invalid, or the client was closed.
-    /// Retrying does not help.
+    /// The request, the URL or the stored data is invalid, or the client
+    /// [was closed](Self::is_closed). Retrying does not help.
     #[error("configuration: {0}")]
     Configuration(#[source] Failure),
     /// The backend lacks a capability, which the message names.
@@ -63,7 +65,9 @@ impl Error {
     }
 
     pub(crate) fn closed() -> Self {
-        Self::configuration("cannot acquire a lock: this client was closed")
+        let mut failure = Failure::new("cannot acquire a lock: this client was closed");
+        failure.condition = Some(Condition::Closed);
+        Self::Configuration(failure)
     }
 
     /// Creates an [`Error::Unsupported`] stating that `backend` lacks `capability`.
@@ -79,7 +83,9 @@ impl Error {
         let mut failure = Failure::new(format!(
             "`{key}` is in use as {other}, which is incompatible with the requested mode: {wanted}"
         ));
-        failure.is_other_limit = other.differs_in_limit(wanted);
+        if other.differs_in_limit(wanted) {
+            failure.condition = Some(Condition::OtherLimit);
+        }
         Self::Configuration(failure)
     }
 
@@ -122,16 +128,36 @@ impl Error {
         matches!(self, Self::NotAcquired(_) | Self::Unavailable(_))
     }
 
-    /// Returns whether the timeout or attempt limit was reached. [`reason`](Self::reason) is then
-    /// `timeout` if the key was busy, or `unavailable` if the store failed.
+    /// Returns whether the timeout or attempt limit was reached, either because the key
+    /// [was busy](Self::is_busy) or because the store failed.
     pub fn is_not_acquired(&self) -> bool {
         matches!(self, Self::NotAcquired(_))
     }
 
-    /// Whether an acquire failed because another caller holds the key.
-    #[doc(hidden)]
+    /// Returns whether an acquire failed because other callers were using the key. It is `false` if
+    /// the store failed to respond, in which case the key may be free.
+    ///
+    /// ```
+    /// # use lockkit_core as lockkit;
+    /// fn http_status(error: &lockkit::Error) -> u16 {
+    ///     if error.is_busy() {
+    ///         409
+    ///     } else if error.is_retryable() || error.is_closed() {
+    ///         503
+    ///     } else {
+    ///         500
+    ///     }
+    /// }
+    /// # assert_eq!(http_status(&lockkit::Error::unavailable("no response")), 503);
+    /// ```
     pub fn is_busy(&self) -> bool {
         matches!(self, Self::NotAcquired(details) if details.last_error.is_none())
+    }
+
+    /// Returns whether an acquire failed because the client was [closed](crate::LockExt::close).
+    /// That is expected during a shutdown, unlike any other [`Error::Configuration`].
+    pub fn is_closed(&self) -> bool {
+        matches!(self, Self::Configuration(failure) if failure.condition == Some(Condition::Closed))
     }
 
     /// Whether the claim was lost.
@@ -155,20 +181,48 @@ impl Error {
     }
 }
 
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        debug_as_message(self, f)
+    }
+}
+
+/// The `Debug` output of the errors that applications receive, which is what `main` and `unwrap` print.
+pub(crate) fn debug_as_message(error: &dyn StdError, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    if !f.alternate() {
+        return write!(f, "{error}");
+    }
+    f.debug_struct("Error")
+        .field("message", &error.to_string())
+        .field("source", &error.source())
+        .finish()
+}
+
 /// A human-readable error message with an optional source.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Failure {
     pub(crate) message: String,
     pub(crate) source: Option<Arc<dyn StdError + Send + Sync>>,
     /// Replaces the text of `source` in the message.
     pub(crate) source_text: Option<Box<str>>,
-    /// Whether the key is held with another permit limit, which a rollout can change.
-    pub(crate) is_other_limit: bool,
+    condition: Option<Condition>,
+}
+
+/// A configuration error that callers treat differently from the others.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Condition {
+    Closed,
+    OtherLimit,
 }
 
 impl Failure {
     pub(crate) fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), source: None, source_text: None, is_other_limit: false }
+        Self { message: message.into(), source: None, source_text: None, condition: None }
+    }
+
+    /// Whether the key is held with another permit limit, which a rollout can change.
+    pub(crate) fn is_other_limit(&self) -> bool {
+        self.condition == Some(Condition::OtherLimit)
     }
 
     pub(crate) fn set_source(&mut self, source: BoxError) {
@@ -193,6 +247,12 @@ impl fmt::Display for Failure {
     }
 }
 
+impl fmt::Debug for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        debug_as_message(self, f)
+    }
+}
+
 impl StdError for Failure {
     fn source(&self) -> Option<&(dyn StdError + 'static)> {
         self.source.as_deref().map(|e| e as &(dyn StdError + 'static))
@@ -200,7 +260,6 @@ impl StdError for Failure {
 }
 
 /// The details of [`Error::NotAcquired`].
-#[derive(Debug)]
 #[non_exhaustive]
 pub struct NotAcquired {
     /// The key. For [`any`](crate::LockExt::any), the first of the pool.
@@ -262,6 +321,12 @@ impl fmt::Display for NotAcquired {
             write!(f, "; the last error was: {error}")?;
         }
         Ok(())
+    }
+}
+
+impl fmt::Debug for NotAcquired {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        debug_as_message(self, f)
     }
 }
 

@@ -3,10 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::{Error, Key};
+use super::{Error, Key, debug_as_message};
 
 /// The loss of a held lock. A loss is permanent: the guard never becomes valid again.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 #[non_exhaustive]
 pub struct Lost {
     /// The key that was held.
@@ -24,6 +24,12 @@ impl Lost {
 impl fmt::Display for Lost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "`{}` was lost: {}", self.key, self.reason)
+    }
+}
+
+impl fmt::Debug for Lost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        debug_as_message(self, f)
     }
 }
 

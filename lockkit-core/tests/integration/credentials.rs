@@ -173,7 +173,7 @@ fn an_unusable_password_file_is_rejected_at_start_up() {
         let error = file_login(&path).unwrap_err();
         assert!(matches!(error, Error::Configuration(_)), "{error}");
         assert!(error.to_string().contains(cause), "{error}");
-        assert!(!format!("{error} {error:?}").contains("s3cret"), "{error:?}");
+        assert!(!format!("{error} {error:#?}").contains("s3cret"), "{error:?}");
     };
     check("No such file");
     let large = vec![b'a'; 70_000];

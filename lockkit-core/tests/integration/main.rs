@@ -13,6 +13,7 @@ mod chaos;
 mod cleanup;
 mod common;
 mod credentials;
+mod errors;
 mod events;
 mod failover;
 mod fencing;

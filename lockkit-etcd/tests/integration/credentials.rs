@@ -131,7 +131,7 @@ async fn permanent_problems_are_named() {
         for error in [lock.ping().await.unwrap_err(), acquire.await.unwrap_err()] {
             assert!(matches!(error, Error::Permission(_)), "{error:?}");
             assert!(error.to_string().contains(cause), "{error}");
-            assert!(!format!("{error:?}").contains("secret"), "{error:?}");
+            assert!(!format!("{error:#?}").contains("secret"), "{error:?}");
         }
     }
 }

@@ -44,6 +44,6 @@ fn errors_name_the_cause_and_no_secret() {
             matches!(error, Error::Configuration(_)) && error.to_string().contains(cause),
             "{error}"
         );
-        assert!(!format!("{error:?}").contains("hunter2"), "{error:?}");
+        assert!(!format!("{error:#?}").contains("hunter2"), "{error:?}");
     }
 }

@@ -86,7 +86,7 @@ async fn a_credential_plugin_supplies_the_token() {
     with_plugin(&print(&token)).unwrap().acquire("a").await.unwrap().release().await.unwrap();
     for script in ["echo hunter2; exit 1", "echo '[hunter2'", &print("hunter2\n")] {
         let error = with_plugin(script).unwrap_err();
-        assert!(!format!("{error} {error:?}").contains("hunter2"), "{error}");
+        assert!(!format!("{error} {error:#?}").contains("hunter2"), "{error}");
     }
 }
 

@@ -99,7 +99,7 @@ proptest! {
         let url = format!("{scheme}:{}", form.replace("{}", &format!("hunter{unescaped}sesame")));
         let output = match config(&url) {
             Ok(config) => format!("{config:?}"),
-            Err(error) => format!("{error} {error:?}"),
+            Err(error) => format!("{error} {error:#?}"),
         };
         prop_assert!(!output.contains("hunter") && !output.contains("sesame"), "{url}: {output}");
     }

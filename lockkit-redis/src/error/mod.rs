@@ -192,13 +192,13 @@ mod tests {
         let message = "unknown command 'AUTH', with args beginning with: 's3cret'".to_owned();
         let error = RedisError::from((ErrorKind::AuthenticationFailed, "no", message));
         let error = driver_error(&"host:1", error);
-        let output = format!("{error} {error:?}");
+        let output = format!("{error} {error:#?}");
         assert!(output.contains("does not support AUTH") && !output.contains("s3cret"), "{output}");
         let message =
             "unknown command 'HELLO', with args beginning with: '3' 'AUTH' 'me' 's3cret' ";
         let error = redis::parse_redis_value(format!("-ERR {message}\r\n").as_bytes()).unwrap();
         let error = driver_error(&"host:1", error.extract_error().unwrap_err());
-        let output = format!("{error} {error:?}");
+        let output = format!("{error} {error:#?}");
         assert!(
             output.contains("does not support a required command") && !output.contains("s3cret"),
             "{output}"

@@ -75,7 +75,7 @@ async fn a_missing_or_misplaced_password_is_named() {
 
         let error = client_at(&format!("redis://hunter2@{rest}")).ping().await.unwrap_err();
         assert!(matches!(error, Error::Configuration(_)), "{rest}: {error}");
-        let output = format!("{error} {error:?}");
+        let output = format!("{error} {error:#?}");
         assert!(
             output.contains("redis://:password@host") && !output.contains("hunter2"),
             "{output}"

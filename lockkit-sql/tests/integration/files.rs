@@ -399,7 +399,7 @@ async fn the_encryption_key_is_never_printed() {
     file.delete();
     std::fs::write(&file.path, "no database any more ".repeat(500)).unwrap();
     let error = immediate_error(&lock).await;
-    let printed = format!("{lock:?} {contender:?} {guard:?} {error} {error:?}");
+    let printed = format!("{lock:?} {contender:?} {guard:?} {error} {error:#?}");
     assert!(printed.contains("locks.db"), "{printed}");
     assert!(!printed.contains("hunter2"), "{printed}");
 }

@@ -233,7 +233,7 @@ async fn passwords_with_special_characters_work_and_are_redacted() {
         let error = lockkit_core::url::ConnectUrl::parse(&url)
             .and_then(|url| RedisLock::from_url(&url))
             .expect_err("the password is not percent-encoded");
-        let output = format!("{error} {error:?}");
+        let output = format!("{error} {error:#?}");
         assert!(matches!(error, Error::Configuration(_)) && output.contains('%'), "{output}");
         assert!(!output.contains("p@ss") && !output.contains("w#r"), "{output}");
     }

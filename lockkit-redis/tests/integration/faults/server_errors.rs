@@ -185,7 +185,7 @@ async fn authentication_and_permission_errors_are_reported_immediately() {
         for (result, took) in attempts {
             match result {
                 Err(error @ Error::Permission(_)) => {
-                    let text = format!("{error} {error:?}");
+                    let text = format!("{error} {error:#?}");
                     assert!(text.contains(hint), "{user}: {text}");
                     assert!(!text.contains("wrong@"), "{text}");
                 }

@@ -85,7 +85,7 @@ async fn no_output_contains_a_password() {
         };
         let output = match resolve(&url).await {
             Ok((_, output)) => output,
-            Err(error) => format!("{error} {error:?} {:?}", error.source()),
+            Err(error) => format!("{error} {error:#?} {:?}", error.source()),
         };
         assert!(!output.contains(SECRET), "seed {seed}: {url:?}: {output}");
     }

@@ -23,7 +23,7 @@ async fn denied_access_is_a_permission_error() {
         let acquired = lock.acquire("a").await.unwrap_err();
         for error in [pinged, acquired] {
             assert!(matches!(error, Error::Permission(_)), "{url}: {error:?}");
-            assert!(!format!("{error} {error:?}").contains("secret"), "{error:?}");
+            assert!(!format!("{error} {error:#?}").contains("secret"), "{error:?}");
         }
     }
     guard.release().await.unwrap();

@@ -1,0 +1,67 @@
+//! How applications print and classify errors.
+
+use std::error::Error as StdError;
+use std::future::pending;
+
+use crate::common::LIMIT;
+use lockkit_core::testing::TestLock;
+use lockkit_core::{Error, LockExt};
+
+#[tokio::test(start_paused = true)]
+async fn an_error_that_main_returns_prints_its_message() {
+    let lock = TestLock::new();
+    let guard = lock.acquire("k").await.unwrap();
+    let Err(Error::NotAcquired(busy)) = lock.acquire("k").await else { panic!("not busy") };
+    lock.expire("k");
+
+    let errors: [Box<dyn StdError>; 5] = [
+        busy,
+        guard.run(pending::<()>()).await.unwrap_err().into(),
+        guard.lost().await.into(),
+        guard.ensure_held().unwrap_err().into(),
+        Error::unavailable("cannot connect").with_source("refused").into(),
+    ];
+    for error in errors {
+        assert_eq!(format!("{error:?}"), error.to_string());
+    }
+}
+
+#[test]
+fn the_alternate_format_shows_the_error_of_the_driver() {
+    let refused = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
+    let error = Error::unavailable("cannot connect").with_source(refused);
+    assert!(format!("{error:#?}").contains("ConnectionRefused"), "{error:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_way_to_acquire_reports_a_closed_client() {
+    let lock = TestLock::new();
+    assert!(lock.close(LIMIT).await);
+
+    let errors: [Error; 8] = [
+        lock.acquire("k").await.unwrap_err(),
+        lock.try_acquire("k").await.unwrap_err(),
+        lock.all(["a", "b"]).await.unwrap_err(),
+        lock.any(["a", "b"]).await.unwrap_err(),
+        lock.with("k", |_| async {}).await.unwrap_err(),
+        lock.lead("k", |_| async {}).await.unwrap_err(),
+        lock.once_per("k", LIMIT, |_| async { Ok(()) }).await.unwrap_err(),
+        lock.single_flight("k", || async { Ok(None) }, |_| async { Ok(()) }).await.unwrap_err(),
+    ];
+    for error in errors {
+        assert!(matches!(error, Error::Configuration(_)), "{error}");
+        assert!(error.about("checkout").is_closed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bad_request_or_an_outage_is_neither_closed_nor_busy() {
+    let lock = TestLock::new();
+    let invalid = lock.acquire("").await.unwrap_err();
+    lock.set_available(false);
+    let unavailable = lock.acquire("k").await.unwrap_err();
+
+    for error in [invalid, unavailable] {
+        assert!(!error.is_closed() && !error.is_busy(), "{error}");
+    }
+}
