@@ -133,6 +133,7 @@ impl DistributedLock for EtcdLock {
 fn capabilities(names: Option<Names>) -> Capabilities {
     let mut capabilities =
         Capabilities::new("etcd", Consistency::Cp(GUARANTEE), LeaseKind::Expires);
+    capabilities.distributed = true;
     capabilities.smallest_ttl = Duration::from_secs(1);
     capabilities.fencing = Fencing::Strict;
     capabilities.has_one_fence_counter = true;

@@ -118,6 +118,7 @@ impl DistributedLock for K8sLock {
 
 fn capabilities() -> Capabilities {
     let mut capabilities = Capabilities::new("k8s", Consistency::Cp(GUARANTEE), LeaseKind::Expires);
+    capabilities.distributed = true;
     capabilities.smallest_ttl = Duration::from_secs(1);
     capabilities.fencing = Fencing::Strict;
     capabilities.has_one_fence_counter = true;

@@ -156,6 +156,7 @@ const CONSISTENCY: &str = "mutual exclusion holds as long as a majority of serve
 fn capabilities() -> Capabilities {
     let mut capabilities =
         Capabilities::new("zookeeper", Consistency::Cp(CONSISTENCY), LeaseKind::Session);
+    capabilities.distributed = true;
     capabilities.smallest_ttl = Duration::from_secs(1);
     capabilities.fencing = Fencing::Strict;
     capabilities.has_one_fence_counter = true;

@@ -28,10 +28,22 @@ fn every_command_checks_requirements() {
 }
 
 #[test]
-fn doctor_reports_the_failover_and_detach_capabilities() {
+fn a_job_without_a_url_does_not_run_if_it_requires_a_distributed_store() {
+    let sandbox = Sandbox::new();
+    let mut command =
+        sandbox.lockkit(&["run", "--require", "distributed", "key", "--", "echo", "ran"]);
+    let output = sandbox.start(command.env_remove("LOCKKIT_URL")).wait();
+    assert_eq!((output.code, output.stdout.as_str()), (Some(64), ""), "{output:?}");
+    assert!(output.stderr.contains("LOCKKIT_URL"), "{output:?}");
+    assert!(output.stderr.contains("no store that machines share"), "{output:?}");
+}
+
+#[test]
+fn doctor_reports_the_capabilities() {
     let sandbox = Sandbox::new();
     let output = sandbox.start(&mut sandbox.lockkit(&["doctor", "--json", &sandbox.url()])).wait();
     let report: Value = serde_json::from_str(&output.stdout).unwrap();
     assert_eq!(report["capabilities"]["failover"], "safe");
     assert_eq!(report["capabilities"]["detach"], true);
+    assert_eq!(report["capabilities"]["distributed"], false);
 }

@@ -14,7 +14,7 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use lockkit::{Capabilities, Consistency, Failover, Fencing, LeaseKind, open};
+use lockkit::{Capabilities, Consistency, Failover, Fencing, LeaseKind, Require, open};
 
 const KUBECONFIG: &str = "
 current-context: c
@@ -59,9 +59,9 @@ fn backends() -> Vec<(&'static str, Capabilities)> {
 
 fn table(backends: &[(&str, Capabilities)]) -> String {
     let mut out = String::from(
-        "| URL | consistency | failover-safe | lease | minimum TTL | fencing token | fair | shared | permits | \
+        "| URL | distributed | consistency | failover-safe | lease | minimum TTL | fencing token | fair | shared | permits | \
          re-entry across processes | inspection | forced release | release notifications | detach | minimum server |\n\
-         | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |\n",
+         | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |\n",
     );
     let yes = |b: bool| if b { "yes" } else { "no" };
     for (url, c) in backends {
@@ -87,7 +87,8 @@ fn table(backends: &[(&str, Capabilities)]) -> String {
         };
         writeln!(
             out,
-            "| `{url}` | {consistency} | {failover} | {lease} | {} ms | {fence} | {} | {} | {} | {} | {} | {} | {} | {} | {} |",
+            "| `{url}` | {} | {consistency} | {failover} | {lease} | {} ms | {fence} | {} | {} | {} | {} | {} | {} | {} | {} | {} |",
+            yes(c.distributed),
             c.smallest_ttl.as_millis(),
             yes(c.fair),
             yes(c.shared),
@@ -114,6 +115,7 @@ A *capability* is a property or feature that only some backends have. To make `c
 
 const LEGEND: &str = r#"| Column | Meaning |
 | --- | --- |
+| distributed | Clients on different machines can share the store |
 | consistency | When servers fail, a CP backend favours mutual exclusion, and an AP backend favours availability |
 | failover-safe | Held locks survive when a replica takes over. "if synchronous" refers to the database's replication |
 | lease | What frees a crashed holder's key: the end of its TTL, of its session, or of its connection. The server limits the TTL of a session. `min_hold` keeps a key locked after the process has exited only with a TTL lease |
@@ -148,6 +150,15 @@ fn page(backends: &[(&str, Capabilities)]) -> String {
         writeln!(out, "- {}: {text}", urls.join(", ")).unwrap();
     }
     out
+}
+
+#[test]
+fn only_servers_meet_the_requirement_distributed() {
+    let require = Require::nothing().distributed();
+    for (url, capabilities) in backends() {
+        let is_local = url.starts_with("memory:") || url.starts_with("sqlite:");
+        assert_eq!(require.check(&capabilities).is_err(), is_local, "{url}");
+    }
 }
 
 #[test]

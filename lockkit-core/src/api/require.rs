@@ -69,6 +69,13 @@ impl Require {
         self.and(Capability::FailoverSafe)
     }
 
+    /// Requires a store that machines can share, which rules out `memory:` and SQLite.
+    ///
+    /// A server on `localhost` is accepted, because that address may be a proxy or a pooler.
+    pub fn distributed(self) -> Self {
+        self.and(Capability::Distributed)
+    }
+
     /// Like [`check`](Self::check), but also supports requirements that depend on the deployment:
     /// from now on, the client refuses to connect to a server that does not meet them. Call it
     /// before the first request. `lockkit::connect_with` does so.

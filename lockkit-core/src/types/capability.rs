@@ -45,6 +45,8 @@ pub struct Capabilities {
     pub failover: Failover,
     /// Whether a held lock can be [detached](crate::Guard::detach) and resumed by another client.
     pub detach: bool,
+    /// Whether clients on different machines can share the store.
+    pub distributed: bool,
     /// Whether fencing tokens increase across all keys, not just for each key.
     #[doc(hidden)]
     pub has_one_fence_counter: bool,
@@ -79,6 +81,7 @@ impl Capabilities {
             least_version: None,
             failover: Failover::Unsafe,
             detach: false,
+            distributed: false,
             has_one_fence_counter: false,
             forms_batches: false,
             limited_strategy: None,
@@ -110,6 +113,7 @@ impl Capabilities {
             Capability::Push => self.push,
             Capability::FailoverSafe => self.failover == Failover::Safe,
             Capability::Detach => self.detach,
+            Capability::Distributed => self.distributed,
         }
     }
 }
@@ -142,6 +146,8 @@ pub enum Capability {
     FailoverSafe,
     /// Handing a held lock to another process. See [`Guard::detach`](crate::Guard::detach).
     Detach,
+    /// A store that machines can share. See [`Require::distributed`](crate::Require::distributed).
+    Distributed,
 }
 
 impl Capability {
@@ -162,7 +168,7 @@ impl Capability {
     /// Every capability.
     pub fn all() -> impl Iterator<Item = Self> {
         // The length of `ALL` is part of its public type, so it cannot grow.
-        Self::ALL.into_iter().chain([Self::FailoverSafe, Self::Detach])
+        Self::ALL.into_iter().chain([Self::FailoverSafe, Self::Detach, Self::Distributed])
     }
 
     /// Returns the name used on the command line and in configuration files, such as `cp` or
@@ -181,6 +187,7 @@ impl Capability {
             Self::Push => "push",
             Self::FailoverSafe => "failover-safe",
             Self::Detach => "detach",
+            Self::Distributed => "distributed",
         }
     }
 }
@@ -217,6 +224,7 @@ impl fmt::Display for Capability {
             Self::Push => "release notifications",
             Self::FailoverSafe => "failover safety",
             Self::Detach => "support for detaching locks",
+            Self::Distributed => "store that machines share",
         })
     }
 }

@@ -16,6 +16,7 @@ pub(crate) fn capabilities(servers: &Servers, options: &RedisOptions) -> Capabil
     };
     let redlock = matches!(servers, Servers::Redlock(_));
     let mut capabilities = Capabilities::new(name, Consistency::Ap(caveat), LeaseKind::Expires);
+    capabilities.distributed = true;
     capabilities.smallest_ttl = Duration::from_millis(if redlock { 500 } else { 100 });
     capabilities.fencing =
         if options.fences && !redlock { Fencing::UnlessClockStepsBack } else { Fencing::None };

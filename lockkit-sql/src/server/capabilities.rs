@@ -12,6 +12,7 @@ pub(crate) fn capabilities(dialect: Dialect, options: &SqlOptions) -> Capabiliti
     let SqlOptions { strategy, relaxed, fences, .. } = *options;
     let consistency = if relaxed { Consistency::Ap(RELAXED) } else { Consistency::Cp(FULL) };
     let mut capabilities = Capabilities::new(dialect.name(), consistency, LeaseKind::Expires);
+    capabilities.distributed = true;
     capabilities.smallest_ttl = Duration::from_secs(1);
     capabilities.limited_strategy = (strategy != Strategy::Table).then(|| strategy.name());
     capabilities.inspection = true;

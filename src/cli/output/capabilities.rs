@@ -26,6 +26,9 @@ pub(crate) struct CapabilityReport {
     /// Missing in reports from version 0.1.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) detach: Option<bool>,
+    /// Missing in reports from version 0.1.4 and earlier.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) distributed: Option<bool>,
 }
 
 /// A capability as a table column.
@@ -65,7 +68,7 @@ pub(crate) const GUARANTEES: [Field; 5] = [
 ];
 
 /// The optional features.
-pub(crate) const FEATURES: [Field; 8] = [
+pub(crate) const FEATURES: [Field; 9] = [
     Field {
         name: "fair",
         description: "waiters acquire in arrival order",
@@ -101,6 +104,11 @@ pub(crate) const FEATURES: [Field; 8] = [
         name: "detach",
         description: "a holder can hand its lock to another process",
         value: |report| report.detach.map_or_else(|| "?".to_owned(), yes_no),
+    },
+    Field {
+        name: "distributed",
+        description: "clients on different machines can share the store",
+        value: |report| report.distributed.map_or_else(|| "?".to_owned(), yes_no),
     },
 ];
 
@@ -159,6 +167,7 @@ impl From<&Capabilities> for CapabilityReport {
             push: capabilities.push,
             failover: Some(failover.to_owned()),
             detach: Some(capabilities.detach),
+            distributed: Some(capabilities.distributed),
         }
     }
 }

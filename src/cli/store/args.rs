@@ -56,7 +56,8 @@ pub(crate) struct Requirements {
     /// `cp`: favours mutual exclusion over availability when servers fail; `fenced`: issues fencing
     /// tokens; `strictly-fenced`: fencing tokens increase as long as the store keeps its committed
     /// data; `fair`: first come, first served; `failover-safe`: a failover cannot lose a held lock,
-    /// which rules out asynchronous replication; `detach`: a lock can be handed to another process.
+    /// which rules out asynchronous replication; `detach`: a lock can be handed to another process;
+    /// `distributed`: machines can share the store, which rules out the default SQLite file.
     #[arg(long, value_name = "CAPABILITY", value_delimiter = ',', value_parser = capability_parser())]
     pub(crate) require: Vec<Capability>,
 }

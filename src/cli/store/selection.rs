@@ -160,7 +160,10 @@ impl SelectedStore {
 
     /// Applies the requirements and warnings to a new client of [`url`](Self::url).
     pub(crate) fn prepare(&self, core: &Core) -> Result<(), Exit> {
-        self.require.enforce(core)?;
+        self.require.enforce(core).map_err(|error| match self.source {
+            Source::Default(_) => error.about("neither --url nor LOCKKIT_URL is set"),
+            _ => error,
+        })?;
         if let Source::Named(lock) = &self.source {
             lock.require().enforce(core)?;
         }

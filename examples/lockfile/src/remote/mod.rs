@@ -24,6 +24,7 @@ pub use self::server::serve;
 const CAPABILITIES: Capabilities = {
     let guarantee = "never two holders unless the server restarts";
     let mut c = Capabilities::new("remote", Consistency::Cp(guarantee), LeaseKind::Expires);
+    c.distributed = true;
     c.smallest_ttl = Duration::from_millis(100);
     c.fencing = Fencing::UnlessClockStepsBack;
     c.push = true;
