@@ -3,6 +3,10 @@
 //! A claim takes the key in the old store and keeps it while it waits in the new one, so migrating
 //! clients cannot deadlock each other. If it cannot keep it, it *withdraws*: it leaves both stores
 //! and starts again.
+//!
+//! Without the key, it would starve beside clients that queue in the new store, and its place in that
+//! queue would block the next holder in the old one. It polls outside the client's queue, because the
+//! waiters ahead of it may be waiting for the key that it holds.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! Acquires several locks together.
+//!
+//! It takes them one after another, because callers that acquire concurrently and back off could livelock.
 
 use std::fmt;
 use std::pin::Pin;

@@ -1,4 +1,6 @@
 //! Runs a periodic job on only one of several instances.
+//!
+//! The period's number is not part of the key, because two clocks near a boundary would select different keys.
 
 use std::sync::Arc;
 use std::time::Duration;

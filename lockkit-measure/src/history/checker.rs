@@ -1,4 +1,6 @@
 //! Checks the merged history of all worker processes for violations of the lock guarantees.
+//!
+//! It has no model of the store, which would need the unknown execution order of unacknowledged requests.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;

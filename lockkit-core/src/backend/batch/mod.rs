@@ -3,7 +3,8 @@
 //! **A batch can only confirm.** A request that it does not settle is sent individually, with the same
 //! claim token. If a batch gets no response, the outcome of each member is unknown.
 //!
-//! There is no sender task. The first member of the queue is the *leader*: it lets the tasks that are
+//! There is no sender task, which would cost thread switches or depend on the caller's runtime.
+//! The first member of the queue is the *leader*: it lets the tasks that are
 //! ready join, and then sends the batch from its own future. The engine polls that future to
 //! completion, and hands it off to the background runtime if its caller is slow.
 

@@ -2,6 +2,8 @@
 //!
 //! The waiter has a claim on one key, which keeps it from starving. It only [watches](KeyWatch) the
 //! others, and tries one when it may be free.
+//!
+//! The watching tasks only read. Otherwise a waiter that is no longer polled would collect the whole pool.
 
 use std::future::pending;
 use std::num::NonZeroU32;

@@ -1,4 +1,7 @@
 //! Runs a job once for each occurrence of a schedule. All times are Unix milliseconds.
+//!
+//! A success records its scheduled time, so one write marks the run as done for every schedule and for
+//! `once_per`. Each schedule has its own record of first use, so that two do not reset each other.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

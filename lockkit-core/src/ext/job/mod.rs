@@ -1,4 +1,7 @@
 //! Runs a job once per period or on a schedule, and records its attempts in the store.
+//!
+//! The record is separate from the lock, because a lease cannot distinguish success from failure, and a
+//! session cannot outlive its process. It uses the clients' clocks, because etcd has no wall clock.
 
 // Each line imports only from the lines below it:
 //

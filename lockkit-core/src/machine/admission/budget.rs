@@ -5,6 +5,8 @@
 //! renewals, do not use up the budget. While the store is behind, only renewals are copied.
 //!
 //! The idea and the figures are those of Finagle's retry budget.
+//!
+//! If answered retries counted, the waiters of a short outage would resume at only ten per second.
 
 use std::time::Duration;
 

@@ -8,6 +8,9 @@
 //! - **Retries draw from a [budget]**, except those of renewals.
 //! - **A request stops counting once a much later one has been answered.** It is waiting for a stalled
 //!   host, a handshake or the backend's own pool. A few *probes* are sent beyond the window to find that out.
+//!
+//! A claim's first release request is never discarded, because a claim on a lease or session that other
+//! claims keep alive would not expire.
 
 mod budget;
 mod queue;

@@ -10,6 +10,8 @@
 //! 5. The overload ends when no response has been slow and no request has waited for five seconds.
 //!
 //! Slowness alone is no overload, because a longer round trip or a stall leaves the store's rate as it was.
+//!
+//! Timeouts come too late: by then, several clients have queued enough to delay a renewal beyond its lease.
 
 use std::time::Duration;
 

@@ -7,6 +7,9 @@
 //!
 //! A caller whose future will be dropped has no known deadline. The age at which the last one was
 //! dropped stands in for it, until the waiter has outlived that age.
+//!
+//! Under steady overload, the oldest waiter always has less than a round trip left, so in strict order
+//! every grant would be thrown away.
 
 use std::time::Duration;
 

@@ -6,6 +6,8 @@
 //!
 //! An attempt that could count or succeed because it is early waits for the response instead. That wait is
 //! limited if the release fails, because it may have taken effect.
+//!
+//! Passing the lock on without the store would be faster, but each holder needs its own fencing token.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

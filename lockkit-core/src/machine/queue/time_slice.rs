@@ -9,6 +9,9 @@
 //! A slice lasts about 10 ms on a contended key, and 250 ms if there is no sign of other clients.
 //! Slices and pauses grow with the network latency and the hold time. The client that had its slice
 //! longest ago usually goes next.
+//!
+//! The pauses leave a key idle for about 3 % of the time if one client loops alone on it. A marker in
+//! the store would give a strict order, but would need a stored format and a protocol for each backend.
 
 use std::time::Duration;
 

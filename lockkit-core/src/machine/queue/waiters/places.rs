@@ -3,6 +3,9 @@
 //! A place that is abandoned at the front costs the key a hand-over. On an oversubscribed key, the
 //! client therefore only takes the places for its next few grants, and gives up those that would reach
 //! the front too late. Their callers go on waiting in the client, with their spare claims.
+//!
+//! Only a claim with a spare is withdrawn, and an acquire gets one if its client already has waiters for
+//! the key. The callers of a first burst have none, but they give up together, which costs few grants.
 
 use super::{Context, Waiters};
 use crate::machine::queue::ClaimId;
