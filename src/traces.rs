@@ -14,8 +14,10 @@ use tracing::{Span, debug, error, info_span, warn};
 /// exporter shows them in the trace of the request that acquired the lock.
 ///
 /// The span fields are `backend`, `key`, `mode`, `fence` and, once the span ends, `outcome`. Lost
-/// locks, failed renewals and store outages are also logged as events. Configuration warnings are
-/// logged even without `Traces`.
+/// locks, failed renewals and store outages are also logged as events.
+///
+/// Even without `Traces`, a client logs configuration warnings, lost locks and acquires that keep
+/// failing. `Traces` takes over the lost locks: it logs each one in its span, without a rate limit.
 ///
 /// Spans are recorded on a background thread, so a slow logger shifts their times. See [`Subscriber`].
 ///
@@ -112,6 +114,10 @@ impl Traces {
 }
 
 impl Subscriber for Traces {
+    fn logs_losses(&self) -> bool {
+        true
+    }
+
     fn on_event(&self, event: &Event) {
         let backend = event.backend;
         match (&event.claim, &event.kind) {

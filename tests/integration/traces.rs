@@ -8,7 +8,7 @@ use std::time::Duration;
 use lockkit::blocking::Lock;
 use lockkit::{DistributedLock, EventKind, LockExt, Memory, Request, Traces};
 use lockkit_core::Stage;
-use lockkit_core::testing::{Fault, Faulty, Op};
+use lockkit_core::testing::{Fault, Faulty, Op, TestLock};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Instrument, Subscriber, info_span};
@@ -121,4 +121,35 @@ async fn lock_spans_are_children_of_the_callers_span() {
     guard.unwrap().release().await.unwrap();
     flush().await;
     assert_eq!(exporter.spans_for("slow"), hold_and_wait_spans("slow request"));
+}
+
+/// Records the target of every log line.
+#[derive(Clone, Default)]
+struct Targets(Arc<Mutex<Vec<&'static str>>>);
+
+impl<S: Subscriber> Layer<S> for Targets {
+    fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
+        self.0.lock().unwrap().push(event.metadata().target());
+    }
+}
+
+#[tokio::test]
+async fn a_loss_is_logged_once_with_or_without_traces() {
+    if conformance_tests::passed_in_own_process() {
+        return;
+    }
+    let targets = Targets::default();
+    let subscriber = tracing_subscriber::registry().with(targets.clone());
+    tracing::subscriber::set_global_default(subscriber).unwrap();
+
+    let lock = TestLock::new();
+    let lose = async |key: &str| {
+        let _guard = lock.acquire(key).await.unwrap();
+        assert!(lock.expire(key));
+        assert!(lock.core().flush_events(Duration::from_secs(10)).await);
+    };
+    lose("before").await;
+    lock.subscribe(Traces::new());
+    lose("after").await;
+    assert_eq!(*targets.0.lock().unwrap(), ["lockkit", "lockkit::traces"]);
 }

@@ -49,8 +49,8 @@ impl Client {
     pub(crate) fn new(capabilities: &Capabilities, scheduler: Scheduler) -> Self {
         let backend = capabilities.name;
         Self {
+            events: Emitter::new(backend, &scheduler),
             scheduler,
-            events: Emitter::new(backend),
             cleanups: PendingWork::default(),
             campaigns: PendingWork::default(),
             queues: Queues::default(),

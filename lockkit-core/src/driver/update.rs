@@ -8,7 +8,7 @@ use super::claim::State;
 use super::{LiveClaim, task};
 use crate::machine::{Effect, Input, Status};
 use crate::runtime::{CallerSpan, TimerHandler, TimerSlot, background};
-use crate::types::{BootInstant, EventKind};
+use crate::types::{BootInstant, EventKind, LossReason};
 use crate::util::waker::{notify_all, wake};
 
 /// The watchdog's retry delay for a claim whose mutex is locked.
@@ -119,21 +119,31 @@ impl LiveClaim {
                     CallerSpan::attribute(state.span.clone(), || self.emit(Waiting));
                 }
                 Effect::Emit(event @ Acquired { .. }) => self.emit(event),
-                Effect::Emit(_) | Effect::Extended | Effect::Overdue => deferred.push(effect),
+                Effect::Emit(_) | Effect::Extended | Effect::Overdue | Effect::Outage { .. } => {
+                    deferred.push(effect);
+                }
             }
         }
         deferred
     }
 
     fn apply_deferred(&self, effect: Effect) {
+        let events = &self.client.events;
+        let key = &self.claim.key;
         match effect {
             Effect::Emit(event) => {
-                if let EventKind::Lost { .. } = event {
-                    self.client.owners.remove(self);
+                match &event {
+                    EventKind::Lost { reason, .. } => {
+                        self.client.owners.remove(self);
+                        events.log_loss(key, reason);
+                    }
+                    EventKind::ReleaseMismatch { .. } => events.log_loss(key, &LossReason::Gone),
+                    _ => {}
                 }
                 self.emit(event);
             }
             Effect::Overdue => self.client.record_unavailable(),
+            Effect::Outage { lasted, error } => events.log_outage(key, lasted, &error),
             Effect::Extended => notify_all(&self.changed),
         }
     }

@@ -1,14 +1,19 @@
 //! Distributes a client's events to its subscribers and streams.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use tokio::sync::broadcast;
 
+use super::limited_log::LimitedLog;
+use super::log::Log;
 use super::subscription::Subscription;
 use super::{Events, Subscriber};
 use crate::runtime::{CallerSpan, PendingWork, Scheduler, background};
-use crate::types::{BootInstant, Event, EventKind, Subject};
+use crate::types::{BootInstant, Error, Event, EventKind, Key, LossReason, Lost, Subject};
+use crate::util::rounded;
 
 /// How many events a stream may lag behind.
 const STREAM_CAPACITY: usize = 4096;
@@ -19,7 +24,10 @@ pub(crate) struct Emitter {
     backend: &'static str,
     streams: OnceLock<broadcast::Sender<Event>>,
     subscriptions: OnceLock<Box<Node>>,
-    warning_log: OnceLock<Subscription>,
+    log: Arc<Log>,
+    losses: Arc<LimitedLog>,
+    outages: Arc<LimitedLog>,
+    subscriber_logs_losses: AtomicBool,
     undelivered: PendingWork,
 }
 
@@ -31,9 +39,19 @@ struct Node {
 }
 
 impl Emitter {
-    pub(crate) fn new(backend: &'static str) -> Self {
-        let (streams, subscriptions, warning_log, undelivered) = Default::default();
-        Self { backend, streams, subscriptions, warning_log, undelivered }
+    pub(crate) fn new(backend: &'static str, scheduler: &Scheduler) -> Self {
+        let undelivered = PendingWork::default();
+        let log = Arc::new(Log::new(backend, undelivered.clone()));
+        Self {
+            backend,
+            streams: OnceLock::new(),
+            subscriptions: OnceLock::new(),
+            losses: LimitedLog::new(&log, "lost locks", scheduler),
+            outages: LimitedLog::new(&log, "failing acquires", scheduler),
+            log,
+            subscriber_logs_losses: AtomicBool::new(false),
+            undelivered,
+        }
     }
 
     pub(crate) fn subscribe(&self) -> Events {
@@ -42,6 +60,7 @@ impl Emitter {
     }
 
     pub(crate) fn add(&self, subscriber: Box<dyn Subscriber>) {
+        let logs_losses = subscriber.logs_losses();
         let subscription = Subscription::new(subscriber, self.undelivered.clone());
         let mut node = Box::new(Node { subscription, next: OnceLock::new() });
         let mut slot = &self.subscriptions;
@@ -50,6 +69,7 @@ impl Emitter {
             let Some(occupant) = slot.get() else { return };
             slot = &occupant.next;
         }
+        self.subscriber_logs_losses.fetch_or(logs_losses, Ordering::Release);
     }
 
     /// The current span, if there is a subscriber to pass it to.
@@ -74,21 +94,38 @@ impl Emitter {
         }
     }
 
-    /// Logs a warning through `tracing`, on a separate thread. Before the background runtime has
-    /// started, it logs synchronously, because there is no lock that a slow logger could delay.
+    /// Logs a warning through `tracing`, without delaying any lock.
     pub(crate) fn log_warning(&self, message: Arc<str>) {
-        let event = Event::new(self.backend, None, EventKind::Warning { message });
-        if background::running().is_none() {
-            // The process may still fork, so this must not start a thread.
-            return WarningLog.on_event(&event);
+        self.log.write(message);
+    }
+
+    /// Logs a loss at a limited rate, unless a subscriber logs it.
+    pub(crate) fn log_loss(&self, key: &Key, reason: &LossReason) {
+        if !self.subscriber_logs_losses.load(Ordering::Acquire) {
+            self.losses.warn(Lost::new(key.clone(), reason.clone()));
         }
-        self.warning_log
-            .get_or_init(|| Subscription::new(Box::new(WarningLog), self.undelivered.clone()))
-            .send(&event, CallerSpan::current().as_ref());
+    }
+
+    /// Logs, at a limited rate, that the attempts of a waiter keep failing.
+    pub(crate) fn log_outage(&self, key: &Key, lasted: Duration, error: &Error) {
+        self.outages.warn(format_args!(
+            "attempts to acquire `{key}` have been failing for {:?}; the last error was: {error}",
+            rounded(lasted)
+        ));
+    }
+
+    fn summarize_logs(&self) {
+        // In a forked child, the counts are the parent's, and their mutexes may be locked forever.
+        if background::running().is_some() {
+            self.losses.summarize();
+            self.outages.summarize();
+        }
     }
 
     /// Waits until no event is queued. Returns `false` if `deadline` comes first.
     pub(crate) async fn flush(&self, deadline: BootInstant) -> bool {
+        self.summarize_logs();
+
         // Waiting with a deadline needs the watchdog thread, which may not be running yet if the
         // client has only emitted warnings.
         self.undelivered.count() == 0
@@ -97,13 +134,8 @@ impl Emitter {
     }
 }
 
-#[derive(Debug)]
-struct WarningLog;
-
-impl Subscriber for WarningLog {
-    fn on_event(&self, event: &Event) {
-        if let EventKind::Warning { message } = &event.kind {
-            tracing::warn!(target: "lockkit", backend = event.backend, "{message}");
-        }
+impl Drop for Emitter {
+    fn drop(&mut self) {
+        self.summarize_logs();
     }
 }

@@ -2,6 +2,8 @@
 
 mod backlog;
 mod emitter;
+mod limited_log;
+mod log;
 mod receiver;
 mod subscription;
 

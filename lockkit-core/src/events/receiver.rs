@@ -61,4 +61,11 @@ impl Events {
 pub trait Subscriber: Debug + Send + Sync + 'static {
     /// Handles one event. A panic is caught and does not affect locks or later events.
     fn on_event(&self, event: &Event);
+
+    /// Whether this subscriber logs [`Lost`](crate::EventKind::Lost) and
+    /// [`ReleaseMismatch`](crate::EventKind::ReleaseMismatch) events, so that the client need not.
+    /// It is called once, on subscribing. A subscriber that wraps another should forward it.
+    fn logs_losses(&self) -> bool {
+        false
+    }
 }

@@ -10,7 +10,8 @@ use super::history::AttemptHistory;
 use super::queue::{NextAttempt, Prospect, Report};
 use super::request::{Finished, InFlight};
 use super::{
-    Acquired, AttemptOutcome, Busy, Grant, Machine, NEVER, Operation, Options, Phase, timing,
+    Acquired, AttemptOutcome, Busy, Effect, Grant, Machine, NEVER, Operation, Options, Outage,
+    Phase, timing,
 };
 use crate::types::{BootInstant, Error, EventKind, Failure, Result, Stage, Wait};
 use crate::util::Backoff;
@@ -30,6 +31,7 @@ pub(super) struct Acquiring {
     /// Why a `try_acquire` is being repeated. It is reported if the retry does not finish in time.
     try_error: Option<Error>,
     error_backoff: Backoff,
+    outage: Option<Outage>,
 }
 
 /// A result other than a grant that the caller has not collected yet. The claim is removed from the
@@ -62,6 +64,7 @@ impl Acquiring {
             has_failed: false,
             try_error: None,
             error_backoff: Backoff::between(first_retry, max),
+            outage: None,
         }
     }
 
@@ -215,6 +218,9 @@ impl Machine {
         }
         if let Phase::Acquiring(acquiring) = &mut self.phase {
             acquiring.has_failed = matches!(result, Err(Error::Unavailable(_)));
+            if matches!(result, Ok(AttemptOutcome::Busy(_)) | Err(Error::Configuration(_))) {
+                acquiring.outage = None;
+            }
         }
         if may_have_copy {
             self.in_doubt.record_failure(now);
@@ -238,7 +244,7 @@ impl Machine {
                 self.on_other_limit(now, failure);
             }
             Err(Error::Unavailable(_)) if self.was_cut_short(now, sent) => self.time_out(now),
-            Err(error) => self.on_error(now, error),
+            Err(error) => self.on_error(now, sent, error),
         }
         if left_nothing && !matches!(self.phase, Phase::Acquiring(_)) {
             self.phase = Phase::Finished;
@@ -254,7 +260,7 @@ impl Machine {
         let deadline = grant.lease.deadline(stop_margin);
         if now >= deadline {
             let error = Error::unavailable("the grant arrived after its lease had expired");
-            return self.on_error(now, error);
+            return self.on_error(now, sent, error);
         }
         self.history.granted = (sent, now.since(sent));
         // If the claim never had to wait, accept the grant even after the acquire timeout.
@@ -312,14 +318,30 @@ impl Machine {
         acquiring.try_error = Some(error);
     }
 
-    fn on_error(&mut self, now: BootInstant, error: Error) {
+    fn on_error(&mut self, now: BootInstant, sent: BootInstant, error: Error) {
         let Phase::Acquiring(acquiring) = &mut self.phase else { return };
         if !error.is_retryable() || self.options.is_try() {
             return self.reject(now, error);
         }
-        self.history.last_error = Some(Arc::new(error));
+
+        let error = Arc::new(error);
+        self.history.last_error = Some(Arc::clone(&error));
         let retry_at = now + acquiring.error_backoff.next_delay_with(self.rng.f64());
         self.retry(now, Report::Failed { retry_at });
+        self.track_outage(now, sent, error);
+    }
+
+    /// Records that the attempt `sent` at that time has failed or is overdue.
+    pub(super) fn track_outage(&mut self, now: BootInstant, sent: BootInstant, error: Arc<Error>) {
+        let Phase::Acquiring(acquiring) = &mut self.phase else { return };
+        if self.options.is_try() {
+            return;
+        }
+
+        let outage = acquiring.outage.get_or_insert_with(|| Outage::new(sent, self.options.ttl));
+        if let Some(lasted) = outage.record_failure(now) {
+            self.effects.push(Effect::Outage { lasted, error });
+        }
     }
 
     /// Leaves the time of the next attempt to the queue, unless the caller allows no further one.

@@ -1,6 +1,7 @@
 //! The plain data that the state machine exchanges with its driver.
 
 use std::num::NonZeroU32;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::queue::NextAttempt;
@@ -172,6 +173,11 @@ pub(crate) enum Effect {
     Emit(EventKind),
     /// The request in flight has had no response for `op_timeout`.
     Overdue,
+    /// The attempts have been failing for long enough to log it.
+    Outage {
+        lasted: Duration,
+        error: Arc<Error>,
+    },
     /// The renewal that [`Input::Extend`] requested has succeeded.
     Extended,
 }

@@ -23,6 +23,7 @@ mod hold;
 mod in_doubt;
 mod interface;
 mod lead_time;
+mod outage;
 pub(crate) mod queue;
 mod release;
 mod request;
@@ -43,6 +44,7 @@ pub(crate) use self::interface::{
     Acquired, AttemptOutcome, Busy, Effect, Grant, Input, LeaseTimes, Operation, Options, Status,
 };
 pub(crate) use self::lead_time::LeaseLength;
+pub(crate) use self::outage::Outage;
 use self::queue::{Report, Role};
 use self::release::{Failure, Releasing, Sweeping};
 use self::request::InFlight;

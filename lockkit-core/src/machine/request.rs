@@ -128,7 +128,8 @@ impl Machine {
         };
         request.overdue_at = now + self.options.op_timeout;
         let operation = request.operation;
-        let waited = now.since(request.sent);
+        let sent = request.sent;
+        let waited = now.since(sent);
         let error =
             Arc::new(Error::unavailable(format!("the store has not responded for {waited:.1?}")));
         match (&mut self.phase, operation) {
@@ -136,6 +137,7 @@ impl Machine {
                 held.last_error.get_or_insert_with(|| Arc::clone(&error));
                 self.emit(EventKind::RenewalFailed { error });
             }
+            (Phase::Acquiring(_), _) => self.track_outage(now, sent, error),
             (Phase::Releasing(_), Operation::Release | Operation::Linger(_)) => {
                 self.emit(EventKind::ReleaseFailed { error });
             }

@@ -20,6 +20,7 @@ mod fencing;
 mod forked;
 mod handoff;
 mod hold_limits;
+mod logging;
 mod loss;
 mod overload;
 mod pools;

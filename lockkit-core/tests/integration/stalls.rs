@@ -149,6 +149,22 @@ fn warnings_are_logged_once_without_a_subscription_and_without_blocking() {
 }
 
 #[test]
+fn logging_a_loss_delays_neither_other_losses_nor_renewals() {
+    isolated(async {
+        let lock = Memory::new();
+        let logger = Blocked::install_as_logger();
+        assert_reports_loss(&lock).await;
+        assert_reports_loss(&lock).await;
+        assert_renews(&lock).await;
+
+        logger.resume();
+        assert!(lock.core().flush_events(LIMIT).await);
+        let line = "`lost` was lost: the `max_hold` limit was reached";
+        assert_eq!(*logger.lines.lock().unwrap(), [line; 2]);
+    });
+}
+
+#[test]
 fn a_warning_before_the_first_lock_is_logged_at_once() {
     isolated(async {
         let logger = Blocked::install_as_logger();

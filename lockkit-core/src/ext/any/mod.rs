@@ -10,7 +10,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use crate::api::{Acquire, Core, DistributedLock, Guard};
-use crate::machine::timing;
+use crate::machine::{Outage, timing};
 use crate::types::{BootInstant, Error, Key, LeaseKind, Mode, NotAcquired, Request, Result, Wait};
 use crate::util::Backoff;
 
@@ -118,6 +118,27 @@ impl<L: DistributedLock + ?Sized> Pool<'_, L> {
         result
     }
 
+    /// Logs rounds that keep failing. No claim can, because each makes only one attempt.
+    fn track_outage(
+        &self,
+        outage: &mut Option<Outage>,
+        request: &Request,
+        sent: BootInstant,
+        error: &Error,
+    ) {
+        if error.is_busy() {
+            *outage = None;
+            return;
+        }
+
+        let core = self.lock.core();
+        let ttl = request.ttl.unwrap_or(core.settings().ttl);
+        let outage = outage.get_or_insert_with(|| Outage::new(sent, ttl));
+        if let Some(lasted) = outage.record_failure(self.now()) {
+            core.client().events.log_outage(&self.name, lasted, error);
+        }
+    }
+
     /// Tries the keys in rounds. This serves a limit on attempts, and backends on which a waiting claim
     /// would occupy a connection.
     async fn poll(&self, deadline: BootInstant, max_rounds: Option<NonZeroU32>) -> Result<Guard> {
@@ -125,6 +146,7 @@ impl<L: DistributedLock + ?Sized> Pool<'_, L> {
         let (min, max) = core.settings().poll;
         let mut backoff = Backoff::between(min, max);
         let mut failure = None;
+        let mut outage = None;
         let mut tolerated = Duration::ZERO;
         let mut rounds = 0_u32;
         loop {
@@ -148,6 +170,7 @@ impl<L: DistributedLock + ?Sized> Pool<'_, L> {
                 tolerated = timing::overdue_after(core.settings().op_timeout_of(request), took);
                 // The pool counts as busy only if every key was.
                 if !error.is_busy() || index + 1 == self.requests.len() {
+                    self.track_outage(&mut outage, request, sent, &error);
                     failure = Some(error);
                     break;
                 }

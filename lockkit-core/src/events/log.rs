@@ -1,0 +1,58 @@
+//! Logs a client's warnings through `tracing`, whether or not the client has subscribers.
+
+use std::sync::{Arc, OnceLock};
+
+use super::Subscriber;
+use super::subscription::Subscription;
+use crate::runtime::{CallerSpan, PendingWork, background};
+use crate::types::{Event, EventKind};
+
+#[derive(Debug)]
+pub(super) struct Log {
+    backend: &'static str,
+    subscription: OnceLock<Subscription>,
+    undelivered: PendingWork,
+}
+
+impl Log {
+    pub(super) fn new(backend: &'static str, undelivered: PendingWork) -> Self {
+        Self { backend, subscription: OnceLock::new(), undelivered }
+    }
+
+    /// Logs on a separate thread. Before the background runtime has started, it logs synchronously,
+    /// because there is no lock that a slow logger could delay.
+    pub(super) fn write(&self, message: Arc<str>) {
+        if background::running().is_none() {
+            // The process may still fork, so this must not start a thread.
+            return self.write_blocking(message);
+        }
+        self.subscription
+            .get_or_init(|| Subscription::new(Box::new(Writer), self.undelivered.clone()))
+            .send(&self.event(message), CallerSpan::current().as_ref());
+    }
+
+    pub(super) fn write_blocking(&self, message: Arc<str>) {
+        Writer.on_event(&self.event(message));
+    }
+
+    fn event(&self, message: Arc<str>) -> Event {
+        Event::new(self.backend, None, EventKind::Warning { message })
+    }
+}
+
+#[derive(Debug)]
+struct Writer;
+
+impl Subscriber for Writer {
+    fn on_event(&self, event: &Event) {
+        let message = match &event.kind {
+            // A cause can quote the store's response, which must not be able to forge a log line.
+            EventKind::Warning { message } => message.replace(char::is_control, " "),
+            EventKind::EventsDropped { count } => {
+                format!("{count} warning(s) were dropped because the logger is too slow")
+            }
+            _ => return,
+        };
+        tracing::warn!(target: "lockkit", backend = event.backend, "{message}");
+    }
+}
