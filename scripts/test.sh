@@ -8,8 +8,8 @@ cd "$(dirname "$0")/.."
 
 quick=(quick-build quick-suite quick-cli doctests)
 standard=(build docs tests lint conformance chaos)
-full=("${standard[@]}" slow timing examples features interop mysql current-servers deployments disk
-    portable-clock external-backend other-drivers planted-bugs semver compatibility targets install
+full=("${standard[@]}" slow timing examples guides features interop mysql current-servers deployments
+    disk portable-clock external-backend other-drivers planted-bugs semver compatibility targets install
     lowest-versions)
 mapfile -t stores < <(store_names)
 logs=${CARGO_TARGET_DIR:-target}/test-logs
@@ -39,6 +39,7 @@ stores_of() {
             quick-build | quick-cli | doctests | lint | build | portable-clock | semver | targets | install) ;;
             docs | external-backend) echo redis ;;
             other-drivers) printf '%s\n' redis postgres ;;
+            guides) printf '%s\n' redis etcd postgres ;;
             *) store_names | grep -xF "$part" || store_names ;;
         esac
     done

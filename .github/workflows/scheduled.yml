@@ -28,6 +28,7 @@ jobs:
           - slow
           - timing
           - examples
+          - guides
           - features
           - interop
           - mysql

@@ -243,6 +243,14 @@ part_examples() {
     cargo run --quiet --locked -p oversell -- --json
 }
 
+part_guides() {
+    local status=0
+    scripts/test/manifests.py || status=$?
+    part_quick_build
+    scripts/test/guides.py "${workspace[@]}" --test backends || status=$?
+    return "$status"
+}
+
 part_features() { scripts/test/features.sh "${lints[@]}"; }
 
 part_interop() { run_tests --test integration -- --ignored interop::; }
