@@ -10,11 +10,8 @@
 //! #[tokio::main]
 //! async fn main() -> lockkit::Result<()> {
 //!     let lock = lockkit::connect("memory:").await?; // or "redis://localhost", ...
-//!     let guard = lock.acquire("order:lock:1001").await?; // waits up to 5 s by default
-//!
-//!     // `run` cancels the future if the lock is lost.
-//!     guard.run(async { println!("fencing token: {:?}", guard.fence()) }).await?;
-//!     guard.release().await
+//!     // Waits up to 5 s for the key, and cancels the work if the lock is lost.
+//!     lock.with("order:lock:1001", |_guard| async { println!("only one process is here") }).await
 //! }
 //! ```
 //!
@@ -214,6 +211,8 @@ mod guides {
     mod pools {}
     #[doc = include_str!("../docs/guide/testing-your-code.md")]
     mod testing_your_code {}
+    #[doc = include_str!("../docs/guide/wrapping.md")]
+    mod wrapping {}
     #[doc = include_str!("../docs/backends/etcd.md")]
     mod etcd {}
     #[doc = include_str!("../docs/backends/kubernetes.md")]

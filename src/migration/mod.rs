@@ -21,6 +21,39 @@
 //! # Ok::<(), lockkit::Error>(())
 //! # }).unwrap();
 //! ```
+//!
+//! # Requests
+//! An acquire takes a round trip to the old store, and then one to the new store. If both issue
+//! fencing tokens, it takes a third to read the cut-over record.
+//!
+//! If the new store is down, a client gives up its attempt after about one `op_timeout`, frees the
+//! key in the old store, and takes no more keys there until the new store works again.
+//!
+//! If `OLD` has a larger `stop_margin` than `NEW`, the client uses it and warns, because that
+//! margin would end with the migration.
+//!
+//! # Inspection and forced release
+//! A claim has a different claim token in each store. A migrating client reports the old store's,
+//! and a forced release accepts either. `list` returns the keys of one store and then those of the
+//! other.
+//!
+//! Fencing tokens select a holder less reliably, for two reasons. Inspection reports a wrong one
+//! for a holder that acquired its lock before the last cut-over or rollback. Also, if a key has
+//! several shared holders or permits, a forced release by fencing token removes only the oldest
+//! from both stores. Any other holder stays in one store until it detects the loss or its claim
+//! expires.
+//!
+//! # Tickets, owners and `all`
+//! - **A ticket can be resumed only in the configuration that detached it.** In any other, `resume`
+//!   fails, and the lock expires after its TTL. A cut-over does not change the configuration, but
+//!   the fencing token rises if it falls between `detach` and `resume`.
+//! - **Re-entry can block.** If an owner holds a key through a client of the new store alone, and
+//!   acquires it again through a migrating client, it may wait until its timeout.
+//! - **`all` can change its order when the migration ends.** If `lockkit::all` locks the same key
+//!   in several stores, it orders them by the names of their clients. That name defaults to the
+//!   backend's, and a migrating client has the old store's. Instances that use different orders can
+//!   wait for each other until they time out. To keep the name fixed, use a named lock or
+//!   `Core::set_name`.
 
 // Each line imports only from the lines below it:
 //

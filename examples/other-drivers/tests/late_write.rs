@@ -52,7 +52,7 @@ impl Holder {
     fn assert_late_write_is_stale(self, number: u32) {
         self.signal(Signal::CONT);
         let error = self.finish(number).unwrap_err();
-        assert!(error.contains("Overtaken"), "{error}");
+        assert!(error.contains("a later holder has written"), "{error}");
     }
 }
 

@@ -1,7 +1,8 @@
 //! Stores a stock count in PostgreSQL. Needs `LOCK_URL` and `DATABASE_URL`.
 
 use lockkit::fencing::{FenceCheck, POSTGRES_CHECK, POSTGRES_IDLE_LIMIT, idle_limit};
-use lockkit::{LockExt, Require};
+use lockkit::{Guard, LockExt, Require};
+use tokio_postgres::Client;
 use tokio_postgres::types::Type;
 
 #[tokio::main]
@@ -10,11 +11,18 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let (mut db, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls).await?;
     tokio::spawn(connection);
     let url = std::env::var("LOCK_URL")?;
-    let lock = lockkit::connect_with(&url, Require::nothing().fenced()).await?;
+    let lock = lockkit::connect_with(&url, Require::nothing().distributed().fenced()).await?;
 
     let guard = lock.acquire("stock:lock:7").await?;
-    let check = FenceCheck::new(&guard)?;
-    let idle_millis = i64::try_from(idle_limit(&guard).as_millis())?;
+    let result = count(&mut db, &guard).await;
+    let released = guard.release().await;
+    result?;
+    Ok(released?) // An error here does not undo the write.
+}
+
+async fn count(db: &mut Client, guard: &Guard) -> Result<(), Box<dyn std::error::Error>> {
+    let check = FenceCheck::new(guard)?;
+    let idle_millis = i64::try_from(idle_limit(guard).as_millis())?;
     println!("How many are in stock?");
     let counted: i32 = std::io::stdin().lines().next().ok_or("no input")??.parse()?;
 
@@ -25,6 +33,5 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     check.verify(latest.get("fence"))?; // Fails if a later holder has written.
     let update = "UPDATE stock SET quantity = $1 WHERE article = 7";
     tx.query_typed(update, &[(&counted, Type::INT4)]).await?;
-    tx.commit().await?;
-    Ok(guard.release().await?) // An error here does not undo the commit.
+    Ok(tx.commit().await?)
 }
