@@ -19,6 +19,7 @@ use crate::server::format::dialect::Dialect;
 use crate::server::format::hex::decode_hex;
 use crate::server::format::statement::{Statement, Value};
 use crate::server::peers;
+use crate::server::row_security::{Command, check_lock_table};
 use crate::server::strategy::LockStrategy;
 use crate::server::watermark::Watermarks;
 
@@ -81,7 +82,11 @@ impl AdminOps for SqlAdmin {
     }
 
     async fn inspect(&self, key: &Key, deadline: Deadline) -> Result<Option<Holder>> {
-        self.client.within(deadline, self.strategy.inspect(key, deadline)).await
+        let holder = self.client.within(deadline, self.strategy.inspect(key, deadline)).await?;
+        if holder.is_none() {
+            check_lock_table(&self.client, Command::Select, deadline).await?;
+        }
+        Ok(holder)
     }
 
     async fn list(&self, prefix: &str, from: Option<&Cursor>, deadline: Deadline) -> Result<Page> {
@@ -89,6 +94,8 @@ impl AdminOps for SqlAdmin {
         let from = from.map_or(prefix.as_bytes(), Cursor::as_bytes);
         let args = [("from", Value::Bytes(from)), ("until", Value::Bytes(&until))];
         let response = self.client.execute(&self.list, &args, deadline).await?;
+        check_lock_table(&self.client, Command::Select, deadline).await?;
+
         let row = |row: &Row| {
             // A name that is not UTF-8 is not a lockkit key.
             Ok((decode_hex(&row.ascii(0)?).unwrap_or_default(), row.int(1)? != 0))
@@ -104,6 +111,10 @@ impl AdminOps for SqlAdmin {
     }
 
     async fn force_release(&self, key: &Key, which: Which, deadline: Deadline) -> Result<bool> {
+        // This comes first, because an update that a policy filters looks like a lost race.
+        check_lock_table(&self.client, Command::Update, deadline).await?;
+
+        let deadline = deadline.restarted();
         self.client.within(deadline, self.strategy.force_release(key, which, deadline)).await
     }
 

@@ -8,6 +8,7 @@
 //! | `admin`, `baseline`, `capabilities` | operations outside claims; benchmarks; guarantees |
 //! | `diagnostics`, `peers` | information about the current server; about the other hosts |
 //! | `watermark` | watermarks and their table |
+//! | `row_security` | whether PostgreSQL hides rows from a report |
 //! | `transactions` | locks and fencing checks in the application's transactions |
 //! | `strategy` | acquire, renew and release, for each strategy |
 //! | `notify`, `long_poll` | release notifications in PostgreSQL; in MySQL |
@@ -35,6 +36,7 @@ mod long_poll;
 mod notify;
 mod peers;
 mod pool;
+mod row_security;
 mod strategy;
 pub mod transactions;
 mod watermark;

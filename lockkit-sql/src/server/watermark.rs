@@ -18,6 +18,7 @@ use crate::server::format::dialect::{Dialect, WRITABLE};
 use crate::server::format::hex::decode_bytes;
 use crate::server::format::statement::Statement;
 use crate::server::format::watermark as sql;
+use crate::server::row_security::{Command, SecuredTable, Visibility};
 
 /// The watermarks that belong to one lock table. The caller bounds the duration of each method.
 pub(crate) struct Watermarks {
@@ -38,6 +39,8 @@ struct Place {
     /// The quoted name of the PostgreSQL schema. Empty if it is unknown, and in MySQL.
     schema: String,
     has_table: bool,
+    /// Set if the table has row-level security.
+    secured: Option<SecuredTable>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -59,7 +62,8 @@ impl Watermarks {
     }
 
     pub(crate) async fn read(&self, names: &[Key], deadline: Deadline) -> Result<Vec<u64>> {
-        let rows =
+        // A tenant gets no warning here, because each of its jobs reads its own record.
+        let (rows, _) =
             self.select(|table| sql::read(self.client.dialect, table, names), deadline).await?;
         let found = rows.iter().map(|row| (row.int(0).ok(), row.int(1).ok()));
         decode_values(&self.lock_table, names.len(), found)
@@ -71,25 +75,40 @@ impl Watermarks {
         range: &Range<Vec<u8>>,
         deadline: Deadline,
     ) -> Result<Vec<Vec<u8>>> {
-        let rows =
+        let (rows, visibility) =
             self.select(|table| sql::list(self.client.dialect, table, range), deadline).await?;
+        visibility.warn_if_partial(&self.core);
+
         let decode = |row: &Row| Ok(decode_bytes(&row.ascii(0)?).unwrap_or_default());
         rows.iter().map(decode).collect::<Result<_, _>>().map_err(malformed)
     }
 
     /// Runs the query that `query` builds from the table's identifier, on a server that accepts
     /// writes. A missing table has no rows.
-    async fn select(&self, query: impl Fn(&str) -> String, deadline: Deadline) -> Result<Vec<Row>> {
-        let result = match self.client.dialect {
-            Dialect::Postgres => self.locate_and_run(Access::Read, query, deadline).await?.1,
-            Dialect::MySql => self.select_mysql(query, deadline).await?,
+    async fn select(
+        &self,
+        query: impl Fn(&str) -> String,
+        deadline: Deadline,
+    ) -> Result<(Vec<Row>, Visibility)> {
+        let (place, mut result) = match self.client.dialect {
+            Dialect::Postgres => self.locate_and_run(Access::Read, query, deadline).await?,
+            Dialect::MySql => (Place::default(), self.select_mysql(query, deadline).await?),
         };
+
+        let mut visibility = Visibility::All;
+        if place.secured.is_some()
+            && let Some(row) = result.rows.pop()
+        {
+            visibility = Visibility::decode(&row, Command::Select)?;
+        }
+
         // The first row belongs to the check of the server.
-        Ok(result.rows.into_iter().skip(1).collect())
+        Ok((result.rows.into_iter().skip(1).collect(), visibility))
     }
 
     /// PostgreSQL: locates the table, and runs the statement that `statement` builds from its
     /// identifier, unless it is missing. That takes one request while the table stays in its place.
+    /// A read of a table with row-level security ends with the row of [`SecuredTable::query`].
     async fn locate_and_run(
         &self,
         access: Access,
@@ -101,6 +120,9 @@ impl Watermarks {
             let mut text = self.locate_query();
             if expected.has_table {
                 text = format!("{text}; {}", statement(&self.table(&expected)));
+            }
+            if let (Access::Read, Some(table)) = (access, expected.secured) {
+                text = format!("{text}; {}", table.query(Command::Select));
             }
             let response = match access {
                 Access::Raise if expected.has_table => self.write(&text, deadline).await,
@@ -188,6 +210,10 @@ impl Watermarks {
         if !place.has_table {
             return Ok(false);
         }
+        if let Some(table) = place.secured {
+            table.check(&self.client, Command::Delete, deadline).await?;
+        }
+
         let remove = sql::remove(self.client.dialect, &self.table(&place), name);
         match self.write(&remove, deadline).await {
             Ok(result) => Ok(result.affected > 0),
@@ -259,7 +285,7 @@ impl Watermarks {
     /// table exists.
     async fn locate(&self, deadline: Deadline) -> Result<Place> {
         if self.client.dialect == Dialect::MySql {
-            return Ok(Place { schema: String::new(), has_table: true });
+            return Ok(Place { has_table: true, ..Place::default() });
         }
         self.decode_place(&self.send(&self.locate_query(), deadline).await?)
     }
@@ -281,7 +307,8 @@ impl Watermarks {
         if row.int(3).map_err(malformed)? == 0 {
             return Err(missing_schema(self.client.connector.address()).into());
         }
-        Ok(Place { schema, has_table })
+        let secured = SecuredTable::new(row.int(4).map_err(malformed)?);
+        Ok(Place { schema, has_table, secured })
     }
 
     async fn send(&self, text: &str, deadline: Deadline) -> Result<QueryResult, SqlError> {

@@ -48,8 +48,9 @@ pub(crate) fn may_create(dialect: Dialect, lock_table: &TableName, schema: Optio
 }
 
 /// PostgreSQL: returns the quoted name of the lock table's schema (empty if neither table exists),
-/// whether that schema has the watermark table, whether the server is the primary, and whether the
-/// client's schema exists. `schema` is the value of `schema=`.
+/// whether that schema has the watermark table, whether the server is the primary, whether the
+/// client's schema exists, and the watermark table's OID if it has row-level security (otherwise 0).
+/// `schema` is the value of `schema=`.
 ///
 /// The search path alone would not do: a user with another default schema would create a table that
 /// the other clients of the lock table never read.
@@ -61,7 +62,9 @@ pub(crate) fn locate(lock_table: &TableName, schema: Option<&str>, is_read_only:
     format!(
         r#"SELECT coalesce(s.id::regnamespace::text, ''),
   (SELECT count(*) FROM pg_class WHERE relname = '{watermarks}' AND relnamespace = s.id),
-  {is_primary}::int::bigint, {has_schema}::int::bigint
+  {is_primary}::int::bigint, {has_schema}::int::bigint,
+  coalesce((SELECT oid::bigint FROM pg_class
+    WHERE relname = '{watermarks}' AND relnamespace = s.id AND relrowsecurity), 0)
 FROM (SELECT (SELECT relnamespace FROM pg_class
   WHERE oid = coalesce(to_regclass('"{locks}"'), to_regclass('"{watermarks}"'))::oid) AS id) AS s"#
     )

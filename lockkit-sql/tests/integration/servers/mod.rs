@@ -25,6 +25,7 @@ mod races;
 mod refused_connections;
 mod refused_writes;
 mod routing;
+mod row_security;
 mod rows;
 mod runtimes;
 mod schemas;
