@@ -42,6 +42,10 @@ pub(crate) fn state_name(state: JobState) -> &'static str {
 /// Returns `None` if no attempt is recorded.
 pub(crate) fn describe_attempt(job: &JobStatus) -> Option<String> {
     let started_at = job.started_at?;
+    if job.holder_error.is_some() {
+        return Some(format!("started {}, running or crashed", age(started_at)));
+    }
+
     let Some(duration) = job.duration else {
         let holder = job.label.as_ref().map(|label| format!(" by `{}`", escaped(label)));
         return Some(format!("started {}{}", age(started_at), holder.unwrap_or_default()));

@@ -79,6 +79,56 @@ fn postgres() {
 }
 
 #[test]
+fn a_check_names_the_jobs_whose_holder_it_cannot_see() {
+    let server = Postgres::start().unwrap();
+    let logins = "CREATE USER reader IN ROLE pg_read_all_data; \
+                  CREATE USER restricted IN ROLE pg_read_all_data; \
+                  ALTER USER restricted SET default_transaction_read_only = on";
+    server.sql(logins).unwrap();
+
+    for (strategy, table) in [("advisory", "a"), ("for-update", "f"), ("table", "hidden")] {
+        let url = format!("{}?strategy={strategy}&table={table}", server.url());
+        let writer = Cli::new(&url);
+        writer.expect(1, &["run", "--once-per", "1d", "retried", "--", "false"]);
+        let _runs = ["first", "retried"].map(|key| writer.hold_with(&["--once-per", "1d", key]));
+        server.sql("ALTER TABLE IF EXISTS hidden ENABLE ROW LEVEL SECURITY").unwrap();
+        writer.expect(0, &["jobs", "--strict"]);
+
+        for login in ["reader@", "restricted@"] {
+            let url = url.replace("postgres@", login);
+            let reader = Cli::new(&url);
+            let gap = "is running or has crashed: `first`";
+
+            let output = reader.expect(0, &["jobs", "--check", "--json", "--grace", "0s", "first"]);
+            assert_eq!(output.warnings_with(gap), 1, "{output:?}");
+            let job: serde_json::Value = serde_json::from_str(&output.stdout).unwrap();
+            assert!(job["state"] == "unknown" && job["overdue"].is_null(), "{job}");
+            assert!(job["holder_error"].is_string(), "{job}");
+
+            let strict = reader.expect(1, &["jobs", "--strict", "first"]);
+            assert!(strict.stderr.contains(gap), "{strict:?}");
+            reader.expect(1, &["jobs", "--check", "--grace", "0s", "retried"]);
+        }
+    }
+}
+
+#[test]
+fn reports_fail_if_row_security_hides_their_rows() {
+    let server = Postgres::start().unwrap();
+    Cli::new(&server.url()).expect(0, &["run", "--once-per", "1d", "key", "--", "true"]);
+    let hide = "CREATE USER reader IN ROLE pg_read_all_data; \
+                ALTER TABLE lockkit_claims ENABLE ROW LEVEL SECURITY; \
+                ALTER TABLE lockkit_claims_watermarks ENABLE ROW LEVEL SECURITY";
+    server.sql(hide).unwrap();
+
+    let url = server.url().replace("postgres@", "reader@");
+    for args in [&["inspect", "key"][..], &["watch", "key"], &["list"], &["jobs", "--check"]] {
+        let output = Cli::new(&url).expect(77, args);
+        assert!(output.stdout.is_empty() && output.stderr.contains("CREATE POLICY"), "{output:?}");
+    }
+}
+
+#[test]
 fn a_read_only_postgres_login_reads_only_from_the_primary() {
     let server = Postgres::start().unwrap();
     let login = "CREATE USER reader IN ROLE pg_read_all_data; \

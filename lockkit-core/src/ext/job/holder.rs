@@ -20,6 +20,17 @@ pub(super) struct Observed {
     pub(super) expires_in: Option<Duration>,
 }
 
+/// Whether a key has an exclusive holder.
+#[derive(Debug)]
+pub(super) enum Occupancy {
+    Vacant,
+    Held(Observed),
+    /// The client can neither inspect nor lock the key.
+    Unknown {
+        cause: String,
+    },
+}
+
 /// Watches a holder for proof that it has not crashed.
 #[derive(Debug)]
 pub(super) struct RenewalWatch {
@@ -52,8 +63,40 @@ pub(super) async fn observe<L>(lock: &L, key: &Key) -> Result<Option<Observed>>
 where
     L: DistributedLock + ?Sized,
 {
+    match inspect(lock, key).await {
+        Err(Error::Unsupported(_) | Error::Permission(_)) => match probe(lock, key).await {
+            // The key is held as a semaphore.
+            Err(Error::Configuration(_)) => Ok(None),
+            holder => holder,
+        },
+        holder => holder,
+    }
+}
+
+/// Like [`observe`], for a report, whose client may be unable to lock.
+pub(super) async fn occupancy<L>(lock: &L, key: &Key) -> Result<Occupancy>
+where
+    L: DistributedLock + ?Sized,
+{
+    let holder = match inspect(lock, key).await {
+        Err(Error::Unsupported(_)) => probe(lock, key).await.map_err(|error| {
+            format!("this store reveals a holder only to a client that can lock the key: {error}")
+        }),
+        Err(denied @ Error::Permission(_)) => {
+            probe(lock, key).await.map_err(|_| denied.to_string())
+        }
+        holder => Ok(holder?),
+    };
+
+    Ok(match holder {
+        Ok(Some(holder)) => Occupancy::Held(holder),
+        Ok(None) => Occupancy::Vacant,
+        Err(cause) => Occupancy::Unknown { cause },
+    })
+}
+
+async fn inspect<L: DistributedLock + ?Sized>(lock: &L, key: &Key) -> Result<Option<Observed>> {
     let holder = match lock.inspect(key).await {
-        Err(Error::Unsupported(_) | Error::Permission(_)) => return probe(lock, key).await,
         // The key has a value that is not a claim.
         Err(Error::Configuration(_)) => None,
         holder => holder?,
@@ -69,17 +112,15 @@ where
 /// callers do not mistake the probe for a run.
 async fn probe<L: DistributedLock + ?Sized>(lock: &L, key: &Key) -> Result<Option<Observed>> {
     let mode = if lock.core().capabilities().shared { Mode::Shared } else { Mode::Exclusive };
-    match lock.try_acquire_with(Request::from(key).mode(mode)).await {
-        Ok(Some(guard)) => {
-            // A failed release is retried in the background.
-            let _ = guard.release().await;
-            Ok(None)
-        }
-        Ok(None) => {
-            Ok(Some(Observed { occupant: Occupant::Unidentified, label: None, expires_in: None }))
-        }
-        // The key is held as a semaphore.
-        Err(Error::Configuration(_)) => Ok(None),
-        Err(error) => Err(error),
-    }
+    let Some(guard) = lock.try_acquire_with(Request::from(key).mode(mode)).await? else {
+        return Ok(Some(Observed {
+            occupant: Occupant::Unidentified,
+            label: None,
+            expires_in: None,
+        }));
+    };
+
+    // A failed release is retried in the background.
+    let _ = guard.release().await;
+    Ok(None)
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use super::attempt::{Attempt, Ending, Progress};
 use super::call::START_TIMEOUT;
 use super::decision::Timetable;
-use super::holder::{self, Observed};
+use super::holder::{self, Occupancy};
 use super::names::RecordNames;
 use super::period::Period;
 use super::record::{NONE_STARTED, Record, now, to_time};
@@ -38,6 +38,9 @@ pub struct JobStatus {
     pub exit_code: Option<u8>,
     /// The [label](crate::Request::label) of its lock, while it is running.
     pub label: Option<String>,
+    /// Why this client cannot determine whether the last attempt is running or has crashed. The state
+    /// is then [`JobState::Unknown`], and `next_due` assumes that the attempt is running.
+    pub holder_error: Option<String>,
     /// The oldest occurrence or period that has not succeeded, unless its first attempt is running.
     /// The job is overdue if this is in the past. `None` if the period or schedule is unknown.
     pub next_due: Option<SystemTime>,
@@ -73,7 +76,8 @@ pub enum JobState {
     Failed,
     /// The attempt recorded no end: its process was killed, or the work panicked or was dropped.
     Crashed,
-    /// An earlier release of lockkit made the attempt, and has not recorded a success.
+    /// An earlier release of lockkit made the attempt, and has not recorded a success. Or the
+    /// attempt has recorded no end, and this client [cannot see its holder](JobStatus::holder_error).
     Unknown,
 }
 
@@ -86,8 +90,11 @@ pub(super) async fn read<L: DistributedLock + ?Sized>(
     let mut reads = 0;
     loop {
         let record = Record::read(lock, names).await?;
-        let holder =
-            if record.has_open_attempt() { holder::observe(lock, &names.key).await? } else { None };
+        let holder = if record.has_open_attempt() {
+            holder::occupancy(lock, &names.key).await?
+        } else {
+            Occupancy::Vacant
+        };
         let later = [&names.retry, &names.attempt, &names.success].map(Key::clone);
         let later = lock.watermarks(&later).await?;
         let [last_retry, attempt, success] = later.try_into().unwrap_or_default();
@@ -108,7 +115,7 @@ pub(super) fn of_idle_job(
     record: &Record,
     schedule: Option<&dyn Timetable>,
 ) -> JobStatus {
-    describe(core, key, record, None, 0, schedule)
+    describe(core, key, record, Occupancy::Vacant, 0, schedule)
 }
 
 /// Also warns about a record that is in the future.
@@ -116,7 +123,7 @@ fn describe(
     core: &Core,
     key: &Key,
     record: &Record,
-    holder: Option<Observed>,
+    holder: Occupancy,
     last_retry: u64,
     schedule: Option<&dyn Timetable>,
 ) -> JobStatus {
@@ -132,22 +139,23 @@ fn describe(
         duration: None,
         exit_code: None,
         label: None,
+        holder_error: None,
         next_due: None,
         in_progress: None,
     };
     let mut first_attempt = None;
     if let Some(attempt) = record.attempt.filter(|attempt| is_last(*attempt, record)) {
-        let holder = holder.filter(|holder| holder.occupant.runs(attempt));
+        let start_if_first = (attempt.start != last_retry).then_some(attempt.start);
         status.started_at = Some(to_time(attempt.start));
         match (attempt.progress, holder) {
             (Progress::Ended(Ending::Succeeded, duration), _) => {
                 status.state = JobState::Succeeded;
                 status.duration = Some(duration);
             }
-            (Progress::Started(_), Some(holder)) => {
+            (Progress::Started(_), Occupancy::Held(holder)) if holder.occupant.runs(attempt) => {
                 status.state = JobState::Running;
                 status.label = holder.label;
-                first_attempt = (attempt.start != last_retry).then_some(attempt.start);
+                first_attempt = start_if_first;
             }
             // Its success was recorded, but not its end. Or an earlier release has retried it.
             _ if is_settled(attempt, record, period.is_some()) => {
@@ -159,7 +167,12 @@ fn describe(
                 status.duration = Some(duration);
                 status.exit_code = exit_code;
             }
-            (Progress::Started(_), None) => status.state = JobState::Crashed,
+            (Progress::Started(_), Occupancy::Unknown { cause }) => {
+                status.state = JobState::Unknown;
+                status.holder_error = Some(cause);
+                first_attempt = start_if_first;
+            }
+            (Progress::Started(_), _) => status.state = JobState::Crashed,
         }
     }
     let period = period.and_then(|period| Period::new(period).ok());

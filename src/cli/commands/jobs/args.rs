@@ -14,7 +14,8 @@ States:
   ok       the last attempt succeeded
   failed   the last attempt failed, or lost its lock
   crashed  the last attempt ended without recording how
-  unknown  lockkit 0.1.2 or earlier made the last attempt, and recorded no success
+  unknown  lockkit 0.1.2 or earlier made the last attempt, and recorded no success;
+           or it is running or has crashed, and this user cannot see its holder
 
 With --json, prints one line per job. Unavailable values are null.
   key, state    as in the table
@@ -29,7 +30,9 @@ With --json, prints one line per job. Unavailable values are null.
   next_due      the oldest occurrence or period that has not succeeded, unless
                 its first attempt started within --grace and is still running;
                 null if only lockkit 0.1.2 or earlier has used the job
-  overdue       whether `next_due` is more than --grace in the past";
+  overdue       whether `next_due` is more than --grace in the past; null if it
+                is not, but the attempt may have crashed
+  holder_error  why this user cannot see whether the last attempt is running";
 
 /// List jobs, how their last attempts ended, and when they are due.
 ///

@@ -10,7 +10,7 @@ use serde::Serialize;
 use self::args::JobsArgs;
 use crate::cli::output::exit::{Exit, OVERDUE};
 use crate::cli::output::stdout::{print, print_json};
-use crate::cli::output::{escaped, time, warnings};
+use crate::cli::output::{escaped, passwords, time, warnings};
 use crate::cli::store::job_state::{AttemptJson, describe_attempt, state_name};
 use crate::cli::store::key_state::millis;
 use crate::cli::store::{self, misplaced};
@@ -23,7 +23,7 @@ const MAX_COLUMN_WIDTH: usize = 60;
 /// The JSON form of a job. Its field names are stable.
 #[derive(Debug, Serialize)]
 struct JobJson<'a> {
-    key: &'a str,
+    key: String,
     state: &'static str,
     schedule: Option<&'a str>,
     period_ms: Option<u64>,
@@ -31,6 +31,7 @@ struct JobJson<'a> {
     last_attempt: Option<AttemptJson>,
     next_due: Option<String>,
     overdue: Option<bool>,
+    holder_error: Option<&'a str>,
 }
 
 pub(crate) async fn jobs(args: JobsArgs) -> Result<Exit, Exit> {
@@ -61,27 +62,42 @@ fn check(jobs: &[JobStatus], args: &JobsArgs) -> Exit {
     let overdue = format!("overdue by more than {}", humantime::format_duration(args.grace));
     let overdue = describe(&overdue, &|job| is_overdue(job, args.grace) == Some(true));
     let mut failures = Vec::from_iter(overdue);
+
+    // One cause is enough, because all jobs are read by the same user.
+    let cause = jobs.iter().find_map(|job| job.holder_error.as_deref());
+    let unseen =
+        describe("cannot see whether the last attempt is running or has crashed", &|job| {
+            job.holder_error.is_some()
+        });
     let gaps = [
         jobs.is_empty().then(|| "there is no job to check; check the store and the prefix".into()),
         describe("not checked, because the schedule is unknown", &|job| job.next_due.is_none()),
+        unseen.zip(cause).map(|(unseen, cause)| format!("{unseen}; {}", escaped(cause))),
     ];
+
     if args.strict {
         failures.extend(gaps.into_iter().flatten());
-        failures.extend(describe("the state is unknown", &|job| job.state == JobState::Unknown));
+        failures.extend(describe("the state is unknown", &|job| {
+            job.state == JobState::Unknown && job.holder_error.is_none()
+        }));
     } else {
         gaps.into_iter().flatten().for_each(|gap| warnings::print_once(gap.into()));
     }
     if failures.is_empty() { Exit::silent(0) } else { Exit::new(OVERDUE, failures.join("; ")) }
 }
 
-/// `None` if the time at which the job is due is unknown.
+/// `None` if the time at which the job is due is unknown, or depends on a holder that is unknown.
 fn is_overdue(job: &JobStatus, grace: Duration) -> Option<bool> {
-    job.next_due_with_grace(grace).map(|due| due.elapsed().is_ok_and(|delay| delay > grace))
+    let is_late = job.next_due_with_grace(grace)?.elapsed().is_ok_and(|delay| delay > grace);
+    if !is_late && job.holder_error.is_some() {
+        return None;
+    }
+    Some(is_late)
 }
 
 fn to_json(job: &JobStatus, grace: Duration) -> JobJson<'_> {
     JobJson {
-        key: job.key.as_str(),
+        key: passwords::mask(job.key.as_str()),
         state: state_name(job.state),
         schedule: job.schedule.as_deref(),
         period_ms: job.period.map(millis),
@@ -89,6 +105,7 @@ fn to_json(job: &JobStatus, grace: Duration) -> JobJson<'_> {
         last_attempt: AttemptJson::of(job),
         next_due: job.next_due_with_grace(grace).map(time::timestamp),
         overdue: is_overdue(job, grace),
+        holder_error: job.holder_error.as_deref(),
     }
 }
 
@@ -112,7 +129,7 @@ fn row(job: &JobStatus, grace: Duration) -> [String; 5] {
         Err(_) => time::minute(due),
     });
     [
-        escaped(job.key.as_str()),
+        escaped(&passwords::mask(job.key.as_str())),
         state_name(job.state).to_owned(),
         job.last_success.map_or_else(|| "never".to_owned(), time::minute),
         describe_attempt(job).unwrap_or_else(|| "-".to_owned()),
