@@ -73,3 +73,39 @@ fn the_hint_for_a_negative_key_works() {
         assert!(output.code == Some(64) && !output.stderr.contains("is a key"), "{output:?}");
     }
 }
+
+#[test]
+fn a_key_is_printed_without_its_password() {
+    for (key, printed) in [
+        ("redis://app:s3cret word@h", "redis://app:***@h"),
+        ("postgres://h/db?password=s3cret", "postgres://h/db?password=***"),
+        ("https://example.org:8080/@a", "https://example.org:8080/@a"),
+    ] {
+        let sandbox = Sandbox::new();
+        let save_key = r#"printf %s "$LOCKKIT_KEY" > key"#;
+        for (code, args) in [
+            (0, &["run", "--verbose", "--once-per", "1d", key, "--", "sh", "-c", save_key][..]),
+            (0, &["jobs"]),
+            (0, &["jobs", "--json", key]),
+            (0, &["forget", key]),
+            (1, &["forget", key]),
+            (0, &["run", "--verbose", "--min-hold", "1h", "--label", key, key, "--", "true"]),
+            (75, &["run", "--no-wait", key, "--", "true"]),
+            (0, &["list"]),
+            (0, &["list", "--json", key]),
+            (0, &["inspect", key]),
+            (0, &["inspect", "--json", key]),
+            (0, &["release", "--force", "--yes", key]),
+            (1, &["release", "--force", "--yes", "--json", key]),
+        ] {
+            let output = sandbox.call(args);
+            assert_eq!(output.code, Some(code), "{args:?}: {output:?}");
+            let text = output.stdout + &output.stderr;
+            assert!(text.contains(printed) && !text.contains("s3cret"), "{args:?}: {text}");
+        }
+        assert_eq!(sandbox.read("key"), key);
+
+        let output = sandbox.call(&["inspect", "key", key]);
+        assert!(output.code == Some(64) && !output.stderr.contains("s3cret"), "{output:?}");
+    }
+}

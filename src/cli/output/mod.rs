@@ -3,6 +3,7 @@
 pub(crate) mod capabilities;
 mod escape;
 pub(crate) mod exit;
+pub(crate) mod passwords;
 pub(crate) mod stderr;
 pub(crate) mod stdout;
 pub(crate) mod time;

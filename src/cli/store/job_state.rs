@@ -6,7 +6,7 @@ use crate::{JobState, JobStatus};
 use serde::Serialize;
 
 use super::key_state::millis;
-use crate::cli::output::{escaped, time};
+use crate::cli::output::{escaped, passwords, time};
 
 /// `lockkit jobs --help` documents the fields. More may be added, but existing ones must not change.
 #[derive(Debug, Serialize)]
@@ -23,7 +23,7 @@ impl AttemptJson {
             started_at: time::timestamp(job.started_at?),
             duration_ms: job.duration.map(millis),
             exit_code: job.exit_code,
-            label: job.label.clone(),
+            label: job.label.as_deref().map(passwords::mask),
         })
     }
 }

@@ -7,7 +7,7 @@ use crate::{Error, Holder, Key, Mode};
 use serde::Serialize;
 
 use super::LockClient;
-use crate::cli::output::escaped;
+use crate::cli::output::{escaped, passwords};
 
 /// The state of a key at one instant. `lockkit inspect --help` documents the JSON form. Fields may
 /// be added, but existing ones must not change.
@@ -57,7 +57,7 @@ impl KeyState {
 
     fn new(lock: &LockClient, key: &Key, state: &'static str) -> Self {
         Self {
-            key: key.as_str().to_owned(),
+            key: passwords::mask(key.as_str()),
             backend: lock.core().capabilities().name,
             at: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
             state,
@@ -132,7 +132,7 @@ impl From<&Holder> for HolderJson {
         Self {
             mode,
             limit,
-            label: holder.label.clone(),
+            label: holder.label.as_deref().map(passwords::mask),
             fence: holder.fence,
             token: holder.token.map(|token| token.to_string()),
             held_for_ms: holder.held_for.map(millis),
