@@ -30,6 +30,12 @@ impl NamedLock {
         Self { url: crate::migration::url::join(old, &self.url), ..self }
     }
 
+    /// Replaces the URL with another one for the same store.
+    #[cfg(all(feature = "cli", unix))]
+    pub(crate) fn with_url(self, url: String) -> Self {
+        Self { url, ..self }
+    }
+
     /// Adds a warning that every client of this lock reports.
     pub(super) fn add_warning(&mut self, warning: &'static str) {
         self.warnings.push(warning);

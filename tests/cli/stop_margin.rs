@@ -74,3 +74,28 @@ fn the_grace_period_is_not_shortened_while_the_lock_is_renewed() {
     assert!(sandbox.exists("cleaned"), "{output:?}");
     assert_eq!(output.warnings_with("if the lock cannot be renewed"), 1, "{output:?}");
 }
+
+#[test]
+fn the_url_is_checked_against_the_ttl_flag() {
+    let sandbox = Sandbox::new();
+    for (parameters, ttl, code, message) in [
+        ("stop_margin=20s", "3m", 0, ""),
+        ("ttl=5s&stop_margin=20s", "3m", 0, ""),
+        ("ttl=1ns", "3m", 0, ""),
+        ("stop_margin=20s", "40s", 64, "the TTL is 40s"),
+        ("stop_margin=20s&ttl=3m", "10s", 64, "the TTL is 10s"),
+        ("ttl=soon", "3m", 64, "not a duration"),
+    ] {
+        let output = run(&sandbox, parameters, &["--ttl", ttl], "true").wait();
+        assert_eq!(output.code, Some(code), "{parameters}: {output:?}");
+        assert!(output.stderr.contains(message), "{parameters}: {output:?}");
+    }
+
+    sandbox.write("lockkit.toml", "[lock.a]\nurl = \"sqlite:a.db?stop_margin=20s\"\n");
+    for old in ["none", "sqlite:old.db?stop_margin=20s"] {
+        let args = ["run", "--lock", "a", "--migrate-from", old, "--ttl", "3m", "k", "--", "true"];
+        let output = sandbox.call(&args);
+        assert_eq!(output.code, Some(0), "{output:?}");
+        assert_eq!(output.warnings_with("the lock `a`"), 1, "{output:?}");
+    }
+}

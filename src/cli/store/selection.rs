@@ -26,13 +26,14 @@
 //! - The SQLite file that a reporting command reads does not exist.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use crate::Require;
 use crate::backend::Core;
-use crate::backend::url::ConnectUrl;
+use crate::backend::url::{ConnectUrl, decode};
 use crate::config::{Config, NamedLock, depends_on_working_directory};
 use crate::connect::registry;
 use crate::migration;
+use crate::{Error, Require};
 
 use super::LockClient;
 use super::args::{Requirements, StoreArgs};
@@ -46,12 +47,15 @@ const URL_FILE: &str = "LOCKKIT_URL_FILE";
 const CONFIG: &str = "LOCKKIT_CONFIG";
 const MIGRATE_FROM: &str = "LOCKKIT_MIGRATE_FROM";
 
+/// A client derives its time limits from its TTL, but a short `--ttl` must not hurry the connection.
+const MIN_CONNECT_TIME: Duration = Duration::from_secs(2);
+
 /// The selected store and the requirements for its clients.
 #[derive(Clone)]
 pub(crate) struct SelectedStore {
     source: Source,
-    /// Replaces the URL of `source`.
-    adapted_url: Option<String>,
+    /// Replaces the `ttl` in the URL of `source`.
+    ttl: Option<Duration>,
     require: Require,
     warnings: Vec<String>,
 }
@@ -64,6 +68,62 @@ enum Source {
     Named(NamedLock),
 }
 
+impl Source {
+    fn url(&self) -> &str {
+        match self {
+            Self::Url(url) | Self::Default(url) => url,
+            Self::Named(lock) => lock.url(),
+        }
+    }
+
+    /// Changes the URL of each store, unless `adapt` returns `None` for it.
+    fn adapted(&self, adapt: impl Fn(&str) -> Option<String>) -> Self {
+        let adapt = |url: &str| adapt(url.trim()).unwrap_or_else(|| url.to_owned());
+        let url = match migration::url::split(self.url()) {
+            Ok(Some([old, new])) => migration::url::join(&adapt(old), &adapt(new)),
+            _ => adapt(self.url()),
+        };
+
+        match self {
+            Self::Url(_) => Self::Url(url),
+            Self::Default(_) => Self::Default(url),
+            Self::Named(lock) => Self::Named(lock.clone().with_url(url)),
+        }
+    }
+
+    fn open(&self) -> crate::Result<LockClient> {
+        match self {
+            Self::Url(url) | Self::Default(url) => crate::open(url),
+            Self::Named(lock) => lock.open(),
+        }
+    }
+
+    fn open_with_ttl(&self, ttl: Duration) -> crate::Result<LockClient> {
+        let lock = match self.adapted(|url| replace_ttl(url, ttl)).open() {
+            // A custom backend may lack the parameter. The request has the TTL too, and validates it.
+            Err(error @ Error::Configuration(_)) => return self.open().or(Err(error)),
+            opened => opened?,
+        };
+
+        if lock.core().settings().op_timeout.is_none() {
+            lock.core().set_connect_timeout(Some(MIN_CONNECT_TIME));
+        }
+        Ok(lock)
+    }
+}
+
+/// Returns `None` for a malformed URL, so that the error describes what the user has written.
+fn replace_ttl(url: &str, ttl: Duration) -> Option<String> {
+    registry::parse(url)?.0.into_params().duration("ttl").ok()?;
+
+    let (url, fragment) = url.split_at(url.find('#').unwrap_or(url.len()));
+    let (base, query) = url.split_once('?').unwrap_or((url, ""));
+    let is_ttl = |pair| decode("a parameter", pair).is_ok_and(|pair| pair.starts_with("ttl="));
+    let others = query.split('&').filter(|pair| !pair.is_empty() && !is_ttl(*pair));
+    let others: String = others.flat_map(|pair| ["&", pair]).collect();
+    Some(format!("{base}?ttl={}ns{others}{fragment}", ttl.as_nanos()))
+}
+
 /// A source, with a warning if other processes are likely to select a different store.
 type Resolved = (Source, Option<String>);
 
@@ -74,7 +134,7 @@ impl SelectedStore {
             source: Source::Url(url.to_owned()),
             require: requirements.all(),
             warnings: Vec::new(),
-            adapted_url: None,
+            ttl: None,
         }
     }
 
@@ -100,33 +160,28 @@ impl SelectedStore {
             (Source::Named(lock), Some(old)) => Source::Named(lock.migrating_from(&old)),
         };
         let warnings = warning.into_iter().chain(old_warning).collect();
-        Ok(Self { source, require: store.requirements.all(), warnings, adapted_url: None })
+        Ok(Self { source, require: store.requirements.all(), warnings, ttl: None })
     }
 
     /// Adapts the selection for a command that locks keys of its own. Some backends reject them
     /// as raw names, and no other library uses them.
     pub(crate) fn for_test_keys(self) -> Self {
-        let restricts =
-            |url: &str| registry::parse(url).is_some_and(|(_, b)| b.restricts_raw_names);
-        let adapt = |url: &str| match restricts(url) {
-            true => {
+        let source = self.source.adapted(|url| {
+            registry::parse(url)?.1.restricts_raw_names.then(|| {
                 url.replace("?names=raw", "?names=encoded").replace("&names=raw", "&names=encoded")
-            }
-            false => url.to_owned(),
-        };
-        let adapted = match migration::url::split(self.url().trim()) {
-            Ok(Some([old, new])) => migration::url::join(&adapt(old), &adapt(new)),
-            _ => adapt(self.url().trim()),
-        };
-        Self { adapted_url: (adapted != self.url().trim()).then_some(adapted), ..self }
+            })
+        });
+        Self { source, ..self }
+    }
+
+    /// Applies `--ttl`, so that a client checks its settings and servers against the TTL in use.
+    pub(crate) fn with_ttl(self, ttl: Option<Duration>) -> Self {
+        Self { ttl, ..self }
     }
 
     /// The URL, which may contain a password.
     pub(crate) fn url(&self) -> &str {
-        match (&self.adapted_url, &self.source) {
-            (Some(url), _) | (None, Source::Url(url) | Source::Default(url)) => url,
-            (None, Source::Named(lock)) => lock.url(),
-        }
+        self.source.url()
     }
 
     /// Whether nothing has selected a store.
@@ -150,9 +205,9 @@ impl SelectedStore {
     }
 
     fn new_client(&self) -> Result<LockClient, Exit> {
-        let lock = match &self.source {
-            Source::Named(lock) if self.adapted_url.is_none() => lock.open(),
-            _ => crate::open(self.url()),
+        let lock = match self.ttl {
+            Some(ttl) => self.source.open_with_ttl(ttl),
+            None => self.source.open(),
         }?;
         self.prepare(lock.core())?;
         Ok(lock)

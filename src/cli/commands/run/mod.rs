@@ -54,7 +54,7 @@ pub(crate) async fn run(mut args: RunArgs) -> Result<Exit, Exit> {
 async fn run_locked(args: &RunArgs, key: &Key, failure: Option<Exit>) -> Result<Exit, Exit> {
     let mut signals = Signals::register()?;
     let reaper = OrphanReaper::start()?;
-    let selection = SelectedStore::resolve(&args.store)?;
+    let selection = SelectedStore::resolve(&args.store)?.with_ttl(args.ttl);
     let mut lock = acquire::connect(args, &selection, &mut signals).await?;
     args.log(format_args!("connected to {}", location::describe(selection.url())));
     // This process stays for `--min-hold` if the lock depends on it.
