@@ -234,3 +234,28 @@ fn a_slow_network_is_not_reported_as_blocked_notifications() {
     let output = Cli::new(&format!("redis://{}", proxy.address())).start(&["doctor"]).wait();
     assert!(output.stdout.contains("NOTE     wake-up   not tested"), "{output:?}");
 }
+
+#[test]
+fn the_verdict_is_unknown_without_a_connection_or_login() {
+    let assert_unknown = |url: &str, code, cause: &str| {
+        let cli = Cli::new(url);
+        let text = cli.expect(code, &["doctor", "--allow-acknowledged"]).stdout;
+        let last = text.lines().last().unwrap();
+        assert!(last.starts_with("Verdict: unknown: ") && last.contains(cause), "{text}");
+
+        let verdict = &cli.doctor()["verdict"];
+        assert!(verdict["rating"] == "unknown" && verdict["remedy"].is_null(), "{verdict}");
+        assert!(verdict["reason"].as_str().unwrap().contains(cause), "{verdict}");
+    };
+
+    let server = Redis::builder().password("right").start().unwrap();
+    let address = server.address().to_string();
+    assert_unknown(&format!("redis://:wrong@{address}?acknowledge=health"), 77, "permission");
+    assert_unknown("sqlite:nosuch/locks.db", 64, "does not exist");
+
+    server.process().kill().unwrap();
+    assert_unknown(&format!("redis://{address}"), 69, &address);
+    let advisory = format!("postgres://{address}/db?strategy=advisory&names=raw");
+    assert_unknown(&advisory, 69, &address);
+    assert_eq!(Cli::new(&advisory).doctor()["store"], advisory);
+}

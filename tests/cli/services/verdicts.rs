@@ -110,6 +110,12 @@ fn an_acknowledgement_silences_a_warning_but_not_a_requirement() {
     assert!(report.contains("[replication, acknowledged]"), "{report}");
     assert!(last.starts_with("Verdict: efficiency only: the server has an asynchronous"), "{last}");
 
+    let gate = ["doctor", "--allow-acknowledged"];
+    // On a busy machine, a hand-over can be too slow to show its notification.
+    let all = format!("{url},notifications");
+    assert!(Cli::new(&all).expect(0, &gate).stdout.contains("[replication, acknowledged]"));
+    Cli::new(&format!("{}?acknowledge=eviction", primary.url())).expect(1, &gate);
+
     let typo = format!("{}?acknowledge=replicaton", primary.url());
     assert!(Cli::new(&typo).expect(64, &run).stderr.contains("replication, "));
 }

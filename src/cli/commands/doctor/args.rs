@@ -10,6 +10,8 @@ and passes a second key between two clients to test release notifications. On SQ
 databases, it also reports a table that scheduled jobs or fencing checks cannot use. That is only a \
 NOTE, with the severity \"ok\", because locks do not need those tables.
 
+If lockkit cannot connect or log in, the verdict is \"unknown\", followed by the cause.
+
 With --json, prints one object:
   backend       the name of the backend
   store         the URL, without credentials and tuning parameters
@@ -23,7 +25,7 @@ With --json, prints one object:
   capabilities, verdict  as in the report of `lockkit compare`
 
 Exit codes:
-    0  no problems found
+    0  no problems found, or only those that --allow-acknowledged allows
     1  locking works, but there are warnings
    64  usage or configuration error
    69  the lock service is unavailable
@@ -37,6 +39,12 @@ Exit codes:
 pub(crate) struct DoctorArgs {
     #[command(flatten)]
     pub(crate) store: StoreArgs,
+
+    /// Exit with 0 if the URL parameter `acknowledge` names every warning.
+    ///
+    /// The report and the verdict are unchanged. A migration uses the parameter of its new URL.
+    #[arg(long)]
+    pub(crate) allow_acknowledged: bool,
 
     /// Print JSON.
     #[arg(long)]

@@ -24,6 +24,17 @@ const HANDOVER_ROUND_TRIPS: u32 = 5;
 /// The name and error of a failed check. Later checks depend on it and are skipped.
 type FailedCheck = (&'static str, Error);
 
+/// Whether `check` failed because the client cannot connect, log in or use the store, which says
+/// nothing about its safety. An unmet requirement, in contrast, results from the server's settings.
+pub(super) fn lacks_access(check: &str, error: &Error) -> bool {
+    match error {
+        Error::Unavailable(_) | Error::Permission(_) => true,
+        Error::NotAcquired(details) => details.last_error.is_some(),
+        Error::Unsupported(_) => false,
+        _ => check == "answer",
+    }
+}
+
 /// Uses the lock service as an application would, and appends the results to `examination`.
 pub(in crate::cli::commands) async fn run_all(
     url: &str,

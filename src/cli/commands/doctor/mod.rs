@@ -106,19 +106,27 @@ pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Exit> {
         Some(url) => SelectedStore::from_url(url, &args.store.requirements),
         None => SelectedStore::resolve(&args.store)?,
     };
-    let selection = selection.for_test_keys();
-    let clients = [selection.open()?, selection.open()?];
+    let tested = selection.clone().for_test_keys();
+    let clients = [tested.open()?, tested.open()?];
+    let store = location::describe(selection.url());
+
     let (mut signals, mut examination) = (Signals::register()?, Examination::default());
     let result = tokio::select! {
         signal = signals.next() => Err(Exit::signal(signal, "running checks")),
-        result = run_all(selection.url(), &clients, &mut examination) => Ok(result),
+        result = run_all(tested.url(), &clients, &mut examination) => Ok(result),
     };
     // Clean up after a signal too, or a leftover lock would block the next `lockkit doctor`.
     store::close_all(clients.iter()).await;
     let core = clients[0].core();
     let result = result?;
-    let failed_check = result.as_ref().err().map(|(check, _)| *check);
-    let verdict = Verdict::new(core.capabilities(), &examination.findings, failed_check);
+    let verdict = match &result {
+        Err((check, error)) if checks::lacks_access(check, error) => {
+            Verdict::plain(Rating::Unknown, error.to_string())
+        }
+        Err((check, _)) => Verdict::new(core.capabilities(), &examination.findings, Some(check)),
+        Ok(()) => Verdict::new(core.capabilities(), &examination.findings, None),
+    };
+
     let entry = |finding: Finding| {
         let acknowledged = core.is_acknowledged(finding.check);
         Entry::new(finding, acknowledged)
@@ -136,7 +144,6 @@ pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Exit> {
     let severity = findings.iter().map(|finding| finding.severity).max().unwrap_or(Severity::Ok);
     let capabilities = core.capabilities();
     let backend = capabilities.name;
-    let store = location::describe(selection.url());
     let diagnosis = Diagnosis {
         backend,
         store,
@@ -146,7 +153,11 @@ pub(crate) async fn doctor(args: DoctorArgs) -> Result<Exit, Exit> {
         verdict,
     };
     if args.json { print_json(&diagnosis) } else { print(&diagnosis) }?;
-    let by_severity = if severity == Severity::Ok { 0 } else { WARNINGS };
+
+    let passes = |entry: &Entry| {
+        entry.severity == Severity::Ok || (args.allow_acknowledged && entry.acknowledged)
+    };
+    let by_severity = if diagnosis.findings.iter().all(passes) { 0 } else { WARNINGS };
     Ok(Exit::silent(code.unwrap_or(by_severity)))
 }
 
