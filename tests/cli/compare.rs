@@ -251,3 +251,33 @@ fn the_ci_script_starts_its_own_servers() {
         assert!(output.stdout.lines().any(line), "{service} is not in:\n{}", output.stdout);
     }
 }
+
+#[test]
+fn flags_select_services_beside_positional_urls() {
+    let sandbox = Sandbox::new();
+    let config = "[lock.jobs]\nurl = 'sqlite:c.db'\n\
+                  [lock.queue]\nurl = 'sqlite:d.db'\nrequire = ['fair']\n";
+    sandbox.write("c.toml", config);
+    let call = |args: &str| compare(&sandbox, &args.split_whitespace().collect::<Vec<_>>());
+
+    let output = call(
+        "--workload handover --json r.json sqlite:a.db --url b=sqlite:b.db --config c.toml --lock jobs",
+    );
+    assert_eq!(output.code, Some(0), "{output:?}");
+    let report = report(&sandbox, "r.json");
+    for (index, name) in ["sqlite", "b", "jobs"].into_iter().enumerate() {
+        assert_eq!(report["services"][index]["name"], name);
+    }
+
+    for (args, cause) in [
+        ("", "required"),
+        ("--config c.toml sqlite:a.db", "--lock"),
+        ("--config c.toml --lock nosuch", "nosuch"),
+        ("--config c.toml --lock queue", "fair"),
+        ("--config c.toml --lock jobs --require fair", "fair"),
+        ("--url a=sqlite:a.db --url a=sqlite:b.db", "two lock services"),
+    ] {
+        let output = call(args);
+        assert!(output.code == Some(64) && output.stderr.contains(cause), "{args}: {output:?}");
+    }
+}

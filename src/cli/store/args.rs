@@ -7,7 +7,7 @@ use clap::Args;
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
 
 /// The flags that select a store.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct StoreArgs {
     /// The URL of the lock service, for example `sqlite:/var/lib/jobs/locks.db`.
     ///
@@ -49,7 +49,7 @@ pub(crate) struct StoreArgs {
 }
 
 /// The `--require` flag.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct Requirements {
     /// Refuse a lock service that lacks one of these capabilities.
     ///

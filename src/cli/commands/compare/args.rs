@@ -50,6 +50,7 @@ Exit codes:
 /// Benchmark lock services, inject faults and check for safety violations.
 #[derive(Debug, Args)]
 #[command(after_help = DETAILS, group = ArgGroup::new("any_fault").multiple(true))]
+#[command(group = ArgGroup::new("services").multiple(true).required(true))]
 pub(crate) struct CompareArgs {
     /// The workloads to run.
     #[arg(
@@ -121,13 +122,34 @@ pub(crate) struct CompareArgs {
     #[arg(long)]
     pub(crate) strict: bool,
 
+    /// A lock service, like a positional URL. Can be repeated.
+    #[arg(long = "url", value_name = "URL", group = "services")]
+    pub(crate) url_flags: Vec<String>,
+
+    /// Use the URL and requirements of this named lock in the configuration file. Can be repeated.
+    ///
+    /// Reports and baselines use the lock's name. They list the positional URLs first, then each
+    /// --url, then each --lock.
+    #[arg(long = "lock", value_name = "NAME", group = "services")]
+    pub(crate) locks: Vec<String>,
+
+    /// The configuration file, with a `[lock.NAME]` table for each lock [default: $LOCKKIT_CONFIG,
+    /// or lockkit.toml].
+    #[arg(long, value_name = "FILE", requires = "locks")]
+    pub(crate) config: Option<PathBuf>,
+
+    /// Read the environment variables for --lock from a file of NAME=value lines. The process
+    /// environment takes precedence.
+    #[arg(long, value_name = "FILE", requires = "locks")]
+    pub(crate) env_file: Option<PathBuf>,
+
     #[command(flatten)]
     pub(crate) requirements: Requirements,
 
     /// The lock services, for example `sqlite:/tmp/locks.db` or `redis://localhost`. `NAME=URL`
     /// sets the name used in reports and baselines. The URLs, including passwords, are visible in
     /// the process list.
-    #[arg(required = true, value_name = "URL")]
+    #[arg(value_name = "URL", group = "services")]
     pub(crate) urls: Vec<String>,
 }
 

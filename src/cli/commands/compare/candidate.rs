@@ -8,6 +8,7 @@ use crate::migration;
 
 use super::args::CompareArgs;
 use crate::cli::output::exit::Exit;
+use crate::cli::store::args::StoreArgs;
 use crate::cli::store::location::with_params;
 use crate::cli::store::selection::SelectedStore;
 use crate::cli::store::{self, LockClient};
@@ -33,10 +34,8 @@ impl Candidate {
 
 pub(crate) async fn connect_all(args: &CompareArgs) -> Result<Vec<Candidate>, Exit> {
     let mut candidates: Vec<Candidate> = Vec::new();
-    for (arg, number) in args.urls.iter().zip(1..) {
-        let (name, url) = split_name(arg.trim());
-        // In an invalid argument, the apparent name or scheme may be part of a secret.
-        crate::open(url).map_err(|error| Exit::from(error).context(&format!("URL {number}")))?;
+    for (name, selection) in select_all(args)? {
+        let url = selection.url();
         let is_named = name.is_some();
         let (name, count) = match name {
             Some(name) => (name.to_owned(), 1),
@@ -49,18 +48,43 @@ pub(crate) async fn connect_all(args: &CompareArgs) -> Result<Vec<Candidate>, Ex
         if candidates.iter().any(|candidate| candidate.name == name) {
             return Err(Exit::usage(format!("two lock services have the name `{name}`")));
         }
-        candidates.push(connect(name, is_named, url.trim(), args).await?);
+        candidates.push(connect(name, is_named, selection, args).await?);
     }
     Ok(candidates)
+}
+
+/// Selects each lock service, with the name that the user has given it.
+fn select_all(args: &CompareArgs) -> Result<Vec<(Option<&str>, SelectedStore)>, Exit> {
+    let mut selected = Vec::new();
+    for (arg, number) in args.urls.iter().chain(&args.url_flags).zip(1..) {
+        let (name, url) = split_name(arg.trim());
+        // In an invalid argument, the apparent name or scheme may be part of a secret.
+        crate::open(url).map_err(|error| Exit::from(error).context(&format!("URL {number}")))?;
+        selected.push((name, SelectedStore::from_url(url.trim(), &args.requirements)));
+    }
+
+    for name in &args.locks {
+        let store = StoreArgs {
+            name: Some(name.clone()),
+            config: args.config.clone(),
+            env_file: args.env_file.clone(),
+            // LOCKKIT_MIGRATE_FROM belongs to LOCKKIT_URL, which `compare` does not use.
+            migrate_from: Some("none".to_owned()),
+            requirements: args.requirements.clone(),
+            ..StoreArgs::default()
+        };
+        selected.push((Some(name.as_str()), SelectedStore::resolve(&store)?));
+    }
+    Ok(selected)
 }
 
 async fn connect(
     name: String,
     is_named: bool,
-    url: &str,
+    selection: SelectedStore,
     args: &CompareArgs,
 ) -> Result<Candidate, Exit> {
-    let selection = SelectedStore::from_url(url, &args.requirements).for_test_keys();
+    let selection = selection.for_test_keys();
     let mut clients = Vec::new();
     for _ in 0..args.tasks {
         let client = store::connect(&selection, CONNECT_RETRY_TIME, None).await;
