@@ -5,8 +5,8 @@
 //! | the policies give the user | result |
 //! | --- | --- |
 //! | all rows, or they do not apply to it | the report is complete |
-//! | rows that meet a condition, and it may insert rows | a tenant: the report covers its own keys |
-//! | anything else | an error |
+//! | rows that meet a condition, as for a tenant | a warning that the report covers only those |
+//! | no rows | an error |
 //!
 //! `SET row_security = off` would not do, because it also fails under a policy that shows every row.
 
@@ -41,29 +41,29 @@ impl Command {
 #[derive(Debug)]
 pub(crate) enum Visibility {
     All,
-    Tenant { table: String },
+    Partial { table: String },
 }
 
 impl Visibility {
     /// Decodes the row of [`SecuredTable::query`].
     ///
     /// # Errors
-    /// [`Error::Permission`] if rows may be hidden, unless the user is a tenant.
+    /// [`Error::Permission`] if all rows are hidden.
     pub(crate) fn decode(row: &Row, command: Command) -> Result<Self> {
         let flag = |index| row.int(index).map(|value| value != 0).map_err(malformed);
         let name = |index| -> Result<String> {
             Ok(row.ascii(index).map_err(malformed)?.replace(char::is_control, "\u{fffd}"))
         };
         let reaches_all = flag(0)?;
-        let is_tenant = flag(1)?;
+        let reaches_some = flag(1)?;
         let table = name(2)?;
         let user = name(3)?;
 
         if reaches_all {
             return Ok(Self::All);
         }
-        if is_tenant {
-            return Ok(Self::Tenant { table });
+        if reaches_some {
+            return Ok(Self::Partial { table });
         }
 
         let (verb, scope) = match command {
@@ -72,14 +72,14 @@ impl Visibility {
             Command::Delete => ("delete", "ALL"),
         };
         Err(Error::permission(format!(
-            "row-level security does not let this user {verb} all rows of the table `{table}`; as \
+            "row-level security does not let this user {verb} the rows of the table `{table}`; as \
              its owner, run `CREATE POLICY policy_name ON {table} FOR {scope} TO {user} USING \
              (true)`, and exempt the user from any restrictive policy"
         )))
     }
 
     pub(crate) fn warn_if_partial(&self, core: &Core) {
-        let Self::Tenant { table } = self else { return };
+        let Self::Partial { table } = self else { return };
         let warning = format!(
             "row-level security filters the table `{table}`, so results cover only the keys that \
              its policies give this user"
@@ -101,7 +101,7 @@ impl SecuredTable {
         (oid != 0).then_some(Self(oid))
     }
 
-    /// Returns one row: whether `command` reaches all rows, whether the user is a tenant, and the
+    /// Returns one row: whether `command` reaches all rows, whether it may reach some, and the
     /// quoted names of the table and the user.
     ///
     /// A row must pass one permissive policy and every restrictive one. The role 0 is `PUBLIC`.
@@ -119,14 +119,13 @@ reach AS (SELECT
   FROM (VALUES ('r'), ('{code}')) AS needed (code)
   LEFT JOIN policies ON command IN (code, '*') GROUP BY code)
 SELECT (NOT row_security_active({table}) OR bool_and(all_rows IS TRUE))::int::bigint,
-  (bool_and(some_rows IS TRUE) AND has_any_column_privilege({table}, 'INSERT') IS TRUE
-    AND EXISTS (SELECT FROM policies WHERE permits AND command IN ('a', '*')))::int::bigint,
+  bool_and(some_rows IS TRUE)::int::bigint,
   {table}::regclass::text, quote_ident(current_user)
 FROM reach"
         )
     }
 
-    /// Fails if rows may be hidden from `command`, and warns a tenant.
+    /// Fails if all rows are hidden from `command`, and warns if some may be.
     pub(crate) async fn check(
         self,
         client: &Client,

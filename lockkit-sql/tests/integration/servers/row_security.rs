@@ -109,5 +109,8 @@ async fn a_tenant_runs_and_lists_its_own_jobs() {
     assert!(has_warned(&app));
     assert_eq!(refused_reads(&app).await, [false; 4]);
     assert_eq!(refused_writes(&app).await, [false; 2]);
-    assert_eq!(refused_reads(&connect(&server, "reader")).await, [true; 4]);
+
+    let monitor = connect(&server, "reader");
+    assert_eq!(refused_reads(&monitor).await, [false; 4]);
+    assert!(has_warned(&monitor));
 }
