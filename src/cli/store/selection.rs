@@ -47,14 +47,11 @@ const URL_FILE: &str = "LOCKKIT_URL_FILE";
 const CONFIG: &str = "LOCKKIT_CONFIG";
 const MIGRATE_FROM: &str = "LOCKKIT_MIGRATE_FROM";
 
-/// A client derives its time limits from its TTL, but a short `--ttl` must not hurry the connection.
-const MIN_CONNECT_TIME: Duration = Duration::from_secs(2);
-
 /// The selected store and the requirements for its clients.
 #[derive(Clone)]
 pub(crate) struct SelectedStore {
     source: Source,
-    /// Replaces the `ttl` in the URL of `source`.
+    /// The TTL of every request, if it is not that of the URL.
     ttl: Option<Duration>,
     require: Require,
     warnings: Vec<String>,
@@ -96,19 +93,6 @@ impl Source {
             Self::Url(url) | Self::Default(url) => crate::open(url),
             Self::Named(lock) => lock.open(),
         }
-    }
-
-    fn open_with_ttl(&self, ttl: Duration) -> crate::Result<LockClient> {
-        let lock = match self.adapted(|url| replace_ttl(url, ttl)).open() {
-            // A custom backend may lack the parameter. The request has the TTL too, and validates it.
-            Err(error @ Error::Configuration(_)) => return self.open().or(Err(error)),
-            opened => opened?,
-        };
-
-        if lock.core().settings().op_timeout.is_none() {
-            lock.core().set_connect_timeout(Some(MIN_CONNECT_TIME));
-        }
-        Ok(lock)
     }
 }
 
@@ -174,7 +158,7 @@ impl SelectedStore {
         Self { source, ..self }
     }
 
-    /// Applies `--ttl`, so that a client checks its settings and servers against the TTL in use.
+    /// Applies `--ttl`, so that the URL need only be valid for that TTL.
     pub(crate) fn with_ttl(self, ttl: Option<Duration>) -> Self {
         Self { ttl, ..self }
     }
@@ -205,9 +189,12 @@ impl SelectedStore {
     }
 
     fn new_client(&self) -> Result<LockClient, Exit> {
-        let lock = match self.ttl {
-            Some(ttl) => self.source.open_with_ttl(ttl),
-            None => self.source.open(),
+        let lock = match (self.source.open(), self.ttl) {
+            // A valid URL keeps its TTL, from which the client derives the timeout for connecting.
+            (Err(Error::Configuration(_)), Some(ttl)) => {
+                self.source.adapted(|url| replace_ttl(url, ttl)).open()
+            }
+            (opened, _) => opened,
         }?;
         self.prepare(lock.core())?;
         Ok(lock)
