@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::Guard;
 use super::fence_order::FenceFloor;
+use super::reentry::ExplicitOptions;
 use super::weakened::Expectation;
 use crate::driver::{Collected, LiveClaim};
 use crate::machine::{Input, Status, UnfinishedWait};
@@ -34,6 +35,7 @@ struct PendingClaim {
     live: Arc<LiveClaim>,
     floor: FenceFloor,
     expectation: Option<Box<Expectation>>,
+    explicit: ExplicitOptions,
     /// The same request with another claim token. It starts only if `live` is withdrawn.
     spare: Option<Box<Acquire>>,
 }
@@ -41,9 +43,9 @@ struct PendingClaim {
 impl PendingClaim {
     /// Warns if the grant is weaker than the request, or its fencing token is out of order.
     fn check(self, guard: &Guard) {
-        if let Some(expectation) = &self.expectation
-            && guard.token() == self.live.claim.token
-        {
+        if guard.token() != self.live.claim.token {
+            self.explicit.check(self.floor.core(), &self.live, &guard.0.live);
+        } else if let Some(expectation) = &self.expectation {
             expectation.check(guard);
         }
         self.floor.check(guard);
@@ -55,8 +57,9 @@ impl Acquire {
         live: Arc<LiveClaim>,
         floor: FenceFloor,
         expectation: Option<Box<Expectation>>,
+        explicit: ExplicitOptions,
     ) -> Self {
-        Self(State::Pending(PendingClaim { live, floor, expectation, spare: None }))
+        Self(State::Pending(PendingClaim { live, floor, expectation, explicit, spare: None }))
     }
 
     /// An acquire that fails because its request is invalid.

@@ -10,6 +10,7 @@ use super::combined::Parent;
 use super::fence_order::{FenceFloor, IssuedFences};
 use super::findings::Findings;
 use super::offset_check::OffsetCheck;
+use super::reentry::ExplicitOptions;
 use super::slow::SlowStore;
 use super::weakened::Expectation;
 use super::{Acquire, resolve};
@@ -469,6 +470,7 @@ impl Core {
         contend: impl FnOnce(Claim) -> Box<dyn Contender>,
     ) -> Acquire {
         let settings = self.settings();
+        let explicit = ExplicitOptions::of(&request);
         let (claim, mut options) = match resolve::resolve(request, settings, self.capabilities()) {
             Ok(resolved) => resolved,
             Err(invalid) => return Acquire::invalid(invalid),
@@ -486,7 +488,7 @@ impl Core {
 
         let client = Arc::clone(self.client());
         let live = LiveClaim::new(client, claim, options, contender, settings.fence_offset, ticket);
-        Acquire::new(live, floor, expectation)
+        Acquire::new(live, floor, expectation, explicit)
     }
 
     /// Rejects new claims, ends campaigns and waits up to `deadline` for background cleanup. Returns

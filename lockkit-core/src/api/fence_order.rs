@@ -38,6 +38,10 @@ impl FenceFloor {
         Self { core: core.clone(), token, counter, floor }
     }
 
+    pub(super) fn core(&self) -> &Core {
+        &self.core
+    }
+
     /// For a claim that may receive the fencing token of an earlier grant.
     pub(super) fn unchecked(self) -> Self {
         Self { floor: None, ..self }

@@ -16,6 +16,7 @@ mod lock;
 mod offset_check;
 mod ops;
 mod overload;
+mod reentry;
 mod require;
 mod resolve;
 mod resume;

@@ -74,7 +74,7 @@ pub(crate) fn resolve(
         is_hedged: false,
         connect_timeout: Duration::ZERO,
         attempts: request.attempts,
-        renew: request.renew,
+        renew: request.renew.unwrap_or(true),
         min_hold: request.min_hold,
         max_hold: request.max_hold,
         stop_margin,

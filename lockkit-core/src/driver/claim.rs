@@ -135,6 +135,10 @@ impl LiveClaim {
         self.state.lock().machine.status()
     }
 
+    pub(crate) fn options(&self) -> Options {
+        self.state.lock().machine.options().clone()
+    }
+
     pub(crate) fn wait(&self) -> Wait {
         self.state.lock().machine.options().wait
     }

@@ -46,7 +46,7 @@ impl LiveClaim {
         if !self.client.can_detach {
             return Err(Error::unsupported(self.client.backend, NO_DETACH));
         }
-        let options = self.state.lock().machine.options().clone();
+        let options = self.options();
         if self.claim.owner.is_some() || !options.min_hold.is_zero() || options.max_hold.is_some() {
             return Err(Error::configuration(format!(
                 "cannot detach `{}`: a ticket cannot carry an `owner`, `min_hold` or `max_hold`",

@@ -41,7 +41,7 @@ pub trait LockExt: DistributedLock {
         self.acquire_with(request.into())
     }
 
-    /// Tries to acquire a lock without waiting.
+    /// Tries to acquire a lock without waiting, whatever the request's `timeout` is.
     ///
     /// A request that fails is repeated with the same claim token, because its connection may have
     /// been stale. The call takes at most `op_timeout`, plus `connect_timeout` if that is longer.
@@ -370,7 +370,8 @@ pub trait LockExt: DistributedLock {
     /// ```
     ///
     /// If the backend cannot report holders, the key of an attempt that has not ended is acquired
-    /// briefly, to distinguish a run from a crash.
+    /// briefly, to distinguish a run from a crash. If that fails, as it does for a user who may only
+    /// read, the job is listed with a [`holder_error`](JobStatus::holder_error).
     ///
     /// # Errors
     /// Any error of [`list_watermarks`](DistributedLock::list_watermarks) or
@@ -470,6 +471,7 @@ pub trait LockExt: DistributedLock {
 
     /// Takes over a lock from the `ticket` that [`Guard::detach`] returned, usually in another
     /// process. The guard has the original mode, TTL and fencing token, and is renewed automatically.
+    /// Its `op_timeout` and `stop_margin` are those of this client's settings.
     ///
     /// A ticket can be used once. Of several concurrent calls, at most one succeeds.
     ///
@@ -627,6 +629,9 @@ pub trait LockExt: DistributedLock {
     /// leading.await
     /// # }).unwrap();
     /// ```
+    ///
+    /// A lost term is logged through `tracing`, with its cause. So is an outage in which the
+    /// candidate's attempts have failed for one TTL or 30 s, whichever is shorter.
     ///
     /// The candidate waits indefinitely unless the request has a timeout. Blocking code and spawned
     /// tasks cannot be cancelled, so they should check [`Guard::is_held`] and pass the fencing

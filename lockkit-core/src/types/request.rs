@@ -74,7 +74,7 @@ pub struct Request {
     pub(crate) attempts: Option<NonZeroU32>,
     pub(crate) owner: Option<Owner>,
     pub(crate) label: Option<Arc<str>>,
-    pub(crate) renew: bool,
+    pub(crate) renew: Option<bool>,
     pub(crate) min_hold: Duration,
     pub(crate) max_hold: Option<Duration>,
     pub(crate) stop_margin: Option<Duration>,
@@ -99,7 +99,7 @@ impl Request {
             attempts: None,
             owner: None,
             label: None,
-            renew: true,
+            renew: None,
             min_hold: Duration::ZERO,
             max_hold: None,
             stop_margin: None,
@@ -178,6 +178,11 @@ impl Request {
     /// The lock is released with the last of those guards. On backends with stored re-entrancy
     /// (Redis), the owner can re-enter from any client or process, so owner values must be globally
     /// unique. On every other backend, two clients with the same owner exclude each other.
+    ///
+    /// A re-entry within a client shares the first request's lock, with its `ttl`, `op_timeout`,
+    /// `label`, `renew`, `min_hold`, `max_hold` and `stop_margin`. The hold limits count from the first
+    /// grant. The client warns if a re-entry sets one of these options to another value. A re-entry
+    /// from another client has its own options.
     pub fn owner(mut self, owner: impl Into<Owner>) -> Self {
         self.owner = Some(owner.into());
         self
@@ -193,7 +198,7 @@ impl Request {
     /// Sets whether the lease is renewed automatically. Default: `true`. Otherwise only
     /// [`Guard::extend`](crate::Guard::extend) renews it.
     pub fn renew(mut self, renew: bool) -> Self {
-        self.renew = renew;
+        self.renew = Some(renew);
         self
     }
 

@@ -90,3 +90,68 @@ async fn an_owner_that_reacquires_does_not_starve_waiters() {
     }
     next.await.unwrap().release().await.unwrap();
 }
+
+fn owned() -> Request {
+    Request::new("k").owner("o")
+}
+
+/// Each option of a held lock, with two requests that give it different values. The first one is not
+/// the default.
+fn options() -> [(&'static str, [Request; 2]); 7] {
+    let times = [MS(3000), MS(4000)];
+    [
+        ("`ttl`", times.map(|time| owned().ttl(time))),
+        ("`op_timeout`", times.map(|time| owned().op_timeout(time))),
+        ("`label`", ["a", "b"].map(|label| owned().label(label))),
+        ("`renew`", [false, true].map(|renew| owned().renew(renew))),
+        ("`min_hold`", times.map(|time| owned().min_hold(time))),
+        ("`max_hold`", times.map(|time| owned().max_hold(time))),
+        ("`stop_margin`", times.map(|time| owned().stop_margin(time))),
+    ]
+}
+
+#[track_caller]
+fn assert_one_warning(lock: &TestLock, option: &str) {
+    let warnings = lock.core().warnings();
+    assert!(matches!(&warnings[..], [only] if only.starts_with(option)), "{option}: {warnings:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reentry_warns_once_about_an_option_that_it_cannot_apply() {
+    for (option, [one, another]) in options() {
+        for (outer, inner) in [(owned(), one.clone()), (one, another)] {
+            let lock = TestLock::new();
+            let _outer = lock.acquire(outer).await.unwrap();
+            let _inner = lock.acquire(inner.clone()).await.unwrap();
+            let _again = lock.acquire(inner).await.unwrap();
+            assert_one_warning(&lock, option);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reentry_that_repeats_or_omits_an_option_does_not_warn() {
+    for (option, [request, _]) in options() {
+        let lock = TestLock::new();
+        let _outer = lock.acquire(request.clone()).await.unwrap();
+        for inner in [request, owned(), owned().shared().timeout(MS(1))] {
+            lock.acquire(inner).await.unwrap().release().await.unwrap();
+        }
+        assert!(lock.core().warnings().is_empty(), "{option}: {:?}", lock.core().warnings());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_that_reenters_warns_too() {
+    let lock = TestLock::new();
+    let rival = lock.acquire("k").await.unwrap();
+    let (first, second, released) = tokio::join!(
+        lock.acquire(owned().max_hold(MS(3000))),
+        lock.acquire(owned().max_hold(MS(4000))),
+        rival.release(),
+    );
+
+    released.unwrap();
+    assert_eq!(first.unwrap().token(), second.unwrap().token());
+    assert_one_warning(&lock, "`max_hold`");
+}
