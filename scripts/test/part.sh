@@ -289,6 +289,7 @@ part_mysql() {
     local status=0
     run_suite mariadb || status=$?
     run_tests --test integration -- --ignored innodb_thread_concurrency || status=$?
+    run_tests --test integration -- pinned::snapshots::mysql || status=$?
     return "$status"
 }
 

@@ -16,8 +16,8 @@
 //! | SQLite | [`SQLITE_TABLE`] | [`SQLITE_CHECK`] | The same |
 //! | Redis | None | [`REDIS_SCRIPT`] | [`FenceCheck::redis`] |
 //!
-//! In SQL, run the check **in the transaction that writes, before it reads the protected data**, and
-//! roll back if it fails. The check locks the key's row until the transaction ends, so
+//! In SQL, run the check **in the transaction that writes, as its [first statement](#stale-snapshots)**,
+//! and roll back if it fails. The check locks the key's row until the transaction ends, so
 //! [limit its idle time](idle_limit). It uses nothing beyond that transaction, so it works behind a
 //! pooler. `check_fence` and `begin_fenced` run the same statements with sqlx.
 //!
@@ -35,6 +35,25 @@
 //!
 //! Every writer must use the check and the same key, and their tokens must form one sequence: use the
 //! same store and `fence_offset`, or change stores with a migration. A token can be used repeatedly.
+//!
+//! **The check is for exclusive locks.** The holders of permits or of a shared lock have different
+//! tokens at the same time, so it would reject a holder whose lock is still held.
+//!
+//! # Stale snapshots
+//! At REPEATABLE READ, the default of MySQL and MariaDB, the first `SELECT` from *any* table fixes the
+//! transaction's snapshot. If that precedes the check, later reads can miss the previous holder's
+//! commit, and its update is lost although the check passes. Do one of the following:
+//!
+//! - Make the check the **first statement** of the transaction. Only the idle limit may precede it.
+//! - Run the transaction at **READ COMMITTED**, the default of PostgreSQL.
+//! - Read the protected data with **`SELECT … FOR UPDATE`**.
+//!
+//! In each case, read the protected data only after the check.
+//!
+//! Two configurations return an error instead of losing the update, and you must then retry the whole
+//! transaction. PostgreSQL above READ COMMITTED fails the check if another one has committed since the
+//! snapshot, even a first statement that had to wait. MariaDB with `innodb_snapshot_isolation` fails
+//! any statement that locks or writes a row which has changed since the snapshot.
 
 mod redis;
 pub(crate) mod redis_slot;
@@ -51,6 +70,9 @@ use crate::api::Guard;
 use crate::types::{Error, Key, Result};
 
 /// A key and its fencing token, as the arguments of a check. See the [module](self).
+///
+/// The check is for exclusive locks. With permits or a shared lock, it reports a holder as stale once
+/// a later one has run the check, even if both still hold the key.
 #[derive(Debug, Clone)]
 #[doc(alias = "fencing_token")]
 #[must_use = "nothing is checked until you run the statement and verify its reply"]
@@ -61,7 +83,7 @@ pub struct FenceCheck {
 }
 
 impl FenceCheck {
-    /// Creates the check for the key and the fencing token of `guard`.
+    /// Creates the check for the key and the fencing token of `guard`, which must be exclusive.
     ///
     /// # Errors
     /// [`Error::Configuration`] if the guard has no fencing token. [`Error::Lost`] or
@@ -79,7 +101,7 @@ impl FenceCheck {
     }
 
     /// Creates the check for a token that was passed on without its guard, such as `LOCKKIT_FENCE` in a
-    /// command of `lockkit run`.
+    /// command of `lockkit run`. It must be the token of an exclusive lock.
     ///
     /// # Errors
     /// [`Error::Configuration`] if `fence` exceeds `i64::MAX`, which no fencing token does.

@@ -30,7 +30,7 @@ pub struct RedisCall {
 
 impl FenceCheck {
     /// Returns the call of [`REDIS_SCRIPT`] that runs `command` on the single key `key`, unless the
-    /// token is stale.
+    /// token is stale. Like every fencing check, it is for exclusive locks.
     ///
     /// ```
     /// # use lockkit_core as lockkit;

@@ -29,6 +29,9 @@ pub const MYSQL_TABLE: &str = "CREATE TABLE IF NOT EXISTS lockkit_fences \
 
 /// The check in MySQL and MariaDB. It takes bytes and a `BIGINT`. Its reply is the statement's last
 /// insert ID; if your driver does not return that, run [`MYSQL_REPLY`] next.
+///
+/// Make it the transaction's first statement, use READ COMMITTED, or read with `FOR UPDATE`. Otherwise a
+/// [stale snapshot](crate::fencing#stale-snapshots) can lose an update.
 pub const MYSQL_CHECK: &str = "INSERT INTO lockkit_fences VALUES (?, LAST_INSERT_ID(?)) \
     ON DUPLICATE KEY UPDATE fence = LAST_INSERT_ID(GREATEST(fence, VALUES(fence)))";
 

@@ -10,8 +10,15 @@
 //! - [`check_fence`] is the same check for a transaction that has already begun, or for a fencing
 //!   token without its guard. It does not limit how long a paused holder blocks its successors.
 //!
-//! They need the table that [`POSTGRES_TABLE`] or [`MYSQL_TABLE`] creates. Call them before the
-//! transaction first reads the protected data, because earlier reads may be stale.
+//! They need the table that [`POSTGRES_TABLE`] or [`MYSQL_TABLE`] creates. The two fencing checks are
+//! for exclusive locks, because the holders of permits or of a shared lock have different tokens at the
+//! same time.
+//!
+//! Read the protected data only after the lock or the check. In addition, **make that call the
+//! transaction's first statement, use READ COMMITTED, or read with `FOR UPDATE`**. At the default
+//! isolation level of MySQL and MariaDB, an earlier `SELECT` from any table fixes a
+//! [snapshot](fencing#stale-snapshots) that can lack the previous holder's commit. `begin_fenced` always
+//! runs its check first.
 //!
 //! With another driver or version of sqlx, use [`fencing`], which has the same statements.
 //!
@@ -37,12 +44,16 @@ pub const MYSQL_TABLE: &str = fencing::MYSQL_TABLE;
 /// Locks `key` until `tx` commits, rolls back or loses its connection. Other transactions that lock
 /// the same key wait until then.
 ///
+/// Make it the first statement of `tx`, use READ COMMITTED, or read with `FOR UPDATE`. Otherwise a
+/// [stale snapshot](fencing#stale-snapshots) can lose an update.
+///
 /// This lock is independent of those of [`SqlLock`](crate::SqlLock). To bound the wait, set the
 /// transaction's `lock_timeout` (PostgreSQL) or `innodb_lock_wait_timeout` (MySQL, MariaDB).
 ///
 /// # Errors
-/// [`Error::Unavailable`] on a lock wait timeout or a deadlock. [`Error::Configuration`] if `key`
-/// is not a valid [`Key`] or the table does not exist. Roll back after any error.
+/// [`Error::Unavailable`] on a lock wait timeout, a deadlock or a serialization failure.
+/// [`Error::Configuration`] if `key` is not a valid [`Key`] or the table does not exist. Roll back after
+/// any error.
 ///
 /// # Cancel safety
 /// The lock may still be acquired after cancellation, so roll back.
@@ -51,7 +62,7 @@ pub async fn lock_in_transaction<T: Transaction>(tx: &mut T, key: impl AsRef<str
 }
 
 /// Begins a transaction on a PostgreSQL or MySQL `pool`, and runs [`check_fence`] in it with the key
-/// and the fencing token of `guard`.
+/// and the fencing token of `guard`, which must be exclusive.
 ///
 /// The server rolls the transaction back if it is idle for the lock's TTL, or at least one second, so a
 /// paused or disconnected holder blocks its successors only for that long. The limit applies between
@@ -84,7 +95,10 @@ pub async fn begin_fenced<DB: sealed::Database>(
 /// that key until `tx` ends. If the caller is paused before then, they wait for as long as the server
 /// keeps its session. Prefer [`begin_fenced`], which limits that time.
 ///
-/// `fence` is the value of [`Guard::fence`]. It can come from any
+/// Make it the first statement of `tx`, use READ COMMITTED, or read with `FOR UPDATE`. Otherwise a
+/// [stale snapshot](fencing#stale-snapshots) can lose an update.
+///
+/// `fence` is the [`Guard::fence`] of an exclusive lock. It can come from any
 /// backend, but the tokens of all writers of a key must form one sequence: use the same store and
 /// `fence_offset`, or change stores with a migration. A token can be used repeatedly.
 ///

@@ -17,4 +17,5 @@ mod server_log;
 mod server_pool;
 mod session_pooler;
 mod settings;
+mod snapshots;
 mod transactions;
