@@ -36,8 +36,8 @@ groups:
         annotations:
           summary: A claim was lost with reason `{{ $labels.reason }}` ({{ $labels.backend }}).
           action: >-
-            For `gone`, the claim was deleted or force-released, the store lost it, or its database connection closed:
-            look for a failover or eviction. For `session_ended`, the session or lease expired: check the network and
+            For `gone`, the claim was deleted or force-released, or the store lost it: look for a failover or eviction.
+            For `session_ended`, its session, lease or database connection ended: check the server and the network, and
             look for paused processes. For `max_hold`, the work exceeded its configured time limit.
       - alert: LockRenewalsFail
         expr: sum by (backend) (rate(lockkit_renewals_total{outcome="failed"}[5m])) > 0.1 * sum by (backend) (rate(lockkit_renewals_total[5m]))

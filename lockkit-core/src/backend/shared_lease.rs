@@ -67,6 +67,9 @@ impl SharedLease {
 
     /// Ends the lease permanently. All its claims are lost immediately, regardless of their
     /// deadlines. `detail` is a human-readable reason.
+    ///
+    /// If a renewal or release finds that the session has ended, call this before it returns. Otherwise
+    /// the loss is reported as [`LossReason::Gone`].
     pub fn end(&self, detail: &str) {
         self.end_with(LossReason::SessionEnded { detail: Arc::from(detail) });
     }
@@ -90,7 +93,7 @@ impl SharedLease {
         self.0.lock().ended.is_some()
     }
 
-    /// Returns the number of claims held on this lease.
+    /// Returns the number of claims on this lease that are held or being released.
     pub fn claims(&self) -> usize {
         self.0.lock().members.len()
     }

@@ -90,9 +90,9 @@ impl LiveClaim {
         }
     }
 
-    /// A claim listens for the end of its session only while it is held.
+    /// A claim listens for the end of its session only while it is held or being released.
     fn sync_session(self: &Arc<Self>, state: &mut State, now: BootInstant) {
-        if state.machine.status() != Status::Held {
+        if !matches!(state.machine.status(), Status::Held | Status::Releasing) {
             state.membership = None;
         } else if let Some(session) = state.session.take() {
             match session.join(Arc::<Self>::downgrade(self)) {
@@ -137,7 +137,10 @@ impl LiveClaim {
                         self.client.owners.remove(self);
                         events.log_loss(key, reason);
                     }
-                    EventKind::ReleaseMismatch { .. } => events.log_loss(key, &LossReason::Gone),
+                    EventKind::ReleaseMismatch { .. } => {
+                        let lost = self.state.lock().machine.loss();
+                        events.log_loss(key, &lost.map_or(LossReason::Gone, |lost| lost.reason));
+                    }
                     _ => {}
                 }
                 self.emit(event);

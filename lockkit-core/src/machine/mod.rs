@@ -133,7 +133,7 @@ impl Machine {
             Input::AbandonDetach => self.abandon_detach(now),
             #[cfg(feature = "testing")]
             Input::Expire => self.expire(now),
-            Input::SessionEnded(reason) => self.lose(now, reason),
+            Input::SessionEnded(reason) => self.on_session_ended(now, reason),
             Input::ClientClosed => {
                 self.end_campaign(now);
                 self.stop_sweeping();

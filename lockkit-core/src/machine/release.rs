@@ -24,6 +24,8 @@ pub(super) struct Releasing {
     pub(super) give_up_at: BootInstant,
     last_error: Option<Arc<Error>>,
     backoff: Backoff,
+    /// The cause to report if the store no longer has the claim.
+    loss_if_absent: LossReason,
 }
 
 /// The schedule of repeated releases, at doubling intervals.
@@ -162,7 +164,17 @@ impl Machine {
             give_up_at: NEVER,
             last_error: None,
             backoff,
+            loss_if_absent: LossReason::Gone,
         });
+    }
+
+    /// During a release, the result decides whether the lock was lost, because the session may have
+    /// ended after the store had executed the request.
+    pub(super) fn on_session_ended(&mut self, now: BootInstant, reason: LossReason) {
+        match &mut self.phase {
+            Phase::Releasing(releasing) => releasing.loss_if_absent = reason,
+            _ => self.lose(now, reason),
+        }
     }
 
     pub(super) fn on_release_result(&mut self, now: BootInstant, result: Result<Option<Released>>) {
@@ -241,11 +253,14 @@ impl Machine {
     ) {
         let found = matches!(result, Ok(Released::Freed));
         let mut min_hold_end = now;
-        if let Phase::Releasing(Releasing { held: Some(held), .. }) | Phase::Lingering(held) =
-            std::mem::replace(&mut self.phase, Phase::Finished)
-        {
+        let (held, loss_if_absent) = match std::mem::replace(&mut self.phase, Phase::Finished) {
+            Phase::Releasing(releasing) => (releasing.held, releasing.loss_if_absent),
+            Phase::Lingering(held) => (Some(held), LossReason::Gone),
+            _ => (None, LossReason::Gone),
+        };
+        if let Some(held) = held {
             min_hold_end = held.min_hold_end;
-            self.report_release(now, &held, result);
+            self.report_release(now, &held, loss_if_absent, result);
         }
         let until = self.in_doubt.unresolved_since(found).map(|at| at + self.options.late_effects);
         // Compare with `sent`, not `now`: the store may have executed this release long before its
@@ -262,12 +277,13 @@ impl Machine {
         &mut self,
         now: BootInstant,
         claim: &Held,
+        loss_if_absent: LossReason,
         result: Result<Released, Arc<Error>>,
     ) {
         let held = now.since(claim.since);
         match result {
             Ok(Released::NotFound) if !claim.may_be_absent => {
-                self.failure = Some(Failure::Lost(LossReason::Gone));
+                self.failure = Some(Failure::Lost(loss_if_absent));
                 self.emit(EventKind::ReleaseMismatch { held });
             }
             Ok(_) => self.emit(EventKind::Released { held }),

@@ -2,14 +2,15 @@
 //! lease, which cannot outlive the process. The simulated leases are valid for two thirds of the
 //! TTL.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::common::{MS, assert_no_holders, timed};
 use async_trait::async_trait;
-use lockkit_core::testing::TestLock;
+use lockkit_core::testing::{Fault, Faulty, Op, TestLock};
 use lockkit_core::{
     Attempt, Claim, Contender, Core, DistributedLock, EventKind, Lease, LockExt, LossReason,
-    Released, Renewal, Request, Result, SharedLease, Stage,
+    Released, Renewal, Request, Result, SharedLease, Stage, Which,
 };
 
 /// The in-memory backend with all claims attached to one session.
@@ -150,4 +151,28 @@ async fn min_hold_counts_when_the_guard_is_dropped() {
     let (next, took) = timed(lock.memory.another_client().acquire("a")).await;
     drop(next.expect("the key should be free after `min_hold`"));
     assert_eq!(took, MS(800));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_release_names_the_session_only_if_the_claim_ended_with_it() {
+    for (is_deleted, ends, expected) in
+        [(true, true, Some("session_ended")), (true, false, Some("gone")), (false, true, None)]
+    {
+        let lock = Arc::new(Sessions::new());
+        let faulty = Faulty::new(Arc::<Sessions>::clone(&lock));
+        let guard = faulty.acquire("a").await.unwrap();
+        faulty.next(Op::Release, Fault::Delay(MS(20)));
+
+        let (released, ()) = tokio::join!(guard.release(), async {
+            tokio::time::sleep(MS(10)).await;
+            if is_deleted {
+                assert!(lock.memory.force_release(guard.key(), Which::Whoever).await.unwrap());
+            }
+            if ends {
+                lock.session.end("closed");
+            }
+        });
+        assert_eq!(released.is_err(), is_deleted);
+        assert_eq!(guard.loss().map(|lost| lost.reason.reason()), expected);
+    }
 }

@@ -42,6 +42,10 @@ impl EtcdContender {
                 moved => break moved.is_some(),
             }
         };
+        if !moved {
+            self.check_lease_of_missing_key(deadline).await;
+        }
+
         self.unresumable = moved && record.is_none();
         self.stored = None;
         self.lease_refs.clear();

@@ -240,10 +240,23 @@ impl EtcdContender {
                 return Err(error.into());
             }
         };
+        if !deleted {
+            Box::pin(self.check_lease_of_missing_key(deadline)).await;
+        }
 
         self.forget_key();
         self.lease_refs.clear();
         Ok(if deleted { Released::Freed } else { Released::NotFound })
+    }
+
+    /// Requests a keep-alive, which reports the end of the lease if that has removed the key. This only
+    /// names the cause of a loss, so it must not make the release time out.
+    async fn check_lease_of_missing_key(&self, deadline: Deadline) {
+        let lease = self.stored.and_then(|stored| self.lease(stored.lease));
+        if let Some(lease) = lease.filter(|lease| lease.is_extendable()) {
+            let limit = deadline.remaining().min(deadline.op_timeout()) / 4;
+            let _ = tokio::time::timeout(limit, lease.extend(BootInstant::now(), deadline)).await;
+        }
     }
 
     async fn send_delete(&self, deadline: Deadline) -> Result<Response<DeleteResponse>, CallError> {

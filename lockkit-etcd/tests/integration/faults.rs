@@ -134,6 +134,23 @@ async fn holder_is_notified_when_its_key_is_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewal_or_release_names_the_revoked_lease() {
+    let server = Etcd::start().unwrap();
+    for is_renewal in [false, true] {
+        let lock = client(&[server.address()], "ttl=60s&op_timeout=10s");
+        let guard = must_acquire(&lock, KEY).await;
+        for lease in server.leases().unwrap() {
+            server.revoke(lease).unwrap();
+        }
+
+        let result = if is_renewal { guard.extend().await } else { guard.release().await };
+        assert!(result.unwrap_err().is_lost());
+        let lost = guard.loss().unwrap();
+        assert!(matches!(lost.reason, LossReason::SessionEnded { .. }), "{lost}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revoking_a_lease_affects_only_its_own_claims() {
     let server = Etcd::start().unwrap();
     let lock = client(&[server.address()], "ttl=6s");

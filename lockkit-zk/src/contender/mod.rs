@@ -108,6 +108,16 @@ impl ZkContender {
         self.in_doubt.take_if(|session| session.is_terminated());
         self.node.as_ref().map(|node| &node.session).or(self.in_doubt.as_ref()).map(Arc::clone)
     }
+
+    /// Like [`session`](Self::session), but reports a terminated session as the cause of the loss. The
+    /// session's own task may do so only after this claim's request has returned.
+    fn session_or_report_loss(&mut self) -> Option<Arc<Session>> {
+        if let Some(node) = &mut self.node {
+            Session::follow(&mut node.session);
+            node.session.report_if_terminated();
+        }
+        self.session()
+    }
 }
 
 impl ClaimOps for ZkContender {

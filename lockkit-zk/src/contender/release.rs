@@ -20,7 +20,7 @@ impl ZkContender {
     pub(super) async fn release_with_retries(&mut self) -> Result<Released> {
         let (mut delete_in_doubt, mut retries) = (false, Retries::default());
         loop {
-            let Some(session) = self.session() else {
+            let Some(session) = self.session_or_report_loss() else {
                 // If an earlier delete request has an unknown outcome, either that request or the
                 // end of the session freed the lock.
                 return Ok(if delete_in_doubt { Released::Freed } else { Released::NotFound });

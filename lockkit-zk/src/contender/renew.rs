@@ -24,7 +24,7 @@ const TOLERANCE_DIVISOR: u32 = 32;
 impl ZkContender {
     /// Renews together with the session's other claims where possible.
     pub(super) async fn renew_in_batch(&mut self, deadline: Deadline) -> Result<Renewal> {
-        let Some(session) = self.session() else { return Ok(Renewal::Gone) };
+        let Some(session) = self.session_or_report_loss() else { return Ok(Renewal::Gone) };
         let Some(node) = &self.node else { return Ok(Renewal::Gone) };
         let has_long_label =
             encode_label(self.claim.label.as_deref()).len() > MAX_BATCHED_LABEL_LEN;
@@ -46,7 +46,7 @@ impl ZkContender {
     async fn renew_individually(&mut self) -> Result<Renewal> {
         let mut retries = Retries::default();
         loop {
-            let Some(session) = self.session() else { return Ok(Renewal::Gone) };
+            let Some(session) = self.session_or_report_loss() else { return Ok(Renewal::Gone) };
             let Some(node) = &self.node else { return Ok(Renewal::Gone) };
             match self.verify(node).await {
                 Ok(Some(sent)) => return Ok(Renewal::Extended(session.lease(sent))),

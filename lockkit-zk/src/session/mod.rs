@@ -234,6 +234,14 @@ impl Session {
         }
     }
 
+    /// Marks the claims as lost if the session has already terminated.
+    pub(crate) fn report_if_terminated(&self) {
+        let state = self.zk.state();
+        if is_final(state, self.is_resumable) {
+            self.lease.end(termination_reason(state));
+        }
+    }
+
     /// Spawns a detached task on the background runtime.
     pub(crate) fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn(future);

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use conformance_tests::is_on_time;
 use conformance_tests::servers::{PgBouncer, Postgres, Toward, until};
-use lockkit_core::{Guard, LockExt, LossReason};
+use lockkit_core::{Error, Guard, LockExt, LossReason, Lost};
 
 use super::helpers::{PINNED_STRATEGIES, WAIT_TIMEOUT, connect, request};
 use crate::common::server::Db;
@@ -12,12 +12,18 @@ use crate::common::server::Db;
 /// So long that no renewal is due during a test.
 const LONG_TTL: Duration = Duration::from_secs(600);
 
+#[track_caller]
+fn assert_names_the_connection(lost: &Lost) {
+    assert!(matches!(lost.reason, LossReason::SessionEnded { .. }), "{lost}");
+    assert!(lost.to_string().contains("database connection"), "{lost}");
+}
+
 /// Checks that a connection which has just been closed ends the lock.
 async fn assert_noticed(guard: &Guard) {
     let start = Instant::now();
     let lost = tokio::time::timeout(WAIT_TIMEOUT, guard.lost()).await;
     let lost = lost.expect("the closed connection was not noticed");
-    assert!(matches!(lost.reason, LossReason::Gone), "{lost}");
+    assert_names_the_connection(&lost);
     assert!(is_on_time(start.elapsed(), Duration::from_millis(1200)), "{:?}", start.elapsed());
 }
 
@@ -34,6 +40,25 @@ async fn a_closed_connection_is_noticed_without_a_renewal() {
                 }
                 assert!(server.kill_lock_connections() > 0);
                 assert_noticed(&guard).await;
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewal_or_release_names_the_closed_connection() {
+    for server in Db::start_both() {
+        for strategy in PINNED_STRATEGIES {
+            for is_renewal in [false, true] {
+                // A new client sends its first ping a second after the grant.
+                let client = server.client(&format!("strategy={strategy}"));
+                let guard = client.acquire(request().ttl(LONG_TTL)).await.unwrap();
+                assert!(server.kill_lock_connections() > 0);
+                server.wait_for_transactions_to_end();
+
+                let result = if is_renewal { guard.extend().await } else { guard.release().await };
+                let Err(Error::Lost(lost)) = result else { panic!("{strategy}: {result:?}") };
+                assert_names_the_connection(&lost);
             }
         }
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use lockkit_core::{
     Attempt, BootInstant, Claim, ClaimOps, Deadline, Error, Lease, Mode, Priority, Released,
-    Renewal, Result, Stage, Wake,
+    Renewal, Result, SharedLease, Stage, Wake,
 };
 
 use super::connection::{Session, SessionResponse};
@@ -23,6 +23,8 @@ pub(super) struct SessionContender {
     strategy: Arc<SessionStrategy>,
     claim: Claim,
     state: State,
+    /// Ends if the session of the latest grant loses the lock.
+    pub(super) session_lease: SharedLease,
     fence: Option<u64>,
     /// Orders the claim's requests on connections other than its session.
     order: RequestOrder,
@@ -62,6 +64,7 @@ impl SessionContender {
             strategy,
             claim,
             state: State::None,
+            session_lease: SharedLease::new(),
             fence: None,
             order,
             release_sent: false,
@@ -84,6 +87,17 @@ impl SessionContender {
         self.state = State::None;
         self.fence = None;
         self.abandoned_session = true;
+    }
+
+    /// Reports the loss of the lock with its cause. `error` is that of the request that detected it.
+    fn report_loss(&self, error: Option<&SqlError>) {
+        self.session_lease.end(&match error {
+            Some(error) if has_aborted(error) => {
+                format!("the transaction was rolled back: {error}")
+            }
+            Some(error) => format!("the database connection was lost: {error}"),
+            None => "the database connection no longer holds the lock on the primary".to_owned(),
+        });
     }
 
     async fn complete_grant(
@@ -164,27 +178,29 @@ impl SessionContender {
                 Err(error.into())
             }
             // The session has ended or no longer excludes anyone, and the lock is lost.
-            _ => {
+            response => {
+                self.report_loss(response.as_ref().err());
                 self.disconnect();
                 Ok(None)
             }
         }
     }
 
-    /// Sends the cheapest request on the session, unless it is awaiting a response. Fails only if that
-    /// shows that the lock is lost.
-    pub(super) async fn ping(&mut self) -> Result<(), SqlError> {
-        let State::Held(session) = &mut self.state else { return Ok(()) };
+    /// Sends the cheapest request on the session, unless it is awaiting a response. Reports the loss
+    /// if that shows that the session has ended.
+    pub(super) async fn ping(&mut self) {
+        let State::Held(session) = &mut self.state else { return };
         if session.is_in_flight() {
-            return Ok(());
+            return;
         }
         // Unlike the protocols' own pings, a statement is never answered by a proxy.
-        match session.send(StatementBatch::new("SELECT 1", SuccessCondition::Always)).await {
-            Err(error) if session.is_closed() || has_aborted(&error) => {
-                self.disconnect();
-                Err(error)
-            }
-            _ => Ok(()),
+        let response =
+            session.send(StatementBatch::new("SELECT 1", SuccessCondition::Always)).await;
+        if let Err(error) = response
+            && (session.is_closed() || has_aborted(&error))
+        {
+            self.report_loss(Some(&error));
+            self.disconnect();
         }
     }
 
@@ -373,7 +389,10 @@ impl ClaimOps for SessionContender {
                 session.return_to_pool();
             }
             (Err(_), State::Releasing(session)) if !session.is_closed() => drop(session),
-            _ => return Ok(Released::NotFound),
+            (response, _) => {
+                self.report_loss(response.as_ref().err());
+                return Ok(Released::NotFound);
+            }
         }
         Ok(Released::Freed)
     }

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use lockkit_core::support::Mutex;
 use lockkit_core::{
-    Attempt, BootInstant, Claim, ClaimOps, Deadline, Lease, LossReason, Released, Renewal, Result,
-    SharedLease, Stage,
+    Attempt, BootInstant, Claim, ClaimOps, Deadline, Lease, Released, Renewal, Result, SharedLease,
+    Stage,
 };
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use tokio::task::JoinSet;
@@ -83,8 +83,6 @@ impl Pinged {
 
 struct State {
     contender: SessionContender,
-    /// Ends with the session of the current grant.
-    session: SharedLease,
     /// A ping that starts in this period would delay the next renewal, which needs all its time on a
     /// slow server.
     quiet: Range<BootInstant>,
@@ -96,14 +94,13 @@ impl State {
         let renewal_due = lease.sent + lease.ttl / 3;
         let round_trip = BootInstant::now().since(lease.sent).min(lease.ttl / 10);
         self.quiet = renewal_due - round_trip..renewal_due;
-        lease.on(self.session.clone())
+        lease.on(self.contender.session_lease.clone())
     }
 }
 
 async fn ping(mut state: OwnedMutexGuard<State>) {
-    if !state.quiet.contains(&BootInstant::now()) && state.contender.ping().await.is_err() {
-        // A renewal that finds the connection closed reports the same reason.
-        state.session.end_with(LossReason::Gone);
+    if !state.quiet.contains(&BootInstant::now()) {
+        state.contender.ping().await;
     }
 }
 
@@ -118,7 +115,7 @@ impl PingedContender {
     pub(super) fn new(contender: SessionContender, pinger: Pinger) -> Self {
         let claim = contender.claim().clone();
         let now = BootInstant::now();
-        let state = State { contender, session: SharedLease::new(), quiet: now..now };
+        let state = State { contender, quiet: now..now };
         let pinged = Pinged { state: Arc::new(AsyncMutex::new(state)), task: Mutex::default() };
         Self { claim, pinged: Arc::new(pinged), pinger }
     }
@@ -133,7 +130,7 @@ impl ClaimOps for PingedContender {
         let mut state = self.pinged.state.lock().await;
         let attempt = state.contender.attempt(stage, deadline).await?;
         let Attempt::Granted { fence, lease } = attempt else { return Ok(attempt) };
-        state.session = SharedLease::new();
+        state.contender.session_lease = SharedLease::new();
         self.pinger.add(&self.pinged);
         Ok(Attempt::Granted { fence, lease: state.accept(lease) })
     }
