@@ -75,7 +75,7 @@ pub(crate) fn missing_field(field: &str) -> BackendError {
 }
 
 pub(crate) fn from_driver(endpoint: impl Display, error: EtcdError) -> BackendError {
-    classify(&error).context(endpoint).with_source(error)
+    with_driver_error(classify(&error).context(endpoint), error)
 }
 
 /// Like [`from_driver`], for a TLS connection on which no call has succeeded yet.
@@ -90,7 +90,17 @@ pub(crate) fn from_new_tls_connection(endpoint: impl Display, error: EtcdError) 
              requires a client certificate, `tls_cert` and `tls_key`)",
         );
     }
-    classified.context(endpoint).with_source(error)
+    with_driver_error(classified.context(endpoint), error)
+}
+
+/// Quotes a status by its message and root cause, because tonic displays the private fields of its source.
+fn with_driver_error(error: BackendError, source: EtcdError) -> BackendError {
+    let EtcdError::GRpcStatus(status) = &source else { return error.with_source(source) };
+    let text = match std::iter::successors(status.source(), |&cause| cause.source()).last() {
+        Some(cause) => format!("{}: {cause}", status.message()),
+        None => format!("{} (gRPC status {:?})", status.message(), status.code()),
+    };
+    error.with_source(source).with_source_text(text.replace(char::is_control, " "))
 }
 
 fn classify(error: &EtcdError) -> BackendError {

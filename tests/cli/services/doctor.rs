@@ -255,6 +255,7 @@ fn the_verdict_is_unknown_without_a_connection_or_login() {
 
     server.process().kill().unwrap();
     assert_unknown(&format!("redis://{address}"), 69, &address);
+    assert_unknown(&format!("etcd://{address}"), 69, "Connection refused (os error");
     let advisory = format!("postgres://{address}/db?strategy=advisory&names=raw");
     assert_unknown(&advisory, 69, &address);
     assert_eq!(Cli::new(&advisory).doctor()["store"], advisory);
