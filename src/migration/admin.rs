@@ -1,10 +1,85 @@
-//! Inspection, listing and forced release across both stores.
+//! Inspection, listing, forced release and watermarks across both stores.
 
-use lockkit_core::{Cursor, Error, Holder, Key, Page, Result, Which};
+use std::sync::Arc;
+use std::time::Duration;
+
+use lockkit_core::{
+    Admin, Core, Cursor, DistributedLock, Error, Holder, Key, Member, Page, Result, Server, Which,
+};
 
 use super::pair::counterpart;
 use super::stores::Stores;
 use super::tokens::{Side, TokenSource};
+
+pub(super) struct MigrationAdmin {
+    pub(super) core: Core,
+    pub(super) stores: Arc<Stores>,
+}
+
+#[async_trait::async_trait]
+impl Admin for MigrationAdmin {
+    fn is_called_directly(&self) -> bool {
+        true
+    }
+
+    async fn ping(&self, _: Duration) -> Result<()> {
+        self.stores.on_both(DistributedLock::ping).await?;
+        if self.stores.has_tokens() {
+            // Both stores have responded, so they are at worst slow. The record takes several reads,
+            // which may have to share one connection and would not fit into `op_timeout`.
+            let deadline = self.core.background_deadline();
+            let source = deadline.scope(self.stores.read_source()).await?;
+            self.stores.check_offsets(source).await?;
+        }
+        Ok(())
+    }
+
+    async fn inspect(&self, key: &Key, _: Duration) -> Result<Option<Holder>> {
+        self.stores.inspect(key).await
+    }
+
+    async fn list(&self, prefix: &str, from: Option<&Cursor>, _: Duration) -> Result<Page> {
+        self.stores.list(prefix, from).await
+    }
+
+    async fn servers(&self, _: Duration) -> Result<Vec<Server>> {
+        Ok(self.stores.on_both(DistributedLock::servers).await?.concat())
+    }
+
+    async fn members(&self, _: Duration) -> Result<Vec<Member>> {
+        Ok(self.stores.on_both(DistributedLock::members).await?.concat())
+    }
+
+    async fn force_release(&self, key: &Key, which: Which, _: Duration) -> Result<bool> {
+        self.stores.force_release(key, which).await
+    }
+
+    async fn watermark(&self, name: &Key, _: Duration) -> Result<u64> {
+        let [old, new] = self.stores.on_both(|client| client.watermark(name)).await?;
+        Ok(old.max(new))
+    }
+
+    async fn watermarks(&self, names: &[Key], _: Duration) -> Result<Vec<u64>> {
+        let [old, new] = self.stores.on_both(|client| client.watermarks(names)).await?;
+        Ok(old.into_iter().zip(new).map(|(old, new)| old.max(new)).collect())
+    }
+
+    async fn raise_watermark(&self, name: &Key, value: u64, _: Duration) -> Result<()> {
+        self.stores.on_both(|client| client.raise_watermark(name, value)).await.map(drop)
+    }
+
+    async fn remove_watermark(&self, name: &Key, _: Duration) -> Result<bool> {
+        Ok(self.stores.on_both(|client| client.remove_watermark(name)).await?.contains(&true))
+    }
+
+    async fn list_watermarks(&self, prefix: &str, _: Option<&Cursor>, _: Duration) -> Result<Page> {
+        let mut names =
+            self.stores.on_both(|client| client.list_watermarks(prefix)).await?.concat();
+        names.sort_unstable();
+        names.dedup();
+        Ok(Page::new(names, None))
+    }
+}
 
 impl Stores {
     async fn optional_source(&self) -> Result<Option<TokenSource>> {
@@ -12,7 +87,7 @@ impl Stores {
     }
 
     /// Prefers the store that issues the fencing tokens, because every client holds the key there.
-    pub(super) async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
+    async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
         let (holders, source) =
             tokio::try_join!(self.on_both(|client| client.inspect(key)), self.optional_source())?;
         let side = source.map_or(Side::New, |source| source.store);
@@ -40,7 +115,7 @@ impl Stores {
 
     /// Lists the old store and then the new one, so most keys appear twice. A cursor is `o` or `n`
     /// followed by the cursor of that store, or `-` for the first page of the new store.
-    pub(super) async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
+    async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
         let (side, from) = match from.map(Cursor::as_bytes) {
             None => (Side::Old, None),
             Some([b'o', rest @ ..]) => (Side::Old, Some(Cursor::new(rest))),
@@ -56,7 +131,7 @@ impl Stores {
         Ok(Page::new(page.keys, next.map(Cursor::new)))
     }
 
-    pub(super) async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
+    async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
         if let Which::Fence(fence) = which {
             return self.force_release_by_fence(key, fence).await;
         }

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use lockkit_core::support::read_watermarks;
 use lockkit_core::{
-    Claim, ClaimOps, Contender, Core, Cursor, DistributedLock, Error, FenceOffset, Holder, Key,
-    Member, Page, Result, Server, Which,
+    Admin, Claim, ClaimOps, Contender, Core, DistributedLock, FenceOffset, Key, Result,
 };
 
+use super::admin::MigrationAdmin;
 use super::contender::MigratingContender;
 use super::record::Origin;
 use super::stores::Stores;
@@ -31,8 +32,8 @@ impl Migration {
     /// at different times. Clients from [`open`](Self::open) need it only for the old namespace.
     ///
     /// # Errors
-    /// [`Error::Configuration`] if `id` is too long, or the new client's default TTL is too short
-    /// for the old store.
+    /// [`Error::Configuration`](crate::Error::Configuration) if `id` is too long, or the new client's
+    /// default TTL is too short for the old store.
     pub fn new(
         old: Arc<dyn DistributedLock>,
         new: Arc<dyn DistributedLock>,
@@ -70,11 +71,6 @@ impl Migration {
     pub fn store(&self, side: Side) -> &Arc<dyn DistributedLock> {
         self.stores.client(side)
     }
-
-    fn require(&self, supported: bool, capability: &str) -> Result<()> {
-        let name = self.stores.capabilities.name;
-        if supported { Ok(()) } else { Err(Error::unsupported(name, capability)) }
-    }
 }
 
 #[async_trait::async_trait]
@@ -87,65 +83,12 @@ impl DistributedLock for Migration {
         MigratingContender::new(Arc::clone(&self.stores), claim).into_contender()
     }
 
-    async fn ping(&self) -> Result<()> {
-        self.stores.on_both(DistributedLock::ping).await?;
-        if self.stores.has_tokens() {
-            // Both stores have responded, so they are at worst slow. The record takes several reads,
-            // which may have to share one connection and would not fit into `op_timeout`.
-            let deadline = self.core.background_deadline();
-            let source = deadline.scope(self.stores.read_source()).await?;
-            self.stores.check_offsets(source).await?;
-        }
-        Ok(())
-    }
-
-    async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        self.require(self.stores.capabilities.inspection, "holder inspection")?;
-        self.stores.inspect(key).await
-    }
-
-    async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
-        self.require(self.stores.capabilities.inspection, "support for listing keys")?;
-        self.stores.list(prefix, from).await
-    }
-
-    async fn servers(&self) -> Result<Vec<Server>> {
-        Ok(self.stores.on_both(DistributedLock::servers).await?.concat())
-    }
-
-    async fn members(&self) -> Result<Vec<Member>> {
-        Ok(self.stores.on_both(DistributedLock::members).await?.concat())
-    }
-
-    async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
-        self.require(self.stores.capabilities.forced_release, "forced release")?;
-        self.stores.force_release(key, which).await
-    }
-
-    async fn watermark(&self, name: &Key) -> Result<u64> {
-        let [old, new] = self.stores.on_both(|client| client.watermark(name)).await?;
-        Ok(old.max(new))
+    fn admin(&self) -> Option<Arc<dyn Admin>> {
+        Some(Arc::new(MigrationAdmin { core: self.core.clone(), stores: Arc::clone(&self.stores) }))
     }
 
     async fn watermarks(&self, names: &[Key]) -> Result<Vec<u64>> {
-        let [old, new] = self.stores.on_both(|client| client.watermarks(names)).await?;
-        Ok(old.into_iter().zip(new).map(|(old, new)| old.max(new)).collect())
-    }
-
-    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
-        self.stores.on_both(|client| client.raise_watermark(name, value)).await.map(drop)
-    }
-
-    async fn remove_watermark(&self, name: &Key) -> Result<bool> {
-        Ok(self.stores.on_both(|client| client.remove_watermark(name)).await?.contains(&true))
-    }
-
-    async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
-        let mut names =
-            self.stores.on_both(|client| client.list_watermarks(prefix)).await?.concat();
-        names.sort_unstable();
-        names.dedup();
-        Ok(names)
+        read_watermarks(self, names).await
     }
 
     async fn disconnect(&self) {

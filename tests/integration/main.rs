@@ -34,3 +34,4 @@ mod test_lock;
 mod traces;
 mod url_forms;
 mod url_properties;
+mod wrapper;

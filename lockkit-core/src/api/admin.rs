@@ -96,6 +96,10 @@ impl<'a> AdminCall<'a> {
         T: Send + 'static,
     {
         let core = self.core;
+        if self.admin.is_called_directly() {
+            return method(&*self.admin, &args, core.op_timeout()).await;
+        }
+
         let timeouts = self.timeouts();
         let give_up_at = BootInstant::now() + timeouts.if_slow;
         let mut timeout = timeouts.first;
@@ -115,6 +119,10 @@ impl<'a> AdminCall<'a> {
     }
 
     pub(super) async fn servers(&self) -> Result<Vec<Server>> {
+        if self.admin.is_called_directly() {
+            return self.admin.servers(self.core.op_timeout()).await;
+        }
+
         let attempt = || {
             let admin = Arc::clone(&self.admin);
             let timeout = self.core.op_timeout();
@@ -133,6 +141,10 @@ impl<'a> AdminCall<'a> {
         let Some(which) = self.core.settings().fence_offset.remove_from(which) else {
             return Ok(false);
         };
+        if self.admin.is_called_directly() {
+            return self.admin.force_release(key, which, self.core.op_timeout()).await;
+        }
+
         let method: Method<(Key, Which), bool> =
             |admin, (key, which), timeout| admin.force_release(key, *which, timeout);
         self.core.run(self.attempt((key.clone(), which), method, self.core.op_timeout())).await

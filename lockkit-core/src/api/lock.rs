@@ -275,7 +275,8 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// [`ping`](Self::ping), inspection, diagnostics, forced release and watermarks call it, and
     /// report [`Error::Unsupported`] if there is none.
     ///
-    /// Applications and wrappers call those methods instead, because a backend may override them.
+    /// Applications call those methods instead. A wrapper of a built-in client forwards this one, and so
+    /// gets them all. Another backend may override them, and its wrapper must then forward each.
     fn admin(&self) -> Option<Arc<dyn Admin>> {
         None
     }

@@ -92,6 +92,13 @@ pub trait Admin: Send + Sync + 'static {
             timeout = rounded(timeout)
         )))
     }
+
+    /// Whether the methods run in the caller's task, without admission, retries or a time limit. This is
+    /// for a client that sends no requests of its own, because it is in memory or combines other clients.
+    #[doc(hidden)]
+    fn is_called_directly(&self) -> bool {
+        false
+    }
 }
 
 pub(crate) fn unsupported<T>(capability: &str) -> Result<T> {

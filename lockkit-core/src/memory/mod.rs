@@ -1,5 +1,6 @@
 //! The in-memory backend, for tests and examples. It is also the reference model of a store.
 
+mod admin;
 mod contender;
 mod shared;
 mod store;
@@ -10,16 +11,12 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
-
 use crate::api::{ClaimOps, Core, Descriptor, DistributedLock};
 use crate::backend::url::{ConnectUrl, decode};
-use crate::backend::{Claim, Contender, Settings, check_watermark};
-use crate::types::{
-    Capabilities, Consistency, Cursor, Failover, Fencing, Holder, Key, LeaseKind, Page, Result,
-    Server, Which,
-};
+use crate::backend::{Admin, Claim, Contender, Settings};
+use crate::types::{Capabilities, Consistency, Failover, Fencing, LeaseKind, Result};
 use crate::util::Mutex;
+use admin::MemoryAdmin;
 use contender::MemoryContender;
 use shared::SharedStore;
 
@@ -29,9 +26,6 @@ pub struct Memory {
     core: Core,
     store: Arc<SharedStore>,
 }
-
-/// The number of keys that `list` scans per page.
-const PAGE_SIZE: usize = 100;
 
 const CAPABILITIES: Capabilities = {
     let guarantee = "never two holders: the store and all clients are in one process";
@@ -129,7 +123,6 @@ fn named_store(name: String, fair: bool) -> Arc<SharedStore> {
     store
 }
 
-#[async_trait]
 impl DistributedLock for Memory {
     fn core(&self) -> &Core {
         &self.core
@@ -140,59 +133,8 @@ impl DistributedLock for Memory {
         MemoryContender::new(Arc::clone(&self.store), claim, fair).into_contender()
     }
 
-    async fn ping(&self) -> Result<()> {
-        self.store.access().map(drop)
-    }
-
-    async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        let (mut store, now) = self.store.access()?;
-        let mut holder = store.inspect(key, now);
-        if let Some(holder) = holder.as_mut().filter(|_| self.core.capabilities().fair) {
-            holder.waiting.get_or_insert(0);
-        }
-        Ok(holder.map(|holder| self.core.settings().fence_offset.apply_to(holder)))
-    }
-
-    async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
-        let from = from.map_or(prefix.as_bytes(), Cursor::as_bytes);
-        let (store, now) = self.store.access()?;
-        let scanned = store.names(prefix, from, PAGE_SIZE, now);
-        Ok(Page::in_order(scanned, PAGE_SIZE))
-    }
-
-    async fn servers(&self) -> Result<Vec<Server>> {
-        Ok(Vec::new())
-    }
-
-    async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
-        let which = self.core.settings().fence_offset.remove_from(which);
-        let (mut store, now) = self.store.access()?;
-        Ok(which.is_some_and(|which| store.force_release(key, which, now)))
-    }
-
-    async fn watermark(&self, name: &Key) -> Result<u64> {
-        Ok(self.store.access()?.0.watermarks.get(name).copied().unwrap_or(0))
-    }
-
-    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
-        check_watermark(value)?;
-        let (mut store, _) = self.store.access()?;
-        let watermark = store.watermarks.entry(name.clone()).or_default();
-        *watermark = value.max(*watermark);
-        Ok(())
-    }
-
-    async fn remove_watermark(&self, name: &Key) -> Result<bool> {
-        Ok(self.store.access()?.0.watermarks.remove(name).is_some())
-    }
-
-    async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
-        let (store, _) = self.store.access()?;
-        Ok(store
-            .watermarks
-            .keys()
-            .filter(|name| name.as_str().starts_with(prefix))
-            .cloned()
-            .collect())
+    fn admin(&self) -> Option<Arc<dyn Admin>> {
+        let fair = self.core.capabilities().fair;
+        Some(Arc::new(MemoryAdmin { store: Arc::clone(&self.store), fair }))
     }
 }

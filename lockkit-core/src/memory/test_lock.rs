@@ -4,14 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
-use async_trait::async_trait;
-
 use super::Memory;
 use super::shared::SharedStore;
 use crate::api::{Core, DistributedLock};
-use crate::backend::{Claim, Contender, Settings};
+use crate::backend::{Admin, Claim, Contender, Settings};
 use crate::runtime::{Scheduler, TokioTime};
-use crate::types::{Cursor, Error, Holder, Key, Page, Result, Server, Which};
+use crate::types::{Error, Key, Result, Which};
 use crate::util::Mutex;
 
 /// An in-memory lock that follows tokio's clock, and whose failures a test controls.
@@ -119,7 +117,6 @@ impl Default for TestLock {
     }
 }
 
-#[async_trait]
 impl DistributedLock for TestLock {
     fn core(&self) -> &Core {
         self.client.core()
@@ -129,39 +126,7 @@ impl DistributedLock for TestLock {
         self.client.contend(claim)
     }
 
-    async fn ping(&self) -> Result<()> {
-        self.client.ping().await
-    }
-
-    async fn inspect(&self, key: &Key) -> Result<Option<Holder>> {
-        self.client.inspect(key).await
-    }
-
-    async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
-        self.client.list(prefix, from).await
-    }
-
-    async fn servers(&self) -> Result<Vec<Server>> {
-        self.client.servers().await
-    }
-
-    async fn force_release(&self, key: &Key, which: Which) -> Result<bool> {
-        self.client.force_release(key, which).await
-    }
-
-    async fn watermark(&self, name: &Key) -> Result<u64> {
-        self.client.watermark(name).await
-    }
-
-    async fn raise_watermark(&self, name: &Key, value: u64) -> Result<()> {
-        self.client.raise_watermark(name, value).await
-    }
-
-    async fn remove_watermark(&self, name: &Key) -> Result<bool> {
-        self.client.remove_watermark(name).await
-    }
-
-    async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
-        self.client.list_watermarks(prefix).await
+    fn admin(&self) -> Option<Arc<dyn Admin>> {
+        self.client.admin()
     }
 }

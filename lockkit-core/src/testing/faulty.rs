@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use tokio::sync::Notify;
 
 use crate::api::{Core, DistributedLock};
-use crate::backend::{Attempt, Claim, Contender, Deadline, Renewal, Resumption};
+use crate::backend::{Admin, Attempt, Claim, Contender, Deadline, Renewal, Resumption};
 use crate::runtime::Scheduler;
 use crate::types::{
     BootInstant, Cursor, Error, Holder, Key, Member, Page, Released, Result, Server, Stage, Token,
@@ -193,6 +193,10 @@ impl DistributedLock for Faulty {
         let inner = self.inner.contend(claim);
         let injector = Injector { token, key, hedged_op_timeout, script: Arc::clone(&self.script) };
         Box::new(FaultyContender { inner, injector })
+    }
+
+    fn admin(&self) -> Option<Arc<dyn Admin>> {
+        self.inner.admin()
     }
 
     async fn ping(&self) -> Result<()> {

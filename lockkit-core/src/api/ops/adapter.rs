@@ -149,4 +149,8 @@ impl<T: AdminOps> Admin for AdminAdapter<T> {
     fn timeout_error(&self, _: Duration) -> Option<Error> {
         None
     }
+
+    fn is_called_directly(&self) -> bool {
+        false
+    }
 }

@@ -1,0 +1,73 @@
+//! Inspection, forced release and watermarks in the in-memory store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+use super::shared::SharedStore;
+use crate::backend::Admin;
+use crate::types::{Cursor, Holder, Key, Page, Result, Which};
+
+/// The number of keys that `list` scans per page.
+const PAGE_SIZE: usize = 100;
+
+pub(super) struct MemoryAdmin {
+    pub(super) store: Arc<SharedStore>,
+    pub(super) fair: bool,
+}
+
+#[async_trait]
+impl Admin for MemoryAdmin {
+    fn is_called_directly(&self) -> bool {
+        true
+    }
+
+    async fn ping(&self, _: Duration) -> Result<()> {
+        self.store.access().map(drop)
+    }
+
+    async fn inspect(&self, key: &Key, _: Duration) -> Result<Option<Holder>> {
+        let (mut store, now) = self.store.access()?;
+        let mut holder = store.inspect(key, now);
+        if self.fair
+            && let Some(holder) = &mut holder
+        {
+            holder.waiting.get_or_insert(0);
+        }
+        Ok(holder)
+    }
+
+    async fn list(&self, prefix: &str, from: Option<&Cursor>, _: Duration) -> Result<Page> {
+        let from = from.map_or(prefix.as_bytes(), Cursor::as_bytes);
+        let (store, now) = self.store.access()?;
+        let scanned = store.names(prefix, from, PAGE_SIZE, now);
+        Ok(Page::in_order(scanned, PAGE_SIZE))
+    }
+
+    async fn force_release(&self, key: &Key, which: Which, _: Duration) -> Result<bool> {
+        let (mut store, now) = self.store.access()?;
+        Ok(store.force_release(key, which, now))
+    }
+
+    async fn watermark(&self, name: &Key, _: Duration) -> Result<u64> {
+        Ok(self.store.access()?.0.watermarks.get(name).copied().unwrap_or(0))
+    }
+
+    async fn raise_watermark(&self, name: &Key, value: u64, _: Duration) -> Result<()> {
+        let (mut store, _) = self.store.access()?;
+        let watermark = store.watermarks.entry(name.clone()).or_default();
+        *watermark = value.max(*watermark);
+        Ok(())
+    }
+
+    async fn remove_watermark(&self, name: &Key, _: Duration) -> Result<bool> {
+        Ok(self.store.access()?.0.watermarks.remove(name).is_some())
+    }
+
+    async fn list_watermarks(&self, prefix: &str, _: Option<&Cursor>, _: Duration) -> Result<Page> {
+        let (store, _) = self.store.access()?;
+        let names = store.watermarks.keys().filter(|name| name.as_str().starts_with(prefix));
+        Ok(Page::new(names.cloned().collect(), None))
+    }
+}
