@@ -29,9 +29,6 @@
 //! If the new store is down, a client gives up its attempt after about one `op_timeout`, frees the
 //! key in the old store, and takes no more keys there until the new store works again.
 //!
-//! If `OLD` has a larger `stop_margin` than `NEW`, the client uses it and warns, because that
-//! margin would end with the migration.
-//!
 //! # Inspection and forced release
 //! A claim has a different claim token in each store. A migrating client reports the old store's,
 //! and a forced release accepts either. `list` returns the keys of one store and then those of the

@@ -10,6 +10,16 @@
 //!
 //! `expect` and `panic!` report a failed request, so they count as the last row, even inside the
 //! condition of an assertion.
+//!
+//! | To check | In a case | In another test |
+//! | --- | --- | --- |
+//! | A latency bound | `within`, `eventually`, `in_time`, `acquire_within`, `check_elapsed` | `conformance_tests::eventually`, `conformance_tests::is_on_time` |
+//! | Exclusion, order or a lower bound on a time | `assert_safe!` | A plain assertion |
+//!
+//! If only speed distinguishes two causes, such as a release and an expiry, make the wrong one take
+//! far longer than the bound, for example with `long_ttl`. Where that is impossible,
+//! `strictly_within` enforces a limit in every run, and so does `eventually` with `Limit::Strict`.
+//! Blocking code polls with `conformance_tests::servers::eventually`.
 
 macro_rules! assert {
     ($condition:expr $(,)?) => {
