@@ -109,3 +109,16 @@ fn a_key_is_printed_without_its_password() {
         assert!(output.code == Some(64) && !output.stderr.contains("s3cret"), "{output:?}");
     }
 }
+
+#[test]
+fn a_malformed_url_is_redacted_as_in_its_warning() {
+    let sandbox = Sandbox::new();
+    for key in ["redis://u:2024#s3cret@h", "redis://s3cret@h", "redis:/:s3cret@h"] {
+        for args in [&["inspect", key][..], &["inspect", "--json", key], &["forget", key]] {
+            let output = sandbox.call(args);
+            assert_eq!(output.code, Some(1), "{output:?}");
+            assert!(!output.stdout.contains("s3cret"), "{output:?}");
+            assert!(!output.stderr.contains("s3cret"), "{output:?}");
+        }
+    }
+}

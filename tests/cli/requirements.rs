@@ -35,7 +35,7 @@ fn a_job_without_a_url_does_not_run_if_it_requires_a_distributed_store() {
     let output = sandbox.start(command.env_remove("LOCKKIT_URL")).wait();
     assert_eq!((output.code, output.stdout.as_str()), (Some(64), ""), "{output:?}");
     assert!(output.stderr.contains("LOCKKIT_URL"), "{output:?}");
-    assert!(output.stderr.contains("no store that machines share"), "{output:?}");
+    assert!(output.stderr.contains("no support for several machines"), "{output:?}");
 }
 
 #[test]

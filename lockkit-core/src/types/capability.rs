@@ -224,7 +224,7 @@ impl fmt::Display for Capability {
             Self::Push => "release notifications",
             Self::FailoverSafe => "failover safety",
             Self::Detach => "support for detaching locks",
-            Self::Distributed => "store that machines share",
+            Self::Distributed => "support for several machines",
         })
     }
 }

@@ -19,7 +19,8 @@ type BoxError = Box<dyn StdError + Send + Sync + 'static>;
 ///
 /// `{:?}` also prints the message, so `main` can return this error. `{:#?}` adds the sources.
 ///
-/// Messages, `Debug` output and sources never contain passwords.
+/// Messages, `Debug` output and sources never contain the store's passwords. Errors and logs quote keys
+/// and labels as they are, so keep secrets out of those.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {

@@ -4,9 +4,20 @@
 //! error. Everything that lockkit prints therefore passes through this module, which replaces the
 //! password by `***`. The stored key, `LOCKKIT_KEY` and the output of a command are unchanged.
 
-use lockkit_core::url::decode;
+use lockkit_core::support::Mutex;
+use lockkit_core::url::{decode, shown};
 
 const MASK: &str = "***";
+
+/// Arguments that may have a password in a place that cannot be determined.
+static AMBIGUOUS_URLS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+/// Declares that an argument is the URL of a store. It is then masked even if it is malformed.
+pub(crate) fn register_url(url: &str) {
+    if url.contains('@') && mask(url) == url {
+        AMBIGUOUS_URLS.lock().push(url.to_owned());
+    }
+}
 
 /// Masks the passwords in one value, such as a key.
 pub(crate) fn mask(value: &str) -> String {
@@ -68,6 +79,10 @@ fn closing_backtick(text: &str) -> Option<usize> {
 
 /// A value can have several URLs, as a migration does.
 fn mask_urls(value: &str) -> String {
+    if AMBIGUOUS_URLS.lock().iter().any(|url| value.contains(url)) {
+        return shown(value).into_owned();
+    }
+
     let mut parts = value.split("://").map(mask_parameters);
     let start = parts.next().unwrap_or_default();
     parts.fold(start, |masked, part| match around_password(&part) {
@@ -91,7 +106,8 @@ fn around_password(url: &str) -> Option<(&str, &str)> {
     });
     // Hints show the form of a URL with these placeholders.
     let is_hint = rest == "password@host" || rest.starts_with("PASSWORD@HOST");
-    if is_port || is_hint { None } else { Some((user, hosts)) }
+    let is_image = hosts.starts_with("sha256:");
+    if is_port || is_hint || is_image { None } else { Some((user, hosts)) }
 }
 
 /// Masks the passwords in a query, or in a connection string such as `host=h password=p`.
@@ -99,13 +115,18 @@ fn mask_parameters(text: &str) -> String {
     let mut masked = String::new();
     let mut rest = text;
     while let Some((before, value)) = rest.split_once('=') {
-        let separators = if masked.is_empty() { "?&;," } else { "?&;, " };
-        let name = before.rsplit_once(|c| separators.contains(c)).map(|(_, name)| name);
+        let is_secret = match before.rsplit_once(['?', '&']) {
+            Some((_, name)) => is_password(name),
+            None => {
+                let name = before.rsplit([';', ',', ' ']).next().unwrap_or(before);
+                name.eq_ignore_ascii_case("password") || name.eq_ignore_ascii_case("pwd")
+            }
+        };
         masked.extend([before, "="]);
         rest = value;
 
         let end = value.find('&').unwrap_or(value.len());
-        if name.is_some_and(is_password) && end > 0 && !value.starts_with(MASK) {
+        if is_secret && end > 0 && !value.starts_with(MASK) {
             masked.push_str(MASK);
             rest = &value[end..];
         }
@@ -134,6 +155,7 @@ mod tests {
             ("mysql://u:s3@h?%70assword=a@b&ttl=5s", "mysql://u:***@h?%70assword=***&ttl=5s"),
             ("redis://h?db=1&sentinelPassword=s3", "redis://h?db=1&sentinelPassword=***"),
             ("host=h password=s3 cret", "host=h password=***"),
+            ("password=s3 host=h", "password=***"),
             ("/lockkit:redis:%2F%2Fu:s3%40h", "/lockkit:redis://u:***@h"),
         ] {
             assert_eq!(mask(value), expected);
@@ -155,6 +177,8 @@ mod tests {
             "`` ` (",
             "user:bob@example.org",
             "reset-password=42",
+            "import:file=a,pass=2,shard=7",
+            "docker://nginx:1.25@sha256:abcd",
             "https://example.org:8080/@bob?mail=a@b&bypass=1",
             "https://example.org/a:b@c?next=https:%2F%2Fh",
             "https://[::1]/@bob",
