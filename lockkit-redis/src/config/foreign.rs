@@ -1,21 +1,4 @@
 //! URL parameters of other Redis clients that lockkit ignores or refuses.
-//!
-//! Those with an equivalent are translated instead:
-//!
-//! | Theirs | lockkit's |
-//! | --- | --- |
-//! | `user`, `pass` (also over TCP) | `username`, `password` |
-//! | `sentinelUsername`, `sentinelPassword` | `sentinel_username`, `sentinel_password` |
-//! | `database`, `virtual_host` | `db` |
-//! | `ssl`, `ssl_ca_certs`, `ssl_certfile`, `ssl_keyfile` | `tls`, `tls_ca`, `tls_cert`, `tls_key` |
-//! | `#insecure`, `ssl_cert_reqs=none`, `skip_verify=true`, `verifyPeer=NONE` | `tls_insecure=true`, which excludes `tls_ca` |
-//!
-//! lockkit ignores `protocol` and their settings for pools, retries, timeouts and client names.
-//! However, `timeout` and `connect_timeout` have lockkit's meaning.
-//!
-//! It refuses other TLS settings, such as ciphers, OCSP or skipping only the host name check. It also
-//! refuses `keyPrefix`, `addr`, `master_name` and `sentinelMasterId`, which select other keys or
-//! servers. Any other fragment, or a parameter with two values, is an error.
 
 use lockkit_core::Result;
 use lockkit_core::url::Params;

@@ -1,19 +1,4 @@
 //! The TLS parameters of a URL, in the spellings of lockkit and of other drivers.
-//!
-//! If several parameters ask for TLS, the strictest applies. If one asks for encryption or
-//! verification and another turns it off, the URL is rejected.
-//!
-//! | Spelling | Meaning |
-//! | --- | --- |
-//! | `sslmode=allow` | `prefer` |
-//! | `useSSL=true`, `requiressl=1` | `require` |
-//! | `ssl=true` | `require`, with a warning, because other drivers verify the server with it |
-//! | `sslrootcert=FILE` and its aliases | The CA. The default mode becomes `verify-ca`, which does not check the host name |
-//! | `sslrootcert=system`, `PGSSLROOTCERT=system`, `sslaccept=strict`, `tls=true`, `ssl={"rejectUnauthorized":true}` | `verify-full` |
-//! | MySQL's values, such as `ssl-mode=VERIFY_IDENTITY` | The equivalent mode |
-//! | `sslmode=no-verify`, `sslaccept=accept_invalid_certs`, `tls=skip-verify` | `tls_insecure=true`, which ignores any CA in the environment |
-//! | `sslcert` with `sslaccept` and no key | The CA, as in Prisma |
-//! | `tls-sni-servername` | MySQL: the name to request and verify instead of the host's |
 
 use std::path::PathBuf;
 
