@@ -38,8 +38,13 @@ pub(crate) struct Field {
     pub(crate) value: fn(&CapabilityReport) -> String,
 }
 
-/// The capabilities that determine what happens after a failure.
-pub(crate) const GUARANTEES: [Field; 5] = [
+/// The capabilities that determine which clients a lock excludes, and what happens after a failure.
+pub(crate) const GUARANTEES: [Field; 6] = [
+    Field {
+        name: "distributed",
+        description: "clients on different machines can share the store",
+        value: |report| report.distributed.map_or_else(|| "?".to_owned(), yes_no),
+    },
     Field {
         name: "consistency",
         description: "CP favours mutual exclusion and AP favours availability; see also the failover column",
@@ -68,7 +73,7 @@ pub(crate) const GUARANTEES: [Field; 5] = [
 ];
 
 /// The optional features.
-pub(crate) const FEATURES: [Field; 9] = [
+pub(crate) const FEATURES: [Field; 8] = [
     Field {
         name: "fair",
         description: "waiters acquire in arrival order",
@@ -104,11 +109,6 @@ pub(crate) const FEATURES: [Field; 9] = [
         name: "detach",
         description: "a holder can hand its lock to another process",
         value: |report| report.detach.map_or_else(|| "?".to_owned(), yes_no),
-    },
-    Field {
-        name: "distributed",
-        description: "clients on different machines can share the store",
-        value: |report| report.distributed.map_or_else(|| "?".to_owned(), yes_no),
     },
 ];
 
