@@ -124,7 +124,7 @@ async fn fair_handover_cost_is_independent_of_the_number_of_waiters() {
 }
 
 /// Passes the lock once through `each` waiters in each of `processes` child processes. Returns the
-/// number of script calls, excluding releases and estimated polls.
+/// number of attempts, excluding estimated polls.
 async fn measure_attempts(params: &str, processes: usize, each: usize) -> usize {
     let server = Redis::start().unwrap();
     let holder = client(&server, params);
@@ -140,6 +140,7 @@ async fn measure_attempts(params: &str, processes: usize, each: usize) -> usize 
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     let (attempts, idle) = (counters::read(&server).scripts, idle.elapsed());
 
+    let monitor = Monitor::start(&server);
     counters::reset(&server);
     let start = Instant::now();
     guard.release().await.unwrap();
@@ -152,8 +153,11 @@ async fn measure_attempts(params: &str, processes: usize, each: usize) -> usize 
     println!(
         "{params} {processes} processes, {handovers} handovers in {took:?}: {sent:?}, {polls} polls"
     );
-    assert!(sent.scripts >= 2 * handovers, "{sent:?}: too few script calls were counted");
-    (sent.scripts - handovers).saturating_sub(polls.ceil() as usize)
+
+    // A handover within a client uses a plain `SET` instead of a script.
+    let requests = sent.scripts + monitor.count_plain_attempts(KEY);
+    assert!(requests >= 2 * handovers, "{sent:?}: only {requests} requests were counted");
+    (requests - handovers).saturating_sub(polls.ceil() as usize)
 }
 
 async fn wait_until_queued(server: &Redis, holder: &RedisLock, processes: usize, each: usize) {
