@@ -48,6 +48,7 @@ pub(super) struct Inner {
     pub(super) warnings: Mutex<Vec<Arc<str>>>,
     pub(super) findings: Findings,
     warned_of_encoding: AtomicBool,
+    pub(super) warned_of_short_ttl: AtomicBool,
     pub(super) issued_fences: IssuedFences,
     pub(super) offset_check: OffsetCheck,
     pub(super) slow: SlowStore,
@@ -92,6 +93,7 @@ impl Core {
             warnings: Mutex::default(),
             findings: Findings::default(),
             warned_of_encoding: AtomicBool::new(false),
+            warned_of_short_ttl: AtomicBool::new(false),
             issued_fences: IssuedFences::default(),
             offset_check: OffsetCheck::default(),
             slow: SlowStore::default(),
@@ -471,7 +473,7 @@ impl Core {
     ) -> Acquire {
         let settings = self.settings();
         let explicit = ExplicitOptions::of(&request);
-        let (claim, mut options) = match resolve::resolve(request, settings, self.capabilities()) {
+        let (claim, mut options) = match resolve::resolve(request, self) {
             Ok(resolved) => resolved,
             Err(invalid) => return Acquire::invalid(invalid),
         };

@@ -1,9 +1,11 @@
 //! Applies the client's defaults to a request and validates the result.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::Core;
 use super::label::default_label;
-use crate::backend::{Claim, Settings};
+use crate::backend::Claim;
 use crate::machine::{LeaseLength, Options};
 use crate::types::{Capabilities, Error, Key, LeaseKind, Mode, Request, Result};
 
@@ -33,13 +35,40 @@ pub(crate) fn check_times(
     LeaseLength::expected(ttl, capabilities.lease).check_stop_margin(stop_margin, ttl)
 }
 
+impl Core {
+    /// The TTL of a claim for `request`. One below the backend's minimum is raised to it, so that the
+    /// request works on every backend. Zero stays invalid.
+    pub(crate) fn ttl_of(&self, request: &Request) -> Duration {
+        match request.ttl {
+            None => self.settings().ttl,
+            Some(Duration::ZERO) => Duration::ZERO,
+            Some(ttl) => ttl.max(self.capabilities().smallest_ttl),
+        }
+    }
+
+    pub(crate) fn op_timeout_of(&self, request: &Request) -> Duration {
+        request.op_timeout.unwrap_or_else(|| self.settings().op_timeout_for(self.ttl_of(request)))
+    }
+
+    fn warn_of_raised_ttl(&self, requested: Duration, ttl: Duration) {
+        if !self.0.warned_of_short_ttl.swap(true, Ordering::Relaxed) {
+            self.warn(format!(
+                "a TTL of {} is below the minimum of the backend `{}`, so it was raised to {}; a \
+                 lock that is not renewed lasts that long",
+                humantime::format_duration(requested),
+                self.capabilities().name,
+                humantime::format_duration(ttl)
+            ));
+        }
+    }
+}
+
 /// Validates `request` against the backend's capabilities, before any I/O.
-pub(crate) fn resolve(
-    request: Request,
-    settings: &Settings,
-    capabilities: &Capabilities,
-) -> Result<(Claim, Options)> {
-    let op_timeout = settings.op_timeout_of(&request);
+pub(crate) fn resolve(request: Request, core: &Core) -> Result<(Claim, Options)> {
+    let settings = core.settings();
+    let capabilities = core.capabilities();
+    let ttl = core.ttl_of(&request);
+    let op_timeout = core.op_timeout_of(&request);
     let key = Key::from_arc(request.key)?;
     let missing = match request.mode {
         Mode::Exclusive => None,
@@ -49,7 +78,6 @@ pub(crate) fn resolve(
     if let Some(missing) = missing {
         return Err(capabilities.unsupported(missing));
     }
-    let ttl = request.ttl.unwrap_or(settings.ttl);
     let stop_margin = request.stop_margin.unwrap_or(settings.stop_margin);
     check_times(ttl, Some(op_timeout), stop_margin, capabilities)?;
     if request.max_hold.is_some_and(|max| max <= request.min_hold) {
@@ -58,6 +86,10 @@ pub(crate) fn resolve(
     if request.min_hold > MAX_LEASE {
         return Err(Error::configuration("the minimum hold time must not exceed 366 days"));
     }
+    if let Some(requested) = request.ttl.filter(|requested| *requested < ttl) {
+        core.warn_of_raised_ttl(requested, ttl);
+    }
+
     let mut claim = Claim::new(key, request.mode, ttl);
     claim.label = Some(request.label.unwrap_or_else(default_label)).filter(|l| !l.is_empty());
     claim.owner = request.owner;
@@ -95,11 +127,27 @@ mod tests {
     use std::num::NonZeroU32;
 
     use super::*;
+    use crate::backend::Settings;
     use crate::types::Consistency;
 
-    fn error_for(request: Request) -> String {
+    const MS: fn(u64) -> Duration = Duration::from_millis;
+
+    /// Its minimum TTL is one second.
+    fn core() -> Core {
         let backend = Capabilities::new("bare", Consistency::Ap("never"), LeaseKind::Expires);
-        resolve(request, &Settings::default(), &backend).unwrap_err().to_string()
+        Core::new(backend, Settings::default())
+    }
+
+    fn error_for(request: Request) -> String {
+        resolve(request, &core()).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn other_times_are_derived_from_the_raised_ttl() {
+        let request = Request::new("a").ttl(MS(60)).stop_margin(MS(100));
+        let (claim, options) = resolve(request, &core()).unwrap();
+        assert_eq!([claim.ttl, options.ttl, options.late_effects], [MS(1000); 3]);
+        assert_eq!(options.op_timeout, MS(1000) / 6);
     }
 
     #[test]
@@ -109,7 +157,7 @@ mod tests {
         assert!(error_for(Request::new("")).contains("empty"));
         assert!(error_for(request().shared()).contains("shared mode"));
         assert!(error_for(request().permit(NonZeroU32::MIN)).contains("permits"));
-        assert!(error_for(request().ttl(Duration::from_millis(999))).contains("TTL"));
+        assert!(error_for(request().ttl(zero)).contains("TTL"));
         assert!(error_for(request().ttl(Duration::MAX)).contains("TTL"));
         assert!(error_for(request().op_timeout(zero)).contains("op_timeout"));
         assert!(error_for(request().stop_margin(Duration::MAX)).contains("stop_margin"));

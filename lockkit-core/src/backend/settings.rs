@@ -5,9 +5,9 @@ use std::time::Duration;
 use crate::backend::FenceOffset;
 use crate::backend::url::Params;
 use crate::machine::timing::{DEFAULT_POLL_MAX, DEFAULT_POLL_MIN, default_op_timeout};
-use crate::types::{Check, Error, Request, Result, Wait};
+use crate::types::{Check, Error, Result, Wait};
 
-/// A client's defaults for the options that a [`Request`] does not set.
+/// A client's defaults for the options that a [`Request`](crate::Request) does not set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Settings {
@@ -25,7 +25,8 @@ pub struct Settings {
     /// A waiter that other clients overtake temporarily polls up to 20 times as often. A long wait polls
     /// about twice per TTL while notifications work, unless you change the maximum or set it in the URL.
     pub poll: (Duration, Duration),
-    /// How much earlier a holder considers its lock lost. See [`Request::stop_margin`]. Default: zero.
+    /// How much earlier a holder considers its lock lost. See
+    /// [`Request::stop_margin`](crate::Request::stop_margin). Default: zero.
     pub stop_margin: Duration,
     /// A constant that is added to the store's fencing tokens. Default: zero.
     pub fence_offset: FenceOffset,
@@ -94,10 +95,6 @@ impl Settings {
     /// The `op_timeout` of a claim with this `ttl`, unless its request sets one.
     pub(crate) fn op_timeout_for(&self, ttl: Duration) -> Duration {
         self.op_timeout.unwrap_or_else(|| default_op_timeout(ttl))
-    }
-
-    pub(crate) fn op_timeout_of(&self, request: &Request) -> Duration {
-        request.op_timeout.unwrap_or_else(|| self.op_timeout_for(request.ttl.unwrap_or(self.ttl)))
     }
 }
 

@@ -65,7 +65,7 @@ impl Campaign {
         request.wait.get_or_insert(Wait::Forever);
         request.is_campaign = true;
         let settings = core.settings();
-        let ttl = request.ttl.unwrap_or(settings.ttl);
+        let ttl = core.ttl_of(&request);
         let backoff = Backoff::between(settings.poll.0, MAX_BACKOFF.max(settings.poll.0));
         Ok(Self { request, ttl, backoff, denied: None, core: core.clone() })
     }

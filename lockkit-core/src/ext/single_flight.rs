@@ -114,9 +114,7 @@ impl Flight {
         let timeout = match (request.wait, settings.wait) {
             (Some(Wait::Within(timeout)), _) => Some(timeout),
             // Long enough for the lock of a crashed filler to expire.
-            (None, Wait::Within(timeout)) => {
-                Some(timeout.saturating_add(request.ttl.unwrap_or(settings.ttl)))
-            }
+            (None, Wait::Within(timeout)) => Some(timeout.saturating_add(core.ttl_of(&request))),
             (Some(Wait::Forever), _) | (None, Wait::Forever) => None,
         };
         Ok(Self {
@@ -144,7 +142,7 @@ impl Flight {
         if is_unavailable && self.options.fill_if_unavailable && self.has_had_turn {
             self.contending = None;
             // The turn takes the place of the lock, so it lasts as long as a lease.
-            let ttl = self.request.ttl.unwrap_or(core.settings().ttl);
+            let ttl = core.ttl_of(&self.request);
             self.member.renew_turn(core.scheduler().now() + ttl);
             return Ok(Next::FillWithoutLock);
         }

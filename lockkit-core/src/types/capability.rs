@@ -19,7 +19,7 @@ pub struct Capabilities {
     pub consistency: Consistency,
     /// How the store frees the lock of a crashed holder.
     pub lease: LeaseKind,
-    /// The minimum supported TTL.
+    /// The minimum TTL. That of a request is raised to it, but a client's default must not be shorter.
     #[doc(alias = "min_ttl")]
     pub smallest_ttl: Duration,
     /// Whether the store serves waiters in FIFO order across all clients.

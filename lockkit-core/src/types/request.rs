@@ -130,6 +130,9 @@ impl Request {
     ///
     /// The TTL does not limit the duration of the work, because the lease is renewed every third of
     /// the TTL while the guard exists.
+    ///
+    /// A TTL below the backend's [minimum](crate::Capabilities::smallest_ttl) is raised to it, and the
+    /// client warns once. Zero is a configuration error.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self

@@ -132,7 +132,7 @@ impl<L: DistributedLock + ?Sized> Pool<'_, L> {
         }
 
         let core = self.lock.core();
-        let ttl = request.ttl.unwrap_or(core.settings().ttl);
+        let ttl = core.ttl_of(request);
         let outage = outage.get_or_insert_with(|| Outage::new(sent, ttl));
         if let Some(lasted) = outage.record_failure(self.now()) {
             core.client().events.log_outage(&self.name, lasted, error);
@@ -167,7 +167,7 @@ impl<L: DistributedLock + ?Sized> Pool<'_, L> {
                         _ => self.as_timeout(error, rounds),
                     });
                 }
-                tolerated = timing::overdue_after(core.settings().op_timeout_of(request), took);
+                tolerated = timing::overdue_after(core.op_timeout_of(request), took);
                 // The pool counts as busy only if every key was.
                 if !error.is_busy() || index + 1 == self.requests.len() {
                     self.track_outage(&mut outage, request, sent, &error);

@@ -70,7 +70,7 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
             lock,
             timetable,
             names: timetable.names(key)?,
-            ttl: request.ttl.unwrap_or(lock.core().settings().ttl),
+            ttl: lock.core().ttl_of(&request),
             request,
             called,
             record: Record::default(),

@@ -60,7 +60,9 @@ async fn run_locked(args: &RunArgs, key: &Key, failure: Option<Exit>) -> Result<
     // This process stays for `--min-hold` if the lock depends on it.
     lock.core().acknowledge(Check::MinHold);
     warnings::follow(lock.core());
-    let timing = ShutdownTiming::new(args.ttl.unwrap_or(lock.core().settings().ttl), args.grace)?;
+    let ttl = args.ttl.unwrap_or(lock.core().settings().ttl);
+    let ttl = ttl.max(lock.core().capabilities().smallest_ttl);
+    let timing = ShutdownTiming::new(ttl, args.grace)?;
     if failure.is_some() {
         lock = give_way::client(lock, &mut signals).await?;
     }
