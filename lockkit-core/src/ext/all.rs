@@ -4,12 +4,13 @@
 
 use std::fmt;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use crate::api::{Acquire, Guard, Guards};
 use crate::driver::Losses;
-use crate::types::{Error, Result, Wait};
+use crate::types::{Error, NotAcquired, Progress, Result, Wait};
 
 /// Acquires all of several locks or none, possibly from different lock services.
 ///
@@ -35,7 +36,7 @@ use crate::types::{Error, Result, Wait};
 /// A migration has the name of its old store, unless it is given one.
 ///
 /// The shortest non-zero timeout limits the total wait. A request with a zero timeout gets a single
-/// attempt.
+/// attempt. Each key takes at least one round trip, so the timeout must grow with the number of keys.
 ///
 /// # Errors
 /// Returns the error of the first acquire that fails, and releases the other locks in the
@@ -79,20 +80,40 @@ async fn acquire_in_order(mut acquires: Vec<Acquire>) -> Result<Guards> {
     let mut partial = PartialGuards(Guards::default());
     let guards = &mut partial.0;
     let mut losses = Losses::default();
-    for acquire in acquires {
+    let keys = acquires.len();
+    for (acquired, acquire) in acquires.into_iter().enumerate() {
+        let spent = clock.now().since(started);
         if let Some(limit) = limit {
-            acquire.end_within(limit.saturating_sub(clock.now().since(started)));
+            acquire.end_within(limit.saturating_sub(spent));
         }
-        let guard = tokio::select! {
+        let mut result = tokio::select! {
             biased;
             lost = &mut losses => return Err(Error::Lost(lost)),
-            granted = acquire => granted?,
+            result = acquire => result,
         };
+        if let (Err(Error::NotAcquired(details)), Some(timeout)) = (&mut result, limit) {
+            add_progress(details, Progress { acquired, keys, timeout }, spent);
+        }
+        let guard = result?;
         losses.watch(&guard);
         guards.push(guard);
     }
     guards.ensure_held()?;
     Ok(std::mem::take(guards))
+}
+
+/// Makes the failure of one acquire describe the whole call, which had `spent` that time on other keys.
+fn add_progress(details: &mut NotAcquired, progress: Progress, spent: Duration) {
+    details.progress = Some(progress);
+    details.waited += spent;
+
+    // A key that had only the last tenth of the time shows little about the store.
+    let left = progress.timeout.saturating_sub(spent);
+    if details.last_error.is_some() && left < progress.timeout / 10 {
+        details.last_error = Some(Arc::new(Error::unavailable(
+            "the earlier keys left too little time for this one; raise the timeout",
+        )));
+    }
 }
 
 /// The locks acquired so far. If `all` fails or is cancelled, no work was done under them, so they

@@ -267,6 +267,7 @@ pub struct NotAcquired {
     pub key: Key,
     /// How many further keys the pool has.
     pub(crate) other_keys: usize,
+    pub(crate) progress: Option<Progress>,
     /// How long the call waited.
     pub waited: Duration,
     /// The number of attempts sent to the store.
@@ -282,12 +283,21 @@ pub struct NotAcquired {
     pub held_by_this_client: bool,
 }
 
+/// How far a call of [`all`](crate::all()) had got.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Progress {
+    pub(crate) acquired: usize,
+    pub(crate) keys: usize,
+    pub(crate) timeout: Duration,
+}
+
 impl NotAcquired {
     /// A busy key, about which nothing else is known.
     pub(crate) fn new(key: Key) -> Self {
         Self {
             key,
             other_keys: 0,
+            progress: None,
             waited: Duration::ZERO,
             attempts: 0,
             last_error: None,
@@ -317,6 +327,11 @@ impl fmt::Display for NotAcquired {
         }
         if self.held_by_this_client {
             write!(f, "; this client itself holds it")?;
+        }
+        if let Some(Progress { acquired, keys, timeout }) = self.progress {
+            let timeout = humantime::format_duration(timeout);
+            write!(f, "; `all` had acquired {acquired} of {keys} keys")?;
+            write!(f, ", which share its timeout of {timeout}")?;
         }
         if let Some(error) = &self.last_error {
             write!(f, "; the last error was: {error}")?;

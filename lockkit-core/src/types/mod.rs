@@ -21,6 +21,7 @@ mod token;
 pub(crate) use self::capability::NO_DETACH;
 pub use self::capability::{Capabilities, Capability, Consistency, Failover, Fencing, LeaseKind};
 pub use self::clock::{BootInstant, Clock};
+pub(crate) use self::error::Progress;
 pub(crate) use self::error::debug_as_message;
 pub use self::error::{Error, Failure, NotAcquired, Result};
 pub use self::event::{Event, EventKind, Subject};

@@ -3,9 +3,9 @@
 use std::error::Error as StdError;
 use std::future::pending;
 
-use crate::common::LIMIT;
-use lockkit_core::testing::TestLock;
-use lockkit_core::{Error, LockExt};
+use crate::common::{LIMIT, MS, fixture};
+use lockkit_core::testing::{Fault, Op, TestLock};
+use lockkit_core::{Error, LockExt, Stage};
 
 #[tokio::test(start_paused = true)]
 async fn an_error_that_main_returns_prints_its_message() {
@@ -64,4 +64,33 @@ async fn a_bad_request_or_an_outage_is_neither_closed_nor_busy() {
     for error in [invalid, unavailable] {
         assert!(!error.is_closed() && !error.is_busy(), "{error}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_that_runs_out_of_time_names_its_timeout_and_its_progress() {
+    let fixture = fixture();
+    fixture.faulty.every(Op::Attempt(Stage::First), Fault::DelayAnswer(MS(7)));
+    let keys = (0..1000).map(|n| format!("k{n:03}"));
+    let error = LockExt::all(&*fixture.faulty, keys).await.unwrap_err();
+    assert_eq!(
+        error.to_string(),
+        "`k714` was not acquired within 5s; `all` had acquired 714 of 1000 keys, which share its \
+         timeout of 5s; the last error was: unavailable: the earlier keys left too little time for \
+         this one; raise the timeout"
+    );
+    assert!(error.is_retryable() && !error.is_busy());
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_still_reports_a_busy_key_and_an_unresponsive_store() {
+    let fixture = fixture();
+    let _busy = fixture.other.acquire("b").await.unwrap();
+    let busy = LockExt::all(&*fixture.faulty, ["a", "b", "c"]).await.unwrap_err();
+    assert!(busy.is_busy() && busy.to_string().contains("1 of 3 keys"), "{busy}");
+
+    fixture.faulty.next(Op::Attempt(Stage::First), Fault::DelayAnswer(MS(7)));
+    fixture.faulty.every(Op::Attempt(Stage::First), Fault::Hang);
+    fixture.faulty.every(Op::Attempt(Stage::Wait), Fault::Hang);
+    let stalled = LockExt::all(&*fixture.faulty, ["x", "y"]).await.unwrap_err().to_string();
+    assert!(stalled.contains("1 of 2 keys") && !stalled.contains("too little time"), "{stalled}");
 }
