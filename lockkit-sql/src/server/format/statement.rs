@@ -66,7 +66,8 @@ impl Statement {
         }
         prepared.push_str(rest);
         parts.push((rest.to_owned(), None));
-        if dialect == Dialect::Postgres && prepared.starts_with("SELECT") {
+        if dialect == Dialect::Postgres && (text.starts_with("SELECT") || text.starts_with("WITH"))
+        {
             prepared = on_primary(prepared);
         }
         let unguarded = text
@@ -158,7 +159,7 @@ fn find<'a>(args: Bindings<'a>, name: &str) -> Option<Value<'a>> {
 
 /// A literal never contains a quote or backslash from the value, so it is safe under any
 /// string-escaping setting.
-fn literal(dialect: Dialect, value: Option<Value<'_>>) -> String {
+pub(crate) fn literal(dialect: Dialect, value: Option<Value<'_>>) -> String {
     match (value, dialect) {
         (None, _) => "NULL".to_owned(),
         (Some(Value::Bytes(bytes)), _) => hex::literal(dialect, bytes),

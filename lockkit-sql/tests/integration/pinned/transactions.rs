@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use conformance_tests::servers::{MariaDb, Postgres};
+use conformance_tests::servers::{MariaDb, PgBouncer, Postgres};
 use lockkit_core::fencing::{FenceCheck, MYSQL_CHECK, MYSQL_REPLY};
 use lockkit_core::{Error, Key, LockExt, LossReason, Memory, Request};
 use lockkit_sql::transactions::{
@@ -202,6 +202,29 @@ async fn keys_and_all_string_types_are_accepted() {
     check_fence(tx, &Cow::from(KEY), 5).await.unwrap();
     lock_in_transaction(tx, &key).await.unwrap();
     assert!(matches!(check_fence(tx, &key, 4).await, Err(Error::Lost(_))));
+}
+
+/// The application's two connections share one server session, so statements that they prepared would
+/// collide.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transactions_work_behind_a_pooler() {
+    let server = Postgres::start().unwrap();
+    server.sql(POSTGRES_TABLE).unwrap();
+    let settings = "default_pool_size = 1\nignore_startup_parameters = extra_float_digits";
+    let pooler = PgBouncer::start(&server, settings).unwrap();
+    let lock = Memory::default();
+    let guard = lock.acquire("$1 $2 '\\ é").await.unwrap();
+    let fence = guard.fence().unwrap();
+    for _ in 0..2 {
+        let pool = sqlx::PgPool::connect(&pooler.url()).await.unwrap();
+        let mut tx = begin_fenced(&pool, &guard).await.unwrap();
+        lock_in_transaction(&mut tx, KEY).await.unwrap();
+        check_fence(&mut tx, guard.key(), fence).await.unwrap();
+        tx.commit().await.unwrap();
+    }
+    let stored =
+        server.sql("SELECT convert_from(name, 'UTF8') FROM lockkit_fences WHERE fence > 0");
+    assert_eq!(stored.unwrap(), [guard.key().as_str()]);
 }
 
 /// For drivers that do not return the last insert ID.
