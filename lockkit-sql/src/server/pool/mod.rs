@@ -23,6 +23,7 @@ use lockkit_core::support::{Mutex, Outcome};
 use lockkit_core::{BootInstant, Deadline};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use self::checkout::Slot;
@@ -33,6 +34,9 @@ use self::state::{Action, Idle, State};
 use crate::server::driver::connection::Connection;
 use crate::server::error::{Code, SqlError, response_timeout};
 use crate::server::hosts::connector::Connector;
+
+/// How often a pool without requests closes the connections that have been idle for too long.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 
 type Waiter = oneshot::Sender<Result<Slot, SqlError>>;
 
@@ -47,12 +51,17 @@ pub(crate) enum Via {
 /// A bounded pool that opens connections on demand. Dropping it closes it.
 pub(crate) struct Pool(Arc<Shared>);
 
+/// Keeps the reserved connections of a pool open. Each claim has one.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Reservation(Arc<()>);
+
 struct Shared {
     connector: Arc<Connector>,
     limits: Limits,
     inner: Mutex<Inner>,
     /// Notified when a connection opens, and while the pool is closed or [short](State::is_short).
     changed: Notify,
+    reservation: Reservation,
 }
 
 struct Inner {
@@ -63,6 +72,8 @@ struct Inner {
     refusal: Option<SqlError>,
     /// How long the last successful check took.
     round_trip: Duration,
+    /// Runs [`Shared::expire_idle`] from the first connection until the pool is closed.
+    expiry: JoinSet<()>,
 }
 
 /// Removes a waiter when dropped.
@@ -81,8 +92,14 @@ impl Pool {
             newest: BootInstant::from_nanos(0),
             refusal: None,
             round_trip: Duration::ZERO,
+            expiry: JoinSet::new(),
         });
-        Self(Arc::new(Shared { connector, limits, inner, changed: Notify::new() }))
+        let reservation = Reservation::default();
+        Self(Arc::new(Shared { connector, limits, inner, changed: Notify::new(), reservation }))
+    }
+
+    pub(crate) fn reserve(&self) -> Reservation {
+        self.0.reservation.clone()
     }
 
     /// Returns a connection for an operation with this `deadline` and its priority.
@@ -145,7 +162,10 @@ impl Pool {
 
     /// Closes the unused connections. Later requests still work, but their connections are not kept.
     pub(crate) fn close(&self) {
-        self.0.update(|inner| inner.state.close());
+        self.0.update(|inner| {
+            inner.state.close();
+            inner.expiry.abort_all();
+        });
     }
 }
 
@@ -166,6 +186,7 @@ impl Shared {
 
     fn carry_out(self: &Arc<Self>, mut inner: MutexGuard<'_, Inner>) {
         let now = BootInstant::now();
+        inner.state.has_claims = Arc::strong_count(&self.reservation.0) > 1;
         let condition = |idle: &Idle<_>, priority| self.condition(idle, priority, now);
         let actions: Vec<_> =
             std::iter::from_fn(|| inner.state.next_action(now, condition)).collect();
@@ -202,6 +223,9 @@ impl Shared {
                     inner.newest = inner.newest.max(started);
                     inner.refusal = None;
                     inner.state.on_opened(idle(conn));
+                    if inner.expiry.is_empty() && !inner.state.is_closed() {
+                        inner.expiry.spawn(Arc::clone(&self).expire_idle());
+                    }
                 });
                 self.changed.notify_waiters();
             }
@@ -214,6 +238,14 @@ impl Shared {
                     drop(waiter.send(Err(error.clone())));
                 }
             }
+        }
+    }
+
+    /// Lets idle connections expire even if no request updates the pool.
+    async fn expire_idle(self: Arc<Self>) {
+        loop {
+            sleep(EXPIRY_INTERVAL).await;
+            self.update(|_| ());
         }
     }
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 use lockkit_core::internal::{Rank, RequestQueue};
 use lockkit_core::{BootInstant, Priority};
 
-/// Firewalls and NAT gateways silently drop connections that stay idle for too long.
+/// Firewalls and NAT gateways silently drop connections that stay idle for too long, and a serverless
+/// database pauses only without connections.
 const MAX_IDLE: Duration = Duration::from_secs(240);
 
 /// The bounds of the delay after a refused connection. A pool without connections uses the lower one.
@@ -21,8 +22,8 @@ const LONG_AGO: BootInstant = BootInstant::from_nanos(0);
 pub(crate) struct Limits {
     /// How many connections acquires and polls may use at once.
     pub(crate) shared: usize,
-    /// How many more there may be for holders, of which half are only for renewals. So many never
-    /// expire, because they may be impossible to replace.
+    /// How many more there may be for holders, of which half are only for renewals. So many do not
+    /// expire while the client has claims, because they may be impossible to replace.
     pub(crate) reserved: usize,
     /// Whether connections are lent for as long as a lock is held, rather than for one request.
     pub(crate) pins: bool,
@@ -84,6 +85,7 @@ pub(super) struct State<C, W> {
     wake_at: BootInstant,
     /// Connections that were opened earlier are not reused.
     valid_since: BootInstant,
+    pub(super) has_claims: bool,
     is_warming_up: bool,
     is_closed: bool,
 }
@@ -105,6 +107,7 @@ impl<C, W> State<C, W> {
             refusal: None,
             wake_at: LONG_AGO,
             valid_since: LONG_AGO,
+            has_claims: false,
             is_warming_up: false,
             is_closed: false,
         }
@@ -296,7 +299,8 @@ impl<C, W> State<C, W> {
     fn has_surplus(&self, now: BootInstant) -> bool {
         let Some(oldest) = self.idle.first() else { return false };
         let working = self.idle.len() + self.lent + self.checks;
-        let has_expired = working > self.limits.reserved && now.since(oldest.since) >= MAX_IDLE;
+        let kept = if self.has_claims { self.limits.reserved } else { 0 };
+        let has_expired = working > kept && now.since(oldest.since) >= MAX_IDLE;
         working > self.max() || has_expired || (self.is_closed && self.queue.is_empty())
     }
 

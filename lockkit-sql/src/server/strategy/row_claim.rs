@@ -13,7 +13,7 @@ use crate::server::client::{Client, RequestOrder, Response};
 use crate::server::error::SqlError;
 use crate::server::format::hex::encode_label;
 use crate::server::format::statement::{Statement, Value};
-use crate::server::pool::Via;
+use crate::server::pool::{Reservation, Via};
 
 /// A claim that is stored in the row of its key. The strategy supplies the statements.
 ///
@@ -26,6 +26,7 @@ pub(super) struct RowClaim {
     pub(super) expected: Expected,
     pub(super) outcome: OutcomeTracker,
     pub(super) order: RequestOrder,
+    _reservation: Reservation,
 }
 
 /// What a statement that replaces another claim must find in the row. Other statements ignore it.
@@ -39,6 +40,7 @@ pub(super) enum Expected {
 impl RowClaim {
     pub(super) fn new(client: Arc<Client>, claim: Claim) -> Self {
         Self {
+            _reservation: client.pool.reserve(),
             client,
             token: claim.token.to_string(),
             label: encode_label(claim.label.as_deref()),

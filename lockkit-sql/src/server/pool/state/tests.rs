@@ -190,11 +190,19 @@ fn a_dead_connection_is_replaced_although_the_pool_is_full() {
 }
 
 #[test]
-fn neither_a_failure_nor_idle_time_closes_the_reserved_connections() {
+fn a_failure_does_not_close_the_reserved_connections() {
     let mut pool = Pool::idle();
     pool.state.on_failure(pool.now);
     assert_eq!(pool.state.total(), 1);
-    assert_eq!(Pool::idle().after(MAX_IDLE), [Close(0), Close(1)]);
+}
+
+#[test]
+fn idle_time_closes_the_reserved_connections_only_without_claims() {
+    let mut pool = Pool::idle();
+    pool.state.has_claims = true;
+    assert_eq!(pool.after(MAX_IDLE), [Close(0), Close(1)]);
+    pool.state.has_claims = false;
+    assert_eq!(pool.actions(), [Close(2)]);
 }
 
 #[test]

@@ -18,6 +18,7 @@ use super::{AcquiredLock, POOL_WAIT, SessionStrategy, authority};
 use crate::server::client::RequestOrder;
 use crate::server::error::{Code, SqlError};
 use crate::server::format::dialect::Dialect;
+use crate::server::pool::Reservation;
 
 pub(super) struct SessionContender {
     strategy: Arc<SessionStrategy>,
@@ -37,6 +38,7 @@ pub(super) struct SessionContender {
     abandoned_session: bool,
     /// Whether the first try has yet to get a response, so that the key is not known to be busy.
     is_untried: bool,
+    _reservation: Reservation,
 }
 
 enum State {
@@ -61,6 +63,7 @@ impl SessionContender {
     pub(super) fn new(strategy: Arc<SessionStrategy>, claim: Claim) -> Self {
         let order = RequestOrder::new();
         Self {
+            _reservation: strategy.client.pool.reserve(),
             strategy,
             claim,
             state: State::None,
