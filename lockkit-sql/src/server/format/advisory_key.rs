@@ -48,7 +48,11 @@ pub(crate) fn number(table: &TableName, key: &Key) -> i64 {
 ///
 /// FROZEN: do not change. `docs/backends/sql-connections.md` has the equivalent SQL.
 pub(crate) fn name(table: &TableName, key: &Key) -> String {
-    format!("lockkit:{:016x}", number(table, key))
+    mysql_name(number(table, key))
+}
+
+pub(super) fn mysql_name(number: i64) -> String {
+    format!("lockkit:{number:016x}")
 }
 
 #[cfg(test)]

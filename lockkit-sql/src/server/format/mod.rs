@@ -3,6 +3,7 @@
 //! Their meaning is FROZEN, because clients of different lockkit versions share one table.
 
 pub(crate) mod advisory_key;
+pub(crate) mod barrier;
 pub(crate) mod batch;
 pub(crate) mod dialect;
 pub(crate) mod hex;

@@ -6,6 +6,7 @@
 use lockkit_core::Mode;
 
 use super::advisory_key::{AdvisoryId, arguments};
+use super::barrier::Barrier;
 use super::dialect::{Dialect, WRITABLE, server_id, session_id};
 use super::sequence::next_token;
 use super::statement::Statement;
@@ -38,8 +39,8 @@ pub(crate) struct SessionStatements {
     pub(crate) set_permit_limit: Statement,
     /// MySQL only: fails if a row is locked.
     pub(crate) try_lock_row: Statement,
-    /// PostgreSQL only: stores a waiting writer's intent marker. MySQL's readers cannot starve
-    /// writers.
+    /// PostgreSQL only: stores a waiting writer's intent marker. Unlike a [`Barrier`], it
+    /// works behind a transaction pooler.
     pub(crate) set_intent: Statement,
     /// Returns the hex-encoded name and the part of rows whose `used` is more than a day old.
     pub(crate) find_old: Statement,
@@ -71,7 +72,8 @@ pub(crate) fn mysql_fence(condition: &str, mark: &str) -> String {
 
 /// PostgreSQL evaluates `WHERE` first, so the fencing token is generated under the lock.
 const POSTGRES_ACQUIRE: &str = r#"INSERT INTO "{t}" AS t
-SELECT {key}, 0, {next_token}, now() WHERE pg_try_advisory_lock{shared}({id})
+SELECT {key}, 0, {next_token}, now()
+WHERE CASE WHEN {admitted} THEN pg_try_advisory_lock{shared}({id}) END
 ON CONFLICT (name, part) DO UPDATE SET fence = EXCLUDED.fence, used = now()
 RETURNING t.fence, set_config('idle_session_timeout', {limit}, false)"#;
 
@@ -119,8 +121,9 @@ impl SessionStatements {
         };
         let variants = |postgres: &str, mysql: &str| {
             let text = if dialect == Dialect::Postgres { postgres } else { mysql };
-            ["", "_shared"].map(|shared| {
-                let text = text.replace("{shared}", shared);
+            let admits_readers = Barrier::postgres("{number}").is_open();
+            [("", "true"), ("_shared", &admits_readers)].map(|(shared, admitted)| {
+                let text = text.replace("{shared}", shared).replace("{admitted}", admitted);
                 [false, true].map(|pair| new(&text.replace("{id}", &arguments("{number}", pair))))
             })
         };

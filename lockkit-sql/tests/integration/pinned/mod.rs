@@ -4,6 +4,7 @@
 #![cfg(feature = "server")]
 
 mod advisory_names;
+mod barriers;
 mod faults;
 mod helpers;
 mod late_grants;

@@ -74,7 +74,7 @@ impl SessionStrategy {
                 Err(error) => return Err(error.into()),
             };
             // The session may have acquired the lock despite the error.
-            session.send(sql.undo()).await?;
+            session.send(sql.undo_failure(claim)).await?;
             if table_is_missing {
                 self.probe(self.client.background_deadline()).await?;
             } else if wait != LockTimeout::NoWait {

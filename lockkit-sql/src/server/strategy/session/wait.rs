@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use super::connection::Session;
 use super::pooled::Poller;
+use super::statements::barrier::BarrierSql;
 use super::statements::{LockTimeout, quiet};
 use super::{AcquiredLock, SessionStrategy};
 use crate::server::format::dialect::Dialect;
@@ -27,6 +28,9 @@ const MAX_SLICE: Duration = Duration::from_secs(1);
 /// The shortest slice, and the minimum interval between requests if the server responds without
 /// waiting.
 const MIN_SLICE: Duration = Duration::from_millis(50);
+
+/// The mean interval at which a reader checks whether a waiting writer still keeps it out.
+const BLOCKED_POLL: Duration = Duration::from_millis(175);
 
 /// How long after the end of a slice the response may arrive, unless the TTL allows for more.
 const RESPONSE_GRACE: Duration = Duration::from_secs(5);
@@ -111,36 +115,79 @@ async fn wait(
     slice: Duration,
     stopped: &AtomicBool,
 ) -> Result<Option<LockedSession>> {
-    let grace = RESPONSE_GRACE.max(claim.ttl / 6);
+    // A server that dies during a request never responds.
+    let limit = slice + RESPONSE_GRACE.max(claim.ttl / 6);
+    if let Some(barrier) = BarrierSql::new(&strategy.sql, claim, Mode::Shared) {
+        while !stopped.load(Ordering::Acquire)
+            && !within(limit, session.send(barrier.check())).await?.succeeded
+        {
+            tokio::time::sleep(jitter(BLOCKED_POLL)).await;
+        }
+    }
+
     let mut poller = session.is_pooled().then(Poller::new);
+    let barrier = BarrierSql::new(&strategy.sql, claim, Mode::Exclusive);
+    let mut has_closed_barrier = false;
+    let mut acquired = None;
     while !stopped.load(Ordering::Acquire) {
         let start = Instant::now();
+        // With equal slices, the same waiter could be last in the queue at every release.
+        let slice = slice.mul_f64(1.0 - fastrand::f64() / 3.0).max(MIN_SLICE);
         let acquire = async {
             match &mut poller {
                 Some(poller) => poller.poll(strategy, &mut session, claim, slice, stopped).await,
                 None => acquire(strategy, &mut session, claim, slice).await,
             }
         };
-        // A server that dies during the slice never responds.
-        let timed_out =
-            || Err(Error::unavailable("the server stopped responding during a lock wait"));
-        match step_by_step(acquire, slice + grace, || ()).await.unwrap_or_else(timed_out) {
-            Ok(Some(acquired)) => return Ok(Some((session, acquired))),
-            Ok(None) => {}
-            Err(error) => return Err(error),
-        }
-        if stopped.load(Ordering::Acquire) {
+        acquired = within(limit, acquire).await?;
+        if acquired.is_some() || stopped.load(Ordering::Acquire) {
             break;
         }
+
         strategy.set_intent(claim).await;
+        if !has_closed_barrier && let Some(barrier) = &barrier {
+            has_closed_barrier = within(limit, close(barrier, &mut session)).await?;
+        }
         let took = start.elapsed();
         // An intent marker makes a reader's query return immediately, so poll less often.
         let blocked = claim.mode == Mode::Shared && took < MIN_SLICE;
-        let min = if blocked { jitter(MIN_SLICE * 7 / 2) } else { MIN_SLICE };
+        let min = if blocked { jitter(BLOCKED_POLL) } else { MIN_SLICE };
         tokio::time::sleep(min.saturating_sub(took)).await;
     }
-    session.return_to_pool();
-    Ok(None)
+
+    if has_closed_barrier && let Some(barrier) = &barrier {
+        within(limit, session.send(barrier.reopen(acquired.is_some()))).await?;
+    }
+    let Some(acquired) = acquired else {
+        session.return_to_pool();
+        return Ok(None);
+    };
+    Ok(Some((session, acquired)))
+}
+
+/// Awaits `requests`, and fails if the server sends no response for `limit`.
+async fn within<T, E: Into<Error>>(
+    limit: Duration,
+    requests: impl Future<Output = Result<T, E>>,
+) -> Result<T> {
+    let Some(result) = step_by_step(requests, limit, || ()).await else {
+        return Err(Error::unavailable("the server stopped responding during a lock wait"));
+    };
+    result.map_err(Into::into)
+}
+
+/// Returns whether the session has closed the `barrier`. Some clusters forbid advisory locks, and a
+/// writer then only waits longer.
+async fn close(barrier: &BarrierSql, session: &mut Session) -> Result<bool> {
+    match session.send(barrier.close()).await {
+        Ok(response) => Ok(response.succeeded),
+        Err(error) if session.is_closed() => Err(error.into()),
+        Err(_) => {
+            // An advisory lock outlasts a statement that is cancelled.
+            let _ = session.send(barrier.reopen(false)).await;
+            Ok(false)
+        }
+    }
 }
 
 /// Waits for one slice. A permit can wait for only one slot, so it first tries all of them.

@@ -12,6 +12,7 @@ use super::{CLAIM, check_held, millis, mysql_idle_timeout};
 use crate::common::table::TableName;
 use crate::server::driver::connection::SessionSettings;
 use crate::server::format::advisory_key::{self, AdvisoryId};
+use crate::server::format::barrier::Barrier;
 use crate::server::format::dialect::{Dialect, WRITABLE};
 use crate::server::format::hex::literal;
 use crate::server::format::raw_name;
@@ -51,13 +52,13 @@ impl AdvisorySql {
     /// Acquires the lock if it is free, without a fencing token.
     pub(crate) fn try_lock(&self, claim: &Claim) -> StatementBatch {
         let text = match self.dialect {
-            Dialect::Postgres => format!(
-                "SELECT count(set_config('idle_session_timeout', '{}', false)) \
-                 WHERE pg_try_advisory_lock{}({})",
-                millis(claim.ttl),
-                shared(claim),
-                self.arguments(claim)
-            ),
+            Dialect::Postgres => {
+                let mut lock = self.call("try_advisory_lock", claim);
+                if claim.mode == Mode::Shared {
+                    lock = format!("CASE WHEN {} THEN {lock} END", self.barrier(claim).is_open());
+                }
+                limit_idle_time_if(&lock, claim.ttl)
+            }
             Dialect::MySql => {
                 format!("SELECT {WRITABLE} * GET_LOCK({}, 0)", self.name_literal(claim))
             }
@@ -69,22 +70,18 @@ impl AdvisorySql {
     pub(crate) fn wait(&self, claim: &Claim, slice: Duration, quiet: bool) -> StatementBatch {
         let text = match self.dialect {
             Dialect::Postgres => {
-                let mut lock = format!(
-                    "SELECT (pg_advisory_lock{}({}) IS NOT NULL)::int::bigint, \
-                     set_config('idle_session_timeout', '{}', false)",
-                    shared(claim),
-                    self.arguments(claim),
-                    millis(claim.ttl)
-                );
+                let wait = format!("{} IS NOT NULL", self.call("advisory_lock", claim));
+                let mut lock = limit_idle_time_if(&wait, claim.ttl);
                 if quiet {
                     // A timeout rolls back both settings, but not a lock that was just granted.
                     let token = claim.token;
                     let wait = format!(
-                        "PERFORM set_config('{CLAIM}', '{token}', true), wait.* FROM ({lock}) AS wait"
+                        "PERFORM set_config('{CLAIM}', '{token}', true) FROM ({lock}) AS wait \
+                         WHERE wait.count > 0"
                     );
                     lock = format!(
                         "{}; SELECT count(*) WHERE current_setting('{CLAIM}', true) = '{token}'",
-                        catch_timeout(&wait, "PERFORM pg_advisory_unlock_all()")
+                        catch_timeout(&wait, &format!("PERFORM {}", self.unlock_if_held(claim)))
                     );
                 }
                 format!("SET LOCAL lock_timeout = {}; {lock}", slice.as_millis().max(1))
@@ -103,8 +100,27 @@ impl AdvisorySql {
         StatementBatch::new(text, SuccessCondition::Positive)
     }
 
-    /// Releases all of the session's locks. A lock granted just as the wait times out stays held
-    /// even though the statement fails.
+    /// PostgreSQL only.
+    pub(super) fn barrier(&self, claim: &Claim) -> Barrier {
+        Barrier::postgres(&format!("({})::bigint", self.id(claim).number))
+    }
+
+    /// Undoes an acquire that has failed, but keeps the [`Barrier`]. A lock granted just as the wait times
+    /// out stays held even though the statement fails.
+    pub(crate) fn undo_failure(&self, claim: &Claim) -> StatementBatch {
+        if self.dialect == Dialect::MySql {
+            return self.undo();
+        }
+        let text = format!("SELECT {}", self.unlock_if_held(claim));
+        StatementBatch::new(text, SuccessCondition::Always)
+    }
+
+    /// The part of a PostgreSQL query after `SELECT`. Unlocking a lock that is not held logs a warning.
+    fn unlock_if_held(&self, claim: &Claim) -> String {
+        format!("{} WHERE {}", self.call("advisory_unlock", claim), self.is_held(claim))
+    }
+
+    /// Releases all of the session's locks.
     pub(crate) fn undo(&self) -> StatementBatch {
         let text = match self.dialect {
             Dialect::Postgres => {
@@ -117,7 +133,11 @@ impl AdvisorySql {
 
     /// Checks that the session still holds the lock.
     pub(crate) fn check(&self, claim: &Claim) -> StatementBatch {
-        let held = match self.dialect {
+        check_held(self.dialect, &self.is_held(claim))
+    }
+
+    fn is_held(&self, claim: &Claim) -> String {
+        match self.dialect {
             Dialect::Postgres => {
                 let id = self.id(claim);
                 format!(
@@ -131,8 +151,7 @@ impl AdvisorySql {
             Dialect::MySql => {
                 format!("IS_USED_LOCK({}) = CONNECTION_ID()", self.name_literal(claim))
             }
-        };
-        check_held(self.dialect, &held)
+        }
     }
 
     /// Rejects a raw name that PostgreSQL cannot lock. MySQL's rules depend on the server.
@@ -150,10 +169,12 @@ impl AdvisorySql {
         raw.unwrap_or_else(|| AdvisoryId::single(advisory_key::number(&self.table, &claim.key)))
     }
 
-    /// PostgreSQL: the arguments of the lock functions.
-    fn arguments(&self, claim: &Claim) -> String {
+    /// PostgreSQL: calls the variant of the lock function `pg_{function}` for the claim's mode.
+    fn call(&self, function: &str, claim: &Claim) -> String {
         let AdvisoryId { number, is_pair } = self.id(claim);
-        advisory_key::arguments(&format!("({number})::bigint"), is_pair)
+        let arguments = advisory_key::arguments(&format!("({number})::bigint"), is_pair);
+        let shared = if claim.mode == Mode::Shared { "_shared" } else { "" };
+        format!("pg_{function}{shared}({arguments})")
     }
 
     /// MySQL: the name of the lock.
@@ -174,6 +195,9 @@ impl AdvisorySql {
     }
 }
 
-fn shared(claim: &Claim) -> &'static str {
-    if claim.mode == Mode::Shared { "_shared" } else { "" }
+/// A PostgreSQL query that returns 1 if the `condition` has taken a lock, and otherwise 0. The server
+/// then frees that lock if the client is silent for the TTL.
+pub(super) fn limit_idle_time_if(condition: &str, ttl: Duration) -> String {
+    let limit = millis(ttl);
+    format!("SELECT count(set_config('idle_session_timeout', '{limit}', false)) WHERE {condition}")
 }

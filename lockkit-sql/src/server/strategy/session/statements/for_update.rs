@@ -19,6 +19,8 @@ use super::{CLAIM, LockTimeout, check_held, millis, mysql_idle_timeout, with_tim
 use crate::common::table::{TableName, encode_mode};
 use crate::server::driver::connection::{QueryResult, Row, SessionSettings};
 use crate::server::error::malformed;
+use crate::server::format::advisory_key;
+use crate::server::format::barrier::Barrier;
 use crate::server::format::dialect::{Dialect, WRITABLE, server_id, session_id};
 use crate::server::format::hex::push_hex;
 
@@ -148,7 +150,7 @@ impl ForUpdateSql {
     fn lock_gate(&self, claim: &Claim, wait: LockTimeout) -> String {
         let (select, columns, gate) = (self.select(wait), self.columns(), self.gate(&claim.key));
         let intent = match claim.mode {
-            Mode::Shared => self.unless_a_writer_waits(&claim.key),
+            Mode::Shared => self.unless_a_writer_waits(&claim.key, wait),
             _ => String::new(),
         };
         let (locking, skip) = (self.locking(claim.mode), skip(wait));
@@ -234,9 +236,9 @@ impl ForUpdateSql {
         }
     }
 
-    /// Makes a reader respect the intent marker. PostgreSQL would otherwise let new readers
-    /// overtake a waiting writer.
-    fn unless_a_writer_waits(&self, key: &Key) -> String {
+    /// Keeps a reader from overtaking a waiting writer, which has stored an intent marker in PostgreSQL
+    /// or closed the [`Barrier`] in MySQL. A reader that waits has already passed the barrier.
+    fn unless_a_writer_waits(&self, key: &Key, wait: LockTimeout) -> String {
         match self.dialect {
             Dialect::Postgres => {
                 let (from, name) = (self.from(), self.name(key));
@@ -245,8 +247,16 @@ impl ForUpdateSql {
                      AND closed > now())"
                 )
             }
+            Dialect::MySql if wait == LockTimeout::NoWait => {
+                format!(" AND {}", self.barrier(key).is_open())
+            }
             Dialect::MySql => String::new(),
         }
+    }
+
+    /// MySQL only.
+    pub(super) fn barrier(&self, key: &Key) -> Barrier {
+        Barrier::mysql(advisory_key::number(&self.table, key))
     }
 
     fn gate(&self, key: &Key) -> String {

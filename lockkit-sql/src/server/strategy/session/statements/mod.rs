@@ -1,6 +1,7 @@
 //! Builds the SQL that a session sends for one claim.
 
 pub(crate) mod advisory;
+pub(crate) mod barrier;
 pub(crate) mod batch;
 pub(crate) mod for_update;
 mod pooled;
