@@ -105,6 +105,10 @@ pub(crate) async fn open(
         ("default_transaction_isolation", "read committed"),
         // Commit confirmation relies on warnings, which a reloaded configuration could turn off.
         ("client_min_messages", "warning"),
+        // The plan of a prepared statement is kept until the next `ANALYZE`. If it was made for a
+        // nearly empty table, it would scan the table however large that becomes. Behind a pooler,
+        // which applies none of these settings, each statement is planned for the current size.
+        ("enable_seqscan", "off"),
     ]);
     let inner = match handshake::postgres(with_settings).await {
         Err(error) if refuses_settings(&error) => handshake::postgres(base_options).await,
@@ -115,11 +119,18 @@ pub(crate) async fn open(
     let mut driver = DriverConnection::Postgres { inner, pooled: true, qualifier };
     let is_primary = postgres_is_primary(purpose == Purpose::Reporting);
     let has_schema = postgres_has_schema(location.schema.as_deref());
+    // With `enable_seqscan` off, a scan that cannot be avoided looks so costly that the server would
+    // compile it. `jit` is no startup parameter, because PostgreSQL 10 would reject it.
+    let disable_jit = format!(
+        "CASE WHEN current_setting('{POOLER_PROBE}', true) = '{nonce}' \
+         AND current_setting('jit', true) = 'on' THEN set_config('jit', 'off', false) END"
+    );
     let query = format!(
         "SELECT coalesce(current_setting('{POOLER_PROBE}', true), ''), \
          (NOT pg_is_in_recovery() AND {is_primary})::int::bigint, \
          (current_setting('synchronous_commit') = 'off')::int::bigint, {POSTGRES_COLUMNS}, \
-         (extract(epoch FROM clock_timestamp()) * 1000000)::bigint, {has_schema}::int::bigint"
+         (extract(epoch FROM clock_timestamp()) * 1000000)::bigint, {has_schema}::int::bigint, \
+         {disable_jit}"
     );
     let sent = SystemTime::now();
     let result = driver.run_text(query).await;

@@ -13,6 +13,7 @@ mod exclusive_batches;
 mod failover_risks;
 mod faults;
 mod fencing;
+mod footprint;
 mod hosts;
 mod identity;
 mod jobs;
