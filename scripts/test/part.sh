@@ -289,11 +289,16 @@ part_mysql() {
     local status=0
     run_suite mariadb || status=$?
     run_tests --test integration -- --ignored innodb_thread_concurrency || status=$?
-    run_tests --test integration -- pinned::snapshots::mysql || status=$?
+    run_tests --test integration -- pinned::snapshots::mysql exclusive_batches:: barriers:: || status=$?
     return "$status"
 }
 
-part_deployments() { run_tests --test integration -- --ignored pgpool:: galera; }
+part_deployments() {
+    local status=0
+    run_tests --test integration -- --ignored pgpool:: galera || status=$?
+    LOCKKIT_GALERA=1 LOCKKIT_SUITE=mariadb run_suite batch || status=$?
+    return "$status"
+}
 
 part_disk() {
     install_missing strace strace

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use conformance_tests::histories::Fault;
-use conformance_tests::servers::{MariaDb, PgBouncer, Postgres, Result, Started};
+use conformance_tests::servers::{MariaDb, MariaDbBuilder, PgBouncer, Postgres, Result, Started};
 use conformance_tests::{Subject, async_trait};
 use lockkit_core::DistributedLock;
 use lockkit_core::url::ConnectUrl;
@@ -48,11 +48,18 @@ fn behind_a_pooler() -> Result<Started> {
     Ok(Started::new(url, (pooler, server)))
 }
 
+/// With `LOCKKIT_GALERA`, the server is one node of a cluster.
 fn mariadb(strategy: &str) -> Result<Started> {
-    sql_deployment::start(
-        || MariaDb::builder().set("max_connections", 500).start(),
-        &format!("table={{space}}&strategy={strategy}"),
-    )
+    fn builder() -> MariaDbBuilder {
+        MariaDb::builder().set("max_connections", 500)
+    }
+
+    let params = format!("table={{space}}&strategy={strategy}");
+    if std::env::var_os("LOCKKIT_GALERA").is_some() {
+        let nodes = builder().start_galera(2)?;
+        return Ok(Started::new(format!("{}?{params}", nodes[0].url()), nodes));
+    }
+    sql_deployment::start(|| builder().start(), &params)
 }
 
 #[async_trait]

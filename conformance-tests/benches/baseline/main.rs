@@ -11,7 +11,7 @@
 //! | `etcd` | The backend against the baseline and against etcd's lock service |
 //! | `zookeeper` | The backend against the baseline and against the driver's lock recipe |
 //! | `postgres [STRATEGY]...`, `mysql [STRATEGY]...` | Each strategy against its own baseline |
-//! | `batches` | etcd and PostgreSQL's `table` strategy, with enough tasks to form batches |
+//! | `batches` | etcd and the SQL servers' `table` strategy, with enough tasks to form batches |
 //! | `hot-key [BACKEND]... [STRATEGY]...` | Starvation among 8 clients that compete for one key |
 //! | `held [BACKEND]... [STRATEGY]... [--locks N]` | Losses, CPU and memory with many held locks |
 //!
@@ -263,9 +263,11 @@ async fn measure_batches() {
     let etcd = etcd::Fixture::new(None);
     measure("etcd", &MANY_TASKS, etcd.baseline().await, etcd.lock()).await;
     drop(etcd);
-    let postgres = sql::Fixture::new("postgres", None);
-    measure("postgres: table", &MANY_TASKS, postgres.baseline("table"), postgres.lock("table"))
-        .await;
+    for name in ["postgres", "mysql"] {
+        let server = sql::Fixture::new(name, None);
+        let title = format!("{name}: table");
+        measure(&title, &MANY_TASKS, server.baseline("table"), server.lock("table")).await;
+    }
 }
 
 async fn measure(

@@ -24,6 +24,7 @@ use crate::servers::Toward;
 // `case_group!` in `case.rs` explains the requirements and tags that follow the case names.
 case_group! { "batches";
     duplicate_and_busy_keys_get_one_holder_each [Batches] safety;
+    simultaneous_tries_have_one_winner [Batches] safety;
     cancelled_members_leave_no_claim [Batches] safety;
     lost_responses_cost_no_member_its_key [Batches Network] safety;
     slow_store_costs_no_member_its_key [Batches Network] progress;
@@ -99,6 +100,39 @@ async fn duplicate_and_busy_keys_get_one_holder_each(t: Test) {
         assert_eq!(holder.and_then(|holder| holder.token), Some(guard.token()));
         release(guard).await;
     }
+}
+
+async fn simultaneous_tries_have_one_winner(t: Test) {
+    let clients = t.clients(2).await;
+    let old_keys = keys(&t);
+    for client in &clients {
+        warm_up(&t, client, &old_keys).await;
+    }
+    let held = must_acquire(&*t.client().await, request(&t, &old_keys[CLAIMS / 2])).await;
+    let keys = [old_keys, keys(&t)].concat();
+
+    let twice = keys.iter().flat_map(|key| [key, key]);
+    let patient = |key| request(&t, key).op_timeout(WAIT_LIMIT);
+    let tries = twice.flat_map(|key| clients.iter().map(|client| client.try_acquire(patient(key))));
+    let mut guards = Vec::new();
+    let mut errors = Vec::new();
+    for result in join_all(tries).await {
+        match result {
+            Ok(guard) => guards.extend(guard),
+            Err(error) => errors.push(error),
+        }
+    }
+    guards.push(held);
+
+    let holders = |key: &String| guards.iter().filter(|guard| guard.key().as_str() == key).count();
+    for key in &keys {
+        assert_safe!(holders(key) <= 1, "two holders of `{key}`");
+    }
+    assert_unless_starved!(errors.is_empty(), "tries failed: {errors:?}");
+    for key in &keys {
+        assert_eq!(holders(key), 1, "every try found the free key `{key}` busy");
+    }
+    release_all(&guards).await;
 }
 
 async fn cancelled_members_leave_no_claim(t: Test) {

@@ -26,6 +26,7 @@ case_group! { "expiry";
     killed_waiter_loses_its_queue_position [Processes];
     ttl_of_the_holder_applies [Expires];
     every_claim_has_a_ttl;
+    ttl_below_the_minimum_is_raised;
     ttl_from_url_or_request_is_renewed;
 }
 
@@ -189,6 +190,20 @@ async fn every_claim_has_a_ttl(t: Test) {
         "a TTL of zero",
     );
     assert!(matches!(zero, Error::Configuration(_)), "a TTL of zero: {zero:?}");
+}
+
+async fn ttl_below_the_minimum_is_raised(t: Test) {
+    let client = t.client().await;
+    let minimum = t.capabilities().smallest_ttl;
+    let warnings =
+        || client.core().warnings().iter().filter(|text| text.contains("raised")).count();
+    for (ttl, expected_warnings) in [(minimum, 0), (minimum / 2, 1), (Duration::from_nanos(1), 1)] {
+        let guard = must_acquire(&*client, t.request(&t.key("a")).ttl(ttl)).await;
+        // A busy machine can lose a lease this short.
+        let granted = guard.granted_ttl();
+        assert!(granted.is_none_or(|granted| granted >= minimum), "{ttl:?} got {granted:?}");
+        assert_eq!(warnings(), expected_warnings, "the warnings after a TTL of {ttl:?}");
+    }
 }
 
 async fn ttl_from_url_or_request_is_renewed(t: Test) {

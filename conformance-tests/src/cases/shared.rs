@@ -23,6 +23,7 @@ case_group! { "shared";
     writer_waits_for_the_last_reader [Shared];
     readers_wait_for_the_writer [Shared];
     stream_of_readers_does_not_starve_a_writer [Shared];
+    long_readers_do_not_starve_a_writer [Shared] long;
     cancelled_writer_unblocks_readers [Shared];
     killed_writer_unblocks_readers [Shared Processes];
     writers_and_readers_never_overlap [Shared] heavy safety;
@@ -139,6 +140,30 @@ async fn stream_of_readers_does_not_starve_a_writer(t: Test) {
     for relay in relays {
         assert!(relay.await.unwrap() > 0);
     }
+}
+
+/// Each hold outlasts the longest time for which a waiter stays in a database's queue.
+async fn long_readers_do_not_starve_a_writer(t: Test) {
+    const HOLD: Duration = Duration::from_millis(2500);
+    let key = t.key("a");
+    let stop = AtomicBool::new(false);
+    let read = async |turn: u32| {
+        let client = t.client().await;
+        tokio::time::sleep(HOLD / 3 * turn).await;
+        while !stop.load(Ordering::SeqCst) {
+            let reader = must_acquire(&*client, t.request(&key).shared()).await;
+            tokio::time::sleep(HOLD).await;
+            release(&reader).await;
+        }
+    };
+    let write = async {
+        let client = t.client().await;
+        tokio::time::sleep(HOLD).await;
+        let why = "a writer acquires among readers that overlap";
+        release(&within(HOLD * 4, why, must_acquire(&*client, t.request(&key))).await).await;
+        stop.store(true, Ordering::SeqCst);
+    };
+    tokio::join!(read(0), read(1), read(2), write);
 }
 
 async fn cancelled_writer_unblocks_readers(t: Test) {

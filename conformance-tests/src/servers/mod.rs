@@ -13,6 +13,7 @@ pub(crate) mod clock;
 mod disk;
 mod error;
 mod etcd;
+mod galera;
 mod http;
 mod kubernetes;
 mod launch;

@@ -26,8 +26,7 @@ pub(crate) fn capabilities(dialect: Dialect, options: &SqlOptions) -> Capabiliti
             capabilities.shared = true;
             capabilities.permits = true;
             capabilities.push = true;
-            // A MySQL update cannot return the rows that it has changed.
-            capabilities.forms_batches = dialect == Dialect::Postgres;
+            capabilities.forms_batches = true;
             match dialect {
                 Dialect::Postgres => capabilities.fencing = Fencing::Strict,
                 Dialect::MySql => capabilities.fencing = Fencing::UnlessClockStepsBack,

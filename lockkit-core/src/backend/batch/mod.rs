@@ -1,7 +1,7 @@
 //! Combines concurrent requests of one kind into one request to the store.
 //!
-//! **A batch can only confirm.** A request that it does not settle is sent individually, with the same
-//! claim token. If a batch gets no response, the outcome of each member is unknown.
+//! **A batch never decides on a loss.** A request that it does not settle is sent individually, with the
+//! same claim token. If a batch gets no response, the outcome of each member is unknown.
 //!
 //! There is no sender task, which would cost thread switches or depend on the caller's runtime.
 //! The first member of the queue is the *leader*: it lets the tasks that are
@@ -51,7 +51,7 @@ pub enum BatchKind {
 /// The result of one member of a batch.
 #[derive(Debug)]
 pub enum Batched<T, C> {
-    /// The request took effect.
+    /// The request took effect, or the response shows that its key is busy.
     Confirmed(T),
     /// The request had no effect, and must be sent individually.
     Unsettled,
@@ -66,7 +66,7 @@ pub type BatchedBy<S> = Batched<<S as Batch>::Confirmation, <S as Batch>::Code>;
 pub trait Batch: Send + Sync + Sized + 'static {
     /// Describes one claim.
     type Item: Send + 'static;
-    /// What a claim learns if its request took effect.
+    /// What a claim learns if the batch settles its request.
     type Confirmation: Send + 'static;
     /// The codes of the backend's errors.
     type Code: Clone + Send + 'static;
@@ -81,6 +81,9 @@ pub trait Batch: Send + Sync + Sized + 'static {
     /// Whether the store runs the individual requests of a task in order. The release of a dropped
     /// guard then joins no batch, because the task's next request could overtake it.
     const KEEPS_ORDER: bool = false;
+    /// Whether a batch may have several members with the same key. Otherwise all but the first are sent
+    /// individually.
+    const ACCEPTS_REPEATED_KEYS: bool = false;
 
     /// Sends one request for `items`, and returns their results in the same order.
     ///
@@ -247,7 +250,7 @@ impl<S: Batch> Pending<S> {
         self.should_batch
     }
 
-    /// Sends `item` as part of a batch, in which `key` appears once. The engine enforces `deadline`.
+    /// Sends `item`, a request for `key`, as part of a batch. The engine enforces `deadline`.
     ///
     /// # Cancel safety
     /// If this call is cancelled, the request may still take effect.
@@ -258,7 +261,8 @@ impl<S: Batch> Pending<S> {
         item: S::Item,
         deadline: Deadline,
     ) -> impl Future<Output = BatchedBy<S>> {
-        self.batcher.submit(kind, Some(key), item, deadline)
+        let unique_key = (!S::ACCEPTS_REPEATED_KEYS).then_some(key);
+        self.batcher.submit(kind, unique_key, item, deadline)
     }
 }
 

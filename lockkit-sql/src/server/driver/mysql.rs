@@ -1,6 +1,6 @@
 //! Opens and configures connections to MySQL and MariaDB.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use sqlx::ConnectOptions;
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
@@ -16,6 +16,9 @@ use crate::server::config::endpoints::Endpoint;
 use crate::server::config::tls::Tls;
 use crate::server::error::{Code, SqlError, classify, read_only};
 use crate::server::format::dialect::IS_PRIMARY;
+
+/// How long a statement waits for a row lock. lockkit's statements are short, and this is MySQL's minimum.
+pub(crate) const LOCK_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Builds the driver's connect options, without the URL's credentials.
 pub(crate) fn options(connect: &ConnectSettings, endpoint: &Endpoint) -> MySqlConnectOptions {
@@ -58,12 +61,15 @@ pub(crate) async fn open(
     let inner = handshake::mysql(options).await.map_err(|error| classify_login(address, error))?;
     let mut driver = DriverConnection::MySql(inner);
     let convert = |error| classify(address, error);
-    // lockkit's statements are short, so row lock waits can be too. The server's `sql_mode`
-    // could include MariaDB's `SIMULTANEOUS_ASSIGNMENT`, which would break the upserts. This is a
-    // request of its own, because a proxy may parse it to keep track of the session's settings.
-    let settings = "SET SESSION autocommit = 1, innodb_lock_wait_timeout = 1, \
-                    sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION'";
-    driver.run_text(settings.to_owned()).await.map_err(convert)?;
+    // The server's `sql_mode` could include MariaDB's `SIMULTANEOUS_ASSIGNMENT`, which would break
+    // the upserts. This is a request of its own, because a proxy may parse it to keep track of the
+    // session's settings.
+    let settings = format!(
+        "SET SESSION autocommit = 1, innodb_lock_wait_timeout = {}, \
+         sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION'",
+        LOCK_WAIT_TIMEOUT.as_secs()
+    );
+    driver.run_text(settings).await.map_err(convert)?;
     // `SHOW` returns no row, rather than an error, if the server lacks the variable.
     let describe = format!(
         "SELECT CAST({IS_PRIMARY} AS SIGNED), \

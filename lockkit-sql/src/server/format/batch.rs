@@ -12,7 +12,7 @@ use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
 
 /// MariaDB 10.5 has no `SKIP LOCKED`, and waits for the row instead.
-const SKIP_LOCKED: &str = "/*!80001 SKIP LOCKED */ /*M!100600 SKIP LOCKED */";
+pub(super) const SKIP_LOCKED: &str = "/*!80001 SKIP LOCKED */ /*M!100600 SKIP LOCKED */";
 
 /// Identifies a claim in a batch.
 pub(crate) type ClaimId = (Key, Token);

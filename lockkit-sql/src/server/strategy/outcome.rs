@@ -31,18 +31,20 @@ impl OutcomeTracker {
         std::mem::replace(self, Self { may_be_held: true, in_doubt: true, is_confirmed: false })
     }
 
-    /// Records whether the request granted the claim. A server that is unavailable can report an error
-    /// after it has committed.
+    /// Records whether the request granted the claim.
     pub(crate) fn finish(&mut self, before: Self, held: Result<bool, &SqlError>) {
-        let unknown = held.is_err_and(|error| {
-            error.class == ErrorClass::Unavailable && error.code != Some(Code::PoolBusy)
-        });
+        let unknown = held.is_err_and(may_have_committed);
         *self = Self {
             may_be_held: held.unwrap_or(before.may_be_held || unknown),
             in_doubt: before.in_doubt || unknown,
             is_confirmed: matches!(held, Ok(true)),
         };
     }
+}
+
+/// A server that is unavailable can report an error after it has committed.
+pub(crate) fn may_have_committed(error: &SqlError) -> bool {
+    error.class == ErrorClass::Unavailable && error.code != Some(Code::PoolBusy)
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use conformance_tests::servers::{MariaDb, Postgres};
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use lockkit_core::testing::batch_every_request;
 use lockkit_core::{Attempt, DistributedLock, Key, Mode, Renewal, Resumption, Stage};
 use sqlx::{AssertSqlSafe, Connection as _, MySqlConnection, PgConnection};
 
@@ -61,13 +62,11 @@ async fn writes(url: &str, strategies: &[&str]) -> Vec<Write> {
         }
         writes.push(concurrent_renewals(url, strategy).await);
     }
-    if url.starts_with("postgres") {
-        writes.push(concurrent_acquires(url).await);
-    }
+    writes.push(concurrent_acquires(url).await);
     writes
 }
 
-/// Enough acquires on one client to form a batch.
+/// A batch of acquires.
 async fn concurrent_acquires(url: &str) -> Write {
     let lock = client(&format!("{url}?op_timeout=3s"));
     let claims = || -> Vec<_> {
@@ -81,6 +80,7 @@ async fn concurrent_acquires(url: &str) -> Write {
     for claim in &mut earlier {
         claim.release(TIMEOUT).await.unwrap();
     }
+    batch_every_request(lock.core());
     let mut claims = claims();
     let write = async move {
         let mut attempts: FuturesUnordered<_> =

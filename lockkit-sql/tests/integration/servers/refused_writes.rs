@@ -1,8 +1,6 @@
 //! A host that refuses writes is passed over, whatever its settings report.
 
-use std::time::Duration;
-
-use conformance_tests::servers::{MariaDb, MariaDbBuilder, free_port, until};
+use conformance_tests::servers::MariaDb;
 use lockkit_core::{DistributedLock, Key, LockExt, Require};
 
 use super::hosts::{assert_uses, client_of};
@@ -91,43 +89,10 @@ async fn a_global_read_lock_does_not_prevent_reads() {
     assert!(holder.unwrap().is_some());
 }
 
-/// Configures a node that listens for its peers on `port`, and joins `cluster`.
-fn galera_node(port: u16, cluster: &str) -> MariaDbBuilder {
-    let options = format!(
-        "gmcast.listen_addr=tcp://127.0.0.1:{port};ist.recv_addr=127.0.0.1:{};gcache.size=4M",
-        free_port().unwrap()
-    );
-    MariaDb::builder()
-        .set("binlog-format", "ROW")
-        .set("wsrep-on", "ON")
-        .set("wsrep-provider", "/usr/lib/galera/libgalera_smm.so")
-        .set("wsrep-provider-options", options)
-        .set("wsrep-cluster-address", format!("gcomm://{cluster}"))
-        .set("wsrep-node-address", format!("127.0.0.1:{port}"))
-        .set("wsrep-sst-receive-address", format!("127.0.0.1:{}", free_port().unwrap()))
-}
-
-fn wait_for_status(node: &MariaDb, name: &str, value: &str) {
-    let query = format!("SHOW GLOBAL STATUS LIKE '{name}'");
-    until(name, Duration::from_secs(60), || Ok(node.sql(&query)? == [format!("{name}\t{value}")]))
-        .unwrap();
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: deployments"]
 async fn a_galera_node_without_a_quorum_is_passed_over() {
-    // Nodes that start from the same data need no state transfer script.
-    let original = galera_node(free_port().unwrap(), "").start().unwrap();
-    original.process().terminate().unwrap();
-    let first = free_port().unwrap();
-    let mut nodes = vec![galera_node(first, "").start_copy_of(&original).unwrap()];
-    for _ in 0..2 {
-        let node = galera_node(free_port().unwrap(), &format!("127.0.0.1:{first}"));
-        nodes.push(node.start_copy_of(&original).unwrap());
-    }
-    for node in &nodes {
-        wait_for_status(node, "wsrep_local_state_comment", "Synced");
-    }
+    let nodes = MariaDb::builder().start_galera(3).unwrap();
     let hosts: Vec<_> = nodes.iter().map(|node| node.address().to_string()).collect();
     let open = |strategy: &str| {
         let hosts = hosts.join(",");
@@ -154,9 +119,9 @@ async fn a_galera_node_without_a_quorum_is_passed_over() {
     }
 
     nodes[0].sql("SET GLOBAL wsrep_provider_options = 'gmcast.isolate=1'").unwrap();
-    wait_for_status(&nodes[0], "wsrep_ready", "OFF");
-    wait_for_status(&nodes[1], "wsrep_cluster_size", "2");
-    wait_for_status(&nodes[1], "wsrep_ready", "ON");
+    nodes[0].wait_for_status("wsrep_ready", "OFF").unwrap();
+    nodes[1].wait_for_status("wsrep_cluster_size", "2").unwrap();
+    nodes[1].wait_for_status("wsrep_ready", "ON").unwrap();
     for (strategy, guard) in holders {
         guard.extend().await.expect(strategy);
         let newcomer = open(strategy);

@@ -6,9 +6,10 @@
 //! is free, regardless of its records.
 
 pub(crate) mod mysql;
+pub(crate) mod mysql_batch;
 pub(crate) mod postgres;
 
-use lockkit_core::Mode;
+use lockkit_core::{Key, Mode};
 
 use super::dialect::Dialect;
 use super::statement::Statement;
@@ -126,24 +127,12 @@ impl TableStatements {
     }
 }
 
-/// PostgreSQL's statements for the exclusive claims of many keys.
+/// An exclusive claim in a batch. Its token and label are hex-encoded, so they need no escaping.
 #[derive(Debug)]
-pub(crate) struct ExclusiveBatchStatements {
-    pub(crate) acquire: Statement,
-    pub(crate) release: Statement,
-}
-
-impl ExclusiveBatchStatements {
-    pub(crate) fn new(table: &TableName) -> Self {
-        let new = |text: String| {
-            let text = text.replace("{t}", table.as_str());
-            Statement::new(Dialect::Postgres, &text, &["keys", "tokens", "labels", "ttl"])
-        };
-        Self {
-            acquire: new(postgres::acquire_batch()).confirmed(),
-            release: new(postgres::release_batch()),
-        }
-    }
+pub(crate) struct BatchClaim {
+    pub(crate) key: Key,
+    pub(crate) token: String,
+    pub(crate) label: String,
 }
 
 fn templates(dialect: Dialect) -> Templates {

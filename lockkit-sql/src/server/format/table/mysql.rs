@@ -26,16 +26,32 @@ const TOKEN: &str = "VALUES(closer)";
 const SINCE: &str = "VALUES(since)";
 const ENDS: &str = "VALUES(ends)";
 
-/// Builds an upsert that returns the fencing token through `LAST_INSERT_ID(expression)`, or zero if
-/// the key is busy. The affected-row count cannot show that, because it is nonzero for an unchanged
-/// row too. In the `VALUES` list, a column name refers to the value just given to that column.
-fn acquire(free: &str, claims: &str, ends: &str) -> String {
+/// The `claims` column with only the new claim's record, which gets the row's fencing token.
+const OWN: &str = "INSERT(VALUES(claims), 68, 19, LPAD(fence, 19, '0'))";
+
+/// Builds the values of a new row. In this list, a column name refers to the value just given to that
+/// column.
+fn new_row() -> String {
+    format!(
+        "({{key}}, {{mode}}, {{token}}, {NOW}, since + {{ttl}} * {WRITABLE}, LAST_INSERT_ID(since), \
+         CONCAT(closer, ' ', LPAD(ends, 16, '0'), ' ', LPAD(since, 16, '0'), ' ', \
+         LPAD(since, 19, '0'), ' ', {{label}}, ';'))"
+    )
+}
+
+/// Builds the [`upsert`] of exclusive claims.
+pub(super) fn exclusive_upsert(table: &str, rows: &str) -> String {
+    let free = format!("ends <= {SINCE} OR LOCATE({TOKEN}, claims) > 0");
+    upsert(table, rows, &free, OWN, ENDS)
+}
+
+/// Builds an upsert of `rows`, each like [`new_row`]. For one row, it returns the fencing token through
+/// `LAST_INSERT_ID(expression)`, or zero if the key is busy. The affected-row count cannot show that,
+/// because it is nonzero for an unchanged row too.
+fn upsert(table: &str, rows: &str, free: &str, claims: &str, ends: &str) -> String {
     let has_record = format!("LOCATE({TOKEN}, claims) > 0");
     format!(
-        "INSERT INTO `{{t}}` (name, mode, closer, since, ends, fence, claims) \
-         VALUES ({{key}}, {{mode}}, {{token}}, {NOW}, since + {{ttl}} * {WRITABLE}, LAST_INSERT_ID(since), \
-         CONCAT(closer, ' ', LPAD(ends, 16, '0'), ' ', LPAD(since, 16, '0'), ' ', \
-         LPAD(since, 19, '0'), ' ', {{label}}, ';')) \
+        "INSERT INTO `{table}` (name, mode, closer, since, ends, fence, claims) VALUES {rows} \
          ON DUPLICATE KEY UPDATE \
          fence = IF({free}, LAST_INSERT_ID(GREATEST(fence + 1, {SINCE})), fence + LAST_INSERT_ID(0)), \
          claims = IF({free}, {claims}, claims), \
@@ -78,8 +94,9 @@ pub(crate) fn templates() -> Templates {
     let has_record = "LOCATE({token}, claims) > 0";
     let already_held = format!("LOCATE({TOKEN}, claims) > 0");
     let others = OTHERS.replace("{token}", TOKEN);
-    let own = "INSERT(VALUES(claims), 68, 19, LPAD(fence, 19, '0'))";
-    let joined = format!("CONCAT(IF(ends <= {SINCE}, '', {others}), {own})");
+    let row = new_row();
+    let acquire = |free: &str, claims: &str, ends: &str| upsert("{t}", &row, free, claims, ends);
+    let joined = format!("CONCAT(IF(ends <= {SINCE}, '', {others}), {OWN})");
     // `ends + 1` forces a change, because an update that changes nothing does not
     // wait for a semi-synchronous replica.
     let later = format!("GREATEST(ends + 1, {NOW} + {{ttl}})");
@@ -87,7 +104,7 @@ pub(crate) fn templates() -> Templates {
     let new_end = format!("LPAD({NOW} + {{ttl}}, 16, '0')");
     let old_end = "SUBSTRING(claims, LOCATE({token}, claims) + 33, 16)";
     Templates {
-        exclusive: acquire(&format!("ends <= {SINCE} OR {already_held}"), own, ENDS),
+        exclusive: exclusive_upsert("{t}", &row),
         shared: acquire(
             &format!("{already_held} OR closed <= {SINCE} AND (mode = -1 OR ends <= {SINCE})"),
             &joined,

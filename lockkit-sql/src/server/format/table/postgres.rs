@@ -72,41 +72,52 @@ RETURNING substr(t.claims, strpos(t.claims, {{token}}) + 67, 19)::bigint"#
     )
 }
 
-/// Grants exclusive claims on many keys, and returns the hex-encoded key and the fencing token of each
-/// that it granted. `keys` (hex-encoded), `tokens` and `labels` (each ending with `;`) are lists,
-/// separated by spaces. The keys must be distinct, and sorted so that batches cannot deadlock.
+/// Grants exclusive claims on many keys. `keys` (hex-encoded), `tokens` and `labels` (each ending with
+/// `;`) are lists, separated by spaces. The keys must be distinct and sorted.
+///
+/// Returns the rows that it has written, and those that other claims hold. Each has the columns of
+/// [`Templates::read`] with a null state, and then the hex-encoded key. A record that an earlier request
+/// has stored is not returned, because its commit may be unconfirmed.
 ///
 /// It skips a row that is held or locked. An insert can still wait for another session's uncommitted
 /// insert, which fails the statement after a short time. As in [`acquire`], the fencing token of an
 /// existing row is generated under its lock.
-pub(super) fn acquire_batch() -> String {
+pub(crate) fn acquire_batch() -> String {
     let advance_sequence = next_token();
+    // Table names are lower case, so the common table expressions cannot shadow the lock table.
     format!(
-        r#"INSERT INTO "{{t}}" AS t (name, mode, claims, ends, since)
-WITH n AS (SELECT {NOW} AS now,
-  CASE WHEN {advance_sequence} IS NOT NULL THEN set_config('lock_timeout', '50', true) END)
-SELECT decode(b.name, 'hex'), 0, b.token || ' ' || lpad((n.now + {{ttl}})::text, 16, '0') || ' '
+        r#"WITH "Clock" AS (SELECT {NOW} AS now,
+  CASE WHEN {advance_sequence} IS NOT NULL THEN set_config('lock_timeout', '50', true) END),
+"Batch" AS (SELECT decode(b.name, 'hex') AS name, b.token, b.label
+  FROM unnest((SELECT string_to_array({{keys}}, ' ')), (SELECT string_to_array({{tokens}}, ' ')),
+    (SELECT string_to_array({{labels}}, ' '))) AS b (name, token, label)),
+"Granted" AS (INSERT INTO "{{t}}" AS t (name, mode, claims, ends, since)
+SELECT b.name, 0, b.token || ' ' || lpad((n.now + {{ttl}})::text, 16, '0') || ' '
   || lpad(n.now::text, 16, '0') || ' ' || lpad(nextval('"{{t}}_fence"')::text, 19, '0') || ' '
   || b.label, n.now + {{ttl}}, n.now
-FROM n, unnest((SELECT string_to_array({{keys}}, ' ')), (SELECT string_to_array({{tokens}}, ' ')),
-  (SELECT string_to_array({{labels}}, ' '))) AS b (name, token, label)
+FROM "Clock" AS n, "Batch" AS b
 WHERE coalesce(
-  (SELECT true FROM "{{t}}" AS l WHERE l.name = decode(b.name, 'hex') AND l.ends <= n.now
+  (SELECT true FROM "{{t}}" AS l WHERE l.name = b.name AND l.ends <= n.now
     FOR NO KEY UPDATE SKIP LOCKED),
-  (SELECT false FROM "{{t}}" AS e WHERE e.name = decode(b.name, 'hex')), true)
+  (SELECT false FROM "{{t}}" AS e WHERE e.name = b.name), true)
 ON CONFLICT (name) DO UPDATE SET mode = 0, since = EXCLUDED.since, ends = EXCLUDED.ends,
   claims = overlay(EXCLUDED.claims PLACING lpad(nextval('"{{t}}_fence"')::text, 19, '0') FROM 68 FOR 19)
 WHERE t.ends <= EXCLUDED.since
-RETURNING encode(t.name, 'hex'), substr(t.claims, 68, 19)::bigint"#
+RETURNING t.*)
+SELECT r.mode, r.claims, r.ends, r.closed, r.waited, n.now, NULL::bigint, encode(r.name, 'hex')
+FROM "Clock" AS n, LATERAL (SELECT * FROM "Granted" UNION ALL
+  SELECT h.* FROM "Batch" AS b, LATERAL (SELECT * FROM "{{t}}" AS h
+    WHERE h.name = b.name AND h.ends > n.now AND strpos(h.claims, b.token) = 0 LIMIT 1) AS h
+  WHERE b.name NOT IN (SELECT name FROM "Granted")) AS r"#
     )
 }
 
-/// Releases exclusive claims on many keys, skips locked rows, and returns the keys like
-/// [`acquire_batch`].
+/// Releases exclusive claims on many keys, skips locked rows, and returns the hex-encoded keys that
+/// it has released. Its parameters are those of [`acquire_batch`].
 ///
 /// The insert always conflicts with the row that its condition has locked. An `UPDATE` would need a
 /// join, and a plan that was cached while the table was small would keep scanning all of it.
-pub(super) fn release_batch() -> String {
+pub(crate) fn release_batch() -> String {
     let async_commit = Dialect::Postgres.async_commit();
     format!(
         r#"INSERT INTO "{{t}}" AS t (name, mode, claims, ends, since)
@@ -116,7 +127,7 @@ FROM unnest((SELECT string_to_array({{keys}}, ' ')), (SELECT string_to_array({{t
 WHERE (SELECT true FROM "{{t}}" AS l WHERE l.name = decode(b.name, 'hex')
   AND left(l.claims, 32) = b.token FOR NO KEY UPDATE SKIP LOCKED) AND (SELECT true{async_commit})
 ON CONFLICT (name) DO UPDATE SET claims = '', ends = 0, {}
-RETURNING encode(t.name, 'hex'), 0::bigint"#,
+RETURNING encode(t.name, 'hex')"#,
         notify_in_assignment()
     )
 }
@@ -202,10 +213,10 @@ WHERE t.name = {{key}} RETURNING t.mode, t.claims, t.ends, t.closed, t.waited, n
             r#"UPDATE "{{t}}" AS t SET claims = {{claims}}, ends = {{ends}} FROM {CLOCK}
 WHERE t.name = {{key}} AND t.claims = {{old}} {NOTIFY}"#
         ),
+        // With a join, a plan that was made for a small table would take quadratic time.
         sweep: format!(
-            r#"DELETE FROM "{{t}}" AS t USING (SELECT d.name, n.now FROM "{{t}}" AS d, {CLOCK}
-  WHERE d.ends <= n.now AND d.since <= n.now - {{ttl}} LIMIT 1000 FOR UPDATE OF d SKIP LOCKED) AS d
-WHERE t.name = d.name AND t.ends <= d.now AND t.since <= d.now - {{ttl}}"#
+            r#"DELETE FROM "{{t}}" WHERE name = ANY (ARRAY(SELECT d.name FROM "{{t}}" AS d, {CLOCK}
+  WHERE d.ends <= n.now AND d.since <= n.now - {{ttl}} LIMIT 1000 FOR UPDATE OF d SKIP LOCKED))"#
         ),
         probe: r#"UPDATE "{t}" SET mode = 0 WHERE name = ''"#.to_owned(),
     }

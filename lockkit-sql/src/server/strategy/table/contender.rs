@@ -10,15 +10,15 @@ use lockkit_core::{
 };
 
 use super::TableStrategy;
-use super::batch::{BatchMember, ExclusiveBatch};
+use super::batch::{BatchMember, ExclusiveBatch, Settled};
 use super::row::KeyRow;
 use crate::common::table::INTENT_TTL;
 use crate::server::client::Response;
 use crate::server::driver::connection::QueryResult;
 use crate::server::error::{SqlError, malformed};
 use crate::server::format::dialect::Dialect;
-use crate::server::format::hex::push_hex;
 use crate::server::format::statement::Statement;
+use crate::server::format::table::BatchClaim;
 use crate::server::pool::Via;
 use crate::server::strategy::for_read;
 use crate::server::strategy::row_claim::RowClaim;
@@ -51,45 +51,50 @@ impl TableContender {
     /// Counts a request as pending, if a batch could serve it.
     fn begin_batchable(&self) -> Option<Pending<ExclusiveBatch>> {
         let is_plain = self.stored.claim.mode == Mode::Exclusive && !self.may_have_intent;
-        self.table.batcher.as_ref().filter(|_| is_plain).map(|batcher| Arc::clone(batcher).begin())
+        is_plain.then(|| Arc::clone(&self.table.batcher).begin())
     }
 
-    /// Returns the fencing token of a grant and the send time, or `None` if the request must be sent
-    /// individually.
+    /// Returns `None` if the request must be sent individually.
     async fn send_in_batch(
         &self,
         pending: &Pending<ExclusiveBatch>,
         kind: BatchKind,
         deadline: Deadline,
-    ) -> Result<Option<(u64, BootInstant)>, SqlError> {
-        let mut key = String::new();
-        push_hex(&mut key, self.stored.claim.key.as_str().as_bytes());
-        let member = BatchMember {
-            key,
-            token: self.stored.token.clone(),
-            label: [&self.stored.label, ";"].concat(),
-            _order: self.stored.order.next().await,
-        };
-        match pending.submit(kind, &self.stored.claim.key, member, deadline).await {
-            Batched::Confirmed(confirmed) => Ok(Some(confirmed)),
+    ) -> Result<Option<Settled>, SqlError> {
+        let RowClaim { claim: Claim { key, .. }, token, label, order, .. } = &self.stored;
+        let claim = BatchClaim { key: key.clone(), token: token.clone(), label: label.clone() };
+        let member = BatchMember { claim, _order: order.next().await };
+        match pending.submit(kind, key, member, deadline).await {
+            Batched::Confirmed(settled) => Ok(Some(settled)),
             Batched::Unsettled => Ok(None),
             Batched::Unknown(error) => Err(error),
         }
     }
 
-    /// Returns `None` if the attempt must be sent individually.
-    async fn grant_in_batch(
+    /// Makes the claim's first attempt as part of a batch.
+    async fn attempt_in_batch(
         &mut self,
         pending: &Pending<ExclusiveBatch>,
+        stage: Stage,
         deadline: Deadline,
-    ) -> Result<Option<Attempt>> {
+    ) -> Result<Attempt> {
         let before = self.stored.outcome.begin();
-        let granted =
-            self.send_in_batch(pending, BatchKind::Acquire(self.stored.claim.ttl), deadline).await;
-        self.stored.outcome.finish(before, granted.as_ref().map(Option::is_some));
-        match granted? {
-            Some(grant) => self.accept_grant(grant, deadline).await,
-            None => Ok(None),
+        let kind = BatchKind::Acquire(self.stored.claim.ttl);
+        let settled = self.send_in_batch(pending, kind, deadline).await;
+        let is_granted = |settled: &Option<_>| matches!(settled, Some(Settled::Granted { .. }));
+        self.stored.outcome.finish(before, settled.as_ref().map(is_granted));
+
+        let (granted, row) = match settled? {
+            Some(Settled::Granted { fence, sent }) => {
+                (self.accept_grant((fence, sent), deadline).await?, None)
+            }
+            Some(Settled::Refused(row)) => (None, Some(row)),
+            // Only the upsert recognizes a record that a failed batch has stored.
+            _ => (self.try_grant(false, deadline).await?, None),
+        };
+        match granted {
+            Some(granted) => Ok(granted),
+            None => Box::pin(self.read_and_retry(stage, row, deadline)).await,
         }
     }
 
@@ -152,8 +157,14 @@ impl TableContender {
         Ok(fence?.map(|fence| (fence, response.sent)))
     }
 
-    /// Reads the row, and retries the acquire while no claim blocks this one.
-    async fn read_and_retry(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
+    /// Reads the row, and retries the acquire while no claim blocks this one. A row that is `known`
+    /// replaces the first read.
+    async fn read_and_retry(
+        &mut self,
+        stage: Stage,
+        mut known: Option<KeyRow>,
+        deadline: Deadline,
+    ) -> Result<Attempt> {
         let table = Arc::clone(&self.table);
         let mut wake = None;
         let mut rounds = 0;
@@ -164,6 +175,7 @@ impl TableContender {
             // If this holds now, the read below requests a notification from the holder.
             let notifies = table.notifier.is_up();
             let row = match stage {
+                _ if known.is_some() => known.take(),
                 Stage::Wait => {
                     table.watch(&self.stored.claim.key, for_read(stage, deadline)).await?
                 }
@@ -220,15 +232,13 @@ impl ClaimOps for TableContender {
 
     async fn attempt(&mut self, stage: Stage, deadline: Deadline) -> Result<Attempt> {
         self.table.client.pool.warm_up();
-        // A `try_acquire` has no time for another round trip if its key is busy.
-        let is_new = stage == Stage::First && !self.stored.outcome.needs_release();
-        let pending = is_new.then(|| self.begin_batchable()).flatten();
-        if let Some(pending) = pending.as_ref().filter(|pending| pending.should_batch())
-            && let Some(granted) = self.grant_in_batch(pending, deadline).await?
-        {
-            return Ok(granted);
-        }
         let expects_grant = std::mem::take(&mut self.expects_grant);
+        let is_new = stage != Stage::Wait && !self.stored.outcome.needs_release();
+        let pending = is_new.then(|| self.begin_batchable()).flatten();
+        if let Some(pending) = pending.as_ref().filter(|pending| pending.should_batch()) {
+            return self.attempt_in_batch(pending, stage, deadline).await;
+        }
+
         // A waiter reads first, to avoid writes while the key is busy. The read does not recognize
         // this claim's own record, so a claim that may already be held skips the read.
         let read_first =
@@ -237,7 +247,7 @@ impl ClaimOps for TableContender {
             return Ok(granted);
         }
         // Boxed to keep the future small in the uncontended case.
-        Box::pin(self.read_and_retry(stage, deadline)).await
+        Box::pin(self.read_and_retry(stage, None, deadline)).await
     }
 
     fn expect_grant(&mut self) {

@@ -52,7 +52,7 @@ pub(crate) struct TableStrategy {
     client: Arc<Client>,
     name: String,
     statements: TableStatements,
-    batcher: Option<Arc<Batcher<ExclusiveBatch>>>,
+    batcher: Arc<Batcher<ExclusiveBatch>>,
     renewals: RenewalBatcher<BatchRenewer>,
     notifier: Notifier,
     long_poll: LongPoll,
@@ -63,11 +63,9 @@ impl TableStrategy {
     pub(crate) fn new(client: Arc<Client>, table: &TableName) -> Self {
         let renewer = BatchRenewer::new(Arc::clone(&client), Strategy::Table, table);
         let core = &client.connector.core;
-        let batcher = core.capabilities().forms_batches.then(|| {
-            Batcher::new(ExclusiveBatch::new(Arc::clone(&client), table), core.batch_counter())
-        });
+        let batch = ExclusiveBatch::new(Arc::clone(&client), table);
         Self {
-            batcher,
+            batcher: Batcher::new(batch, core.batch_counter()),
             statements: TableStatements::new(client.dialect, table),
             renewals: core.batch_counter().renewal_batcher(renewer),
             long_poll: LongPoll::new(Arc::clone(&client.connector), table, TABLE_STATE),

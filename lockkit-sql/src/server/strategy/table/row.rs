@@ -67,6 +67,12 @@ impl KeyRow {
         self.records().filter(|record| self.ends != 0 && record.ends > self.now)
     }
 
+    /// The fencing token of the claim with this `token`, if the row has its record.
+    pub(super) fn fence_of(&self, token: &str) -> Option<u64> {
+        let record = self.records().find(|record| self.ends != 0 && record.token == token)?;
+        u64::try_from(record.fence).ok()
+    }
+
     /// Summarizes the unexpired claims and the intent marker.
     pub(super) fn snapshot(&self) -> KeySnapshot {
         let mut groups = Vec::new();
