@@ -50,7 +50,8 @@ async fn assert_served(url: &str, usual: Request, wanted: Request) {
 
 /// Checks that a waiting writer keeps readers out, and that it no longer does once its wait has ended.
 async fn assert_barrier_ends_with_the_wait(url: &str) {
-    let (readers, writers) = (client(url), client(url));
+    let readers = client(url);
+    let writers = client(url);
     let is_barred = async || match readers.try_acquire(request().shared()).await.unwrap() {
         Some(guard) => guard.release().await.is_err(),
         None => true,
@@ -82,7 +83,9 @@ async fn assert_barrier_ends_with_the_wait(url: &str) {
 
 async fn assert_no_starvation(url: &str) {
     let in_table = |table| format!("{url}&table={table}");
-    let (first, second, third) = (in_table("first"), in_table("second"), in_table("third"));
+    let first = in_table("first");
+    let second = in_table("second");
+    let third = in_table("third");
     tokio::join!(
         assert_served(&first, request().shared(), request()),
         assert_served(&second, request(), request().shared()),

@@ -38,7 +38,7 @@ impl MySqlBatch {
             Err(error) if error.code == Some(Code::Conflict) => error,
             result => return result,
         };
-        // A batch that has waited in vain, as for a gap lock, would only wait again.
+        // After a lock wait timeout, for example on a gap lock, a retry would wait just as long.
         if started.elapsed() >= LOCK_WAIT_TIMEOUT {
             return Err(conflict);
         }
