@@ -107,9 +107,9 @@ fn add_progress(details: &mut NotAcquired, progress: Progress, spent: Duration) 
     details.progress = Some(progress);
     details.waited += spent;
 
-    // A key that had only the last tenth of the time shows little about the store.
+    // One attempt that had only the last tenth of the time shows little about the store.
     let left = progress.timeout.saturating_sub(spent);
-    if details.last_error.is_some() && left < progress.timeout / 10 {
+    if details.last_error.is_some() && details.attempts <= 1 && left < progress.timeout / 10 {
         details.last_error = Some(Arc::new(Error::unavailable(
             "the earlier keys left too little time for this one; raise the timeout",
         )));

@@ -94,3 +94,16 @@ async fn all_still_reports_a_busy_key_and_an_unresponsive_store() {
     let stalled = LockExt::all(&*fixture.faulty, ["x", "y"]).await.unwrap_err().to_string();
     assert!(stalled.contains("1 of 2 keys") && !stalled.contains("too little time"), "{stalled}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn all_reports_a_store_that_fails_shortly_before_the_timeout() {
+    let fixture = fixture();
+    for _ in 0..650 {
+        fixture.faulty.next(Op::Attempt(Stage::First), Fault::DelayAnswer(MS(7)));
+    }
+    fixture.faulty.every(Op::Attempt(Stage::First), Fault::Refuse);
+    fixture.faulty.every(Op::Attempt(Stage::Wait), Fault::Refuse);
+    let keys = (0..1000).map(|n| format!("k{n:03}"));
+    let error = LockExt::all(&*fixture.faulty, keys).await.unwrap_err().to_string();
+    assert!(error.contains("650 of 1000 keys") && !error.contains("too little time"), "{error}");
+}
