@@ -17,7 +17,7 @@ const MASK: i64 = 0x6c6b_6261_7272_79b9;
 /// Builds the SQL expressions for the barrier of one key.
 #[derive(Debug)]
 pub(crate) struct Barrier {
-    dialect: Dialect,
+    pub(crate) dialect: Dialect,
     /// The argument of the lock functions.
     id: String,
 }

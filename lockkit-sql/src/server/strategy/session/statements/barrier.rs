@@ -12,7 +12,6 @@ use crate::server::format::dialect::Dialect;
 
 #[derive(Debug)]
 pub(crate) struct BarrierSql {
-    dialect: Dialect,
     barrier: Barrier,
     ttl: Duration,
 }
@@ -20,22 +19,20 @@ pub(crate) struct BarrierSql {
 impl BarrierSql {
     /// Returns `None` if `claim` has another `mode`, or its strategy needs no barrier.
     pub(crate) fn new(sql: &LockStatements, claim: &Claim, mode: Mode) -> Option<Self> {
-        let (dialect, barrier) = match sql {
+        let barrier = match sql {
             _ if claim.mode != mode => return None,
-            LockStatements::Advisory(sql) if sql.dialect == Dialect::Postgres => {
-                (sql.dialect, sql.barrier(claim))
-            }
+            LockStatements::Advisory(sql) if sql.dialect == Dialect::Postgres => sql.barrier(claim),
             LockStatements::ForUpdate(sql) if sql.dialect == Dialect::MySql => {
-                (sql.dialect, sql.barrier(&claim.key))
+                sql.barrier(&claim.key)
             }
             _ => return None,
         };
-        Some(Self { dialect, barrier, ttl: claim.ttl })
+        Some(Self { barrier, ttl: claim.ttl })
     }
 
     /// Succeeds if the barrier is open.
     pub(crate) fn check(&self) -> StatementBatch {
-        let text = match self.dialect {
+        let text = match self.barrier.dialect {
             Dialect::Postgres => format!("SELECT ({})::int::bigint", self.barrier.is_open()),
             Dialect::MySql => format!("SELECT {}", self.barrier.is_open()),
         };
@@ -45,7 +42,7 @@ impl BarrierSql {
     /// Succeeds if it has closed the barrier. The server opens it if the client is silent for the TTL,
     /// which in MySQL is a setting of the session.
     pub(crate) fn close(&self) -> StatementBatch {
-        let text = match self.dialect {
+        let text = match self.barrier.dialect {
             Dialect::Postgres => limit_idle_time_if(&self.barrier.close(), self.ttl),
             Dialect::MySql => format!("SELECT {}", self.barrier.close()),
         };
@@ -55,7 +52,7 @@ impl BarrierSql {
     /// Undoes [`close`](Self::close). A session that `holds_key` keeps its idle timeout.
     pub(crate) fn reopen(&self, holds_key: bool) -> StatementBatch {
         let mut text = format!("SELECT {}", self.barrier.reopen());
-        if self.dialect == Dialect::Postgres && !holds_key {
+        if self.barrier.dialect == Dialect::Postgres && !holds_key {
             text += ", set_config('idle_session_timeout', '0', false)";
         }
         StatementBatch::new(text, SuccessCondition::Always)
