@@ -1,11 +1,13 @@
 //! Batched acquires and releases of the `table` strategy. Each client here batches every request, so
 //! the requests that one task polls together form one batch.
 
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use conformance_tests::servers::{MariaDb, PgBouncer, Postgres};
-use futures_util::future::join_all;
+use futures_util::future::{FutureExt, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use lockkit_core::testing::batch_every_request;
 use lockkit_core::{Attempt, Contender, DistributedLock, Key, LockExt, Mode, Released, Stage};
@@ -70,8 +72,10 @@ async fn assert_blocked_key_delays_no_other(db: &Db, url: &str, insert: &str) {
     all_but_one(first.iter_mut().map(grant), db.begin(insert).await).await;
     let before = lock.core().batched_requests();
     all_but_one(first.iter_mut().map(release), db.begin(lock_row).await).await;
+    assert!(lock.core().batched_requests() - before >= 9, "a locked row failed its batch");
+    let before = lock.core().batched_requests();
     all_but_one(claims(&lock).iter_mut().map(grant), db.begin(lock_row).await).await;
-    assert!(lock.core().batched_requests() - before >= 2 * 9, "a locked row failed its batch");
+    assert!(lock.core().batched_requests() - before >= 9, "a locked row failed its batch");
 }
 
 /// Behind a pooler, no session setting limits the wait for a row.
@@ -231,6 +235,35 @@ async fn one_batch_answers_all_tries_on_a_key_even_if_its_row_is_locked() {
         assert_eq!(tries().await, 1);
         let _blocker = db.begin("SELECT 1 FROM lockkit_claims WHERE name = 'k7' FOR UPDATE").await;
         assert_eq!(tries().await, 0);
+    }
+}
+
+/// As when a concurrent batch is writing the row.
+#[tokio::test]
+async fn a_second_batch_answers_the_tries_on_a_free_key_whose_row_was_locked() {
+    let lock_row = "SELECT 1 FROM lockkit_claims WHERE name = 'k7' FOR UPDATE";
+    for db in Db::start_both() {
+        let lock = batching_client(&db.url()).await;
+        lock.acquire("k7").await.unwrap().release().await.unwrap();
+        let blocker = db.begin(lock_row).await;
+
+        let before = lock.core().batched_requests();
+        let batched = || lock.core().batched_requests() - before;
+        let mut claims: Vec<_> = (0..10).map(|_| claims(&lock).remove(7)).collect();
+        let mut tries = join_all(claims.iter_mut().map(|claim| claim.attempt(Stage::Try, TIMEOUT)));
+        // The second batch is not sent until the tries are polled again.
+        poll_fn(|context| {
+            assert!(tries.poll_unpin(context).is_pending(), "the tries were sent alone");
+            if batched() == 0 { Poll::Pending } else { Poll::Ready(()) }
+        })
+        .await;
+        drop(blocker);
+        db.sql(lock_row);
+
+        let attempts = tries.await.into_iter().map(Result::unwrap);
+        let granted = attempts.filter(|attempt| matches!(attempt, Attempt::Granted { .. }));
+        assert_eq!(granted.count(), 1);
+        assert_eq!(batched(), 2 * 10, "some tries were sent alone");
     }
 }
 

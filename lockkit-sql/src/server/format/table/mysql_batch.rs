@@ -17,8 +17,8 @@ use crate::server::format::dialect::{Dialect, WRITABLE};
 use crate::server::format::hex::{literal, mysql_list};
 use crate::server::format::statement::Statement;
 
-/// Grants the `claims` whose keys are free for `ttl` microseconds. Returns their rows and those of the
-/// `skipped` claims, like [`acquire_batch`](super::postgres::acquire_batch).
+/// Grants the `claims` whose keys are free for `ttl` microseconds. Returns the rows of the held keys,
+/// including those of the `skipped` claims, like [`acquire_batch`](super::postgres::acquire_batch).
 ///
 /// An upsert cannot return rows, so they are read after its commit. Every grant that the read shows has
 /// waited for the replicas: the upsert rewrites a record that an earlier request has stored, and the
@@ -31,7 +31,8 @@ pub(crate) fn acquire(
 ) -> Statement {
     let mut text = grant(table, claims, ttl).unwrap_or_default();
     text += &format!(
-        "SELECT mode, claims, ends, closed, 0, {NOW}, NULL, HEX(name) FROM {} WHERE {}",
+        "SELECT mode, claims, ends, closed, 0, {NOW}, NULL, HEX(name) FROM {} \
+         WHERE {} AND ends > {NOW}",
         from(table),
         is_member(&[claims, skipped].concat())
     );

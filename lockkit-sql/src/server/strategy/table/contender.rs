@@ -80,7 +80,12 @@ impl TableContender {
     ) -> Result<Attempt> {
         let before = self.stored.outcome.begin();
         let kind = BatchKind::Acquire(self.stored.claim.ttl);
-        let settled = self.send_in_batch(pending, kind, deadline).await;
+        let mut settled = self.send_in_batch(pending, kind, deadline).await;
+        // Usually a concurrent batch was granting the key. One more batch then answers all its tries,
+        // which would otherwise take a connection each.
+        if matches!(settled, Ok(Some(Settled::Skipped))) {
+            settled = self.send_in_batch(pending, kind, deadline).await;
+        }
         let is_granted = |settled: &Option<_>| matches!(settled, Some(Settled::Granted { .. }));
         self.stored.outcome.finish(before, settled.as_ref().map(is_granted));
 

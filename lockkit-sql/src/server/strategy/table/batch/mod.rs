@@ -1,7 +1,7 @@
 //! Acquires or releases many exclusive claims with one request.
 //!
 //! The members are sorted by key, so that batches lock their rows in the same order and do not
-//! deadlock. A member whose row is locked is sent individually, and does not delay the others.
+//! deadlock. A member whose row is locked is skipped, and does not delay the others.
 //!
 //! Only the first member of each key is sent. The row that its acquire returns also refuses the others,
 //! so that the tries on a popular key need no requests of their own.
@@ -37,7 +37,7 @@ pub(super) struct BatchMember {
     pub(super) _order: OrderGuard,
 }
 
-/// The result of a member that needs no request of its own.
+/// The result of a member of a batch that has succeeded.
 #[derive(Debug)]
 pub(super) enum Settled {
     Granted {
@@ -46,6 +46,8 @@ pub(super) enum Settled {
     },
     /// The claim was not granted, and this row shows why.
     Refused(KeyRow),
+    /// The claim was not granted, because another transaction had locked the row of its free key.
+    Skipped,
     Released,
 }
 
@@ -111,7 +113,11 @@ impl Batch for ExclusiveBatch {
         };
 
         let unknown = |error| SqlError::from_error(&malformed(error), Outcome::Unknown);
-        let mut results: Vec<_> = members.iter().map(|_| Batched::Unsettled).collect();
+        let without_row = |_| match write {
+            Write::Acquire { .. } => Batched::Confirmed(Settled::Skipped),
+            Write::Release => Batched::Unsettled,
+        };
+        let mut results: Vec<_> = members.iter().map(without_row).collect();
         for row in &result.rows {
             settle(row, write, sent, &members, &mut results).map_err(unknown)?;
         }
@@ -139,11 +145,13 @@ fn settle(
     }
 
     let row = KeyRow::read(row)?;
-    for (member, result) in of_key {
-        *result = Batched::Confirmed(match row.fence_of(&member.claim.token) {
-            Some(fence) => Settled::Granted { fence, sent },
-            None => Settled::Refused(row.clone()),
-        });
+    for (index, (member, result)) in of_key.enumerate() {
+        *result = match row.fence_of(&member.claim.token) {
+            Some(fence) if index == 0 => Batched::Confirmed(Settled::Granted { fence, sent }),
+            // This member was not sent, so an earlier request has stored its record.
+            Some(_) => Batched::Unsettled,
+            None => Batched::Confirmed(Settled::Refused(row.clone())),
+        };
     }
     Ok(())
 }
