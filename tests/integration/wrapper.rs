@@ -43,6 +43,7 @@ async fn around_memory_and_a_migration() {
     }
 }
 
+#[cfg(feature = "testing")]
 #[tokio::test(start_paused = true)]
 async fn around_a_test_lock_without_advancing_its_clock() {
     let started = tokio::time::Instant::now();
