@@ -155,9 +155,9 @@ async fn deadline_counts_from_renewal_send_time(t: Test) {
 
 async fn slow_renewal_does_not_delay_others(t: Test) {
     let client = t.faulty().await;
-    client.next(Op::Renew, Fault::Hang);
-    // On ZooKeeper, a renewal hangs for only a quarter of this TTL. That must cover the two short TTLs
-    // below, and the acquires before them, which open another session.
+    client.next(Op::Renew, Fault::Hold);
+    // A renewal times out after a fraction of this TTL. That must cover the two short TTLs below, and
+    // the acquires before them, which open another session on ZooKeeper.
     let long = t.short_ttl() * 20;
     let stuck =
         must_acquire(&*client, t.short_request(&t.key("slow")).ttl(long).op_timeout(long)).await;
