@@ -75,7 +75,8 @@ async fn assert_blocked_key_delays_no_other(db: &Db, url: &str, insert: &str) {
     assert!(lock.core().batched_requests() - before >= 9, "a locked row failed its batch");
     let before = lock.core().batched_requests();
     all_but_one(claims(&lock).iter_mut().map(grant), db.begin(lock_row).await).await;
-    assert!(lock.core().batched_requests() - before >= 9, "a locked row failed its batch");
+    // The blocked key counts twice, because a second batch repeats its acquire.
+    assert!(lock.core().batched_requests() - before >= 11, "a locked row failed its batch");
 }
 
 /// Behind a pooler, no session setting limits the wait for a row.
