@@ -173,24 +173,28 @@ async fn a_renewal_without_a_connection_overtakes_queued_requests() {
     }
 }
 
+/// Batches need few connections, so only a strategy without them keeps asking for more.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_is_refused_backs_off_and_uses_the_connections_that_it_has() {
     for db in Db::start_both() {
-        let (proxy, url) = db.start_proxy();
-        let (user, lock) = User::create(&db, &url, "table");
-        let _holder = acquire(&lock, KEY).await;
-        user.refuse(Refusal::ConnectionLimit);
-        let started = Instant::now();
-        let before = proxy.total();
-        let cycles = async |task| {
-            for _ in 0..30 {
-                acquire(&lock, &format!("{task}")).await.release(OP_TIMEOUT).await.unwrap();
-            }
-        };
-        join_all((0..16).map(cycles)).await;
-        // The first attempts are concurrent.
-        let limit = 8 + 10 * (started.elapsed().as_secs() + 1);
-        assert!(proxy.total() - before <= limit, "{} connections", proxy.total() - before);
+        for (strategy, _) in LEASE_STRATEGIES {
+            let (proxy, url) = db.start_proxy();
+            let (user, lock) = User::create(&db, &url, strategy);
+            let _holder = acquire(&lock, KEY).await;
+            user.refuse(Refusal::ConnectionLimit);
+            let started = Instant::now();
+            let before = proxy.total();
+            let cycles = async |task| {
+                for _ in 0..30 {
+                    acquire(&lock, &format!("{task}")).await.release(OP_TIMEOUT).await.unwrap();
+                }
+            };
+            join_all((0..16).map(cycles)).await;
+            // The first attempts are concurrent.
+            let limit = 8 + 10 * (started.elapsed().as_secs() + 1);
+            let attempts = proxy.total() - before;
+            assert!(attempts <= limit, "{strategy}: {attempts} connections");
+        }
     }
 }
 
