@@ -242,3 +242,34 @@ impl DistributedLock for SqliteLock {
         let _ = self.close_connections().await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use lockkit_core::LockExt;
+    use sqlx::Executor;
+
+    use super::*;
+
+    const SLOW_STATEMENT: &str = "WITH RECURSIVE n(i) AS \
+        (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 300000) SELECT count(*) FROM n";
+
+    /// SQLite deletes its log when the last connection closes.
+    #[tokio::test]
+    async fn close_waits_for_a_discarded_connection() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("locks.db-wal");
+        let url = format!("sqlite:{}/locks.db?op_timeout=20s&ttl=120s", dir.path().display());
+        let lock = SqliteLock::from_url(&ConnectUrl::parse(&url).unwrap()).unwrap();
+        lock.ping().await.unwrap();
+        assert!(log.exists());
+
+        let mut discarded = lock.client.db.connect().await.unwrap().unwrap();
+        // The statement keeps running after the timeout.
+        let statement = discarded.get().unwrap().execute(SLOW_STATEMENT);
+        let _ = tokio::time::timeout(Duration::ZERO, statement).await;
+        drop(discarded);
+
+        assert!(lock.close(Duration::from_secs(20)).await);
+        assert!(!log.exists());
+    }
+}

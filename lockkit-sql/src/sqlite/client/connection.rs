@@ -6,33 +6,55 @@
 use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{ConnectOptions, SqliteConnection};
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 
-/// Holds a connection until it is closed or dropped.
+/// A connection that closes in the background when it is dropped.
 #[derive(Debug)]
-pub(crate) struct Connection(Option<SqliteConnection>);
+pub(crate) struct Connection {
+    conn: Option<SqliteConnection>,
+    closing: Closing,
+}
 
 impl Connection {
     /// Must run on the blocking pool, because sqlx drops a connection whose set-up fails.
-    pub(crate) fn open_blocking(options: &SqliteConnectOptions) -> Result<Self, sqlx::Error> {
-        Handle::current().block_on(options.connect()).map(|conn| Self(Some(conn)))
+    pub(crate) fn open_blocking(
+        options: &SqliteConnectOptions,
+        closing: Closing,
+    ) -> Result<Self, sqlx::Error> {
+        let conn = Handle::current().block_on(options.connect())?;
+        Ok(Self { conn: Some(conn), closing })
     }
 
     pub(crate) fn get(&mut self) -> Result<&mut SqliteConnection, sqlx::Error> {
-        self.0.as_mut().ok_or(sqlx::Error::WorkerCrashed)
-    }
-
-    /// Waits until the file is closed.
-    pub(crate) async fn close(mut self) {
-        let Some(conn) = self.0.take() else { return };
-        let close = || Handle::current().block_on(sqlx::Connection::close(conn));
-        let _ = tokio::task::spawn_blocking(close).await;
+        self.conn.as_mut().ok_or(sqlx::Error::WorkerCrashed)
     }
 }
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        if let (Some(conn), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
-            runtime.spawn_blocking(|| drop(conn));
+        if let Some(conn) = self.conn.take() {
+            self.closing.start(conn);
         }
+    }
+}
+
+/// Tracks a client's dropped connections until they have closed the file. Each holds a receiver of
+/// the channel, which carries no values.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Closing(watch::Sender<()>);
+
+impl Closing {
+    fn start(&self, conn: SqliteConnection) {
+        let Ok(runtime) = Handle::try_current() else { return };
+        let pending = self.0.subscribe();
+        runtime.spawn_blocking(move || {
+            let _ = Handle::current().block_on(sqlx::Connection::close(conn));
+            drop(pending);
+        });
+    }
+
+    /// Waits until every dropped connection has closed the file.
+    pub(crate) async fn finished(&self) {
+        self.0.closed().await;
     }
 }

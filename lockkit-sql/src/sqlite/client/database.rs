@@ -9,7 +9,7 @@ use sqlx::sqlite::{SqliteConnectOptions, SqliteSynchronous};
 
 use super::blocking::Blocking;
 use super::boot::BootClock;
-use super::connection::Connection;
+use super::connection::{Closing, Connection};
 use super::file::FileId;
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
@@ -23,6 +23,7 @@ pub(crate) struct Database {
     pub(crate) blocking: Blocking,
     /// Separate from `blocking`, so that slow connection attempts do not delay renewals.
     connecting: Blocking,
+    pub(crate) closing: Closing,
     pub(crate) connect: SqliteConnectOptions,
     /// Whether to switch the file to write-ahead logging. An application's pool keeps its mode.
     pub(crate) wal: bool,
@@ -50,6 +51,7 @@ impl Database {
             connect: required_options(connect.filename(&path), options.migrate),
             blocking: Blocking::new(&path),
             connecting: Blocking::new(&path),
+            closing: Closing::default(),
             path,
             wal,
             statements: TableStatements::new(&table),
@@ -68,7 +70,8 @@ impl Database {
         if self.core.is_read_only() {
             options = options.create_if_missing(false);
         }
-        self.connecting.run(move |_| Connection::open_blocking(&options)).await
+        let closing = self.closing.clone();
+        self.connecting.run(move |_| Connection::open_blocking(&options, closing)).await
     }
 
     /// The file that is currently at the path, if any.

@@ -75,13 +75,15 @@ impl DedicatedConnection {
     }
 
     /// Closes the connection. Each later request opens a temporary one.
-    pub(crate) async fn close(&self) {
+    pub(crate) async fn close(&self, db: &Database) {
         // Lets a request in progress finish first.
         let mut slot = self.slot.lock().await;
         self.closed.store(true, Ordering::Release);
-        if let Some(open) = slot.take() {
-            open.conn.close().await;
-        }
+        // The last connection to close deletes SQLite's log. Two that close at once can both
+        // leave it behind, so earlier ones finish first.
+        db.closing.finished().await;
+        *slot = None;
+        db.closing.finished().await;
     }
 }
 

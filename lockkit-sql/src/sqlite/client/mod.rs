@@ -170,8 +170,8 @@ impl Client {
     }
 
     pub(crate) async fn close(&self) {
-        self.writer.close().await;
-        self.renewer.close().await;
-        self.reader.close().await;
+        self.writer.close(&self.db).await;
+        self.renewer.close(&self.db).await;
+        self.reader.close(&self.db).await;
     }
 }
