@@ -6,6 +6,7 @@ use conformance_tests::eventually;
 use conformance_tests::servers::{MariaDb, PgBouncer, Postgres};
 use lockkit_core::{Acquire, Guard, LockExt, Request};
 use lockkit_sql::SqlLock;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::helpers::{WAIT_TIMEOUT, request};
@@ -21,13 +22,17 @@ fn wait_for(lock: &SqlLock, request: Request) -> Acquire {
     lock.acquire(request.ttl(WAIT_TIMEOUT).timeout(WAIT_TIMEOUT * 3).op_timeout(OP_TIMEOUT))
 }
 
-/// Holds the key again and again.
-async fn occupy(url: &str, request: Request, start: Duration) -> Guard {
+/// Holds the key again and again. `latest` is the turn of the client that was granted it last.
+async fn occupy(url: &str, request: Request, turn: u32, latest: &watch::Sender<u32>) -> Guard {
     let lock = client(url);
-    sleep(start).await;
+    let mut grants = latest.subscribe();
+    sleep(HOLD / 3 * turn).await;
     loop {
         let guard = wait_for(&lock, request.clone()).await.unwrap();
+        latest.send_replace(turn);
         sleep(HOLD).await;
+        // Readers that were granted together would otherwise leave together, and free the key by chance.
+        let _ = timeout(HOLD, grants.wait_for(|granted| *granted != turn)).await;
         // A release can outlast the short `op_timeout`, and is then retried.
         let _ = guard.release().await;
     }
@@ -36,7 +41,8 @@ async fn occupy(url: &str, request: Request, start: Duration) -> Guard {
 /// Checks that `wanted` is granted while three other clients keep making the request `usual`.
 async fn assert_served(url: &str, usual: Request, wanted: Request) {
     let lock = client(url);
-    let others = (0..3).map(|n| Box::pin(occupy(url, usual.clone(), HOLD / 3 * n)));
+    let latest = watch::Sender::new(0);
+    let others = (0..3).map(|turn| Box::pin(occupy(url, usual.clone(), turn, &latest)));
     let waiter = async {
         sleep(HOLD * 2).await;
         wait_for(&lock, wanted).await
