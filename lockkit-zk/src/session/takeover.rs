@@ -5,6 +5,9 @@
 //! request that was sent earlier is still unanswered. Both wait for the same writes on a slow ensemble.
 //! Opening the session would not prove that, because a local session needs no write.
 //!
+//! The session's own backlog can also delay that request. A move does not help then, because the claims
+//! repeat their requests on the new connection. The check therefore backs off after each move.
+//!
 //! A rejected SASL login is retried for two thirds of the TTL. A session from `ZkLock::from_client`
 //! is never moved, and relies on its driver instead.
 
@@ -43,12 +46,23 @@ pub(super) enum Takeover {
     Failed(SessionState),
 }
 
-/// What the last check has shown about a connection.
+/// How long a check has waited for its response.
+#[derive(Clone, Copy)]
 enum Latency {
     /// There has been no check, or the connection was lost during it.
     Unknown,
     /// Before `valid_until`, a response that takes twice as long as `elapsed` is normal.
     Measured { elapsed: Duration, valid_until: Instant },
+}
+
+impl Latency {
+    /// How much longer the next check waits.
+    fn allowance(self) -> Duration {
+        match self {
+            Self::Measured { elapsed, valid_until } if Instant::now() < valid_until => elapsed * 2,
+            _ => Duration::ZERO,
+        }
+    }
 }
 
 /// Runs until the session ends, without keeping it open. `overdue` signals that a request of the
@@ -58,6 +72,7 @@ pub(super) async fn supervise(
     connector: Arc<Connector>,
     mut overdue: watch::Receiver<()>,
 ) {
+    let mut last_move = Latency::Unknown;
     while let Some(current) = session.upgrade() {
         let ttl = current.timeout();
         let states = current.zk.state_watcher();
@@ -71,18 +86,20 @@ pub(super) async fn supervise(
                 }
                 Cause::RejectedLogin
             }
-            cause = found_dead(&session, &connector, &mut overdue) => cause,
+            cause = found_dead(&session, &connector, &mut overdue, &mut last_move) => cause,
         };
         let Some(successor) = resume(&session, &connector, cause).await else { return };
         session = Arc::downgrade(&successor);
     }
 }
 
-/// Resolves once the session's connection has proved dead.
+/// Resolves once the session's connection has proved dead. `last_move` is the delay of the last check
+/// that had this result.
 async fn found_dead(
     session: &Weak<Session>,
     connector: &Connector,
     overdue: &mut watch::Receiver<()>,
+    last_move: &mut Latency,
 ) -> Cause {
     // Only the driver handle is cloned: the pool detects idle sessions by their reference count.
     let client = || session.upgrade().map(|session| session.zk.clone());
@@ -97,17 +114,15 @@ async fn found_dead(
 
         let Some(zk) = client().filter(|zk| !zk.state().is_terminated()) else { break };
         let ttl = zk.session_timeout();
-        let mut delay = connector.deadline(ttl).short_delay() / 2;
-        if let Latency::Measured { elapsed, valid_until } = latency
-            && Instant::now() < valid_until
-        {
-            delay += elapsed * 2;
-        }
+        let allowance = latency.allowance().max(last_move.allowance());
+        let delay = connector.deadline(ttl).short_delay() / 2 + allowance;
 
         tokio::select! {
             biased;
             measured = measure_latency(&zk) => latency = measured,
             responsive_host = find_responsive_host(connector, ttl, delay) => {
+                let valid_until = Instant::now() + ttl / 2;
+                *last_move = Latency::Measured { elapsed: delay, valid_until };
                 return Cause::DeadConnection { responsive_host };
             }
         }

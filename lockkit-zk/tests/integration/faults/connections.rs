@@ -122,6 +122,21 @@ async fn a_slow_connection_stays_in_use() {
     assert_eq!(resumed.count(), 0);
 }
 
+/// A session that has a backlog is slower than a new one, and brings the backlog to its next server.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_that_is_slow_on_every_connection_stops_moving() {
+    let proxy = Proxy::start_framed(server().address(), Framing::Raw).unwrap();
+    let lock = client(&[proxy.address()], "ttl=9s&op_timeout=600ms");
+    let _earlier = holding(&lock, "before-the-queue").await;
+    let session = session_of(server(), &queue(server(), "before-the-queue")[0]);
+    let resumed = proxy.rule(Rule::requests(session.to_be_bytes()));
+    proxy.rule(Rule::requests("/backlog").act(Action::Delay(Duration::from_millis(800))));
+
+    let attempt = contender(&lock, "backlog").attempt(Stage::First, TIMEOUT).await;
+    let moves = resumed.count();
+    assert!(matches!(attempt, Ok(Attempt::Granted { .. })), "after {moves} moves: {attempt:?}");
+}
+
 /// With local sessions, a slow ensemble still opens a session at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connection_stays_in_use_while_only_writes_are_slow() {
