@@ -151,7 +151,7 @@ async fn a_connection_stays_in_use_while_only_writes_are_slow() {
     while writes.count() < 3 {
         assert!(matches!(holder.renew(TIMEOUT).await.unwrap(), Renewal::Extended(_)));
     }
-    assert_eq!(resumed.count(), 0);
+    assert_eq!(resumed.count(), 0, "the session moved");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
