@@ -92,9 +92,11 @@ async fn wait_for_switch(client: &RedisLock, server: &Redis) {
         if on_server && released.is_ok() {
             return;
         }
-        // A lock that the old primary granted is lost if the client switches before releasing it.
+        // A lock that the old primary granted is lost if the client switches before releasing it. If
+        // it switches during the release, it does not accept the old primary's response.
         if let Err(error) = released {
-            assert!(error.is_lost(), "{error}");
+            let is_unacknowledged = !on_server && matches!(error, Error::Unavailable(_));
+            assert!(error.is_lost() || is_unacknowledged, "{error}");
         }
         assert!(start.elapsed() < Duration::from_secs(3), "the client still uses the old primary");
         tokio::time::sleep(Duration::from_millis(5)).await;
