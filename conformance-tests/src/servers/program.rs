@@ -42,7 +42,8 @@ impl Program {
     /// Runs the program to completion and returns its stdout.
     ///
     /// # Errors
-    /// If the program is missing or fails. The error includes its output.
+    /// If the program is missing or fails. The error includes its output, but not `args`, which can
+    /// contain a password.
     pub fn run(&self, args: &[&str]) -> Result<String> {
         let output = Command::new(self.find()?).args(args).output()?;
         if output.status.success() {
@@ -50,7 +51,7 @@ impl Program {
         }
         let text = [output.stdout, output.stderr].concat();
         let text = String::from_utf8_lossy(&text).into_owned();
-        Err(Fault::new(format!("`{} {}`: {}\n{text}", self.name, args.join(" "), output.status)))
+        Err(Fault::new(format!("`{}`: {}\n{text}", self.name, output.status)))
     }
 }
 

@@ -40,6 +40,15 @@ fn a_missing_program_names_its_package() {
 }
 
 #[test]
+fn a_failed_program_reports_its_output_but_not_its_arguments() {
+    let args = ["-c", "echo the reason >&2; exit 3", "--password=s3cret"];
+    let error = SHELL.run(&args).unwrap_err().to_string();
+    assert!(!error.contains("s3cret"), "{error}");
+    assert!(error.contains("`sh`") && error.contains("exit status: 3"), "{error}");
+    assert!(error.contains("the reason"), "{error}");
+}
+
+#[test]
 fn a_startup_error_includes_the_server_output() {
     let launch = Launch::new(SHELL).unwrap().args(["-c", "echo the reason >&2; exit 3"]);
     let error = start(launch).unwrap_err().to_string();
