@@ -239,6 +239,30 @@ async fn one_batch_answers_all_tries_on_a_key_even_if_its_row_is_locked() {
     }
 }
 
+/// Only the first member of a key is sent, so the batch has not extended the record of a later one.
+#[tokio::test]
+async fn a_later_member_that_finds_its_own_record_repeats_its_grant() {
+    for db in Db::start_both() {
+        let lock = batching_client(&db.url()).await;
+        let own = claim("k7", Mode::Exclusive, TTL);
+        // As if an earlier request had stored the record most of a TTL ago.
+        let mut earlier = own.clone();
+        earlier.ttl = TTL / 4;
+        grant(&mut lock.contend(earlier)).await;
+
+        let before = lock.core().batched_requests();
+        let mut rival = claims(&lock).remove(7);
+        let mut repeated = lock.contend(own.clone());
+        let (refused, fence) = tokio::join!(biased; try_once(&mut rival), grant(&mut repeated));
+        assert!(refused.is_none(), "two holders");
+
+        let holder = lock.inspect(&own.key).await.unwrap().unwrap();
+        assert_eq!((holder.token, holder.fence), (Some(own.token), Some(fence)));
+        assert!(holder.expires_in > Some(TTL / 2), "the lease outlasts its record: {holder:?}");
+        assert_eq!(lock.core().batched_requests() - before, 1, "the batch settles only the rival");
+    }
+}
+
 /// As when a concurrent batch is writing the row.
 #[tokio::test]
 async fn a_second_batch_answers_the_tries_on_a_free_key_whose_row_was_locked() {
