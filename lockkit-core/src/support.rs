@@ -2,8 +2,8 @@
 
 pub use crate::api::read_watermarks;
 pub use crate::backend::{
-    BackendError, Disconnect, ErrorClass, Outcome, Reconnect, RenewBatch, RenewalBatcher,
-    RenewalOps, check_watermark, keep_connected, race, rejected,
+    BackendError, ClaimPool, Disconnect, ErrorClass, Outcome, Reconnect, RenewBatch,
+    RenewalBatcher, RenewalOps, check_watermark, keep_connected, race, rejected,
 };
 pub use crate::ext::job::JobRun;
 pub use crate::ext::job::record::copy_job_records;

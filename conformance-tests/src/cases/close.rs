@@ -2,20 +2,21 @@
 
 use std::time::Duration;
 
-use lockkit_core::LockExt;
 use lockkit_core::testing::{Fault, Op};
+use lockkit_core::{Error, LockExt};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{
     assert_excludes, assert_free, expect_error, must_acquire, must_try_acquire, release, timed,
 };
-use crate::fixture::context::{Test, close};
+use crate::fixture::context::{Test, WAIT_LIMIT, close};
 use crate::fixture::timing::check_elapsed;
 
 case_group! { "close";
     refuses_new_claims;
     waits_for_cleanup;
     keeps_held_claims;
+    waiting_calls_continue;
     reports_unfinished_cleanup;
     ping_succeeds_on_an_open_client;
 }
@@ -25,6 +26,9 @@ async fn refuses_new_claims(t: Test) {
     assert!(close(&client).await);
     expect_error(client.acquire(t.request(&key)).await, "acquire on a closed client");
     expect_error(client.try_acquire(t.request(&key)).await, "try_acquire on a closed client");
+    let keys = [t.request(&key), t.request(&t.key("b"))];
+    assert!(expect_error(client.all(keys.clone()).await, "`all` on a closed client").is_closed());
+    assert!(expect_error(client.any(keys).await, "`any` on a closed client").is_closed());
     assert!(close(&client).await, "the second close() failed");
 }
 
@@ -53,6 +57,32 @@ async fn keeps_held_claims(t: Test) {
     assert_excludes([&guard], &*other, t.short_request(&key), "the guard is still held").await;
     release(&guard).await;
     assert_free(&*other, t.short_request(&key), "released after close()").await;
+}
+
+/// Each call starts at least one of its acquires after the client has been closed.
+async fn waiting_calls_continue(t: Test) {
+    let client = t.client().await;
+    let other = t.client().await;
+    let [first, second, left, right, entry] = ["a", "b", "c", "d", "e"].map(|name| t.key(name));
+    let request = |key: &String| t.request(key).timeout(WAIT_LIMIT);
+    let held = other.all([&first, &left, &right, &entry].map(request)).await;
+    let held = held.expect("failed to acquire the free keys");
+
+    let all = async { client.all([&first, &second].map(request)).await?.release().await };
+    let any = async { client.any([&left, &right].map(request)).await?.release().await };
+    // The second call gets its turn only when the first has filled the entry, and then misses too.
+    let miss = || async { Ok::<Option<()>, Error>(None) };
+    let fill = || client.single_flight(request(&entry), miss, |_| async { Ok(()) });
+    let shut_down = async {
+        close(&client).await;
+        held.release().await
+    };
+    // Tokio polls these in order the first time, so the calls have begun before `close`.
+    let (all, any, fill, second_fill, released) = tokio::join!(all, any, fill(), fill(), shut_down);
+    released.expect("failed to release the keys");
+    all.expect("close() ended a waiting `all`");
+    any.expect("close() ended a waiting `any`");
+    fill.and(second_fill).expect("close() ended a waiting `single_flight`");
 }
 
 async fn reports_unfinished_cleanup(t: Test) {

@@ -3,7 +3,8 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use lockkit_core::{Holder, Key, LockExt, Mode};
+use futures_util::future::join_all;
+use lockkit_core::{Holder, Key, LockExt, Mode, Owner, Request};
 
 use crate::cases::case::case_group;
 use crate::fixture::check::{assert_excludes, expect_not_acquired, must_acquire, release};
@@ -18,6 +19,7 @@ case_group! { "inspection";
     refusal_names_the_holder [Inspection];
     does_not_affect_the_claim [Inspection];
     labels_round_trip [Inspection];
+    longest_labels_fit_many_claims(modes) [Inspection];
     default_label_names_the_process [Inspection] engine;
 }
 
@@ -111,8 +113,9 @@ async fn does_not_affect_the_claim(t: Test) {
 
 async fn labels_round_trip(t: Test) {
     let client = t.client().await;
-    for label in ["", " ", "a\nb", "'; --", "\u{0}", "🔒 straße", "%2F{}\"\\", &"x".repeat(300)]
-    {
+    // No character grows more when it is escaped.
+    let longest = "\u{1}".repeat(Request::MAX_LABEL_BYTES);
+    for label in ["", " ", "a\nb", "'; --", "\u{0}", "🔒 straße", "%2F{}\"\\", &longest] {
         let key = t.key("a");
         let guard = must_acquire(&*client, t.request(&key).label(label)).await;
         let info = inspect_holder(&client, &key).await.expect("no holder was reported");
@@ -122,6 +125,32 @@ async fn labels_round_trip(t: Test) {
             info.label
         );
         release(&guard).await;
+    }
+}
+
+/// Exclusive claims fill a batch, and the others share one key.
+async fn longest_labels_fit_many_claims(t: Test, mode: Mode) {
+    const CLAIMS: u32 = 72;
+    let client = t.client().await;
+    let common = t.key("a");
+    let requests = (0..CLAIMS).map(|index| {
+        let request = match mode {
+            Mode::Exclusive => t.request(&t.key("a")),
+            Mode::Shared => t.request(&common).shared(),
+            _ => t.request(&common).permit(NonZeroU32::new(CLAIMS).expect("zero limit")),
+        };
+        // Distinct labels, because a batch sends equal ones once.
+        let padded = |length: usize| format!("{index:0length$}");
+        let label = padded(Request::MAX_LABEL_BYTES);
+        request.ttl(t.long_ttl()).label(label).owner(padded(Owner::MAX_BYTES))
+    });
+    let guards = join_all(requests.map(|request| must_acquire(&*client, request))).await;
+
+    let holder = inspect_holder(&client, guards[0].key().as_str()).await;
+    let label = holder.and_then(|holder| holder.label);
+    assert_eq!(label.map(|label| label.len()), Some(Request::MAX_LABEL_BYTES));
+    for guard in &guards {
+        release(guard).await;
     }
 }
 

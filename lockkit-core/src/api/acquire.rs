@@ -92,7 +92,7 @@ impl Acquire {
         }
     }
 
-    fn live(&self) -> Option<&Arc<LiveClaim>> {
+    pub(crate) fn live(&self) -> Option<&Arc<LiveClaim>> {
         match &self.0 {
             State::Pending(pending) => Some(&pending.live),
             State::Invalid(_) | State::Completed => None,
@@ -122,6 +122,21 @@ impl Acquire {
             _ => Err(Error::configuration(
                 "`all` cannot take an acquire that has already been polled",
             )),
+        }
+    }
+
+    /// Makes the acquire part of a call that begins now, so that a later `close` does not reject it.
+    pub(crate) fn begin_call(&self) -> Result<()> {
+        let Some(live) = self.live() else { return Ok(()) };
+        live.check_client()?;
+        live.outlast_close();
+        Ok(())
+    }
+
+    /// Makes the first poll return `error`.
+    pub(crate) fn reject(&self, error: Error) {
+        if let Some(live) = self.live() {
+            live.handle(Input::Reject(error));
         }
     }
 

@@ -37,6 +37,8 @@ impl Core {
         }
         let connect_timeouts = parts.iter().filter_map(|(_, part)| part.0.connect_timeout.get());
         core.set_connect_timeout(connect_timeouts.max().copied());
+        let pools = parts.iter().flat_map(|(_, part)| part.client().claim_pools());
+        core.client().set_claim_pools(pools.cloned().collect());
         if parts.iter().all(|(_, part)| part.is_hedged()) {
             core.set_hedged();
         }

@@ -18,7 +18,7 @@ use super::weakened::Expectation;
 use super::{Acquire, resolve};
 use crate::backend::url::Login;
 use crate::backend::{
-    BatchCounter, Claim, Contender, Credentials, CredentialsCache, CredentialsProvider,
+    BatchCounter, Claim, ClaimPool, Contender, Credentials, CredentialsCache, CredentialsProvider,
     FenceOffset, Names, Settings,
 };
 use crate::driver::{Client, LiveClaim};
@@ -152,6 +152,12 @@ impl Core {
         if let Some(timeout) = timeout {
             self.0.connect_timeout.get_or_init(|| timeout.min(resolve::MAX_LEASE));
         }
+    }
+
+    /// Declares that each claim occupies a connection of `pool`. Call it before the first acquire. Only
+    /// the first call has an effect.
+    pub fn set_claim_pool(&self, pool: impl ClaimPool) {
+        self.0.client.set_claim_pools(vec![Arc::new(pool)]);
     }
 
     fn connect_timeout(&self) -> Duration {
@@ -442,6 +448,7 @@ impl Core {
     ) -> Acquire {
         let settings = self.settings();
         let explicit = ExplicitOptions::of(&request);
+        let outlasts_close = request.outlasts_close;
         let (claim, mut options) = match resolve::resolve(request, self) {
             Ok(resolved) => resolved,
             Err(invalid) => return Acquire::invalid(invalid),
@@ -459,7 +466,16 @@ impl Core {
 
         let client = Arc::clone(self.client());
         let live = LiveClaim::new(client, claim, options, contender, settings.fence_offset, ticket);
+        if outlasts_close {
+            live.outlast_close();
+        }
         Acquire::new(live, floor, expectation, explicit)
+    }
+
+    /// Marks the start of a call that may acquire `request` later, or several times. Like a single
+    /// acquire, such a call continues if the client is closed from now on.
+    pub(crate) fn begin_call(&self, request: &mut Request) {
+        request.outlasts_close = !self.0.client.is_closed();
     }
 
     /// Rejects new claims, ends campaigns and waits up to `deadline` for background cleanup. Returns

@@ -229,10 +229,7 @@ impl Core {
             let Some(left) = result.as_ref().err().and_then(Error::grace_period_left) else {
                 return result;
             };
-            tokio::select! {
-                () = self.scheduler().sleep_until(self.scheduler().now() + left) => {}
-                () = self.client().closed() => return Err(Error::closed()),
-            }
+            self.scheduler().sleep_until(self.scheduler().now() + left).await;
         }
     }
 }

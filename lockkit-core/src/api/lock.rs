@@ -116,6 +116,9 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     async fn list(&self, prefix: &str, from: Option<&Cursor>) -> Result<Page> {
         let is_supported = self.core().capabilities().inspection;
         let adapter = AdminCall::of(self, "support for listing keys", is_supported)?;
+        if matches_no_key(prefix) {
+            return Ok(Page::default());
+        }
         let page = adapter
             .call((prefix.to_owned(), from.cloned()), |admin, (prefix, from), timeout| {
                 admin.list(prefix, from.as_ref(), timeout)
@@ -256,6 +259,9 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// Cancel-safe.
     async fn list_watermarks(&self, prefix: &str) -> Result<Vec<Key>> {
         let adapter = AdminCall::of(self, "watermarks", true)?;
+        if matches_no_key(prefix) {
+            return Ok(Vec::new());
+        }
         let (mut names, mut from) = (Vec::new(), None::<Cursor>);
         loop {
             let page = adapter.call((prefix.to_owned(), from), |admin, (prefix, from), timeout| {
@@ -288,4 +294,9 @@ pub trait DistributedLock: Debug + Send + Sync + 'static {
     /// [`LockExt::close`] calls this after the cleanup and cancels it at its
     /// deadline, so implementations should run slow work in [`Core::run`].
     async fn disconnect(&self) {}
+}
+
+/// Such a prefix is not sent, because it may exceed the store's limit on requests.
+fn matches_no_key(prefix: &str) -> bool {
+    prefix.len() > Key::MAX_BYTES
 }

@@ -69,6 +69,7 @@ pub(crate) fn resolve(request: Request, core: &Core) -> Result<(Claim, Options)>
     let capabilities = core.capabilities();
     let ttl = core.ttl_of(&request);
     let op_timeout = core.op_timeout_of(&request);
+    request.check_lengths()?;
     let key = Key::from_arc(request.key)?;
     let missing = match request.mode {
         Mode::Exclusive => None,

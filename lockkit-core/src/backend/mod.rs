@@ -2,6 +2,7 @@
 
 mod admin;
 mod batch;
+mod claim_pool;
 mod connection_slot;
 mod contender;
 mod credentials;
@@ -28,6 +29,7 @@ pub use self::batch::{
     Batch, BatchCounter, BatchKind, Batched, BatchedBy, Batcher, Pending, RenewBatch,
     RenewalBatcher, RenewalOps,
 };
+pub use self::claim_pool::ClaimPool;
 pub use self::connection_slot::ConnectionSlot;
 pub(crate) use self::contender::cannot_resume;
 pub use self::contender::{Attempt, Claim, Contender, Lease, Renewal, Resumption, Watched};

@@ -30,8 +30,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::DistributedLock;
-use crate::ext::LockExt;
 use crate::ext::all as all_of;
+use crate::ext::{self, LockExt, collect_bounded};
 use crate::types::{Cursor, Holder, Key, Member, Page, Request, Result, Server, Which};
 
 pub use guard::{Guard, Guards};
@@ -62,7 +62,7 @@ pub fn all<'a, R: Into<Request>>(
 ) -> Result<Guards> {
     let requests =
         requests.into_iter().map(|(lock, request)| (Arc::clone(&lock.0), request.into()));
-    let requests: Vec<(_, Request)> = requests.collect();
+    let requests: Vec<(_, Request)> = collect_bounded(requests, ext::all::MAX_KEYS);
     let acquire = async move {
         all_of(requests.into_iter().map(|(lock, request)| lock.acquire_with(request))).await
     };
@@ -132,7 +132,8 @@ impl Lock {
     /// # Errors
     /// Same as [`LockExt::any`].
     pub fn any<R: Into<Request>>(&self, requests: impl IntoIterator<Item = R>) -> Result<Guard> {
-        let requests: Vec<Request> = requests.into_iter().map(Into::into).collect();
+        let requests: Vec<Request> =
+            collect_bounded(requests.into_iter().map(Into::into), ext::any::MAX_KEYS);
         self.wait(move |lock| async move { lock.any(requests).await })?.map(Guard::new)
     }
 

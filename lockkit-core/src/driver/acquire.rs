@@ -77,10 +77,19 @@ impl LiveClaim {
         self.drop_span();
     }
 
-    fn check_client(&self) -> Result<()> {
-        // An acquire that has started before `close` keeps waiting, also with its spare claim.
-        if self.client.is_closed() && !self.state.lock().machine.has_started() {
-            return Err(Error::closed());
+    /// Lets the acquire start even if the client has been closed by then.
+    pub(crate) fn outlast_close(&self) {
+        self.state.lock().outlasts_close = true;
+    }
+
+    /// Returns an error if the acquire may not start.
+    pub(crate) fn check_client(&self) -> Result<()> {
+        if self.client.is_closed() {
+            let state = self.state.lock();
+            // An acquire that has started before `close` keeps waiting, also with its spare claim.
+            if !state.outlasts_close && !state.machine.has_started() {
+                return Err(Error::closed());
+            }
         }
         background::get_or_start().map(drop)
     }

@@ -56,6 +56,8 @@ pub(super) struct State {
     pub(super) task_running: bool,
     /// Whether anything has ever waited for a change, which is rare for a short hold.
     pub(super) is_watched: bool,
+    /// Whether the claim belongs to a call that began before its client was closed.
+    pub(super) outlasts_close: bool,
     /// Wakes the pending acquire or inline release.
     pub(super) caller: Option<Waker>,
     /// The span of the pending acquire, for a `Waiting` event that the watchdog emits.
@@ -99,6 +101,7 @@ impl LiveClaim {
             queued: None,
             task_running: false,
             is_watched: false,
+            outlasts_close: false,
             caller: None,
             span: None,
             notifications: None,

@@ -1,7 +1,8 @@
 //! The state that all claims of one client share.
 
-use std::sync::OnceLock;
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Notify;
 
@@ -10,6 +11,7 @@ use super::flights::Flights;
 use super::owners::Owners;
 use super::queue::Queues;
 use super::watches::Watches;
+use crate::backend::ClaimPool;
 use crate::events::Emitter;
 use crate::runtime::{PendingWork, Scheduler};
 use crate::types::{BootInstant, Capabilities, Error, EventKind};
@@ -28,6 +30,8 @@ pub(crate) struct Client {
     pub(crate) watches: Watches,
     pub(super) owners: Owners,
     pub(super) admission: Admission,
+    /// Each claim needs a connection of each of these.
+    claim_pools: OnceLock<AssertUnwindSafe<Vec<Arc<dyn ClaimPool>>>>,
     /// Notified when the client is closed.
     pub(super) closing: Notify,
     closed: AtomicBool,
@@ -60,6 +64,7 @@ impl Client {
             watches: Watches::default(),
             owners: Owners::default(),
             admission: Admission::new(),
+            claim_pools: OnceLock::new(),
             closing: Notify::new(),
             closed: AtomicBool::new(false),
             backend,
@@ -83,6 +88,14 @@ impl Client {
 
     pub(crate) fn set_name(&self, name: &str) {
         self.name.get_or_init(|| name.into());
+    }
+
+    pub(crate) fn claim_pools(&self) -> &[Arc<dyn ClaimPool>] {
+        self.claim_pools.get().map_or(&[], |pools| pools.as_slice())
+    }
+
+    pub(crate) fn set_claim_pools(&self, pools: Vec<Arc<dyn ClaimPool>>) {
+        self.claim_pools.get_or_init(|| AssertUnwindSafe(pools));
     }
 
     /// Records that a login that ends by `until` uses the previous credentials, because their
@@ -122,7 +135,7 @@ impl Client {
         self.closing.notify_waiters();
     }
 
-    pub(super) fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Acquire)
     }
 

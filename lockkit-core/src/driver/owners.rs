@@ -64,6 +64,11 @@ impl Owners {
         }
     }
 
+    /// Whether the owner of `wanted` holds its key.
+    pub(super) fn holds(&self, wanted: &LiveClaim) -> bool {
+        key_and_owner(wanted).is_some_and(|id| self.held.lock().contains_key(&id))
+    }
+
     /// Subtracts one handle of `live`. Returns `false` if other handles keep the claim held.
     pub(super) fn drop_handle(&self, live: &LiveClaim) -> bool {
         self.subtract(live, 1) == 0

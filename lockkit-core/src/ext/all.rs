@@ -8,10 +8,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use super::collect_bounded;
 use crate::api::{Acquire, Guard, Guards};
-use crate::driver::Losses;
-use crate::types::{Error, NotAcquired, Progress, Result, Wait};
+use crate::driver::{Losses, Reservation};
+use crate::types::{BootInstant, Error, NotAcquired, Progress, Result, Wait};
 use crate::util::redact;
+
+/// Each key takes about 2 kB from the start of the call, and a round trip of its own.
+pub(crate) const MAX_KEYS: usize = 10_000;
 
 /// Acquires all of several locks or none, possibly from different lock services.
 ///
@@ -38,17 +42,21 @@ use crate::util::redact;
 /// The shortest non-zero timeout limits the total wait. A request with a zero timeout gets a single
 /// attempt. Each key takes at least one round trip, so the timeout must grow with the number of keys.
 ///
+/// Where locks are [connections](crate::LeaseKind::Connection), the call first waits until it can
+/// have one for each of its keys.
+///
 /// # Errors
 /// Returns the error of the first acquire that fails, and releases the other locks in the
 /// background. In addition:
-/// - [`Error::Configuration`], before any I/O, if a key of one service is requested twice or a
-///   future has already been polled.
+/// - [`Error::Configuration`], before any I/O, if there are more than 10,000 keys or more than the
+///   client has connections for, if a key of one service is requested twice, or if a future has
+///   already been polled.
 /// - [`Error::Lost`] if one lock is lost while waiting for another.
 ///
 /// # Cancel safety
 /// Cancel-safe. Locks that were already acquired are released in the background.
 pub fn all(acquires: impl IntoIterator<Item = Acquire>) -> AcquireAll {
-    AcquireAll(Box::pin(acquire_in_order(acquires.into_iter().collect())))
+    AcquireAll(Box::pin(acquire_in_order(collect_bounded(acquires, MAX_KEYS))))
 }
 
 /// The future returned by [`all()`]. It is `'static`.
@@ -70,21 +78,24 @@ impl fmt::Debug for AcquireAll {
 }
 
 async fn acquire_in_order(mut acquires: Vec<Acquire>) -> Result<Guards> {
-    acquires.iter_mut().try_for_each(Acquire::ensure_unstarted)?;
-    acquires.sort_by(|a, b| a.target().cmp(&b.target()));
-    if let Some(twice) = acquires.windows(2).find(|pair| pair[0].target() == pair[1].target()) {
-        return Err(duplicate_key_error(&twice[0]));
-    }
     let clock = acquires.first().and_then(Acquire::scheduler).unwrap_or_default();
-    let (started, limit) = (clock.now(), shortest_timeout(&acquires));
+    let started = clock.now();
+    check_and_sort(&mut acquires)?;
+    acquires.iter().try_for_each(Acquire::begin_call)?;
+    let limit = shortest_timeout(&acquires);
+    let reservation = reserve(&acquires, limit.map(|limit| started + limit)).await;
     let mut partial = PartialGuards(Guards::default());
     let guards = &mut partial.0;
     let mut losses = Losses::default();
     let keys = acquires.len();
     for (acquired, acquire) in acquires.into_iter().enumerate() {
+        reservation.set_granted(acquired);
         let spent = clock.now().since(started);
-        if let Some(limit) = limit {
-            acquire.end_within(limit.saturating_sub(spent));
+        match limit {
+            // An acquire accepts a late grant, so a store that grants at once would never end the call.
+            Some(limit) if spent >= limit && acquired > 0 => time_out(&acquire),
+            Some(limit) => acquire.end_within(limit.saturating_sub(spent)),
+            None => {}
         }
         let mut result = tokio::select! {
             biased;
@@ -102,6 +113,44 @@ async fn acquire_in_order(mut acquires: Vec<Acquire>) -> Result<Guards> {
     Ok(std::mem::take(guards))
 }
 
+fn check_and_sort(acquires: &mut [Acquire]) -> Result<()> {
+    if acquires.len() > MAX_KEYS {
+        return Err(Error::configuration(format!(
+            "`all` accepts at most {MAX_KEYS} keys; use fewer and coarser keys"
+        )));
+    }
+    acquires.iter_mut().try_for_each(Acquire::ensure_unstarted)?;
+    acquires.sort_by(|a, b| a.target().cmp(&b.target()));
+    match acquires.windows(2).find(|pair| pair[0].target() == pair[1].target()) {
+        Some(twice) => Err(duplicate_key_error(&twice[0])),
+        None => Ok(()),
+    }
+}
+
+/// If this fails, so does the first acquire, which reports the error in its events too.
+async fn reserve(acquires: &[Acquire], deadline: Option<BootInstant>) -> Reservation {
+    let claims: Vec<_> = acquires.iter().filter_map(Acquire::live).collect();
+    let reservation = Reservation::new(&claims, deadline.unwrap_or(BootInstant::FAR_FUTURE)).await;
+    reservation.unwrap_or_else(|error| {
+        if let Some(first) = acquires.first() {
+            first.reject(error);
+        }
+        Reservation::default()
+    })
+}
+
+fn time_out(acquire: &Acquire) {
+    let Some((key, _)) = acquire.target() else { return };
+    let details = NotAcquired { last_error: Some(out_of_time()), ..NotAcquired::new(key.clone()) };
+    acquire.reject(Error::NotAcquired(Box::new(details)));
+}
+
+fn out_of_time() -> Arc<Error> {
+    Arc::new(Error::unavailable(
+        "the earlier keys left too little time for this one; raise the timeout",
+    ))
+}
+
 /// Makes the failure of one acquire describe the whole call, which had `spent` that time on other keys.
 fn add_progress(details: &mut NotAcquired, progress: Progress, spent: Duration) {
     details.progress = Some(progress);
@@ -109,10 +158,9 @@ fn add_progress(details: &mut NotAcquired, progress: Progress, spent: Duration) 
 
     // One attempt that had only the last tenth of the time shows little about the store.
     let left = progress.timeout.saturating_sub(spent);
-    if details.last_error.is_some() && details.attempts <= 1 && left < progress.timeout / 10 {
-        details.last_error = Some(Arc::new(Error::unavailable(
-            "the earlier keys left too little time for this one; raise the timeout",
-        )));
+    let was_rushed = progress.acquired > 0 && details.attempts <= 1 && left < progress.timeout / 10;
+    if details.last_error.is_some() && was_rushed {
+        details.last_error = Some(out_of_time());
     }
 }
 

@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use super::any::any;
+use super::any::{self, any};
 #[cfg(feature = "schedule")]
 use super::job::calendar::on_schedule;
 use super::job::status::JobStatus;
@@ -12,7 +12,7 @@ use super::job::{JobOutcome, list, once_per, record};
 use super::lead::lead;
 use super::single_flight::{locked_only, single_flight};
 use super::with::with;
-use super::{AcquireAll, FillOptions, Observer, all};
+use super::{AcquireAll, FillOptions, Observer, all, collect_bounded};
 #[cfg(feature = "schedule")]
 use super::{Occurrence, Schedule};
 use crate::api::{Acquire, DistributedLock, Guard, Interrupted, TryAcquire};
@@ -155,7 +155,7 @@ pub trait LockExt: DistributedLock {
         &self,
         requests: impl IntoIterator<Item = R>,
     ) -> impl Future<Output = Result<Guard>> + Send {
-        any(self, requests.into_iter().map(Into::into).collect())
+        any(self, collect_bounded(requests.into_iter().map(Into::into), any::MAX_KEYS))
     }
 
     /// Runs `work` while holding a lock. The lock is released when `work` completes, panics or is
@@ -632,7 +632,7 @@ pub trait LockExt: DistributedLock {
 
     /// Rejects new claims, ends the campaigns of [followers](Self::lead), and waits up to `deadline` for
     /// the background cleanup of dropped futures and guards. Existing guards remain valid and are still
-    /// renewed, and other acquires that have started keep waiting.
+    /// renewed. Other calls that have started continue, including `all`, `any`, jobs and `single_flight`.
     ///
     /// Returns whether the cleanup finished in time. That includes any `min_hold` that this client
     /// must enforce because the store cannot.

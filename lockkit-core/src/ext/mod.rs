@@ -1,7 +1,7 @@
 //! [`LockExt`] and the recipes that it builds on `acquire`.
 
-mod all;
-mod any;
+pub(crate) mod all;
+pub(crate) mod any;
 pub(crate) mod job;
 pub(crate) mod lead;
 mod lock_ext;
@@ -35,5 +35,11 @@ fn exclusive_key(request: &Request, recipe: &str) -> Result<Key> {
             "`{recipe}` does not accept `min_hold`, which would block the retry of failed work"
         )));
     }
+    request.check_lengths()?;
     Key::from_arc(request.key.clone())
+}
+
+/// Collects one item more than `limit` at most. That shows an excess, even in an endless iterator.
+pub(crate) fn collect_bounded<T>(items: impl IntoIterator<Item = T>, limit: usize) -> Vec<T> {
+    items.into_iter().take(limit + 1).collect()
 }

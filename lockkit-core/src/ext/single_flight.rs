@@ -109,7 +109,8 @@ pub(crate) struct Flight {
 
 impl Flight {
     /// Must precede the first lookup, so that a fill during that lookup is noticed.
-    pub(crate) fn join(core: &Core, request: Request, options: FillOptions) -> Result<Self> {
+    pub(crate) fn join(core: &Core, mut request: Request, options: FillOptions) -> Result<Self> {
+        core.begin_call(&mut request);
         let (key, settings) = (exclusive_key(&request, "single_flight")?, core.settings());
         let timeout = match (request.wait, settings.wait) {
             (Some(Wait::Within(timeout)), _) => Some(timeout),

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Key, Mode};
+use super::{Error, Key, Mode, Result};
 use crate::util::redact;
 
 /// A caller-chosen identity that may re-enter a lock that it already holds.
@@ -17,6 +17,9 @@ use crate::util::redact;
 pub struct Owner(Arc<str>);
 
 impl Owner {
+    /// The maximum length of an owner, in bytes. An acquire with a longer one is a configuration error.
+    pub const MAX_BYTES: usize = 4096;
+
     /// Creates an owner.
     pub fn new(value: impl AsRef<str>) -> Self {
         Self(Arc::from(value.as_ref()))
@@ -82,6 +85,8 @@ pub struct Request {
     pub(crate) stops_early: bool,
     pub(crate) awaits_sign_of_life: bool,
     pub(crate) is_campaign: bool,
+    /// Whether the request belongs to a call that began before its client was closed.
+    pub(crate) outlasts_close: bool,
 }
 
 impl fmt::Debug for Request {
@@ -106,6 +111,10 @@ impl fmt::Debug for Request {
 }
 
 impl Request {
+    /// The maximum length of a [label](Self::label), in bytes.
+    // A MariaDB row has the hex-encoded labels of all its holders, and is limited to 16 MiB by default.
+    pub const MAX_LABEL_BYTES: usize = 4096;
+
     /// Creates a request for an exclusive lock on `key`.
     pub fn new(key: impl Into<String>) -> Self {
         let key: String = key.into();
@@ -129,7 +138,24 @@ impl Request {
             stops_early: false,
             awaits_sign_of_life: false,
             is_campaign: false,
+            outlasts_close: false,
         }
+    }
+
+    /// Checks the texts that a store would receive besides the key.
+    pub(crate) fn check_lengths(&self) -> Result<()> {
+        for (name, text, limit) in [
+            ("label", self.label.as_deref(), Self::MAX_LABEL_BYTES),
+            ("owner", self.owner.as_ref().map(Owner::as_str), Owner::MAX_BYTES),
+        ] {
+            let length = text.map_or(0, str::len);
+            if length > limit {
+                return Err(Error::configuration(format!(
+                    "the {name} has {length} bytes; at most {limit} are allowed"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Sets the lock mode. Default: exclusive.
@@ -172,7 +198,7 @@ impl Request {
 
     /// Removes the timeout.
     ///
-    /// The acquire then returns [`Error::NotAcquired`](crate::Error::NotAcquired) only if it
+    /// The acquire then returns [`Error::NotAcquired`] only if it
     /// reaches the [`attempts`](Self::attempts) limit, or if a granted lock was released again
     /// because the future was not polled for a whole TTL.
     pub fn wait_forever(mut self) -> Self {
@@ -215,7 +241,8 @@ impl Request {
     }
 
     /// Sets a description that inspection shows. Labels do not affect locking and need not be
-    /// unique. Default: `process PID on HOST`. An empty label stores none.
+    /// unique. Default: `process PID on HOST`. An empty label stores none. With more than
+    /// [`MAX_LABEL_BYTES`](Self::MAX_LABEL_BYTES), the acquire returns [`Error::Configuration`].
     pub fn label(mut self, label: impl AsRef<str>) -> Self {
         self.label = Some(Arc::from(label.as_ref()));
         self
@@ -251,7 +278,7 @@ impl Request {
     /// longer margin moves its deadline. Any margin also delays the release after `max_hold`.
     ///
     /// The margin can be at most a third of the TTL, or a sixth on ZooKeeper. With a longer one, the
-    /// acquire returns [`Error::Configuration`](crate::Error::Configuration), also if the store grants
+    /// acquire returns [`Error::Configuration`], also if the store grants
     /// a shorter TTL than requested.
     ///
     /// It does not help if the process is paused, the lock is released by force, or the store loses it.

@@ -15,7 +15,7 @@ use crate::types::{BootInstant, Error, Key, LeaseKind, Mode, NotAcquired, Reques
 use crate::util::Backoff;
 
 /// A waiter watches every key of its pool.
-const MAX_KEYS: usize = 1024;
+pub(crate) const MAX_KEYS: usize = 1024;
 
 /// See [`LockExt::any`](crate::LockExt::any).
 pub(crate) async fn any<L>(lock: &L, mut requests: Vec<Request>) -> Result<Guard>
@@ -27,6 +27,7 @@ where
     let timeout = shortest_timeout(core, &requests);
     let attempts = requests.iter().filter_map(|request| request.attempts).min();
     let started = core.scheduler().now();
+    requests.iter_mut().for_each(|request| core.begin_call(request));
     fastrand::shuffle(&mut requests);
     let pool = Pool { lock, name, requests };
     let result = if timeout.is_zero() {
@@ -53,19 +54,17 @@ where
 
 /// Validates the requests, and returns the first key.
 fn check(requests: &[Request]) -> Result<Key> {
-    let size_error = || {
-        Error::configuration(format!(
-            "a pool needs 1 to {MAX_KEYS} keys, but this one has {}",
-            requests.len()
-        ))
+    let size_error = |size| {
+        Error::configuration(format!("a pool needs 1 to {MAX_KEYS} keys, but this one has {size}"))
     };
     if requests.len() > MAX_KEYS {
-        return Err(size_error());
+        return Err(size_error("more"));
     }
     let mut first = None;
     let mut keys = HashSet::new();
     for request in requests {
         let key = Key::from_arc(request.key.clone())?;
+        request.check_lengths()?;
         if request.mode != Mode::Exclusive || request.owner.is_some() {
             return Err(Error::configuration(format!(
                 "`{}` must be requested as an exclusive lock without an `owner`; otherwise several \
@@ -78,7 +77,7 @@ fn check(requests: &[Request]) -> Result<Key> {
             return Err(Error::configuration(format!("`{}` is in the pool twice", key.redacted())));
         }
     }
-    first.ok_or_else(size_error)
+    first.ok_or_else(|| size_error("none"))
 }
 
 fn shortest_timeout(core: &Core, requests: &[Request]) -> Duration {

@@ -123,10 +123,11 @@ impl JobRun {
     #[doc(hidden)]
     pub async fn begin_occurrence<L: DistributedLock + ?Sized>(
         lock: &L,
-        request: Request,
+        mut request: Request,
         schedule: &Schedule,
     ) -> Result<Occurrence<Self>> {
         let key = exclusive_key(&request, "on_schedule")?;
+        lock.core().begin_call(&mut request);
         let called = now(lock.core());
         let occurrence = schedule.latest(called + EARLY)?;
         let call = Call::new(lock, &key, request, schedule, called.max(occurrence))?;

@@ -203,7 +203,7 @@ impl<'a, L: DistributedLock + ?Sized> Call<'a, L> {
                 Err(error) if error.is_busy() => error,
                 acquired => return acquired.map(Ok),
             };
-            let observe = || holder::observe(self.lock, &self.names.key);
+            let observe = || holder::observe(self.lock, &self.names.key, request.outlasts_close);
             let sent = scheduler.now();
             let holder = self.retry(Retry::Always, observe).await?;
             let received = scheduler.now();

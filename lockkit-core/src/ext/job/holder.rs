@@ -59,12 +59,17 @@ impl RenewalWatch {
 }
 
 /// Returns the holder of `key`, unless the key is free or held in another mode.
-pub(super) async fn observe<L>(lock: &L, key: &Key) -> Result<Option<Observed>>
+pub(super) async fn observe<L>(
+    lock: &L,
+    key: &Key,
+    outlasts_close: bool,
+) -> Result<Option<Observed>>
 where
     L: DistributedLock + ?Sized,
 {
+    let request = Request { outlasts_close, ..Request::from(key) };
     match inspect(lock, key).await {
-        Err(Error::Unsupported(_) | Error::Permission(_)) => match probe(lock, key).await {
+        Err(Error::Unsupported(_) | Error::Permission(_)) => match probe(lock, request).await {
             // The key is held as a semaphore.
             Err(Error::Configuration(_)) => Ok(None),
             holder => holder,
@@ -79,11 +84,11 @@ where
     L: DistributedLock + ?Sized,
 {
     let holder = match inspect(lock, key).await {
-        Err(Error::Unsupported(_)) => probe(lock, key).await.map_err(|error| {
+        Err(Error::Unsupported(_)) => probe(lock, key.into()).await.map_err(|error| {
             format!("this store reveals a holder only to a client that can lock the key: {error}")
         }),
         Err(denied @ Error::Permission(_)) => {
-            probe(lock, key).await.map_err(|_| denied.to_string())
+            probe(lock, key.into()).await.map_err(|_| denied.to_string())
         }
         holder => Ok(holder?),
     };
@@ -110,9 +115,12 @@ async fn inspect<L: DistributedLock + ?Sized>(lock: &L, key: &Key) -> Result<Opt
 
 /// Tries to acquire the key. In shared mode, only an exclusive holder prevents that, and other
 /// callers do not mistake the probe for a run.
-async fn probe<L: DistributedLock + ?Sized>(lock: &L, key: &Key) -> Result<Option<Observed>> {
+async fn probe<L: DistributedLock + ?Sized>(
+    lock: &L,
+    request: Request,
+) -> Result<Option<Observed>> {
     let mode = if lock.core().capabilities().shared { Mode::Shared } else { Mode::Exclusive };
-    let Some(guard) = lock.try_acquire_with(Request::from(key).mode(mode)).await? else {
+    let Some(guard) = lock.try_acquire_with(request.mode(mode)).await? else {
         return Ok(Some(Observed {
             occupant: Occupant::Unidentified,
             label: None,

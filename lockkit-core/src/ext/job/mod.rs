@@ -99,10 +99,11 @@ impl JobRun {
     /// Cancel-safe.
     pub async fn begin<L: DistributedLock + ?Sized>(
         lock: &L,
-        request: Request,
+        mut request: Request,
         period: Duration,
     ) -> Result<JobOutcome<Self>> {
         let key = exclusive_key(&request, "once_per")?;
+        lock.core().begin_call(&mut request);
         let period = Period::new(period)?;
         let begun = Call::new(lock, &key, request, &period, now(lock.core()))?.begin().await?;
         Ok(match begun.run {
