@@ -7,22 +7,18 @@ use lockkit_core::support::Outcome;
 use lockkit_core::{Attempt, BootInstant, Error, Result, Stage, Wake};
 use zookeeper_client::{Acls, CreateMode, Error as ZkError};
 
-use super::{Node, ZkContender, busy};
+use super::{Node, ZkContender, busy, grant_write_age};
 use crate::client::{pipelined, retry_delay};
 use crate::error::{RequestError, RequestResult, classify, classify_create};
 use crate::format::queue::{self, Predecessor, WaitQueue};
 use crate::format::{encode_label, foreign};
+use crate::notify::PredecessorWatch;
 use crate::session::Session;
 use crate::store::{Retries, nodes};
 
 /// How long a node with an incompatible mode must head the queue before the attempt fails. That
 /// node may belong to a claim that was itself rejected and is about to delete the node.
 const INCOMPATIBLE_GRACE: Duration = Duration::from_millis(50);
-
-/// A lease starts at a quorum write, which proves that the session is alive. A claim that had to
-/// wait reuses a write younger than the session timeout divided by this value. That usually saves a
-/// write when a hot key passes to the next waiter, at the cost of an earlier first renewal.
-const GRANT_REUSE_DIVISOR: u32 = 8;
 
 /// The queue, and the send time of the quorum write that preceded reading it, if any.
 type Snapshot = (Option<BootInstant>, WaitQueue);
@@ -176,10 +172,16 @@ impl ZkContender {
             let children = nodes::children(session, lock).await?;
             return self.snapshot(session, None, children).await;
         }
-        let max_age =
-            if self.waited { session.timeout() / GRANT_REUSE_DIVISOR } else { Duration::ZERO };
-        let write = self.store.quorum_write(session, max_age);
-        let (proof, children) = nodes::list_after(write, session, lock).await?;
+        let max_age = if self.waited { grant_write_age(session) } else { Duration::ZERO };
+        let (proof, children) = match self.watch.as_ref().and_then(PredecessorWatch::take_listing) {
+            // The write may have been `max_age` old before the listing was sent.
+            Some(listing) if BootInstant::now().since(listing.proof.sent) < max_age * 2 => {
+                (listing.proof, listing.children.clone())
+            }
+            _ => {
+                nodes::list_after(self.store.quorum_write(session, max_age), session, lock).await?
+            }
+        };
         // A node of a replaced session is about to expire, so the claim queues again.
         self.node.take_if(|node| !proof.covers(node.owner));
         self.snapshot(session, Some(proof.sent), children).await
@@ -255,7 +257,11 @@ impl ZkContender {
                 // number, and the fast path would miss it.
                 let alone = queue.len() == 1 && !self.idle_semaphore;
                 node.uncontended_sequence = alone.then_some(sequence);
-                self.finish_waiting(session);
+                // A claim that joins after this listing sees that this one is no longer waiting.
+                if index + 1 < queue.len() {
+                    self.announce_permit(session);
+                }
+                self.finish_waiting();
                 Ok(Some(Attempt::Granted { fence, lease: session.lease(sent) }))
             }
             (_, Stage::Try) => {

@@ -3,10 +3,11 @@
 //! The driver's own recipe is not used, because it does not pipeline the create and the listing,
 //! and mishandles cancellation and unknown outcomes.
 //!
-//! Adjacent readers hold the lock together, and never overtake a waiting writer. The first waiter
-//! for a permit watches every holder.
+//! Adjacent readers hold the lock together, and never overtake a waiting writer. The waiters for
+//! free [`permits`] acquire them together too.
 
 mod acquire;
+mod permits;
 mod release;
 mod renew;
 mod wait;
@@ -26,6 +27,11 @@ use crate::notify::PredecessorWatch;
 use crate::session::path_quota::Reservation;
 use crate::session::{Registration, Session};
 use crate::store::Store;
+
+/// A lease starts at a quorum write, which proves that the session is alive. A claim that had to
+/// wait reuses a write younger than the session timeout divided by this value. That usually saves a
+/// write when a hot key passes to the next waiter, at the cost of an earlier first renewal.
+const GRANT_REUSE_DIVISOR: u32 = 8;
 
 /// The state of one claim, which is stored as an ephemeral sequential child of the lock node.
 pub(crate) struct ZkContender {
@@ -158,6 +164,11 @@ impl ClaimOps for ZkContender {
     fn late_effects(&self) -> Duration {
         Duration::ZERO
     }
+}
+
+/// How old the quorum write may be that starts the lease of a claim that had to wait.
+fn grant_write_age(session: &Session) -> Duration {
+    session.timeout() / GRANT_REUSE_DIVISOR
 }
 
 /// The result for a busy lock. `wake` notifies the waiter when to retry. The time until the lock

@@ -1,29 +1,23 @@
 //! Watches and polls the predecessor of a waiting claim.
 
+use std::sync::Arc;
+
 use lockkit_core::{Attempt, Mode, Watched};
 use zookeeper_client::Error as ZkError;
 
 use super::{ZkContender, busy};
 use crate::error::{RequestResult, classify};
+use crate::format::decode_holder;
 use crate::format::queue::{self, Predecessor};
-use crate::format::{decode_holder, encode_label};
 use crate::notify::PredecessorWatch;
 use crate::session::Session;
 use crate::store::nodes;
 
 impl ZkContender {
-    /// Ends the wait after a grant. A permit claim that waited also rewrites its node's data, which
-    /// notifies its successor: that waiter must now watch for the release of any permit.
-    pub(super) fn finish_waiting(&mut self, session: &Session) {
+    /// Ends the wait after a grant.
+    pub(super) fn finish_waiting(&mut self) {
         self.watch = None;
         self.predecessor = None;
-        if let (Some(node), true, Mode::Permit { .. }) = (&self.node, self.waited, self.claim.mode)
-        {
-            let label = encode_label(self.claim.label.as_deref());
-            // The driver sends the request without being polled. If it fails, the successor's next
-            // poll detects the change.
-            drop(session.zk.set_data(&self.paths.path(&node.name), label, None));
-        }
         self.waited = false;
     }
 
@@ -31,62 +25,48 @@ impl ZkContender {
     /// predecessor has changed.
     pub(super) async fn watch_predecessor(
         &mut self,
-        session: &Session,
+        session: &Arc<Session>,
         predecessor: Predecessor,
         head: String,
     ) -> RequestResult<Option<Attempt>> {
         self.waited = true;
-        let zk = &session.zk;
-        let (watcher, node, holder) = match predecessor {
+        let path = match &predecessor {
             Predecessor::None => return Ok(None),
-            Predecessor::Node(name) => {
-                let path = self.paths.path(&name);
-                let read_head = path != head;
-                let holder = async {
-                    if read_head { nodes::read_holder(session, &head).await } else { Ok(None) }
-                };
-                let quota = session.reserve_watch(&path);
-                let watched = async {
-                    if quota.is_none() {
-                        return zk.get_data(&path).await.map(|(data, stat)| (data, stat, None));
-                    }
-                    let watched = zk.get_and_watch_data(&path).await;
-                    watched.map(|(data, stat, watcher)| (data, stat, Some(watcher)))
-                };
-                let (watched, holder) = tokio::join!(watched, holder);
-                let (data, stat, watcher) = match watched {
-                    Ok(watched) => watched,
-                    Err(ZkError::NoNode) => return Ok(None),
-                    Err(error) => return Err(classify(&path, error)),
-                };
-                let holder = if read_head { holder? } else { decode_holder(&path, &data, &stat) };
-                (watcher.zip(quota), Some(path), holder)
-            }
-            Predecessor::AnyHolder => {
-                let lock = &self.paths.lock;
-                let quota = session.reserve_watch(lock);
-                let listed = if quota.is_none() {
-                    zk.list_children(lock).await.map(|children| (children, None))
-                } else {
-                    let watched = zk.list_and_watch_children(lock).await;
-                    watched.map(|(children, watcher)| (children, Some(watcher)))
-                };
-                let (children, watcher) = listed.map_err(|error| classify(lock, error))?;
-                let queue = nodes::sort_queue(session, lock, queue::parse_claims(children)).await?;
-                let index = self.node.as_ref().and_then(|node| queue.position(&node.name));
-                if index.is_none_or(|index| queue.predecessor(index) != Predecessor::AnyHolder) {
-                    return Ok(None);
-                }
-                (watcher.zip(quota), None, nodes::read_holder(session, &head).await?)
+            Predecessor::Node(name) => self.paths.path(name),
+            Predecessor::Waiter(name) if self.are_permits_announced() => self.paths.path(name),
+            Predecessor::Waiter(_) | Predecessor::AnyHolder => {
+                return self.watch_holders(session, &head).await;
             }
         };
-        let watch = PredecessorWatch::new(
+        let zk = &session.zk;
+        let read_head = path != head;
+        let holder =
+            async { if read_head { nodes::read_holder(session, &head).await } else { Ok(None) } };
+        let quota = session.reserve_watch(&path);
+        let watched = async {
+            if quota.is_none() {
+                return zk.get_data(&path).await.map(|(data, stat)| (data, stat, None));
+            }
+            let watched = zk.get_and_watch_data(&path).await;
+            watched.map(|(data, stat, watcher)| (data, stat, Some(watcher)))
+        };
+        let (watched, holder) = tokio::join!(watched, holder);
+        let (data, stat, watcher) = match watched {
+            Ok(watched) => watched,
+            Err(ZkError::NoNode) => return Ok(None),
+            Err(error) => return Err(classify(&path, error)),
+        };
+        if matches!(predecessor, Predecessor::Waiter(_)) && stat.version != 0 {
+            // That waiter announced its permit before the watch was set.
+            return self.watch_holders(session, &head).await;
+        }
+        let holder = if read_head { holder? } else { decode_holder(&path, &data, &stat) };
+        let (watch, wake) = PredecessorWatch::on_node(
             &session.driver,
-            watcher,
-            node,
+            watcher.zip(quota),
+            path,
             holder.clone().map(|holder| (head, holder)),
         );
-        let wake = watch.subscribe();
         self.watch = Some(watch);
         Ok(Some(busy(wake, holder)))
     }
@@ -123,14 +103,14 @@ impl ZkContender {
     /// deleted externally, and a notification about the latter may have been lost.
     pub(super) async fn poll_predecessor(
         &mut self,
-        session: &Session,
+        session: &Arc<Session>,
     ) -> RequestResult<Option<Attempt>> {
         if let Some((predecessor, head)) = self.predecessor.take() {
             return self.watch_predecessor(session, predecessor, head).await;
         }
         if let Mode::Permit { .. } = self.claim.mode {
-            // The predecessor may have acquired a permit before the watch was set, or failed to
-            // rewrite its node. Only the full queue shows that.
+            // The predecessor may have acquired a permit and failed to rewrite its node. Only the
+            // full queue shows that.
             return Ok(None);
         }
         let (Some(node), Some(watch)) = (&self.node, &mut self.watch) else {

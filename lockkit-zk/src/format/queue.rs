@@ -4,6 +4,10 @@ use lockkit_core::Mode;
 
 use super::names::{self, ParsedName};
 
+/// The maximum number of waiters for a permit that watch the holders. It bounds the listings that a
+/// release causes, and also how many waiters can acquire in two round trips.
+const MAX_FRONT_WAITERS: usize = 32;
+
 /// A child of the lock node that represents a claim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct QueueNode {
@@ -22,8 +26,11 @@ pub(crate) enum Predecessor {
     None,
     /// The claim waits until this node is deleted or modified.
     Node(String),
-    /// The claim is the first waiter for a permit, so any release unblocks it.
+    /// The claim is among the first waiters for a permit, so it counts the releases of all holders.
     AnyHolder,
+    /// The claim is further back. It cannot acquire a permit before this waiter has acquired one, and
+    /// rewritten its node, or has left the queue.
+    Waiter(String),
 }
 
 /// Parses the children of a lock node, skipping those that are not claims. Does not sort them.
@@ -76,16 +83,25 @@ impl WaitQueue {
                 // A claim with an incompatible mode will be rejected. Wait until its node is gone.
                 let incompatible = last_matching(|mode| !matches!(mode, Mode::Permit { .. }));
                 let limit = usize::try_from(limit.get()).unwrap_or(usize::MAX);
-                if incompatible.is_none() && index == limit {
-                    return Predecessor::AnyHolder;
+                if incompatible.is_none() && index >= limit {
+                    // Each grant brings one more waiter to the front, so that all permits can pass
+                    // on at once. Watching the previous node would pass them on one by one.
+                    let watched = index - limit.min(MAX_FRONT_WAITERS);
+                    if watched < limit {
+                        return Predecessor::AnyHolder;
+                    }
+                    return Predecessor::Waiter(before[watched].name.clone());
                 }
-                // Later waiters watch the previous node, whose data is rewritten when its claim
-                // acquires a permit.
-                incompatible.or_else(|| (index > limit).then(|| before[index - 1].name.clone()))
+                incompatible
             }
             _ => last_matching(|_| true),
         };
         node.map_or(Predecessor::None, Predecessor::Node)
+    }
+
+    /// Whether the node `name` is in the queue and does not hold the lock.
+    pub(crate) fn is_waiting(&self, name: &str) -> bool {
+        self.position(name).is_some_and(|index| self.predecessor(index) != Predecessor::None)
     }
 
     /// The claims at the front of the queue that hold the lock.
@@ -116,7 +132,7 @@ mod tests {
         let predecessor_index = |index| match queue.predecessor(index) {
             Predecessor::None => None,
             Predecessor::AnyHolder => Some(usize::MAX),
-            Predecessor::Node(name) => queue.position(&name),
+            Predecessor::Node(name) | Predecessor::Waiter(name) => queue.position(&name),
         };
         (0..queue.len()).map(predecessor_index).collect()
     }
@@ -129,10 +145,18 @@ mod tests {
             [None, None, Some(1), Some(2), Some(2), Some(4)]
         );
         assert_eq!(
-            predecessors(&[PERMIT, PERMIT, PERMIT, PERMIT]),
-            [None, None, Some(usize::MAX), Some(2)]
+            predecessors(&[PERMIT; 6]),
+            [None, None, Some(usize::MAX), Some(usize::MAX), Some(2), Some(3)]
         );
         assert_eq!(predecessors(&[PERMIT, EXCLUSIVE, PERMIT]), [None, Some(0), Some(1)]);
+    }
+
+    #[test]
+    fn few_waiters_watch_the_holders_of_a_large_semaphore() {
+        let predecessors = predecessors(&["permit-100-lock"; 300]);
+        let front = predecessors.iter().filter(|each| **each == Some(usize::MAX)).count();
+        assert_eq!(front, MAX_FRONT_WAITERS);
+        assert_eq!(predecessors[100 + MAX_FRONT_WAITERS], Some(100));
     }
 
     #[test]

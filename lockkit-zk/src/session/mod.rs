@@ -1,6 +1,7 @@
 //! ZooKeeper sessions, which own the claims' nodes: pooling, liveness, limits and cleanup.
 
 mod id;
+pub(crate) mod listings;
 mod login;
 mod orphans;
 pub(crate) mod path_quota;
@@ -21,6 +22,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce};
 use zookeeper_client::{Client, SessionState};
 
+use self::listings::Listings;
 use self::path_quota::{PathQuota, Reservation};
 use self::quorum::QuorumWrites;
 use self::renewal::BatchRenewer;
@@ -40,6 +42,7 @@ pub(crate) struct Session {
     /// has ended.
     claims: Claims,
     pub(crate) uncontended: UncontendedCache,
+    pub(crate) listings: Listings,
     pub(crate) writes: QuorumWrites,
     pub(crate) renewals: RenewalBatcher<BatchRenewer>,
     pub(crate) version: ServerVersion,
@@ -121,6 +124,7 @@ impl Session {
             runtime,
             claims,
             uncontended,
+            listings: Listings::default(),
             writes,
             renewals,
             version,

@@ -14,6 +14,7 @@ mod inherited_acls;
 mod limits;
 mod logging;
 mod permissions;
+mod permits;
 mod raw_names;
 mod rotation;
 mod sequence_overflow;
