@@ -1,6 +1,5 @@
 //! Inspects and force-releases the holders of a lock.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{Compare, CompareOp, DeleteOptions, KeyValue, Txn, TxnOp};
@@ -83,10 +82,8 @@ impl Shared {
         }
         let mut last = None;
         for lease in leases {
-            let send = |client: Arc<etcd_client::Client>| async move {
-                client.lease_client().time_to_live(lease, None).await
-            };
-            let seconds = self.endpoints.call(deadline.restarted(), send).await?.value.ttl();
+            let seconds =
+                self.endpoints.look_up_lease(lease, deadline.restarted()).await?.value.ttl();
             // etcd rounds down to whole seconds, but a live lease should not be reported as zero.
             last = last.max(u64::try_from(seconds).ok().map(|s| Duration::from_secs(s.max(1))));
         }

@@ -4,6 +4,7 @@ mod connection;
 mod connector;
 mod endpoint;
 mod identity;
+mod leader_route;
 mod request;
 mod tls;
 
@@ -12,7 +13,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use etcd_client::{Client, Error as EtcdError, GetOptions, GetResponse, Txn, TxnResponse};
+use etcd_client::{
+    Client, Error as EtcdError, GetOptions, GetResponse, LeaseTimeToLiveResponse, Txn, TxnResponse,
+};
 use lockkit_core::support::{ErrorClass, Outcome};
 use lockkit_core::{BootInstant, Core, Deadline, Error, until_taken_over};
 use tokio::sync::Notify;
@@ -23,6 +26,7 @@ pub(crate) use connector::Connector;
 pub(crate) use endpoint::Endpoint;
 use identity::ClusterIdentity;
 pub(crate) use identity::{FromCluster, majority};
+pub(crate) use leader_route::LeaderRoute;
 use request::{Completed, PendingRequest, next_completed};
 
 /// The endpoints of a cluster. Calls go to the preferred one until it fails, then to the next.
@@ -32,7 +36,7 @@ pub(crate) struct Endpoints {
     pub(crate) identity: ClusterIdentity,
     /// Counts failovers. Modulo the number of endpoints, it selects the preferred one.
     epoch: AtomicUsize,
-    pub(crate) preferred_changed: Notify,
+    preferred_changed: Notify,
     /// In nanoseconds. Rises immediately after a slow response and decays gradually.
     latency_estimate: AtomicU64,
 }
@@ -103,20 +107,39 @@ impl Endpoints {
     /// The preferred endpoint, and the epoch to pass to [`fail_over`](Self::fail_over) if it fails.
     pub(crate) fn preferred(&self) -> (Arc<Endpoint>, usize) {
         let epoch = self.epoch.load(Ordering::Acquire);
-        (Arc::clone(&self.endpoints[epoch % self.endpoints.len()]), epoch)
+        (Arc::clone(self.at(epoch)), epoch)
+    }
+
+    fn at(&self, epoch: usize) -> &Arc<Endpoint> {
+        &self.endpoints[epoch % self.endpoints.len()]
+    }
+
+    /// Resolves once the client has failed over since `epoch`.
+    pub(crate) async fn failed_over(&self, epoch: usize) {
+        loop {
+            let changed = self.preferred_changed.notified();
+            if self.epoch.load(Ordering::Acquire) != epoch {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// Reports that a stream to the endpoint of `epoch` failed, and prefers the next endpoint. The
     /// failed one gets a new driver client, in case the cause was a rotated password or certificate.
     pub(crate) fn fail_over(&self, epoch: usize) {
         if self.prefer_next(epoch) {
-            self.endpoints[epoch % self.endpoints.len()].connection.discard_current();
+            self.at(epoch).connection.discard_current();
         }
     }
 
     /// Returns `false` if another call has already failed over since `epoch`.
     fn prefer_next(&self, epoch: usize) -> bool {
-        let next = epoch.wrapping_add(1);
+        self.prefer(epoch, epoch.wrapping_add(1))
+    }
+
+    /// Moves from `epoch` to `next`, unless another call has already failed over.
+    fn prefer(&self, epoch: usize, next: usize) -> bool {
         let changed =
             self.epoch.compare_exchange(epoch, next, Ordering::AcqRel, Ordering::Acquire).is_ok();
         if changed && self.endpoints.len() > 1 {
@@ -142,7 +165,7 @@ impl Endpoints {
     }
 
     /// Prefers the endpoint after that of `epoch`, which is slow or unresponsive.
-    pub(crate) fn pass_over(&self, epoch: usize) {
+    fn pass_over(&self, epoch: usize) {
         if self.endpoints.len() > 1 {
             self.prefer_next(epoch);
         }
@@ -197,8 +220,32 @@ impl Endpoints {
     /// Sends a request to the preferred endpoint, and to the next one after each failure or hedge
     /// delay, if the client's budget allows that copy. The first response wins, so the request must be
     /// safe to apply more than once, even after this call has returned.
-    pub(crate) async fn call<T: FromCluster, F>(
+    pub(crate) fn call<T: FromCluster, F>(
         &self,
+        deadline: Deadline,
+        send: impl Fn(Arc<Client>) -> F + Send + Sync,
+    ) -> impl Future<Output = Result<Response<T>, CallError>>
+    where
+        F: Future<Output = Result<T, EtcdError>> + Send,
+    {
+        self.call_along(None, deadline, send)
+    }
+
+    /// Reads the TTL of a lease, which only the leader knows.
+    pub(crate) async fn look_up_lease(
+        &self,
+        id: i64,
+        deadline: Deadline,
+    ) -> Result<Response<LeaseTimeToLiveResponse>, CallError> {
+        let send =
+            |client: Arc<Client>| async move { client.lease_client().time_to_live(id, None).await };
+        self.call_along(Some(LeaderRoute::default()), deadline, send).await
+    }
+
+    /// Implements [`call`](Self::call). With a `route`, failures do not change the preferred endpoint.
+    async fn call_along<T: FromCluster, F>(
+        &self,
+        mut route: Option<LeaderRoute>,
         deadline: Deadline,
         send: impl Fn(Arc<Client>) -> F + Send + Sync,
     ) -> Result<Response<T>, CallError>
@@ -209,7 +256,14 @@ impl Endpoints {
             let error = BackendError::not_sent("the request timed out before it was sent to etcd");
             return Err(CallError { error, in_doubt: false });
         }
-        let start = || PendingRequest::new(self.preferred(), deadline, &self.identity, &send);
+        let needs_leader = route.is_some();
+        let mut start = || {
+            let target = match &mut route {
+                Some(route) => route.advance(self),
+                None => self.preferred(),
+            };
+            PendingRequest::new(target, deadline, &self.identity, &send)
+        };
         // The first endpoint is tried twice, because its connection may only have been stale.
         let mut retries_left = self.endpoints.len();
         // Each endpoint's driver client logs in separately.
@@ -230,7 +284,9 @@ impl Endpoints {
             };
             let Ok(Some(Completed { epoch, client, endpoint, was_idle, sent, result })) = completed
             else {
-                if let Some(request) = pending.last() {
+                if let Some(request) = pending.last()
+                    && !needs_leader
+                {
                     self.pass_over(request.epoch);
                 }
                 if deadline.has_passed() {
@@ -249,9 +305,13 @@ impl Endpoints {
             };
             let error = match result {
                 Ok(value) => {
-                    self.record_latency(sent);
-                    if was_overdue {
-                        self.return_to(epoch);
+                    if let Some(route) = route {
+                        route.finish(self, epoch);
+                    } else {
+                        self.record_latency(sent);
+                        if was_overdue {
+                            self.return_to(epoch);
+                        }
                     }
                     in_doubt |= pending.iter().any(PendingRequest::was_sent);
                     return Ok(Response { value, sent, in_doubt });
@@ -280,7 +340,9 @@ impl Endpoints {
                     if was_idle && outcome == Outcome::Unknown {
                         self.discard_idle();
                     }
-                    self.prefer_next(epoch);
+                    if !needs_leader {
+                        self.prefer_next(epoch);
+                    }
                 }
             }
             if retries_left > 0 && !deadline.has_passed() {

@@ -103,7 +103,10 @@ impl Watcher {
             }
             Some(Stream { requests, responses, client, epoch, ids })
         };
-        let stream = timeout(limit, open).await.ok().flatten();
+        let stream = tokio::select! {
+            stream = timeout(limit, open) => stream.ok().flatten(),
+            () = self.endpoints.failed_over(epoch) => None,
+        };
         if stream.is_none() {
             self.endpoints.fail_over(epoch);
         }
@@ -114,13 +117,8 @@ impl Watcher {
     async fn serve(&mut self, mut stream: Stream) {
         let endpoints = Arc::clone(&self.endpoints);
         loop {
-            let mut preferred_changed = std::pin::pin!(endpoints.preferred_changed.notified());
-            preferred_changed.as_mut().enable();
-            if endpoints.preferred().1 != stream.epoch {
-                return;
-            }
             tokio::select! {
-                () = preferred_changed => {}
+                () = endpoints.failed_over(stream.epoch) => return,
                 command = self.commands.recv() => {
                     let Some(command) = command else { return };
                     if !self.forward(&mut stream, command).await {

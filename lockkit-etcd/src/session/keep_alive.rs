@@ -1,25 +1,27 @@
 //! The background task, one per lease, that sends keep-alives and finally revokes the lease.
 
+use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use etcd_client::{LeaseKeepAliveStream, LeaseKeeper, LeaseTimeToLiveResponse};
-use lockkit_core::support::{Backoff, Outcome, race};
+use lockkit_core::support::{Backoff, ErrorClass, Outcome, race};
 use lockkit_core::{BootInstant, Deadline, Priority};
 use tokio::time;
 
 use super::lease::{Action, ServerLease};
 use super::proxy;
 use super::quorum::Acknowledgement;
-use crate::client::{CallError, Endpoint, Endpoints, FromCluster, Response};
+use crate::client::{CallError, Endpoint, Endpoints, FromCluster, LeaderRoute, Response};
 use crate::error::{BackendError, Code, from_driver, lease_not_found, response_timeout};
 
 /// Runs until `lease` has expired or been revoked.
 pub(crate) async fn run(lease: Arc<ServerLease>, endpoints: Arc<Endpoints>) {
     let max_delay = (lease.ttl() / 12).clamp(FIRST_RETRY_DELAY, MAX_RETRY_DELAY);
     let backoff = Backoff::exponential(FIRST_RETRY_DELAY, max_delay);
-    let mut task = KeepAliveTask { lease, endpoints, stream: None, backoff, retry_at: None };
+    let route = LeaderRoute::default();
+    let mut task = KeepAliveTask { lease, endpoints, stream: None, route, backoff, retry_at: None };
     loop {
         let (at, extend) = match task.lease.next_action() {
             Action::Stop => return,
@@ -41,6 +43,8 @@ struct KeepAliveTask {
     lease: Arc<ServerLease>,
     endpoints: Arc<Endpoints>,
     stream: Option<Stream>,
+    /// Where the next new stream goes, until a keep-alive succeeds.
+    route: LeaderRoute,
     backoff: Backoff,
     retry_at: Option<BootInstant>,
 }
@@ -50,6 +54,13 @@ struct Stream {
     endpoint: Arc<Endpoint>,
     requests: LeaseKeeper,
     responses: LeaseKeepAliveStream,
+}
+
+/// Where one copy of a keep-alive is sent.
+enum Target {
+    Stream(Box<Stream>),
+    /// On a new stream.
+    Endpoint(Arc<Endpoint>),
 }
 
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(10);
@@ -97,11 +108,8 @@ impl KeepAliveTask {
     }
 
     async fn look_up(&self) -> Result<Response<LeaseTimeToLiveResponse>, CallError> {
-        let id = self.lease.id();
-        let look_up = |client: Arc<etcd_client::Client>| async move {
-            client.lease_client().time_to_live(id, None).await
-        };
-        self.endpoints.call(self.deadline().with_priority(Priority::Renewal), look_up).await
+        let deadline = self.deadline().with_priority(Priority::Renewal);
+        self.endpoints.look_up_lease(self.lease.id(), deadline).await
     }
 
     /// Sends one keep-alive, and copies on new streams while it is overdue. A paused leader also stalls
@@ -109,33 +117,40 @@ impl KeepAliveTask {
     async fn keep_alive(&mut self) -> Result<(), BackendError> {
         let deadline = self.deadline();
         let mut stream = self.stream.take();
-        // The first new stream stays with the preferred endpoint.
-        let first_new = u32::from(stream.is_some());
-        let mut epoch = self.endpoints.preferred().1;
-        let send = |number| {
-            // This has no effect if another request has moved on since the previous copy.
-            if number > first_new {
-                self.endpoints.pass_over(epoch);
-            }
-            epoch = self.endpoints.preferred().1;
-            self.send_on(stream.take(), deadline)
+        let mut route = mem::take(&mut self.route);
+        let task = &*self;
+        let send = |_| {
+            let (target, epoch) = match stream.take() {
+                Some(stream) => (Target::Stream(Box::new(stream)), None),
+                None => {
+                    let (endpoint, epoch) = route.advance(&task.endpoints);
+                    (Target::Endpoint(endpoint), Some(epoch))
+                }
+            };
+            async move { task.send_to(target, deadline).await.map(|stream| (stream, epoch)) }
         };
         let delay = self.endpoints.hedge_delay(deadline);
         let sent = deadline.limit(race(delay, delay, send)).await;
-        self.stream = sent.map_err(|_| response_timeout("etcd", deadline.timeout()))??;
+        self.route = route;
+        let (stream, epoch) = sent.map_err(|_| response_timeout("etcd", deadline.timeout()))??;
+        self.stream = stream;
+        let route = mem::take(&mut self.route);
+        if let Some(epoch) = epoch {
+            route.finish(&self.endpoints, epoch);
+        }
         Ok(())
     }
 
-    /// Sends a keep-alive on `stream` or a new one, and returns the stream if it can be used again.
-    async fn send_on(
+    /// Sends a keep-alive, and returns its stream if that can be used again.
+    async fn send_to(
         &self,
-        stream: Option<Stream>,
+        target: Target,
         deadline: Deadline,
     ) -> Result<Option<Stream>, BackendError> {
         let requested = BootInstant::now();
-        let stream = match stream {
-            Some(stream) => Some(stream),
-            None => self.open(deadline).await?,
+        let stream = match target {
+            Target::Stream(stream) => Some(*stream),
+            Target::Endpoint(endpoint) => self.open(endpoint, deadline).await?,
         };
         let Some(mut stream) = stream else {
             return self.verify_extension(requested).await.map(|()| None);
@@ -158,13 +173,16 @@ impl KeepAliveTask {
         if self.lease.record_extension(lookup, shortfall) { Ok(()) } else { Err(deposed_leader()) }
     }
 
-    /// Opens a stream to the preferred endpoint. The driver sends a keep-alive while doing so, but
+    /// Opens a stream to `endpoint`. The driver sends a keep-alive while doing so, but
     /// that keep-alive is not recorded, because the driver hides the Raft term of the response.
     ///
     /// Closes the stream again and returns `None` if the endpoint may be a [`proxy`], which would
     /// delay further responses and keep extending the lease by itself.
-    async fn open(&self, deadline: Deadline) -> Result<Option<Stream>, BackendError> {
-        let (endpoint, epoch) = self.endpoints.preferred();
+    async fn open(
+        &self,
+        endpoint: Arc<Endpoint>,
+        deadline: Deadline,
+    ) -> Result<Option<Stream>, BackendError> {
         let connection = &endpoint.connection;
         let is_proxy = AtomicBool::new(false);
         let open = async {
@@ -183,6 +201,10 @@ impl KeepAliveTask {
                 }
                 Err(error) => connection.on_error(endpoint.name(), error, connected.generation),
             };
+            if error.class == ErrorClass::Permission {
+                // The password or the certificate may have been rotated.
+                connection.discard(connected.generation);
+            }
             // Any other client has been discarded, and its replacement logs in.
             if error.code == Some(Code::StaleAuthToken) && connection.is_external() {
                 // The retry reports any authentication error.
@@ -197,14 +219,10 @@ impl KeepAliveTask {
             }
             time::sleep(proxy::KEEP_ALIVE_DELAY).await;
         };
-        let opened = tokio::select! {
+        tokio::select! {
             opened = open => opened,
             () = proxy_is_silent => Err(proxy::not_extended()),
-        };
-        if opened.as_ref().is_err_and(|error| error.code != Some(Code::LeaseNotFound)) {
-            self.endpoints.fail_over(epoch);
         }
-        opened
     }
 
     async fn revoke(mut self) {

@@ -25,6 +25,7 @@ mod raw_names;
 mod read_only;
 mod repeated_try;
 mod resume;
+mod stalled_leader;
 mod tls;
 mod unconfirmed;
 mod watermarks;
