@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use lockkit_core::{Deadline, Priority};
+use lockkit_core::Deadline;
+use lockkit_core::internal::Rank;
 
 use super::{Shared, idle, spawn};
 use crate::server::driver::connection::{Connection, QueryResult, Request};
@@ -14,7 +15,7 @@ use crate::server::hosts::activity::SentRequest;
 pub(super) struct Slot {
     pub(super) pool: Arc<Shared>,
     pub(super) conn: Option<Box<Connection>>,
-    pub(super) priority: Priority,
+    pub(super) rank: Rank,
 }
 
 impl Drop for Slot {
@@ -23,7 +24,7 @@ impl Drop for Slot {
             conn.is_reused = true;
             idle(conn)
         });
-        self.pool.update(|inner| inner.state.on_returned(self.priority, conn));
+        self.pool.update(|inner| inner.state.on_returned(self.rank, conn));
     }
 }
 

@@ -13,12 +13,15 @@
 
 mod check;
 mod checkout;
+mod claim_pool;
+mod groups;
 mod in_flight;
 mod state;
 
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use lockkit_core::internal::Rank;
 use lockkit_core::support::{Mutex, Outcome};
 use lockkit_core::{BootInstant, Deadline};
 use tokio::runtime::Handle;
@@ -38,7 +41,11 @@ use crate::server::hosts::connector::Connector;
 /// How often a pool without requests closes the connections that have been idle for too long.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 
-type Waiter = oneshot::Sender<Result<Slot, SqlError>>;
+struct Waiter {
+    /// The hash of its key, if it has one.
+    key: Option<u64>,
+    reply: oneshot::Sender<Result<Slot, SqlError>>,
+}
 
 /// Which connection a statement needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,7 +129,8 @@ impl Pool {
     ) -> Result<PooledConnection, SqlError> {
         let shared = &self.0;
         let rank = (via == Via::AnyConnection).then(|| deadline.rank());
-        let (waiter, mut lent) = oneshot::channel();
+        let (reply, mut lent) = oneshot::channel();
+        let waiter = Waiter { key: rank.and_then(|rank| rank.key), reply };
         let id = shared.update(|inner| {
             inner.state.wait(BootInstant::now(), rank, deadline.remaining(), waiter)
         });
@@ -204,7 +212,8 @@ impl Shared {
             match action {
                 // If the waiter has just been cancelled, dropping the slot passes the connection on.
                 Action::Lend(waiter, conn, priority) => {
-                    drop(waiter.send(Ok(Slot { pool: shared, conn: Some(conn), priority })));
+                    let rank = Rank { priority, key: waiter.key };
+                    drop(waiter.reply.send(Ok(Slot { pool: shared, conn: Some(conn), rank })));
                 }
                 Action::Check(conn) => spawn(shared.check(conn)),
                 Action::Close(conn) => drop(conn),
@@ -239,7 +248,7 @@ impl Shared {
                     inner.state.on_refused(BootInstant::now(), started)
                 });
                 for waiter in failed {
-                    drop(waiter.send(Err(error.clone())));
+                    drop(waiter.reply.send(Err(error.clone())));
                 }
             }
         }

@@ -6,6 +6,8 @@ use std::time::Duration;
 use lockkit_core::internal::{Rank, RequestQueue};
 use lockkit_core::{BootInstant, Priority};
 
+use super::groups::Groups;
+
 /// Firewalls and NAT gateways silently drop connections that stay idle for too long, and a serverless
 /// database pauses only without connections.
 const MAX_IDLE: Duration = Duration::from_secs(240);
@@ -57,6 +59,10 @@ pub(super) enum Action<C, W> {
 
 #[derive(Debug)]
 struct Waiter<W> {
+    id: u64,
+    rank: Rank,
+    /// Whether it has taken a slot that was set aside for its key, and only lacks a connection.
+    has_slot: bool,
     arrived: BootInstant,
     /// When it has used half of its time. After that, it no longer gets the turn of the oldest waiter.
     halftime: BootInstant,
@@ -85,6 +91,8 @@ pub(super) struct State<C, W> {
     wake_at: BootInstant,
     /// Connections that were opened earlier are not reused.
     valid_since: BootInstant,
+    /// Used only if connections are pinned.
+    pub(super) groups: Groups,
     pub(super) has_claims: bool,
     is_warming_up: bool,
     is_closed: bool,
@@ -107,6 +115,7 @@ impl<C, W> State<C, W> {
             refusal: None,
             wake_at: LONG_AGO,
             valid_since: LONG_AGO,
+            groups: Groups::new(limits.shared),
             has_claims: false,
             is_warming_up: false,
             is_closed: false,
@@ -122,7 +131,14 @@ impl<C, W> State<C, W> {
         value: W,
     ) -> u64 {
         self.next_id += 1;
-        let waiter = Waiter { arrived: now, halftime: now + timeout / 2, value };
+        let waiter = Waiter {
+            id: self.next_id,
+            rank: rank.unwrap_or(Rank { priority: Priority::Renewal, key: None }),
+            has_slot: false,
+            arrived: now,
+            halftime: now + timeout / 2,
+            value,
+        };
         match rank {
             Some(rank) => self.queue.push(self.next_id, rank, waiter),
             None => self.wants_new.push_back((self.next_id, waiter)),
@@ -131,7 +147,9 @@ impl<C, W> State<C, W> {
     }
 
     pub(super) fn cancel(&mut self, id: u64) {
-        self.queue.remove(id);
+        if let Some(waiter) = self.queue.remove(id) {
+            self.return_slot(&waiter);
+        }
         self.wants_new.retain(|(other, _)| *other != id);
     }
 
@@ -144,6 +162,7 @@ impl<C, W> State<C, W> {
     pub(super) fn is_short(&self) -> bool {
         let is_short = |priority| self.free_slots(priority) == 0 || self.total() >= self.max();
         self.queue.peek().is_some_and(|(_, priority, _)| is_short(priority))
+            || self.groups.has_waiting()
     }
 
     /// Makes the pool open a second connection now, unless new ones are being refused. A renewal then
@@ -153,9 +172,10 @@ impl<C, W> State<C, W> {
     }
 
     /// Ends a loan. Without `conn`, the connection has been closed.
-    pub(super) fn on_returned(&mut self, priority: Priority, conn: Option<Idle<C>>) {
+    pub(super) fn on_returned(&mut self, rank: Rank, conn: Option<Idle<C>>) {
         self.lent -= 1;
-        self.lent_to_renewals -= usize::from(priority == Priority::Renewal);
+        self.lent_to_renewals -= usize::from(rank.priority == Priority::Renewal);
+        self.groups.on_returned(rank.key);
         self.idle.extend(conn);
     }
 
@@ -176,6 +196,7 @@ impl<C, W> State<C, W> {
         if self.opening == 0 && !self.has_connections() {
             failed.extend(self.queue.remove_if(|waiter| waiter.arrived <= started));
         }
+        failed.iter().for_each(|waiter| self.return_slot(waiter));
         failed.into_iter().map(|waiter| waiter.value).collect()
     }
 
@@ -223,10 +244,15 @@ impl<C, W> State<C, W> {
         if let Some(index) = self.idle.iter().position(|idle| idle.opened < self.valid_since) {
             return Some(Action::Close(self.idle.remove(index).conn));
         }
+        if self.limits.pins
+            && let Some(at) = self.serve_groups(now)
+        {
+            return Some(Action::WakeAt(at));
+        }
         if let Some(&(_, Waiter { arrived, .. })) = self.wants_new.front() {
             if let Some(index) = self.idle.iter().position(|idle| idle.opened >= arrived) {
                 let (_, waiter) = self.wants_new.pop_front()?;
-                return Some(self.lend(waiter, index, Priority::Renewal));
+                return Some(self.lend(now, waiter, index));
             }
             if self.last_opening < arrived
                 && let Some(action) = self.open(now, self.max() + 1)
@@ -244,13 +270,14 @@ impl<C, W> State<C, W> {
             return Some(Action::Close(self.idle.remove(0).conn));
         }
         self.queue.skip_oldest_while(|waiter| waiter.halftime < now);
-        let (id, priority, _) =
+        let (id, _, waiter) =
             self.queue.peek().filter(|(_, each, _)| self.free_slots(*each) > 0)?;
+        let priority = waiter.rank.priority;
         for index in (0..self.idle.len()).rev() {
             match condition(&self.idle[index], priority) {
                 Condition::Ready => {
                     let waiter = self.queue.take(id)?;
-                    return Some(self.lend(waiter, index, priority));
+                    return Some(self.lend(now, waiter, index));
                 }
                 Condition::Unusable => return Some(Action::Close(self.idle.remove(index).conn)),
                 Condition::NeedsCheck => {}
@@ -272,7 +299,46 @@ impl<C, W> State<C, W> {
         self.open(now, self.max() + usize::from(has_overdue_check))
     }
 
-    fn lend(&mut self, waiter: Waiter<W>, index: usize, priority: Priority) -> Action<C, W> {
+    /// Gives groups their slots, and passes those on to the waiters for their keys. Returns when to do
+    /// so again, even without a change.
+    fn serve_groups(&mut self, now: BootInstant) -> Option<BootInstant> {
+        self.assign_spare_slots(now);
+        let has_single_waiter =
+            self.queue.by_urgency().any(|(_, priority)| priority != Priority::Renewal);
+        let wake_at = self.groups.schedule(now, has_single_waiter);
+        self.assign_spare_slots(now);
+        wake_at
+    }
+
+    /// A waiter with a slot is queued like a renewal, which goes first and needs no free slot.
+    fn assign_spare_slots(&mut self, now: BootInstant) {
+        if !self.groups.has_any_spare() {
+            return;
+        }
+        let is_entitled =
+            |waiter: &Waiter<W>| !waiter.has_slot && self.groups.has_spare(waiter.rank.key);
+        for mut waiter in self.queue.remove_if(is_entitled) {
+            let mut rank = waiter.rank;
+            if self.groups.has_spare(rank.key) {
+                self.groups.lend(now, rank.key);
+                waiter.has_slot = true;
+                rank.priority = Priority::Renewal;
+            }
+            self.queue.push(waiter.id, rank, waiter);
+        }
+    }
+
+    fn return_slot(&mut self, waiter: &Waiter<W>) {
+        if waiter.has_slot {
+            self.groups.on_returned(waiter.rank.key);
+        }
+    }
+
+    fn lend(&mut self, now: BootInstant, waiter: Waiter<W>, index: usize) -> Action<C, W> {
+        let Rank { priority, key } = waiter.rank;
+        if self.limits.pins && !waiter.has_slot {
+            self.groups.lend(now, key);
+        }
         self.lent += 1;
         self.lent_to_renewals += usize::from(priority == Priority::Renewal);
         Action::Lend(waiter.value, self.idle.remove(index).conn, priority)
@@ -308,6 +374,7 @@ impl<C, W> State<C, W> {
     fn free_slots(&self, priority: Priority) -> usize {
         let slots = match priority {
             Priority::Renewal => return usize::MAX,
+            _ if self.limits.pins => return self.groups.available(),
             Priority::Release => self.limits.shared + self.limits.reserved / 2,
             Priority::Acquire | Priority::Poll => self.limits.shared,
         };

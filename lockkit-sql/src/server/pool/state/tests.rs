@@ -70,7 +70,7 @@ impl Pool {
     }
 
     fn returned(&mut self, conn: u32, priority: Priority) -> Vec<Action<u32, char>> {
-        self.state.on_returned(priority, self.old(conn));
+        self.state.on_returned(Rank { priority, key: None }, self.old(conn));
         self.actions()
     }
 
@@ -213,7 +213,8 @@ fn holders_that_need_a_new_connection_share_one() {
     pool.state.wait(pool.now, None, MAX_IDLE, 'b');
     assert_eq!(pool.returned(2, Renewal), [Open]);
     assert_eq!(pool.opened(3), [Lend('a', 3, Renewal), Close(2)]);
-    pool.state.on_returned(Renewal, Some(Idle { conn: 3, opened: pool.now, since: pool.now }));
+    let rank = Rank { priority: Renewal, key: None };
+    pool.state.on_returned(rank, Some(Idle { conn: 3, opened: pool.now, since: pool.now }));
     assert_eq!(pool.actions(), [Lend('b', 3, Renewal)]);
     pool.state.invalidate(pool.now);
     assert_eq!(pool.returned(0, Acquire), [Close(0)]);

@@ -97,6 +97,7 @@ impl SessionStrategy {
         let pooler = SessionPooler::new(options.session_pooler);
         let limits = Limits { shared: pool_size, reserved: 0, pins: true };
         let sessions = Pool::new(Arc::clone(&client.connector), limits);
+        sessions.set_as_claim_pool();
         let sql = LockStatements::new(client.dialect, options, table.clone());
         let statements = SessionStatements::new(client.dialect, strategy, table, options.fences);
         let (warmed_up, checks_arrive, waits_quietly) = Default::default();
