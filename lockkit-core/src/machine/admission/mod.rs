@@ -2,7 +2,7 @@
 //! policy is pure: it takes the time as an argument.
 //!
 //! - **A [window] limits the requests of each priority that are in flight.** The others wait for their turn
-//!   in a [`RequestQueue`], and are then sent however little time they have left.
+//!   in a [`RequestQueue`]. During an overload, so does an acquire whose response would come too late.
 //! - **A renewal never waits.** A claim has at most one, so their number is already bounded. They hold
 //!   back other requests only once they are late.
 //! - **Retries draw from a [budget]**, except those of renewals.
@@ -13,6 +13,8 @@
 //! claims keep alive would not expire.
 
 mod budget;
+mod measurements;
+mod needs;
 mod queue;
 #[cfg(test)]
 mod simulation;
@@ -22,8 +24,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use self::budget::RetryBudget;
+use self::measurements::{PERIOD, Sample};
+use self::needs::Needs;
 pub use self::queue::{Priority, Rank, RequestQueue};
-use self::window::{Needs, Sample, Window};
+use self::window::Window;
 use crate::types::{BootInstant, Error};
 
 /// The shortest interval at which requests are sent beyond the window.
@@ -103,6 +107,8 @@ pub(crate) struct Policy<T> {
     sent_at: BootInstant,
     /// When a response last showed that the store is overloaded, rather than unreachable.
     behind_at: Option<BootInstant>,
+    /// That of the latest response, other than to a renewal.
+    latest_latency: Duration,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -139,6 +145,7 @@ impl<T> Policy<T> {
             budget: RetryBudget::new(),
             sent_at: BootInstant::from_nanos(0),
             behind_at: None,
+            latest_latency: Duration::ZERO,
         }
     }
 
@@ -191,11 +198,13 @@ impl<T> Policy<T> {
             return None;
         }
         // With less time, a request would be overdue and get copies before its response arrived.
-        let ample = now + self.normal_latency(Priority::Acquire) * 4;
+        let ample = now + self.expected_latency() * 4;
         self.queue.skip_oldest_while(|(demand, _)| demand.finish_by < ample);
-        let (mut number, priority, _) = self.queue.peek()?;
-        self.windows[window_of(priority)].prolong_overload(now);
-        if !self.has_room(now, priority) && !self.queue.is_oldest_due() {
+        let (mut number, priority, (demand, _)) = self.queue.peek()?;
+        let window = &mut self.windows[window_of(priority)];
+        window.prolong_overload(now);
+        let is_futile = priority == Priority::Acquire && window.is_futile(now, demand.finish_by);
+        if (is_futile || !self.has_room(now, priority)) && !self.queue.is_oldest_due() {
             if now < self.probe_at() {
                 return None;
             }
@@ -255,9 +264,8 @@ impl<T> Policy<T> {
     /// it must not be sent. A repeat would only add to the queue of a store that is behind.
     pub(crate) fn allows_repeat(&mut self, now: BootInstant, priority: Priority) -> bool {
         // An overloaded store may not respond for a while, for example during a large batch.
-        let is_behind = self
-            .behind_at
-            .is_some_and(|at| now.since(at) < self.needs.max_latency.min(window::PERIOD));
+        let is_behind =
+            self.behind_at.is_some_and(|at| now.since(at) < self.needs.max_latency.min(PERIOD));
         priority == Priority::Renewal || (!is_behind && self.budget.withdraw(now))
     }
 
@@ -288,6 +296,11 @@ impl<T> Policy<T> {
         self.windows[window_of(priority)].normal_latency(self.needs)
     }
 
+    /// This exceeds the normal latency if many clients keep the store's queue long.
+    fn expected_latency(&self) -> Duration {
+        self.normal_latency(Priority::Acquire).max(self.latest_latency.min(PERIOD))
+    }
+
     /// How many requests are in flight whose responses will update the window of `priority`.
     fn backlog(&self, priority: Priority) -> u32 {
         let [_, releases, acquires, polls] = &self.in_flight;
@@ -311,6 +324,9 @@ impl<T> Policy<T> {
             backlog: self.backlog(priority),
         };
         let was_delayed = self.windows[window_of(priority)].update(now, sample, self.needs);
+        if is_answered {
+            self.latest_latency = sample.latency;
+        }
         if was_delayed && is_answered {
             self.behind_at = Some(now);
         }
@@ -319,7 +335,7 @@ impl<T> Policy<T> {
     /// When the next probe is sent. That is later if the store shows that it is only behind.
     /// Even then, a backend that serves the newest request first may answer it promptly.
     fn probe_at(&self) -> BootInstant {
-        let interval = (self.normal_latency(Priority::Acquire) / 4).max(MIN_PROBE_INTERVAL);
+        let interval = (self.expected_latency() / 4).max(MIN_PROBE_INTERVAL);
         let unless_behind =
             self.behind_at.map_or(self.sent_at, |at| at.max(self.sent_at)) + interval;
         unless_behind.min(self.sent_at + interval * 4)

@@ -1,13 +1,18 @@
 //! Decides how many requests may be in flight.
 //!
-//! 1. A response is *slow* if it takes over twice as long as those to a nearly idle client, or has waited
-//!    long enough to endanger a lease.
+//! 1. A response is *slow* if it takes over twice as long as the store's
+//!    [distance](super::measurements), or has waited long enough to endanger a lease.
 //! 2. The store is *overloaded* if a response is slow while more requests are in flight than the store can
 //!    answer in time at its recent rate.
-//! 3. Without an overload, each response can only enlarge the window.
-//! 4. During an overload, it holds as many requests as the store answers within a *target* latency, which
+//! 3. An overload is *suspected* if the latency has crept well above the normal one. The window then shrinks
+//!    to find the cause. If the latency falls, the store is overloaded. If only the rate falls, the store has
+//!    become more distant, and the suspicion ends.
+//! 4. Without an overload, each response can only enlarge the window.
+//! 5. During an overload, it holds as many requests as the store answers within a *target* latency, which
 //!    allows for a short queue and stays within the callers' average timeout.
-//! 5. The overload ends when no response has been slow and no request has waited for five seconds.
+//! 6. An overload is *critical* once a request has waited for most of that timeout, which happens if many
+//!    clients share it. The target is then at most half the timeout, and the window may shrink to one request.
+//! 7. The overload ends when no response has been slow and no request has waited for five seconds.
 //!
 //! Slowness alone is no overload, because a longer round trip or a stall leaves the store's rate as it was.
 //!
@@ -15,83 +20,89 @@
 
 use std::time::Duration;
 
-use super::{Demand, Priority};
+use super::measurements::{Measurements, PERIOD, Sample};
+use super::needs::Needs;
 use crate::types::BootInstant;
 
 /// The size at the start, and the smallest one while the store responds and is not overloaded.
 pub(super) const INITIAL: u32 = 256;
-const MIN: u32 = 8;
+/// The smallest size while the store is silent. If a request takes several round trips, the first slow
+/// response arrives late.
+const MIN_WHILE_SILENT: u32 = 64;
+const MIN_WHILE_OVERLOADED: u32 = 4;
+const MIN_WHILE_CRITICAL: u32 = 1;
 const MAX: u32 = 8192;
 
-/// How long the store's rate and an overload are remembered.
-pub(super) const PERIOD: Duration = Duration::from_secs(5);
+/// So few requests in flight overload no store.
+const LIGHT_LOAD: u32 = 8;
 
-/// What the callers can afford.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Needs {
-    /// The average of their timeouts, so that a single caller has little effect.
-    timeout: Duration,
-    /// A higher latency would endanger the claim with the shortest TTL, whose lease lasts `until` then.
-    pub(super) max_latency: Duration,
-    until: BootInstant,
-}
+/// A client with fewer other requests in flight is idle. With a higher limit, many clients would each
+/// take their common queue for distance.
+const IDLE_LOAD: u32 = 2;
+/// The smallest window and its probes must count as idle, or a longer round trip would never be measured.
+const IDLE_LOAD_OF_SMALLEST_WINDOW: u32 = 16;
 
-impl Needs {
-    pub(super) const NONE: Self =
-        Self { timeout: PERIOD, max_latency: PERIOD, until: BootInstant::from_nanos(0) };
+/// How long an overload stays critical after a request has last waited in the store.
+const CRITICAL_PERIOD: Duration = Duration::from_secs(10);
 
-    pub(super) fn update(&mut self, now: BootInstant, demand: &Demand) {
-        let max_latency = demand.ttl / 6;
-        if max_latency <= self.max_latency || now >= self.until {
-            self.max_latency = max_latency;
-            self.until = now + demand.ttl;
-        }
-        if demand.rank.priority == Priority::Acquire {
-            let timeout = demand.finish_by.since(now).min(PERIOD * 2);
-            self.timeout = ((self.timeout * 15 + timeout) / 16).min(self.max_latency);
-        }
-    }
+/// The factors by which one response can enlarge the window beyond the load that it has seen served.
+const MAX_GROWTH: f64 = 4.0;
+const MAX_GROWTH_WHILE_OVERLOADED: f64 = 2.0;
 
-    /// How long a request may wait behind others in the store. A shorter wait could be due to a busy
-    /// processor, and a longer one would cause copies.
-    fn tolerance(self) -> Duration {
-        (self.max_latency / 10).clamp(Duration::from_millis(25), Duration::from_millis(500))
+/// A share of a time.
+#[derive(Clone, Copy)]
+struct Ratio(u32, u32);
+
+impl Ratio {
+    fn of(self, time: Duration) -> Duration {
+        time * self.0 / self.1
     }
 }
 
-/// A request that was answered or has failed.
+/// Of the distance: a response that takes longer has waited in the store.
+const WAITED: Ratio = Ratio(5, 4);
+/// Of the highest latency that leases allow: a response that takes longer is slow at any distance.
+const ENDANGERS_LEASE: Ratio = Ratio(3, 4);
+/// Of the timeout: a request that takes longer has run out of time, or nearly.
+const OUT_OF_TIME: Ratio = Ratio(7, 8);
+/// Of the timeout: a request that has waited for longer makes an overload critical.
+const CRITICAL_WAIT: Ratio = Ratio(2, 3);
+/// Of the timeout: the highest target of a critical overload.
+const CRITICAL_TARGET: Ratio = Ratio(1, 2);
+/// Of the normal latency: a higher one raises a suspicion.
+const SUSPICIOUS: Ratio = Ratio(3, 2);
+/// Of the target: the one that tests a suspicion. It is so low that one round trip gives a clear result.
+const TRIAL_TARGET: Ratio = Ratio(1, 2);
+/// Of the normal latency: a store that has not responded for longer is silent.
+const SILENT: Ratio = Ratio(1, 2);
+
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Sample {
-    pub(super) latency: Duration,
-    pub(super) is_answered: bool,
-    /// How many other requests were in flight when it was sent, and how many are now.
-    pub(super) ahead: u32,
-    pub(super) backlog: u32,
-    /// How many requests of its priority were answered since it was sent.
-    pub(super) served: u32,
+enum Load {
+    Normal,
+    /// The store answered this many requests per second when the suspicion arose.
+    Suspected {
+        rate: f64,
+    },
+    Overloaded,
 }
 
 #[derive(Debug)]
 pub(super) struct Window {
     size: f64,
-    /// The latency of the latest request that had few others around it, or of a faster one since.
-    idle_latency: Duration,
-    /// About how many requests were answered in the [`PERIOD`] before `sampled_at`.
-    responses: f64,
-    sampled_at: BootInstant,
-    overloaded_until: BootInstant,
-    /// Until when the target is at most half the timeout, because a request has waited for most of it.
-    halved_until: BootInstant,
+    store: Measurements,
+    /// The load is normal again from `limited_until`.
+    load: Load,
+    limited_until: BootInstant,
+    critical_until: BootInstant,
 }
 
 impl Window {
     pub(super) const NEW: Self = Self {
         size: 0.0,
-        idle_latency: Duration::ZERO,
-        responses: 0.0,
-        sampled_at: BootInstant::from_nanos(0),
-        overloaded_until: BootInstant::from_nanos(0),
-        halved_until: BootInstant::from_nanos(0),
+        store: Measurements::NONE,
+        load: Load::Normal,
+        limited_until: BootInstant::from_nanos(0),
+        critical_until: BootInstant::from_nanos(0),
     };
 
     /// Whether a request may join those `in_flight`, of which the `oldest` was sent at that time.
@@ -102,86 +113,154 @@ impl Window {
         oldest: BootInstant,
         needs: Needs,
     ) -> bool {
-        let least = if self.is_overloaded(now) {
-            MIN
-        } else if now.since(oldest.max(self.sampled_at)) > self.normal_latency(needs) / 2 {
-            // If a request takes several round trips, the first slow response arrives late.
-            INITIAL / 4
+        let silence = now.since(oldest.max(self.store.sampled_at));
+        let least = if self.is_limited(now) {
+            self.min_while_limited(now)
+        } else if silence > SILENT.of(self.normal_latency(needs)) {
+            MIN_WHILE_SILENT
         } else {
             INITIAL
         };
         in_flight < least || (in_flight < MAX && f64::from(in_flight) < self.size)
     }
 
-    /// The latency of a store that is in full use, but has only a short queue.
-    pub(super) fn normal_latency(&self, needs: Needs) -> Duration {
-        self.idle_latency * 2 + needs.tolerance()
+    /// Whether a request that must `finish_by` that time would only take capacity from others.
+    pub(super) fn is_futile(&self, now: BootInstant, finish_by: BootInstant) -> bool {
+        self.is_limited(now) && now + self.store.latest_latency > finish_by
     }
 
+    /// The latency of a store that is in full use, but has only a short queue.
+    pub(super) fn normal_latency(&self, needs: Needs) -> Duration {
+        self.store.busy_latency() + needs.tolerance()
+    }
+
+    /// Rule 7.
     pub(super) fn prolong_overload(&mut self, now: BootInstant) {
-        if self.is_overloaded(now) {
-            self.overloaded_until = now + PERIOD;
+        if self.is_limited(now) {
+            self.limited_until = now + PERIOD;
         }
     }
 
     /// Adjusts the size, and returns whether the request was delayed by an overload.
     pub(super) fn update(&mut self, now: BootInstant, sample: Sample, needs: Needs) -> bool {
+        if !self.is_limited(now) {
+            self.load = Load::Normal;
+        }
         self.measure(now, sample, needs);
-        let is_out_of_time = sample.latency > needs.timeout * 7 / 8;
-        let period = if is_out_of_time { needs.timeout } else { needs.max_latency };
-        let capacity = self.responses * period.min(PERIOD).div_duration_f64(PERIOD);
-        let has_excess = sample.backlog > MIN && f64::from(sample.backlog) > capacity;
-        let slow_after = self.idle_latency * 2 + needs.tolerance() / 4;
-        let has_waited = !sample.is_answered || sample.latency > self.idle_latency * 5 / 4;
-        let is_slow = has_waited && sample.latency > slow_after.min(needs.max_latency * 3 / 4);
-        if is_slow && has_excess {
-            self.overloaded_until = now + PERIOD;
+        if self.is_slow(sample, needs) && sample.backlog > LIGHT_LOAD {
+            self.detect_overload(now, sample, needs);
+        }
+        if !self.is_limited(now) {
+            self.grow(sample, needs);
+            return false;
+        }
+        self.detect_critical_overload(now, sample, needs);
+        self.approach_target(now, sample, needs)
+    }
+
+    fn measure(&mut self, now: BootInstant, sample: Sample, needs: Needs) {
+        let is_more_distant = match self.load {
+            Load::Normal => self.store.is_jump(sample, needs),
+            Load::Suspected { rate } => sample.is_unexplained_at(rate),
+            Load::Overloaded => false,
+        };
+        let is_smallest = self.is_limited(now) && self.size < self.min_while_limited(now).into();
+        let few = if is_smallest { IDLE_LOAD_OF_SMALLEST_WINDOW } else { IDLE_LOAD };
+        self.store.record(now, sample, few, needs);
+        if is_more_distant {
+            self.store.distance = sample.latency;
+            self.load = Load::Normal;
+            self.limited_until = now;
+        } else if !sample.is_answered && is_out_of_time(sample, needs) {
+            self.store.restore_measured_distance();
+        }
+    }
+
+    /// Rule 1.
+    fn is_slow(&self, sample: Sample, needs: Needs) -> bool {
+        let slow_after = self.store.busy_latency() + needs.noise();
+        self.has_waited(sample)
+            && sample.latency > slow_after.min(ENDANGERS_LEASE.of(needs.max_latency))
+    }
+
+    /// Rules 2 and 3, after a slow response.
+    fn detect_overload(&mut self, now: BootInstant, sample: Sample, needs: Needs) {
+        let has_excess = f64::from(sample.backlog) > self.capacity(sample, needs);
+        let is_suspicious = sample.latency > SUSPICIOUS.of(self.normal_latency(needs));
+        if has_excess {
+            self.load = Load::Overloaded;
+        } else if is_suspicious && !self.is_limited(now) {
+            self.load = Load::Suspected { rate: sample.rate() };
+        } else {
+            return;
+        }
+        self.limited_until = now + PERIOD;
+        self.store.restore_measured_distance();
+    }
+
+    /// Rule 4.
+    fn grow(&mut self, sample: Sample, needs: Needs) {
+        let served = sample.served_within(needs.max_latency, MAX_GROWTH);
+        self.size = self.size.max(served).max(self.capacity(sample, needs));
+    }
+
+    /// Rule 5. Returns whether the request has missed the target.
+    fn approach_target(&mut self, now: BootInstant, sample: Sample, needs: Needs) -> bool {
+        // The queues of other clients count towards the distance, so without a bound, clients would
+        // keep raising each other's targets.
+        let bound =
+            if self.is_critical(now) { CRITICAL_TARGET.of(needs.timeout) } else { needs.timeout };
+        let mut target = self.normal_latency(needs).min(bound);
+        if sample.is_answered && sample.latency <= target {
+            self.load = Load::Overloaded;
+        }
+        if matches!(self.load, Load::Suspected { .. }) {
+            target = TRIAL_TARGET.of(target);
         }
 
-        // By Little's law, the latency of a busy store is proportional to the requests in flight.
-        let served_within = |target: Duration, max_growth: f64| {
-            f64::from(sample.served) * target.div_duration_f64(sample.latency).min(max_growth)
-        };
-        if !self.is_overloaded(now) {
-            self.size = self.size.max(served_within(needs.max_latency, 4.0)).max(capacity);
+        let size = sample.served_within(target, MAX_GROWTH_WHILE_OVERLOADED);
+        if !self.is_slow(sample, needs) && sample.latency <= target {
+            self.size = self.size.max(size);
             return false;
         }
-        // The queues of other clients count towards the idle latency, so without a bound, clients would
-        // keep raising each other's targets.
-        if has_waited && sample.latency > needs.timeout * 2 / 3 {
-            self.halved_until = now + PERIOD * 4;
-        }
-        let bound = if now < self.halved_until { needs.timeout / 2 } else { needs.timeout };
-        let target = self.normal_latency(needs).min(bound);
-        if !is_slow && sample.latency <= target {
-            self.size = self.size.max(served_within(target, 2.0));
-            return false;
-        }
-        self.size = served_within(target, 2.0);
+        self.size = size;
         self.prolong_overload(now);
         true
     }
 
-    fn is_overloaded(&self, now: BootInstant) -> bool {
-        now < self.overloaded_until
+    /// Rule 6. It stays critical while the store has a queue, or all clients would return at once.
+    fn detect_critical_overload(&mut self, now: BootInstant, sample: Sample, needs: Needs) {
+        let begins = sample.latency > CRITICAL_WAIT.of(needs.timeout);
+        let continues = self.is_critical(now) && sample.is_answered;
+        if self.has_waited(sample) && (begins || continues) {
+            self.critical_until = now + CRITICAL_PERIOD;
+        }
     }
 
-    fn measure(&mut self, now: BootInstant, sample: Sample, needs: Needs) {
-        // A long silence shows nothing about the rate, because a store that has a queue keeps responding.
-        let silence = now.since(self.sampled_at);
-        self.responses *= 1.0 - silence.min(needs.tolerance()).div_duration_f64(PERIOD);
-        self.sampled_at = now;
-        if !sample.is_answered {
-            return;
-        }
-
-        // The smallest window and its probes must count as idle, or a longer round trip would never be measured.
-        let few = if self.is_overloaded(now) && self.size < f64::from(MIN) { MIN * 2 } else { MIN };
-        // Later requests can delay this one too, by joining its batch or preceding its next round trip.
-        let was_idle = sample.ahead.max(sample.backlog) < few;
-        if was_idle || self.responses == 0.0 || sample.latency < self.idle_latency {
-            self.idle_latency = sample.latency;
-        }
-        self.responses += 1.0;
+    /// How many requests the store can answer in time.
+    fn capacity(&self, sample: Sample, needs: Needs) -> f64 {
+        let time = if is_out_of_time(sample, needs) { needs.timeout } else { needs.max_latency };
+        self.store.capacity(time)
     }
+
+    fn has_waited(&self, sample: Sample) -> bool {
+        !sample.is_answered || sample.latency > WAITED.of(self.store.distance)
+    }
+
+    fn min_while_limited(&self, now: BootInstant) -> u32 {
+        if self.is_critical(now) { MIN_WHILE_CRITICAL } else { MIN_WHILE_OVERLOADED }
+    }
+
+    /// Whether an overload is known or suspected.
+    fn is_limited(&self, now: BootInstant) -> bool {
+        now < self.limited_until
+    }
+
+    fn is_critical(&self, now: BootInstant) -> bool {
+        now < self.critical_until
+    }
+}
+
+fn is_out_of_time(sample: Sample, needs: Needs) -> bool {
+    sample.latency > OUT_OF_TIME.of(needs.timeout)
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockkit_core::{DistributedLock, LockExt, Request, Settings};
+use lockkit_core::{DistributedLock, Error, LockExt, Request, Settings};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -15,35 +15,66 @@ const TRY: Duration = Duration::ZERO;
 
 struct Service {
     store: Arc<Store>,
-    client: Arc<dyn DistributedLock>,
+    clients: Vec<Arc<dyn DistributedLock>>,
+}
+
+#[derive(Debug, Default)]
+struct Outcomes {
+    grants: u32,
+    failures: u32,
+    failed_releases: u32,
 }
 
 impl Service {
     /// Starts with a light load.
     async fn start(round_trip: Duration) -> Self {
+        Self::with_clients(1, round_trip).await
+    }
+
+    async fn with_clients(clients: usize, round_trip: Duration) -> Self {
         fastrand::seed(0);
         let store = Store::new(Kind::Unordered, round_trip);
-        let service = Self { client: store.client(Settings::default()), store };
+        let clients = (0..clients).map(|_| store.client(Settings::default())).collect();
+        let service = Self { store, clients };
         assert_eq!(service.failures(10, 3, DEFAULT_TIMEOUT).await, 0);
         service
     }
 
-    /// Makes `rate * seconds` calls at random times, and returns how many have failed.
+    /// The store serves this many acquires with their releases per second.
+    fn set_capacity(&self, capacity: u32) {
+        self.store.state().service_time = MS(1000) / (capacity * 2);
+    }
+
     async fn failures(&self, rate: u32, seconds: u32, timeout: Duration) -> u32 {
+        self.load(rate, seconds, timeout).await.failures
+    }
+
+    /// Makes `rate * seconds` calls at random times, through random clients.
+    async fn load(&self, rate: u32, seconds: u32, timeout: Duration) -> Outcomes {
         let mut calls = JoinSet::new();
         let mut at = Instant::now();
         for _ in 0..rate * seconds {
             at += Duration::from_secs_f64(-(1.0 - fastrand::f64()).ln()) / rate;
             sleep_until(at).await;
             let request = Request::new(fastrand::u64(..).to_string()).timeout(timeout);
-            let acquire = self.client.acquire(request);
-            calls.spawn(async move {
-                let Err(error) = acquire.await else { return 0 };
-                assert!(error.is_retryable() && !error.is_busy(), "a free key failed: {error}");
-                1
-            });
+            let acquire = self.clients[fastrand::usize(..self.clients.len())].acquire(request);
+            calls.spawn(async move { Ok::<_, Error>(acquire.await?.release().await) });
         }
-        calls.join_all().await.into_iter().sum()
+
+        let mut outcomes = Outcomes::default();
+        for result in calls.join_all().await {
+            match result {
+                Ok(released) => {
+                    outcomes.grants += 1;
+                    outcomes.failed_releases += u32::from(released.is_err());
+                }
+                Err(error) => {
+                    assert!(error.is_retryable() && !error.is_busy(), "a free key failed: {error}");
+                    outcomes.failures += 1;
+                }
+            }
+        }
+        outcomes
     }
 }
 
@@ -89,14 +120,43 @@ async fn an_overload_costs_only_the_excess_and_ends_with_it() {
     const CAPACITY: u32 = 50;
     for timeout in [DEFAULT_TIMEOUT, MS(500), TRY] {
         let service = Service::start(MS(2)).await;
-        service.store.state().service_time = MS(1000) / (CAPACITY * 2);
-        let held = service.client.acquire("held").await.unwrap();
+        service.set_capacity(CAPACITY);
+        let held = service.clients[0].acquire("held").await.unwrap();
 
-        let grants = CAPACITY * 5 * 40 - service.failures(CAPACITY * 5, 40, timeout).await;
+        let grants = service.load(CAPACITY * 5, 40, timeout).await.grants;
         assert!(grants >= CAPACITY * 40 * 8 / 10, "{grants} grants within {timeout:?}");
         assert!(held.is_held(), "the overload cost a held lock");
 
         sleep(MS(2000)).await;
         assert_eq!(service.failures(CAPACITY / 2, 5, timeout).await, 0, "the overload continued");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slight_overload_costs_no_release_and_no_lock_of_another_client() {
+    const CAPACITY: u32 = 100;
+    let service = Service::start(MS(5)).await;
+    service.set_capacity(CAPACITY);
+    let other = service.store.client(Settings::default());
+    let held = other.acquire(Request::new("held").ttl(MS(5000))).await.unwrap();
+    assert_eq!(service.failures(CAPACITY / 2, 4, DEFAULT_TIMEOUT).await, 0);
+
+    let outcomes = service.load(CAPACITY * 13 / 10, 40, DEFAULT_TIMEOUT).await;
+    assert!(held.is_held(), "the overload cost another client its lock");
+    assert_eq!(outcomes.failed_releases, 0, "releases failed");
+    assert!(outcomes.failures > 0 && outcomes.grants >= CAPACITY * 40 * 95 / 100, "{outcomes:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn thirty_clients_use_the_capacity_of_an_overloaded_store() {
+    const CAPACITY: u32 = 50;
+    let service = Service::with_clients(30, MS(5)).await;
+    for client in &service.clients {
+        client.core().set_hedged();
+    }
+    service.set_capacity(CAPACITY);
+    assert_eq!(service.failures(CAPACITY / 2, 4, DEFAULT_TIMEOUT).await, 0);
+
+    let grants = service.load(CAPACITY * 3, 120, DEFAULT_TIMEOUT).await.grants;
+    assert!(grants >= CAPACITY * 120 * 85 / 100, "only {grants} grants");
 }

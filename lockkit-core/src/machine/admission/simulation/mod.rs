@@ -1,12 +1,14 @@
 //! Runs the policy against model stores in simulated time, with the default timeouts.
 
-use std::collections::BTreeMap;
+mod world;
+
 use std::ops::Range;
 use std::time::Duration;
 
 use fastrand::Rng;
 
-use super::{Decision, Demand, Ending, Policy, Priority, Rank, RequestId, window};
+use self::world::{Event, Host, Request, World, demand};
+use super::{Demand, Ending, Policy, Priority, window};
 use crate::types::BootInstant;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
@@ -16,247 +18,6 @@ const WAIT: Duration = Duration::from_secs(5);
 const TTL: Duration = Duration::from_secs(30);
 const INITIAL: usize = window::INITIAL as usize;
 const SEEDS: Range<u64> = 0..20;
-
-/// One server, which serves its requests in order of arrival.
-struct Host {
-    round_trip: Duration,
-    service_time: Duration,
-    busy_until: BootInstant,
-    refuses: bool,
-}
-
-impl Host {
-    fn new(round_trip: Duration, requests_per_second: u32) -> Self {
-        let service_time = SECOND / requests_per_second;
-        Self { round_trip, service_time, busy_until: START, refuses: false }
-    }
-
-    fn stalled() -> Self {
-        Self::new(TTL * 100, 1_000_000)
-    }
-}
-
-#[derive(Clone, Copy)]
-struct Request {
-    client: usize,
-    host: usize,
-    demand: Demand,
-    offered: BootInstant,
-}
-
-impl Request {
-    fn priority(&self) -> Priority {
-        self.demand.rank.priority
-    }
-}
-
-fn demand(priority: Priority, finish_by: BootInstant) -> Demand {
-    let rank = Rank { priority, key: None };
-    Demand { rank, is_retry: false, can_wait: true, finish_by, ttl: TTL }
-}
-
-enum Event {
-    Offer(Request),
-    /// The request reaches its host, and needs this many more round trips.
-    Trip(Request, RequestId, u32),
-    End(Request, RequestId, Ending),
-    /// The caller of the waiting request with this number gives up.
-    Timeout(u64),
-    Wake(usize),
-}
-
-/// A request that was answered in time.
-struct Success {
-    request: Request,
-    at: BootInstant,
-}
-
-struct World {
-    now: BootInstant,
-    rng: Rng,
-    hosts: Vec<Host>,
-    /// If set, an acquire takes this many round trips, and is followed by a release.
-    acquire_trips: Option<u32>,
-    /// The timeout of the acquires that are added next.
-    timeout: Duration,
-    clients: Vec<Policy<u64>>,
-    wake_at: Vec<Option<BootInstant>>,
-    events: BTreeMap<(BootInstant, u64), Event>,
-    numbers: u64,
-    waiting: BTreeMap<u64, (Request, RequestId)>,
-    successes: Vec<Success>,
-    sent: usize,
-    in_flight: usize,
-    most_in_flight: usize,
-}
-
-impl World {
-    fn new(seed: u64, clients: usize, hosts: Vec<Host>) -> Self {
-        Self {
-            now: START,
-            rng: Rng::with_seed(seed),
-            hosts,
-            acquire_trips: None,
-            timeout: WAIT,
-            clients: (0..clients).map(|_| Policy::new()).collect(),
-            wake_at: vec![None; clients],
-            events: BTreeMap::new(),
-            numbers: 0,
-            waiting: BTreeMap::new(),
-            successes: Vec::new(),
-            sent: 0,
-            in_flight: 0,
-            most_in_flight: 0,
-        }
-    }
-
-    fn schedule(&mut self, at: BootInstant, event: Event) {
-        self.numbers += 1;
-        self.events.insert((at, self.numbers), event);
-    }
-
-    /// Adds `count` requests at random times within `seconds`, from random clients.
-    fn load(&mut self, priority: Priority, host: usize, count: u64, seconds: Range<u64>) {
-        let timeout = if priority == Priority::Acquire { self.timeout } else { TTL * 2 / 3 };
-        for _ in 0..count {
-            let micros = self.rng.u64(seconds.start * 1_000_000..=seconds.end * 1_000_000);
-            let offered = START + Duration::from_micros(micros);
-            let demand = demand(priority, offered + timeout);
-            let client = self.rng.usize(..self.clients.len());
-            self.schedule(offered, Event::Offer(Request { client, host, demand, offered }));
-        }
-    }
-
-    fn run_until(&mut self, second: u32) {
-        while let Some(event) = self.events.first_entry()
-            && event.key().0 <= START + SECOND * second
-        {
-            self.now = event.key().0;
-            let client = match event.remove() {
-                Event::Offer(request) => self.offer(request),
-                Event::Trip(request, id, trips) => {
-                    self.travel(request, id, trips);
-                    continue;
-                }
-                Event::End(request, id, ending) => self.end(request, id, ending),
-                Event::Timeout(number) => match self.waiting.remove(&number) {
-                    Some((request, id)) => self.end(request, id, Ending::Cancelled),
-                    None => continue,
-                },
-                Event::Wake(client) => {
-                    self.wake_at[client].take_if(|at| *at <= self.now);
-                    client
-                }
-            };
-            self.decide(client);
-        }
-    }
-
-    fn offer(&mut self, request: Request) -> usize {
-        self.numbers += 1;
-        let number = self.numbers;
-        let mut waits = false;
-        let id = self.clients[request.client].offer(self.now, request.demand, || {
-            waits = true;
-            number
-        });
-        if waits {
-            assert_ne!(id.priority, Priority::Renewal, "a renewal had to wait");
-            self.waiting.insert(number, (request, id));
-            self.schedule(request.demand.finish_by, Event::Timeout(number));
-        } else {
-            self.send(request, id);
-        }
-        request.client
-    }
-
-    fn decide(&mut self, client: usize) {
-        while let Some((number, decision)) = self.clients[client].next_decision(self.now) {
-            let (request, id) = self.waiting.remove(&number).unwrap();
-            match decision {
-                Decision::Send => self.send(request, id),
-                Decision::Discard => self.clients[client].end(self.now, id, Ending::Cancelled),
-            }
-        }
-        if let Some(at) = self.clients[client].next_timeout(self.now)
-            && self.wake_at[client].is_none_or(|scheduled| at < scheduled)
-        {
-            assert!(at > self.now, "the driver would spin");
-            self.wake_at[client] = Some(at);
-            self.schedule(at, Event::Wake(client));
-        }
-    }
-
-    fn send(&mut self, request: Request, id: RequestId) {
-        self.sent += 1;
-        self.in_flight += 1;
-        self.most_in_flight = self.most_in_flight.max(self.in_flight);
-        let trips = self.acquire_trips.filter(|_| request.priority() == Priority::Acquire);
-        self.travel(request, id, trips.unwrap_or(1));
-    }
-
-    fn travel(&mut self, request: Request, id: RequestId, trips: u32) {
-        let host = &mut self.hosts[request.host];
-        if host.refuses {
-            return self.schedule(self.now + MS(1), Event::End(request, id, Ending::Failed));
-        }
-        host.busy_until = host.busy_until.max(self.now) + host.service_time;
-        let answered = host.busy_until + host.round_trip.mul_f64(0.9 + self.rng.f64() / 5.0);
-        let finish_by = request.demand.finish_by;
-        if trips > 1 && answered < finish_by {
-            return self.schedule(answered, Event::Trip(request, id, trips - 1));
-        }
-        let ending = if answered <= finish_by { Ending::Answered } else { Ending::Failed };
-        self.schedule(answered.min(finish_by), Event::End(request, id, ending));
-    }
-
-    fn end(&mut self, mut request: Request, id: RequestId, ending: Ending) -> usize {
-        self.clients[request.client].end(self.now, id, ending);
-        let was_sent = ending != Ending::Cancelled;
-        self.in_flight -= usize::from(was_sent);
-        if ending == Ending::Answered {
-            self.successes.push(Success { request, at: self.now });
-        }
-        if ending == Ending::Failed && self.now + MS(300) < request.demand.finish_by {
-            request.demand.is_retry = true;
-            self.schedule(self.now + MS(300), Event::Offer(request));
-        } else if was_sent
-            && request.priority() == Priority::Acquire
-            && self.acquire_trips.is_some()
-        {
-            request.demand.rank.priority = Priority::Release;
-            request.demand.is_retry = false;
-            request.demand.finish_by = self.now + TTL;
-            request.offered = self.now;
-            self.schedule(self.now, Event::Offer(request));
-        }
-        request.client
-    }
-
-    /// The latencies, including the wait, of the successful requests that arrived within `seconds`.
-    fn latencies(&self, priority: Priority, seconds: Range<u32>) -> Vec<Duration> {
-        let times = START + SECOND * seconds.start..=START + SECOND * seconds.end;
-        let successes = self.successes.iter().filter(|Success { request, .. }| {
-            request.priority() == priority && times.contains(&request.offered)
-        });
-        successes.map(|success| success.at.since(success.request.offered)).collect()
-    }
-
-    /// Asserts that all `count` requests succeeded, each within `limit`.
-    #[track_caller]
-    fn assert_served(
-        &self,
-        priority: Priority,
-        seconds: Range<u32>,
-        count: usize,
-        limit: Duration,
-    ) {
-        let latencies = self.latencies(priority, seconds);
-        assert_eq!(latencies.len(), count, "some {priority:?} requests failed");
-        let longest = *latencies.iter().max().unwrap();
-        assert!(longest <= limit, "a {priority:?} request took {longest:?}");
-    }
-}
 
 #[test]
 fn ten_times_the_capacity_costs_only_the_excess() {
@@ -421,6 +182,84 @@ fn a_slight_overload_with_short_timeouts_costs_only_the_excess() {
     world.run_until(40);
     let grants = world.latencies(Priority::Acquire, 5..35).len();
     assert!(grants * 10 >= 1000 * 30 * 8, "{grants} grants in 30 s");
+}
+
+#[test]
+fn a_slight_overload_delays_renewals_and_releases_only_briefly() {
+    for seed in SEEDS {
+        let mut world = World::new(seed, 1, vec![Host::new(MS(5), 100 * 2)]);
+        world.acquire_trips = Some(1);
+        world.load(Priority::Acquire, 0, 50 * 5, 0..5);
+        world.load(Priority::Acquire, 0, 130 * 35, 5..40);
+        world.load(Priority::Renewal, 0, 400, 0..40);
+        world.run_until(50);
+        world.assert_served(Priority::Renewal, 0..40, 400, MS(1200));
+        let slowest_release = world.latencies(Priority::Release, 0..40).into_iter().max();
+        assert!(slowest_release < Some(SECOND * 2), "a release took {slowest_release:?}");
+    }
+}
+
+#[test]
+fn many_clients_use_the_capacity_of_a_small_store() {
+    for (clients, trips) in [(10, 1), (30, 1), (30, 3)] {
+        for seed in SEEDS {
+            let mut world = World::new(seed, clients, vec![Host::new(MS(5), 50 * (trips + 1))]);
+            world.acquire_trips = Some(trips);
+            world.load(Priority::Acquire, 0, 25 * 5, 0..5);
+            world.load(Priority::Acquire, 0, 150 * 115, 5..120);
+            world.run_until(130);
+            let grants = world.latencies(Priority::Acquire, 25..115).len();
+            assert!(grants * 100 >= 50 * 90 * 85, "{grants} grants in 90 s to {clients} clients");
+        }
+    }
+}
+
+#[test]
+fn a_store_that_loses_most_of_its_capacity_is_not_taken_for_a_distant_one() {
+    for seed in SEEDS {
+        let mut world = World::new(seed, 1, vec![Host::new(MS(5), 4000)]);
+        world.acquire_trips = Some(1);
+        world.load(Priority::Acquire, 0, 300 * 30, 0..30);
+        world.load(Priority::Renewal, 0, 300, 0..30);
+        world.run_until(15);
+        world.hosts[0].service_time = SECOND / 200;
+        world.run_until(40);
+        world.assert_served(Priority::Renewal, 0..30, 300, MS(2500));
+    }
+}
+
+/// The stall looks like a longer round trip, and no faster response follows to correct that.
+#[test]
+fn a_stall_at_the_start_of_an_overload_does_not_raise_the_target() {
+    for (timeout, stall) in [(WAIT, MS(1500)), (SECOND, MS(600))] {
+        let mut world = World::new(0, 1, vec![Host::new(MS(5), 100 * 2)]);
+        world.acquire_trips = Some(1);
+        world.timeout = timeout;
+        world.load(Priority::Acquire, 0, 50 * 10, 0..10);
+        world.load(Priority::Acquire, 0, 130 * 50, 10..60);
+        world.load(Priority::Renewal, 0, 20, 40..60);
+        world.run_until(10);
+        world.hosts[0].busy_until = world.now + stall;
+        world.run_until(70);
+        world.assert_served(Priority::Renewal, 40..60, 20, MS(800));
+    }
+}
+
+/// Until the window shrinks, this looks exactly like a slight overload.
+#[test]
+fn a_round_trip_that_grows_gradually_fails_no_request() {
+    for growth_per_second in [50, 120, 250].map(MS) {
+        let mut world = World::new(0, 1, vec![Host::new(MS(2), 1_000_000)]);
+        world.acquire_trips = Some(1);
+        world.load(Priority::Acquire, 0, 200 * 50, 0..50);
+        world.run_until(15);
+        world.hosts[0].growth_per_second = growth_per_second;
+        world.run_until(15 + u32::try_from(1500 / growth_per_second.as_millis()).unwrap());
+        world.hosts[0].growth_per_second = Duration::ZERO;
+        world.run_until(60);
+        assert!(world.hosts[0].round_trip > MS(1400));
+        world.assert_served(Priority::Acquire, 0..50, 200 * 50, WAIT);
+    }
 }
 
 #[test]

@@ -1,0 +1,66 @@
+//! The latency that a client's callers can afford.
+
+use std::time::Duration;
+
+use super::measurements::PERIOD;
+use super::{Demand, Priority};
+use crate::types::BootInstant;
+
+/// A latency above the TTL divided by this leaves a renewal no time for a second try.
+const LATENCIES_PER_TTL: u32 = 6;
+
+/// About this many of the latest acquires make up the average timeout.
+const AVERAGED_TIMEOUTS: u32 = 16;
+
+/// A longer timeout counts as this one, so that a caller without a limit does not dominate the average.
+const MAX_TIMEOUT: Duration = PERIOD.saturating_mul(2);
+
+/// The tolerance is at most `max_latency`, and the timeout, divided by these.
+const TOLERANCES_PER_MAX_LATENCY: u32 = 10;
+const TOLERANCES_PER_TIMEOUT: u32 = 4;
+
+/// A shorter wait could be due to a busy processor.
+const MIN_TOLERANCE: Duration = Duration::from_millis(25);
+
+/// A longer wait would cause copies.
+const MAX_TOLERANCE: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Needs {
+    /// The average of the callers' timeouts, so that a single caller has little effect.
+    pub(super) timeout: Duration,
+    /// A higher latency would endanger the claim with the shortest TTL, whose lease lasts `until` then.
+    pub(super) max_latency: Duration,
+    until: BootInstant,
+}
+
+impl Needs {
+    pub(super) const NONE: Self =
+        Self { timeout: PERIOD, max_latency: PERIOD, until: BootInstant::from_nanos(0) };
+
+    pub(super) fn update(&mut self, now: BootInstant, demand: &Demand) {
+        let max_latency = demand.ttl / LATENCIES_PER_TTL;
+        if max_latency <= self.max_latency || now >= self.until {
+            self.max_latency = max_latency;
+            self.until = now + demand.ttl;
+        }
+        if demand.rank.priority == Priority::Acquire {
+            let timeout = demand.finish_by.since(now).min(MAX_TIMEOUT);
+            let sum = self.timeout * (AVERAGED_TIMEOUTS - 1) + timeout;
+            self.timeout = (sum / AVERAGED_TIMEOUTS).min(self.max_latency);
+        }
+    }
+
+    /// How long a request may wait behind others in the store.
+    pub(super) fn tolerance(self) -> Duration {
+        (self.max_latency / TOLERANCES_PER_MAX_LATENCY)
+            .min(self.timeout / TOLERANCES_PER_TIMEOUT)
+            .clamp(MIN_TOLERANCE, MAX_TOLERANCE)
+    }
+
+    /// A shorter delay is no evidence of anything.
+    pub(super) fn noise(self) -> Duration {
+        const NOISE_PER_TOLERANCE: u32 = 4;
+        self.tolerance() / NOISE_PER_TOLERANCE
+    }
+}
