@@ -132,11 +132,10 @@ impl Machine {
 
     fn usage(&self, held: Duration) -> Usage {
         let (attempted_at, round_trip) = self.history.granted;
-        let holders = if let Mode::Permit { limit } = self.options.mode { limit.get() } else { 1 };
+        let limit = if let Mode::Permit { limit } = self.options.mode { limit.get() } else { 1 };
         // An attempt that overlapped a release has shared its round trip.
         let hand_over = if self.history.overlap.is_some() { round_trip / 2 } else { round_trip };
-        let occupied = (held + hand_over) / holders;
-        Usage { attempted_at, round_trip, occupied }
+        Usage { attempted_at, round_trip, duration: held + hand_over, limit }
     }
 
     pub(super) fn role_during(&self, releasing: &Releasing) -> Role {

@@ -247,7 +247,7 @@ impl<T: Clone> KeyQueue<T> {
         let previous = std::mem::replace(&mut member.role, role);
         member.is_scheduled = false;
         if let Some(Report::Used(usage)) = report {
-            self.slice.record(now, usage);
+            self.slice.record(now, usage, self.own.count());
         }
         if role == previous {
             return;

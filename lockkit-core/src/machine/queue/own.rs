@@ -121,6 +121,11 @@ impl<T> OwnClaims<T> {
         self.holders.iter().map(|holder| &holder.handle)
     }
 
+    /// How many claims hold the key or are releasing it.
+    pub(super) fn count(&self) -> u32 {
+        u32::try_from(self.holders.len() + self.releases.len()).unwrap_or(u32::MAX)
+    }
+
     /// How many more claims in `mode` could hold the key beside the client's holders.
     pub(super) fn room(&self, mode: Mode) -> usize {
         if self.holders.first().is_some_and(|holder| holder.mode != mode) {

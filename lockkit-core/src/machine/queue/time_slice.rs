@@ -10,6 +10,9 @@
 //! Slices and pauses grow with the network latency and the hold time. The client that had its slice
 //! longest ago usually goes next.
 //!
+//! A permit uses up only its share of a slice. If other clients hold the remaining permits, the client's
+//! own are all that is contended, so its slice also ends once it has held those for the longest length.
+//!
 //! The pauses leave a key idle for about 3 % of the time if one client loops alone on it. A marker in
 //! the store would give a strict order, but would need a stored format and a protocol for each backend.
 
@@ -47,8 +50,10 @@ pub(crate) struct Usage {
     pub(crate) attempted_at: BootInstant,
     /// The duration of the successful attempt.
     pub(crate) round_trip: Duration,
-    /// The time from that attempt to the release. For a permit, it is divided by the limit.
-    pub(crate) occupied: Duration,
+    /// The time from that attempt to the release.
+    pub(crate) duration: Duration,
+    /// How many claims can hold the key together.
+    pub(crate) limit: u32,
 }
 
 /// One client's recent use of one key.
@@ -57,6 +62,8 @@ pub(super) struct TimeSlice {
     /// The length of the slice in pauses, before it is capped.
     pauses: u32,
     used: Duration,
+    /// The same time, if the key had no permits beyond those that the client held.
+    used_of_own: Duration,
     /// When `used` reached the slice's length. A claim that is granted later starts a new one.
     used_up_at: Option<BootInstant>,
     /// The shortest recent round trip. It rises only slowly.
@@ -78,6 +85,7 @@ impl Default for TimeSlice {
         Self {
             pauses: u32::MAX,
             used: Duration::ZERO,
+            used_of_own: Duration::ZERO,
             used_up_at: None,
             round_trip: Duration::MAX,
             pause: MIN_PAUSE,
@@ -123,8 +131,8 @@ impl TimeSlice {
         }
     }
 
-    /// Records a claim that is released at `now`.
-    pub(super) fn record(&mut self, now: BootInstant, usage: Usage) {
+    /// Records a claim that is released at `now`, and is one of the client's `own_claims` on the key.
+    pub(super) fn record(&mut self, now: BootInstant, usage: Usage, own_claims: u32) {
         let rival_releases = self.rival_releases.take();
         if self.is_stale(usage.attempted_at) {
             *self = Self::default();
@@ -140,33 +148,36 @@ impl TimeSlice {
         if self.used_up_at.take_if(|at| usage.attempted_at >= *at).is_some() {
             self.pauses = self.pauses.saturating_mul(2);
             self.used = Duration::ZERO;
+            self.used_of_own = Duration::ZERO;
         }
         if rival_releases.is_some() {
             self.pauses = PAUSES_PER_SLICE;
         }
-        self.add(now, usage);
+        self.used_of_own += usage.duration / own_claims.clamp(1, usage.limit);
+        self.add(now, usage, rival_releases.is_some());
     }
 
-    fn add(&mut self, now: BootInstant, usage: Usage) {
+    fn add(&mut self, now: BootInstant, usage: Usage, has_rival: bool) {
+        let occupied = usage.duration / usage.limit;
         self.round_trip =
             usage.round_trip.min(self.round_trip.saturating_add(self.round_trip / 16));
         // Another waiter needs about two round trips to be notified and to acquire. After a long
         // hold, a longer pause costs little and gives slower or polling waiters a chance.
-        self.pause =
-            self.round_trip + (MIN_PAUSE + self.round_trip + usage.occupied / 32).min(MAX_PAUSE);
-        self.used += usage.occupied;
+        self.pause = self.round_trip + (MIN_PAUSE + self.round_trip + occupied / 32).min(MAX_PAUSE);
+        self.used += occupied;
 
         // A distant store has long pauses, so they must be rarer.
         let longest = (self.round_trip * 24).clamp(MAX_SLICE, MAX_SLICE * 2);
         let length = self.pause.saturating_mul(self.pauses).min(longest);
+        let is_used_up = self.used >= length || (has_rival && self.used_of_own >= longest);
         // Later releases of permits do not postpone the pause; otherwise the semaphore would drain.
-        if self.used >= length && self.used_up_at.is_none() {
+        if is_used_up && self.used_up_at.is_none() {
             self.used_up_at = Some(now);
             self.pause_end = now + self.pause + RELEASER_EXTRA;
         }
 
         // The period spans many contended slices, so that every other waiter can have one.
-        let slice = usage.occupied.max(self.pause * PAUSES_PER_SLICE).min(self.used);
+        let slice = occupied.max(self.pause * PAUSES_PER_SLICE).min(self.used);
         self.yield_period = MIN_YIELD_PERIOD.max(slice.min(MAX_SLICE) * 16);
         self.stale_at = now + self.yield_period;
     }
@@ -185,7 +196,7 @@ mod tests {
     }
 
     fn usage(attempted_at: BootInstant, held: Duration) -> Usage {
-        Usage { attempted_at, round_trip: Duration::ZERO, occupied: held }
+        Usage { attempted_at, round_trip: Duration::ZERO, duration: held, limit: 1 }
     }
 
     impl Client {
@@ -200,7 +211,7 @@ mod tests {
         fn hold(&mut self, held: Duration) {
             let attempted_at = self.now.max(self.slice.pause_end());
             self.now = attempted_at + held;
-            self.slice.record(self.now, usage(attempted_at, held));
+            self.slice.record(self.now, usage(attempted_at, held), 1);
         }
 
         fn wait_for_rival(&mut self) {
@@ -301,7 +312,7 @@ mod tests {
         client.use_slice();
         let until = client.slice.pause_end();
         for step in 1..10 {
-            client.slice.record(client.now + MS(2 * step), usage(granted_at, MS(5)));
+            client.slice.record(client.now + MS(2 * step), usage(granted_at, MS(5)), 1);
             assert_eq!(client.slice.pause_end(), until);
         }
     }

@@ -207,3 +207,38 @@ async fn an_owner_with_a_short_timeout_reenters_past_a_waiter() {
         client.acquire(request()).await.unwrap().release().await.unwrap();
     }
 }
+
+/// One client has a backlog of short requests, and the other one holds every permit but one.
+#[tokio::test(start_paused = true)]
+async fn clients_take_turns_on_the_last_permit() {
+    const LIMIT: NonZeroU32 = NonZeroU32::new(40).unwrap();
+    let request = || Request::new("k").permit(LIMIT);
+    for kind in [Kind::Unordered, Kind::ReadsFirst] {
+        for round_trip in [MS(2), MS(30), MS(100)] {
+            let store = Store::new(kind, round_trip);
+            let other = store.client(Settings::default());
+            let mut held = Vec::new();
+            for _ in 1..LIMIT.get() {
+                held.push(other.acquire(request()).await.unwrap());
+            }
+
+            let busy = store.client(Settings::default());
+            let load = tokio::spawn(async move {
+                loop {
+                    let acquire = busy.acquire(request());
+                    tokio::spawn(async {
+                        let _guard = acquire.await;
+                        sleep(MS(20)).await;
+                    });
+                    sleep(MS(15)).await;
+                }
+            });
+            for _ in 0..20 {
+                sleep(MS(700)).await;
+                let last = other.acquire(request().timeout(MS(3000))).await;
+                assert!(last.is_ok(), "a client starved on {kind:?} at {round_trip:?}");
+            }
+            load.abort();
+        }
+    }
+}
