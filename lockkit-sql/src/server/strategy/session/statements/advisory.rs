@@ -120,8 +120,16 @@ impl AdvisorySql {
     }
 
     /// The part of a PostgreSQL query after `SELECT`. Unlocking a lock that is not held logs a warning.
+    ///
+    /// Each read of `pg_locks` copies the server's whole lock table. A try never fails for the lock's own
+    /// holder, so that read is skipped while the key is busy.
     fn unlock_if_held(&self, claim: &Claim) -> String {
-        format!("{} WHERE {}", self.call("advisory_unlock", claim), self.is_held(claim))
+        let try_lock = self.call("try_advisory_lock", claim);
+        let unlock = self.call("advisory_unlock", claim);
+        let is_held = self.is_held(claim);
+        format!(
+            "{unlock} WHERE CASE WHEN NOT {try_lock} THEN false WHEN {unlock} THEN {is_held} END"
+        )
     }
 
     /// Releases all of the session's locks.
