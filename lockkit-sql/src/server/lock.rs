@@ -201,6 +201,8 @@ impl SqlLock {
         Box::pin(self.core.run(async move {
             strategy.close();
             client.close();
+            // Lets the aborted listener task drop its connection before the process can exit.
+            tokio::task::yield_now().await;
             Ok(())
         }))
     }

@@ -101,7 +101,7 @@ impl LongPoll {
         wake
     }
 
-    /// Closes the connection. A later subscription opens a new one.
+    /// Closes the connection once its request has ended. A later subscription opens a new one.
     pub(crate) fn close(&self) {
         self.0.close();
     }
@@ -149,22 +149,28 @@ impl Poller {
         is_plausible
     }
 
-    /// Sends one request. Returns the rows with a committed change, and whether the wait ended
-    /// early, or `None` if the request failed.
+    /// Sends one request. Returns the connection, the rows with a committed change, and whether the wait
+    /// ended early, or `None` if the request failed.
     async fn poll(
         &self,
-        conn: &mut Connection,
+        mut conn: Box<Connection>,
         mut rows: Vec<(Key, i64)>,
         interval: Duration,
         duration: Duration,
-    ) -> Option<(Vec<(Key, i64)>, bool)> {
+    ) -> Option<(Box<Connection>, Vec<(Key, i64)>, bool)> {
         let text = wait_for_change(&self.table, self.state, &rows, interval, duration);
         let limit = duration + self.connector.core.silence_limit();
-        let result = timeout(limit, conn.driver.run_text(text)).await.ok()?.ok()?;
+        // The request outlives a stopped poller, because a server that cannot send its response logs an
+        // aborted connection.
+        let request = tokio::spawn(async move {
+            let result = timeout(limit, conn.driver.run_text(text)).await.ok()?.ok()?;
+            Some((conn, result))
+        });
+        let (conn, result) = request.await.ok()??;
         let unchanged: HashSet<_> =
             result.rows.iter().map(|row| row.ascii(0).ok()).collect::<Option<_>>()?;
         rows.retain(|(key, _)| !unchanged.contains(key.as_str()));
-        Some((rows, unchanged.contains("")))
+        Some((conn, rows, unchanged.contains("")))
     }
 }
 
@@ -191,10 +197,9 @@ impl Reconnect for &Poller {
             } else {
                 (notified_at.elapsed() / 2).clamp(interval, REQUEST_DURATION)
             };
-            let Some((changed, ended_early)) = self.poll(&mut conn, rows, interval, duration).await
-            else {
-                return on_error;
-            };
+            let polled = self.poll(conn, rows, interval, duration).await;
+            let Some((returned, changed, ended_early)) = polled else { return on_error };
+            conn = returned;
             if !self.notify(&changed) {
                 return Disconnect::Failed;
             }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use lockkit_core::internal::{Listener, OnDemand, step_by_step};
 use lockkit_core::support::{Backoff, Disconnect, Mutex, Reconnect, keep_connected};
 use lockkit_core::{Bell, Key, Wake};
-use sqlx::postgres::{PgListener, PgPoolOptions};
+use sqlx::postgres::{PgListener, PgPool, PgPoolOptions};
 use tokio::time::{Instant, timeout_at};
 
 use crate::server::client::Client;
@@ -62,6 +62,12 @@ impl Notifier {
             keep_connected(Receiver { channel, client: Arc::clone(client) }, backoff)
         });
         wake
+    }
+
+    /// Closes the connection. A later subscription opens a new one.
+    pub(crate) fn close(&self) {
+        self.0.close();
+        self.0.listener().set_up(false);
     }
 }
 
@@ -122,7 +128,7 @@ impl Reconnect for Receiver {
 
 /// Returns when notifications are not delivered.
 async fn listen_until_broken(channel: &Channel, client: &Client) {
-    let Some(mut listener) = open(&channel.name, client).await else { return };
+    let Some((mut listener, _pool)) = open(&channel.name, client).await else { return };
     loop {
         let limit = client.connector.core.silence_limit();
         let heartbeat = format!("proof {:016x}", fastrand::u64(..));
@@ -139,7 +145,18 @@ async fn listen_until_broken(channel: &Channel, client: &Client) {
     }
 }
 
-async fn open(channel: &str, client: &Client) -> Option<PgListener> {
+/// The pool that the driver's listener needs. The driver ends the connection with the protocol's closing
+/// message only if that returns to a closed pool.
+struct ListenerPool(PgPool);
+
+impl Drop for ListenerPool {
+    fn drop(&mut self) {
+        // The call closes the pool. Its future would only wait for the connection.
+        drop(self.0.close());
+    }
+}
+
+async fn open(channel: &str, client: &Client) -> Option<(PgListener, ListenerPool)> {
     let options = client.connector.listener_options().await?;
     let verifies = handshake::postgres_verifies(&options);
     let core = &client.connector.core;
@@ -149,12 +166,13 @@ async fn open(channel: &str, client: &Client) -> Option<PgListener> {
         .max_lifetime(None)
         .acquire_timeout(core.background_deadline().timeout())
         .connect_lazy_with(options);
+    let closing_pool = ListenerPool(pool.clone());
     let open = async {
         let connect = async move { PgListener::connect_with(&pool).await };
         let mut listener = handshake::run(verifies, connect).await?;
         listener.eager_reconnect(false);
         listener.listen(channel).await?;
-        Ok::<_, sqlx::Error>(listener)
+        Ok::<_, sqlx::Error>((listener, closing_pool))
     };
     step_by_step(open, core.silence_limit(), || ()).await?.ok()
 }

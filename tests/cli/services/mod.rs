@@ -2,6 +2,7 @@
 
 mod backends;
 mod baseline;
+mod closing;
 mod compatibility;
 mod deploy;
 mod doctor;

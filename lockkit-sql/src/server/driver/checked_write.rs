@@ -65,7 +65,7 @@ impl CheckedWrite {
             return Ok(Err(SqlError::not_sent("internal error: not a MySQL connection")));
         };
         let mut progress = Progress::default();
-        let checked = match progress.run(inner, self.text).await {
+        let checked = match progress.run(inner.get()?, self.text).await {
             Err(error) if progress.completed < self.statements => return Err(error),
             Err(error) => Err(check_failed(&conn.address, error)),
             Ok(()) => verify(conn, progress.result),

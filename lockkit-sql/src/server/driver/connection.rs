@@ -9,6 +9,7 @@ use lockkit_core::{BootInstant, Core, Reading};
 use sqlx::query::Query;
 use sqlx::{AssertSqlSafe, Connection as _, Either, Executor, Row as _};
 
+use super::close_on_drop::CloseOnDrop;
 use super::confirmation::ReplicaWait;
 use super::named_statements::NamedStatements;
 use super::refusal::Refusals;
@@ -91,14 +92,14 @@ pub(crate) struct SessionSettings {
 #[derive(Debug)]
 pub(crate) enum DriverConnection {
     Postgres {
-        inner: sqlx::PgConnection,
+        inner: CloseOnDrop<sqlx::PgConnection>,
         /// Whether the peer is a transaction pooler. Each transaction may then run in a different
         /// session, so no session state can be used, including prepared statements.
         pooled: bool,
         /// Set if the client has an explicit schema.
         qualifier: Option<Qualifier>,
     },
-    MySql(sqlx::MySqlConnection),
+    MySql(CloseOnDrop<sqlx::MySqlConnection>),
 }
 
 /// The rows and counters that a request returned.
@@ -186,17 +187,17 @@ impl DriverConnection {
     pub(crate) async fn send(&mut self, bound: BoundRequest) -> Result<QueryResult, sqlx::Error> {
         match (self, bound) {
             (Self::Postgres { inner, .. }, BoundRequest::Postgres(query)) => {
-                collect_postgres(inner.fetch_many(query)).await
+                collect_postgres(inner.get()?.fetch_many(query)).await
             }
             (Self::Postgres { inner, pooled, .. }, BoundRequest::Text(text)) => {
-                let result = collect_postgres(inner.fetch_many(sqlx::raw_sql(text))).await;
+                let result = collect_postgres(inner.get()?.fetch_many(sqlx::raw_sql(text))).await;
                 // sqlx returns an error before the rest of the response arrives. If the caller
                 // disconnected now, the pooler would end the server session, which may hold another
                 // client's advisory lock. `flush`, which sqlx does not document, waits for the rest
                 // without sending a request.
                 if *pooled
                     && let Err(first @ sqlx::Error::Database(_)) = &result
-                    && let Err(last @ sqlx::Error::Database(_)) = inner.flush().await
+                    && let Err(last @ sqlx::Error::Database(_)) = inner.get()?.flush().await
                     && summarize(first).outcome == Outcome::Rejected
                 {
                     // A rejection implies a usable connection, but the pooler has since ended it.
@@ -205,16 +206,16 @@ impl DriverConnection {
                 result
             }
             (Self::MySql(inner), BoundRequest::MySql(query)) => {
-                collect_mysql(inner.fetch_many(query)).await
+                collect_mysql(inner.get()?.fetch_many(query)).await
             }
             (Self::MySql(inner), BoundRequest::Text(text)) => {
-                collect_mysql(inner.fetch_many(sqlx::raw_sql(text))).await
+                collect_mysql(inner.get()?.fetch_many(sqlx::raw_sql(text))).await
             }
             (Self::Postgres { inner, .. }, BoundRequest::Ping) => {
-                inner.ping().await.map(|()| QueryResult::default())
+                inner.get()?.ping().await.map(|()| QueryResult::default())
             }
             (Self::MySql(inner), BoundRequest::Ping) => {
-                inner.ping().await.map(|()| QueryResult::default())
+                inner.get()?.ping().await.map(|()| QueryResult::default())
             }
             _ => Err(sqlx::Error::Protocol(
                 "internal error: the query and its connection belong to different SQL drivers"

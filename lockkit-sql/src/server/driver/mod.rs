@@ -4,6 +4,7 @@
 //! the server is still the primary, and [`connection`] the driver's protocol.
 
 mod checked_write;
+mod close_on_drop;
 pub(crate) mod confirmation;
 pub(crate) mod connection;
 mod demotion;

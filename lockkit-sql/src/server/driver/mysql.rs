@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use sqlx::ConnectOptions;
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 
+use super::close_on_drop::CloseOnDrop;
 use super::confirmation::{MARIADB_STATUS, ReplicaWait};
 use super::connection::{DriverConnection, Purpose, ServerProperties};
 use super::probe::Values;
@@ -59,7 +60,7 @@ pub(crate) async fn open(
     // Calling a TLS setter makes the driver reread the files, which picks up rotated certificates.
     let options = options.clone().ssl_mode(options.get_ssl_mode()).disable_statement_logging();
     let inner = handshake::mysql(options).await.map_err(|error| classify_login(address, error))?;
-    let mut driver = DriverConnection::MySql(inner);
+    let mut driver = DriverConnection::MySql(CloseOnDrop::new(inner));
     let convert = |error| classify(address, error);
     // The server's `sql_mode` could include MariaDB's `SIMULTANEOUS_ASSIGNMENT`, which would break
     // the upserts. This is a request of its own, because a proxy may parse it to keep track of the

@@ -8,6 +8,7 @@ use sqlx::ConnectOptions;
 use sqlx::error::DatabaseError;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
+use super::close_on_drop::CloseOnDrop;
 use super::confirmation::{POSTGRES_COLUMNS, ReplicaWait};
 use super::connection::{DriverConnection, Purpose, ServerProperties};
 use super::tls::handshake;
@@ -116,7 +117,7 @@ pub(crate) async fn open(
         Err(error) if refuses_settings(&error) => handshake::postgres(base_options).await,
         other => other,
     };
-    let inner = inner.map_err(|error| classify_startup(address, options, error))?;
+    let inner = CloseOnDrop::new(inner.map_err(|error| classify_startup(address, options, error))?);
     let qualifier = location.qualifier();
     let mut driver = DriverConnection::Postgres { inner, pooled: true, qualifier };
     let is_primary = postgres_is_primary(purpose == Purpose::Reporting);

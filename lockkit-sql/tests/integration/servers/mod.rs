@@ -6,6 +6,7 @@ mod authority;
 mod batches;
 mod checked_writes;
 mod clocks;
+mod closing;
 mod confirmation;
 mod cost;
 mod credentials;

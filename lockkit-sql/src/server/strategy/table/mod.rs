@@ -206,5 +206,6 @@ impl LockStrategy for TableStrategy {
 
     fn close(&self) {
         self.long_poll.close();
+        self.notifier.close();
     }
 }
