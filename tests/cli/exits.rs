@@ -59,7 +59,6 @@ fn a_variable_assignment_is_redacted() {
 #[test]
 fn a_non_executable_command_exits_with_126() {
     let sandbox = Sandbox::new();
-    // With mode 755, the early check passes and only `exec` fails.
     for mode in [0o644, 0o755] {
         // The interpreter is a directory.
         sandbox.write_program("text", "#!/\n", mode);

@@ -14,7 +14,6 @@ fn release_on_failure_keeps_the_lock_only_after_a_success() {
     assert_eq!(sandbox.run(&RELEASE_ON_FAILURE, "exit 3").wait().code, Some(3));
     assert_eq!(sandbox.claims(), 0);
 
-    // The file is executable, so it fails only after the lock has been acquired.
     sandbox.write_program("broken", "#!/no/such/interpreter\n", 0o755);
     let url = sandbox.url();
     let args = [&["run", "--url", &url][..], &RELEASE_ON_FAILURE, &["key", "--", "./broken"]];

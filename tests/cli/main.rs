@@ -36,6 +36,7 @@ mod selection;
 ))]
 mod services;
 mod signals;
+mod start_failures;
 mod stop_margin;
 mod terminal;
 mod usage;

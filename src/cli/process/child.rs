@@ -221,6 +221,11 @@ impl Child {
         let _ = self.supervisor.wait();
     }
 
+    /// Whether the exit status is that of the shim, which could not execute the command.
+    pub(crate) fn has_failed_to_start(&self) -> bool {
+        self.pid().is_some_and(exec_shim::has_failed)
+    }
+
     /// Returns the exit status, or `None` if the command is still running.
     pub(crate) fn finish(self) -> Option<ExitStatus> {
         self.status

@@ -5,24 +5,30 @@
 //!
 //! `setpriv` could set the parent-death signal too, but it is not installed everywhere.
 
-use std::ffi::{OsStr, OsString};
+use std::convert::Infallible;
+use std::ffi::{CStr, CString, OsStr, OsString};
 use std::fs::File;
 use std::io::ErrorKind;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
+use std::sync::Arc;
 
 use lockkit_core::url::shown;
-use rustix::fs::{Access, access};
-use rustix::io::Errno;
-use rustix::process::{Pid, getppid};
+use rustix::process::{Pid, Signal, getppid};
 
+use super::executable::{self, Start};
 use super::{procfs, signals};
 use crate::cli::output::exit;
 use crate::cli::output::stderr;
 
 /// The internal subcommand that runs [`main`].
 pub(crate) const SUBCOMMAND: &str = ".exec-shim";
+
+/// The process name of a shim that could not execute the command, whose exit code could also be the
+/// command's. A command is named after its file, so its name has no slash.
+const FAILED_NAME: &CStr = c"lockkit/failed";
 
 /// The path by which lockkit starts its helper processes.
 pub(crate) fn current_exe() -> PathBuf {
@@ -60,15 +66,43 @@ pub(crate) fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     };
     // This kills at least the command if lockkit and the supervisor are killed together.
     #[cfg(target_os = "linux")]
-    let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL));
+    let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
     if Pid::as_raw(getppid()) != parent {
         // The supervisor died before the parent-death signal was set.
         return ExitCode::from(exit::signal_code(9));
     }
     signals::unblock_handled();
-    let error = Command::new(&command).args(args).exec();
+    let error = match executable::check(&command) {
+        Ok(Start::Expected) => Command::new(&command).args(args).exec(),
+        Ok(Start::Uncertain(file)) => {
+            let Err(error) = exec_without_shell(&file, &command, args);
+            error
+        }
+        Err(error) => error,
+    };
+    #[cfg(target_os = "linux")]
+    let _ = rustix::thread::set_name(FAILED_NAME);
     stderr::print(error_message(&command, &error));
     ExitCode::from(error_code(&error))
+}
+
+/// `Command::exec` would pass a binary file that the kernel rejects to a shell, as a script.
+fn exec_without_shell(
+    file: &Path,
+    command: &OsStr,
+    args: impl Iterator<Item = OsString>,
+) -> std::io::Result<Infallible> {
+    // Rust ignores SIGPIPE, which the command would inherit. A handler is reset to the default instead.
+    signal_hook::flag::register(Signal::PIPE.as_raw(), Arc::default())?;
+    let words = std::iter::once(command.to_owned()).chain(args);
+    let words = words.map(|word| CString::new(word.as_bytes())).collect::<Result<Vec<_>, _>>()?;
+    Ok(nix::unistd::execv(&CString::new(file.as_os_str().as_bytes())?, &words)?)
+}
+
+/// Whether `/proc` shows that the unreaped `shim` could not execute the command.
+pub(super) fn has_failed(shim: Pid) -> bool {
+    let name = std::fs::read(format!("/proc/{}/comm", shim.as_raw_nonzero()));
+    procfs::is_available() && name.is_ok_and(|name| name.trim_ascii_end() == FAILED_NAME.to_bytes())
 }
 
 /// Describes a failure to start `command`. Redacts `NAME=value`, which may contain a password.
@@ -88,30 +122,6 @@ pub(crate) fn assigned_variable(arg: &str) -> Option<&str> {
     let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
     (!name.is_empty() && name.chars().all(is_name)).then_some(name)
 }
-
-/// Checks that `command` exists and is executable, searching `PATH` as `execvp` does.
-pub(crate) fn check_executable(command: &OsStr) -> std::io::Result<()> {
-    let check = |path: &Path| {
-        access(path, Access::EXEC_OK)?;
-        if path.is_dir() { Err(Errno::ACCESS) } else { Ok(()) }
-    };
-    if command.as_encoded_bytes().contains(&b'/') {
-        return Ok(check(Path::new(command))?);
-    }
-    let path = std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
-    let mut found = Err(Errno::NOENT);
-    for directory in std::env::split_paths(&path) {
-        match check(&directory.join(command)) {
-            Err(Errno::ACCESS) => found = Err(Errno::ACCESS),
-            Err(_) => {}
-            Ok(()) => return Ok(()),
-        }
-    }
-    Ok(found?)
-}
-
-/// The search path if `PATH` is not set.
-const DEFAULT_PATH: &str = "/bin:/usr/bin";
 
 /// The exit code for a command that cannot be started.
 pub(crate) fn error_code(error: &std::io::Error) -> u8 {

@@ -5,10 +5,12 @@
 //!                        └─ witness
 //! ```
 
+mod binary;
 mod channel;
 pub(crate) mod child;
 pub(crate) mod descendants;
 pub(crate) mod exec_shim;
+pub(crate) mod executable;
 pub(crate) mod orphans;
 pub(crate) mod procfs;
 pub(crate) mod signals;

@@ -1,4 +1,4 @@
-//! Lets a machine that lacks a job's command record that, without making others skip the job.
+//! Lets a machine that cannot start a job's command record that, without making others skip the job.
 //!
 //! It holds the key in shared mode. That excludes a run, whose record it could otherwise replace. But
 //! only an exclusive holder counts as a run, so other callers wait for it, even with `--no-wait`.
@@ -16,7 +16,7 @@ use crate::cli::output::exit::Exit;
 use crate::cli::process::signals::Signals;
 use crate::cli::store::LockClient;
 
-/// How long other machines get to acquire the key first, if the store has no shared mode.
+/// How long other machines get to acquire the key first.
 const HEAD_START: Duration = Duration::from_secs(2);
 
 /// Returns the client with which to record the failed attempt.
@@ -24,9 +24,15 @@ pub(super) async fn client(lock: LockClient, signals: &mut Signals) -> Result<Lo
     if lock.core().capabilities().shared {
         return Ok(Arc::new(SharedMode(lock)));
     }
+    head_start(signals).await?;
+    Ok(lock)
+}
+
+/// Lets other machines go first, because this one needs the key exclusively and may not run the job.
+pub(super) async fn head_start(signals: &mut Signals) -> Result<(), Exit> {
     tokio::select! {
         signal = signals.next() => Err(Exit::signal(signal, "waiting for the key")),
-        () = sleep(HEAD_START) => Ok(lock),
+        () = sleep(HEAD_START) => Ok(()),
     }
 }
 

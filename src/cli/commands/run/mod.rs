@@ -11,17 +11,19 @@ mod request;
 
 use std::time::Duration;
 
-use crate::{Guard, Key, LockExt, LossReason};
+use crate::{Guard, Key, LockExt, LossReason, Request};
 use humantime::format_duration;
 use lockkit_core::internal::{Check, rounded};
 use rustix::process::Signal;
 
 use self::acquire::Acquired;
 use self::args::RunArgs;
+use self::hold::ExitCause;
 use self::outcome::{Ending, Outcome};
 use crate::cli::output::exit::{Exit, LOST};
 use crate::cli::output::{time, warnings};
 use crate::cli::process::child::{self, Child, Launch};
+use crate::cli::process::executable::{self, Start};
 use crate::cli::process::orphans::OrphanReaper;
 use crate::cli::process::signals::{JOB_CONTROL, Signals};
 use crate::cli::process::terminal::{self, Terminal};
@@ -37,12 +39,15 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) async fn run(mut args: RunArgs) -> Result<Exit, Exit> {
     let key = args.key()?;
     validate(&args)?;
-    let Err(failure) = check_command(&args) else { return run_locked(&args, &key, None).await };
+    let failure = match check_command(&args) {
+        Ok(start) => return run_locked(&args, &key, Ok(start)).await,
+        Err(failure) => failure,
+    };
     // Only a job records the failure. Otherwise a machine that lacks the command would keep the lock
     // for `--min-hold`, and block the machines that can run it.
     if args.is_job() {
         args.wait = Some(Duration::ZERO);
-        let (Ok(exit) | Err(exit)) = run_locked(&args, &key, Some(failure.clone())).await;
+        let (Ok(exit) | Err(exit)) = run_locked(&args, &key, Err(failure.clone())).await;
         if let Some(reason) = exit.reason.filter(|_| ![0, failure.code].contains(&exit.code)) {
             warnings::print_once(format!("no attempt was recorded: {reason}").into());
         }
@@ -50,8 +55,8 @@ pub(crate) async fn run(mut args: RunArgs) -> Result<Exit, Exit> {
     Err(failure)
 }
 
-/// Holds the lock while the command runs, or while the `failure` to start it is recorded.
-async fn run_locked(args: &RunArgs, key: &Key, failure: Option<Exit>) -> Result<Exit, Exit> {
+/// Holds the lock while the command runs, or while the failure to `start` it is recorded.
+async fn run_locked(args: &RunArgs, key: &Key, start: Result<Start, Exit>) -> Result<Exit, Exit> {
     let mut signals = Signals::register()?;
     let reaper = OrphanReaper::start()?;
     let selection = SelectedStore::resolve(&args.store)?.with_ttl(args.ttl);
@@ -63,15 +68,17 @@ async fn run_locked(args: &RunArgs, key: &Key, failure: Option<Exit>) -> Result<
     let ttl = args.ttl.unwrap_or(lock.core().settings().ttl);
     let ttl = ttl.max(lock.core().capabilities().smallest_ttl);
     let timing = ShutdownTiming::new(ttl, args.grace)?;
-    if failure.is_some() {
-        lock = give_way::client(lock, &mut signals).await?;
+    match start {
+        Err(_) => lock = give_way::client(lock, &mut signals).await?,
+        Ok(Start::Uncertain(_)) if args.is_job() => give_way::head_start(&mut signals).await?,
+        Ok(_) => {}
     }
     let target = request::build(&lock, args, key, selection.url());
     let acquired = acquire::acquire(&lock, args, key, target, &mut signals).await?;
     let timing = fit_to_lease(timing, acquired.guard(), &lock, args);
-    let ending = match failure {
-        Some(failure) => Err(failure),
-        None => run_command(&acquired, &lock, args, timing, &reaper, &mut signals).await,
+    let ending = match start {
+        Err(failure) => Err(failure),
+        Ok(_) => run_command(&acquired, &lock, args, timing, &reaper, &mut signals).await,
     };
     let ending = ending.unwrap_or_else(Ending::NotStarted);
     Ok(finish(&acquired, &lock, args, &ending, &mut signals).await)
@@ -110,14 +117,18 @@ fn validate(args: &RunArgs) -> Result<(), Exit> {
     if args.max_hold.is_some() && args.max_hold <= args.min_hold {
         return Err(Exit::usage("--max-hold must be longer than --min-hold"));
     }
+    if args.label.as_ref().is_some_and(|label| label.len() > Request::MAX_LABEL_BYTES) {
+        let limit = Request::MAX_LABEL_BYTES;
+        return Err(Exit::usage(format!("--label must not be longer than {limit} bytes")));
+    }
     misplaced::warn_about_lists(&args.any);
     args.any.iter().for_each(|key| misplaced::warn_about_url(key, "key"));
     Ok(())
 }
 
-fn check_command(args: &RunArgs) -> Result<(), Exit> {
-    let Some(command) = args.command.first() else { return Ok(()) };
-    exec_shim::check_executable(command).map_err(|error| {
+fn check_command(args: &RunArgs) -> Result<Start, Exit> {
+    let Some(command) = args.command.first() else { return Ok(Start::Expected) };
+    executable::check(command).map_err(|error| {
         Exit::new(exec_shim::error_code(&error), exec_shim::error_message(command, &error))
     })
 }
@@ -150,8 +161,13 @@ async fn run_command(
     let mut child = Child::start(&launch, reaper).await?;
     let cause =
         hold::monitor(guard, timing, args.max_hold, &mut child, &mut terminal, signals).await;
+    let has_failed_to_start = cause == ExitCause::Finished && child.has_failed_to_start();
     let status = child.finish();
     terminal.restore(status.is_none_or(|status| status.code().is_none()));
+    if has_failed_to_start && let Some(status) = status {
+        // The shim has printed the cause.
+        return Err(Exit::silent(child::exit_code(status)));
+    }
     args.log(child::describe(status));
     Ok(Ending::Ran(cause, status))
 }
@@ -196,7 +212,8 @@ async fn finish(
         wait_for_stop_margin(lock, guard, signals).await;
     }
     let mut min_hold = args.min_hold.unwrap_or_default();
-    if args.release_on_failure && !ending.is_success() {
+    // A machine that cannot start the command must not block those that can.
+    if matches!(ending, Ending::NotStarted(_)) || args.release_on_failure && !ending.is_success() {
         guard.skip_min_hold();
         min_hold = Duration::ZERO;
     }
