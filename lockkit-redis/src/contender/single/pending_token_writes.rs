@@ -9,7 +9,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use lockkit_core::support::Mutex;
 use lockkit_core::{BootInstant, Token};
 
@@ -19,6 +19,9 @@ use crate::client::request::Request;
 use crate::format::scripts;
 
 pub(crate) const FENCE_WRITE_DELAY: Duration = Duration::from_millis(10);
+
+/// A write in flight needs more memory than a held lock, and a burst of grants can outpace the writes.
+const MAX_CONCURRENT_WRITES: usize = 512;
 
 /// The claims whose fencing tokens have not been stored yet.
 pub(crate) struct DeferredFenceWrites {
@@ -88,15 +91,23 @@ impl DeferredFenceWrites {
         self.pending.lock().writes.remove(&token).is_some()
     }
 
-    /// Removes and returns the writes that are due. Returns `None` if none is scheduled, and the
-    /// task must then stop.
-    fn take_due(&self) -> Option<Vec<(Token, FenceWrite)>> {
+    /// Returns the claims whose writes are due. Returns `None` if none is scheduled, and the task must
+    /// then stop.
+    fn due(&self) -> Option<Vec<Token>> {
         let mut pending = self.pending.lock();
         pending.running = !pending.writes.is_empty();
         let now = BootInstant::now();
-        let due = pending.writes.extract_if(|_, write| now >= write.granted + FENCE_WRITE_DELAY);
-        let due = due.collect();
-        pending.running.then_some(due)
+        let due = pending.writes.iter().filter(|(_, w)| now >= w.granted + FENCE_WRITE_DELAY);
+        pending.running.then(|| due.map(|(token, _)| *token).collect())
+    }
+
+    /// Sends the write of a claim, unless it has been cancelled while it waited for its turn.
+    async fn send(&self, token: Token) {
+        let Some(write) = self.pending.lock().writes.remove(&token) else { return };
+        let request = write.request(token);
+        let deadline = self.client.core.background_deadline();
+        // If this write fails, the first renewal stores the fencing token.
+        let _ = self.client.call(write.slot, ConnectionRole::Background, &request, deadline).await;
     }
 }
 
@@ -104,14 +115,9 @@ async fn run(writes: Weak<DeferredFenceWrites>) {
     loop {
         tokio::time::sleep(FENCE_WRITE_DELAY).await;
         let Some(writes) = writes.upgrade() else { return };
-        let Some(due) = writes.take_due() else { return };
-        let client = &writes.client;
-        let deadline = client.core.background_deadline();
-        let send = |(token, write): (Token, FenceWrite)| async move {
-            let request = write.request(token);
-            // If this write fails, the first renewal stores the fencing token.
-            let _ = client.call(write.slot, ConnectionRole::Background, &request, deadline).await;
-        };
-        join_all(due.into_iter().map(send)).await;
+        let Some(due) = writes.due() else { return };
+        stream::iter(due)
+            .for_each_concurrent(MAX_CONCURRENT_WRITES, |token| writes.send(token))
+            .await;
     }
 }
