@@ -91,6 +91,19 @@ fn invalid_keys_and_urls_exit_with_64() {
 }
 
 #[test]
+fn an_oversized_label_exits_with_64() {
+    let sandbox = Sandbox::new();
+    let url = sandbox.url();
+    for (length, code) in [(4096, 0), (4097, 64)] {
+        let label = "x".repeat(length);
+        let output =
+            lockkit(&sandbox, &["run", "--url", &url, "--label", &label, "k", "--", "true"]);
+        assert_eq!(output.code, Some(code), "{}", output.stderr);
+        assert_eq!(output.stderr.contains("4096 bytes"), code == 64, "{}", output.stderr);
+    }
+}
+
+#[test]
 fn key_templates_are_expanded() {
     let sandbox = Sandbox::new();
     let url = sandbox.url();

@@ -244,7 +244,7 @@ async fn invalid_pools_are_rejected(t: Test) {
     let key = t.key("a");
     let numbered = |count: usize| (0..count).map(|n| t.request(&format!("{key}-{n}"))).collect();
     let pools: [(Vec<Request>, &str); 5] = [
-        (numbered(0), "this one has 0"),
+        (numbered(0), "this one has none"),
         (numbered(1025), "1 to 1024 keys"),
         (vec![t.request(&key), t.request(&key)], "twice"),
         (vec![t.request(&key).shared()], "exclusive"),

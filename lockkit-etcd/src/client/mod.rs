@@ -29,6 +29,9 @@ pub(crate) use identity::{FromCluster, majority};
 pub(crate) use leader_route::LeaderRoute;
 use request::{Completed, PendingRequest, next_completed};
 
+/// An inspection reads thousands of claims with their labels, which can exceed gRPC's default of 4 MiB.
+const MAX_READ_BYTES: usize = 32 << 20;
+
 /// The endpoints of a cluster. Calls go to the preferred one until it fails, then to the next.
 pub(crate) struct Endpoints {
     pub(crate) core: Core,
@@ -200,7 +203,8 @@ impl Endpoints {
         deadline: Deadline,
     ) -> Result<Response<GetResponse>, CallError> {
         let send = |client: Arc<Client>| async move {
-            client.kv_client().get(key, options.cloned()).await
+            let mut kv = client.kv_client().max_decoding_message_size(MAX_READ_BYTES);
+            kv.get(key, options.cloned()).await
         };
         self.call(deadline, send).await
     }

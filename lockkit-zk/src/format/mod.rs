@@ -8,17 +8,9 @@ pub(crate) mod raw;
 use lockkit_core::Holder;
 use zookeeper_client::Stat;
 
-/// Longer labels are truncated, because the server closes the connection on a 1 MiB request.
-const MAX_LABEL_LEN: usize = 16 * 1024;
-
 /// Returns the data of a claim's node: its label, or nothing.
 pub(crate) fn encode_label(label: Option<&str>) -> &[u8] {
-    let label = label.unwrap_or_default();
-    let mut length = label.len().min(MAX_LABEL_LEN);
-    while !label.is_char_boundary(length) {
-        length -= 1;
-    }
-    &label.as_bytes()[..length]
+    label.unwrap_or_default().as_bytes()
 }
 
 /// Describes a claim from its node's name, data and metadata.
