@@ -14,8 +14,9 @@
 //! after the lock or the check. If the transaction's snapshot lacks the previous holder's commit, the
 //! call fails with a retryable error: roll back, and retry the whole transaction.
 //!
-//! Pass all keys of a transaction to one call. It locks them in one order, so two calls cannot deadlock,
-//! and no key's lock or check fixes the snapshot while the transaction still waits for another key.
+//! Pass all keys of a transaction to one call. It locks them in one order, so the keys of two calls cannot
+//! deadlock, and no key's lock or check fixes the snapshot while the transaction still waits for another
+//! key. In MySQL, a rollback can still [deadlock the waiters](lock_in_transaction#retrying) for a new key.
 //!
 //! | One key | Several keys |
 //! | --- | --- |
@@ -51,8 +52,38 @@ pub const MYSQL_TABLE: &str = fencing::MYSQL_TABLE;
 /// This lock is independent of those of [`SqlLock`](crate::SqlLock). To bound the wait, set the
 /// transaction's `lock_timeout` (PostgreSQL) or `innodb_lock_wait_timeout` (MySQL, MariaDB).
 ///
+/// # Retrying
+/// On MySQL and MariaDB, waiters can deadlock on a key that no transaction has committed yet. If its
+/// holder rolls back, the key's new row disappears, and `InnoDB` leaves each waiter with a gap lock that
+/// blocks the others' inserts. The server then rolls back whole transactions, so only the caller can
+/// retry:
+///
+/// ```
+/// # mod lockkit { pub use lockkit_sql as sql; }
+/// use lockkit::sql::transactions::lock_in_transaction;
+///
+/// const MAX_ATTEMPTS: u32 = 10;
+///
+/// async fn redeem(pool: &sqlx::MySqlPool) -> Result<(), Box<dyn std::error::Error>> {
+///     let mut attempts = 0;
+///     let mut tx = loop {
+///         attempts += 1;
+///         let mut tx = pool.begin().await?;
+///         match lock_in_transaction(&mut tx, "coupon:7").await {
+///             Ok(()) => break tx,
+///             Err(error) if error.is_retryable() && attempts < MAX_ATTEMPTS => tx.rollback().await?,
+///             Err(error) => return Err(error.into()),
+///         }
+///     };
+///     sqlx::query("UPDATE coupons SET uses = uses + 1 WHERE id = 7").execute(&mut *tx).await?;
+///     Ok(tx.commit().await?)
+/// }
+/// # fn main() {}
+/// ```
+///
 /// # Errors
-/// [`Error::Unavailable`] on a lock wait timeout, a deadlock or a stale snapshot; retry the transaction.
+/// [`Error::Unavailable`] on a lock wait timeout, a deadlock or a stale snapshot; [retry](#retrying) the
+/// transaction.
 /// [`Error::Configuration`] if `key` is not a valid [`Key`] or the table does not exist. Roll back after
 /// any error.
 ///
@@ -93,7 +124,7 @@ pub async fn lock_all_in_transaction<T: Transaction>(
 /// [`Error::Lost`] if the lock has been lost or a newer holder has written.
 /// [`Error::Configuration`] if the lock is not exclusive or has no fencing token, or the table does not
 /// exist.
-/// [`Error::Unavailable`] if the pool has no connection, or on a lock wait timeout.
+/// [`Error::Unavailable`] if the pool has no connection, or on a lock wait timeout or a deadlock.
 ///
 /// # Cancel safety
 /// Cancel-safe: the transaction is rolled back.

@@ -58,6 +58,46 @@ macro_rules! assert_held_until_commit {
 }
 test_both_databases!(a_lock_lasts_as_long_as_the_transaction, assert_held_until_commit);
 
+const WAITERS: i64 = 4;
+
+/// `InnoDB` aborts all waiters but one, and PostgreSQL none.
+macro_rules! assert_turns_after_rollback {
+    ($pool:ident, $table:ident) => {
+        for statement in [$table, "CREATE TABLE uses (n BIGINT)", "INSERT INTO uses VALUES (0)"] {
+            sqlx::query(statement).execute(&$pool).await.unwrap();
+        }
+        let mut first = $pool.begin().await.unwrap();
+        lock_in_transaction(&mut first, KEY).await.unwrap();
+
+        let waiter = async || {
+            let mut tx = loop {
+                let mut tx = $pool.begin().await.unwrap();
+                match lock_in_transaction(&mut tx, KEY).await {
+                    Ok(()) => break tx,
+                    Err(error) => assert!(error.is_retryable(), "{error}"),
+                }
+                tx.rollback().await.unwrap();
+            };
+            let read = sqlx::query_scalar("SELECT n FROM uses");
+            let uses: i64 = read.fetch_one(&mut *tx).await.unwrap();
+            let write = sqlx::AssertSqlSafe(format!("UPDATE uses SET n = {uses} + 1"));
+            sqlx::query(write).execute(&mut *tx).await.unwrap();
+            tx.commit().await.unwrap();
+            uses
+        };
+        let roll_back = async {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            first.rollback().await.unwrap();
+        };
+        let waiters = futures_util::future::join_all((0..WAITERS).map(|_| waiter()));
+        let all = tokio::time::timeout(TEST_TIMEOUT, async { tokio::join!(waiters, roll_back) });
+        let (mut turns, ()) = all.await.unwrap();
+        turns.sort_unstable();
+        assert_eq!(turns, Vec::from_iter(0..WAITERS));
+    };
+}
+test_both_databases!(waiters_that_retry_take_turns_after_a_rollback, assert_turns_after_rollback);
+
 macro_rules! assert_stale_token_rejected {
     ($pool:ident, $table:ident) => {
         sqlx::query($table).execute(&$pool).await.unwrap();
