@@ -12,10 +12,13 @@ use tokio::sync::Mutex;
 
 use crate::server::deployment::user_schemas::creation_guard;
 use crate::server::driver::connection::{QueryResult, Request};
-use crate::server::error::{Code, SqlError, SqlErrorExt, response_timeout, table_withheld};
+use crate::server::error::{
+    Code, SqlError, SqlErrorExt, response_timeout, row_locked, table_withheld,
+};
 use crate::server::format::dialect::Dialect;
 use crate::server::format::statement::{Bindings, Statement};
 use crate::server::hosts::connector::{Connector, unmet};
+use crate::server::locked_rows::{LockedRows, RowWrite};
 use crate::server::pool::{Limits, OrderGuard, Pool, PooledConnection, Via};
 
 /// The connections that all claims of one client share.
@@ -23,6 +26,7 @@ pub(crate) struct Client {
     pub(crate) dialect: Dialect,
     pub(crate) connector: Arc<Connector>,
     pub(crate) pool: Pool,
+    pub(crate) locked_rows: LockedRows,
     /// The statements that create the table, or `None` with `migrate=false`.
     schema: Option<Vec<String>>,
     last_sweep: AtomicU64,
@@ -80,7 +84,8 @@ impl Client {
         let pool = Pool::new(Arc::clone(&connector), limits);
         let last_sweep = AtomicU64::new(0);
         let has_held = AtomicBool::new(false);
-        Self { dialect, connector, pool, schema, last_sweep, has_held }
+        let locked_rows = LockedRows::default();
+        Self { dialect, connector, pool, locked_rows, schema, last_sweep, has_held }
     }
 
     pub(crate) fn record_holder(&self) {
@@ -229,7 +234,7 @@ impl Client {
                 Some(order) => Some(order.next().await),
                 None => None,
             };
-            let mut conn = match self.pool.acquire_via(via, deadline.timeout(), deadline).await {
+            let (mut conn, write) = match self.connection_for(via, request, deadline).await {
                 // A session that was terminated may have committed the statement first.
                 Err(error) if reconnected > 0 && error.code == Some(Code::PoolBusy) => {
                     return Err(error.with_code(None));
@@ -237,7 +242,7 @@ impl Client {
                 conn => conn?,
             };
             let sent = BootInstant::now();
-            let error = match conn.send_watched(request, order_guard).await {
+            let error = match conn.send_on_row(request, order_guard, write).await {
                 Ok(result) => return Ok(Response { result, sent }),
                 Err(error) => error,
             };
@@ -259,6 +264,30 @@ impl Client {
                     delay = (delay * 2).min(MAX_RETRY_DELAY);
                 }
                 _ => return Err(error),
+            }
+        }
+    }
+
+    /// Returns a connection for `request`, once the row that it writes may occupy one more.
+    async fn connection_for(
+        &self,
+        via: Via,
+        request: Request<'_>,
+        deadline: Deadline,
+    ) -> Result<(PooledConnection, Option<RowWrite>), SqlError> {
+        let rows = &self.locked_rows;
+        let row = request.written_key().map(|key| rows.id(key));
+        loop {
+            if let Some(row) = row
+                && !rows.wait(row, deadline).await
+            {
+                return Err(row_locked(self.connector.address()));
+            }
+            let conn = self.pool.acquire_via(via, deadline.timeout(), deadline).await?;
+            let Some(row) = row else { return Ok((conn, None)) };
+            // The row may have stalled during the wait for the connection.
+            if let Some(write) = rows.begin(row, request.needs_confirmation(), deadline) {
+                return Ok((conn, Some(write)));
             }
         }
     }

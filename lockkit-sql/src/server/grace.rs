@@ -15,7 +15,6 @@ use crate::server::client::Client;
 use crate::server::config::options::SqlOptions;
 use crate::server::deployment::incarnation::{Found, Records};
 use crate::server::driver::connection::{Request, Row};
-use crate::server::driver::probe::Queryable;
 use crate::server::error::{Code, SqlErrorExt};
 use crate::server::format::hex::decode_bytes;
 use crate::server::format::sightings;
@@ -109,7 +108,7 @@ impl Grace {
     {
         let client = &self.client;
         let table = client.connector.table();
-        let text = sightings::store(client.dialect, table, &found.incarnation.sighting());
+        let store = sightings::store(client.dialect, table, &found.incarnation.sighting());
         let mut is_missing = match found.records {
             Records::Denied => return Ok(None),
             Records::Missing => true,
@@ -124,7 +123,8 @@ impl Grace {
                 }
                 self.watermarks.create_table(&connect, deadline).await?;
             }
-            let error = match connect().await?.query(&text).await {
+            let request = Request::Statement(&store, &[]);
+            let error = match connect().await?.send_watched(request, None).await {
                 Ok(result) => return Ok(Some(decode(&result.rows))),
                 Err(error) => error,
             };

@@ -16,6 +16,7 @@
 //! | `notify`, `long_poll` | release notifications in PostgreSQL; in MySQL |
 //! | `client` | sending and retrying statements |
 //! | `pool` | which request gets a connection, and when one is opened or closed |
+//! | `locked_rows` | which writes are held back, because their row is locked |
 //! | `hosts` | choosing the server, and failover |
 //! | `deployment` | checks of the server's configuration |
 //! | `driver` | one connection |
@@ -37,6 +38,7 @@ mod grace;
 mod heartbeat;
 mod hosts;
 mod lock;
+mod locked_rows;
 mod long_poll;
 mod notify;
 mod peers;

@@ -20,6 +20,7 @@ use super::demotion::GuardedRequest;
 use super::probe::Values;
 use super::warnings;
 use crate::server::error::{Code, SqlError, classify};
+use crate::server::format::statement::WriteEvidence;
 
 /// A commit that takes this long is checked even if replication was not synchronous before. Query
 /// killers count whole seconds.
@@ -82,14 +83,20 @@ impl ReplicaWait {
 pub(crate) struct ConfirmedRequest {
     request: GuardedRequest,
     needs_confirmation: bool,
+    evidence: WriteEvidence,
 }
 
 impl ConfirmedRequest {
     pub(crate) fn new(conn: &Connection, request: Request<'_>, needs_confirmation: bool) -> Self {
-        Self { request: GuardedRequest::new(conn, request, needs_confirmation), needs_confirmation }
+        let evidence = match request {
+            Request::Statement(statement, _) => statement.write_evidence,
+            Request::Text(_) | Request::Ping => WriteEvidence::AffectedRows,
+        };
+        let request = GuardedRequest::new(conn, request, needs_confirmation);
+        Self { request, needs_confirmation, evidence }
     }
 
-    /// Sends the request, and confirms its commit if it needs that and has affected a row.
+    /// Sends the request, and confirms its commit if it needs that and has changed a row.
     ///
     /// # Errors
     /// An unconfirmed commit has an unknown outcome, and the code [`Code::Unconfirmed`] if the
@@ -121,7 +128,8 @@ impl ConfirmedRequest {
             });
             request.await?
         };
-        if !self.needs_confirmation || result.affected == 0 || (has_listened && !warned) {
+        let has_written = result.may_have_written(self.evidence);
+        if !self.needs_confirmation || !has_written || (has_listened && !warned) {
             return Ok(result);
         }
         let is_slow = start.elapsed() >= SLOW_COMMIT;

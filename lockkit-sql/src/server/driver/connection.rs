@@ -16,7 +16,7 @@ use super::refusal::Refusals;
 use crate::server::config::location::Qualifier;
 use crate::server::error::{Code, SqlError, summarize};
 use crate::server::format::dialect::on_primary;
-use crate::server::format::statement::{Bindings, Statement, Value};
+use crate::server::format::statement::{Bindings, Statement, Value, WriteEvidence};
 
 /// What a connection is opened for, which decides whether a read-only server is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,6 +113,18 @@ pub(crate) struct QueryResult {
 }
 
 impl QueryResult {
+    /// Whether the request may have changed a row.
+    pub(super) fn may_have_written(&self, evidence: WriteEvidence) -> bool {
+        match evidence {
+            _ if self.affected == 0 => false,
+            WriteEvidence::AffectedRows => true,
+            WriteEvidence::InsertId => self.last_insert_id > 0,
+            WriteEvidence::Column(index) => {
+                self.rows.iter().any(|row| !matches!(row.int(index), Ok(0)))
+            }
+        }
+    }
+
     /// The first column of the first row, or `last_insert_id` if there are no rows. Defaults to 0.
     pub(crate) fn number(&self) -> i64 {
         match self.rows.first() {
@@ -251,6 +263,14 @@ impl Request<'_> {
             Self::Statement(statement, args) => statement.with_literals(args).0,
             Self::Text(text) => text.to_owned(),
             Self::Ping => String::new(),
+        }
+    }
+
+    /// See [`Statement::written_key`].
+    pub(crate) fn written_key(&self) -> Option<&[u8]> {
+        match self {
+            Self::Statement(statement, args) => statement.written_key(args),
+            Self::Text(_) | Self::Ping => None,
         }
     }
 

@@ -12,7 +12,7 @@ use sqlx::mysql::MySqlDatabaseError;
 use super::checked_write::CheckedWrite;
 use super::connection::{BoundRequest, Connection, DriverConnection, QueryResult, Request};
 use crate::server::error::{SqlError, classify, read_only};
-use crate::server::format::dialect::{Dialect, server_id};
+use crate::server::format::dialect::{Dialect, LOCK_WAIT_TIMEOUT, server_id};
 
 /// `ER_DATA_OUT_OF_RANGE`. Its message quotes the expression; MySQL omits the variable's name.
 const OVERFLOW: u16 = 1690;
@@ -44,8 +44,11 @@ impl GuardedRequest {
             return Self(Form::Checked(CheckedWrite::new(conn, request)));
         }
         if conn.properties.pooled && (needs_confirmation || matches!(request, Request::Ping)) {
-            let text = format!("{}; SELECT {}", request.to_text(), server_id(Dialect::Postgres));
+            let text = format!("{}; SELECT {}", pooled_text(request), server_id(Dialect::Postgres));
             return Self(Form::Identified(conn.driver.bind(Request::Text(&text))));
+        }
+        if conn.properties.pooled && request.written_key().is_some() {
+            return Self(Form::Plain(conn.driver.bind(Request::Text(&pooled_text(request)))));
         }
         Self(Form::Plain(conn.driver.bind(request)))
     }
@@ -67,6 +70,15 @@ impl GuardedRequest {
             Err(classify_guarded(&conn.address, error))
         })
     }
+}
+
+/// The text of a request behind a pooler, where no session setting limits its wait for a row.
+fn pooled_text(request: Request<'_>) -> String {
+    let text = request.to_text();
+    if request.written_key().is_none() {
+        return text;
+    }
+    format!("SET LOCAL lock_timeout = {}; {text}", LOCK_WAIT_TIMEOUT.as_millis())
 }
 
 /// Removes the row that identifies the server from `result`, and checks it.

@@ -1,6 +1,6 @@
 //! Opens and configures connections to MySQL and MariaDB.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use sqlx::ConnectOptions;
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
@@ -16,10 +16,7 @@ use crate::server::config::ConnectSettings;
 use crate::server::config::endpoints::Endpoint;
 use crate::server::config::tls::Tls;
 use crate::server::error::{Code, SqlError, classify, read_only};
-use crate::server::format::dialect::{Dialect, IS_PRIMARY, server_id};
-
-/// How long a statement waits for a row lock. lockkit's statements are short, and this is MySQL's minimum.
-pub(crate) const LOCK_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
+use crate::server::format::dialect::{Dialect, IS_PRIMARY, LOCK_WAIT_TIMEOUT, server_id};
 
 /// Builds the driver's connect options, without the URL's credentials.
 pub(crate) fn options(connect: &ConnectSettings, endpoint: &Endpoint) -> MySqlConnectOptions {

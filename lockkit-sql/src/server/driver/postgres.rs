@@ -18,16 +18,13 @@ use crate::server::config::tls::Tls;
 use crate::server::config::{ConnectSettings, libpq};
 use crate::server::error::{SqlError, classify, missing_schema, read_only, with_driver_error};
 use crate::server::format::dialect::{
-    Dialect, postgres_has_schema, postgres_is_primary, server_id,
+    Dialect, LOCK_WAIT_TIMEOUT, postgres_has_schema, postgres_is_primary, server_id,
 };
 
 /// A custom startup parameter that detects transaction poolers, which reject or discard it.
 /// Detection is not left to an option, because forgetting it would make prepared statements
 /// collide.
 const POOLER_PROBE: &str = "lockkit.session";
-
-/// How long a statement waits for a row lock, in milliseconds. lockkit's statements are short.
-const LOCK_TIMEOUT: &str = "1000";
 
 /// Builds the driver's connect options, without the URL's credentials.
 pub(crate) fn options(connect: &ConnectSettings, endpoint: &Endpoint) -> Result<PgConnectOptions> {
@@ -102,9 +99,10 @@ pub(crate) async fn open(
 ) -> Result<(DriverConnection, ServerProperties), SqlError> {
     let base_options = base_options(options);
     let nonce = format!("{:016x}", fastrand::u64(..));
+    let lock_timeout = LOCK_WAIT_TIMEOUT.as_millis().to_string();
     let with_settings = base_options.clone().options([
         (POOLER_PROBE, nonce.as_str()),
-        ("lock_timeout", LOCK_TIMEOUT),
+        ("lock_timeout", lock_timeout.as_str()),
         ("default_transaction_isolation", "read committed"),
         // Commit confirmation relies on warnings, which a reloaded configuration could turn off.
         ("client_min_messages", "warning"),

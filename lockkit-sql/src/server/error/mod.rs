@@ -38,7 +38,8 @@ pub(crate) enum Code {
     /// A prepared statement is missing or belongs to another client, because a pooler has assigned
     /// a different server session.
     WrongSession,
-    /// The statement never reached a server, because all of the client's connections were in use.
+    /// The statement never reached a server, because all of the client's connections were in use, or
+    /// the one that a locked row may occupy.
     PoolBusy,
 }
 
@@ -84,6 +85,15 @@ pub(crate) fn missing_schema(address: &str) -> SqlError {
 
 pub(crate) fn response_timeout(address: &str, timeout: Duration) -> SqlError {
     SqlError::unknown(format!("{address} did not respond within {timeout:.1?}"))
+}
+
+/// The error of a write that was not sent, because an earlier one is waiting for its row.
+pub(crate) fn row_locked(address: &str) -> SqlError {
+    SqlError::rejected(format!(
+        "cannot write to the key's row on {address}: it is locked, and an earlier write is still \
+         waiting for it; look for an open transaction on the lock table, or a commit that hangs"
+    ))
+    .with_code(Code::PoolBusy)
 }
 
 /// The source of a refusal that kept the client from creating its lock table.

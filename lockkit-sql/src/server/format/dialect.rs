@@ -1,8 +1,20 @@
 //! The SQL dialects, and expressions that several strategies use.
 
+use std::time::Duration;
+
+/// How long a statement waits for a row lock. lockkit's statements are short, and this is MySQL's minimum.
+pub(crate) const LOCK_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// PostgreSQL applies its timeout twice: to the queue for a row, and then to the row. A write that takes
+/// longer is not waiting for its row.
+pub(crate) const MAX_ROW_WAIT: Duration = LOCK_WAIT_TIMEOUT.saturating_mul(2);
+
 /// A MySQL expression that evaluates to 1 on a writable server and fails with an overflow
 /// otherwise. An expression cannot raise an error with `SIGNAL`, and a false condition would look
 /// like a busy key or a lost claim. MariaDB 12 uses `OFF` for 0.
+///
+/// It also makes `binlog_format=MIXED` log rows. A write without it would be logged as text, and wait for
+/// the replicas, even if it changes nothing.
 pub(crate) const WRITABLE: &str =
     "((CAST(@@global.read_only AS CHAR) NOT IN ('0', 'OFF')) + ~0 > 0)";
 

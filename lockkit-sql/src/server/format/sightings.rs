@@ -7,6 +7,7 @@ use lockkit_core::internal::Sighting;
 
 use super::dialect::{Dialect, WRITABLE};
 use super::hex::literal;
+use super::statement::Statement;
 use crate::common::table::TableName;
 
 /// Precedes the name of a sighting.
@@ -31,9 +32,9 @@ pub(crate) fn read(dialect: Dialect, lock_table: &TableName) -> String {
     format!("SELECT {hex}, value FROM {table} WHERE name >= {from} AND name < {until}")
 }
 
-/// Stores `sighting`, or updates the flags of the stored one, and then [`read`]s all of them. The first row
-/// of the result is no sighting. It writes nothing if nothing has changed.
-pub(crate) fn store(dialect: Dialect, lock_table: &TableName, sighting: &Sighting) -> String {
+/// Stores `sighting`, or updates the flags of the stored one, and then [`read`]s all of them. In
+/// PostgreSQL, the first row is no sighting. It writes nothing if nothing has changed.
+pub(crate) fn store(dialect: Dialect, lock_table: &TableName, sighting: &Sighting) -> Statement {
     let table = identifier(dialect, lock_table);
     let name = literal(dialect, &[PREFIX, sighting.name().as_bytes()].concat());
     let value = sighting.value();
@@ -49,9 +50,9 @@ pub(crate) fn store(dialect: Dialect, lock_table: &TableName, sighting: &Sightin
              ON CONFLICT (name) DO UPDATE SET value = w.value - w.value % {base} + {flags}"
         ),
         Dialect::MySql => format!(
-            "SELECT {WRITABLE}; INSERT INTO {table} (name, value) VALUES ({name}, {value}) \
+            "INSERT INTO {table} (name, value) VALUES ({name}, {value} * {WRITABLE}) \
              ON DUPLICATE KEY UPDATE value = value - value % {base} + {flags}"
         ),
     };
-    format!("{write}; {}", read(dialect, lock_table))
+    Statement::unprepared(dialect, &format!("{write}; {}", read(dialect, lock_table)))
 }

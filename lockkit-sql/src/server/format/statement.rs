@@ -22,6 +22,17 @@ pub(crate) enum Value<'a> {
 /// Values by placeholder name.
 pub(crate) type Bindings<'a> = &'a [(&'static str, Value<'a>)];
 
+/// The part of a MySQL response that shows whether a statement has written anything.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WriteEvidence {
+    /// The count of affected rows. It does not suit an upsert, which also counts an unchanged row.
+    AffectedRows,
+    /// A value of `LAST_INSERT_ID(expression)` other than zero.
+    InsertId,
+    /// A row with a value other than zero in this column.
+    Column(usize),
+}
+
 /// A statement and its placeholders.
 #[derive(Debug, Clone)]
 pub(crate) struct Statement {
@@ -38,6 +49,9 @@ pub(crate) struct Statement {
     was_used: Arc<AtomicBool>,
     /// See [`confirmed`](Self::confirmed).
     pub(crate) needs_confirmation: bool,
+    pub(crate) write_evidence: WriteEvidence,
+    /// See [`on_row_of_key`](Self::on_row_of_key).
+    writes_row: bool,
 }
 
 impl Statement {
@@ -82,7 +96,28 @@ impl Statement {
             is_reusable: true,
             was_used: Arc::default(),
             needs_confirmation: false,
+            write_evidence: WriteEvidence::AffectedRows,
+            writes_row: false,
         }
+    }
+
+    /// Marks a write to the row that the placeholder `key` names, which waits if that row is
+    /// [locked](crate::server::locked_rows).
+    pub(crate) fn on_row_of_key(self) -> Self {
+        Self { writes_row: true, ..self }
+    }
+
+    /// The key of a statement [on its row](Self::on_row_of_key).
+    pub(crate) fn written_key<'a>(&self, args: Bindings<'a>) -> Option<&'a [u8]> {
+        match find(args, "key") {
+            Some(Value::Bytes(key)) if self.writes_row => Some(key),
+            _ => None,
+        }
+    }
+
+    /// Sets how to recognize that the statement has written nothing, and so needs no confirmation.
+    pub(crate) fn with_evidence(self, write_evidence: WriteEvidence) -> Self {
+        Self { write_evidence, ..self }
     }
 
     /// Marks a write that grants or extends a claim, or changes a watermark. It succeeds only if its

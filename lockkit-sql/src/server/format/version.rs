@@ -84,37 +84,38 @@ impl VersionStatements {
                 &PLACEHOLDERS,
             )
         };
+        let write = |text: &str| new(text).on_row_of_key();
         Self {
             read: new("SELECT version, token, ends, since, label, {now} FROM {t} \
                        WHERE name = {key}"),
-            insert: new(&format!(
+            insert: write(&format!(
                 "{insert} INTO {{t}} (name, version, token, label, since, ends) VALUES \
                  ({{key}}, {{now}}, {{token}}, {{label}}, {{now}}, {{now}} + {{ttl}} * {{guard}})\
                  {on_conflict}"
             )).confirmed(),
-            update: new(&format!(
+            update: write(&format!(
                 "UPDATE {{t}} SET version = {capture}(greatest(version + 1, {{now}})), \
                  token = {{token}}, label = {{label}}, since = {{now}}, ends = {{now}} + {{ttl}} \
                  WHERE {{guard}} = 1 AND name = {{key}} \
                  AND version = {{version}} AND ends <= {{now}}{returning}"
             )).confirmed(),
-            renew: new("UPDATE {t} SET ends = greatest(ends + 1, {now} + {ttl}) \
+            renew: write("UPDATE {t} SET ends = greatest(ends + 1, {now} + {ttl}) \
                         WHERE {guard} = 1 AND name = {key} AND token = {token} AND ends > {now}").confirmed(),
-            linger: new("UPDATE {t} SET ends = {now} + {ttl} \
+            linger: write("UPDATE {t} SET ends = {now} + {ttl} \
                          WHERE {guard} = 1 AND name = {key} AND token = {token} AND ends > {now}").confirmed(),
-            resume: new(&format!(
+            resume: write(&format!(
                 "UPDATE {{t}} SET version = {capture}(version), \
                  ends = greatest(CASE token WHEN {{token}} THEN ends + 1 ELSE 0 END, {{now}} + {{ttl}}), \
                  token = {{token}}, label = {{label}} \
                  WHERE {{guard}} = 1 AND name = {{key}} AND token IN ({{token}}, {{from}}) \
                  AND ends > {{now}}{returning}"
             )).confirmed(),
-            release: new(&format!(
+            release: write(&format!(
                 "UPDATE {{t}} SET ends = 0, token = '' \
                  WHERE {{guard}} = 1 AND name = {{key}} AND token = {{token}}{}",
                 dialect.async_commit()
             )),
-            force_release: new("UPDATE {t} SET ends = 0, token = '' WHERE {guard} = 1 \
+            force_release: write("UPDATE {t} SET ends = 0, token = '' WHERE {guard} = 1 \
                         AND name = {key} AND version = {version} AND ends > {now} \
                         AND {token} IN ('', token)"),
             probe: new("UPDATE {t} SET ends = 0 WHERE {guard} = 1 AND name = ''"),

@@ -18,13 +18,16 @@ use super::connector::Connector;
 use crate::server::driver::connection::Connection;
 use crate::server::driver::probe::Queryable;
 use crate::server::error::SqlError;
-use crate::server::format::dialect::Dialect;
+use crate::server::format::dialect::{Dialect, MAX_ROW_WAIT};
 
 /// The minimum time for which a response is still awaited after a probe has missed its request.
 const MIN_GRACE: Duration = Duration::from_millis(20);
 
 /// MySQL counts the age of a statement in whole seconds.
 const AGE_RESOLUTION: Duration = Duration::from_secs(1);
+
+/// The time that a statement is always allowed from being sent until it starts on the server.
+const START_DELAY: Duration = Duration::from_millis(250);
 
 /// A request that no probe can see is given up after this long, or a connection that a firewall has
 /// dropped would count against the pool for good.
@@ -60,6 +63,8 @@ pub(super) struct Probe {
 struct Sessions {
     /// The ages of the statements on the client's tables, unless they wait for a lock's holder.
     running: Vec<Duration>,
+    /// The ages of those that wait for a row in PostgreSQL.
+    row_waits: Vec<Duration>,
     hidden: Hidden,
 }
 
@@ -77,7 +82,7 @@ enum Hidden {
 impl Probe {
     /// Whether the server is not running `request`. A statement younger than `min_age` is another one.
     fn rules_out(&self, request: &SentRequest, min_age: Duration) -> bool {
-        let Some(Sessions { running, hidden }) = &self.sessions else { return false };
+        let Some(Sessions { running, row_waits, hidden }) = &self.sessions else { return false };
         let age = self.finished.since(request.at);
         let is_hidden = match hidden {
             Hidden::OfLogins(logins) => logins.iter().any(|login| **login == *request.login),
@@ -88,7 +93,11 @@ impl Probe {
         };
         let possible = min_age.min(self.started.since(request.at) / 2)..=age + AGE_RESOLUTION;
         let may_be_running = running.iter().any(|age| possible.contains(age));
-        !may_be_running && (!is_hidden || age >= MAX_UNSEEN)
+        // A locked row can always have a waiter, so only a brief wait that began with the request counts.
+        let same_start = self.started.since(request.at).saturating_sub(min_age.max(START_DELAY));
+        let possible = same_start..=age.min(MAX_ROW_WAIT);
+        let may_be_waiting = row_waits.iter().any(|age| possible.contains(age));
+        !may_be_running && !may_be_waiting && (!is_hidden || age >= MAX_UNSEEN)
     }
 }
 
@@ -173,14 +182,22 @@ impl Connector {
         let rows = match timeout(limit, conn.query(&query)).await.ok()? {
             Ok(result) => result.rows,
             Err(error) if error.outcome == Outcome::Rejected => {
-                return Some(Sessions { running: Vec::new(), hidden: Hidden::All });
+                return Some(Sessions {
+                    running: Vec::new(),
+                    row_waits: Vec::new(),
+                    hidden: Hidden::All,
+                });
             }
             Err(_) => return None,
         };
         let mut running = Vec::new();
+        let mut row_waits = Vec::new();
         let mut logins = Vec::new();
         for row in rows {
             match u64::try_from(row.int(0).ok()?) {
+                Ok(millis) if matches!(row.int(2), Ok(1)) => {
+                    row_waits.push(Duration::from_millis(millis));
+                }
                 Ok(millis) => running.push(Duration::from_millis(millis)),
                 Err(_) => logins.push(row.ascii(1).ok()?),
             }
@@ -189,22 +206,24 @@ impl Connector {
             Dialect::Postgres => Hidden::OfLogins(logins),
             Dialect::MySql => Hidden::OfOtherLogins(SentRequest::on(&conn)),
         };
-        Some(Sessions { running, hidden })
+        Some(Sessions { running, row_waits, hidden })
     }
 }
 
 /// Returns the age of each statement in milliseconds. For a hidden session, PostgreSQL returns -1 and
-/// the login. A login can see its own sessions there only if it has not set another role.
+/// the login. A login can see its own sessions there only if it has not set another role. Its third
+/// column is 1 for a statement that waits for a row.
 fn query(dialect: Dialect, table: &str) -> String {
     match dialect {
         Dialect::Postgres => format!(
             "SET LOCAL ROLE NONE; SELECT DISTINCT CASE WHEN state = 'active' THEN greatest(0, \
              date_part('epoch', clock_timestamp() - query_start) * 1000) ELSE -1 END::bigint, \
-             coalesce(usename::text, '') FROM pg_stat_activity \
+             coalesce(usename::text, ''), \
+             coalesce(wait_event IN ('transactionid', 'tuple'), false)::int::bigint FROM pg_stat_activity \
              WHERE pid <> pg_backend_pid() AND datname = current_database() \
              AND (query = '<insufficient privilege>' OR state = 'disabled' \
              OR state = 'active' AND strpos(query, '{table}') > 0 \
-             AND coalesce(wait_event, '') !~* '^(advisory|transactionid|tuple|Client)')"
+             AND coalesce(wait_event, '') !~* '^(advisory|Client)')"
         ),
         Dialect::MySql => format!(
             "SELECT DISTINCT CAST(GREATEST(0, (time * 1000 + 999) /*M! * 0 + time_ms */) AS SIGNED) \
@@ -230,8 +249,8 @@ mod tests {
     fn is_lost(seconds: u32, running: &[u32], hidden: Hidden) -> bool {
         let running = running.iter().map(|age| SECOND * *age).collect();
         let started = SENT + SECOND * seconds;
-        let probe =
-            Probe { started, finished: started, sessions: Some(Sessions { running, hidden }) };
+        let sessions = Some(Sessions { running, row_waits: Vec::new(), hidden });
+        let probe = Probe { started, finished: started, sessions };
         probe.rules_out(&request("app", "db"), SECOND)
     }
 
@@ -240,6 +259,19 @@ mod tests {
         let lost = |running| is_lost(10, running, Hidden::OfLogins(Vec::new()));
         assert!(lost(&[]) && lost(&[0]) && lost(&[3600]));
         assert!(!lost(&[10]) && !lost(&[0, 2, 3600]));
+    }
+
+    #[test]
+    fn only_a_brief_wait_for_a_row_that_began_with_the_request_can_be_it() {
+        let lost = |age: Duration, wait: Duration| {
+            let hidden = Hidden::OfLogins(Vec::new());
+            let sessions = Some(Sessions { running: Vec::new(), row_waits: vec![wait], hidden });
+            let probe = Probe { started: SENT + age, finished: SENT + age, sessions };
+            probe.rules_out(&request("app", "db"), START_DELAY)
+        };
+        assert!(!lost(SECOND, SECOND));
+        assert!(lost(SECOND, SECOND / 2) && lost(SECOND / 2, SECOND));
+        assert!(lost(SECOND * 10, SECOND * 10));
     }
 
     #[test]

@@ -20,6 +20,7 @@ use crate::server::driver::confirmation::ConfirmedRequest;
 use crate::server::driver::connection::{Connection, QueryResult, Request};
 use crate::server::error::SqlError;
 use crate::server::hosts::activity::SentRequest;
+use crate::server::locked_rows::RowWrite;
 
 /// While this guard is held, the claim's next request waits. Otherwise a release could overtake a
 /// cancelled attempt on another connection.
@@ -45,10 +46,23 @@ impl PooledConnection {
     /// # Cancel safety
     /// Once polled, the request may take effect. If this future is dropped, the request continues
     /// in the background, and holds `order` for up to `op_timeout`.
-    pub(crate) async fn send_watched(
+    pub(crate) fn send_watched(
         &mut self,
         request: Request<'_>,
         order: Option<OrderGuard>,
+    ) -> impl Future<Output = Result<QueryResult, SqlError>> {
+        self.send_on_row(request, order, None)
+    }
+
+    /// Like [`send_watched`](Self::send_watched), and reports the response to `write`.
+    ///
+    /// # Cancel safety
+    /// As `send_watched`. A request that continues in the background keeps `write` until it ends.
+    pub(crate) async fn send_on_row(
+        &mut self,
+        request: Request<'_>,
+        order: Option<OrderGuard>,
+        write: Option<RowWrite>,
     ) -> Result<QueryResult, SqlError> {
         let Some((mut conn, slot)) = self.take() else {
             return Err(SqlError::not_sent(
@@ -61,6 +75,9 @@ impl PooledConnection {
         let request = ConfirmedRequest::new(&conn, request, request.needs_confirmation());
         let future = Box::pin(async move {
             let result = request.send_confirmed(&mut conn).await;
+            if let Some(write) = write {
+                write.finish(&result);
+            }
             let has_failed = result.as_ref().is_err_and(|error| error.outcome != Outcome::Rejected);
             (if has_failed { None } else { Some(conn) }, result)
         });

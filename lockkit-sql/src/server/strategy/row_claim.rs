@@ -51,6 +51,11 @@ impl RowClaim {
         }
     }
 
+    /// Whether the claim must stay out of batches, each of which could wait for its row.
+    pub(super) fn is_row_locked(&self) -> bool {
+        self.client.locked_rows.is_locked(self.claim.key.as_str().as_bytes())
+    }
+
     pub(super) async fn send(
         &self,
         via: Via,
@@ -114,7 +119,11 @@ impl RowClaim {
             let lease = self.update_expiry(statement, self.claim.ttl, deadline).await?;
             Ok(lease.map_or(Renewal::Gone, Renewal::Extended))
         };
-        let renewal = renewals.renew_by(id, self.claim.ttl, deadline, individually).await?;
+        let renewal = if self.is_row_locked() {
+            Box::pin(individually()).await?
+        } else {
+            renewals.renew_by(id, self.claim.ttl, deadline, individually).await?
+        };
 
         self.outcome.is_confirmed = matches!(renewal, Renewal::Extended(_));
         Ok(renewal)

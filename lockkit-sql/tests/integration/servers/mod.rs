@@ -4,6 +4,7 @@
 
 mod authority;
 mod batches;
+mod binary_log;
 mod checked_writes;
 mod clocks;
 mod closing;
@@ -21,6 +22,7 @@ mod hosts;
 mod identity;
 mod jobs;
 mod labels;
+mod locked_rows;
 mod long_polls;
 mod missing_schemas;
 mod pgpool;

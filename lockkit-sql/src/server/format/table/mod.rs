@@ -12,7 +12,7 @@ pub(crate) mod postgres;
 use lockkit_core::{Key, Mode};
 
 use super::dialect::Dialect;
-use super::statement::Statement;
+use super::statement::{Statement, WriteEvidence};
 use crate::common::table::TableName;
 
 /// The SQL of one dialect. The placeholders are `key`, `token`, `mode`, `label` and `ttl`
@@ -86,22 +86,28 @@ impl TableStatements {
         let new = |text: String| {
             Statement::new(dialect, &text.replace("{t}", table.as_str()), &PLACEHOLDERS)
         };
+        let write = |text| new(text).on_row_of_key();
+        let evidence = match dialect {
+            Dialect::Postgres => WriteEvidence::AffectedRows,
+            Dialect::MySql => WriteEvidence::InsertId,
+        };
+        let upsert = |text| write(text).confirmed().with_evidence(evidence);
         Self {
-            exclusive: new(templates.exclusive).confirmed(),
-            shared: new(templates.shared).confirmed(),
-            permit: new(templates.permit).confirmed(),
+            exclusive: upsert(templates.exclusive),
+            shared: upsert(templates.shared),
+            permit: upsert(templates.permit),
             acquire_existing: (!templates.acquire_existing.is_empty())
-                .then(|| new(templates.acquire_existing).confirmed()),
-            renew: new(templates.renew).confirmed(),
-            linger: new(templates.linger).confirmed(),
-            resume: new(templates.resume).confirmed(),
-            release: new(templates.release),
-            release_exclusive: new(templates.release_exclusive),
-            set_intent: new(templates.set_intent),
-            clear_intent: new(templates.clear_intent),
+                .then(|| write(templates.acquire_existing).confirmed()),
+            renew: write(templates.renew).confirmed(),
+            linger: write(templates.linger).confirmed(),
+            resume: write(templates.resume).confirmed(),
+            release: write(templates.release),
+            release_exclusive: write(templates.release_exclusive),
+            set_intent: write(templates.set_intent),
+            clear_intent: write(templates.clear_intent),
             read: new(templates.read),
-            watch: new(templates.watch),
-            rewrite: new(templates.rewrite),
+            watch: write(templates.watch),
+            rewrite: write(templates.rewrite),
             sweep: new(templates.sweep),
             probe: new(templates.probe),
         }

@@ -8,8 +8,10 @@
 //! The columns `closer` and `closed` are the claim token and the expiry of the intent marker.
 
 use super::Templates;
-use crate::server::format::dialect::WRITABLE;
+use crate::server::format::batch::SKIP_LOCKED;
+use crate::server::format::dialect::{Dialect, WRITABLE};
 use crate::server::format::long_poll::TABLE_STATE;
+use crate::server::format::statement::Statement;
 
 /// The server's clock in microseconds, independent of the session's time zone.
 pub(crate) const NOW: &str = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))";
@@ -153,21 +155,26 @@ pub(crate) fn templates() -> Templates {
             "UPDATE `{{t}}` SET claims = {{claims}}, ends = {{ends}} \
              WHERE {WRITABLE} AND name = {{key}} AND claims = {{old}} AND ends > 0"
         ),
-        // A `DELETE` locks every row that it scans, so the names are selected first.
+        // A `DELETE` locks every row that it scans, so the names are selected first. The join omits
+        // locked rows, for which the `DELETE` would wait while it keeps the others locked.
         sweep: format!(
-            "SELECT HEX(name) FROM `{{t}}` \
-             WHERE {WRITABLE} AND ends <= {NOW} AND since <= {NOW} - {{ttl}} LIMIT 1000"
+            "SELECT HEX(l.name) FROM (SELECT name FROM `{{t}}` \
+             WHERE {WRITABLE} AND ends <= {NOW} AND since <= {NOW} - {{ttl}} LIMIT 1000) AS d \
+             STRAIGHT_JOIN `{{t}}` AS l FORCE INDEX (PRIMARY) ON l.name = d.name \
+             WHERE l.ends <= {NOW} FOR UPDATE {SKIP_LOCKED}"
         ),
         probe: format!("UPDATE `{{t}}` SET mode = 0 WHERE {WRITABLE} AND name = ''"),
     }
 }
 
 /// Deletes the rows with these hex-encoded `names`, if they are still expired and their last grant
-/// is at least `time` microseconds old.
-pub(crate) fn delete_expired(table: &str, names: &[String], time: i64) -> String {
+/// is at least `time` microseconds old. The forced index keeps it from locking other rows.
+pub(crate) fn delete_expired(table: &str, names: &[String], time: i64) -> Statement {
     let names: Vec<_> = names.iter().map(|name| format!("x'{name}'")).collect();
-    format!(
-        "DELETE FROM `{table}` WHERE name IN ({}) AND ends <= {NOW} AND since <= {NOW} - {time}",
+    let text = format!(
+        "DELETE `{table}` FROM `{table}` FORCE INDEX (PRIMARY) \
+         WHERE {WRITABLE} AND name IN ({}) AND ends <= {NOW} AND since <= {NOW} - {time}",
         names.join(",")
-    )
+    );
+    Statement::unprepared(Dialect::MySql, &text)
 }

@@ -15,7 +15,10 @@ use crate::common::table::TableName;
 use crate::server::format::batch::SKIP_LOCKED;
 use crate::server::format::dialect::{Dialect, WRITABLE};
 use crate::server::format::hex::{literal, mysql_list};
-use crate::server::format::statement::Statement;
+use crate::server::format::statement::{Statement, WriteEvidence};
+
+/// The column of [`acquire`] that shows whether the request may have granted the row's claim.
+const GRANTED_COLUMN: usize = 8;
 
 /// Grants the `claims` whose keys are free for `ttl` microseconds. Returns the rows of the held keys,
 /// including those of the `skipped` claims, like [`acquire_batch`](super::postgres::acquire_batch).
@@ -31,15 +34,16 @@ pub(crate) fn acquire(
 ) -> Statement {
     let mut text = grant(table, claims, ttl).unwrap_or_default();
     text += &format!(
-        "SELECT mode, claims, ends, closed, 0, {NOW}, NULL, HEX(name) FROM {} \
-         WHERE {} AND ends > {NOW}",
+        "SELECT mode, claims, ends, closed, 0, {NOW}, NULL, HEX(name), \
+         CAST(since <=> @n AS SIGNED) FROM {} WHERE {} AND ends > {NOW}",
         from(table),
         is_member(&[claims, skipped].concat())
     );
     if !skipped.is_empty() {
         text += &format!(" AND LEFT(claims, 32) NOT IN ({})", tokens(skipped));
     }
-    Statement::unprepared(Dialect::MySql, &text).confirmed()
+    let evidence = WriteEvidence::Column(GRANTED_COLUMN);
+    Statement::unprepared(Dialect::MySql, &text).confirmed().with_evidence(evidence)
 }
 
 /// The statements that write `claims`, or `None` if there are none.
@@ -49,18 +53,21 @@ pub(crate) fn acquire(
 /// that most claims of a client share.
 fn grant(table: &TableName, claims: &[&BatchClaim], ttl: i64) -> Option<String> {
     let usual_label = &claims.first()?.label;
-    let row = |claim: &&BatchClaim| {
+    let guarded_expiry = format!("@e*{WRITABLE}");
+    let row = |(index, claim): (usize, &&BatchClaim)| {
         let key = literal(Dialect::MySql, claim.key.as_str().as_bytes());
         let BatchClaim { token, label, .. } = claim;
         let label = if label == usual_label { "@l".to_owned() } else { format!("'{label};'") };
-        format!("({key},0,'{token}',@n,@e,@n,CONCAT(closer,@r,{label}))")
+        // The upsert itself must have the guard, or a refusal would be logged.
+        let ends = if index == 0 { &guarded_expiry } else { "@e" };
+        format!("({key},0,'{token}',@n,{ends},@n,CONCAT(closer,@r,{label}))")
     };
-    let rows: Vec<_> = claims.iter().map(row).collect();
+    let rows: Vec<_> = claims.iter().enumerate().map(row).collect();
     let upsert = exclusive_upsert(table.as_str(), &rows.join(","));
 
     // The aggregate locks every row, and has a result even if there is none.
     Some(format!(
-        "SELECT MAX(mode), {NOW}, {NOW} + {ttl} * {WRITABLE}, CONCAT(' ', LPAD({NOW} + {ttl}, 16, '0'), \
+        "SELECT MAX(mode), {NOW}, {NOW} + {ttl}, CONCAT(' ', LPAD({NOW} + {ttl}, 16, '0'), \
          ' ', LPAD({NOW}, 16, '0'), ' ', LPAD({NOW}, 19, '0'), ' '), '{usual_label};' \
          INTO @unused, @n, @e, @r, @l FROM {} WHERE {} FOR UPDATE NOWAIT; {upsert}; ",
         from(table),

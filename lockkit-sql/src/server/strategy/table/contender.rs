@@ -51,7 +51,7 @@ impl TableContender {
     /// Counts a request as pending, if a batch could serve it.
     fn begin_batchable(&self) -> Option<Pending<ExclusiveBatch>> {
         let is_plain = self.stored.claim.mode == Mode::Exclusive && !self.may_have_intent;
-        is_plain.then(|| Arc::clone(&self.table.batcher).begin())
+        (is_plain && !self.stored.is_row_locked()).then(|| Arc::clone(&self.table.batcher).begin())
     }
 
     /// Returns `None` if the request must be sent individually.

@@ -31,7 +31,6 @@ use crate::common::snapshot::is_selected;
 use crate::common::strategy::Strategy;
 use crate::common::table::TableName;
 use crate::server::client::Client;
-use crate::server::driver::connection::Request;
 use crate::server::error::malformed;
 use crate::server::format::dialect::Dialect;
 use crate::server::format::long_poll::TABLE_STATE;
@@ -157,9 +156,8 @@ impl TableStrategy {
                 if names.is_empty() {
                     return Ok(0);
                 }
-                let mut conn = client.pool.acquire(deadline).await?;
-                let text = delete_expired(&self.name, &names, time);
-                Ok(conn.send_watched(Request::Text(&text), None).await?.affected)
+                let delete = delete_expired(&self.name, &names, time);
+                Ok(client.execute_once(&delete, &[], deadline).await?.result.affected)
             }
         }
     }
