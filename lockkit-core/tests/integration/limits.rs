@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkit_core::testing::TestLock;
-use lockkit_core::{DistributedLock, Error, LockExt, Memory, Owner, Request, Result};
+use lockkit_core::{DistributedLock, Error, JobOutcome, LockExt, Memory, Owner, Request, Result};
 
 const MAX_KEYS_OF_ALL: usize = 10_000;
 
@@ -37,7 +37,7 @@ async fn an_oversized_label_or_owner_is_refused_by_every_call() {
     assert_refused(lock.any([Request::new("a"), oversized()]).await, limit);
     assert_refused(lock.lead(oversized(), work).await, limit);
     // Neither of these would need the lock.
-    lock.once_per(request(), day, work).await.unwrap();
+    assert_eq!(lock.once_per(request(), day, work).await.unwrap(), JobOutcome::Ran(()));
     assert_refused(lock.once_per(oversized(), day, work).await, limit);
     assert_refused(lock.single_flight(oversized(), || async { Ok(Some(())) }, work).await, limit);
 }
