@@ -29,6 +29,9 @@ const AGE_RESOLUTION: Duration = Duration::from_secs(1);
 /// The time that a statement is always allowed from being sent until it starts on the server.
 const START_DELAY: Duration = Duration::from_millis(250);
 
+/// By how much PostgreSQL's age of a statement can exceed the client's, because it is rounded.
+const AGE_ERROR: Duration = Duration::from_millis(20);
+
 /// A request that no probe can see is given up after this long, or a connection that a firewall has
 /// dropped would count against the pool for good.
 const MAX_UNSEEN: Duration = Duration::from_secs(240);
@@ -95,7 +98,7 @@ impl Probe {
         let may_be_running = running.iter().any(|age| possible.contains(age));
         // A locked row can always have a waiter, so only a brief wait that began with the request counts.
         let same_start = self.started.since(request.at).saturating_sub(min_age.max(START_DELAY));
-        let possible = same_start..=age.min(MAX_ROW_WAIT);
+        let possible = same_start..=(age + AGE_ERROR).min(MAX_ROW_WAIT);
         let may_be_waiting = row_waits.iter().any(|age| possible.contains(age));
         !may_be_running && !may_be_waiting && (!is_hidden || age >= MAX_UNSEEN)
     }
@@ -269,7 +272,7 @@ mod tests {
             let probe = Probe { started: SENT + age, finished: SENT + age, sessions };
             probe.rules_out(&request("app", "db"), START_DELAY)
         };
-        assert!(!lost(SECOND, SECOND));
+        assert!(!lost(SECOND, SECOND) && !lost(SECOND, SECOND + Duration::from_millis(1)));
         assert!(lost(SECOND, SECOND / 2) && lost(SECOND / 2, SECOND));
         assert!(lost(SECOND * 10, SECOND * 10));
     }
