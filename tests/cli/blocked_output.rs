@@ -47,8 +47,14 @@ fn a_waiter_with_a_heartbeat_acquires_and_releases() {
 #[test]
 fn a_command_that_fails_to_start_releases_the_lock() {
     let sandbox = Sandbox::new();
-    sandbox.write_program("script", "#!/no/such/interpreter\n", 0o755);
-    let (job, _pipe) = run_blocked(&sandbox, &["key", "--", "./script"]);
+    sandbox.write_program("script", "#!/bin/sh\n", 0o755);
+    let holder = sandbox.run(&[], "touch held; exec sleep 600");
+    sandbox.wait_for("held");
+    let (mut job, _pipe) = run_blocked(&sandbox, &["--heartbeat", "5ms", "key", "--", "./script"]);
+    sandbox.wait_until_blocked(&mut job);
+    // The command has passed the early check, so it fails under the lock.
+    std::fs::remove_file(sandbox.path("script")).unwrap();
+    holder.signal(Signal::TERM);
     assert_eq!(job.wait().code, Some(127));
     assert_eq!(sandbox.claims(), 0);
 }

@@ -67,7 +67,7 @@ fn a_non_executable_command_exits_with_126() {
         assert_eq!((output.code, output.stdout.as_str()), (Some(126), ""));
         assert!(output.stderr.starts_with("lockkit: cannot run ./text: "), "{}", output.stderr);
     }
-    assert_eq!(sandbox.claims(), 0);
+    assert_eq!(sandbox.run(&["--no-wait"], "exit 3").wait().code, Some(3));
 }
 
 #[test]
