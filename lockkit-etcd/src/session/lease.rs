@@ -39,6 +39,8 @@ struct State {
     confirmed: BootInstant,
     /// A caller needs a keep-alive that is sent at or after this time.
     requested: BootInstant,
+    /// When a caller first needed a keep-alive, if none has been acknowledged since.
+    awaited_since: Option<BootInstant>,
     /// Until this time, the lease is extended periodically for waiters.
     waiters_until: BootInstant,
     /// How many claims may have a key on the lease.
@@ -89,6 +91,10 @@ pub(crate) enum Action {
 /// Retiring a lease costs one write per claim, and those writes must finish within a TTL.
 const MAX_CLAIMS: usize = 1000;
 
+/// A keep-alive counts as stalled after the TTL divided by this value. That is longer than a slow
+/// store takes, and ends before a lease that is in use reaches the age of a renewal.
+const STALLED_DIVISOR: u32 = 8;
+
 /// Renewals within this interval share one keep-alive.
 const MIN_KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -111,6 +117,7 @@ impl ServerLease {
                 // Granting a lease is a quorum write.
                 confirmed: sent,
                 requested: sent,
+                awaited_since: None,
                 waiters_until: sent,
                 claims: 0,
                 status: Status::Open,
@@ -162,7 +169,8 @@ impl ServerLease {
             return None;
         }
         // After the deadline, the lease might expire before the claim's key is created.
-        if now >= self.join_deadline(&state) || state.claims >= MAX_CLAIMS {
+        let is_old = now >= self.join_deadline(&state);
+        if is_old || self.is_stalled(&state, now) || state.claims >= MAX_CLAIMS {
             state.status = Status::Closed;
             drop(state);
             self.changed.notify_one();
@@ -171,6 +179,13 @@ impl ServerLease {
         state.claims += 1;
         drop(state);
         Some(LeaseRef(Arc::clone(self)))
+    }
+
+    /// Whether a keep-alive is long overdue. A new claim then needs a new lease, which followers can
+    /// grant while the leader is stalled. On this one, it would soon have to be renewed at its grant,
+    /// and its release would wait for that stalled renewal.
+    fn is_stalled(&self, state: &State, now: BootInstant) -> bool {
+        state.awaited_since.is_some_and(|at| now.since(at) >= self.ttl / STALLED_DIVISOR)
     }
 
     /// When the lease stops accepting claims, unless it is extended first.
@@ -276,6 +291,7 @@ impl ServerLease {
             state.shortfall = shortfall;
         }
         state.last_error = None;
+        state.awaited_since = None;
         drop(state);
         self.progress.notify_waiters();
         true
@@ -306,6 +322,9 @@ impl ServerLease {
     fn request_keep_alive(&self, since: BootInstant) {
         let mut state = self.state();
         state.requested = state.requested.max(since);
+        if state.sent < since {
+            state.awaited_since.get_or_insert_with(BootInstant::now);
+        }
         drop(state);
         self.changed.notify_one();
     }
@@ -324,13 +343,18 @@ impl ServerLease {
 
     /// Waits for a keep-alive unless the lease was extended within `refresh_interval`. Errors are
     /// ignored, because they only leave the new claim with less of its TTL.
+    ///
+    /// The time that the keep-alive has already taken counts towards `deadline`. Otherwise a stalled
+    /// one would delay every grant of a hot key again.
     pub(crate) async fn wait_until_fresh(&self, deadline: Deadline) {
         let now = BootInstant::now();
-        if !self.is_fresh(now) {
-            // Any recent keep-alive suffices, including one that is already in flight.
-            let since = now - self.refresh_interval();
-            let _ = self.extend(since, deadline).await;
+        if self.is_fresh(now) {
+            return;
         }
+        let taken = self.state().awaited_since.map_or(Duration::ZERO, |at| now.since(at));
+        let limit = deadline.remaining().saturating_sub(taken);
+        // Any recent keep-alive suffices, including one that is already in flight.
+        let _ = self.extend(now - self.refresh_interval(), deadline.at_most(limit)).await;
     }
 
     /// Requests a keep-alive sent at or after `since`, and waits for its acknowledgement. Fails at

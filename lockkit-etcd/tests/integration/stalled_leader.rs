@@ -4,12 +4,12 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use conformance_tests::Limit::Strict;
 use conformance_tests::eventually;
 use conformance_tests::servers::{Cut, Etcd, Toward};
-use lockkit_core::{Attempt, Claim, DistributedLock, Key, LockExt, Mode, Stage, Wake};
+use lockkit_core::{Attempt, BootInstant, Claim, DistributedLock, Key, LockExt, Mode, Stage, Wake};
 use lockkit_etcd::EtcdLock;
 use lockkit_measure::proxy::{Filter, Item, Policy, Proxy};
 
@@ -163,6 +163,43 @@ async fn stalled_keep_alives_and_lookups_do_not_move_other_requests() {
     cluster.is_stalled.store(false, SeqCst);
     assert!(renewal.await.unwrap().is_empty(), "the claim was reported as gone");
     lookup.abort();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stalled_keep_alive_does_not_delay_every_grant() {
+    const SHORT_TTL: Duration = Duration::from_secs(30);
+    /// A grant waits a quarter of this for a keep-alive.
+    const TIMEOUT: Duration = Duration::from_secs(6);
+    const GRANTS: usize = 3;
+    let server = Etcd::start().unwrap();
+    let (_, cluster, proxies) = connect(&server, PARAMS);
+    let lock = client(&[proxies[1].address()], PARAMS);
+    let _holders = hold(&lock, 1, SHORT_TTL).await;
+    cluster.is_stalled.store(true, SeqCst);
+    let stalled_at = Instant::now();
+    // From this age, a new claim requests a keep-alive.
+    tokio::time::sleep(SHORT_TTL / 6).await;
+
+    let mut fastest = Duration::MAX;
+    for _ in 0..GRANTS {
+        let claim = Claim::new(Key::new(KEY).unwrap(), Mode::Exclusive, SHORT_TTL);
+        let mut caller = lock.contend(claim);
+        let start = Instant::now();
+        assert!(matches!(caller.attempt(Stage::Try, TIMEOUT).await, Ok(Attempt::Granted { .. })));
+        fastest = fastest.min(start.elapsed());
+        caller.release(LIMIT).await.unwrap();
+    }
+    assert!(cluster.stalled_requests.load(SeqCst) > 0, "no keep-alive stalled");
+    assert!(fastest < TIMEOUT / 5, "every grant waited for the keep-alive: {fastest:?}");
+
+    // From this age, a claim on the first lease would have to be renewed at once.
+    tokio::time::sleep_until((stalled_at + SHORT_TTL / 3).into()).await;
+    let mut caller = lock.contend(Claim::new(Key::new(KEY).unwrap(), Mode::Exclusive, SHORT_TTL));
+    let Attempt::Granted { lease, .. } = caller.attempt(Stage::Try, TIMEOUT).await.unwrap() else {
+        panic!("a free key was refused");
+    };
+    let age = BootInstant::now().since(lease.sent);
+    assert!(age < SHORT_TTL / 3, "the claim joined a stalled lease, which is {age:?} old");
 }
 
 async fn notified(wake: &mut Wake) {
