@@ -105,6 +105,8 @@ pub(crate) struct Policy<T> {
     budget: RetryBudget,
     /// When a request other than a renewal was last sent.
     sent_at: BootInstant,
+    /// A much later acquire has been answered than the requests that were sent before this time.
+    acquires_overtook: BootInstant,
     /// When a response last showed that the store is overloaded, rather than unreachable.
     behind_at: Option<BootInstant>,
     /// That of the latest response, other than to a renewal.
@@ -144,6 +146,7 @@ impl<T> Policy<T> {
             needs: Needs::NONE,
             budget: RetryBudget::new(),
             sent_at: BootInstant::from_nanos(0),
+            acquires_overtook: BootInstant::from_nanos(0),
             behind_at: None,
             latest_latency: Duration::ZERO,
         }
@@ -241,7 +244,13 @@ impl<T> Policy<T> {
             return;
         };
         let is_answered = ending == Ending::Answered;
-        if id.priority != Priority::Renewal && (is_answered || ending == Ending::Failed) {
+        let shows_load = match id.priority {
+            Priority::Renewal => false,
+            // If acquires pass it, a poll must not shrink the window that it shares with them.
+            Priority::Poll => request.sent >= self.acquires_overtook,
+            Priority::Release | Priority::Acquire => true,
+        };
+        if shows_load && (is_answered || ending == Ending::Failed) {
             self.update_window(now, id.priority, request, is_answered);
         }
         if !is_answered {
@@ -249,6 +258,9 @@ impl<T> Policy<T> {
         }
 
         let overtaken_before = request.sent - self.normal_latency(id.priority);
+        if id.priority == Priority::Acquire {
+            self.acquires_overtook = self.acquires_overtook.max(overtaken_before);
+        }
         // A backend may serve urgent requests first, so less urgent ones have not been overtaken.
         // A poll may only read, so it shows nothing about the requests that write.
         let most_urgent =

@@ -298,6 +298,17 @@ fn a_stalled_host_does_not_hold_up_the_others() {
     }
 }
 
+/// The clean-up of a failed acquire ends with polls.
+#[test]
+fn polls_that_time_out_for_a_stuck_key_do_not_hold_up_the_others() {
+    let mut world = World::new(0, 1, vec![Host::new(MS(2), 10_000), Host::stalled()]);
+    world.load(Priority::Acquire, 1, 25 * 60, 0..60);
+    world.load(Priority::Poll, 1, 25 * 60, 0..60);
+    world.load(Priority::Acquire, 0, 50 * 60, 0..60);
+    world.run_until(90);
+    world.assert_served(Priority::Acquire, 0..60, 50 * 60, MS(100));
+}
+
 #[test]
 fn retries_add_a_fifth_to_the_load_and_resume_when_the_store_does() {
     let mut world = World::new(0, 1, vec![Host::new(MS(1), 10_000)]);
