@@ -39,8 +39,9 @@ pub(crate) const MAX_KEYS: usize = 10_000;
 /// prevents deadlock, provided that all callers use the same service names and hold no other locks.
 /// A migration has the name of its old store, unless it is given one.
 ///
-/// The shortest non-zero timeout limits the total wait. A request with a zero timeout gets a single
-/// attempt. Each key takes at least one round trip, so the timeout must grow with the number of keys.
+/// The shortest non-zero timeout limits the total wait. Within it, a request with a zero timeout gets
+/// a single attempt. Each key takes at least one round trip, so the timeout must grow with the number
+/// of keys.
 ///
 /// Where locks are [connections](crate::LeaseKind::Connection), the call first waits until it can
 /// have one for each of its keys.

@@ -91,9 +91,12 @@ pub(crate) enum Action {
 /// Retiring a lease costs one write per claim, and those writes must finish within a TTL.
 const MAX_CLAIMS: usize = 1000;
 
-/// A keep-alive counts as stalled after the TTL divided by this value. That is longer than a slow
-/// store takes, and ends before a lease that is in use reaches the age of a renewal.
+/// A keep-alive counts as stalled after the TTL divided by this value, which is before a lease that
+/// is in use reaches the age of a renewal.
 const STALLED_DIVISOR: u32 = 8;
+
+/// How many round trips a keep-alive takes on a new stream.
+const KEEP_ALIVE_ROUND_TRIPS: u32 = 2;
 
 /// Renewals within this interval share one keep-alive.
 const MIN_KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(5);
@@ -169,8 +172,7 @@ impl ServerLease {
             return None;
         }
         // After the deadline, the lease might expire before the claim's key is created.
-        let is_old = now >= self.join_deadline(&state);
-        if is_old || self.is_stalled(&state, now) || state.claims >= MAX_CLAIMS {
+        if now >= self.join_deadline(&state) || state.claims >= MAX_CLAIMS {
             state.status = Status::Closed;
             drop(state);
             self.changed.notify_one();
@@ -181,11 +183,17 @@ impl ServerLease {
         Some(LeaseRef(Arc::clone(self)))
     }
 
-    /// Whether a keep-alive is long overdue. A new claim then needs a new lease, which followers can
-    /// grant while the leader is stalled. On this one, it would soon have to be renewed at its grant,
-    /// and its release would wait for that stalled renewal.
-    fn is_stalled(&self, state: &State, now: BootInstant) -> bool {
-        state.awaited_since.is_some_and(|at| now.since(at) >= self.ttl / STALLED_DIVISOR)
+    /// Stops accepting claims if a keep-alive is long overdue, although other requests take `latency`.
+    ///
+    /// A new claim then needs a new lease, which followers can grant while the leader is stalled. On
+    /// this one, it would soon have to be renewed at its grant, and its release would wait for that
+    /// stalled renewal.
+    pub(crate) fn close_if_stalled(&self, now: BootInstant, latency: Duration) {
+        let limit = (self.ttl / STALLED_DIVISOR).max(latency * KEEP_ALIVE_ROUND_TRIPS);
+        let awaited_since = self.state().awaited_since;
+        if awaited_since.is_some_and(|at| now.since(at) >= limit) {
+            self.close();
+        }
     }
 
     /// When the lease stops accepting claims, unless it is extended first.
@@ -509,6 +517,17 @@ mod tests {
         assert!(lease.join(now + SECOND * 4).is_none(), "two thirds of the TTL have passed");
         lease.record_keep_alive(in_term(1, now + SECOND * 4));
         assert!(lease.join(now + SECOND * 4).is_none(), "a closed lease must stay closed");
+    }
+
+    #[test]
+    fn an_overdue_keep_alive_closes_the_lease_unless_the_store_is_slow() {
+        let (lease, now) = lease();
+        lease.request_keep_alive(now + SECOND);
+        let later = BootInstant::now() + TTL / 5;
+        lease.close_if_stalled(later, TTL / 8);
+        assert!(lease.join(now).is_some(), "a slow store counted as stalled");
+        lease.close_if_stalled(later, Duration::ZERO);
+        assert!(lease.join(now).is_none());
     }
 
     #[test]

@@ -60,14 +60,14 @@ impl Leases {
     pub(crate) async fn join(&self, ttl: Duration, deadline: Deadline) -> Result<LeaseRef> {
         let seconds = whole_seconds(ttl);
         let group = Arc::clone(self.groups.lock().entry(seconds).or_default());
-        if let Some(lease_ref) = group.join() {
+        if let Some(lease_ref) = group.join(self.endpoints.expected_latency()) {
             return Ok(lease_ref);
         }
         let _guard = deadline.limit(group.granting.lock()).await.map_err(|_| {
             let timeout = deadline.timeout();
             Error::unavailable(format!("etcd did not grant a lease within {timeout:.1?}"))
         })?;
-        match group.join() {
+        match group.join(self.endpoints.expected_latency()) {
             Some(lease_ref) => Ok(lease_ref),
             None => self.grant(&group, seconds, deadline).await,
         }
@@ -152,8 +152,12 @@ impl Drop for Leases {
 }
 
 impl TtlGroup {
-    fn join(&self) -> Option<LeaseRef> {
-        self.leases.lock().last().and_then(|lease| lease.join(BootInstant::now()))
+    fn join(&self, latency: Duration) -> Option<LeaseRef> {
+        let leases = self.leases.lock();
+        let lease = leases.last()?;
+        let now = BootInstant::now();
+        lease.close_if_stalled(now, latency);
+        lease.join(now)
     }
 }
 

@@ -13,8 +13,8 @@
 //! Otherwise the writes to a row are concurrent, so that a popular key is not limited to one per round
 //! trip. Those that were sent before the row stalled end within [`LOCK_WAIT_TIMEOUT`].
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,10 +54,12 @@ struct State {
     rows: HashMap<RowId, Row>,
     /// The usual latency of a write, once one has succeeded.
     latency: Option<Duration>,
+    writes_sent: u64,
 }
 
 struct Row {
-    in_flight: usize,
+    /// The numbers of the unanswered writes that may be waiting for the row.
+    in_flight: BTreeSet<u64>,
     last_sent: Instant,
     /// When a write last got through, or the first of those in flight was sent.
     last_progress: Instant,
@@ -79,6 +81,7 @@ enum Step {
 pub(crate) struct RowWrite {
     state: Arc<Mutex<State>>,
     id: RowId,
+    number: u64,
     sent: Instant,
     /// See [`LockedRows::begin`].
     is_grant: bool,
@@ -149,17 +152,19 @@ impl LockedRows {
         let now = Instant::now();
         let mut state = self.state.lock();
         let stall = state.stall();
+        state.writes_sent += 1;
+        let number = state.writes_sent;
         let row = state.rows.entry(id).or_insert_with(|| Row::new(now));
         if row.blocked_until(now, stall, deadline).is_some() {
             return None;
         }
-        if row.in_flight == 0 {
+        if row.in_flight.is_empty() {
             row.last_progress = now;
         }
-        row.in_flight += 1;
+        row.in_flight.insert(number);
         row.last_sent = now;
         let state = Arc::clone(&self.state);
-        Some(RowWrite { state, id, sent: now, is_grant, evidence: Evidence::None })
+        Some(RowWrite { state, id, number, sent: now, is_grant, evidence: Evidence::None })
     }
 }
 
@@ -170,18 +175,20 @@ impl State {
             .map_or(LOCK_WAIT_TIMEOUT / 2, |latency| (latency * STALL_FACTOR).max(MIN_STALL))
     }
 
-    fn finish(&mut self, id: RowId, sent: Instant, evidence: Evidence) {
+    fn finish(&mut self, write: &RowWrite) {
         let now = Instant::now();
-        let elapsed = now - sent;
+        let elapsed = now - write.sent;
         // A deadlock or a serialization failure usually comes sooner, and shows no lasting lock.
         let has_waited = elapsed >= self.stall().min(LOCK_WAIT_TIMEOUT / 2);
-        let Entry::Occupied(mut entry) = self.rows.entry(id) else { return };
+        let Entry::Occupied(mut entry) = self.rows.entry(write.id) else { return };
         let row = entry.get_mut();
         let was_locked = row.is_locked(now);
-        row.in_flight -= 1;
+        row.in_flight.remove(&write.number);
         row.waiters.clear();
-        match evidence {
+        match write.evidence {
             Evidence::GotThrough => {
+                // An earlier write that is still unanswered has a dead connection, or is about to end.
+                row.in_flight = row.in_flight.split_off(&write.number);
                 row.last_progress = now;
                 row.last_timeout = None;
                 if !was_locked {
@@ -194,11 +201,11 @@ impl State {
         }
 
         let is_locked = row.is_locked(now);
-        if row.in_flight == 0 && !is_locked {
+        if row.in_flight.is_empty() && !is_locked {
             entry.remove();
         }
         if is_locked && !was_locked {
-            self.rows.retain(|_, row| row.in_flight > 0 || row.is_locked(now));
+            self.rows.retain(|_, row| !row.in_flight.is_empty() || row.is_locked(now));
         }
     }
 }
@@ -206,7 +213,7 @@ impl State {
 impl Row {
     fn new(now: Instant) -> Self {
         Self {
-            in_flight: 0,
+            in_flight: BTreeSet::new(),
             last_sent: now,
             last_progress: now,
             last_timeout: None,
@@ -220,7 +227,7 @@ impl Row {
 
     /// Until when the writes in flight hold back that of an operation with this `deadline`.
     fn blocked_until(&self, now: Instant, stall: Duration, deadline: Deadline) -> Option<Instant> {
-        if self.in_flight == 0 {
+        if self.in_flight.is_empty() {
             return None;
         }
         let until = if self.is_locked(now) {
@@ -248,7 +255,7 @@ impl RowWrite {
 
 impl Drop for RowWrite {
     fn drop(&mut self) {
-        self.state.lock().finish(self.id, self.sent, self.evidence);
+        self.state.lock().finish(self);
     }
 }
 
@@ -295,6 +302,18 @@ mod tests {
             for write in writes {
                 write.finish(&Ok(QueryResult::default()));
             }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_that_another_has_passed_delays_no_later_one() {
+        let rows = after_one_write().await;
+        let _unanswered = begin(&rows, KEY).unwrap();
+        for _ in 0..3 {
+            let write = begin(&rows, KEY).expect("a dead connection held back a write");
+            advance(LATENCY).await;
+            write.finish(&Ok(QueryResult::default()));
+            advance(LATENCY * STALL_FACTOR).await;
         }
     }
 

@@ -22,7 +22,7 @@ pub(crate) struct SessionPool {
     /// The first session for this TTL stays open when idle.
     default_ttl: Duration,
     slots: Mutex<HashMap<SlotId, Slot>>,
-    /// Once set, new sessions are not pooled. Written with `slots` locked.
+    /// Once set, the slots do not keep their sessions open. Written with `slots` locked.
     closed: AtomicBool,
     /// The path quota of an external session, which backs the slots of all TTLs.
     external_quota: PathQuota,
@@ -40,6 +40,8 @@ struct SlotId {
 enum Slot {
     Opening(watch::Receiver<Option<OpenResult>>),
     Open(Arc<Session>),
+    /// After the client was closed. The claims of a call that continues still share the session.
+    Closing(Weak<Session>),
 }
 
 impl Slot {
@@ -49,6 +51,16 @@ impl Slot {
             Session::follow(session);
         }
         self
+    }
+
+    fn session(&self) -> Option<Arc<Session>> {
+        let mut session = match self {
+            Self::Opening(_) => return None,
+            Self::Open(session) => Arc::clone(session),
+            Self::Closing(session) => session.upgrade()?,
+        };
+        Session::follow(&mut session);
+        Some(session)
     }
 }
 
@@ -116,10 +128,13 @@ impl SessionPool {
     async fn get(self: &Arc<Self>, id: SlotId) -> RequestResult<Arc<Session>> {
         let mut opening = {
             let mut slots = self.slots.lock();
-            match slots.get_mut(&id).map(Slot::follow) {
-                Some(Slot::Open(session)) if session.accepts_claims() => {
-                    return Ok(Arc::clone(session));
-                }
+            let slot = slots.get_mut(&id).map(Slot::follow);
+            if let Some(session) = slot.and_then(Slot::session)
+                && session.accepts_claims()
+            {
+                return Ok(session);
+            }
+            match slot {
                 // `has_changed` fails if the task that was opening the session has ended.
                 Some(Slot::Opening(opening)) if opening.has_changed().is_ok() => opening.clone(),
                 _ => {
@@ -166,11 +181,12 @@ impl SessionPool {
             }
         }
         match &opened {
-            Ok(session) if !self.closed.load(Ordering::Relaxed) => {
-                slots.insert(id, Slot::Open(Arc::clone(session)));
+            Ok(session) if self.closed.load(Ordering::Relaxed) => {
+                slots.insert(id, Slot::Closing(Arc::downgrade(session)))
             }
-            _ => drop(slots.remove(&id)),
-        }
+            Ok(session) => slots.insert(id, Slot::Open(Arc::clone(session))),
+            Err(_) => slots.remove(&id),
+        };
         drop(slots);
         sender.send_replace(Some(opened));
     }
@@ -206,7 +222,7 @@ impl SessionPool {
         matches!(self.source, SessionSource::External(_))
     }
 
-    /// Closes each session once its last claim ends, and stops pooling new ones: a leaked acquire
+    /// Closes each session once its last claim ends, including later ones: a leaked acquire
     /// future would keep the pool, and so its sessions, alive forever.
     ///
     /// The returned future resolves when the idle sessions have closed.
@@ -222,7 +238,11 @@ impl SessionPool {
             _ => None,
         };
         let closing: Vec<_> = slots.values_mut().map(Slot::follow).filter_map(idle).collect();
-        slots.clear();
+        for slot in slots.values_mut() {
+            if let Slot::Open(session) = slot {
+                *slot = Slot::Closing(Arc::downgrade(session));
+            }
+        }
         async move {
             for terminated in closing {
                 terminated.await;

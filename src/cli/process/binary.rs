@@ -63,6 +63,8 @@ pub(super) fn format(
     let has_own_class = header.get(CLASS) == own.get(CLASS);
     if is_elf && has_own_class && header.get(MACHINE) == own.get(MACHINE) {
         return match read_loader(file, header) {
+            // The kernel tries its handlers first, and they may need no loader.
+            Ok(Some(loader)) if !loader.exists() && has_handler(path, header) => Format::Supported,
             Ok(Some(loader)) => Format::NeedsLoader(loader),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Format::Unsupported,
             _ => Format::Supported,
@@ -79,6 +81,10 @@ pub(super) fn format(
         return Format::Supported;
     }
     Format::Unsupported
+}
+
+fn has_handler(path: &Path, header: &[u8]) -> bool {
+    handlers().is_some_and(|handlers| handlers.iter().any(|handler| accepts(handler, path, header)))
 }
 
 fn read_loader(file: &File, header: &[u8]) -> io::Result<Option<PathBuf>> {

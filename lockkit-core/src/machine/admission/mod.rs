@@ -2,7 +2,7 @@
 //! policy is pure: it takes the time as an argument.
 //!
 //! - **A [window] limits the requests of each priority that are in flight.** The others wait for their turn
-//!   in a [`RequestQueue`]. During an overload, so does an acquire whose response would come too late.
+//!   in a [`RequestQueue`]. During an overload, they also wait if all their responses would come too late.
 //! - **A renewal never waits.** A claim has at most one, so their number is already bounded. They hold
 //!   back other requests only once they are late.
 //! - **Retries draw from a [budget]**, except those of renewals.
@@ -32,6 +32,9 @@ use crate::types::{BootInstant, Error};
 
 /// The shortest interval at which requests are sent beyond the window.
 const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A longer queue is not checked for requests that come too late, because that would take quadratic time.
+const MAX_FUTILE: usize = 64;
 
 /// A request that is due.
 #[derive(Debug, Clone, Copy)]
@@ -163,7 +166,7 @@ impl<T> Policy<T> {
         let number = self.take_number();
         let priority = demand.rank.priority;
         let is_retry = demand.is_retry && priority != Priority::Renewal;
-        self.needs.update(now, &demand);
+        self.needs.update(now, &demand, self.windows[window_of(priority)].distance());
         let is_refused = is_retry && !(self.retries.is_empty() && self.budget.withdraw(now));
         if is_refused && !demand.can_wait {
             self.discarded = Some(waiter());
@@ -203,11 +206,10 @@ impl<T> Policy<T> {
         // With less time, a request would be overdue and get copies before its response arrived.
         let ample = now + self.expected_latency() * 4;
         self.queue.skip_oldest_while(|(demand, _)| demand.finish_by < ample);
-        let (mut number, priority, (demand, _)) = self.queue.peek()?;
-        let window = &mut self.windows[window_of(priority)];
-        window.prolong_overload(now);
-        let is_futile = priority == Priority::Acquire && window.is_futile(now, demand.finish_by);
-        if (is_futile || !self.has_room(now, priority)) && !self.queue.is_oldest_due() {
+        let (mut number, priority, _) = self.queue.peek()?;
+        self.windows[window_of(priority)].prolong_overload(now);
+        let may_send = self.has_room(now, priority) && !self.is_queue_futile(now);
+        if !may_send && !self.queue.is_oldest_due() {
             if now < self.probe_at() {
                 return None;
             }
@@ -302,6 +304,17 @@ impl<T> Policy<T> {
         let oldest = own.front().map_or(now, |request| request.sent);
         let in_flight = count(own.len() + late_renewals);
         self.windows[window_of(priority)].has_room(now, in_flight, oldest, self.needs)
+    }
+
+    /// Whether every waiting request is an acquire whose response would come too late. If any is not,
+    /// holding back the others could block it.
+    fn is_queue_futile(&self, now: BootInstant) -> bool {
+        let window = &self.windows[window_of(Priority::Acquire)];
+        let is_futile = |(demand, _): &(Demand, T)| {
+            demand.rank.priority == Priority::Acquire && window.is_futile(now, demand.finish_by)
+        };
+        let mut waiting = self.queue.values();
+        waiting.len() <= MAX_FUTILE && waiting.all(is_futile)
     }
 
     fn normal_latency(&self, priority: Priority) -> Duration {

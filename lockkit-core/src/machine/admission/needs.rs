@@ -38,14 +38,15 @@ impl Needs {
     pub(super) const NONE: Self =
         Self { timeout: PERIOD, max_latency: PERIOD, until: BootInstant::from_nanos(0) };
 
-    pub(super) fn update(&mut self, now: BootInstant, demand: &Demand) {
+    /// A timeout below the store's `distance` does not count, because no window could meet it.
+    pub(super) fn update(&mut self, now: BootInstant, demand: &Demand, distance: Duration) {
         let max_latency = demand.ttl / LATENCIES_PER_TTL;
         if max_latency <= self.max_latency || now >= self.until {
             self.max_latency = max_latency;
             self.until = now + demand.ttl;
         }
-        if demand.rank.priority == Priority::Acquire {
-            let timeout = demand.finish_by.since(now).min(MAX_TIMEOUT);
+        let timeout = demand.finish_by.since(now).min(MAX_TIMEOUT);
+        if demand.rank.priority == Priority::Acquire && timeout >= distance {
             let sum = self.timeout * (AVERAGED_TIMEOUTS - 1) + timeout;
             self.timeout = (sum / AVERAGED_TIMEOUTS).min(self.max_latency);
         }

@@ -101,6 +101,10 @@ impl<T> RequestQueue<T> {
         self.by_urgency.iter().map(|((priority, _), id)| (*id, *priority))
     }
 
+    pub(super) fn values(&self) -> impl ExactSizeIterator<Item = &T> {
+        self.entries.values().map(|(_, value)| value)
+    }
+
     /// The request whose turn it is.
     pub fn peek(&self) -> Option<(u64, Priority, &T)> {
         let (most_urgent, priority) = self.by_urgency().next()?;

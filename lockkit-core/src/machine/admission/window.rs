@@ -129,6 +129,10 @@ impl Window {
         self.is_limited(now) && now + self.store.latest_latency > finish_by
     }
 
+    pub(super) fn distance(&self) -> Duration {
+        self.store.distance
+    }
+
     /// The latency of a store that is in full use, but has only a short queue.
     pub(super) fn normal_latency(&self, needs: Needs) -> Duration {
         self.store.busy_latency() + needs.tolerance()

@@ -59,6 +59,23 @@ async fn an_external_session_is_used_and_left_open() {
     client.check_stat("/external").await.unwrap().unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_keys_of_a_call_that_outlasts_close_share_a_session() {
+    let lock = client(&[server().address()], "");
+    let other = client(&[server().address()], "");
+    let keys = ["outlasts-a", "outlasts-b", "outlasts-c"];
+    let first = must_acquire(&other, keys[0]).await;
+    let call = tokio::spawn(lock.all(keys.map(waiting_request)));
+    wait_for_queue_len(server(), keys[0], 2).await;
+    lock.close(TIMEOUT).await;
+    first.release().await.unwrap();
+
+    let guards = call.await.unwrap().unwrap();
+    let sessions = keys.map(|key| session_of(server(), &queue(server(), key)[0]));
+    assert_eq!(sessions, [sessions[0]; 3]);
+    guards.release().await.unwrap();
+}
+
 /// How many seconds the server's clock is ahead, according to the creation time of a new node.
 async fn clock_offset(server: &Zookeeper) -> i64 {
     let client = Client::connect(&server.address().to_string()).await.unwrap();

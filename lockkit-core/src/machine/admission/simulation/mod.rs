@@ -263,6 +263,18 @@ fn a_round_trip_that_grows_gradually_fails_no_request() {
 }
 
 #[test]
+fn callers_that_cannot_finish_do_not_block_the_others() {
+    let mut world = World::new(0, 1, vec![Host::new(MS(300), 200)]);
+    world.load(Priority::Acquire, 0, 400 * 10, 0..10);
+    world.timeout = TTL;
+    world.load(Priority::Acquire, 0, 600, 11..11);
+    world.timeout = MS(250);
+    world.load(Priority::Acquire, 0, 30 * 40, 11..51);
+    world.run_until(60);
+    world.assert_served(Priority::Acquire, 11..11, 600, TTL);
+}
+
+#[test]
 fn a_claim_with_a_short_ttl_does_not_limit_the_others() {
     let mut world = World::new(0, 1, vec![Host::new(MS(200), 1_000_000)]);
     world.load(Priority::Acquire, 0, 4000, 0..20);

@@ -196,7 +196,7 @@ impl World {
         self.sent += 1;
         self.in_flight += 1;
         self.most_in_flight = self.most_in_flight.max(self.in_flight);
-        let trips = self.acquire_trips.filter(|_| request.priority() == Priority::Acquire);
+        let trips = if request.priority() == Priority::Acquire { self.acquire_trips } else { None };
         self.travel(request, id, trips.unwrap_or(1));
     }
 

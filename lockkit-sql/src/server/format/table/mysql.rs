@@ -8,10 +8,13 @@
 //! The columns `closer` and `closed` are the claim token and the expiry of the intent marker.
 
 use super::Templates;
-use crate::server::format::batch::SKIP_LOCKED;
 use crate::server::format::dialect::{Dialect, WRITABLE};
 use crate::server::format::long_poll::TABLE_STATE;
 use crate::server::format::statement::Statement;
+
+/// Omits the rows that another transaction has locked. MariaDB 10.5 cannot, and reads them without waiting.
+const UNLESS_LOCKED: &str =
+    "/*!80001 FOR UPDATE SKIP LOCKED */ /*M!100600 FOR UPDATE SKIP LOCKED */";
 
 /// The server's clock in microseconds, independent of the session's time zone.
 pub(crate) const NOW: &str = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))";
@@ -161,7 +164,7 @@ pub(crate) fn templates() -> Templates {
             "SELECT HEX(l.name) FROM (SELECT name FROM `{{t}}` \
              WHERE {WRITABLE} AND ends <= {NOW} AND since <= {NOW} - {{ttl}} LIMIT 1000) AS d \
              STRAIGHT_JOIN `{{t}}` AS l FORCE INDEX (PRIMARY) ON l.name = d.name \
-             WHERE l.ends <= {NOW} FOR UPDATE {SKIP_LOCKED}"
+             WHERE l.ends <= {NOW} {UNLESS_LOCKED}"
         ),
         probe: format!("UPDATE `{{t}}` SET mode = 0 WHERE {WRITABLE} AND name = ''"),
     }
