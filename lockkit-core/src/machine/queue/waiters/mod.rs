@@ -46,7 +46,8 @@ impl<T> Context<'_, T> {
 pub(super) struct Waiters<T> {
     is_fifo: bool,
     waits_in_session: bool,
-    by_id: BTreeMap<ClaimId, Waiter<T>>,
+    /// Boxed, because the map reserves room for eleven, and in a burst of free keys each has one.
+    by_id: BTreeMap<ClaimId, Box<Waiter<T>>>,
     /// The waiters in [`WaiterState::Queued`].
     queued: BTreeSet<ClaimId>,
     /// The same waiters, by their deadline.
@@ -112,7 +113,7 @@ impl<T: Clone> Waiters<T> {
     }
 
     pub(super) fn join(&mut self, cx: &mut Context<'_, T>, id: ClaimId, waiter: Waiter<T>) {
-        self.by_id.insert(id, waiter);
+        self.by_id.insert(id, Box::new(waiter));
         self.move_to(id, WaiterState::Queued);
         self.overload.on_arrival();
         self.assign_turns(cx);

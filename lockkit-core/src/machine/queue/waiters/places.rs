@@ -77,7 +77,7 @@ impl<T: Clone> Waiters<T> {
         let kept = capacity(departure.mode).saturating_mul(KEPT_GRANTS);
         let older: Vec<_> = self.turns.iter().rev().skip(kept).copied().collect();
         for id in older {
-            if self.by_id.get(&id).is_some_and(is_too_late)
+            if self.by_id.get(&id).is_some_and(|waiter| is_too_late(waiter))
                 && let Some(waiter) = self.move_to(id, WaiterState::Withdrawn)
             {
                 cx.woken.push(waiter.handle.clone());

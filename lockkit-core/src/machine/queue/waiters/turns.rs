@@ -151,6 +151,6 @@ impl<T: Clone> Waiters<T> {
     }
 
     fn queued(&self) -> impl DoubleEndedIterator<Item = (ClaimId, &Waiter<T>)> {
-        self.queued.iter().filter_map(|id| Some((*id, self.by_id.get(id)?)))
+        self.queued.iter().filter_map(|id| Some((*id, self.by_id.get(id)?.as_ref())))
     }
 }
