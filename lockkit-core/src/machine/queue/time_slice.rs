@@ -11,7 +11,7 @@
 //! longest ago usually goes next.
 //!
 //! A permit uses up only its share of a slice. If other clients hold the remaining permits, the client's
-//! own are all that is contended, so its slice also ends once it has held those for the longest length.
+//! own are all that is contended, so its slice also ends once it has held those for a while.
 //!
 //! The pauses leave a key idle for about 3 % of the time if one client loops alone on it. A marker in
 //! the store would give a strict order, but would need a stored format and a protocol for each backend.
@@ -35,6 +35,10 @@ const PAUSES_PER_SLICE: u32 = 4;
 
 /// The length of a slice on a nearby store, if there is no sign of other clients.
 const MAX_SLICE: Duration = Duration::from_millis(250);
+
+/// For how many of the longest slices a client may keep the last permits. With fewer, a small semaphore
+/// would pause more often, and take longer to serve a backlog.
+const LAST_PERMITS_FACTOR: f64 = 1.5;
 
 /// The shortest time for which a client yields after its last release.
 const MIN_YIELD_PERIOD: Duration = Duration::from_millis(300);
@@ -169,7 +173,8 @@ impl TimeSlice {
         // A distant store has long pauses, so they must be rarer.
         let longest = (self.round_trip * 24).clamp(MAX_SLICE, MAX_SLICE * 2);
         let length = self.pause.saturating_mul(self.pauses).min(longest);
-        let is_used_up = self.used >= length || (has_rival && self.used_of_own >= longest);
+        let keeps_last_permits = self.used_of_own >= longest.mul_f64(LAST_PERMITS_FACTOR);
+        let is_used_up = self.used >= length || (has_rival && keeps_last_permits);
         // Later releases of permits do not postpone the pause; otherwise the semaphore would drain.
         if is_used_up && self.used_up_at.is_none() {
             self.used_up_at = Some(now);
