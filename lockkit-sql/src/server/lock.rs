@@ -201,6 +201,7 @@ impl SqlLock {
         Box::pin(self.core.run(async move {
             strategy.close();
             client.close();
+            client.pool.drain().await;
             // Lets the aborted listener task drop its connection before the process can exit.
             tokio::task::yield_now().await;
             Ok(())

@@ -27,7 +27,7 @@ use lockkit_core::{BootInstant, Deadline};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use self::checkout::Slot;
 pub(crate) use self::checkout::{PinnedConnection, PooledConnection};
@@ -40,6 +40,12 @@ use crate::server::hosts::connector::Connector;
 
 /// How often a pool without requests closes the connections that have been idle for too long.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A server is *near* if a handshake has taken less than this.
+const NEAR_HANDSHAKE: Duration = Duration::from_millis(250);
+
+/// The longest wait for the connections of a closed pool.
+const MAX_DRAIN: Duration = Duration::from_millis(500);
 
 struct Waiter {
     /// The hash of its key, if it has one.
@@ -75,6 +81,7 @@ struct Inner {
     state: State<Box<Connection>, Waiter>,
     /// When the newest successful handshake began.
     newest: BootInstant,
+    fastest_handshake: Duration,
     /// Why the last connection was refused, unless one has opened since.
     refusal: Option<SqlError>,
     /// How long the last successful check took.
@@ -97,6 +104,7 @@ impl Pool {
         let inner = Mutex::new(Inner {
             state: State::new(limits),
             newest: BootInstant::from_nanos(0),
+            fastest_handshake: Duration::MAX,
             refusal: None,
             round_trip: Duration::ZERO,
             expiry: JoinSet::new(),
@@ -179,6 +187,28 @@ impl Pool {
             inner.expiry.abort_all();
         });
     }
+
+    /// Waits briefly until a closed pool has no connection left, if the server is near. A first grant
+    /// starts a handshake and a sweep, which a short process would otherwise abort by exiting.
+    ///
+    /// # Cancel safety
+    /// Cancel-safe.
+    pub(crate) async fn drain(&self) {
+        let shared = &self.0;
+        if shared.inner.lock().fastest_handshake >= NEAR_HANDSHAKE {
+            return;
+        }
+        let emptied = async {
+            loop {
+                let changed = shared.changed.notified();
+                if shared.inner.lock().state.total() == 0 {
+                    return;
+                }
+                changed.await;
+            }
+        };
+        let _ = timeout(MAX_DRAIN, emptied).await;
+    }
 }
 
 impl Drop for Pool {
@@ -234,6 +264,8 @@ impl Shared {
             Ok(conn) => {
                 self.update(|inner| {
                     inner.newest = inner.newest.max(started);
+                    let took = BootInstant::now().since(started);
+                    inner.fastest_handshake = inner.fastest_handshake.min(took);
                     inner.refusal = None;
                     inner.state.on_opened(idle(conn));
                     if inner.expiry.is_empty() && !inner.state.is_closed() {

@@ -397,7 +397,7 @@ impl<C, W> State<C, W> {
         self.idle.len() + self.checks + self.overdue_checks + will_return > 0
     }
 
-    fn total(&self) -> usize {
+    pub(super) fn total(&self) -> usize {
         self.idle.len() + self.lent + self.opening + self.checks + self.overdue_checks
     }
 
