@@ -33,6 +33,8 @@ pub(super) struct Sample {
     pub(super) backlog: u32,
     /// How many requests of its priority were answered since it was sent.
     pub(super) served: u32,
+    /// The latency of the latest response when it was sent.
+    pub(super) previous_latency: Duration,
 }
 
 impl Sample {

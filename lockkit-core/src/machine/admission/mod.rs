@@ -123,6 +123,7 @@ struct InFlight {
     /// See [`Sample`].
     ahead: u32,
     answered_before: u32,
+    previous_latency: Duration,
 }
 
 /// Releases have their own window, because they can be much cheaper than attempts.
@@ -345,6 +346,7 @@ impl<T> Policy<T> {
             latency: now.since(request.sent),
             is_answered,
             served: answered.wrapping_sub(request.answered_before),
+            previous_latency: request.previous_latency,
             ahead: request.ahead,
             backlog: self.backlog(priority),
         };
@@ -373,7 +375,8 @@ impl<T> Policy<T> {
             .max(self.backlog(Priority::Release))
             .saturating_add(count(self.overtaken.len()));
         let answered_before = self.answered[priority as usize];
-        let request = InFlight { number, sent: now, ahead, answered_before };
+        let previous_latency = self.windows[window_of(priority)].latest_latency();
+        let request = InFlight { number, sent: now, ahead, answered_before, previous_latency };
         self.in_flight[priority as usize].push_back(request);
         if !demand.is_retry {
             self.budget.on_request(now);

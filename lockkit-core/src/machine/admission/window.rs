@@ -36,8 +36,8 @@ const MAX: u32 = 8192;
 /// So few requests in flight overload no store.
 const LIGHT_LOAD: u32 = 8;
 
-/// A client with fewer other requests in flight is idle. With a higher limit, many clients would each
-/// take their common queue for distance.
+/// A client with fewer other requests in flight is idle. A light load counts as idle only while the
+/// latency is steady, or many clients would each take their growing common queue for distance.
 const IDLE_LOAD: u32 = 2;
 /// The smallest window and its probes must count as idle, or a longer round trip would never be measured.
 const IDLE_LOAD_OF_SMALLEST_WINDOW: u32 = 16;
@@ -129,6 +129,10 @@ impl Window {
         self.is_limited(now) && now + self.store.latest_latency > finish_by
     }
 
+    pub(super) fn latest_latency(&self) -> Duration {
+        self.store.latest_latency
+    }
+
     pub(super) fn distance(&self) -> Duration {
         self.store.distance
     }
@@ -168,9 +172,7 @@ impl Window {
             Load::Suspected { rate } => sample.is_unexplained_at(rate),
             Load::Overloaded => false,
         };
-        let is_smallest = self.is_limited(now) && self.size < self.min_while_limited(now).into();
-        let few = if is_smallest { IDLE_LOAD_OF_SMALLEST_WINDOW } else { IDLE_LOAD };
-        self.store.record(now, sample, few, needs);
+        self.store.record(now, sample, self.idle_load(now, sample), needs);
         if is_more_distant {
             self.store.distance = sample.latency;
             self.load = Load::Normal;
@@ -178,6 +180,16 @@ impl Window {
         } else if !sample.is_answered && is_out_of_time(sample, needs) {
             self.store.restore_measured_distance();
         }
+    }
+
+    /// With fewer other requests than this in flight, the latency of `sample` counts as the distance.
+    fn idle_load(&self, now: BootInstant, sample: Sample) -> u32 {
+        if !self.is_limited(now) {
+            let is_steady = sample.latency <= sample.previous_latency;
+            return if is_steady { LIGHT_LOAD } else { IDLE_LOAD };
+        }
+        let is_smallest = self.size < self.min_while_limited(now).into();
+        if is_smallest { IDLE_LOAD_OF_SMALLEST_WINDOW } else { IDLE_LOAD }
     }
 
     /// Rule 1.
@@ -208,7 +220,7 @@ impl Window {
         self.size = self.size.max(served).max(self.capacity(sample, needs));
     }
 
-    /// Rule 5. Returns whether the request has missed the target.
+    /// Rule 5. Returns whether the request was delayed.
     fn approach_target(&mut self, now: BootInstant, sample: Sample, needs: Needs) -> bool {
         // The queues of other clients count towards the distance, so without a bound, clients would
         // keep raising each other's targets.
@@ -225,7 +237,8 @@ impl Window {
         let size = sample.served_within(target, MAX_GROWTH_WHILE_OVERLOADED);
         if !self.is_slow(sample, needs) && sample.latency <= target {
             self.size = self.size.max(size);
-            return false;
+            // A critical target allows a queue that is long enough to cause copies.
+            return self.is_critical(now);
         }
         self.size = size;
         self.prolong_overload(now);

@@ -146,6 +146,20 @@ fn a_longer_round_trip_fails_no_request() {
 }
 
 #[test]
+fn a_light_load_shows_the_distance_before_a_heavy_one_begins() {
+    for seed in SEEDS {
+        let mut world = World::new(seed, 1, vec![Host::new(MS(1), 1_000_000)]);
+        world.load(Priority::Acquire, 0, 10, 0..0);
+        world.load(Priority::Acquire, 0, 8 * 5, 1..6);
+        world.load(Priority::Acquire, 0, 80 * 14, 7..21);
+        world.run_until(0);
+        world.hosts[0].round_trip = MS(700);
+        world.run_until(30);
+        world.assert_served(Priority::Acquire, 7..21, 80 * 14, SECOND);
+    }
+}
+
+#[test]
 fn a_distant_store_is_used_in_full_again_after_an_outage() {
     for (round_trip, timeout) in [(MS(300), WAIT), (MS(800), SECOND), (MS(3000), WAIT)] {
         let mut world = World::new(0, 1, vec![Host::new(round_trip, 1_000_000)]);
