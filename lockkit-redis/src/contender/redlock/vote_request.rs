@@ -106,6 +106,15 @@ impl VoteRequest {
         if !earlier.iter().any(|other| holder.token == Some(other.token)) {
             return vote;
         }
+        // Another instance has refused before that release began, and gets no repeat. The round
+        // must then fail, so that the next one reaches all instances.
+        let names_holder = |vote: &Vote| match vote {
+            Vote::Busy { holder: Some(other), .. } => other.token == holder.token,
+            _ => false,
+        };
+        if self.state.votes().iter().flatten().any(names_holder) {
+            return vote;
+        }
         let round_trip = BootInstant::now().since(sent);
         let limit = self.deadline.short_delay().max(round_trip * RELEASE_ROUND_TRIPS);
         if self.wait_for_all(&earlier, limit, |other| !other.is_releasing_on(index)).await {
