@@ -13,7 +13,8 @@ use tokio::sync::Mutex;
 use crate::server::deployment::user_schemas::creation_guard;
 use crate::server::driver::connection::{QueryResult, Request};
 use crate::server::error::{
-    Code, SqlError, SqlErrorExt, response_timeout, row_locked, table_withheld,
+    Code, SqlError, SqlErrorExt, repeat_changed_nothing, response_timeout, row_locked,
+    table_withheld,
 };
 use crate::server::format::dialect::Dialect;
 use crate::server::format::statement::{Bindings, Statement};
@@ -176,10 +177,9 @@ impl Client {
         self.within(deadline, response).await
     }
 
-    /// Sends a statement, and retries failures that had no effect: on another connection if the
-    /// statement was not sent, after a delay if the error is transient, or after creating the table
-    /// if that is missing. `deadline` bounds the wait for a pooled connection, and `op_timeout` the
-    /// retries.
+    /// Sends a statement, and retries it: on another connection if the server has declined it or closed
+    /// the connection, after a delay if the error is transient, or after creating the table if that is
+    /// missing. `deadline` bounds the wait for a pooled connection, and `op_timeout` the retries.
     ///
     /// # Errors
     /// The last error. Any class other than `Unavailable` means that the statement had no effect.
@@ -228,21 +228,26 @@ impl Client {
         let retry_for = if retry == Retry::Once { Duration::ZERO } else { deadline.op_timeout() };
         let retries = deadline.at_most(retry_for);
         let mut delay = MIN_RETRY_DELAY;
-        let (mut reconnected, mut created) = (0, false);
+        let mut reconnected = 0;
+        let mut created = false;
+        // A session that has ended may have committed the statement first.
+        let mut may_have_run = false;
         loop {
             let order_guard = match order {
                 Some(order) => Some(order.next().await),
                 None => None,
             };
             let (mut conn, write) = match self.connection_for(via, request, deadline).await {
-                // A session that was terminated may have committed the statement first.
-                Err(error) if reconnected > 0 && error.code == Some(Code::PoolBusy) => {
+                Err(error) if may_have_run && error.code == Some(Code::PoolBusy) => {
                     return Err(error.with_code(None));
                 }
                 conn => conn?,
             };
             let sent = BootInstant::now();
             let error = match conn.send_on_row(request, order_guard, write).await {
+                Ok(result) if may_have_run && !request.is_idempotent() && result.affected == 0 => {
+                    return Err(repeat_changed_nothing(self.connector.address()));
+                }
                 Ok(result) => return Ok(Response { result, sent }),
                 Err(error) => error,
             };
@@ -257,7 +262,10 @@ impl Client {
                     }
                     Box::pin(self.create_table(&mut conn, schema, deadline)).await?;
                 }
-                (Outcome::NotSent, _) if reconnected < MAX_RECONNECTS => reconnected += 1,
+                (Outcome::NotSent, code) if reconnected < MAX_RECONNECTS => {
+                    reconnected += 1;
+                    may_have_run |= code.is_none();
+                }
                 _ if error.is_transient() && delay < retries.remaining() => {
                     drop(conn);
                     tokio::time::sleep(jitter(delay)).await;

@@ -50,13 +50,26 @@ pub(super) struct FrameFilter {
     partial: [Vec<u8>; 2],
     /// The number of requests and of responses.
     counts: [u64; 2],
-    /// The sequence number of the response at which to close the connection.
-    pending_cut: Option<(u64, Cut)>,
+    /// The sequence number of the first response that is withheld, and what the client gets instead.
+    withheld: Option<(u64, Substitute)>,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Substitute {
+    Cut(Cut),
+    Bytes(&'static [u8]),
 }
 
 impl FrameFilter {
     pub(super) fn new(framing: Framing, rules: Arc<Mutex<Rules>>) -> Self {
-        Self { framing, rules, partial: Default::default(), counts: [0; 2], pending_cut: None }
+        Self { framing, rules, partial: Default::default(), counts: [0; 2], withheld: None }
+    }
+
+    /// Withholds the response to the request that has just arrived.
+    fn withhold_response(&mut self, substitute: Substitute) {
+        let [requests, responses] = self.counts;
+        let number = if self.framing == Framing::Raw { responses + 1 } else { requests };
+        self.withheld.get_or_insert((number, substitute));
     }
 
     fn apply_rules(&mut self, toward: Toward, frame: Vec<u8>) -> Option<(Item, Duration)> {
@@ -66,22 +79,30 @@ impl FrameFilter {
         let is_push = dir == 1 && self.framing.is_push(&frame);
         if !is_push {
             self.counts[dir] += 1;
-            if let Some((number, cut)) = self.pending_cut
+            if let Some((number, substitute)) = self.withheld
                 && dir == 1
                 && self.counts[1] >= number
             {
-                return Some((Item::Cut(cut), Duration::ZERO));
+                let item = match substitute {
+                    Substitute::Cut(cut) => Item::Cut(cut),
+                    Substitute::Bytes(bytes) => Item::Bytes(bytes.to_vec()),
+                };
+                return Some((item, Duration::ZERO));
             }
         }
-        Some(match rules.action(toward, &frame) {
+        let action = rules.action(toward, &frame);
+        drop(rules);
+        Some(match action {
             Action::Count => (Item::Bytes(frame), Duration::ZERO),
             Action::Delay(latency) => (Item::Bytes(frame), latency),
             Action::Lose => return None,
             Action::Cut(cut) => (Item::Cut(cut), Duration::ZERO),
             Action::CutAtAnswer(cut) => {
-                let [requests, responses] = self.counts;
-                let number = if self.framing == Framing::Raw { responses + 1 } else { requests };
-                self.pending_cut.get_or_insert((number, cut));
+                self.withhold_response(Substitute::Cut(cut));
+                (Item::Bytes(frame), Duration::ZERO)
+            }
+            Action::ReplaceAnswer(bytes) => {
+                self.withhold_response(Substitute::Bytes(bytes));
                 (Item::Bytes(frame), Duration::ZERO)
             }
         })

@@ -25,6 +25,8 @@ pub enum Action {
     /// This assumes one response per request. With [`Framing::Raw`](super::Framing::Raw), the next
     /// bytes from the server count as the response.
     CutAtAnswer(Cut),
+    /// Like [`CutAtAnswer`](Self::CutAtAnswer), but delivers these bytes instead of the response.
+    ReplaceAnswer(&'static [u8]),
 }
 
 /// A byte pattern and an action for the frames that contain it. Rules are evaluated in insertion

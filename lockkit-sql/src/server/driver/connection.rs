@@ -274,6 +274,11 @@ impl Request<'_> {
         }
     }
 
+    /// See [`Statement::not_idempotent`].
+    pub(crate) fn is_idempotent(self) -> bool {
+        !matches!(self, Self::Statement(statement, _) if !statement.is_idempotent)
+    }
+
     /// See [`Statement::confirmed`].
     pub(crate) fn needs_confirmation(self) -> bool {
         matches!(self, Self::Statement(statement, _) if statement.needs_confirmation)

@@ -15,6 +15,7 @@ use sqlx::postgres::PgDatabaseError;
 ///
 /// [`Outcome::NotSent`] includes errors with which a server declines to serve at all, for example
 /// because it is read-only or shutting down. The statement can then be sent on another connection.
+/// Without a [`Code`], the session may have ended just after it committed the statement.
 pub(crate) type SqlError = BackendError<Code>;
 
 /// The rejections that this crate reacts to.
@@ -85,6 +86,11 @@ pub(crate) fn missing_schema(address: &str) -> SqlError {
 
 pub(crate) fn response_timeout(address: &str, timeout: Duration) -> SqlError {
     SqlError::unknown(format!("{address} did not respond within {timeout:.1?}"))
+}
+
+/// The error of a repeated write that cannot tell its own first copy from another client's change.
+pub(crate) fn repeat_changed_nothing(address: &str) -> SqlError {
+    SqlError::unknown(format!("{address} closed the connection during a write"))
 }
 
 /// The error of a write that was not sent, because an earlier one is waiting for its row.

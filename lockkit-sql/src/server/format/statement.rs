@@ -52,6 +52,8 @@ pub(crate) struct Statement {
     pub(crate) write_evidence: WriteEvidence,
     /// See [`on_row_of_key`](Self::on_row_of_key).
     writes_row: bool,
+    /// See [`not_idempotent`](Self::not_idempotent).
+    pub(crate) is_idempotent: bool,
 }
 
 impl Statement {
@@ -98,6 +100,7 @@ impl Statement {
             needs_confirmation: false,
             write_evidence: WriteEvidence::AffectedRows,
             writes_row: false,
+            is_idempotent: true,
         }
     }
 
@@ -113,6 +116,12 @@ impl Statement {
             Some(Value::Bytes(key)) if self.writes_row => Some(key),
             _ => None,
         }
+    }
+
+    /// Marks a write whose second copy matches no row, because the first has changed it. If the client
+    /// has to repeat such a write, a copy that changes nothing leaves the outcome unknown.
+    pub(crate) fn not_idempotent(self) -> Self {
+        Self { is_idempotent: false, ..self }
     }
 
     /// Sets how to recognize that the statement has written nothing, and so needs no confirmation.

@@ -92,13 +92,13 @@ impl VersionStatements {
                 "{insert} INTO {{t}} (name, version, token, label, since, ends) VALUES \
                  ({{key}}, {{now}}, {{token}}, {{label}}, {{now}}, {{now}} + {{ttl}} * {{guard}})\
                  {on_conflict}"
-            )).confirmed(),
+            )).confirmed().not_idempotent(),
             update: write(&format!(
                 "UPDATE {{t}} SET version = {capture}(greatest(version + 1, {{now}})), \
                  token = {{token}}, label = {{label}}, since = {{now}}, ends = {{now}} + {{ttl}} \
                  WHERE {{guard}} = 1 AND name = {{key}} \
                  AND version = {{version}} AND ends <= {{now}}{returning}"
-            )).confirmed(),
+            )).confirmed().not_idempotent(),
             renew: write("UPDATE {t} SET ends = greatest(ends + 1, {now} + {ttl}) \
                         WHERE {guard} = 1 AND name = {key} AND token = {token} AND ends > {now}").confirmed(),
             linger: write("UPDATE {t} SET ends = {now} + {ttl} \
@@ -114,10 +114,10 @@ impl VersionStatements {
                 "UPDATE {{t}} SET ends = 0, token = '' \
                  WHERE {{guard}} = 1 AND name = {{key}} AND token = {{token}}{}",
                 dialect.async_commit()
-            )),
+            )).not_idempotent(),
             force_release: write("UPDATE {t} SET ends = 0, token = '' WHERE {guard} = 1 \
                         AND name = {key} AND version = {version} AND ends > {now} \
-                        AND {token} IN ('', token)"),
+                        AND {token} IN ('', token)").not_idempotent(),
             probe: new("UPDATE {t} SET ends = 0 WHERE {guard} = 1 AND name = ''"),
         }
     }

@@ -101,8 +101,9 @@ impl PooledConnection {
             && is_reused
             && polls == 1
         {
-            // The server closed the connection while it was idle, so it never received the request.
-            // An error with a code comes from a response, which can also arrive within one poll.
+            // Most likely the server closed the connection while it was idle. But a thread that is
+            // preempted can also see the whole exchange in one poll, so the request may have run.
+            // An error with a code comes from a response.
             error.outcome = Outcome::NotSent;
         }
         if conn.is_none() {

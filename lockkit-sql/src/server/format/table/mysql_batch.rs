@@ -86,7 +86,7 @@ pub(crate) fn release(table: &TableName, claims: &[&BatchClaim]) -> Statement {
         "SELECT HEX(name) FROM {from} WHERE {is_stored} FOR UPDATE NOWAIT; \
          UPDATE {from} SET ends = 0 WHERE {WRITABLE} AND {is_stored}"
     );
-    Statement::unprepared(Dialect::MySql, &text)
+    Statement::unprepared(Dialect::MySql, &text).not_idempotent()
 }
 
 /// Returns the hex-encoded key of a locked row once, and that of any other row twice. It does not see

@@ -223,7 +223,7 @@ impl Session {
         // An unconfirmed commit does not affect the session, so a later renewal can succeed.
         let failure = result.as_ref().err().filter(|error| error.code != Some(Code::Unconfirmed));
         let failure = failure.map(|error| error.outcome);
-        // The server closed the connection while it was idle, so it never received the request.
+        // Most likely the server closed the connection while it was idle, and never received the request.
         let is_unanswered = result.as_ref().is_err_and(|e| e.is_in_doubt() && e.code.is_none());
         let was_closed = is_unanswered && pinned.conn.is_reused && !*waited;
         self.used |= !was_closed && failure != Some(Outcome::NotSent);

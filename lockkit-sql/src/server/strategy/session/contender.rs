@@ -36,6 +36,9 @@ pub(super) struct SessionContender {
     /// Whether the claim has closed or lost a session that may have held the lock. Until the server
     /// ends that session, the key is busy because of the claim itself.
     abandoned_session: bool,
+    /// Whether the server has ended a session during an attempt. The request has most likely not run. If
+    /// it has, the server frees its lock a moment later.
+    session_ended: bool,
     /// Whether the first try has yet to get a response, so that the key is not known to be busy.
     is_untried: bool,
     _reservation: Reservation,
@@ -74,6 +77,7 @@ impl SessionContender {
             checking: false,
             owner: LockOwner::default(),
             abandoned_session: false,
+            session_ended: false,
             is_untried: false,
         }
     }
@@ -220,10 +224,14 @@ impl SessionContender {
                 Some(acquired) => self.granted(acquired, deadline).await?,
                 None => busy(Wake::never()),
             };
-            if !(self.abandoned_session && matches!(attempt, Attempt::Busy { .. })) {
+            let may_be_own_lock = self.abandoned_session || self.session_ended;
+            if !(may_be_own_lock && matches!(attempt, Attempt::Busy { .. })) {
                 return Ok(attempt);
             }
             if Instant::now() + ABANDONED_POLL > give_up_at {
+                if !self.abandoned_session {
+                    return Ok(attempt);
+                }
                 return Err(Error::unavailable(
                     "cannot determine whether another client holds the key: the connection of an \
                      earlier attempt failed, and its database session may still hold the lock",
@@ -242,8 +250,8 @@ impl SessionContender {
         let session = self.strategy.session_within(pool_wait, deadline).await?;
         let reused = session.is_reused();
         match self.acquire(session).await {
-            // The server closed the session while it was idle.
             Err((_, true)) if reused => {
+                self.session_ended = true;
                 let session = self.strategy.session_within(pool_wait, deadline).await?;
                 self.acquire(session).await.map_err(|(error, _)| error)
             }

@@ -24,7 +24,7 @@ impl PostgresBatch {
         };
         Self {
             acquire: new(postgres::acquire_batch()).confirmed(),
-            release: new(postgres::release_batch()),
+            release: new(postgres::release_batch()).not_idempotent(),
         }
     }
 
