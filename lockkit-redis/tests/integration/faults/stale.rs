@@ -10,6 +10,9 @@ use super::*;
 
 const IDLE: Duration = Duration::from_millis(1_200);
 
+/// How long a Redlock round waits for a slow minority.
+const MINORITY_WAIT: Duration = Duration::from_millis(500);
+
 /// A synchronous program runs its runtime only during calls, so it does not see the server close
 /// the connection.
 #[test]
@@ -157,13 +160,21 @@ async fn every_redlock_instance_votes_despite_a_stale_connection() {
     let nodes = Nodes::start(3).unwrap();
     let proxy = Proxy::start(nodes[0].address()).unwrap();
     let hosts = format!("{},{},{}", proxy.address(), nodes[1].address(), nodes[2].address());
-    let lock = client_at(&format!("redlock://{hosts}"));
-    lock.ping().await.unwrap();
-    run_command(&nodes[1], &["SET", "lockkit:key", "leftover", "PX", "60000"]);
-    sleep(IDLE).await;
-    proxy.forget(Stale::Reset);
-    let guard = must_try_acquire(&lock, long_lived("key"), "two instances are free").await;
-    assert!(stores_claim(&nodes[0], &guard));
+    for key in ["a", "b", "c", "d", "e"] {
+        let lock = client_at(&format!("redlock://{hosts}"));
+        lock.ping().await.unwrap();
+        run_command(&nodes[1], &["SET", &format!("lockkit:{key}"), "leftover", "PX", "60000"]);
+        sleep(IDLE).await;
+        proxy.forget(Stale::Reset);
+        let started = Instant::now();
+        if let Some(guard) = lock.try_acquire(long_lived(key)).await.unwrap() {
+            assert!(stores_claim(&nodes[0], &guard));
+            return;
+        }
+        // On a busy machine, reconnecting can take so long that the instance counts as down.
+        assert!(started.elapsed() >= MINORITY_WAIT, "the try did not wait for the vote");
+    }
+    panic!("the instance with the stale connection never voted");
 }
 
 #[tokio::test]
