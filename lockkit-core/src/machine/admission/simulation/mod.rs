@@ -207,7 +207,7 @@ fn a_slight_overload_delays_renewals_and_releases_only_briefly() {
         world.load(Priority::Acquire, 0, 130 * 35, 5..40);
         world.load(Priority::Renewal, 0, 400, 0..40);
         world.run_until(50);
-        world.assert_served(Priority::Renewal, 0..40, 400, MS(1500));
+        world.assert_served(Priority::Renewal, 0..40, 400, MS(1250));
         let slowest_release = world.latencies(Priority::Release, 0..40).into_iter().max();
         assert!(slowest_release < Some(SECOND * 2), "a release took {slowest_release:?}");
     }
