@@ -75,6 +75,8 @@ enum Retry {
 pub(crate) struct Response {
     pub(crate) result: QueryResult,
     pub(crate) sent: BootInstant,
+    /// Whether an earlier copy of the request may have taken effect.
+    pub(crate) is_repeat: bool,
 }
 
 impl Client {
@@ -231,24 +233,26 @@ impl Client {
         let mut reconnected = 0;
         let mut created = false;
         // A session that has ended may have committed the statement first.
-        let mut may_have_run = false;
+        let mut is_repeat = false;
         loop {
+            let needs_effect = is_repeat && !request.is_idempotent();
             let order_guard = match order {
                 Some(order) => Some(order.next().await),
                 None => None,
             };
             let (mut conn, write) = match self.connection_for(via, request, deadline).await {
-                Err(error) if may_have_run && error.code == Some(Code::PoolBusy) => {
+                Err(error) if needs_effect => return Err(in_doubt(error)),
+                Err(error) if is_repeat && error.code == Some(Code::PoolBusy) => {
                     return Err(error.with_code(None));
                 }
                 conn => conn?,
             };
             let sent = BootInstant::now();
             let error = match conn.send_on_row(request, order_guard, write).await {
-                Ok(result) if may_have_run && !request.is_idempotent() && result.affected == 0 => {
+                Ok(result) if needs_effect && result.affected == 0 => {
                     return Err(repeat_changed_nothing(self.connector.address()));
                 }
-                Ok(result) => return Ok(Response { result, sent }),
+                Ok(result) => return Ok(Response { result, sent, is_repeat }),
                 Err(error) => error,
             };
             match (error.outcome, error.code) {
@@ -258,19 +262,20 @@ impl Client {
                         return Err(not_migrated(self.dialect, error));
                     };
                     if self.connector.core.is_read_only() {
-                        return Ok(Response { result: QueryResult::default(), sent });
+                        return Ok(Response { result: QueryResult::default(), sent, is_repeat });
                     }
                     Box::pin(self.create_table(&mut conn, schema, deadline)).await?;
                 }
                 (Outcome::NotSent, code) if reconnected < MAX_RECONNECTS => {
                     reconnected += 1;
-                    may_have_run |= code.is_none();
+                    is_repeat |= code.is_none();
                 }
                 _ if error.is_transient() && delay < retries.remaining() => {
                     drop(conn);
                     tokio::time::sleep(jitter(delay)).await;
                     delay = (delay * 2).min(MAX_RETRY_DELAY);
                 }
+                _ if needs_effect => return Err(in_doubt(error)),
                 _ => return Err(error),
             }
         }
@@ -364,6 +369,11 @@ const MAX_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// How many times one request is retried on another connection.
 const MAX_RECONNECTS: u32 = 2;
+
+/// Removes from the `error` of a repeat whatever says that the request had no effect.
+fn in_doubt(error: SqlError) -> SqlError {
+    error.with_outcome(Outcome::Unknown).with_code(None)
+}
 
 /// Runs the statements of `schema` in reverse, so that the table is created after its sequence.
 /// Clients assume that the schema is complete if the table exists, and this order keeps that true

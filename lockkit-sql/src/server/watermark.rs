@@ -252,9 +252,7 @@ impl Watermarks {
         }
 
         let remove = sql::remove(self.client.dialect, &self.table(&place), name);
-        let remove =
-            Statement::unprepared(self.client.dialect, &remove).confirmed().not_idempotent();
-        match self.client.execute_on_other_table(Request::Statement(&remove, &[]), deadline).await {
+        match self.write(&remove, deadline).await {
             Ok(result) => Ok(result.affected > 0),
             // A read fails on a former primary, which may lack a table that the new one has.
             Err(error) if error.code == Some(Code::MissingTable) => {

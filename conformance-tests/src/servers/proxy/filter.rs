@@ -101,7 +101,7 @@ impl FrameFilter {
                 self.withhold_response(Substitute::Cut(cut));
                 (Item::Bytes(frame), Duration::ZERO)
             }
-            Action::ReplaceAnswer(bytes) => {
+            Action::ReplaceResponse(bytes) => {
                 self.withhold_response(Substitute::Bytes(bytes));
                 (Item::Bytes(frame), Duration::ZERO)
             }

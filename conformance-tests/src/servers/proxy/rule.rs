@@ -25,8 +25,9 @@ pub enum Action {
     /// This assumes one response per request. With [`Framing::Raw`](super::Framing::Raw), the next
     /// bytes from the server count as the response.
     CutAtAnswer(Cut),
-    /// Like [`CutAtAnswer`](Self::CutAtAnswer), but delivers these bytes instead of the response.
-    ReplaceAnswer(&'static [u8]),
+    /// Like [`CutAtAnswer`](Self::CutAtAnswer), but keeps the connection open, and delivers these bytes
+    /// instead of the response and of every later one.
+    ReplaceResponse(&'static [u8]),
 }
 
 /// A byte pattern and an action for the frames that contain it. Rules are evaluated in insertion

@@ -88,9 +88,11 @@ pub(crate) fn response_timeout(address: &str, timeout: Duration) -> SqlError {
     SqlError::unknown(format!("{address} did not respond within {timeout:.1?}"))
 }
 
-/// The error of a repeated write that cannot tell its own first copy from another client's change.
+/// The error of a repeated write that cannot distinguish its own first copy from another client's change.
 pub(crate) fn repeat_changed_nothing(address: &str) -> SqlError {
-    SqlError::unknown(format!("{address} closed the connection during a write"))
+    SqlError::unknown(format!(
+        "{address} closed a connection, so the outcome of a write is unknown"
+    ))
 }
 
 /// The error of a write that was not sent, because an earlier one is waiting for its row.

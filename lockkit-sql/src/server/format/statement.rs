@@ -118,8 +118,8 @@ impl Statement {
         }
     }
 
-    /// Marks a write whose second copy matches no row, because the first has changed it. If the client
-    /// has to repeat such a write, a copy that changes nothing leaves the outcome unknown.
+    /// Marks a write whose second copy may match no row, because the first has changed it. If the client
+    /// has to repeat such a write, a copy that fails or changes nothing leaves the outcome unknown.
     pub(crate) fn not_idempotent(self) -> Self {
         Self { is_idempotent: false, ..self }
     }

@@ -102,7 +102,7 @@ impl VersionStatements {
             renew: write("UPDATE {t} SET ends = greatest(ends + 1, {now} + {ttl}) \
                         WHERE {guard} = 1 AND name = {key} AND token = {token} AND ends > {now}").confirmed(),
             linger: write("UPDATE {t} SET ends = {now} + {ttl} \
-                         WHERE {guard} = 1 AND name = {key} AND token = {token} AND ends > {now}").confirmed(),
+                         WHERE {guard} = 1 AND name = {key} AND token = {token} AND ends > {now}").confirmed().not_idempotent(),
             resume: write(&format!(
                 "UPDATE {{t}} SET version = {capture}(version), \
                  ends = greatest(CASE token WHEN {{token}} THEN ends + 1 ELSE 0 END, {{now}} + {{ttl}}), \

@@ -77,7 +77,8 @@ impl BatchRenewer {
                 Dialect::Postgres => self.statements.postgres_renew(&group, micros),
                 Dialect::MySql => self.statements.mysql_renew(&group, number, micros),
             };
-            let Response { result, sent } = self.client.execute(&statement, &[], deadline).await?;
+            let Response { result, sent, .. } =
+                self.client.execute(&statement, &[], deadline).await?;
             match dialect {
                 Dialect::Postgres => {
                     let places = result.rows.iter().filter_map(|row| row.int(0).ok());

@@ -204,7 +204,7 @@ impl ClaimOps for VersionContender {
 
     async fn resume(&mut self, from: &[Token], deadline: Deadline) -> Result<Resumption> {
         Ok(match self.stored.resume(&self.strategy.statements.resume, from, deadline).await? {
-            Some(Response { result, sent }) => Resumption::Resumed {
+            Some(Response { result, sent, .. }) => Resumption::Resumed {
                 fence: u64::try_from(result.number()).ok(),
                 lease: Lease::new(sent, self.stored.claim.ttl),
             },

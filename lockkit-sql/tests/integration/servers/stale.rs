@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use conformance_tests::servers::{Action, Cut, MariaDb, Postgres, Rule, Stale, Toward};
 use futures_util::future::join_all;
-use lockkit_core::{Attempt, DistributedLock, Error, Guard, Key, LockExt, Mode, Request, Stage};
+use lockkit_core::{Attempt, DistributedLock, Error, Guard, LockExt, Mode, Request, Stage};
 
 use crate::common::claim;
 use crate::common::server::*;
@@ -34,10 +34,13 @@ async fn a_try_whose_response_is_lost_acquires_the_key() {
     }
 }
 
+/// The proxy can only replace a response that is not encrypted.
+const PLAIN_TEXT: &str = "sslmode=disable";
+
 /// Lets a request take effect, and then reports that the server is shutting down. The client sends
 /// such a request again, on another connection.
 fn terminate_after_commit(db: &Db) -> Action {
-    Action::ReplaceAnswer(match db {
+    Action::ReplaceResponse(match db {
         Db::Postgres(_) => b"E\0\0\0\x1bSFATAL\0C57P01\0Mclosed\0\0",
         Db::MariaDb(_) => b"\x0f\0\0\x01\xff\x1d\x04#08S01closed",
     })
@@ -53,25 +56,22 @@ async fn release_despite_a_failure(guard: &Guard) -> Result<(), Error> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repeated_write_does_not_mistake_its_first_copy_for_a_rival() {
-    /// The `version` strategy reads, writes and releases.
-    const REQUESTS_PER_CYCLE: u64 = 3;
     for db in Db::start_both() {
-        for strategy in ["table", "version"] {
+        // The `version` strategy reads before it writes and releases.
+        for (strategy, requests_per_cycle) in [("table", 2), ("version", 3)] {
             let (proxy, url) = db.start_proxy();
-            let lock = client(&format!("{url}?strategy={strategy}"));
-            let observer = client(&format!("{}?strategy={strategy}", db.url()));
-            for spared in 0..REQUESTS_PER_CYCLE {
+            let lock = client(&format!("{url}?strategy={strategy}&{PLAIN_TEXT}"));
+            for spared in 0..requests_per_cycle {
                 let case = format!("{}, {strategy}, request {spared}", db.url());
-                warm_up(&lock, request(KEY)).await;
+                // Unlike a terminated session, the real one may still run the rest of its request,
+                // and so acquire the key after the release. Each case therefore has its own key.
+                let key = format!("{strategy}:{spared}");
+                warm_up(&lock, request(&key)).await;
                 proxy.rule(Rule::requests("").act(Action::Delay(Duration::ZERO)).times(spared));
-                proxy.rule(Rule::requests("").act(terminate_after_commit(&db)).times(1));
-                let guard = lock.try_acquire(request(KEY)).await.expect(&case).expect(&case);
+                let hits = proxy.rule(Rule::requests("").act(terminate_after_commit(&db)).times(1));
+                let guard = lock.try_acquire(request(&key)).await.expect(&case).expect(&case);
                 release_despite_a_failure(&guard).await.expect(&case);
-                proxy.clear_rules();
-                assert!(
-                    observer.inspect(&Key::new(KEY).unwrap()).await.unwrap().is_none(),
-                    "{case}"
-                );
+                assert_eq!(hits.count(), 1, "{case}");
             }
         }
     }
@@ -80,28 +80,32 @@ async fn a_repeated_write_does_not_mistake_its_first_copy_for_a_rival() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repeated_try_outwaits_its_terminated_session_but_reports_a_rival() {
     for db in Db::start_both() {
-        let goodbye = match db {
+        let closing_message = match db {
             Db::Postgres(_) => "X\0\0\0\x04",
             Db::MariaDb(_) => "\x01\0\0\0\x01",
         };
         for strategy in ["for-update", "advisory"] {
             let case = format!("{}, {strategy}", db.url());
             let (proxy, url) = db.start_proxy();
-            let lock = client(&format!("{url}?strategy={strategy}"));
+            let lock = client(&format!("{url}?strategy={strategy}&{PLAIN_TEXT}"));
             let rival = client(&format!("{}?strategy={strategy}", db.url()));
             let terminate = || Rule::requests("").act(terminate_after_commit(&db)).times(1);
 
             warm_up(&lock, request(KEY)).await;
             // The session keeps its lock for a while after it has reported its end.
-            proxy.rule(Rule::requests(goodbye).act(Action::Delay(Duration::from_millis(200))));
-            proxy.rule(terminate());
+            proxy.rule(
+                Rule::requests(closing_message).act(Action::Delay(Duration::from_millis(200))),
+            );
+            let hits = proxy.rule(terminate());
             let guard = lock.try_acquire(request(KEY)).await.expect(&case).expect(&case);
+            assert_eq!(hits.count(), 1, "{case}");
             guard.release().await.expect(&case);
 
             warm_up(&lock, request(KEY)).await;
             let held = rival.acquire(request(KEY)).await.unwrap();
-            proxy.rule(terminate());
+            let hits = proxy.rule(terminate());
             assert!(lock.try_acquire(request(KEY)).await.expect(&case).is_none(), "{case}");
+            assert_eq!(hits.count(), 1, "{case}");
             held.release().await.unwrap();
         }
     }
@@ -111,7 +115,7 @@ async fn a_repeated_try_outwaits_its_terminated_session_but_reports_a_rival() {
 async fn a_repeated_batch_of_releases_reports_no_loss() {
     for db in Db::start_both() {
         let (proxy, url) = db.start_proxy();
-        let lock = client(&url);
+        let lock = client(&format!("{url}?{PLAIN_TEXT}"));
         let mut guards = Vec::new();
         for n in 0..64 {
             guards.push(lock.acquire(request(&n.to_string())).await.unwrap());
@@ -121,7 +125,7 @@ async fn a_repeated_batch_of_releases_reports_no_loss() {
             Db::MariaDb(_) => "SELECT HEX(name)",
         };
         let hits = proxy.rule(Rule::requests(batch).act(terminate_after_commit(&db)).times(1));
-        // The releases pile up behind the first ones, and so form a batch.
+        // The releases queue up after the first ones, and so form a batch.
         proxy.delay(Toward::Client, Duration::from_millis(50));
         for released in join_all(guards.iter().map(release_despite_a_failure)).await {
             released.unwrap();

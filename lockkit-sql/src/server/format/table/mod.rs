@@ -99,7 +99,7 @@ impl TableStatements {
             acquire_existing: (!templates.acquire_existing.is_empty())
                 .then(|| write(templates.acquire_existing).confirmed().not_idempotent()),
             renew: write(templates.renew).confirmed(),
-            linger: write(templates.linger).confirmed(),
+            linger: write(templates.linger).confirmed().not_idempotent(),
             resume: write(templates.resume).confirmed(),
             release: write(templates.release).not_idempotent(),
             release_exclusive: write(templates.release_exclusive).not_idempotent(),

@@ -36,9 +36,9 @@ pub(super) struct SessionContender {
     /// Whether the claim has closed or lost a session that may have held the lock. Until the server
     /// ends that session, the key is busy because of the claim itself.
     abandoned_session: bool,
-    /// Whether the server has ended a session during an attempt. The request has most likely not run. If
-    /// it has, the server frees its lock a moment later.
-    session_ended: bool,
+    /// Set if the server has ended a session during an attempt. The request has most likely not run. If it
+    /// has, the server frees its lock by this time.
+    ended_session_gone_by: Option<Instant>,
     /// Whether the first try has yet to get a response, so that the key is not known to be busy.
     is_untried: bool,
     _reservation: Reservation,
@@ -77,7 +77,7 @@ impl SessionContender {
             checking: false,
             owner: LockOwner::default(),
             abandoned_session: false,
-            session_ended: false,
+            ended_session_gone_by: None,
             is_untried: false,
         }
     }
@@ -224,14 +224,14 @@ impl SessionContender {
                 Some(acquired) => self.granted(acquired, deadline).await?,
                 None => busy(Wake::never()),
             };
-            let may_be_own_lock = self.abandoned_session || self.session_ended;
+            let next_poll = Instant::now() + ABANDONED_POLL;
+            let is_ending =
+                self.ended_session_gone_by.is_some_and(|at| next_poll <= at.min(give_up_at));
+            let may_be_own_lock = self.abandoned_session || is_ending;
             if !(may_be_own_lock && matches!(attempt, Attempt::Busy { .. })) {
                 return Ok(attempt);
             }
-            if Instant::now() + ABANDONED_POLL > give_up_at {
-                if !self.abandoned_session {
-                    return Ok(attempt);
-                }
+            if next_poll > give_up_at {
                 return Err(Error::unavailable(
                     "cannot determine whether another client holds the key: the connection of an \
                      earlier attempt failed, and its database session may still hold the lock",
@@ -249,9 +249,13 @@ impl SessionContender {
     ) -> Result<Option<AcquiredLock>> {
         let session = self.strategy.session_within(pool_wait, deadline).await?;
         let reused = session.is_reused();
-        match self.acquire(session).await {
+        let acquired = self.acquire(session).await;
+        if matches!(acquired, Err((_, true))) {
+            self.ended_session_gone_by = Some(Instant::now() + deadline.short_delay());
+        }
+        match acquired {
+            // Most likely the server closed the session while it was idle.
             Err((_, true)) if reused => {
-                self.session_ended = true;
                 let session = self.strategy.session_within(pool_wait, deadline).await?;
                 self.acquire(session).await.map_err(|(error, _)| error)
             }

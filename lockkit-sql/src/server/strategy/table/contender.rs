@@ -261,7 +261,7 @@ impl ClaimOps for TableContender {
 
     async fn resume(&mut self, from: &[Token], deadline: Deadline) -> Result<Resumption> {
         let resumed = self.stored.resume(&self.table.statements.resume, from, deadline).await?;
-        let Some(Response { result, sent }) = resumed else { return Ok(Resumption::Gone) };
+        let Some(Response { result, sent, .. }) = resumed else { return Ok(Resumption::Gone) };
         Ok(match self.table.fence(&result)? {
             None => Resumption::Gone,
             fence => Resumption::Resumed { fence, lease: Lease::new(sent, self.stored.claim.ttl) },

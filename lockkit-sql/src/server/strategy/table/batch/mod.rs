@@ -21,7 +21,7 @@ use super::row::KeyRow;
 use crate::common::table::TableName;
 use crate::server::client::{Client, Response};
 use crate::server::driver::connection::Row;
-use crate::server::error::{Code, SqlError, malformed};
+use crate::server::error::{Code, SqlError, malformed, repeat_changed_nothing};
 use crate::server::format::dialect::Dialect;
 use crate::server::format::hex::decode_hex;
 use crate::server::format::table::BatchClaim;
@@ -107,7 +107,7 @@ impl Batch for ExclusiveBatch {
         let mut claims: Vec<_> = members.iter().map(|member| &member.claim).collect();
         claims.sort_by_key(|claim| claim.key.as_str());
         claims.dedup_by_key(|claim| claim.key.as_str());
-        let Response { result, sent } = match &self.sender {
+        let Response { result, sent, is_repeat } = match &self.sender {
             Sender::Postgres(batch) => batch.send(&self.client, write, &claims, deadline).await?,
             Sender::MySql(batch) => batch.send(&self.client, write, &claims, deadline).await?,
         };
@@ -115,6 +115,10 @@ impl Batch for ExclusiveBatch {
         let unknown = |error| SqlError::from_error(&malformed(error), Outcome::Unknown);
         let without_row = |_| match write {
             Write::Acquire { .. } => Batched::Confirmed(Settled::Skipped),
+            // The first copy of the batch may have released the claim.
+            Write::Release if is_repeat => {
+                Batched::Unknown(repeat_changed_nothing(self.client.connector.address()))
+            }
             Write::Release => Batched::Unsettled,
         };
         let mut results: Vec<_> = members.iter().map(without_row).collect();
