@@ -19,7 +19,7 @@ use crate::client::info::{self, Info};
 use crate::client::node::{ConnectionRole, Node};
 use crate::client::request::{Request, Response};
 use crate::client::topology::Topology;
-use crate::error::{BackendError, BackendErrorExt};
+use crate::error::{BackendError, BackendErrorExt, Code};
 use crate::format::{reply, scripts};
 
 /// How long an instance counts as down after a failed vote. This exceeds the longest reconnect
@@ -162,7 +162,10 @@ impl Instance {
         deadline: Deadline,
     ) -> Result<Response, BackendError> {
         let result = self.verify_and_send(request, deadline).await;
-        *self.failed_at.lock() = result.is_err().then(BootInstant::now);
+        // A stale connection says nothing about the server, and the repeat's vote may be needed.
+        if !result.as_ref().is_err_and(|error| error.code == Some(Code::StaleConnection)) {
+            *self.failed_at.lock() = result.is_err().then(BootInstant::now);
+        }
         result
     }
 

@@ -157,6 +157,22 @@ async fn a_redirect_to_a_standalone_client_is_retried_on_a_new_connection() {
 
 #[tokio::test]
 async fn every_redlock_instance_votes_despite_a_stale_connection() {
+    assert_stale_instance_votes(async |_, _| {}).await;
+}
+
+#[tokio::test]
+async fn a_redlock_try_waits_for_a_connection_that_another_call_is_replacing() {
+    assert_stale_instance_votes(async |lock, proxy| {
+        proxy.delay_handshakes(ms(100));
+        let connections = proxy.total();
+        let _other = must_acquire(lock, long_lived("other")).await;
+        eventually(TEST_TIMEOUT, "a new connection", || proxy.total() > connections).await;
+    })
+    .await;
+}
+
+/// Tries a key that needs the vote of an instance whose connection is stale, after `first` has run.
+async fn assert_stale_instance_votes(first: impl AsyncFn(&RedisLock, &Proxy)) {
     let nodes = Nodes::start(3).unwrap();
     let proxy = Proxy::start(nodes[0].address()).unwrap();
     let hosts = format!("{},{},{}", proxy.address(), nodes[1].address(), nodes[2].address());
@@ -167,6 +183,7 @@ async fn every_redlock_instance_votes_despite_a_stale_connection() {
         sleep(IDLE).await;
         proxy.forget(Stale::Reset);
         let started = Instant::now();
+        first(&lock, &proxy).await;
         if let Some(guard) = lock.try_acquire(long_lived(key)).await.unwrap() {
             assert!(stores_claim(&nodes[0], &guard));
             return;
