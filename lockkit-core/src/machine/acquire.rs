@@ -328,7 +328,13 @@ impl Machine {
 
         let error = Arc::new(error);
         self.history.last_error = Some(Arc::clone(&error));
-        let retry_at = now + acquiring.error_backoff.next_delay_with(self.rng.f64());
+        let mut retry_at = now + acquiring.error_backoff.next_delay_with(self.rng.f64());
+        // Nothing notifies a waiter when a grace period ends, and the key may be free by then.
+        if let Some(end) = error.grace_period_end()
+            && sent < end
+        {
+            retry_at = retry_at.min(end);
+        }
         self.retry(now, Report::Failed { retry_at, error: Arc::clone(&error) });
         self.track_outage(now, sent, error);
     }

@@ -75,6 +75,24 @@ fn a_failed_attempt_is_retried_before_the_next_poll() {
 }
 
 #[test]
+fn a_waiter_retries_when_a_grace_period_ends() {
+    let end = START + MS(30_000);
+    let refusal = || Input::Attempted(Err(Error::in_grace_period("restarted".to_owned(), end)));
+    let mut claim = started(MS(600_000), MS(60_000));
+    let mut now = START;
+    while now < end {
+        claim.send(now);
+        claim.handle(now, refusal());
+        now = claim.machine.next_request_at();
+    }
+    assert_eq!(now, end, "the backoff outlasted the period");
+
+    claim.send(end);
+    claim.handle(end, refusal());
+    assert!(claim.machine.next_request_at() > end + MS(1000), "a past period ended the backoff");
+}
+
+#[test]
 fn a_timeout_has_the_same_cause_whichever_timer_fires_first() {
     let deadline = START + MS(5000);
     let is_busy = |pending, backend_is_first| {

@@ -172,11 +172,15 @@ impl Error {
     /// Returns the time until locks are granted again, if an acquire failed because of a *grace period*.
     /// One follows each restart or failover that can have lost locks, so that their holders stop first.
     pub fn grace_period_left(&self) -> Option<Duration> {
+        self.grace_period_end().map(|end| end.since(BootInstant::now()))
+    }
+
+    pub(crate) fn grace_period_end(&self) -> Option<BootInstant> {
         match self {
-            Self::NotAcquired(details) => details.last_error.as_ref()?.grace_period_left(),
+            Self::NotAcquired(details) => details.last_error.as_ref()?.grace_period_end(),
             Self::Unavailable(Failure {
                 condition: Some(Condition::GracePeriod { end }), ..
-            }) => Some(end.since(BootInstant::now())),
+            }) => Some(*end),
             _ => None,
         }
     }
