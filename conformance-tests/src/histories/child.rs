@@ -223,6 +223,13 @@ impl Worker {
             Err(error @ (Error::NotAcquired(_) | Error::Unavailable(_))) => {
                 pass(Outcome::Refused(error.reason().to_owned()))
             }
+            // A process that starts while a primary is a writable replica refuses that server. The
+            // checker requires a fault to explain it.
+            Err(error @ Error::Configuration(_)) => {
+                static REPORTED: std::sync::Once = std::sync::Once::new();
+                REPORTED.call_once(|| eprintln!("{key}: {error}"));
+                pass(Outcome::Refused(error.reason().to_owned()))
+            }
             Err(error) => panic!("{key}: {error}"),
         })
     }

@@ -60,7 +60,7 @@ pub enum Broken {
     Untold(Pass),
     /// An acquire overran its timeout, plus a tolerance, by the given duration.
     Late(Pass, Duration),
-    /// The store was unavailable or a claim expired, although no fault was active or recent.
+    /// The store was unavailable or refused, or a claim expired, although no fault was active or recent.
     Unexplained(Pass),
     /// An acquire timed out, although the key had had no holder for the given duration.
     Stuck(Pass, Duration),
@@ -101,8 +101,8 @@ pub(super) const MAX_IDLE_UNDER_FAULTS: Duration = Duration::from_secs(40);
 /// Loss reasons that come from the store, and so can occur before the local deadline.
 const SERVER_LOSS_REASONS: [&str; 2] = ["gone", "session_ended"];
 
-/// The loss reason and the acquire error that only occur under faults.
-const FAULT_ONLY_REASONS: [&str; 2] = ["expired", "unavailable"];
+/// The loss reason and the acquire errors that only occur under faults.
+const FAULT_ONLY_REASONS: [&str; 3] = ["expired", "unavailable", "configuration"];
 
 /// A grant, with the interval in which no incompatible claim may be held.
 struct HeldInterval<'a> {

@@ -350,6 +350,7 @@ fn detects_failures_without_a_fault() {
     };
     for pass in [
         [refused("unavailable")],
+        [refused("configuration")],
         [lost(writer(1, 10 + recovery, 12 + recovery), "expired", 13 + recovery)],
     ] {
         assert_eq!(violations(&pass, &fault(10)), [""; 0], "within the recovery time");
